@@ -120,7 +120,7 @@ pictures: export PGOUTBOX_SERVICES_SYNC := off
 pictures: ## Regenerate the screenshots and the sample output in the manual
 	@dev/services install build postgres kafka rabbitmq chromium
 	SCREENSHOTS=target dev/with-services pictures postgres kafka rabbitmq -- dev/run-tests $(FEATURES) --test it -- \
-		--include-ignored pictures_are_made_anew samples_are_recorded_again a_dead_broker_outranks_parked_events
+		--include-ignored readme_screenshots_are_regenerated samples_are_recorded_again a_dead_broker_outranks_parked_events
 	cp target/OneBrokerDown+Parked-1000.png docs/incident.png
 
 test-soak: ## Run all tests with full-size loads and real timeouts on every server version (FILTER=)

@@ -66,7 +66,7 @@ mod support {
     pub(crate) use database::Database;
     pub(crate) use kafka_connect::KafkaConnect;
     pub(crate) use keyspace::{Keyspace, OutboxRow};
-    pub(crate) use outage::{OutageScene, OutageSink};
+    pub(crate) use outage::{OutageFixture, OutageSink};
     pub(crate) use private_alertmanager::PrivateAlertmanager;
     pub(crate) use private_kafka::{KafkaListener, KafkaOptions, PrivateKafka};
     pub(crate) use private_postgres::PrivatePostgres;
@@ -81,7 +81,7 @@ mod support {
     pub(crate) use settings::Settings;
     pub(crate) use topic::Topics;
     pub(crate) use versions::is_soak;
-    pub(crate) use wait::{Patience, wait_until, wait_while_moving};
+    pub(crate) use wait::{WaitTimer, wait_until, wait_while_progressing};
 
     use crate::common::http;
 }
@@ -189,56 +189,56 @@ fn main() {
         let mut report = Report::new();
 
         // These groups have their own servers. The first two run only if `BENCH_ONLY` selects nothing else.
-        if report.wants_only("compare") {
-            compare::all(&mut report).await;
+        if report.selects_only("compare") {
+            compare::run_selected(&mut report).await;
             return report.finish();
         }
-        if report.wants_only("outage") {
-            outage::all(&mut report).await;
+        if report.selects_only("outage") {
+            outage::run_selected(&mut report).await;
             return report.finish();
         }
-        if report.wants_only("catch-up") {
-            catch_up::all(&mut report).await;
+        if report.selects_only("catch-up") {
+            catch_up::run_selected(&mut report).await;
             return report.finish();
         }
 
-        routes::all(&mut report);
-        if report.wants_only("routes") {
+        routes::run_selected(&mut report);
+        if report.selects_only("routes") {
             return report.finish();
         }
-        cassandra::all(&mut report).await;
-        if report.wants_only("cassandra") {
+        cassandra::run_selected(&mut report).await;
+        if report.selects_only("cassandra") {
             return report.finish();
         }
 
         // Only the drains to the `null` and Kafka sinks need the prepared backlogs, which are slow to write.
-        let needs_backlogs = ["null", "kafka"].iter().any(|name| report.wants_some(name));
+        let needs_backlogs = ["null", "kafka"].iter().any(|name| report.selects_any_in(name));
         let bench = load::Bench::start(needs_backlogs).await;
-        report.note(&format!("rows: {}, {}", bench.rows, bench.version));
+        report.note(&format!("rows: {}, {}", bench.rows, bench.postgres_version));
         report.note(&format!("tcp congestion control: {}", usage::congestion_control()));
 
-        drain::all(&bench, &mut report).await;
-        steady::all(&bench, &mut report).await;
-        backfill::all(&bench, &mut report).await;
-        gap::all(&bench, &mut report).await;
-        receipts::all(&bench, &mut report).await;
-        audit::all(&bench, &mut report).await;
-        schemas::all(&bench, &mut report).await;
-        schedule::all(&bench, &mut report).await;
-        polling::all(&bench, &mut report).await;
-        tenants::all(&bench, &mut report).await;
-        many_tables::all(&bench, &mut report).await;
-        memory::all(&bench, &mut report).await;
-        rabbitmq::all(&bench, &mut report).await;
-        requests::all(&bench, &mut report).await;
-        parking::all(&bench, &mut report).await;
-        parked_key::all(&bench, &mut report).await;
-        parked_backlog::all(&bench, &mut report).await;
-        catch_up::all(&mut report).await;
-        degraded::all(&mut report).await;
-        resend::all(&mut report).await;
-        shards::all(&bench, &mut report).await;
-        distant::all(&bench, &mut report).await;
+        drain::run_selected(&bench, &mut report).await;
+        steady::run_selected(&bench, &mut report).await;
+        backfill::run_selected(&bench, &mut report).await;
+        gap::run_selected(&bench, &mut report).await;
+        receipts::run_selected(&bench, &mut report).await;
+        audit::run_selected(&bench, &mut report).await;
+        schemas::run_selected(&bench, &mut report).await;
+        schedule::run_selected(&bench, &mut report).await;
+        polling::run_selected(&bench, &mut report).await;
+        tenants::run_selected(&bench, &mut report).await;
+        many_tables::run_selected(&bench, &mut report).await;
+        memory::run_selected(&bench, &mut report).await;
+        rabbitmq::run_selected(&bench, &mut report).await;
+        requests::run_selected(&bench, &mut report).await;
+        parking::run_selected(&bench, &mut report).await;
+        parked_key::run_selected(&bench, &mut report).await;
+        parked_backlog::run_selected(&bench, &mut report).await;
+        catch_up::run_selected(&mut report).await;
+        degraded::run_selected(&mut report).await;
+        resend::run_selected(&mut report).await;
+        shards::run_selected(&bench, &mut report).await;
+        distant::run_selected(&bench, &mut report).await;
         report.finish();
     });
 }

@@ -41,10 +41,10 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 
 use crate::config::{Config, PostgresConfig};
 use crate::primitives::advice;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::terminal::escape_lines;
 use crate::primitives::unit::parse_duration;
-use crate::report::finding::command_by_line;
+use crate::report::finding::format_fix_lines;
 
 const EXAMPLES: &str = "\
 Quick start, without a configuration file or a broker:
@@ -106,12 +106,12 @@ enum Command {
 }
 
 /// The failure code which means that the reader of standard output has closed the pipe.
-const NO_READER: &str = "EPIPE";
+const BROKEN_PIPE_CODE: &str = "EPIPE";
 
 /// The exit code that a shell reports for a program that was killed by SIGPIPE, which is signal 13.
-const SIGPIPE: u8 = 128 + 13;
+const SIGPIPE_EXIT_CODE: u8 = 128 + 13;
 
-const USUAL_FILE: &str = "pgoutbox.yaml";
+const DEFAULT_CONFIG_FILE: &str = "pgoutbox.yaml";
 
 // The options with which a command selects its configuration file and shard.
 #[derive(Clone, Debug, Default, Args)]
@@ -122,7 +122,7 @@ pub(crate) struct ConfigArgs {
         long,
         value_name = "FILE",
         env = "PGOUTBOX_CONFIG",
-        default_value = USUAL_FILE
+        default_value = DEFAULT_CONFIG_FILE
     )]
     pub(crate) config: PathBuf,
     /// Use only this shard; overrides PGOUTBOX_SHARD and `shard.index`
@@ -133,9 +133,9 @@ pub(crate) struct ConfigArgs {
 impl ConfigArgs {
     /// Loads the configuration, and remembers its path so that the commands in printed fixes name the same file.
     pub(crate) fn load(&self) -> Result<Config, Failure> {
-        if self.is_absent() {
+        if self.is_default_file_missing() {
             return Err(Failure::configuration(format!(
-                "`{USUAL_FILE}` not found in the current directory"
+                "`{DEFAULT_CONFIG_FILE}` not found in the current directory"
             ))
             .fix(
                 "specify the file with `-c`, or generate one from your database: `pgoutbox init \
@@ -154,7 +154,7 @@ impl ConfigArgs {
     }
 
     /// Fails if `--shard` was given. Commands that always cover all shards call this.
-    pub(crate) fn refuse_shard(&self, command: &str) -> Result<(), Failure> {
+    pub(crate) fn reject_shard_option(&self, command: &str) -> Result<(), Failure> {
         if self.shard.is_none() {
             return Ok(());
         }
@@ -163,8 +163,8 @@ impl ConfigArgs {
     }
 
     /// Returns whether the path is the default one, and no such file exists.
-    pub(crate) fn is_absent(&self) -> bool {
-        self.config == Path::new(USUAL_FILE) && !self.config.exists()
+    pub(crate) fn is_default_file_missing(&self) -> bool {
+        self.config == Path::new(DEFAULT_CONFIG_FILE) && !self.config.exists()
     }
 }
 
@@ -175,14 +175,16 @@ pub fn main() -> ExitCode {
     openssl::init();
 
     // Packaging runs the hidden command `write-manual`, which writes the man pages and shell completions.
-    if let Some(share_directory) = manual::wanted(env::args_os()) {
-        return ended(manual::write(&share_directory, &Cli::command()).map(|()| ExitCode::SUCCESS));
+    if let Some(share_directory) = manual::requested_directory(env::args_os()) {
+        return report_outcome(
+            manual::write(&share_directory, &Cli::command()).map(|()| ExitCode::SUCCESS),
+        );
     }
 
     let cli = Cli::parse();
-    let is_trial = matches!(&cli.command, Command::Run(arguments) if arguments.is_direct());
+    let is_trial = matches!(&cli.command, Command::Run(arguments) if arguments.is_trial());
     let prints_check_report = matches!(&cli.command, Command::Check(arguments) if !arguments.json);
-    ended(log::init(is_trial, prints_check_report).and_then(|()| match cli.command {
+    report_outcome(log::init(is_trial, prints_check_report).and_then(|()| match cli.command {
         Command::Init(arguments) => init::run(arguments),
         Command::Drop(arguments) => drop::run(arguments),
         Command::Reshard(arguments) => reshard::run(arguments),
@@ -205,34 +207,36 @@ pub fn main() -> ExitCode {
 }
 
 /// Prints the command's failure, if any, and returns the process's exit code.
-fn ended(outcome: Result<ExitCode, Failure>) -> ExitCode {
+fn report_outcome(outcome: Result<ExitCode, Failure>) -> ExitCode {
     match outcome {
         Ok(code) => code,
         // A closed pipe is normal with `| head`, so exit silently.
-        Err(failure) if failure.peer_code() == Some(NO_READER) => ExitCode::from(SIGPIPE),
+        Err(failure) if failure.error_code() == Some(BROKEN_PIPE_CODE) => {
+            ExitCode::from(SIGPIPE_EXIT_CODE)
+        }
         Err(failure) => {
-            report(&failure);
-            ExitCode::from(if failure.class() == Class::Configuration { 2 } else { 1 })
+            print_failure(&failure);
+            ExitCode::from(if failure.class() == FailureClass::Configuration { 2 } else { 1 })
         }
     }
 }
 
 /// Prints a failure on standard error, with its fix on separate lines.
-fn report(failure: &Failure) {
+fn print_failure(failure: &Failure) {
     let mut text = format!("error: {}\n", escape_lines(&failure.to_string()));
     if let Some(fix) = failure.known_fix() {
         // Each further command of the fix gets its own line, indented by the 7 columns of the label.
-        text.push_str(&format!("  fix: {}\n", command_by_line(fix, 7)));
+        text.push_str(&format!("  fix: {}\n", format_fix_lines(fix, 7)));
     }
     // If standard error cannot be written, the exit code still reports the failure.
     io::stderr().write_all(text.as_bytes()).ok();
 }
 
 /// Converts an error from writing to standard output into the command's failure.
-pub(crate) fn unwritable(error: io::Error) -> Failure {
+pub(crate) fn output_failure(error: io::Error) -> Failure {
     let failure = Failure::definite("cannot write to standard output");
     let is_broken_pipe = error.kind() == io::ErrorKind::BrokenPipe;
-    let failure = if is_broken_pipe { failure.code(NO_READER) } else { failure };
+    let failure = if is_broken_pipe { failure.code(BROKEN_PIPE_CODE) } else { failure };
     failure.cause(error)
 }
 
@@ -251,7 +255,7 @@ fn duration(text: &str) -> Result<Duration, &'static str> {
 }
 
 /// Returns the address at which a client on the same host reaches a listener. A wildcard becomes the loopback address.
-fn reached(listen: SocketAddr) -> SocketAddr {
+fn local_connect_address(listen: SocketAddr) -> SocketAddr {
     let ip = match listen.ip() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
@@ -265,8 +269,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_relay_that_listens_everywhere_is_asked_at_home() {
-        let connect_address = |listen: &str| reached(listen.parse().unwrap()).to_string();
+    fn a_wildcard_listen_address_is_reached_through_loopback() {
+        let connect_address =
+            |listen: &str| local_connect_address(listen.parse().unwrap()).to_string();
         assert_eq!(connect_address("0.0.0.0:7432"), "127.0.0.1:7432");
         assert_eq!(connect_address("[::]:7432"), "[::1]:7432");
         assert_eq!(connect_address("10.0.0.7:80"), "10.0.0.7:80");

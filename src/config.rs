@@ -96,23 +96,23 @@ pub use condition::{Condition, MatchConfig};
 pub use converters::{Converter, ConvertersConfig, Decimals, Expansion, TimePrecision, TypeModes};
 pub use create::{CreateExchanges, CreateTopics};
 pub use error::ConfigError;
-pub(crate) use error::{did_you_mean, nearest};
-use expand::Expander;
-pub(crate) use expand::{literal, without_newline};
+pub(crate) use error::{did_you_mean, most_similar};
+use expand::ParseContext;
+pub(crate) use expand::{escape_references, without_newline};
 pub use http::HttpTls;
 pub use http_sink::HttpSinkConfig;
-pub use input::InputFile;
+pub use input::WatchedFile;
 pub use inspect::Inspection;
 pub use json_schema::JSON_SCHEMA;
 pub use kafka_token::{KafkaTokens, OidcClient, TokenSource};
 pub use lint::{ConfigWarning, is_variable_name};
-pub use logical::{LogicalConfig, LogicalContent, MAX_PREFIX};
+pub use logical::{LogicalConfig, LogicalContent, MAX_MESSAGE_PREFIX_BYTES};
 pub use message::{JsonConfig, MessageConfig, TimeUnit, TimestampConfig};
 pub use monitor::{MonitorConfig, WalVolume};
 pub use nats::NatsConfig;
 #[cfg(feature = "nats")]
 pub use nats::{CreateStream, NatsLogin};
-pub use parking::{ParkingConfig, Refused};
+pub use parking::{ParkingConfig, RejectionPolicy};
 pub use password::PasswordSource;
 pub use pattern::Rename;
 pub(crate) use pattern::compile as compile_regex;
@@ -123,7 +123,7 @@ pub use rabbitmq::{ManagementConfig, RabbitMqConfig, Sasl};
 pub use route::RouteConfig;
 #[cfg(any(test, feature = "internals"))]
 pub(crate) use scalars::scalars;
-pub(crate) use scalars::{Branch, Scalar, Tree, documents};
+pub(crate) use scalars::{Scalar, Tree, TreeContent, parse_documents};
 pub use schedule::{ScheduleConfig, is_schedule_table};
 pub use schema::SchemaConfig;
 pub use shard::{MAX_SHARDS, Shard, Sharding};
@@ -133,7 +133,7 @@ pub use table::{ColumnConfig, MarkConfig, OnOperation, Operation, RetentionConfi
 pub use table_pattern::TablePattern;
 pub use target::TargetConfig;
 pub use template::{Filter, TemplatePart, TemplateText};
-pub(crate) use template::{MAX_AMQP_NAME, is_topic};
+pub(crate) use template::{MAX_AMQP_NAME_BYTES, is_legal_topic_name};
 pub use tls::TlsFiles;
 pub use trial::{PreviewStart, TrialSource};
 
@@ -168,7 +168,7 @@ pub struct Config<S = SourceConfig> {
     /// The bearer token for HTTP requests that change state. Without one, only the same machine may send such requests.
     pub http_token: Option<Secret>,
     /// Whether the web UI shows excerpts of payloads.
-    pub http_payloads: bool,
+    pub http_shows_payloads: bool,
     pub http_tls: Option<HttpTls>,
     pub monitor: MonitorConfig,
     pub alerts: AlertsConfig,
@@ -178,9 +178,9 @@ pub struct Config<S = SourceConfig> {
     pub shard_flag: Option<u32>,
     /// The files that the relay watches in order to reload when they change: those that the configuration references,
     /// and the certificates that sinks read only once.
-    pub inputs: Vec<InputFile>,
+    pub watched_files: Vec<WatchedFile>,
     /// The effective configuration as `config show` prints it, with defaults and without secrets.
-    pub shown: String,
+    pub redacted_yaml: String,
     /// The warnings that were found during parsing. [`Config::warnings`] adds those that need the whole configuration.
     pub likely_mistakes: Vec<ConfigWarning>,
 }
@@ -212,14 +212,14 @@ impl<S> Config<S> {
             http_listen: self.http_listen,
             pod_ip: self.pod_ip,
             http_token: self.http_token.clone(),
-            http_payloads: self.http_payloads,
+            http_shows_payloads: self.http_shows_payloads,
             http_tls: self.http_tls.clone(),
             monitor: self.monitor.clone(),
             alerts: self.alerts.clone(),
             file: self.file.clone(),
             shard_flag: self.shard_flag,
-            inputs: self.inputs.clone(),
-            shown: self.shown.clone(),
+            watched_files: self.watched_files.clone(),
+            redacted_yaml: self.redacted_yaml.clone(),
             likely_mistakes: self.likely_mistakes.clone(),
         }
     }
@@ -232,7 +232,7 @@ impl<S> Config<S> {
 
 impl Config<PostgresConfig> {
     /// Returns a copy in the type that backend-independent code takes.
-    pub fn generic(&self) -> Config {
+    pub fn to_generic(&self) -> Config {
         self.with_source(self.source.clone().into())
     }
 }
@@ -254,7 +254,8 @@ impl Config {
 
     /// Returns what remains of `max_delay` after the WAL reader's batching delay.
     fn delay_after_reader(&self) -> Duration {
-        let reader_delay = self.source.postgres().map_or(Duration::ZERO, |source| source.gather);
+        let reader_delay =
+            self.source.postgres().map_or(Duration::ZERO, |source| source.batch_delay);
         self.max_delay.saturating_sub(reader_delay)
     }
 
@@ -279,11 +280,11 @@ impl Config {
     ) -> Result<Self, ConfigError> {
         let mut config = Self::parse_with(text, file, env, &text::read_verbatim)?;
         let certificate_files: Vec<PathBuf> =
-            config.sinks.iter().flat_map(|(_, sink)| sink.files()).collect();
+            config.sinks.iter().flat_map(|(_, sink)| sink.files_to_watch()).collect();
         for path in certificate_files {
             // An unreadable file is not an error here, because the sink reports it when it connects.
             if let Ok(content) = std::fs::read(&path) {
-                config.inputs.push(InputFile::new(path, &content));
+                config.watched_files.push(WatchedFile::new(path, &content));
             }
         }
         Ok(config)
@@ -298,13 +299,13 @@ impl Config {
         read: &dyn Fn(&Path) -> io::Result<String>,
     ) -> Result<Self, ConfigError> {
         let base_dir = file.as_deref().and_then(Path::parent).unwrap_or(Path::new("")).to_owned();
-        let expander = Expander::new(env, read, base_dir);
-        let config = yaml::parse(text, &expander).and_then(|root| root::config(&root));
+        let expander = ParseContext::new(env, read, base_dir);
+        let config = yaml::parse(text, &expander).and_then(|root| root::parse_config(&root));
         // If the invalid value looks like a common mistake, the error includes its correction.
-        let config =
-            config.map_err(|error| expander.mistakes.explain(error).in_file(file.as_deref()))?;
+        let config = config
+            .map_err(|error| expander.mistakes.append_correction(error).in_file(file.as_deref()))?;
         let likely_mistakes = expander.mistakes.take_warnings();
-        Ok(Self { file, likely_mistakes, inputs: expander.inputs.take(), ..config })
+        Ok(Self { file, likely_mistakes, watched_files: expander.watched_files.take(), ..config })
     }
 }
 
@@ -317,7 +318,7 @@ pub struct Location {
 
 impl Location {
     /// Converts a location within an embedded text, which begins on `line` of a file, to a location in that file.
-    fn below(self, line: u32) -> Self {
+    fn shifted_to_line(self, line: u32) -> Self {
         Self { line: self.line.saturating_add(line.saturating_sub(1)), ..self }
     }
 }
@@ -357,7 +358,7 @@ impl Secret {
     }
 
     /// Compares the secret with `text`. The time does not depend on which bytes differ, which prevents timing attacks.
-    pub fn is(&self, text: &str) -> bool {
+    pub fn constant_time_eq(&self, text: &str) -> bool {
         let pairs = self.0.bytes().zip(text.bytes());
         // `black_box` keeps the compiler from stopping at the first difference.
         let differing_bits =
@@ -388,7 +389,7 @@ fn environment(shard_flag: Option<u32>) -> impl Fn(&str) -> Option<String> {
 }
 
 /// Whether `name` can appear in metrics and messages without quoting or escaping.
-fn is_plain(name: &str) -> bool {
+fn is_plain_name(name: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
     !name.is_empty() && name.chars().all(is_allowed)
 }

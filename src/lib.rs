@@ -44,12 +44,12 @@ pub mod internals {
         pub use crate::config::fuzz::configuration;
         pub use crate::postgres::client::fuzz::{connection_string, libpq_files};
         pub use crate::postgres::fuzz::{pgoutput, template};
-        pub use crate::postgres::replication::fuzz::{NONCE, login, replication};
+        pub use crate::postgres::replication::fuzz::{NONCE_PLACEHOLDER, login, replication};
         #[cfg(feature = "schemas")]
         pub use crate::schema::fuzz::avro;
     }
     pub mod failure {
-        pub use crate::primitives::failure::{Class, Failure, FailureKind, FailureScope};
+        pub use crate::primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
     }
     pub mod metrics {
         pub use crate::primitives::metrics::families::{Family, families};
@@ -65,13 +65,14 @@ pub mod internals {
         pub use crate::outbox::Place;
         pub use crate::postgres::replication::quote::TableName;
         pub use crate::postgres::store::parked::{
-            CopyFilter, OTHER_HOLDER, ParkingHolder, find, kept_since, load, needed_rows, park,
-            refuse, remove, rename_tables, reroute, revive, show, skip, totals, units,
+            CopyFilter, EPOCH_LOST, EpochHolder, find, load, park, queues, record_rejection,
+            referenced_ids_sql, remove, rename_tables, requeue, reroute, settled_since, show, skip,
+            totals,
         };
         pub use crate::postgres::table::Catalog;
         pub use crate::relay::parked::{
-            Assignment, Fate, ParkedEvent, ParkedFilter, ParkedPage, ParkedTotals, ParkedUnit,
-            PendingLetter, Refusal, Rerouter,
+            Assignment, ParkedEvent, ParkedFilter, ParkedPage, ParkedQueueSummary, ParkedState,
+            ParkedTotals, PendingDeadLetter, Refusal, Rerouter,
         };
     }
     pub mod pgoutput {
@@ -87,18 +88,19 @@ pub mod internals {
     pub mod progress {
         pub use crate::postgres::replication::slot::{SlotInfo, untagged};
         pub use crate::postgres::source::progress::{
-            BackfillOverlap, Effects, Goal, Input, Outcome, OwnedState, Permit, Protocol, Query,
-            Response, SlotSample, StreamReport, StreamState, Survey, SurveyRequest, SurveyStep,
-            Tracker, TrackerConfig, Urgency, WalSnapshot, Writer, backfill_start, next_session,
+            BackfillOverlap, Effects, Input, OwnedState, Permit, Protocol, Query, Response,
+            SlotSample, StreamReport, StreamState, Survey, SurveyGoal, SurveyOutcome,
+            SurveyRequest, SurveyStep, Tracker, TrackerConfig, Urgency, WalSnapshot, Writer,
+            backfill_start, next_session,
         };
         pub use crate::postgres::store::OwnTransactions;
         pub use crate::postgres::store::receipts::DiscardedReceipts;
         pub use crate::postgres::store::state::{
-            Action, BackfillCursor, Exemption, Horizon, LossCause, Phase, ReceiptLoss, Repair,
-            Source, State, Target,
+            BackfillCursor, BackfillPhase, BackfillTarget, Exemption, LossCause, ReceiptHorizon,
+            ReceiptLoss, Repair, SessionAction, Source, State,
         };
         pub use crate::postgres::table::{
-            Catalog, Digests, Incarnation, PgSnapshot, Progress, Table, digest,
+            Catalog, Digests, PgSnapshot, Progress, ServerRun, Table, digest,
         };
     }
     /// The core and its contracts, for the simulation.
@@ -106,7 +108,7 @@ pub mod internals {
         pub use crate::relay::backend::Storage;
         pub use crate::relay::control::ParkedRequest;
         pub use crate::relay::core::{
-            Core, Dispatch, Effects, End, Input, Now, Order, Pipeline, TICK,
+            Core, DeliveryQueue, Dispatch, Effects, Input, Now, Pipeline, SessionEnd, TICK_INTERVAL,
         };
         pub use crate::relay::receipt::{FinalOutcome, ReceiptBatch, ReceiptKey};
         pub use crate::relay::report::journal::Journal;
@@ -114,7 +116,7 @@ pub mod internals {
         pub use crate::relay::resend::{MAX_REPORTS, ResendOrder, ResendReport, WatchRequest};
         pub use crate::relay::source::{Batch, Change, Health, ReadFrom, RetainedLog};
         pub use crate::relay::store::{
-            ParkReceipt, SessionStart, Store, StoreAnswer, StoreContent, StoreJob,
+            ParkOutcome, SessionStart, Store, StoreAnswer, StoreContent, StoreJob,
         };
     }
     pub mod replication {
@@ -140,7 +142,7 @@ pub mod internals {
     }
     pub mod routing {
         pub use crate::routing::{
-            Content, DeadLetterCause, Destination, Headers, RouteIndex, Routed, RoutedEvent,
+            ContentKind, DeadLetterCause, Destination, Headers, RouteIndex, Routed, RoutedEvent,
             Router, SinkIndex, ordering_hash,
         };
     }
@@ -154,7 +156,7 @@ pub mod internals {
     pub mod sink {
 
         pub use crate::sink::{
-            DeliveryId, Lane, Lanes, Mailbox, Outcome, Pace, Report, Sink, SinkClient,
+            DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Pace, Report, Sink, SinkClient,
         };
         pub use crate::sink::{kafka, rabbitmq};
     }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use change::{Column, LogicalMessage, Transaction};
-pub use created::{micros as time_micros, receipt_column};
+pub use created::{parse_timestamp_micros as time_micros, receipt_time_column};
 pub use declaration::Declaration;
 pub use logical::{LogicalMessages, fixed_shape};
 pub use place::Place;
@@ -119,7 +119,7 @@ impl Shape {
     }
 
     /// Returns the index of the column with exactly this name.
-    pub fn column(&self, name: &str) -> Option<usize> {
+    pub fn column_index(&self, name: &str) -> Option<usize> {
         self.columns.iter().position(|column| column.name == name)
     }
 }
@@ -135,8 +135,8 @@ pub struct OutboxEvent {
 
 impl OutboxEvent {
     /// Copies the event into a buffer of its own, so that the copy does not keep the whole read buffer alive.
-    pub fn copied(&self) -> Self {
-        Self { shape: Arc::clone(&self.shape), tuple: self.tuple.copied() }
+    pub fn deep_copy(&self) -> Self {
+        Self { shape: Arc::clone(&self.shape), tuple: self.tuple.deep_copy() }
     }
 
     /// Returns the row's value for `role`. Returns `None` if it is NULL, was omitted or not sent, or has no column.

@@ -17,5 +17,5 @@ pub mod log_limit;
 pub mod window;
 pub mod metrics;
 #[cfg(test)]
-pub(crate) mod awkward;
+pub(crate) mod special_text;
 pub mod span;

@@ -23,5 +23,5 @@ mod driver;
 mod standby;
 mod supervisor;
 
-pub use stop::Stop;
+pub use stop::StopSignal;
 pub use supervisor::{Options, Relay};

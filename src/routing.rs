@@ -23,7 +23,7 @@ mod json;
 mod message;
 mod headers_from;
 mod member;
-mod obstacle;
+mod error;
 mod ordering;
 mod schemas;
 mod trace_context;
@@ -40,9 +40,11 @@ mod time;
 #[cfg(test)]
 mod tests;
 
-pub use dead_letter::{DeadLetterCause, TARGET};
-pub use event::{CONTENT_TYPE, Content, Destination, Headers, RouteIndex, RoutedEvent, SinkIndex};
-pub use obstacle::{SCHEMA_CODES, UNMATCHED};
-pub use ordering::{KeyColumns, KeyPart, Ordering, ordering_hash};
-pub use resent::{RESENT, ResendTarget};
-pub use router::{EventPlace, Placed, Routed, Router, Undeliverable};
+pub use dead_letter::{DeadLetterCause, ORIGINAL_TARGET_HEADER};
+pub use error::{SCHEMA_CODES, UNMATCHED_CODE};
+pub use event::{
+    CONTENT_TYPE, ContentKind, Destination, Headers, RouteIndex, RoutedEvent, SinkIndex,
+};
+pub use ordering::{KeyColumns, KeyExtractor, KeyPart, ordering_hash};
+pub use resent::{RESENT_HEADER, ResendTarget};
+pub use router::{Located, MessageLocation, Routed, Router, Undeliverable};

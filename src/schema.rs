@@ -35,7 +35,7 @@ const MAX_DEPTH: usize = 64;
 /// How many other documents a schema may refer to.
 const MAX_REFERENCES: usize = 100;
 /// The maximum total size of a schema and its references.
-const MAX_BYTES: usize = 1 << 20;
+const MAX_SCHEMA_BYTES: usize = 1 << 20;
 
 /// Which members of a JSON object the Avro encoder may skip. Such a member is skipped, instead of being a violation,
 /// if the schema has no field that can hold it.
@@ -63,8 +63,11 @@ impl SchemaTexts {
         if self.documents.len() > MAX_REFERENCES + 1 {
             return Err(format!("it has more than {MAX_REFERENCES} references"));
         }
-        if self.documents.iter().map(|(_, text)| text.len()).sum::<usize>() > MAX_BYTES {
-            return Err(format!("it exceeds {} MiB, including its references", MAX_BYTES >> 20));
+        if self.documents.iter().map(|(_, text)| text.len()).sum::<usize>() > MAX_SCHEMA_BYTES {
+            return Err(format!(
+                "it exceeds {} MiB, including its references",
+                MAX_SCHEMA_BYTES >> 20
+            ));
         }
         Ok(())
     }
@@ -76,7 +79,7 @@ impl SchemaTexts {
     /// Parses every document, and returns it with its name. `preprocess` first turns the text into strict JSON, for
     /// example by removing comments.
     #[cfg(feature = "schemas")]
-    fn parsed(
+    fn parse_all(
         &self,
         preprocess: fn(&str) -> String,
     ) -> Result<Vec<(&str, serde_json::Value)>, String> {

@@ -53,7 +53,7 @@ pub struct Lane(pub u64);
 
 /// How many events of one lane may be in flight in a sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lanes {
+pub enum LaneLimit {
     /// There is no limit, because the sink writes all events in the order in which it gets them.
     Unlimited,
     /// The limit follows the [`Pace`], which the sink sets with [`Report::Reset`].
@@ -132,11 +132,11 @@ pub type Sink = Box<dyn SinkClient>;
 
 /// What a sink has learned in a *probe*, a test start that creates nothing. `pgoutbox check` prints it.
 #[derive(Clone, Debug, Default)]
-pub struct TrialDetails {
+pub struct ProbeDetails {
     /// Descriptions of the missing broker objects that `pgoutbox run` would create.
     pub missing: Vec<String>,
     /// The largest message body that the broker accepts, if that limit is the same for all destinations.
-    pub largest: Option<usize>,
+    pub max_body_bytes: Option<usize>,
     pub warnings: Vec<Failure>,
     /// Limitations of the broker's deployment that affect every destination. They are shown as notes, not as warnings.
     pub notes: Vec<Failure>,
@@ -178,9 +178,9 @@ pub trait SinkClient: Debug + Send + Sync {
 
     /// Switches to the pending assignment of events to lanes. Call it only just before all unconfirmed events are
     /// enqueued again from the beginning. Otherwise, an event could arrive after later ones of its key.
-    fn take_new_lanes(&mut self) {}
+    fn adopt_new_lanes(&mut self) {}
 
-    fn lanes(&self) -> Lanes;
+    fn lane_limit(&self) -> LaneLimit;
 
     /// Returns the sink's limit on requests in flight, if it has one, which the relay shares among destinations. Such a
     /// sink must have `LaneLimit::Fixed(1)`.
@@ -217,20 +217,20 @@ pub trait SinkClient: Debug + Send + Sync {
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool;
 
     /// Signals that the relay has no more events to enqueue for now, so that the sink can send those it has buffered.
-    fn seal(&mut self) {}
+    fn end_batch(&mut self) {}
 
     /// Ends every backoff, because an operator has fixed something. The relay then enqueues the events to retry.
-    fn hurry(&mut self) {}
+    fn cancel_backoff(&mut self) {}
 
     /// Withdraws all deliveries from the client, so that they can be parked or skipped. A [`Report::Reset`] follows once
     /// the client will transmit none of them again; the broker can still store what was transmitted before.
     ///
     /// The relay calls this only if the whole sink is unreachable or blocked. The sink then accepts nothing until the
     /// broker answers again, when it reports [`Report::Room`]. A sink that holds no deliveries does nothing.
-    fn give_back(&mut self) {}
+    fn withdraw_all(&mut self) {}
 
-    fn trial_details(&self) -> TrialDetails {
-        TrialDetails::default()
+    fn probe_details(&self) -> ProbeDetails {
+        ProbeDetails::default()
     }
 
     /// Keeps sending the enqueued events for at most `grace`, and closes the sink. The broker may or may not have the

@@ -16,8 +16,8 @@ use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
 /// The limit on one allocation. It is far above the size of any input, but below what a corrupt length can request.
-const MOST: usize = 1024 * 1024;
-const CASES: u32 = 1000;
+const MAX_ALLOCATION_BYTES: usize = 1024 * 1024;
+const CASES_PER_TARGET: u32 = 1000;
 
 thread_local! {
     /// The size of this thread's largest allocation since the value was last reset.
@@ -25,10 +25,10 @@ thread_local! {
 }
 
 /// Wraps the system allocator, and records the largest allocation of each thread.
-struct Measured;
+struct MeasuringAllocator;
 
-impl Measured {
-    fn note(size: usize) {
+impl MeasuringAllocator {
+    fn record_allocation(size: usize) {
         // The thread-local may be gone while its thread exits, when nothing needs measuring.
         LARGEST_ALLOCATION_BYTES.try_with(|largest| largest.set(largest.get().max(size))).ok();
     }
@@ -36,19 +36,19 @@ impl Measured {
 
 #[expect(unsafe_code, reason = "an allocator has no other form")]
 // SAFETY: every call is forwarded unchanged to the system allocator.
-unsafe impl GlobalAlloc for Measured {
+unsafe impl GlobalAlloc for MeasuringAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        Self::note(layout.size());
+        Self::record_allocation(layout.size());
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        Self::note(layout.size());
+        Self::record_allocation(layout.size());
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        Self::note(size);
+        Self::record_allocation(size);
         unsafe { System.realloc(pointer, layout, size) }
     }
 
@@ -58,16 +58,16 @@ unsafe impl GlobalAlloc for Measured {
 }
 
 #[global_allocator]
-static ALLOCATOR: Measured = Measured;
+static ALLOCATOR: MeasuringAllocator = MeasuringAllocator;
 
 /// Runs `parse` on the target's seed inputs, and then on mutations of them. Panics if it allocates too much at once.
-fn holds(target: &str, parse: fn(&[u8])) {
-    let inputs = first_inputs(target);
+fn run_fuzz_target(target: &str, parse: fn(&[u8])) {
+    let inputs = seed_inputs(target);
     let parse_within_limit = |input: &[u8]| {
         LARGEST_ALLOCATION_BYTES.set(0);
         parse(input);
         let largest = LARGEST_ALLOCATION_BYTES.get();
-        assert!(largest <= MOST, "{largest} bytes at once for {}", input.len());
+        assert!(largest <= MAX_ALLOCATION_BYTES, "{largest} bytes at once for {}", input.len());
     };
     for input in &inputs {
         parse_within_limit(input);
@@ -85,7 +85,8 @@ fn holds(target: &str, parse: fn(&[u8])) {
             Bytes::from(input)
         });
 
-    let config = ProptestConfig { cases: CASES, failure_persistence: None, ..Default::default() };
+    let config =
+        ProptestConfig { cases: CASES_PER_TARGET, failure_persistence: None, ..Default::default() };
     let result = TestRunner::new(config).run(&mutated_inputs, |input| {
         parse_within_limit(&input);
         Ok(())
@@ -94,7 +95,7 @@ fn holds(target: &str, parse: fn(&[u8])) {
 }
 
 /// Reads the target's seed files. Each line of `fuzz/targets` has a target's name, followed by its seed folders.
-fn first_inputs(target: &str) -> Vec<Bytes> {
+fn seed_inputs(target: &str) -> Vec<Bytes> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let targets = fs::read_to_string(root.join("fuzz/targets")).unwrap();
     let mut lines = targets.lines().map(str::split_whitespace);
@@ -117,7 +118,7 @@ macro_rules! targets {
     ($($target:ident)*) => {$(
         #[test]
         fn $target() {
-            holds(stringify!($target), fuzz::$target);
+            run_fuzz_target(stringify!($target), fuzz::$target);
         }
     )*};
 }

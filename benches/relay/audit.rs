@@ -5,61 +5,67 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use crate::drain::{self, Socket, Target};
-use crate::load::{Bench, SNAPSHOTS, Workload, create_table_with, insert_with};
-use crate::receipts::number;
+use crate::drain::{self, SinkKind, Socket};
+use crate::load::{Bench, SEQ_AND_XID_COLUMNS, Workload, create_table_sql_with, insert_rows_sql};
+use crate::receipts::query_number;
 use crate::report::{Report, median};
-use crate::run::new_slot;
+use crate::run::unique_name;
 use crate::support::{Relay, Settings, Topics};
 
-const PARTITIONS: u64 = 30;
+const TABLE_PARTITIONS: u64 = 30;
 /// A PostgreSQL backend reports its I/O statistics within this time.
 const STATISTICS_DELAY: Duration = Duration::from_secs(12);
 
-pub(crate) async fn all(bench: &Bench, report: &mut Report) {
-    if report.wants_some("audit/partitions") {
-        partitions(bench, report).await;
+pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
+    if report.selects_any_in("audit/partitions") {
+        measure_partitioned_audit(bench, report).await;
     }
-    if report.wants_some("audit/trace") {
-        trace(bench, report, "timed", "").await;
-        trace(bench, report, "timeless", "ALTER TABLE timeless DROP created_at").await;
+    if report.selects_any_in("audit/trace") {
+        measure_trace(bench, report, "timed", "").await;
+        measure_trace(bench, report, "timeless", "ALTER TABLE timeless DROP created_at").await;
     }
 }
 
 /// Runs `pgoutbox init` for a relay that delivers `table` to a new topic, with receipts.
-async fn init(bench: &Bench, table: &str) -> (Settings, Topics) {
+async fn init_relay(bench: &Bench, table: &str) -> (Settings, Topics) {
     let table = table.to_owned();
-    let slot = new_slot();
+    let slot = unique_name();
     // The workload only supplies names for the settings, so its transaction size and end LSN are placeholders.
-    let workload =
-        Workload { size: 1, publication: table.clone(), table, slot, end: String::new() };
-    let settings = drain::settings(bench, &workload, Socket::Tcp, Target::Kafka);
+    let workload = Workload {
+        rows_per_transaction: 1,
+        publication: table.clone(),
+        table,
+        slot,
+        end_lsn: String::new(),
+    };
+    let settings = drain::relay_settings(bench, &workload, Socket::Tcp, SinkKind::Kafka);
     let (settings, topics) = drain::with_new_topic(bench, &settings, &workload.slot).await;
     let settings = settings.with("source.postgres.receipts", "on");
-    Relay::follow(&settings, "pgoutbox init");
+    Relay::run_command_line(&settings, "pgoutbox init");
     (settings, topics)
 }
 
 /// Runs a relay until it has delivered all rows that are committed so far.
-async fn deliver(settings: &Settings) {
+async fn deliver_pending_rows(settings: &Settings) {
     let mut relay = Relay::streaming(settings).await;
-    Relay::follow(settings, "pgoutbox wait --timeout 10m");
+    Relay::run_command_line(settings, "pgoutbox wait --timeout 10m");
     relay.terminate().await;
 }
 
 /// Reports how many blocks one audit round reads for a single new row, in a partitioned table whose three times
 /// `BENCH_ROWS` other rows are already audited. The reference is the table's size in blocks.
-async fn partitions(bench: &Bench, report: &mut Report) {
+async fn measure_partitioned_audit(bench: &Bench, report: &mut Report) {
     let sql = bench.database.sql();
-    let rows_per_partition = bench.rows * 3 / PARTITIONS;
+    let rows_per_partition = bench.rows * 3 / TABLE_PARTITIONS;
     // A primary key would have to include the partition key.
-    let create_table = create_table_with("audited", SNAPSHOTS).replace("PRIMARY KEY", "");
+    let create_table =
+        create_table_sql_with("audited", SEQ_AND_XID_COLUMNS).replace("PRIMARY KEY", "");
     sql.run(&(create_table + " PARTITION BY RANGE (seq)")).await;
-    for n in 0..PARTITIONS {
+    for n in 0..TABLE_PARTITIONS {
         let from = n * rows_per_partition + 1;
         let mut to = from + rows_per_partition;
         // The last partition also takes the single new row.
-        if n + 1 == PARTITIONS {
+        if n + 1 == TABLE_PARTITIONS {
             to += 1;
         }
         sql.run(&format!(
@@ -68,7 +74,7 @@ async fn partitions(bench: &Bench, report: &mut Report) {
         .await;
     }
 
-    let (settings, topics) = init(bench, "audited").await;
+    let (settings, topics) = init_relay(bench, "audited").await;
     // With the default budget for the audit's reads, its first scan would postpone the second.
     let settings = settings.with("source.postgres.audit_budget", "1000GiB");
     let sum_over_partitions = |expression: &str| {
@@ -80,19 +86,19 @@ async fn partitions(bench: &Bench, report: &mut Report) {
 
     // The first iteration audits the bulk of the table. Only the second, with one row, is reported.
     let mut blocks = 0.0;
-    for (rows, rows_per_transaction) in [(rows_per_partition * PARTITIONS, 1000), (1, 1)] {
+    for (rows, rows_per_transaction) in [(rows_per_partition * TABLE_PARTITIONS, 1000), (1, 1)] {
         let began = sql.value("SELECT now()").await.unwrap();
-        sql.run(&insert_with("audited", rows, rows_per_transaction, "to_jsonb(n)")).await;
-        deliver(&settings).await;
+        sql.run(&insert_rows_sql("audited", rows, rows_per_transaction, "to_jsonb(n)")).await;
+        deliver_pending_rows(&settings).await;
 
         // The first audit round begins a minute after the start, so it is not included in `blocks_before`.
         let mut relay = Relay::streaming(&settings).await;
         sleep(STATISTICS_DELAY).await;
-        let blocks_before = number(bench, &blocks_read_query).await;
+        let blocks_before = query_number(bench, &blocks_read_query).await;
         let finished_audits_query =
             format!("SELECT count(*) FROM pgoutbox.audit WHERE accounted_until > '{began}'");
         let waiting_since = Instant::now();
-        while number(bench, &finished_audits_query).await == 0.0 {
+        while query_number(bench, &finished_audits_query).await == 0.0 {
             assert!(
                 waiting_since.elapsed() < Duration::from_secs(900),
                 "the audit does not finish"
@@ -103,12 +109,12 @@ async fn partitions(bench: &Bench, report: &mut Report) {
         relay.terminate().await;
         // The relay's backends report their last statistics when they exit.
         sleep(Duration::from_secs(1)).await;
-        blocks = number(bench, &blocks_read_query).await - blocks_before;
+        blocks = query_number(bench, &blocks_read_query).await - blocks_before;
     }
 
-    let total = number(bench, &sum_over_partitions("pg_relation_size(relid) / 8192")).await;
-    report.figure("audit/partitions", blocks, "blocks", Some(total));
-    Relay::follow(&settings, "pgoutbox drop --force");
+    let total = query_number(bench, &sum_over_partitions("pg_relation_size(relid) / 8192")).await;
+    report.record("audit/partitions", blocks, "blocks", Some(total));
+    Relay::run_command_line(&settings, "pgoutbox drop --force");
     sql.run("DROP TABLE audited").await;
     topics.delete("bench").await;
 }
@@ -117,14 +123,15 @@ async fn partitions(bench: &Bench, report: &mut Report) {
 /// reference is the search for an unknown ID, which reads all receipts once.
 ///
 /// `drop_created_at` is the SQL that removes that column from `table`, or is empty to keep it.
-async fn trace(bench: &Bench, report: &mut Report, table: &str, drop_created_at: &str) {
+async fn measure_trace(bench: &Bench, report: &mut Report, table: &str, drop_created_at: &str) {
     let sql = bench.database.sql();
-    sql.run(&format!("{}; {drop_created_at}", create_table_with(table, SNAPSHOTS))).await;
+    sql.run(&format!("{}; {drop_created_at}", create_table_sql_with(table, SEQ_AND_XID_COLUMNS)))
+        .await;
 
     // These rows precede the relay and get no receipts, so the search for them cannot end early.
     let old_rows = 20;
     let rows_per_transaction = 1;
-    sql.run(&insert_with(table, old_rows, rows_per_transaction, "'1'")).await;
+    sql.run(&insert_rows_sql(table, old_rows, rows_per_transaction, "'1'")).await;
     let spread_over_week = if drop_created_at.is_empty() {
         ", created_at = now() - seq * interval '8 hours'"
     } else {
@@ -133,9 +140,9 @@ async fn trace(bench: &Bench, report: &mut Report, table: &str, drop_created_at:
     sql.run(&format!("UPDATE {table} SET aggregate_id = 'old'{spread_over_week}")).await;
 
     // Deliver one row, and copy its receipt to every quarter of a second of the past week.
-    let (settings, topics) = init(bench, table).await;
-    sql.run(&insert_with(table, 1, rows_per_transaction, "'1'")).await;
-    deliver(&settings).await;
+    let (settings, topics) = init_relay(bench, table).await;
+    sql.run(&insert_rows_sql(table, 1, rows_per_transaction, "'1'")).await;
+    deliver_pending_rows(&settings).await;
     sql.run(&format!(
         "INSERT INTO pgoutbox.receipts (relay, table_oid, table_name, written_at, oldest_created, newest_created, settled_from, outcomes, details, keys)
          SELECT relay, table_oid, table_name, written_at - age, oldest_created - age, newest_created - age, settled_from - age, outcomes, details, keys
@@ -146,29 +153,30 @@ async fn trace(bench: &Bench, report: &mut Report, table: &str, drop_created_at:
     sql.run("VACUUM ANALYZE pgoutbox.receipts").await;
 
     // Deliver a row that is already deleted, so that only its receipt remains.
-    sql.run(&insert_with(table, 1, rows_per_transaction, "'2'")).await;
+    sql.run(&insert_rows_sql(table, 1, rows_per_transaction, "'2'")).await;
     let deleted_id =
         sql.value(&format!("DELETE FROM {table} WHERE payload = '2' RETURNING id")).await.unwrap();
-    deliver(&settings).await;
+    deliver_pending_rows(&settings).await;
 
     // This returns the command's median duration, and checks that it reports `count` events in `state`.
     let trace_seconds = |arguments: &str, state: &str, count: usize| {
         let run = |_| {
             let began = Instant::now();
-            let answer = Relay::follow(&settings, &format!("pgoutbox trace {arguments} --json"));
+            let answer =
+                Relay::run_command_line(&settings, &format!("pgoutbox trace {arguments} --json"));
             assert_eq!(answer.matches(&format!("\"{state}\"")).count(), count, "{answer}");
             began.elapsed().as_secs_f64()
         };
         median((0..bench.runs).map(run).collect())
     };
     let full_scan_seconds = trace_seconds("00000000-0000-4000-8000-000000000000", "unknown", 1);
-    report.figure(
+    report.record(
         &format!("audit/trace/{table}/key"),
         trace_seconds("--key old", "unknown", old_rows as usize),
         "s",
         Some(full_scan_seconds),
     );
-    report.figure(
+    report.record(
         &format!("audit/trace/{table}/deleted"),
         trace_seconds(&deleted_id, "delivered", 1),
         "s",
@@ -176,6 +184,6 @@ async fn trace(bench: &Bench, report: &mut Report, table: &str, drop_created_at:
     );
 
     sql.run("TRUNCATE pgoutbox.receipts").await;
-    Relay::follow(&settings, "pgoutbox drop --force");
+    Relay::run_command_line(&settings, "pgoutbox drop --force");
     topics.delete("bench").await;
 }

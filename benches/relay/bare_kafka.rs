@@ -8,10 +8,10 @@ use rdkafka::config::ClientConfig;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 use serde_json::Value;
 
-use crate::child::published;
-use crate::seen::{WRITTEN, now};
-use crate::steady::WARM_UP;
-use crate::usage::Usage;
+use crate::child::usage_per_event;
+use crate::seen::{WRITE_TIME_FIELD, unix_micros_now};
+use crate::steady::WARM_UP_SECONDS;
+use crate::usage::CpuUsage;
 
 const KEY_COUNT: u64 = 10_000;
 
@@ -30,7 +30,7 @@ pub(crate) fn run(arguments: &[String]) -> Value {
 
     let rate: u64 = rate.parse().unwrap();
     let seconds: u64 = seconds.parse().unwrap();
-    let warm_up_events = rate * WARM_UP;
+    let warm_up_events = rate * WARM_UP_SECONDS;
     let measured_events = rate * seconds;
 
     let started_at = Instant::now();
@@ -39,12 +39,14 @@ pub(crate) fn run(arguments: &[String]) -> Value {
         let due = started_at + Duration::from_micros(number * 1_000_000 / rate);
         thread::sleep(due.saturating_duration_since(Instant::now()));
         if number == warm_up_events {
-            usage_after_warm_up = Some(Usage::of(std::process::id()));
+            usage_after_warm_up = Some(CpuUsage::of(std::process::id()));
         }
 
         // The payload is padded to about 400 bytes, and has the time from which the consumer measures the latency.
-        let payload =
-            format!("{{\"n\": {number}, {WRITTEN}{}, \"text\": \"{number:0>352}\"}}", now());
+        let payload = format!(
+            "{{\"n\": {number}, {WRITE_TIME_FIELD}{}, \"text\": \"{number:0>352}\"}}",
+            unix_micros_now()
+        );
         let key = (number % KEY_COUNT).to_string();
         producer
             .send(BaseRecord::to(topic).key(&key).payload(&payload))
@@ -53,5 +55,9 @@ pub(crate) fn run(arguments: &[String]) -> Value {
     }
 
     producer.flush(Duration::from_secs(60)).unwrap();
-    published(measured_events, started_at.elapsed().as_secs_f64(), &usage_after_warm_up.unwrap())
+    usage_per_event(
+        measured_events,
+        started_at.elapsed().as_secs_f64(),
+        &usage_after_warm_up.unwrap(),
+    )
 }

@@ -15,13 +15,13 @@ use lapin::{BasicProperties, Channel, Connection, ConnectionProperties};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use crate::rabbitmq::{KEY, WARM_UP, exchange, seconds};
-use crate::usage::Usage;
+use crate::rabbitmq::{ROUTING_KEY, WARM_UP, exchange_name, measured_seconds};
+use crate::usage::CpuUsage;
 
 /// The relay's limit on messages that wait for a publisher confirm.
-const WINDOW: usize = 1000;
+const MAX_UNCONFIRMED_MESSAGES: usize = 1000;
 /// The size of the relay's window, which is the default of `source.postgres.window.events`.
-const AHEAD: u64 = 15_000;
+const MAX_READ_AHEAD_ROWS: u64 = 15_000;
 
 /// Runs `publish URL KEYS LIMIT RATE HAS_IDS`. `KEYS` is the number of ordering keys, and `LIMIT` the maximum of
 /// unconfirmed messages for each. `RATE` is in events per second, and 0 is unlimited. If `HAS_IDS` is 1, each routing key
@@ -30,20 +30,25 @@ pub(crate) fn run(arguments: &[String]) -> Value {
     let [url, numbers @ ..] = arguments else { panic!("no URL") };
     let numbers: Vec<u64> = numbers.iter().map(|it| it.parse().unwrap()).collect();
     let [keys, limit, rate, routes_by_id] = numbers[..] else { panic!("KEYS LIMIT RATE HAS_IDS") };
-    let scheduler = Keys::new(keys, usize::try_from(limit).unwrap());
+    let scheduler = RowScheduler::new(keys, usize::try_from(limit).unwrap());
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(publish_all(url, scheduler, rate, routes_by_id == 1))
 }
 
 /// Publishes for the warm-up and the measured period. Returns JSON with the events per second, the CPU microseconds per
 /// event, and the mean milliseconds from an event's due time to its confirm.
-async fn publish_all(url: &str, mut scheduler: Keys, rate: u64, routes_by_id: bool) -> Value {
+async fn publish_all(
+    url: &str,
+    mut scheduler: RowScheduler,
+    rate: u64,
+    routes_by_id: bool,
+) -> Value {
     let connection = Connection::connect(url, ConnectionProperties::default()).await.unwrap();
     let channel = Arc::new(connection.create_channel().await.unwrap());
     channel.confirm_select(ConfirmSelectOptions::default()).await.unwrap();
 
     let started_at = Instant::now();
-    let measured_period = Duration::from_secs(seconds());
+    let measured_period = Duration::from_secs(measured_seconds());
     // At a rate of 0, every row is due from the start.
     let due = |row: u64| {
         started_at + Duration::from_micros((row * 1_000_000).checked_div(rate).unwrap_or(0))
@@ -55,18 +60,18 @@ async fn publish_all(url: &str, mut scheduler: Keys, rate: u64, routes_by_id: bo
 
     while started_at.elapsed() < WARM_UP + measured_period {
         let now = Instant::now();
-        while confirms.len() < WINDOW
+        while confirms.len() < MAX_UNCONFIRMED_MESSAGES
             && let Some(row) = scheduler.next(|row| due(row) <= now)
         {
             confirms.push(publish(Arc::clone(&channel), row, routes_by_id));
         }
-        let next_due = due(scheduler.read);
+        let next_due = due(scheduler.next_row);
         tokio::select! {
             () = tokio::time::sleep_until(next_due.into()), if next_due > now => {}
             Some(row) = confirms.next() => {
-                scheduler.confirmed(row);
+                scheduler.on_confirmed(row);
                 if started_at.elapsed() >= WARM_UP {
-                    usage_after_warm_up.get_or_insert_with(|| Usage::of(std::process::id()));
+                    usage_after_warm_up.get_or_insert_with(|| CpuUsage::of(std::process::id()));
                     events += 1.0;
                     total_latency += due(row).elapsed();
                 }
@@ -74,10 +79,10 @@ async fn publish_all(url: &str, mut scheduler: Keys, rate: u64, routes_by_id: bo
         }
     }
 
-    let used = Usage::of(std::process::id()).since(&usage_after_warm_up.unwrap());
+    let used = CpuUsage::of(std::process::id()).since(&usage_after_warm_up.unwrap());
     json!({
         "rate": events / measured_period.as_secs_f64(),
-        "cpu": used.cpu * 1e6 / events,
+        "cpu": used.cpu_seconds * 1e6 / events,
         "latency": total_latency.as_secs_f64() * 1e3 / events,
     })
 }
@@ -85,7 +90,7 @@ async fn publish_all(url: &str, mut scheduler: Keys, rate: u64, routes_by_id: bo
 /// Publishes the message that the relay would build for `row`, and returns `row` once the broker has confirmed it.
 async fn publish(channel: Arc<Channel>, row: u64, routes_by_id: bool) -> u64 {
     let id = Uuid::new_v4().to_string();
-    let key = if routes_by_id { format!("{KEY}.{id}") } else { KEY.to_owned() };
+    let key = if routes_by_id { format!("{ROUTING_KEY}.{id}") } else { ROUTING_KEY.to_owned() };
     let mut headers = FieldTable::default();
     headers.insert("id".into(), AMQPValue::LongString(id.as_str().into()));
     headers.insert("eventType".into(), AMQPValue::LongString("Happened".into()));
@@ -104,7 +109,7 @@ async fn publish(channel: Arc<Channel>, row: u64, routes_by_id: bool) -> u64 {
 
     let options = BasicPublishOptions { mandatory: true, immediate: false };
     let published = channel.basic_publish(
-        exchange(routes_by_id).into(),
+        exchange_name(routes_by_id).into(),
         key.into(),
         options,
         body.as_bytes(),
@@ -116,26 +121,26 @@ async fn publish(channel: Arc<Channel>, row: u64, routes_by_id: bool) -> u64 {
 }
 
 /// Releases rows in order, but holds a row back while its key has too many unconfirmed messages.
-struct Keys {
-    keys: u64,
-    limit: usize,
+struct RowScheduler {
+    key_count: u64,
+    max_unconfirmed_per_key: usize,
     /// The next row to generate, which is also the number of rows so far.
-    read: u64,
-    confirmed: u64,
+    next_row: u64,
+    confirmed_count: u64,
     /// For each key, the number of its released but unconfirmed rows, and the rows that wait behind them.
     lanes: Vec<(usize, VecDeque<u64>)>,
     /// The rows that are released, but not yet sent.
     ready: VecDeque<u64>,
 }
 
-impl Keys {
+impl RowScheduler {
     fn new(key_count: u64, max_unconfirmed_per_key: usize) -> Self {
         let lanes = (0..key_count).map(|_| (0, VecDeque::new())).collect();
         Self {
-            keys: key_count,
-            limit: max_unconfirmed_per_key,
-            read: 0,
-            confirmed: 0,
+            key_count,
+            max_unconfirmed_per_key,
+            next_row: 0,
+            confirmed_count: 0,
             lanes,
             ready: VecDeque::new(),
         }
@@ -143,11 +148,14 @@ impl Keys {
 
     /// Returns the next row to send, or `None` if none is due or all are held back.
     fn next(&mut self, is_due: impl Fn(u64) -> bool) -> Option<u64> {
-        while self.ready.is_empty() && is_due(self.read) && self.read < self.confirmed + AHEAD {
-            let row = self.read;
-            self.read += 1;
-            let (unconfirmed, waiting) = &mut self.lanes[(row % self.keys) as usize];
-            if *unconfirmed < self.limit {
+        while self.ready.is_empty()
+            && is_due(self.next_row)
+            && self.next_row < self.confirmed_count + MAX_READ_AHEAD_ROWS
+        {
+            let row = self.next_row;
+            self.next_row += 1;
+            let (unconfirmed, waiting) = &mut self.lanes[(row % self.key_count) as usize];
+            if *unconfirmed < self.max_unconfirmed_per_key {
                 *unconfirmed += 1;
                 self.ready.push_back(row);
             } else {
@@ -158,9 +166,9 @@ impl Keys {
     }
 
     /// Records the confirm of `row`, and releases the next waiting row of its key.
-    fn confirmed(&mut self, row: u64) {
-        self.confirmed += 1;
-        let (unconfirmed, waiting) = &mut self.lanes[(row % self.keys) as usize];
+    fn on_confirmed(&mut self, row: u64) {
+        self.confirmed_count += 1;
+        let (unconfirmed, waiting) = &mut self.lanes[(row % self.key_count) as usize];
         match waiting.pop_front() {
             Some(next) => self.ready.push_back(next),
             None => *unconfirmed -= 1,

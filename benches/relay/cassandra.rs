@@ -18,61 +18,61 @@ use serde_json::json;
 use time::OffsetDateTime;
 
 use crate::report::{Report, median};
-use crate::run::{Runs, reached};
+use crate::run::{Runs, wait_for_metric};
 use crate::support::{Keyspace, OutboxRow, Relay, Settings, Topics, kafka_brokers};
 
 const ROWS: u32 = 500_000;
 const RUNS: usize = 3;
-const DELIVERED: &str = "pgoutbox_events_delivered_total";
+const DELIVERED_METRIC: &str = "pgoutbox_events_delivered_total";
 const KEY_COUNT: u32 = 10_000;
 const TOPIC_PARTITIONS: i32 = 6;
 const REPLICATION_FACTOR: i32 = 1;
 
-pub(crate) async fn all(report: &mut Report) {
-    if report.wants_some("cassandra/backlog") {
-        backlog(report, "cassandra/backlog", &[]).await;
+pub(crate) async fn run_selected(report: &mut Report) {
+    if report.selects_any_in("cassandra/backlog") {
+        measure_backlog(report, "cassandra/backlog", &[]).await;
     }
-    if report.wants_some("cassandra/headers") {
-        backlog(
+    if report.selects_any_in("cassandra/headers") {
+        measure_backlog(
             report,
             "cassandra/headers",
             &[("type", "OrderPlaced"), ("region", "eu"), ("tenant", "17")],
         )
         .await;
     }
-    if report.wants_some("cassandra/history") {
-        history(report).await;
+    if report.selects_any_in("cassandra/history") {
+        measure_expired_history(report).await;
     }
-    if report.wants_some("cassandra/transactions") {
+    if report.selects_any_in("cassandra/transactions") {
         // Compare 2,000 rows per second with 10, to show whether lightweight transactions grow with the load.
-        let (quiet_event_rate, quiet_paxos_rate) = paxos_writes(10).await;
-        let (busy_event_rate, busy_paxos_rate) = paxos_writes(2000).await;
-        report.figure(
+        let (quiet_event_rate, quiet_paxos_rate) = measure_paxos_writes(10).await;
+        let (busy_event_rate, busy_paxos_rate) = measure_paxos_writes(2000).await;
+        report.record(
             "cassandra/transactions/events",
             busy_event_rate,
             "events/s",
             Some(quiet_event_rate),
         );
-        report.figure(
+        report.record(
             "cassandra/transactions/paxos-writes",
             busy_paxos_rate,
             "writes/s",
             Some(quiet_paxos_rate),
         );
     }
-    if report.wants_some("cassandra/empty-day") {
-        report.record_absolute("cassandra/empty-day", empty_day().await, "s");
+    if report.selects_any_in("cassandra/empty-day") {
+        report.record_absolute("cassandra/empty-day", time_empty_day().await, "s");
     }
 }
 
 /// Returns row number `n`, with an offset at `time` and a value of about 400 bytes.
-fn row(n: u32, time: OffsetDateTime) -> OutboxRow {
+fn padded_row(n: u32, time: OffsetDateTime) -> OutboxRow {
     let value = Some(format!(r#"{{"n": {n}, "text": "{n:0>380}"}}"#).into());
     OutboxRow { value, ..OutboxRow::at(n, n % KEY_COUNT, time) }
 }
 
 /// Creates a topic and initializes a new group with the production timers. The first call also creates the outbox table.
-async fn new_group(keyspace: &Keyspace) -> (Settings, Topics) {
+async fn init_new_group(keyspace: &Keyspace) -> (Settings, Topics) {
     let topics = Topics::new(&kafka_brokers(), "bench");
     topics.create("orders", TOPIC_PARTITIONS, REPLICATION_FACTOR, &[]).await;
     let defaults = [
@@ -91,11 +91,15 @@ async fn new_group(keyspace: &Keyspace) -> (Settings, Topics) {
 }
 
 /// Writes a backlog whose rows have these `headers`, and reports the relay's rate and peak memory while it delivers them.
-async fn backlog(report: &mut Report, name: &str, headers: &[(&'static str, &'static str)]) {
+async fn measure_backlog(
+    report: &mut Report,
+    name: &str,
+    headers: &[(&'static str, &'static str)],
+) {
     let keyspace = Keyspace::create().await;
     let start = OffsetDateTime::now_utc() - Duration::from_secs(600);
-    new_group(&keyspace).await;
-    let rows = || (0..ROWS).map(|n| row(n, start + Duration::from_millis(n.into())));
+    init_new_group(&keyspace).await;
+    let rows = || (0..ROWS).map(|n| padded_row(n, start + Duration::from_millis(n.into())));
     stream::iter(rows())
         .for_each_concurrent(256, async |row| {
             drop(keyspace.insert(OutboxRow { headers: headers.to_vec(), ..row }).await);
@@ -104,22 +108,25 @@ async fn backlog(report: &mut Report, name: &str, headers: &[(&'static str, &'st
     let buckets: BTreeSet<_> = rows().map(|row| (row.bucket, row.partition)).collect();
 
     let mut bare_rates = Vec::new();
-    let mut runs = Runs::none();
-    let (build, _) = new_group(&keyspace).await;
+    let mut runs = Runs::empty();
+    let (build, _) = init_new_group(&keyspace).await;
     for round in 0..=RUNS {
-        bare_rates.push(f64::from(ROWS) / bare_seconds(&keyspace, &buckets).await);
-        runs.measure(&build, async |build| drain(&keyspace, build).await).await;
+        bare_rates.push(f64::from(ROWS) / time_bare_reader(&keyspace, &buckets).await);
+        runs.measure_each_build(&build, async |build| drain(&keyspace, build).await).await;
         // The first round only warms up the servers.
         if round == 0 {
             bare_rates = Vec::new();
-            runs = Runs::none();
+            runs = Runs::empty();
         }
     }
 
-    report.note(&format!("rows/s and MiB of each run: {:.0?}, old {:.0?}", runs.new, runs.old));
+    report.note(&format!(
+        "rows/s and MiB of each run: {:.0?}, old {:.0?}",
+        runs.current_build, runs.old_build
+    ));
     // The bare reader does not send a row's headers, so it is no reference for rows that have some.
     let bare_rate = headers.is_empty().then(|| median(bare_rates));
-    report.runs(name, "rows/s", bare_rate, &runs, |[rate, _]| *rate);
+    report.record_median(name, "rows/s", bare_rate, &runs, |[rate, _]| *rate);
     report
         .record_absolute_median(&format!("{name}/memory"), "MiB", &runs, |[_, peak_mib]| *peak_mib);
 }
@@ -127,11 +134,12 @@ async fn backlog(report: &mut Report, name: &str, headers: &[(&'static str, &'st
 /// Delivers the backlog in a new group, with the executable that `build` names. Returns the rows per second and the peak
 /// memory in MiB.
 async fn drain(keyspace: &Keyspace, build: &Settings) -> [f64; 2] {
-    let (mut settings, topics) = new_group(keyspace).await;
+    let (mut settings, topics) = init_new_group(keyspace).await;
     settings.program.clone_from(&build.program);
     let mut relay = Relay::start(&settings);
-    let started_at = reached(&relay, "pgoutbox_source_connected", 1.0).await;
-    let seconds = (reached(&relay, DELIVERED, ROWS.into()).await - started_at).as_secs_f64();
+    let started_at = wait_for_metric(&relay, "pgoutbox_source_connected", 1.0).await;
+    let seconds =
+        (wait_for_metric(&relay, DELIVERED_METRIC, ROWS.into()).await - started_at).as_secs_f64();
     let memory = relay.peak_memory();
     relay.terminate().await;
     topics.delete("orders").await;
@@ -140,17 +148,17 @@ async fn drain(keyspace: &Keyspace, build: &Settings) -> [f64; 2] {
 
 /// Times several commands and the first delivery in a table full of tombstones. The group's stored offsets date from
 /// 1970, so all expired rows lie between them and the first live row.
-async fn history(report: &mut Report) {
+async fn measure_expired_history(report: &mut Report) {
     let keyspace = Keyspace::create().await;
     let start = OffsetDateTime::now_utc() - Duration::from_secs(3600);
-    let (settings, _topics) = new_group(&keyspace).await;
+    let (settings, _topics) = init_new_group(&keyspace).await;
     let settings = settings.with("source.cassandra.group", "migrated");
     let mut rows = Vec::from_iter(
         (0..ROWS).map(|n| OutboxRow::at(n, n, start + Duration::from_millis(6) * n)),
     );
     rows.sort_by_key(|row| row.partition);
     keyspace.insert_expired(&rows).await;
-    keyspace.commit("migrated", ["minTimeuuid(0)"; 4]).await;
+    keyspace.commit_offsets("migrated", ["minTimeuuid(0)"; 4]).await;
 
     let time_command = |report: &mut Report, command: &str, arguments: &[&str]| {
         let started_at = Instant::now();
@@ -170,18 +178,18 @@ async fn history(report: &mut Report) {
     let relay = Relay::start(&settings);
     report.record_absolute(
         "cassandra/history/first-row",
-        (reached(&relay, DELIVERED, 1.0).await - started_at).as_secs_f64(),
+        (wait_for_metric(&relay, DELIVERED_METRIC, 1.0).await - started_at).as_secs_f64(),
         "s",
     );
 
-    Relay::follow(&settings, "pgoutbox wait");
+    Relay::run_command_line(&settings, "pgoutbox wait");
     time_command(report, "resend", &["--all"]);
     time_command(report, "clean", &["--keep", "1m"]);
 }
 
 /// Runs the bare reader, and returns its duration in seconds. `buckets` has the name and partition of each bucket. It reads
 /// them in prefetched pages and produces the same records as the relay, but neither merges partitions nor stores offsets.
-async fn bare_seconds(keyspace: &Keyspace, buckets: &BTreeSet<(String, i32)>) -> f64 {
+async fn time_bare_reader(keyspace: &Keyspace, buckets: &BTreeSet<(String, i32)>) -> f64 {
     let topics = Topics::new(&kafka_brokers(), "bare");
     topics.create("orders", TOPIC_PARTITIONS, REPLICATION_FACTOR, &[]).await;
     let producer: ThreadedProducer<DefaultProducerContext> = ClientConfig::new()
@@ -224,9 +232,9 @@ async fn bare_seconds(keyspace: &Keyspace, buckets: &BTreeSet<(String, i32)>) ->
 
 /// Inserts `rate` rows per second for 20 s, in ten bursts per second. Returns the delivered events per second, and the
 /// node's writes to `system.paxos` per second.
-async fn paxos_writes(rate: u32) -> (f64, f64) {
+async fn measure_paxos_writes(rate: u32) -> (f64, f64) {
     let keyspace = Keyspace::create().await;
-    let (settings, _) = new_group(&keyspace).await;
+    let (settings, _) = init_new_group(&keyspace).await;
     let mut relay = Relay::streaming(&settings).await;
     let query = "SELECT count FROM system_views.local_write_latency WHERE keyspace_name = 'system' AND table_name = 'paxos'";
     let paxos_write_count = async || keyspace.rows::<(i64,)>(query).await[0].0;
@@ -236,27 +244,27 @@ async fn paxos_writes(rate: u32) -> (f64, f64) {
     let mut ticks = tokio::time::interval(Duration::from_millis(100));
     for tick in 0..200 {
         ticks.tick().await;
-        let rows =
-            stream::iter(0..rate / 10).map(|n| row(tick * rate + n, OffsetDateTime::now_utc()));
+        let rows = stream::iter(0..rate / 10)
+            .map(|n| padded_row(tick * rate + n, OffsetDateTime::now_utc()));
         rows.for_each_concurrent(64, async |row| drop(keyspace.insert(row).await)).await;
     }
 
     let written = paxos_write_count().await - before;
     let seconds = started_at.elapsed().as_secs_f64();
-    let delivered = relay.metric(DELIVERED, &[]).await.unwrap();
+    let delivered = relay.metric(DELIVERED_METRIC, &[]).await.unwrap();
     relay.terminate().await;
     (delivered / seconds, written as f64 / seconds)
 }
 
 /// Returns the seconds from connecting until two rows are delivered that have a day of empty buckets between them.
-async fn empty_day() -> f64 {
+async fn time_empty_day() -> f64 {
     let keyspace = Keyspace::create().await;
-    new_group(&keyspace).await;
+    init_new_group(&keyspace).await;
     // Rows 1 and 2 both have key 0, and are a day and a second old.
     keyspace.insert(OutboxRow::aged(1, 0, 86_400)).await;
     keyspace.insert(OutboxRow::aged(2, 0, 1)).await;
-    let (settings, _) = new_group(&keyspace).await;
+    let (settings, _) = init_new_group(&keyspace).await;
     let relay = Relay::start(&settings);
-    let started_at = reached(&relay, "pgoutbox_source_connected", 1.0).await;
-    (reached(&relay, DELIVERED, 2.0).await - started_at).as_secs_f64()
+    let started_at = wait_for_metric(&relay, "pgoutbox_source_connected", 1.0).await;
+    (wait_for_metric(&relay, DELIVERED_METRIC, 2.0).await - started_at).as_secs_f64()
 }

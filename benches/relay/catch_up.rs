@@ -16,13 +16,13 @@ use tokio::time::interval;
 
 use crate::common::port::free_port;
 use crate::common::proxy::Proxy;
-use crate::delay::Delay;
-use crate::load::variable;
+use crate::delay::LatencyProxy;
+use crate::load::env_number;
 use crate::report::Report;
-use crate::run::{old_build, reached};
+use crate::run::{old_build, wait_for_metric};
 use crate::support::{
-    KafkaListener, KafkaOptions, OutageScene, OutageSink, PrivateKafka, QueueKind, Rabbit, Relay,
-    Server, Settings, Topics, wait_while_moving,
+    KafkaListener, KafkaOptions, OutageFixture, OutageSink, PrivateKafka, QueueKind, Rabbit, Relay,
+    Server, Settings, Topics, wait_while_progressing,
 };
 
 const DELIVERED_METRIC: &str = "pgoutbox_events_delivered_total";
@@ -73,10 +73,10 @@ struct FinishedRun {
 struct SinkLink {
     proxy: Proxy,
     /// The second proxy, which adds the latency. It accepts connections until it is dropped.
-    _delay: Delay,
+    _delay: LatencyProxy,
 }
 
-pub(crate) async fn all(report: &mut Report) {
+pub(crate) async fn run_selected(report: &mut Report) {
     for kind in [SinkKind::Kafka, SinkKind::RabbitMq, SinkKind::Webhook] {
         Box::pin(report_sink(report, kind)).await;
     }
@@ -85,7 +85,7 @@ pub(crate) async fn all(report: &mut Report) {
 /// Measures and reports the selected numbers of keys for one kind of sink.
 async fn report_sink(report: &mut Report, kind: SinkKind) {
     let mut key_counts = KEY_COUNTS.to_vec();
-    key_counts.retain(|keys| report.wants(&kind.figure_name(*keys)));
+    key_counts.retain(|keys| report.selects(&kind.result_name(*keys)));
     if key_counts.is_empty() {
         return;
     }
@@ -99,8 +99,8 @@ async fn report_sink(report: &mut Report, kind: SinkKind) {
         let wal = Box::pin(run(parked.sink, workload, BacklogLocation::Wal, this_build)).await;
         sink = wal.sink;
 
-        let name = kind.figure_name(keys);
-        report.figure(&name, parked.events_per_second, "events/s", Some(wal.events_per_second));
+        let name = kind.result_name(keys);
+        report.record(&name, parked.events_per_second, "events/s", Some(wal.events_per_second));
         report.note(&format!(
             "{name}: a backlog of {} events; {} duplicates when parked, {} from the WAL",
             workload.backlog_events, parked.duplicates, wal.duplicates
@@ -110,7 +110,7 @@ async fn report_sink(report: &mut Report, kind: SinkKind) {
             let old = Box::pin(run(sink, workload, BacklogLocation::Parked, Some(program))).await;
             sink = old.sink;
             let name = format!("{name}/beside-old");
-            report.figure(&name, parked.events_per_second, "events/s", Some(old.events_per_second));
+            report.record(&name, parked.events_per_second, "events/s", Some(old.events_per_second));
         }
     }
 }
@@ -129,7 +129,7 @@ async fn run(
         BacklogLocation::Wal => "off",
     };
     let source = json!({"wal_budget": wal_budget});
-    let fixture = Box::pin(OutageScene::new(Server::Newest, sink, source)).await;
+    let fixture = Box::pin(OutageFixture::new(Server::Newest, sink, source)).await;
     let mut link = SinkLink::start(&fixture.sink).await;
 
     // Only a build with the feature `sabotage` shortens its waits. Any other build waits 30 s before it parks.
@@ -178,7 +178,7 @@ async fn use_empty_destination(sink: &mut OutageSink) {
     }
 }
 
-async fn write_backlog(fixture: &OutageScene, workload: Workload, location: BacklogLocation) {
+async fn write_backlog(fixture: &OutageFixture, workload: Workload, location: BacklogLocation) {
     // The reference run gets no unrelated WAL, because decoding it would lower the rate that the catch-up is compared with.
     let unrelated_wal_bytes = match location {
         BacklogLocation::Parked => UNRELATED_WAL_BYTES_PER_TRANSACTION,
@@ -191,9 +191,9 @@ async fn write_backlog(fixture: &OutageScene, workload: Workload, location: Back
 }
 
 /// Waits until the whole backlog is parked and the slot has advanced past it. Panics if parking stops short of that.
-async fn wait_until_parked(fixture: &OutageScene, relay: &Relay, workload: Workload) {
-    wait_while_moving("the whole backlog to be parked", async || {
-        let parked_events = fixture.parked().await;
+async fn wait_until_parked(fixture: &OutageFixture, relay: &Relay, workload: Workload) {
+    wait_while_progressing("the whole backlog to be parked", async || {
+        let parked_events = fixture.parked_count().await;
         if parked_events == workload.backlog_events {
             return Ok(());
         }
@@ -214,8 +214,8 @@ async fn wait_until_parked(fixture: &OutageScene, relay: &Relay, workload: Workl
     fixture.database.wait_confirmed(wal_end).await;
 }
 
-async fn assert_nothing_is_parked(fixture: &OutageScene) {
-    assert_eq!(fixture.parked().await, 0, "events were parked despite `wal_budget: off`");
+async fn assert_nothing_is_parked(fixture: &OutageFixture) {
+    assert_eq!(fixture.parked_count().await, 0, "events were parked despite `wal_budget: off`");
 }
 
 /// Returns the events per second from the first delivery until the relay has caught up.
@@ -223,31 +223,35 @@ async fn assert_nothing_is_parked(fixture: &OutageScene) {
 /// The relay's metric does not tell the backlog from live events. So the live traffic stops once as many events are delivered as
 /// the backlog has, and the time runs until all events of both kinds are delivered. The rate counts both kinds.
 async fn measure_delivery(
-    fixture: &OutageScene,
+    fixture: &OutageFixture,
     relay: &Relay,
     workload: Workload,
     location: BacklogLocation,
 ) -> f64 {
     // The clock and the live traffic start at the first delivery, so that the reconnect backoff affects neither.
-    reached(relay, DELIVERED_METRIC, 1.0).await;
+    wait_for_metric(relay, DELIVERED_METRIC, 1.0).await;
     let delivered_before_start = relay.counter(DELIVERED_METRIC, &[]).await;
     let started_at = Instant::now();
 
     tokio::select! {
-        _ = reached(relay, DELIVERED_METRIC, workload.backlog_events as f64) => {}
+        _ = wait_for_metric(relay, DELIVERED_METRIC, workload.backlog_events as f64) => {}
         () = write_live_traffic(fixture, workload, location) => {}
     }
     // The sequence `number` numbers the events. This query shares the writer's connection, so its result includes a write
     // that was still running.
-    let written_events = fixture.number("SELECT last_value FROM number").await;
-    let finished_at = reached(relay, DELIVERED_METRIC, written_events as f64).await;
+    let written_events = fixture.query_number("SELECT last_value FROM number").await;
+    let finished_at = wait_for_metric(relay, DELIVERED_METRIC, written_events as f64).await;
 
     let timed_events = written_events as f64 - delivered_before_start;
     timed_events / (finished_at - started_at).as_secs_f64()
 }
 
 /// Writes events for the backlog's keys until it is cancelled. In a reference run, it also keeps checking that nothing is parked.
-async fn write_live_traffic(fixture: &OutageScene, workload: Workload, location: BacklogLocation) {
+async fn write_live_traffic(
+    fixture: &OutageFixture,
+    workload: Workload,
+    location: BacklogLocation,
+) {
     let mut ticks = interval(Duration::from_secs(1) / LIVE_TRANSACTIONS_PER_SECOND);
     loop {
         ticks.tick().await;
@@ -262,7 +266,7 @@ async fn write_live_traffic(fixture: &OutageScene, workload: Workload, location:
 }
 
 impl SinkKind {
-    fn figure_name(self, keys: u64) -> String {
+    fn result_name(self, keys: u64) -> String {
         let sink = match self {
             Self::Kafka => "kafka",
             Self::RabbitMq => "rabbitmq",
@@ -298,7 +302,7 @@ impl Workload {
             // A webhook has at most 32 requests in flight, which allows 1,600 events/s.
             (SinkKind::Webhook, _) => 12_000,
         };
-        let bench_rows = variable("BENCH_ROWS", FULL_SIZE_BENCH_ROWS).min(FULL_SIZE_BENCH_ROWS);
+        let bench_rows = env_number("BENCH_ROWS", FULL_SIZE_BENCH_ROWS).min(FULL_SIZE_BENCH_ROWS);
         let scaled_events = full_backlog_events * bench_rows / FULL_SIZE_BENCH_ROWS;
         let backlog_events = scaled_events.max(1).next_multiple_of(BACKLOG_EVENTS_PER_TRANSACTION);
 
@@ -311,7 +315,7 @@ impl SinkLink {
     async fn start(sink: &OutageSink) -> Self {
         let sink_port = match sink {
             // This listener advertises another port than the one on which it listens.
-            OutageSink::Kafka(_, kafka) => port_of(&kafka.brokers_of(KafkaListener::Elsewhere)),
+            OutageSink::Kafka(_, kafka) => port_of(&kafka.brokers_of(KafkaListener::Misadvertised)),
             OutageSink::Rabbit(broker) => {
                 let (virtual_host, _) = &**broker;
                 virtual_host.node().port
@@ -321,17 +325,17 @@ impl SinkLink {
         };
         // A Kafka client connects to the address that the broker advertises, so the proxy must listen there.
         let proxy_port = match sink {
-            OutageSink::Kafka(_, kafka) => port_of(&kafka.elsewhere()),
+            OutageSink::Kafka(_, kafka) => port_of(&kafka.misadvertised_address()),
             _ => free_port(),
         };
 
-        let delay = Delay::start(sink_port, ROUND_TRIP).await;
+        let delay = LatencyProxy::start(sink_port, ROUND_TRIP).await;
         let proxy = Proxy::start_at(proxy_port, delay.port).await;
         Self { proxy, _delay: delay }
     }
 
     /// Returns the fixture's settings, changed so that the relay reaches its sink through this link.
-    fn relay_settings(&self, fixture: &OutageScene) -> Settings {
+    fn relay_settings(&self, fixture: &OutageFixture) -> Settings {
         let settings = fixture.settings.clone();
         let port = self.proxy.port();
         match &fixture.sink {

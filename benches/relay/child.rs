@@ -8,13 +8,13 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::usage::Usage;
+use crate::usage::CpuUsage;
 use crate::{bare_kafka, bare_rabbitmq, compare, consumer, receiver, usual_loop};
 
 /// The parent's handle to a running child.
-pub(crate) struct Client(Child);
+pub(crate) struct ChildProcess(Child);
 
-impl Client {
+impl ChildProcess {
     pub(crate) fn start(subcommand: &str, arguments: &[&str]) -> Self {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.arg(subcommand).args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -32,11 +32,11 @@ impl Client {
 
     /// Makes a consumer begin a new phase, which is a period for which it reports separate latency statistics.
     pub(crate) fn begin_phase(&mut self) {
-        self.say("begin");
+        self.send_line("begin");
     }
 
     /// Writes `line` to the child's standard input.
-    pub(crate) fn say(&mut self, line: &str) {
+    pub(crate) fn send_line(&mut self, line: &str) {
         writeln!(self.0.stdin.as_mut().unwrap(), "{line}").unwrap();
     }
 
@@ -70,9 +70,9 @@ pub(crate) fn run(subcommand: &str, arguments: &[String]) -> Option<()> {
 
 /// Builds the result of a producer that has sent `count` events and run for `seconds`. It has this process's CPU
 /// microseconds and context switches per event, since the sample `before`.
-pub(crate) fn published(count: u64, seconds: f64, before: &Usage) -> Value {
-    let used = Usage::of(std::process::id()).since(before);
-    let cpu = used.cpu * 1e6 / count as f64;
-    let switches = used.switches / count as f64;
+pub(crate) fn usage_per_event(count: u64, seconds: f64, before: &CpuUsage) -> Value {
+    let used = CpuUsage::of(std::process::id()).since(before);
+    let cpu = used.cpu_seconds * 1e6 / count as f64;
+    let switches = used.context_switches / count as f64;
     json!({"seconds": seconds, "cpu": cpu, "switches": switches})
 }

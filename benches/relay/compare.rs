@@ -31,17 +31,17 @@ mod plot;
 use std::fs;
 
 use self::results::Results;
-use self::stage::Stage;
+use self::stage::Fixture;
 use crate::report::Report;
 
-pub(crate) async fn all(report: &mut Report) {
-    let fixture = Stage::start().await;
+pub(crate) async fn run_selected(report: &mut Report) {
+    let fixture = Fixture::start().await;
     let mut results = Results::default();
-    backlog::all(&fixture, report, &mut results).await;
-    crash::all(&fixture, report, &mut results).await;
-    bulk::all(&fixture, report, &mut results).await;
+    backlog::run_selected(&fixture, report, &mut results).await;
+    crash::run_selected(&fixture, report, &mut results).await;
+    bulk::run_selected(&fixture, report, &mut results).await;
     // These scenarios run last, because they leave three more brokers running.
-    steady::all(&fixture, report, &mut results).await;
+    steady::run_selected(&fixture, report, &mut results).await;
 
     let tables = format!("{}\n{}", fixture.describe(), results.tables());
     println!("{tables}");

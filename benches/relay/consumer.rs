@@ -8,7 +8,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::{Message, Offset, TopicPartitionList};
 use serde_json::Value;
 
-use crate::seen::Seen;
+use crate::seen::ConsumerStatistics;
 
 /// Runs `consume BROKERS TOPIC,... PARTITIONS FROM`. `PARTITIONS` is each topic's partition count, and `FROM` is `end` or
 /// `beginning`. Returns the statistics as JSON once standard input is closed and no more records arrive.
@@ -32,11 +32,11 @@ pub(crate) fn run(arguments: &[String]) -> Value {
     assignment.set_all_offsets(from).unwrap();
     consumer.assign(&assignment).unwrap();
 
-    let mut statistics = Seen::listen();
+    let mut statistics = ConsumerStatistics::start();
     loop {
         match consumer.poll(Duration::from_millis(100)) {
-            Some(record) => statistics.take(record.unwrap().payload().unwrap_or_default()),
-            None if statistics.is_over() => return statistics.finish(),
+            Some(record) => statistics.record_event(record.unwrap().payload().unwrap_or_default()),
+            None if statistics.is_done_after_empty_poll() => return statistics.finish(),
             None => {}
         }
     }

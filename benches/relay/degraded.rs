@@ -23,56 +23,57 @@ use crate::support::{
 
 /// The kinds of hanging destination, each with its sink's default timeout in seconds. `path` is one URL path of the
 /// healthy webhook, and the others are separate sinks.
-const HANGING: [(&str, f64); 5] =
+const HANGING_CASES: [(&str, f64); 5] =
     [("kafka", 18.0), ("rabbitmq", 30.0), ("nats", 5.0), ("http", 15.0), ("path", 15.0)];
 /// The number of events for the hanging destination, which is more than the default window holds.
-const BACKLOG: usize = 16_000;
+const BACKLOG_EVENTS: usize = 16_000;
 /// How long healthy events are timed. It exceeds the time between two probes of an open circuit breaker.
-const OBSERVATION: Duration = Duration::from_secs(60);
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(60);
 
 const RATE_LIMITED_EVENTS: usize = 1000;
 
 /// An outbox, the healthy webhook, and the settings of an initialized relay between them.
 struct Deployment {
     database: Database,
-    healthy: WebhookServer,
+    healthy_webhook: WebhookServer,
     settings: Settings,
 }
 
 /// Runs the selected scenarios concurrently, because they mostly wait.
-pub(crate) async fn all(report: &mut Report) {
-    if !report.wants_some("degraded") {
+pub(crate) async fn run_selected(report: &mut Report) {
+    if !report.selects_any_in("degraded") {
         return;
     }
 
     // Each scenario has its own thread, because running a `pgoutbox` command blocks.
-    let spawn = |(kind, _)| spawn_blocking(move || Handle::current().block_on(hanging(kind)));
+    let spawn =
+        |(kind, _)| spawn_blocking(move || Handle::current().block_on(measure_hanging(kind)));
     let wanted = Vec::from_iter(
-        HANGING.into_iter().filter(|(kind, _)| report.wants(&format!("degraded/{kind}"))),
+        HANGING_CASES.into_iter().filter(|(kind, _)| report.selects(&format!("degraded/{kind}"))),
     );
     let scenarios = try_join_all(wanted.iter().copied().map(spawn));
-    let (requests, seconds) = rate_limit().await;
+    let (requests, seconds) = measure_rate_limited().await;
     let delays = scenarios.await.unwrap();
 
     for ((kind, timeout), [first, p99, worst]) in wanted.into_iter().zip(delays) {
         // The target for the first delay is the sink's timeout plus 10 s.
-        report.figure(&format!("degraded/{kind}/first"), first, "s", Some(timeout + 10.0));
+        report.record(&format!("degraded/{kind}/first"), first, "s", Some(timeout + 10.0));
         report.record_absolute(&format!("degraded/{kind}/p99"), p99 * 1000.0, "ms");
         report.record_absolute(&format!("degraded/{kind}/worst"), worst * 1000.0, "ms");
     }
     // Ideally, each event takes one request, and all take 50 s at the limit of 20 requests per second.
-    report.figure(
+    report.record(
         "degraded/limited/requests",
         requests,
         "requests",
         Some(RATE_LIMITED_EVENTS as f64),
     );
-    report.figure("degraded/limited/time", seconds, "s", Some(50.0));
+    report.record("degraded/limited/time", seconds, "s", Some(50.0));
 }
 
 /// Makes a destination of this `kind` hang, and overfills the window with its events. Returns three delays of healthy
 /// events, in seconds: the initial one behind that backlog, and the p99 and maximum of the later ones.
-async fn hanging(kind: &str) -> [f64; 3] {
+async fn measure_hanging(kind: &str) -> [f64; 3] {
     let mut deployment = Deployment::new().await;
     let port_of = |url: &str| {
         let port_and_path = url.rsplit(':').next().unwrap();
@@ -109,7 +110,7 @@ async fn hanging(kind: &str) -> [f64; 3] {
         _ => {
             other_webhook = WebhookServer::start("").await;
             let proxy = Proxy::start(other_webhook.nginx.port).await;
-            let sink = webhook(proxy.port());
+            let sink = webhook_sink_config(proxy.port());
             (proxy, sink, json!({"path": "/ill"}))
         }
     };
@@ -128,17 +129,17 @@ async fn hanging(kind: &str) -> [f64; 3] {
     deployment.database.wait_confirmed(deployment.database.wal_end().await).await;
     proxy.freeze();
     deployment
-        .healthy
+        .healthy_webhook
         .respond_with(|request| if request.destination == "/ill" { HANG } else { 204 });
-    deployment.insert("ill", BACKLOG).await;
+    deployment.insert("ill", BACKLOG_EVENTS).await;
 
     // Time two events of one key, because the relay's lookahead can send the first past the full window, but not the second.
-    let first = deployment.deliver(1).await + deployment.deliver(1).await;
+    let first = deployment.time_healthy_events(1).await + deployment.time_healthy_events(1).await;
     let began = Instant::now();
     let mut delays = Vec::new();
-    while began.elapsed() < OBSERVATION {
+    while began.elapsed() < OBSERVATION_PERIOD {
         deployment.insert("ill", 10).await;
-        delays.push(deployment.deliver(1).await);
+        delays.push(deployment.time_healthy_events(1).await);
         sleep(Duration::from_millis(100)).await;
     }
     delays.sort_by(f64::total_cmp);
@@ -146,15 +147,15 @@ async fn hanging(kind: &str) -> [f64; 3] {
 }
 
 /// Delivers events to a webhook that allows 20 requests per second. Returns the number of requests and the seconds taken.
-async fn rate_limit() -> (f64, f64) {
+async fn measure_rate_limited() -> (f64, f64) {
     let deployment = Deployment::new().await;
-    deployment.healthy.limit_rate(20);
+    deployment.healthy_webhook.limit_rate(20);
     let _relay = Relay::streaming(&deployment.settings).await;
-    let seconds = deployment.deliver(RATE_LIMITED_EVENTS).await;
-    (deployment.healthy.requests() as f64, seconds)
+    let seconds = deployment.time_healthy_events(RATE_LIMITED_EVENTS).await;
+    (deployment.healthy_webhook.requests() as f64, seconds)
 }
 
-fn webhook(port: u16) -> Value {
+fn webhook_sink_config(port: u16) -> Value {
     json!({"http": {"url": format!("http://127.0.0.1:{port}"), "signing_secrets": SIGNING_SECRET}})
 }
 
@@ -164,10 +165,10 @@ impl Deployment {
         database.create_outbox().await;
         let healthy = WebhookServer::start("").await;
         let settings = Settings::stdout(&database)
-            .with("sinks.out", webhook(healthy.nginx.port))
+            .with("sinks.out", webhook_sink_config(healthy.nginx.port))
             .with("routes", json!([{}]));
         Relay::init(&settings, &database.admin_url());
-        Self { database, healthy, settings }
+        Self { database, healthy_webhook: healthy, settings }
     }
 
     /// Commits `count` events. Single events all have the same key, and those of a larger transaction have one each.
@@ -181,16 +182,16 @@ impl Deployment {
     }
 
     /// Commits `count` events for the healthy webhook, and returns the seconds until all have arrived.
-    async fn deliver(&self, count: usize) -> f64 {
+    async fn time_healthy_events(&self, count: usize) -> f64 {
         // `read(n)` returns the accepted requests after the first `n`.
-        let mut received = self.healthy.read(0).len();
+        let mut received = self.healthy_webhook.read(0).len();
         let began = Instant::now();
         let wanted = received + count;
         self.insert("order", count).await;
         while received < wanted {
             assert!(began.elapsed() < Duration::from_secs(180), "healthy events are stuck");
             sleep(Duration::from_millis(5)).await;
-            received += self.healthy.read(received).len();
+            received += self.healthy_webhook.read(received).len();
         }
         began.elapsed().as_secs_f64()
     }

@@ -11,13 +11,13 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 /// A running proxy, which accepts connections until it is dropped.
-pub(crate) struct Delay {
+pub(crate) struct LatencyProxy {
     /// The port on which the proxy listens.
     pub(crate) port: u16,
     acceptor: JoinHandle<()>,
 }
 
-impl Delay {
+impl LatencyProxy {
     /// Starts a proxy from a free local port to `127.0.0.1:target`.
     pub(crate) async fn start(target: u16, round_trip: Duration) -> Self {
         let on_loopback = |port| SocketAddr::from(([127, 0, 0, 1], port));
@@ -40,22 +40,26 @@ impl Delay {
                         stream.set_nodelay(true).unwrap();
                         stream.into_split()
                     });
-                tokio::spawn(forward(from_client, to_server, round_trip / 2));
-                tokio::spawn(forward(from_server, to_client, round_trip / 2));
+                tokio::spawn(forward_with_delay(from_client, to_server, round_trip / 2));
+                tokio::spawn(forward_with_delay(from_server, to_client, round_trip / 2));
             }
         });
         Self { port, acceptor }
     }
 }
 
-impl Drop for Delay {
+impl Drop for LatencyProxy {
     fn drop(&mut self) {
         self.acceptor.abort();
     }
 }
 
 /// Copies bytes from `from` to `to`, each after `delay`. It keeps reading while earlier bytes wait, so that delays overlap.
-pub(crate) async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) {
+pub(crate) async fn forward_with_delay(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    delay: Duration,
+) {
     let (sender, mut waiting) = mpsc::unbounded_channel();
     let read = async move {
         let mut buffer = vec![0; 64 * 1024];

@@ -7,23 +7,24 @@ use std::time::Duration;
 use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
 use serde_json::json;
 
-use crate::child::Client;
+use crate::child::ChildProcess;
 use crate::compare::link::{self, Link};
 use crate::load::{
-    Bench, PAYLOAD, SNAPSHOTS, create_table, create_table_with, insert_with, variable,
+    Bench, PAYLOAD_SQL, SEQ_AND_XID_COLUMNS, create_table_sql, create_table_sql_with, env_number,
+    insert_rows_sql,
 };
 use crate::report::{Report, median};
-use crate::run::{Runs, drop_slot, new_slot, reached};
-use crate::steady::{last_phase, number, write_to_topics};
+use crate::run::{Runs, drop_slot, unique_name, wait_for_metric};
+use crate::steady::{json_number, last_phase, write_to_topics};
 use crate::support::{KafkaListener, Relay, Settings, Topics, wait_until};
 
-const DELIVERED: &str = "pgoutbox_events_delivered_total";
-const DISTANT: Link = Link::from_millis(20, 0);
+const DELIVERED_METRIC: &str = "pgoutbox_events_delivered_total";
+const DISTANT: Link = Link::from_round_trip_and_replication_ms(20, 0);
 /// Imitates a broker that writes to object storage: each request is slow, but several are served concurrently.
 const SLOW_WRITES: Link = Link::with_concurrent_writes(Duration::from_millis(500));
 const ACTIVE_TOPICS: usize = 10;
 /// The memory limit in the project's Helm chart, which is the reference for the relay's peak memory.
-const MEMORY_LIMIT_OF_CHART_MIB: f64 = 128.0;
+const HELM_MEMORY_LIMIT_MIB: f64 = 128.0;
 
 /// A steady load, of one event per transaction.
 #[derive(Clone, Copy)]
@@ -48,25 +49,25 @@ struct TrafficResult {
     peak_mib: f64,
 }
 
-pub(crate) async fn all(bench: &Bench, report: &mut Report) {
-    if !report.wants_some("distant/") {
+pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
+    if !report.selects_any_in("distant/") {
         return;
     }
 
     // One of the broker's listeners advertises another port than its own, and the proxy listens on that port.
     let port = |address: String| -> u16 { address.rsplit_once(':').unwrap().1.parse().unwrap() };
-    let broker_port = port(bench.kafka.brokers_of(KafkaListener::Elsewhere));
-    let link = link::start(port(bench.kafka.elsewhere()), broker_port).await;
+    let broker_port = port(bench.kafka.brokers_of(KafkaListener::Misadvertised));
+    let link = link::start(port(bench.kafka.misadvertised_address()), broker_port).await;
 
-    if report.wants_some("distant/old-rows") {
+    if report.selects_any_in("distant/old-rows") {
         link.send_replace(DISTANT);
         old_rows(bench, report).await;
     }
-    if report.wants_some("distant/slow-writes") {
+    if report.selects_any_in("distant/slow-writes") {
         link.send_replace(SLOW_WRITES);
         slow_writes(bench, report).await;
     }
-    if report.wants_some("distant/idle-topics") {
+    if report.selects_any_in("distant/idle-topics") {
         link.send_replace(DISTANT);
         idle_topics(bench, report).await;
     }
@@ -77,11 +78,11 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
 async fn old_rows(bench: &Bench, report: &mut Report) {
     let table = "old_rows";
     let sql = bench.database.sql();
-    sql.run(&create_table_with(table, SNAPSHOTS)).await;
+    sql.run(&create_table_sql_with(table, SEQ_AND_XID_COLUMNS)).await;
     sql.run(&format!("ALTER TABLE {table} ALTER created_at SET DEFAULT now() - interval '3 days'"))
         .await;
     let rows_per_transaction = 1000;
-    sql.run(&insert_with(table, bench.rows, rows_per_transaction, PAYLOAD)).await;
+    sql.run(&insert_rows_sql(table, bench.rows, rows_per_transaction, PAYLOAD_SQL)).await;
     // Otherwise the first run would set the hint bits.
     sql.run(&format!("VACUUM ANALYZE {table}")).await;
     let settings = settings_for(bench, table);
@@ -89,12 +90,12 @@ async fn old_rows(bench: &Bench, report: &mut Report) {
     for partitions in [6, 60] {
         let name = format!("distant/old-rows/{partitions}");
         // The slash lets `BENCH_ONLY` select `6/` without also selecting `60`.
-        if !report.wants(&format!("{name}/")) {
+        if !report.selects(&format!("{name}/")) {
             continue;
         }
-        let mut runs: Runs<f64> = Runs::none();
+        let mut runs: Runs<f64> = Runs::empty();
         for _ in 0..bench.runs {
-            runs.measure(&settings, async |settings| {
+            runs.measure_each_build(&settings, async |settings| {
                 backfill_rate(bench, settings, partitions).await
             })
             .await;
@@ -107,13 +108,13 @@ async fn old_rows(bench: &Bench, report: &mut Report) {
 async fn backfill_rate(bench: &Bench, settings: &Settings, partitions: i32) -> f64 {
     let topic_count = 1;
     let topics = create_topics(bench, topic_count, partitions).await;
-    let slot = new_slot();
+    let slot = unique_name();
     let settings = initialize(bench, settings, &topics, &slot, "send");
     let rows = bench.rows as f64;
 
     let mut relay = Relay::start(&settings);
-    let began = reached(&relay, "pgoutbox_source_connected", 1.0).await;
-    let ended = reached(&relay, DELIVERED, rows).await;
+    let began = wait_for_metric(&relay, "pgoutbox_source_connected", 1.0).await;
+    let ended = wait_for_metric(&relay, DELIVERED_METRIC, rows).await;
 
     relay.terminate().await;
     drop_slot(bench, &slot).await;
@@ -129,7 +130,7 @@ async fn slow_writes(bench: &Bench, report: &mut Report) {
         partitions: 128,
         events_per_second: 100,
         warm_up_seconds: 120,
-        measured_seconds: variable("BENCH_SECONDS", 30),
+        measured_seconds: env_number("BENCH_SECONDS", 30),
     };
     let runs = measure_traffic(bench, "slow_writes", traffic).await;
     let reference_p99 = None;
@@ -142,17 +143,17 @@ async fn idle_topics(bench: &Bench, report: &mut Report) {
         topics: ACTIVE_TOPICS,
         active_topics: ACTIVE_TOPICS,
         partitions: 6,
-        events_per_second: variable("BENCH_RATE", 1000),
+        events_per_second: env_number("BENCH_RATE", 1000),
         warm_up_seconds: 20,
         // A minute covers one round of the sink's periodic lookups of topic metadata.
-        measured_seconds: variable("BENCH_SECONDS", 60),
+        measured_seconds: env_number("BENCH_SECONDS", 60),
     };
     let runs = measure_traffic(bench, "few_topics", few).await;
     report_traffic(report, "distant/idle-topics/10", &runs, None);
-    let reference = median(runs.new.iter().map(|run| run.p99_ms).collect());
+    let reference = median(runs.current_build.iter().map(|run| run.p99_ms).collect());
 
     // The sink must first notice that the other topics are idle.
-    let warm_up_seconds = variable("BENCH_IDLE_SECONDS", 70) + few.warm_up_seconds;
+    let warm_up_seconds = env_number("BENCH_IDLE_SECONDS", 70) + few.warm_up_seconds;
     let many = Traffic { topics: 1000, warm_up_seconds, ..few };
     let runs = measure_traffic(bench, "many_topics", many).await;
     report_traffic(report, "distant/idle-topics/1000", &runs, Some(reference));
@@ -164,26 +165,26 @@ fn report_traffic(
     runs: &Runs<TrafficResult>,
     reference_p99: Option<f64>,
 ) {
-    report.runs(&format!("{name}/p99"), "ms", reference_p99, runs, |run| run.p99_ms);
+    report.record_median(&format!("{name}/p99"), "ms", reference_p99, runs, |run| run.p99_ms);
     report.record_absolute_median(&format!("{name}/backlog"), "events", runs, |run| run.backlog);
     report.record_absolute_median(&format!("{name}/producers"), "producers", runs, |run| {
         run.producers
     });
-    let limit = Some(MEMORY_LIMIT_OF_CHART_MIB);
-    report.runs(&format!("{name}/peak"), "MiB", limit, runs, |run| run.peak_mib);
+    let limit = Some(HELM_MEMORY_LIMIT_MIB);
+    report.record_median(&format!("{name}/peak"), "MiB", limit, runs, |run| run.peak_mib);
 }
 
 /// Creates `table` and the topics, and runs `traffic` as often as `BENCH_RUNS` says.
 async fn measure_traffic(bench: &Bench, table: &str, traffic: Traffic) -> Runs<TrafficResult> {
-    bench.database.sql().run(&create_table(table)).await;
+    bench.database.sql().run(&create_table_sql(table)).await;
     let settings = settings_for(bench, table);
     let topics = create_topics(bench, traffic.active_topics, traffic.partitions).await;
     // An idle topic has one partition, because thousands of logs would overload the single broker.
     add_topics(&topics, traffic.active_topics..traffic.topics, 1).await;
 
-    let mut runs = Runs::none();
+    let mut runs = Runs::empty();
     for _ in 0..bench.runs {
-        runs.measure(&settings, async |settings| {
+        runs.measure_each_build(&settings, async |settings| {
             run_traffic(bench, settings, table, &topics, traffic).await
         })
         .await;
@@ -199,22 +200,22 @@ async fn run_traffic(
     topics: &Topics,
     traffic: Traffic,
 ) -> TrafficResult {
-    let slot = new_slot();
+    let slot = unique_name();
     let settings = initialize(bench, settings, topics, &slot, "skip");
     let active = topic_names(topics, 0..traffic.active_topics).join(",");
     let partitions = traffic.partitions.to_string();
     let mut consumer =
-        Client::start("consume", &[&bench.kafka.brokers(), &active, &partitions, "end"]);
+        ChildProcess::start("consume", &[&bench.kafka.brokers(), &active, &partitions, "end"]);
     let mut relay = Relay::streaming(&settings).await;
 
     let mut written = traffic.topics as u64;
     let one_event_per_topic = format!(
         "INSERT INTO {table} (id, aggregate_type, aggregate_id, event_type, payload)
-         SELECT gen_random_uuid(), concat('bench', nullif(n, 0)), n::text, 'Happened', {PAYLOAD}
+         SELECT gen_random_uuid(), concat('bench', nullif(n, 0)), n::text, 'Happened', {PAYLOAD_SQL}
          FROM generate_series(0, {written} - 1) AS n"
     );
     bench.database.sql().run(&one_event_per_topic).await;
-    reached(&relay, DELIVERED, written as f64).await;
+    wait_for_metric(&relay, DELIVERED_METRIC, written as f64).await;
 
     let write = |seconds| {
         let events_per_transaction = 1;
@@ -230,21 +231,21 @@ async fn run_traffic(
     written += write(traffic.warm_up_seconds).await;
     consumer.begin_phase();
     written += write(traffic.measured_seconds).await;
-    let backlog = written as f64 - relay.counter(DELIVERED, &[]).await;
+    let backlog = written as f64 - relay.counter(DELIVERED_METRIC, &[]).await;
     let producers = relay.metric("pgoutbox_kafka_producers", &[]).await.unwrap_or(1.0);
 
     // Wait for the backlog, because the percentile must include the slowest events.
-    reached(&relay, DELIVERED, written as f64).await;
+    wait_for_metric(&relay, DELIVERED_METRIC, written as f64).await;
     let peak_mib = relay.peak_memory() as f64 / (1024.0 * 1024.0);
     relay.terminate().await;
     drop_slot(bench, &slot).await;
     let latencies = last_phase(&consumer.finish().await);
-    TrafficResult { p99_ms: number(&latencies, "p99"), backlog, producers, peak_mib }
+    TrafficResult { p99_ms: json_number(&latencies, "p99"), backlog, producers, peak_mib }
 }
 
 /// Returns the settings of a relay that reads `table`, and reaches the broker through the proxy.
 fn settings_for(bench: &Bench, table: &str) -> Settings {
-    Settings::new(&bench.database, &Topics::new(&bench.kafka.elsewhere(), "distant"))
+    Settings::new(&bench.database, &Topics::new(&bench.kafka.misadvertised_address(), "distant"))
         .with("source.postgres.url", bench.database.admin_url())
         .with("source.postgres.publication", table)
         .with("source.postgres.tables", json!([{"table": format!("public.{table}")}]))

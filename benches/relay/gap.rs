@@ -3,18 +3,20 @@
 
 use std::time::Instant;
 
-use crate::drain::{self, Place, Socket, Target};
-use crate::load::{Bench, PAYLOAD, SNAPSHOTS, Workload, create_table_with, insert_with};
+use crate::drain::{self, RowSource, SinkKind, Socket};
+use crate::load::{
+    Bench, PAYLOAD_SQL, SEQ_AND_XID_COLUMNS, Workload, create_table_sql_with, insert_rows_sql,
+};
 use crate::report::{Report, median};
-use crate::run::{Runs, drop_slot, new_slot};
-use crate::support::{Relay, Settings, wait_while_moving};
+use crate::run::{Runs, drop_slot, unique_name};
+use crate::support::{Relay, Settings, wait_while_progressing};
 
 const ROWS_PER_TRANSACTION: u32 = 1000;
 /// The name of the benchmark, its table and its publication.
 const NAME: &str = "gap";
 
-pub(crate) async fn all(bench: &Bench, report: &mut Report) {
-    if !report.wants(NAME) {
+pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
+    if !report.selects(NAME) {
         return;
     }
 
@@ -22,36 +24,38 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     // Together, these are three times `BENCH_ROWS`.
     let old_rows = bench.rows * 29 / 10;
     let gap_rows = bench.rows / 10;
-    sql.run(&create_table_with(NAME, SNAPSHOTS)).await;
-    sql.run(&insert_with(NAME, old_rows, ROWS_PER_TRANSACTION, PAYLOAD)).await;
+    sql.run(&create_table_sql_with(NAME, SEQ_AND_XID_COLUMNS)).await;
+    sql.run(&insert_rows_sql(NAME, old_rows, ROWS_PER_TRANSACTION, PAYLOAD_SQL)).await;
     sql.run("CREATE PUBLICATION gap FOR TABLE gap WITH (publish = 'insert')").await;
     let name = NAME.to_owned();
     // The settings need only the table and the publication, because each run creates its own slot.
     let workload = Workload {
-        size: ROWS_PER_TRANSACTION,
+        rows_per_transaction: ROWS_PER_TRANSACTION,
         table: name.clone(),
         publication: name,
         slot: String::new(),
-        end: String::new(),
+        end_lsn: String::new(),
     };
-    let settings = drain::settings(bench, &workload, Socket::Tcp, Target::Kafka);
+    let settings = drain::relay_settings(bench, &workload, Socket::Tcp, SinkKind::Kafka);
 
     let mut scans = Vec::new();
     let mut deliveries = Vec::new();
-    let mut repairs = Runs::none();
+    let mut repairs = Runs::empty();
     for _ in 0..bench.runs {
-        deliveries.push(run(bench, &settings, gap_rows, Place::Slot).await.seconds);
+        deliveries.push(run(bench, &settings, gap_rows, RowSource::Slot).await.seconds);
         repairs
-            .measure(&settings, async |build| run(bench, build, gap_rows, Place::Table).await)
+            .measure_each_build(&settings, async |build| {
+                run(bench, build, gap_rows, RowSource::Table).await
+            })
             .await;
-        scans.push(repairs.new.last().unwrap().scan_seconds);
+        scans.push(repairs.current_build.last().unwrap().scan_seconds);
     }
 
     let scan = median(scans);
     let delivery = median(deliveries);
     report.record_absolute("gap/scan", scan, "s");
     report.record_absolute("gap/delivery", delivery, "s");
-    report.runs("gap/repair", "s", Some(scan + delivery), &repairs, |run| run.seconds);
+    report.record_median("gap/repair", "s", Some(scan + delivery), &repairs, |run| run.seconds);
 }
 
 struct Run {
@@ -62,28 +66,28 @@ struct Run {
 }
 
 /// Writes `gap_rows` rows while no relay runs, and delivers them from the slot or, after its loss, from the table.
-async fn run(bench: &Bench, settings: &Settings, gap_rows: u64, row_source: Place) -> Run {
+async fn run(bench: &Bench, settings: &Settings, gap_rows: u64, row_source: RowSource) -> Run {
     let sql = bench.database.sql();
-    let slot = new_slot();
+    let slot = unique_name();
     let (settings, topics) = drain::with_new_topic(bench, settings, &slot).await;
-    Relay::follow(&settings, "pgoutbox init --existing skip --share-publication");
+    Relay::run_command_line(&settings, "pgoutbox init --existing skip --share-publication");
     let last_old_seq = sql.value("SELECT max(seq) FROM gap").await.unwrap();
-    sql.run(&insert_with(NAME, gap_rows, ROWS_PER_TRANSACTION, PAYLOAD)).await;
+    sql.run(&insert_rows_sql(NAME, gap_rows, ROWS_PER_TRANSACTION, PAYLOAD_SQL)).await;
     sql.run("VACUUM ANALYZE gap").await;
 
     let began = Instant::now();
     sql.run(&format!("SELECT count(*) FROM gap WHERE seq > {last_old_seq}")).await;
     let scan_seconds = began.elapsed().as_secs_f64();
 
-    if row_source == Place::Table {
+    if row_source == RowSource::Table {
         drop_slot(bench, &slot).await;
-        Relay::follow(&settings, "pgoutbox recover");
+        Relay::run_command_line(&settings, "pgoutbox recover");
     }
 
     let began = Instant::now();
     let instances =
         [settings.clone(), settings.clone().with_free_http_port()].map(|it| Relay::start(&it));
-    wait_while_moving("the gap to be delivered", async || {
+    wait_while_progressing("the gap to be delivered", async || {
         let mut delivered = 0.0;
         for instance in &instances {
             delivered +=
@@ -98,7 +102,7 @@ async fn run(bench: &Bench, settings: &Settings, gap_rows: u64, row_source: Plac
     for mut instance in instances {
         instance.terminate().await;
     }
-    Relay::follow(&settings, "pgoutbox drop --force");
+    Relay::run_command_line(&settings, "pgoutbox drop --force");
     sql.run(&format!("DELETE FROM gap WHERE seq > {last_old_seq}")).await;
     topics.delete("bench").await;
     Run { seconds, scan_seconds }

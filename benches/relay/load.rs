@@ -10,43 +10,46 @@ use crate::support::{
 pub(crate) const TOPIC_PARTITIONS: i32 = 6;
 
 /// The rows per transaction of each backlog in [`Bench::workloads`].
-pub(crate) const SIZES: [u32; 3] = [1, 10, 1000];
+pub(crate) const TRANSACTION_SIZES: [u32; 3] = [1, 10, 1000];
 
 /// The shared servers, and the parameters that the environment sets for all benchmarks.
 pub(crate) struct Bench {
     pub(crate) postgres: PrivatePostgres,
     pub(crate) kafka: PrivateKafka,
     pub(crate) database: Database,
-    pub(crate) version: String,
+    pub(crate) postgres_version: String,
     /// The number of rows in a backlog, from `BENCH_ROWS`.
     pub(crate) rows: u64,
     /// How often each measurement is repeated, from `BENCH_RUNS`.
     pub(crate) runs: usize,
     /// The names and values of additional librdkafka properties, from `BENCH_PROPERTIES`.
-    pub(crate) properties: Vec<(String, String)>,
+    pub(crate) kafka_properties: Vec<(String, String)>,
     /// The backlogs that were written at the start, if any.
     pub(crate) workloads: Vec<Workload>,
 }
 
 /// A backlog: the committed rows of one table, and the part of the WAL that has them.
 pub(crate) struct Workload {
-    pub(crate) size: u32,
+    pub(crate) rows_per_transaction: u32,
     pub(crate) table: String,
     pub(crate) publication: String,
     /// A slot whose position is before the first row.
     pub(crate) slot: String,
     /// The LSN after the last row.
-    pub(crate) end: String,
+    pub(crate) end_lsn: String,
 }
 
 impl Bench {
     /// Starts the servers. With `writes_backlogs`, it also writes [`Self::workloads`], which is slow.
     pub(crate) async fn start(writes_backlogs: bool) -> Self {
-        Self::start_behind(None, writes_backlogs).await
+        Self::start_in_namespace(None, writes_backlogs).await
     }
 
     /// Starts the servers like [`Self::start`], with PostgreSQL in the network `namespace` if there is one.
-    pub(crate) async fn start_behind(namespace: Option<Namespace>, writes_backlogs: bool) -> Self {
+    pub(crate) async fn start_in_namespace(
+        namespace: Option<Namespace>,
+        writes_backlogs: bool,
+    ) -> Self {
         let server = match std::env::var("BENCH_SERVER").as_deref() {
             Ok("oldest") => Server::Oldest,
             _ => Server::Newest,
@@ -57,7 +60,7 @@ impl Bench {
             ("synchronous_commit", "off"),
             ("autovacuum", "off"),
         ];
-        let postgres = PrivatePostgres::start_behind(namespace, server, &settings).await;
+        let postgres = PrivatePostgres::start_in_namespace(namespace, server, &settings).await;
         let options = KafkaOptions { acls: true, production_jvm: true, ..KafkaOptions::default() };
         let kafka = PrivateKafka::start(&options).await;
         let database = Database::create_on(&postgres.cluster(), "bench").await;
@@ -65,19 +68,27 @@ impl Bench {
         // The rest of the text names the platform and the compiler.
         let version = version.split(" on ").next().unwrap_or_default().to_owned();
 
-        let rows = variable("BENCH_ROWS", 1_000_000);
-        let runs = usize::try_from(variable("BENCH_RUNS", 3)).unwrap();
+        let rows = env_number("BENCH_ROWS", 1_000_000);
+        let runs = usize::try_from(env_number("BENCH_RUNS", 3)).unwrap();
         let properties = std::env::var("BENCH_PROPERTIES").unwrap_or_default();
         let properties = properties.split(',').filter_map(|pair| pair.split_once('='));
         let properties =
             properties.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
 
         let workloads = Vec::new();
-        let mut bench =
-            Self { postgres, kafka, database, version, rows, runs, properties, workloads };
+        let mut bench = Self {
+            postgres,
+            kafka,
+            database,
+            postgres_version: version,
+            rows,
+            runs,
+            kafka_properties: properties,
+            workloads,
+        };
         if writes_backlogs {
-            for size in SIZES {
-                let workload = bench.write(&format!("outbox_{size}"), size, "").await;
+            for size in TRANSACTION_SIZES {
+                let workload = bench.write_backlog(&format!("outbox_{size}"), size, "").await;
                 bench.workloads.push(workload);
             }
         }
@@ -85,7 +96,7 @@ impl Bench {
     }
 
     /// Creates `table` with a publication and a slot, and then writes [`Self::rows`] rows to it.
-    pub(crate) async fn write(
+    pub(crate) async fn write_backlog(
         &self,
         table: &str,
         rows_per_transaction: u32,
@@ -93,16 +104,16 @@ impl Bench {
     ) -> Workload {
         let sql = self.database.sql();
         let slot = format!("{table}_base");
-        sql.run(&create_table_with(table, extra_columns)).await;
-        create_slot(sql, table, &slot).await;
-        sql.run(&insert_with(table, self.rows, rows_per_transaction, PAYLOAD)).await;
+        sql.run(&create_table_sql_with(table, extra_columns)).await;
+        create_publication_and_slot(sql, table, &slot).await;
+        sql.run(&insert_rows_sql(table, self.rows, rows_per_transaction, PAYLOAD_SQL)).await;
         let end = sql.value("SELECT pg_current_wal_insert_lsn()").await.unwrap();
         Workload {
-            size: rows_per_transaction,
+            rows_per_transaction,
             table: table.to_owned(),
             publication: table.to_owned(),
             slot,
-            end,
+            end_lsn: end,
         }
     }
 }
@@ -114,12 +125,12 @@ pub(crate) async fn create_topic(topics: &Topics, aggregate_type: &str) {
 }
 
 /// Returns the SQL that creates an outbox table with the columns of Debezium's outbox, under pgoutbox's default names.
-pub(crate) fn create_table(table: &str) -> String {
-    create_table_with(table, "")
+pub(crate) fn create_table_sql(table: &str) -> String {
+    create_table_sql_with(table, "")
 }
 
 /// Returns the SQL that creates an outbox table with `extra_columns`, which is empty or begins with a comma.
-pub(crate) fn create_table_with(table: &str, extra_columns: &str) -> String {
+pub(crate) fn create_table_sql_with(table: &str, extra_columns: &str) -> String {
     format!(
         "CREATE TABLE {table} (id uuid PRIMARY KEY, aggregate_type text NOT NULL,
            aggregate_id text NOT NULL, event_type text NOT NULL, payload jsonb,
@@ -128,21 +139,21 @@ pub(crate) fn create_table_with(table: &str, extra_columns: &str) -> String {
 }
 
 /// The columns that `init --create-table` adds, by which the relay orders rows and finds the new ones.
-pub(crate) const SNAPSHOTS: &str = ", seq bigint GENERATED BY DEFAULT AS IDENTITY,
+pub(crate) const SEQ_AND_XID_COLUMNS: &str = ", seq bigint GENERATED BY DEFAULT AS IDENTITY,
            xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
 /// The column by which a conventional poller finds the new rows.
-pub(crate) const MARKS: &str = ", processed_at timestamptz";
+pub(crate) const STATUS_COLUMN: &str = ", processed_at timestamptz";
 
 /// Creates a publication that is named after `table`, and then `slot`. These are separate statements, because a
 /// transaction that has written cannot create a slot.
-pub(crate) async fn create_slot(sql: &Sql, table: &str, slot: &str) {
+pub(crate) async fn create_publication_and_slot(sql: &Sql, table: &str, slot: &str) {
     sql.run(&format!("CREATE PUBLICATION {table} FOR TABLE {table} WITH (publish = 'insert')"))
         .await;
     sql.run(&format!("SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')")).await;
 }
 
 /// Returns the SQL that commits `rows` events with 10,000 keys. `payload` is an SQL expression of the row's number `n`.
-pub(crate) fn insert_with(
+pub(crate) fn insert_rows_sql(
     table: &str,
     rows: u64,
     rows_per_transaction: u32,
@@ -162,10 +173,10 @@ pub(crate) fn insert_with(
 }
 
 /// An SQL expression for a payload of about 400 bytes, which it derives from the row's number `n`.
-pub(crate) const PAYLOAD: &str =
+pub(crate) const PAYLOAD_SQL: &str =
     "jsonb_build_object('n', n, 'text', repeat(md5(n::text), 11), 'price', n * 1.25)";
 
 /// Returns the environment variable `name`, or `default` if it is unset or not a number.
-pub(crate) fn variable(name: &str, default: u64) -> u64 {
+pub(crate) fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }

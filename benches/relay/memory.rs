@@ -2,28 +2,37 @@
 
 use std::time::{Duration, Instant};
 
-use crate::load::{Bench, PAYLOAD};
+use crate::load::{Bench, PAYLOAD_SQL};
 use crate::report::Report;
-use crate::run::{Runs, reached};
-use crate::steady::scene;
+use crate::run::{Runs, wait_for_metric};
+use crate::steady::set_up_outbox;
 use crate::support::{Relay, Settings};
 
-pub(crate) async fn all(bench: &Bench, report: &mut Report) {
-    if report.wants("memory/transaction") {
-        peak(bench, report, "memory/transaction", "one_transaction", Duration::ZERO).await;
+pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
+    if report.selects("memory/transaction") {
+        report_peak_memory(bench, report, "memory/transaction", "one_transaction", Duration::ZERO)
+            .await;
     }
-    if report.wants("memory/broker-stopped") {
+    if report.selects("memory/broker-stopped") {
         let broker_hang = Duration::from_secs(60);
-        peak(bench, report, "memory/broker-stopped", "broker_stopped", broker_hang).await;
+        report_peak_memory(bench, report, "memory/broker-stopped", "broker_stopped", broker_hang)
+            .await;
     }
 }
 
 /// Creates `table`, and reports the peak memory of one run under `name`.
-async fn peak(bench: &Bench, report: &mut Report, name: &str, table: &str, broker_hang: Duration) {
-    let (_topics, settings) = scene(bench, table).await;
-    let mut runs = Runs::none();
-    let run = async |settings: &Settings| fill(bench, settings, table, broker_hang).await;
-    runs.measure(&settings, run).await;
+async fn report_peak_memory(
+    bench: &Bench,
+    report: &mut Report,
+    name: &str,
+    table: &str,
+    broker_hang: Duration,
+) {
+    let (_topics, settings) = set_up_outbox(bench, table).await;
+    let mut runs = Runs::empty();
+    let run =
+        async |settings: &Settings| measure_peak_mib(bench, settings, table, broker_hang).await;
+    runs.measure_each_build(&settings, run).await;
     report.record_absolute_median(name, "MiB", &runs, |peak| *peak);
     let sql = bench.database.sql();
     sql.run(&format!("SELECT pg_drop_replication_slot('{table}'); DROP TABLE {table}")).await;
@@ -31,7 +40,12 @@ async fn peak(bench: &Bench, report: &mut Report, name: &str, table: &str, broke
 
 /// Writes all rows in one transaction while the broker is suspended for `broker_hang`, which may be zero. Returns the
 /// relay's peak memory in MiB once it has delivered them.
-async fn fill(bench: &Bench, settings: &Settings, table: &str, broker_hang: Duration) -> f64 {
+async fn measure_peak_mib(
+    bench: &Bench,
+    settings: &Settings,
+    table: &str,
+    broker_hang: Duration,
+) -> f64 {
     let mut relay = Relay::streaming(settings).await;
     let broker_index = 0;
     if !broker_hang.is_zero() {
@@ -41,7 +55,7 @@ async fn fill(bench: &Bench, settings: &Settings, table: &str, broker_hang: Dura
     let started_at = Instant::now();
     let insert = format!(
         "INSERT INTO {table} (id, aggregate_type, aggregate_id, event_type, payload)
-         SELECT gen_random_uuid(), 'bench', (n % 10000)::text, 'Happened', {PAYLOAD}
+         SELECT gen_random_uuid(), 'bench', (n % 10000)::text, 'Happened', {PAYLOAD_SQL}
          FROM generate_series(1, {}) AS n",
         bench.rows
     );
@@ -52,7 +66,7 @@ async fn fill(bench: &Bench, settings: &Settings, table: &str, broker_hang: Dura
     }
 
     let rows = bench.rows as f64;
-    reached(&relay, "pgoutbox_events_delivered_total", rows).await;
+    wait_for_metric(&relay, "pgoutbox_events_delivered_total", rows).await;
     let peak = relay.peak_memory() as f64 / (1024.0 * 1024.0);
     relay.terminate().await;
     peak

@@ -15,36 +15,37 @@ use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::{interval, sleep};
 
-use crate::load::variable;
+use crate::load::env_number;
 use crate::report::Report;
 use crate::support::{
-    KafkaConnect, OutageScene, OutageSink, PrivateAlertmanager, Relay, Server, wait_until,
+    KafkaConnect, OutageFixture, OutageSink, PrivateAlertmanager, Relay, Server, wait_until,
 };
 
 const MIB: u64 = 1 << 20;
-const RETAINED: &str = "SELECT pg_current_wal_lsn() - restart_lsn FROM pg_replication_slots";
+const RETAINED_WAL_BYTES_QUERY: &str =
+    "SELECT pg_current_wal_lsn() - restart_lsn FROM pg_replication_slots";
 /// The most WAL that the slot should retain: the budget of 128 MiB, plus two minutes at 2 MiB/s.
-const TARGET: f64 = 368.0;
+const TARGET_RETAINED_MIB: f64 = 368.0;
 const TARGET_DRAIN_SECONDS: f64 = 120.0;
 const TARGET_RECOVERY_SECONDS: f64 = 60.0;
 const NO_UNRELATED_WAL: u64 = 0;
 /// A number of keys that is so large that every event has its own.
 const UNIQUE_KEYS: u64 = 1 << 40;
 
-pub(crate) async fn all(report: &mut Report) {
+pub(crate) async fn run_selected(report: &mut Report) {
     let names = ["debezium", "kafka", "rabbitmq", "webhook"].into_iter();
-    let names = Vec::from_iter(names.filter(|it| report.wants(&format!("outage/wal/{it}"))));
+    let names = Vec::from_iter(names.filter(|it| report.selects(&format!("outage/wal/{it}"))));
     // These scenarios mostly wait, so they run concurrently. Each has a thread, because running a `pgoutbox` command blocks.
     let spawn = |name| spawn_blocking(move || Handle::current().block_on(retained_wal(name)));
     let results = try_join_all(names.iter().copied().map(spawn)).await.unwrap();
 
     let mut series = Vec::new();
     for (name, (samples, [uninhibited_alerts, inhibited_alerts])) in names.iter().zip(results) {
-        report.figure(
+        report.record(
             &format!("outage/wal/{name}"),
             samples.iter().copied().fold(0.0, f64::max),
             "MiB",
-            Some(TARGET),
+            Some(TARGET_RETAINED_MIB),
         );
         report.record_absolute(
             &format!("outage/wal/{name}/alerts"),
@@ -59,18 +60,25 @@ pub(crate) async fn all(report: &mut Report) {
         std::fs::write("target/outage.svg", plot::svg(&series)).unwrap();
     }
 
-    if report.wants("outage/only-events") {
-        let (with_budget, without_budget) =
-            tokio::join!(Box::pin(only_events("16MiB")), Box::pin(only_events("off")));
-        report.figure("outage/only-events", with_budget, "MiB", Some(without_budget));
+    if report.selects("outage/only-events") {
+        let (with_budget, without_budget) = tokio::join!(
+            Box::pin(disk_usage_without_unrelated_wal("16MiB")),
+            Box::pin(disk_usage_without_unrelated_wal("off"))
+        );
+        report.record("outage/only-events", with_budget, "MiB", Some(without_budget));
     }
-    if report.wants("outage/drain") {
-        report.figure("outage/drain", Box::pin(drain()).await, "s", Some(TARGET_DRAIN_SECONDS));
+    if report.selects("outage/drain") {
+        report.record(
+            "outage/drain",
+            Box::pin(time_parked_drain()).await,
+            "s",
+            Some(TARGET_DRAIN_SECONDS),
+        );
     }
-    if report.wants("outage/recover") {
-        report.figure(
+    if report.selects("outage/recover") {
+        report.record(
             "outage/recover",
-            Box::pin(recover()).await,
+            Box::pin(time_slot_recovery()).await,
             "s",
             Some(TARGET_RECOVERY_SECONDS),
         );
@@ -85,7 +93,7 @@ async fn retained_wal(name: &str) -> (Vec<f64>, [Vec<String>; 2]) {
         "webhook" => (OutageSink::webhook().await, 500),
         _ => (OutageSink::kafka().await, 15_000),
     };
-    let mut fixture = OutageScene::new(
+    let mut fixture = OutageFixture::new(
         Server::Newest,
         sink,
         json!({"wal_budget": "128MiB", "window": {"events": window_events}}),
@@ -94,7 +102,7 @@ async fn retained_wal(name: &str) -> (Vec<f64>, [Vec<String>; 2]) {
     let alertmanager = PrivateAlertmanager::start().await;
     let settings = fixture.settings.clone().with("alerts.alertmanager", alertmanager.url());
     let (mut relay, _connector) = match name {
-        "debezium" => (None, Some(debezium(&fixture).await)),
+        "debezium" => (None, Some(start_debezium(&fixture).await)),
         _ => (Some(Relay::streaming(&settings).await), None),
     };
     let keys = 1000;
@@ -102,7 +110,7 @@ async fn retained_wal(name: &str) -> (Vec<f64>, [Vec<String>; 2]) {
     sleep(Duration::from_secs(10)).await;
 
     fixture.sink.stop().await;
-    let seconds = variable("BENCH_SECONDS", 600);
+    let seconds = env_number("BENCH_SECONDS", 600);
     let mut ticks = interval(Duration::from_millis(250));
     let mut samples = Vec::new();
     for second in 0..seconds {
@@ -110,7 +118,7 @@ async fn retained_wal(name: &str) -> (Vec<f64>, [Vec<String>; 2]) {
             ticks.tick().await;
             fixture.write(5, keys, MIB / 2).await;
         }
-        samples.push(fixture.number(RETAINED).await as f64 / MIB as f64);
+        samples.push(fixture.query_number(RETAINED_WAL_BYTES_QUERY).await as f64 / MIB as f64);
         // The relay crashes and restarts halfway through the outage.
         if second == seconds / 2
             && let Some(relay) = &mut relay
@@ -122,14 +130,15 @@ async fn retained_wal(name: &str) -> (Vec<f64>, [Vec<String>; 2]) {
 
     // The alert `PgoutboxNothingDelivered` fires five minutes after the restart, just as a default outage ends.
     sleep(Duration::from_secs(15)).await;
-    let alerts = [alertmanager.names("active").await, alertmanager.names("suppressed").await];
+    let alerts =
+        [alertmanager.alert_names("active").await, alertmanager.alert_names("suppressed").await];
     fixture.sink.start().await;
     println!("# {name}: {} duplicates", fixture.verify().await);
     (samples, alerts)
 }
 
 /// Starts Debezium on the slot that `pgoutbox init` has created, and waits until it streams.
-async fn debezium(fixture: &OutageScene) -> KafkaConnect {
+async fn start_debezium(fixture: &OutageFixture) -> KafkaConnect {
     let OutageSink::Kafka(topics, _) = &fixture.sink else { unreachable!() };
     let url = fixture.database.admin_url().parse::<tokio_postgres::Config>().unwrap();
     let name = fixture.database.name();
@@ -162,8 +171,8 @@ async fn debezium(fixture: &OutageScene) -> KafkaConnect {
 
 /// Runs an outage of two minutes with 1,000 events per second and no unrelated WAL. Returns the size of the retained WAL
 /// plus that of the table of parked events, in MiB.
-async fn only_events(wal_budget: &str) -> f64 {
-    let mut fixture = OutageScene::new(
+async fn disk_usage_without_unrelated_wal(wal_budget: &str) -> f64 {
+    let mut fixture = OutageFixture::new(
         Server::Newest,
         OutageSink::kafka().await,
         json!({"wal_budget": wal_budget}),
@@ -178,16 +187,19 @@ async fn only_events(wal_budget: &str) -> f64 {
         fixture.write(100, 10_000, NO_UNRELATED_WAL).await;
     }
 
-    let bytes =
-        fixture.number(&format!("({RETAINED}) + pg_total_relation_size('pgoutbox.parked')")).await;
+    let bytes = fixture
+        .query_number(&format!(
+            "({RETAINED_WAL_BYTES_QUERY}) + pg_total_relation_size('pgoutbox.parked')"
+        ))
+        .await;
     fixture.sink.start().await;
     fixture.verify().await;
     bytes as f64 / MIB as f64
 }
 
 /// Returns the seconds from Kafka's return until 100,000 parked keys are delivered, while 100 new events/s arrive.
-async fn drain() -> f64 {
-    let mut fixture = OutageScene::new(
+async fn time_parked_drain() -> f64 {
+    let mut fixture = OutageFixture::new(
         Server::Newest,
         OutageSink::kafka().await,
         json!({"wal_budget": "128MiB"}),
@@ -200,14 +212,14 @@ async fn drain() -> f64 {
     for _ in 0..1000 {
         fixture.write(100, UNIQUE_KEYS, MIB * 5 / 4).await;
     }
-    while fixture.parked().await < 100_000 {
+    while fixture.parked_count().await < 100_000 {
         sleep(Duration::from_secs(1)).await;
     }
 
     fixture.sink.start().await;
     let began = Instant::now();
     let mut ticks = interval(Duration::from_millis(250));
-    while fixture.number("SELECT 1 FROM pgoutbox.parked LIMIT 1").await > 0 {
+    while fixture.query_number("SELECT 1 FROM pgoutbox.parked LIMIT 1").await > 0 {
         ticks.tick().await;
         fixture.write(25, UNIQUE_KEYS, NO_UNRELATED_WAL).await;
     }
@@ -218,9 +230,9 @@ async fn drain() -> f64 {
 
 /// Invalidates the slot of a relay with two instances during an outage. Returns the seconds from Kafka's return until
 /// every event is delivered.
-async fn recover() -> f64 {
+async fn time_slot_recovery() -> f64 {
     let source = json!({"wal_budget": "16MiB", "on_slot_lost": "recover"});
-    let mut fixture = OutageScene::new(Server::Newest, OutageSink::kafka().await, source).await;
+    let mut fixture = OutageFixture::new(Server::Newest, OutageSink::kafka().await, source).await;
     let mut relays = [
         Relay::streaming(&fixture.settings).await,
         Relay::start(&fixture.settings.clone().with_free_http_port()),
@@ -233,7 +245,8 @@ async fn recover() -> f64 {
     let keys = 100;
     fixture.write(events, keys, NO_UNRELATED_WAL).await;
     fixture.write(0, 1, 32 * MIB).await;
-    wait_until("parked events", async || (fixture.parked().await == events).then_some(())).await;
+    wait_until("parked events", async || (fixture.parked_count().await == events).then_some(()))
+        .await;
 
     // More events are committed just before and just after the slot is lost.
     fixture.write(events, keys, NO_UNRELATED_WAL).await;
@@ -257,6 +270,6 @@ async fn recover() -> f64 {
         .map(|relay| relay.log().matches("recovering the invalidated slot").count())
         .sum();
     assert_eq!(recoveries, 1);
-    assert_eq!(fixture.number("SELECT count(*) FROM pg_replication_slots").await, 0);
+    assert_eq!(fixture.query_number("SELECT count(*) FROM pg_replication_slots").await, 0);
     seconds
 }

@@ -4,14 +4,14 @@
 use std::time::Instant;
 
 use crate::load::Bench;
-use crate::parking::peak;
-use crate::refusing::{ILL, Refuser, Scene};
+use crate::parking::peak_memory_mib;
+use crate::refusing::{FAULTY_DESTINATION, ParkingFixture, RejectingDestination};
 use crate::report::Report;
-use crate::run::{Runs, new_slot};
+use crate::run::{Runs, unique_name};
 use crate::support::{Relay, Settings};
 use crate::usage;
 
-const SIZE: u64 = 100;
+const EVENTS_PER_TRANSACTION: u64 = 100;
 
 struct Costs {
     /// The CPU microseconds for an event that is delivered directly.
@@ -24,16 +24,19 @@ struct Costs {
     memory: f64,
 }
 
-pub(crate) async fn all(bench: &Bench, report: &mut Report) {
-    if !report.wants("parking/backlog") {
+pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
+    if !report.selects("parking/backlog") {
         return;
     }
-    let mut runs = Runs::none();
+    let mut runs = Runs::empty();
     for _ in 0..bench.runs {
-        runs.measure(&Settings::bare(&bench.database), async |build| run(bench, build).await).await;
+        runs.measure_each_build(&Settings::bare(&bench.database), async |build| {
+            run(bench, build).await
+        })
+        .await;
     }
 
-    for (build, runs) in [("new", &runs.new), ("old", &runs.old)] {
+    for (build, runs) in [("new", &runs.current_build), ("old", &runs.old_build)] {
         for Costs { live_cpu_micros, parked_cpu_micros, drain_rate, memory } in runs {
             let cpu = [live_cpu_micros, parked_cpu_micros];
             report.note(&format!(
@@ -53,7 +56,9 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
 
 /// Measures the executable that `build` names. Its other settings are ignored.
 async fn run(bench: &Bench, build: &Settings) -> Costs {
-    let mut fixture = Scene::new(bench, &new_slot(), Refuser::topic(bench).await).await;
+    let mut fixture =
+        ParkingFixture::new(bench, &unique_name(), RejectingDestination::denied_topic(bench).await)
+            .await;
     fixture.settings.program.clone_from(&build.program);
     // By default, these are 150,000 events and 200,000 keys, which both fit into `parking.max_events`.
     let events = bench.rows * 15 / 100;
@@ -69,11 +74,11 @@ async fn run(bench: &Bench, build: &Settings) -> Costs {
     let cpu_after_live = cpu_micros_per_event();
 
     // Park as many events, and then deliver them.
-    fixture.refuse().await;
+    fixture.start_rejecting().await;
     write(&fixture, events, recurring_key).await;
-    assert_eq!(fixture.parked().await, events as f64);
-    fixture.mend().await;
-    fixture.retry();
+    assert_eq!(fixture.parked_count().await, events as f64);
+    fixture.stop_rejecting().await;
+    fixture.retry_all_parked();
     let wait_for_parked_at_most = async |relay: &mut Relay, max_events: u64| {
         let status = relay
             .wait_status("the drain", |status| {
@@ -89,27 +94,27 @@ async fn run(bench: &Bench, build: &Settings) -> Costs {
     let live_cpu_micros = cpu_after_live - cpu_at_start;
     let parked_cpu_micros = cpu_micros_per_event() - cpu_after_live;
     relay.terminate().await;
-    fixture.judge(ILL, fixture.consumer(ILL)).await;
+    fixture.verify_delivery(FAULTY_DESTINATION, fixture.start_consumer(FAULTY_DESTINATION)).await;
 
     // Park one event for each key, in a new process so that the earlier steps do not affect its peak memory.
-    fixture.refuse().await;
+    fixture.start_rejecting().await;
     let mut relay = Relay::streaming(&fixture.settings).await;
-    write(&fixture, keys, &format!("i * {SIZE} + generate_series")).await;
+    write(&fixture, keys, &format!("i * {EVENTS_PER_TRANSACTION} + generate_series")).await;
     relay.wait_status("all keys", |it| it["parked"]["keys"] == keys).await;
-    let memory = peak(&relay);
+    let memory = peak_memory_mib(&relay);
     relay.terminate().await;
     bench.database.sql().run("TRUNCATE pgoutbox.parked").await;
-    fixture.end().await;
+    fixture.clean_up().await;
     Costs { live_cpu_micros, parked_cpu_micros, drain_rate, memory }
 }
 
 /// Commits `events` events for the topic that can reject them, and waits until they are confirmed. `key` is an SQL
 /// expression of the transaction's number `i`, and of the row's number within it, `generate_series`.
-async fn write(fixture: &Scene<'_>, events: u64, key: &str) {
-    let insert = fixture.insert_rejectable_sql(key, SIZE);
-    let transactions = events / SIZE;
+async fn write(fixture: &ParkingFixture<'_>, events: u64, key: &str) {
+    let insert = fixture.insert_rejectable_sql(key, EVENTS_PER_TRANSACTION);
+    let transactions = events / EVENTS_PER_TRANSACTION;
     let insert_all =
         format!("DO $$ BEGIN FOR i IN 1..{transactions} LOOP {insert}; COMMIT; END LOOP; END $$");
     fixture.bench.database.sql().run(&insert_all).await;
-    fixture.settled().await;
+    fixture.wait_until_confirmed().await;
 }

@@ -9,16 +9,18 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::child::Client;
-use crate::load::{Bench, variable};
-use crate::refusing::{ILL, Load, Refuser, Scene, WELL};
+use crate::child::ChildProcess;
+use crate::load::{Bench, env_number};
+use crate::refusing::{
+    FAULTY_DESTINATION, HEALTHY_DESTINATION, Load, ParkingFixture, RejectingDestination,
+};
 use crate::report::Report;
-use crate::steady::{WARM_UP, number};
+use crate::steady::{WARM_UP_SECONDS, json_number};
 use crate::support::{PrivateRabbit, Rabbit, RabbitVersion, Relay};
 use crate::usage;
 
 /// The default length of the fault, and the maximum length of the baseline.
-const CALM: u64 = 30;
+const DEFAULT_PHASE_SECONDS: u64 = 30;
 
 // These are the indexes of the phases in the consumer's statistics. Phase 0 is the warm-up.
 const BASELINE_PHASE: usize = 1;
@@ -26,40 +28,57 @@ const FAULT_PHASE: usize = 2;
 const DRAIN_PHASE: usize = 3;
 
 /// A third of this load is rejected. That is 150,000 events in ten minutes, which all fit into the store.
-const ONE_DESTINATION: Load = Load { rate: 750, one_in: 3, keys: 10_000 };
+const THIRD_REJECTED: Load = Load { events_per_second: 750, rejectable_one_in: 3, keys: 10_000 };
 /// A tenth of this load is rejected. It has so many keys that hardly any event waits behind a rejected one.
-const ONE_IN_TEN: Load = Load { rate: 1000, one_in: 10, keys: 1_000_000 };
+const TENTH_REJECTED: Load =
+    Load { events_per_second: 1000, rejectable_one_in: 10, keys: 1_000_000 };
 
-pub(crate) async fn all(bench: &Bench, report: &mut Report) {
-    if !report.wants_some("parking/") {
+pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
+    if !report.selects_any_in("parking/") {
         return;
     }
 
     // Vacuuming the table of parked events is part of the cost of parking. The full-page writes after a checkpoint are not.
-    bench.database.sql().set("autovacuum", "on").await;
-    bench.database.sql().set("full_page_writes", "off").await;
-    if report.wants("parking/kafka") {
-        let fixture = Scene::new(bench, "parking_kafka", Refuser::topic(bench).await).await;
-        compare(report, "parking/kafka", fixture, ONE_DESTINATION).await;
+    bench.database.sql().alter_system("autovacuum", "on").await;
+    bench.database.sql().alter_system("full_page_writes", "off").await;
+    if report.selects("parking/kafka") {
+        let fixture = ParkingFixture::new(
+            bench,
+            "parking_kafka",
+            RejectingDestination::denied_topic(bench).await,
+        )
+        .await;
+        compare_with_baseline(report, "parking/kafka", fixture, THIRD_REJECTED).await;
     }
-    if report.wants("parking/rabbitmq") {
+    if report.selects("parking/rabbitmq") {
         let node = PrivateRabbit::start(RabbitVersion::Newest, &[]).await;
-        let destination = Refuser::queue(Rabbit::create_on(node.node(), "parking"));
-        let fixture = Scene::new(bench, "parking_rabbitmq", destination).await;
-        compare(report, "parking/rabbitmq", fixture, ONE_DESTINATION).await;
+        let destination =
+            RejectingDestination::full_queue(Rabbit::create_on(node.node(), "parking"));
+        let fixture = ParkingFixture::new(bench, "parking_rabbitmq", destination).await;
+        compare_with_baseline(report, "parking/rabbitmq", fixture, THIRD_REJECTED).await;
     }
-    if report.wants("parking/tenth/topic") {
-        let fixture = Scene::new(bench, "parking_topic", Refuser::topic(bench).await).await;
-        compare(report, "parking/tenth/topic", fixture, ONE_IN_TEN).await;
+    if report.selects("parking/tenth/topic") {
+        let fixture = ParkingFixture::new(
+            bench,
+            "parking_topic",
+            RejectingDestination::denied_topic(bench).await,
+        )
+        .await;
+        compare_with_baseline(report, "parking/tenth/topic", fixture, TENTH_REJECTED).await;
     }
-    if report.wants("parking/tenth/size") {
-        let fixture = Scene::new(bench, "parking_size", Refuser::size(bench).await).await;
-        compare(report, "parking/tenth/size", fixture, ONE_IN_TEN).await;
+    if report.selects("parking/tenth/size") {
+        let fixture = ParkingFixture::new(
+            bench,
+            "parking_size",
+            RejectingDestination::size_limited_topic(bench).await,
+        )
+        .await;
+        compare_with_baseline(report, "parking/tenth/size", fixture, TENTH_REJECTED).await;
     }
 }
 
 /// The resources that one phase has used.
-struct Phase {
+struct PhaseCosts {
     /// The relay's CPU microseconds per event.
     cpu: f64,
     /// The server's WAL bytes per event.
@@ -73,32 +92,53 @@ struct Phase {
 }
 
 /// Runs all phases, and reports the fault and the drain with the baseline as their reference.
-async fn compare(report: &mut Report, name: &str, fixture: Scene<'_>, load: Load) {
+async fn compare_with_baseline(
+    report: &mut Report,
+    name: &str,
+    fixture: ParkingFixture<'_>,
+    load: Load,
+) {
     let mut relay = Relay::streaming(&fixture.settings).await;
-    let mut consumer = fixture.consumer(WELL);
-    fixture.write(load, WARM_UP).await;
-    fixture.settled().await;
+    let mut consumer = fixture.start_consumer(HEALTHY_DESTINATION);
+    fixture.write(load, WARM_UP_SECONDS).await;
+    fixture.wait_until_confirmed().await;
 
-    let fault_seconds = variable("BENCH_FAULT_SECONDS", CALM);
-    let baseline_seconds = fault_seconds.min(CALM);
-    let baseline =
-        phase(&fixture, &relay, &mut consumer, load, baseline_seconds, fixture.refuse_nothing())
-            .await;
-    let fault = phase(&fixture, &relay, &mut consumer, load, fault_seconds, fixture.refuse()).await;
-    let parked = fixture.parked().await;
+    let fault_seconds = env_number("BENCH_FAULT_SECONDS", DEFAULT_PHASE_SECONDS);
+    let baseline_seconds = fault_seconds.min(DEFAULT_PHASE_SECONDS);
+    let baseline = measure_phase(
+        &fixture,
+        &relay,
+        &mut consumer,
+        load,
+        baseline_seconds,
+        fixture.reconfigure_without_fault(),
+    )
+    .await;
+    let fault = measure_phase(
+        &fixture,
+        &relay,
+        &mut consumer,
+        load,
+        fault_seconds,
+        fixture.start_rejecting(),
+    )
+    .await;
+    let parked = fixture.parked_count().await;
 
     consumer.begin_phase();
     let seconds_per_write = 5;
     let drain_time =
-        drain(&fixture, &mut relay, async || fixture.write(load, seconds_per_write).await).await;
-    let memory = peak(&relay);
+        drain_parked(&fixture, &mut relay, async || fixture.write(load, seconds_per_write).await)
+            .await;
+    let memory = peak_memory_mib(&relay);
     relay.terminate().await;
 
-    let statistics = fixture.judge(WELL, consumer).await;
+    let statistics = fixture.verify_delivery(HEALTHY_DESTINATION, consumer).await;
     let mut record = |metric: &str, unit: &str, value: f64, reference: Option<f64>| {
-        report.figure(&format!("{name}/{metric}"), value, unit, reference);
+        report.record(&format!("{name}/{metric}"), value, unit, reference);
     };
-    let phase_statistic = |phase: usize, metric: &str| number(&statistics["phases"][phase], metric);
+    let phase_statistic =
+        |phase: usize, metric: &str| json_number(&statistics["phases"][phase], metric);
     // `most` is the maximum latency.
     for (metric, unit) in [("rate", "events/s"), ("p50", "ms"), ("p99", "ms"), ("most", "ms")] {
         record(
@@ -122,24 +162,26 @@ async fn compare(report: &mut Report, name: &str, fixture: Scene<'_>, load: Load
         Some(phase_statistic(BASELINE_PHASE, "p99")),
     );
     record("drained/memory", "MiB", memory, None);
-    record("repeated", "events", number(&statistics, "repeated"), None);
+    record("repeated", "events", json_number(&statistics, "repeated"), None);
 
     // The scenario with a size limit has only one topic, which is already verified.
     if !name.ends_with("size") {
-        fixture.judge(ILL, fixture.consumer(ILL)).await;
+        fixture
+            .verify_delivery(FAULTY_DESTINATION, fixture.start_consumer(FAULTY_DESTINATION))
+            .await;
     }
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 /// Writes `load` for `seconds`, runs `fault` two seconds after the start, and waits until all events are confirmed.
-async fn phase(
-    fixture: &Scene<'_>,
+async fn measure_phase(
+    fixture: &ParkingFixture<'_>,
     relay: &Relay,
-    consumer: &mut Client,
+    consumer: &mut ChildProcess,
     load: Load,
     seconds: u64,
     fault: impl Future<Output = ()>,
-) -> Phase {
+) -> PhaseCosts {
     let sql = fixture.bench.database.sql();
     let wal_bytes = async || {
         let written = "SELECT pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '0/0')";
@@ -166,32 +208,32 @@ async fn phase(
             fault.await;
         };
         tokio::join!(fixture.write(load, seconds), fault);
-        fixture.settled().await;
+        fixture.wait_until_confirmed().await;
     };
     tokio::select! {
         () = work => {}
         () = track_max_lag => {}
     }
 
-    let events = (load.rate * seconds) as f64;
-    Phase {
+    let events = (load.events_per_second * seconds) as f64;
+    PhaseCosts {
         cpu: (cpu_seconds() - cpu_before) * 1e6 / events,
         wal: (wal_bytes().await - wal_before) / events,
         lag,
         replaced: replaced_producers() - replaced_before,
-        memory: peak(relay),
+        memory: peak_memory_mib(relay),
     }
 }
 
 /// Ends the fault, and calls `write_live_events` repeatedly until nothing is parked or held. Returns how long that took.
-pub(crate) async fn drain(
-    fixture: &Scene<'_>,
+pub(crate) async fn drain_parked(
+    fixture: &ParkingFixture<'_>,
     relay: &mut Relay,
     write_live_events: impl AsyncFn(),
 ) -> Duration {
     let is_over = Cell::new(false);
     let drain = async {
-        fixture.mend().await;
+        fixture.stop_rejecting().await;
         let started_at = Instant::now();
         let is_empty =
             |status: &Value| status["parked"]["events"] == 0 && status["parked"]["waiting"] == 0;
@@ -205,10 +247,10 @@ pub(crate) async fn drain(
         }
     };
     let (took, ()) = tokio::join!(drain, live);
-    fixture.settled().await;
+    fixture.wait_until_confirmed().await;
     took
 }
 
-pub(crate) fn peak(relay: &Relay) -> f64 {
+pub(crate) fn peak_memory_mib(relay: &Relay) -> f64 {
     relay.peak_memory() as f64 / (1024.0 * 1024.0)
 }

@@ -4,26 +4,31 @@
 
 use std::time::{Duration, Instant};
 
-use crate::child::Client;
-use crate::load::{Bench, MARKS, SNAPSHOTS, create_table_with, create_topic, variable};
+use crate::child::ChildProcess;
+use crate::load::{
+    Bench, SEQ_AND_XID_COLUMNS, STATUS_COLUMN, create_table_sql_with, create_topic, env_number,
+};
 use crate::report::{Report, median};
-use crate::run::{Runs, reached};
-use crate::steady::{SECONDS, WARM_UP, consumer, last_phase, number, write};
+use crate::run::{Runs, wait_for_metric};
+use crate::steady::{
+    MEASURED_SECONDS, WARM_UP_SECONDS, json_number, last_phase, start_consumer, write_at_rate,
+};
 use crate::support::{Relay, Settings, Topics, wait_until};
-use crate::usage::{Meter, Usage};
+use crate::usage::{CpuMeter, CpuUsage};
 
-const RATE: u64 = 1000;
+const BUSY_EVENTS_PER_SECOND: u64 = 1000;
 const IDLE_EVENTS_PER_SECOND: u64 = 0;
 const EVENTS_PER_TRANSACTION: u64 = 1;
 
 /// The relay's methods of finding new rows, each with the additional columns that it needs: comparing transaction IDs with
 /// snapshots, marking a status column, or reading the WAL.
-const WAYS: [(&str, &str); 3] = [("snapshots", SNAPSHOTS), ("marks", MARKS), ("wal", "")];
+const METHODS: [(&str, &str); 3] =
+    [("snapshots", SEQ_AND_XID_COLUMNS), ("marks", STATUS_COLUMN), ("wal", "")];
 
 /// The program that delivers a table's rows.
 enum Sender {
     Relay(Relay),
-    Loop(Client),
+    Loop(ChildProcess),
 }
 
 struct Run {
@@ -38,31 +43,41 @@ struct Run {
     wal: f64,
 }
 
-pub(crate) async fn all(bench: &Bench, report: &mut Report) {
-    if !report.wants_some("polling/") {
+pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
+    if !report.selects_any_in("polling/") {
         return;
     }
     // Marking a row leaves a dead row version behind.
-    bench.database.sql().set("autovacuum", "on").await;
-    let busy_seconds = variable("BENCH_SECONDS", SECONDS);
-    if report.wants_some("polling/busy") {
-        compare(bench, report, "polling/busy", RATE, busy_seconds).await;
+    bench.database.sql().alter_system("autovacuum", "on").await;
+    let busy_seconds = env_number("BENCH_SECONDS", MEASURED_SECONDS);
+    if report.selects_any_in("polling/busy") {
+        compare_with_loop(bench, report, "polling/busy", BUSY_EVENTS_PER_SECOND, busy_seconds)
+            .await;
     }
-    if report.wants_some("polling/idle") {
+    if report.selects_any_in("polling/idle") {
         let idle_seconds = busy_seconds * 4;
-        compare(bench, report, "polling/idle", IDLE_EVENTS_PER_SECOND, idle_seconds).await;
+        compare_with_loop(bench, report, "polling/idle", IDLE_EVENTS_PER_SECOND, idle_seconds)
+            .await;
     }
 }
 
 /// Measures each selected method alternately with the loop, at `rate` events per second.
-async fn compare(bench: &Bench, report: &mut Report, name: &str, rate: u64, seconds: u64) {
+async fn compare_with_loop(
+    bench: &Bench,
+    report: &mut Report,
+    name: &str,
+    rate: u64,
+    seconds: u64,
+) {
     let table_prefix = name.rsplit('/').next().unwrap();
-    let loop_fixture = scene(bench, &format!("{table_prefix}_loop"), MARKS, "loop").await;
+    let loop_fixture =
+        create_fixture(bench, &format!("{table_prefix}_loop"), STATUS_COLUMN, "loop").await;
     let mut cases = Vec::new();
-    for (method, columns) in WAYS {
-        if report.wants_some(&format!("{name}/{method}")) {
-            let fixture = scene(bench, &format!("{table_prefix}_{method}"), columns, method).await;
-            cases.push((method, fixture, Runs::none()));
+    for (method, columns) in METHODS {
+        if report.selects_any_in(&format!("{name}/{method}")) {
+            let fixture =
+                create_fixture(bench, &format!("{table_prefix}_{method}"), columns, method).await;
+            cases.push((method, fixture, Runs::empty()));
         }
     }
 
@@ -75,14 +90,14 @@ async fn compare(bench: &Bench, report: &mut Report, name: &str, rate: u64, seco
             let measure = async |settings: &Settings| {
                 run(bench, fixture, Some(settings), rate, seconds).await
             };
-            runs.measure(&settings, measure).await;
+            runs.measure_each_build(&settings, measure).await;
         }
     }
 
     for (method, _, runs) in &cases {
         let mut record = |metric: &str, unit: &str, value_of: fn(&Run) -> f64| {
             let reference = median(loop_runs.iter().map(value_of).collect());
-            report.runs(
+            report.record_median(
                 &format!("{name}/{method}/{metric}"),
                 unit,
                 Some(reference),
@@ -101,19 +116,19 @@ async fn compare(bench: &Bench, report: &mut Report, name: &str, rate: u64, seco
 }
 
 /// A table, where its events go, and a relay's settings for it.
-struct Scene {
+struct Fixture {
     table: String,
     topics: Topics,
     settings: Settings,
 }
 
 /// Creates a topic, and `table` with the additional `columns`. `method` is a name in [`METHODS`], or `loop`.
-async fn scene(bench: &Bench, table: &str, columns: &str, method: &str) -> Scene {
+async fn create_fixture(bench: &Bench, table: &str, columns: &str, method: &str) -> Fixture {
     let topics = Topics::new(&bench.kafka.brokers(), "polling");
     create_topic(&topics, "bench").await;
     let sql = bench.database.sql();
     let role = bench.database.name();
-    sql.run(&create_table_with(table, columns)).await;
+    sql.run(&create_table_sql_with(table, columns)).await;
     sql.run(&format!("GRANT ALL ON {table} TO {role}")).await;
 
     let settings = Settings::new(&bench.database, &topics)
@@ -127,65 +142,72 @@ async fn scene(bench: &Bench, table: &str, columns: &str, method: &str) -> Scene
     } else {
         Relay::init(&settings, &bench.database.admin_url());
     }
-    Scene { table: table.to_owned(), topics, settings }
+    Fixture { table: table.to_owned(), topics, settings }
 }
 
 /// Measures one run of the relay with `settings`, or of the loop if that is `None`.
 async fn run(
     bench: &Bench,
-    fixture: &Scene,
+    fixture: &Fixture,
     settings: Option<&Settings>,
     rate: u64,
     seconds: u64,
 ) -> Run {
     let topic = fixture.topics.name("bench");
     let role = bench.database.name();
-    let mut consumer = consumer(bench, &topic);
+    let mut consumer = start_consumer(bench, &topic);
     let sender = match settings {
         Some(settings) => Sender::Relay(Relay::streaming(settings).await),
         None => {
             let url = bench.database.relay_url();
             let brokers = bench.kafka.brokers();
-            Sender::Loop(Client::start("loop", &[&url, &brokers, &topic, &fixture.table]))
+            Sender::Loop(ChildProcess::start("loop", &[&url, &brokers, &topic, &fixture.table]))
         }
     };
-    let warm_up_events = write(bench, &fixture.table, RATE, EVENTS_PER_TRANSACTION, WARM_UP).await;
-    sender.delivered(bench, fixture, warm_up_events).await;
+    let warm_up_events = write_at_rate(
+        bench,
+        &fixture.table,
+        BUSY_EVENTS_PER_SECOND,
+        EVENTS_PER_TRANSACTION,
+        WARM_UP_SECONDS,
+    )
+    .await;
+    sender.wait_until_delivered(bench, fixture, warm_up_events).await;
 
     consumer.begin_phase();
     // Only the sender uses this role, so these process titles match only its backends. The database has the same name.
-    let server = Meter::start(format!("postgres: {role} {role}"));
-    let walsender = Meter::start(format!("postgres: walsender {role}"));
-    let before = Usage::of(sender.pid());
-    let wal = wal_end(bench).await;
+    let server = CpuMeter::for_processes_matching(format!("postgres: {role} {role}"));
+    let walsender = CpuMeter::for_processes_matching(format!("postgres: walsender {role}"));
+    let before = CpuUsage::of(sender.pid());
+    let wal = total_wal_bytes(bench).await;
     let started_at = Instant::now();
     let written = match rate {
         0 => {
             tokio::time::sleep(Duration::from_secs(seconds)).await;
             0
         }
-        rate => write(bench, &fixture.table, rate, EVENTS_PER_TRANSACTION, seconds).await,
+        rate => write_at_rate(bench, &fixture.table, rate, EVENTS_PER_TRANSACTION, seconds).await,
     };
-    sender.delivered(bench, fixture, warm_up_events + written).await;
+    sender.wait_until_delivered(bench, fixture, warm_up_events + written).await;
 
     // The elapsed time exceeds `seconds` if the sender has fallen behind.
     let percent_per_cpu_second = 100.0 / started_at.elapsed().as_secs_f64();
-    let used = Usage::of(sender.pid()).since(&before);
+    let used = CpuUsage::of(sender.pid()).since(&before);
     let server = server.finish() + walsender.finish();
-    let wal = wal_end(bench).await - wal;
-    sender.end().await;
+    let wal = total_wal_bytes(bench).await - wal;
+    sender.stop().await;
     let latencies = last_phase(&consumer.finish().await);
     assert_eq!(latencies["count"], written, "the consumer has other events");
     Run {
-        p50: number(&latencies, "p50"),
-        p99: number(&latencies, "p99"),
-        cpu: used.cpu * percent_per_cpu_second,
+        p50: json_number(&latencies, "p50"),
+        p99: json_number(&latencies, "p99"),
+        cpu: used.cpu_seconds * percent_per_cpu_second,
         server: server * percent_per_cpu_second,
         wal: wal / written as f64,
     }
 }
 
-async fn wal_end(bench: &Bench) -> f64 {
+async fn total_wal_bytes(bench: &Bench) -> f64 {
     let written = "SELECT pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '0/0')";
     bench.database.sql().value(written).await.unwrap().parse().unwrap()
 }
@@ -199,10 +221,10 @@ impl Sender {
     }
 
     /// Waits until the sender has delivered all `count` events that were written since its start.
-    async fn delivered(&self, bench: &Bench, fixture: &Scene, count: u64) {
+    async fn wait_until_delivered(&self, bench: &Bench, fixture: &Fixture, count: u64) {
         match self {
             Self::Relay(relay) => {
-                reached(relay, "pgoutbox_events_delivered_total", count as f64).await;
+                wait_for_metric(relay, "pgoutbox_events_delivered_total", count as f64).await;
             }
             Self::Loop(_) => {
                 let count_unprocessed =
@@ -215,7 +237,7 @@ impl Sender {
         }
     }
 
-    async fn end(self) {
+    async fn stop(self) {
         match self {
             Self::Relay(mut relay) => drop(relay.terminate().await),
             Self::Loop(client) => drop(client.finish().await),

@@ -9,20 +9,20 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::child::Client;
-use crate::delay::Delay;
-use crate::load::{Bench, PAYLOAD, create_slot, create_table, variable};
+use crate::child::ChildProcess;
+use crate::delay::LatencyProxy;
+use crate::load::{Bench, PAYLOAD_SQL, create_publication_and_slot, create_table_sql, env_number};
 use crate::report::{Report, median};
-use crate::run::{Runs, copy_slot, drop_slot, new_slot, reached};
-use crate::steady::{number, write_by};
+use crate::run::{Runs, copy_slot, drop_slot, unique_name, wait_for_metric};
+use crate::steady::{json_number, run_inserts_at_rate};
 use crate::support::{PrivateRabbit, QueueKind, Rabbit, RabbitVersion, Relay, Settings};
-use crate::usage::Usage;
+use crate::usage::CpuUsage;
 
 const QUEUE: &str = "bench";
 /// The routing key, or its first word if the event's ID follows. It is also the events' aggregate type.
-pub(crate) const KEY: &str = "bench";
+pub(crate) const ROUTING_KEY: &str = "bench";
 pub(crate) const WARM_UP: Duration = Duration::from_secs(1);
-const DELIVERED: &str = "pgoutbox_events_delivered_total";
+const DELIVERED_METRIC: &str = "pgoutbox_events_delivered_total";
 
 const QUORUM_QUEUE: (&str, QueueKind) = ("quorum", QueueKind::Quorum);
 const CLASSIC_QUEUE: (&str, QueueKind) = ("classic", QueueKind::Classic);
@@ -39,9 +39,9 @@ struct Scenario {
     round_trip_millis: u64,
     /// The number of ordering keys.
     keys: u64,
-    unconfirmed_per_key: u64,
+    max_unconfirmed_per_key: u64,
     /// Whether each routing key ends with the event's ID, which needs a topic exchange.
-    has_ids: bool,
+    routes_by_id: bool,
 }
 
 impl Default for Scenario {
@@ -51,14 +51,14 @@ impl Default for Scenario {
             queue: QUORUM_QUEUE,
             round_trip_millis: 0,
             keys: DEFAULT_KEY_COUNT,
-            unconfirmed_per_key: 1,
-            has_ids: false,
+            max_unconfirmed_per_key: 1,
+            routes_by_id: false,
         }
     }
 }
 
 struct Run {
-    per_second: f64,
+    events_per_second: f64,
     /// The CPU microseconds per event of the relay or the plain client.
     cpu: f64,
     /// The mean time until an event's confirm, from its commit or from when the plain client was due to send it.
@@ -67,8 +67,8 @@ struct Run {
     peak_mebibytes: f64,
 }
 
-pub(crate) fn seconds() -> u64 {
-    variable("BENCH_SECONDS", 5)
+pub(crate) fn measured_seconds() -> u64 {
+    env_number("BENCH_SECONDS", 5)
 }
 
 fn backlog_rows(bench: &Bench) -> u64 {
@@ -76,36 +76,36 @@ fn backlog_rows(bench: &Bench) -> u64 {
 }
 
 /// Returns the name of the exchange to use, which is also its type.
-pub(crate) fn exchange(routes_by_id: bool) -> &'static str {
+pub(crate) fn exchange_name(routes_by_id: bool) -> &'static str {
     if routes_by_id { "topic" } else { "direct" }
 }
 
-pub(crate) async fn all(bench: &Bench, report: &mut Report) {
-    if !report.wants_some("rabbitmq/") {
+pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
+    if !report.selects_any_in("rabbitmq/") {
         return;
     }
     let node = PrivateRabbit::start(RabbitVersion::Newest, &[]).await;
     let rabbit = Rabbit::create_on(node.node(), "bench");
     for routes_by_id in [false, true] {
-        let kind = exchange(routes_by_id);
+        let kind = exchange_name(routes_by_id);
         rabbit.create_exchange(kind, kind, json!({}));
     }
 
     let mut scenarios = scenarios();
-    scenarios.retain(|it| report.wants(&it.name()));
+    scenarios.retain(|it| report.selects(&it.name()));
     // Backlog scenarios with the same number of keys share one table.
     let backlogs = scenarios.iter().filter(|it| it.is_backlog());
     for keys in backlogs.map(|it| it.keys).collect::<BTreeSet<_>>() {
         let table = format!("keys_{keys}");
-        create(bench, &table).await;
-        bench.database.sql().run(&insert(&table, keys, backlog_rows(bench))).await;
+        create_table_and_slot(bench, &table).await;
+        bench.database.sql().run(&insert_sql(&table, keys, backlog_rows(bench))).await;
     }
 
     for scenario in scenarios {
         scenario.compare(bench, report, &rabbit).await;
     }
-    if report.wants("rabbitmq/memory") {
-        blocked(bench, report, &node, &rabbit).await;
+    if report.selects("rabbitmq/memory") {
+        measure_memory_while_blocked(bench, report, &node, &rabbit).await;
     }
     drop(rabbit);
 }
@@ -122,8 +122,13 @@ fn scenarios() -> Vec<Scenario> {
                     ..base
                 }));
             }
-            all.push(Scenario { has_ids: true, ..base });
-            all.push(Scenario { keys: 1, unconfirmed_per_key: 32, round_trip_millis: 2, ..base });
+            all.push(Scenario { routes_by_id: true, ..base });
+            all.push(Scenario {
+                keys: 1,
+                max_unconfirmed_per_key: 32,
+                round_trip_millis: 2,
+                ..base
+            });
         }
     }
     all
@@ -137,7 +142,7 @@ impl Scenario {
     fn name(self) -> String {
         let Self { queue: (queue, _), round_trip_millis, keys, .. } = self;
         let load = if self.is_backlog() { "backlog" } else { "steady" };
-        let variant = match (self.has_ids, self.unconfirmed_per_key) {
+        let variant = match (self.routes_by_id, self.max_unconfirmed_per_key) {
             (true, _) => "/ids".to_owned(),
             (false, 1) => String::new(),
             (false, limit) => format!("/{limit}"),
@@ -148,22 +153,22 @@ impl Scenario {
     /// Runs the plain client and the relay alternately, and reports the relay with the client as its reference.
     async fn compare(self, bench: &Bench, report: &mut Report, rabbit: &Rabbit) {
         let round_trip = Duration::from_millis(self.round_trip_millis);
-        let proxy = Delay::start(rabbit.node().port, round_trip).await;
+        let proxy = LatencyProxy::start(rabbit.node().port, round_trip).await;
         let port = if round_trip.is_zero() { rabbit.node().port } else { proxy.port };
         let url = rabbit.relay_url_through(port);
-        let table = self.table(bench).await;
+        let table = self.prepare_table(bench).await;
         let settings = self.settings(bench, rabbit, &table, &url);
 
         let mut plain_runs = Vec::new();
-        let mut runs = Runs::none();
+        let mut runs = Runs::empty();
         for _ in 0..bench.runs {
             self.recreate_queue(rabbit);
-            plain_runs.push(self.plain_client(&url).await);
+            plain_runs.push(self.run_plain_client(&url).await);
             let relay = async |settings: &Settings| {
                 self.recreate_queue(rabbit);
-                self.relay(bench, settings, &table).await
+                self.run_relay(bench, settings, &table).await
             };
-            runs.measure(&settings, relay).await;
+            runs.measure_each_build(&settings, relay).await;
         }
         if !self.is_backlog() {
             drop_slot(bench, &table).await;
@@ -174,9 +179,9 @@ impl Scenario {
             let plain_median = median(plain_runs.iter().map(value_of).collect());
             // A value of 0 was not measured.
             let reference = (plain_median > 0.0).then_some(plain_median);
-            report.runs(&format!("{name}{suffix}"), unit, reference, &runs, value_of);
+            report.record_median(&format!("{name}{suffix}"), unit, reference, &runs, value_of);
         };
-        record("", "events/s", |run| run.per_second);
+        record("", "events/s", |run| run.events_per_second);
         record("/cpu", "us/event", |run| run.cpu);
         if self.is_backlog() {
             record("/peak", "MiB", |run| run.peak_mebibytes);
@@ -186,12 +191,12 @@ impl Scenario {
     }
 
     /// Returns the shared table of a backlog, or else creates an empty one. Its publication and slot have the same name.
-    async fn table(self, bench: &Bench) -> String {
+    async fn prepare_table(self, bench: &Bench) -> String {
         if self.is_backlog() {
             return format!("keys_{}", self.keys);
         }
-        let table = new_slot();
-        create(bench, &table).await;
+        let table = unique_name();
+        create_table_and_slot(bench, &table).await;
         table
     }
 
@@ -199,35 +204,40 @@ impl Scenario {
         rabbit.node().management.delete(&["queues", rabbit.name(), QUEUE]);
         let (_, queue_kind) = self.queue;
         rabbit.create_queue(QUEUE, queue_kind, json!({}));
-        let pattern = if self.has_ids { format!("{KEY}.*") } else { KEY.to_owned() };
-        rabbit.bind(exchange(self.has_ids), QUEUE, &pattern);
+        let pattern =
+            if self.routes_by_id { format!("{ROUTING_KEY}.*") } else { ROUTING_KEY.to_owned() };
+        rabbit.bind(exchange_name(self.routes_by_id), QUEUE, &pattern);
     }
 
     fn settings(self, bench: &Bench, rabbit: &Rabbit, table: &str, url: &str) -> Settings {
-        let key = if self.has_ids { format!("{KEY}.${{id}}") } else { KEY.to_owned() };
-        let route =
-            json!({"sink": "tasks", "exchange": exchange(self.has_ids), "routing_key": key});
+        let key = if self.routes_by_id {
+            format!("{ROUTING_KEY}.${{id}}")
+        } else {
+            ROUTING_KEY.to_owned()
+        };
+        let route = json!({"sink": "tasks", "exchange": exchange_name(self.routes_by_id), "routing_key": key});
         Settings::rabbit(&bench.database, rabbit)
             .with("source.postgres.url", bench.database.admin_url())
             .with("source.postgres.slot", table)
             .with("source.postgres.publication", table)
             .with("source.postgres.tables", json!([{"table": format!("public.{table}")}]))
             .with("sinks.tasks.rabbitmq.url", url)
-            .with("sinks.tasks.rabbitmq.max_unsettled_per_key", self.unconfirmed_per_key)
+            .with("sinks.tasks.rabbitmq.max_unsettled_per_key", self.max_unconfirmed_per_key)
             .with("routes", json!([route]))
     }
 
-    async fn plain_client(self, url: &str) -> Run {
-        let numbers = [self.keys, self.unconfirmed_per_key, self.rate, self.has_ids.into()];
+    async fn run_plain_client(self, url: &str) -> Run {
+        let numbers =
+            [self.keys, self.max_unconfirmed_per_key, self.rate, self.routes_by_id.into()];
         let [keys, limit, rate, routes_by_id] = &numbers.map(|it| it.to_string());
         let result =
-            Client::start("publish", &[url, keys, limit, rate, routes_by_id]).finish().await;
+            ChildProcess::start("publish", &[url, keys, limit, rate, routes_by_id]).finish().await;
         let [per_second, cpu, latency_millis] =
-            ["rate", "cpu", "latency"].map(|name| number(&result, name));
-        Run { per_second, cpu, latency_millis, peak_mebibytes: 0.0 }
+            ["rate", "cpu", "latency"].map(|name| json_number(&result, name));
+        Run { events_per_second: per_second, cpu, latency_millis, peak_mebibytes: 0.0 }
     }
 
-    async fn relay(self, bench: &Bench, settings: &Settings, table: &str) -> Run {
+    async fn run_relay(self, bench: &Bench, settings: &Settings, table: &str) -> Run {
         if !self.is_backlog() {
             // Discard the events of the previous run.
             let skip =
@@ -244,14 +254,14 @@ impl Scenario {
             let keys = self.keys;
             let insert = format!(
                 "INSERT INTO {table} (id, aggregate_type, aggregate_id, event_type, payload)
-                 SELECT gen_random_uuid(), '{KEY}', floor(random() * {keys})::text, 'Happened', {PAYLOAD}
+                 SELECT gen_random_uuid(), '{ROUTING_KEY}', floor(random() * {keys})::text, 'Happened', {PAYLOAD_SQL}
                  FROM generate_series(1, 1) AS n"
             );
             if !self.is_backlog() {
                 let events_per_transaction = 1;
                 // The load outlasts the measurement by a second.
-                let load_seconds = WARM_UP.as_secs() + seconds() + 1;
-                write_by(bench, self.rate, events_per_transaction, load_seconds, |_| {
+                let load_seconds = WARM_UP.as_secs() + measured_seconds() + 1;
+                run_inserts_at_rate(bench, self.rate, events_per_transaction, load_seconds, |_| {
                     insert.clone()
                 })
                 .await;
@@ -261,7 +271,7 @@ impl Scenario {
 
         // The rate would be too low if the backlog had run out during the measurement.
         assert!(
-            relay.counter(DELIVERED, &[]).await < backlog_rows(bench) as f64,
+            relay.counter(DELIVERED_METRIC, &[]).await < backlog_rows(bench) as f64,
             "raise BENCH_ROWS"
         );
         relay.kill();
@@ -274,47 +284,47 @@ impl Scenario {
 struct Sample {
     delivered: f64,
     at: Instant,
-    usage: Usage,
+    usage: CpuUsage,
     total_latency_seconds: f64,
 }
 
 /// Waits for the first delivery and the warm-up, and then measures the running relay.
 async fn measure(relay: &Relay) -> Run {
     let sample = async || {
-        let delivered = relay.counter(DELIVERED, &[]).await;
+        let delivered = relay.counter(DELIVERED_METRIC, &[]).await;
         let at = Instant::now();
-        let usage = Usage::of(relay.pid());
+        let usage = CpuUsage::of(relay.pid());
         let total_latency_seconds = relay.counter("pgoutbox_delivery_seconds_sum", &[]).await;
         Sample { delivered, at, usage, total_latency_seconds }
     };
-    reached(relay, DELIVERED, 1.0).await;
+    wait_for_metric(relay, DELIVERED_METRIC, 1.0).await;
     sleep(WARM_UP).await;
     let first = sample().await;
-    sleep(Duration::from_secs(seconds())).await;
+    sleep(Duration::from_secs(measured_seconds())).await;
     let last = sample().await;
 
     let events = last.delivered - first.delivered;
     Run {
-        per_second: events / (last.at - first.at).as_secs_f64(),
-        cpu: last.usage.since(&first.usage).cpu * 1e6 / events,
+        events_per_second: events / (last.at - first.at).as_secs_f64(),
+        cpu: last.usage.since(&first.usage).cpu_seconds * 1e6 / events,
         latency_millis: (last.total_latency_seconds - first.total_latency_seconds) * 1e3 / events,
         peak_mebibytes: relay.peak_memory() as f64 / (1024.0 * 1024.0),
     }
 }
 
-async fn create(bench: &Bench, table: &str) {
+async fn create_table_and_slot(bench: &Bench, table: &str) {
     let sql = bench.database.sql();
-    sql.run(&create_table(table)).await;
-    create_slot(sql, table, table).await;
+    sql.run(&create_table_sql(table)).await;
+    create_publication_and_slot(sql, table, table).await;
 }
 
 /// Returns the SQL that commits `count` events in transactions of ten, spread over `keys` ordering keys.
-fn insert(table: &str, keys: u64, count: u64) -> String {
+fn insert_sql(table: &str, keys: u64, count: u64) -> String {
     format!(
         "DO $$ BEGIN
            FOR i IN 0..{} LOOP
              INSERT INTO {table} (id, aggregate_type, aggregate_id, event_type, payload)
-             SELECT gen_random_uuid(), '{KEY}', (n % {keys})::text, 'Happened', {PAYLOAD}
+             SELECT gen_random_uuid(), '{ROUTING_KEY}', (n % {keys})::text, 'Happened', {PAYLOAD_SQL}
              FROM generate_series(i * 10 + 1, (i + 1) * 10) AS n;
              COMMIT;
            END LOOP;
@@ -324,11 +334,16 @@ fn insert(table: &str, keys: u64, count: u64) -> String {
 }
 
 /// Reports the relay's peak memory when a memory alarm blocks RabbitMQ's publishers for a minute under load.
-async fn blocked(bench: &Bench, report: &mut Report, node: &PrivateRabbit, rabbit: &Rabbit) {
+async fn measure_memory_while_blocked(
+    bench: &Bench,
+    report: &mut Report,
+    node: &PrivateRabbit,
+    rabbit: &Rabbit,
+) {
     let scenario = Scenario { queue: CLASSIC_QUEUE, ..Scenario::default() };
     scenario.recreate_queue(rabbit);
     let table = "rabbit_blocked";
-    create(bench, table).await;
+    create_table_and_slot(bench, table).await;
     let settings = scenario.settings(bench, rabbit, table, &rabbit.relay_url());
     Relay::init(&settings, &bench.database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
@@ -336,11 +351,11 @@ async fn blocked(bench: &Bench, report: &mut Report, node: &PrivateRabbit, rabbi
     node.node().set_memory_alarm(true);
     let count = (bench.rows as f64 * 0.3) as u64;
     let started_at = Instant::now();
-    bench.database.sql().run(&insert(table, DEFAULT_KEY_COUNT, count)).await;
+    bench.database.sql().run(&insert_sql(table, DEFAULT_KEY_COUNT, count)).await;
     tokio::time::sleep(Duration::from_secs(60).saturating_sub(started_at.elapsed())).await;
     node.node().set_memory_alarm(false);
 
-    reached(&relay, "pgoutbox_events_delivered_total", count as f64).await;
+    wait_for_metric(&relay, "pgoutbox_events_delivered_total", count as f64).await;
     let peak = relay.peak_memory() as f64 / (1024.0 * 1024.0);
     report.record_absolute("rabbitmq/memory/blocked", peak, "MiB");
     relay.terminate().await;

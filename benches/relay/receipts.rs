@@ -2,91 +2,98 @@
 
 use std::time::{Duration, Instant};
 
-use crate::drain::{self, Place, Socket, Target};
-use crate::load::{Bench, PAYLOAD, SNAPSHOTS, Workload, create_table_with, insert_with};
+use crate::drain::{self, RowSource, SinkKind, Socket};
+use crate::load::{
+    Bench, PAYLOAD_SQL, SEQ_AND_XID_COLUMNS, Workload, create_table_sql_with, insert_rows_sql,
+};
 use crate::report::{Report, median};
-use crate::run::{Runs, drop_slot, new_slot, old_build, reached};
+use crate::run::{Runs, drop_slot, old_build, unique_name, wait_for_metric};
 use crate::steady;
 use crate::support::{Relay, Settings, wait_until};
-use crate::usage::Usage;
+use crate::usage::CpuUsage;
 
-const DELIVERED: &str = "pgoutbox_events_delivered_total";
-const WAL: &str = "SELECT pg_current_wal_insert_lsn() - '0/0'";
-const STORED: &str = "SELECT pg_total_relation_size('pgoutbox.receipts')";
-const NEXT_XID: &str = "SELECT pg_snapshot_xmax(pg_current_snapshot())";
+const DELIVERED_METRIC: &str = "pgoutbox_events_delivered_total";
+const WAL_BYTES_QUERY: &str = "SELECT pg_current_wal_insert_lsn() - '0/0'";
+const RECEIPT_BYTES_QUERY: &str = "SELECT pg_total_relation_size('pgoutbox.receipts')";
+const NEXT_XID_QUERY: &str = "SELECT pg_snapshot_xmax(pg_current_snapshot())";
 /// The values of `source.postgres.receipts`, in the order of [`RunsByMode`].
 const MODES: [&str; 2] = ["on", "off"];
 
 /// The results of the runs with receipts, followed by those of the runs without.
-type Pair<T> = [Vec<T>; 2];
+type RunsByMode<T> = [Vec<T>; 2];
 
-pub(crate) async fn all(bench: &Bench, report: &mut Report) {
-    if report.wants_some("receipts/backlog") {
-        backlog(bench, report).await;
+pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
+    if report.selects_any_in("receipts/backlog") {
+        measure_backlog(bench, report).await;
     }
-    if report.wants_some("receipts/steady") {
-        steady(bench, report).await;
+    if report.selects_any_in("receipts/steady") {
+        measure_steady_load(bench, report).await;
     }
-    if report.wants_some("receipts/large") {
-        large(bench, report).await;
+    if report.selects_any_in("receipts/large") {
+        measure_large_table(bench, report).await;
     }
 }
 
 /// Reports the median of `value_of` with receipts, and uses the median without them as the reference.
-fn compare<T>(
+fn report_both_modes<T>(
     report: &mut Report,
     name: &str,
     unit: &str,
-    runs: &Pair<T>,
+    runs: &RunsByMode<T>,
     value_of: impl Fn(&T) -> f64,
 ) {
     let [with, without] = runs.each_ref().map(|runs| median(runs.iter().map(&value_of).collect()));
-    report.figure(&format!("receipts/{name}"), with, unit, Some(without));
+    report.record(&format!("receipts/{name}"), with, unit, Some(without));
 }
 
-pub(crate) async fn number(bench: &Bench, query: &str) -> f64 {
+pub(crate) async fn query_number(bench: &Bench, query: &str) -> f64 {
     bench.database.sql().value(query).await.unwrap().parse().unwrap()
 }
 
 /// Measures the delivery of a backlog: its rate, the CPU time, and the WAL of the application and the relay together.
-async fn backlog(bench: &Bench, report: &mut Report) {
-    let before = number(bench, WAL).await;
+async fn measure_backlog(bench: &Bench, report: &mut Report) {
+    let before = query_number(bench, WAL_BYTES_QUERY).await;
     let rows = bench.rows as f64;
     let rows_per_transaction = 10;
     let extra_columns = "";
-    let workload = bench.write("receipts_backlog", rows_per_transaction, extra_columns).await;
-    let application_wal = number(bench, WAL).await - before;
-    let settings = drain::settings(bench, &workload, Socket::Tcp, Target::Kafka);
+    let workload =
+        bench.write_backlog("receipts_backlog", rows_per_transaction, extra_columns).await;
+    let application_wal = query_number(bench, WAL_BYTES_QUERY).await - before;
+    let settings = drain::relay_settings(bench, &workload, Socket::Tcp, SinkKind::Kafka);
     // This run only warms up the servers.
-    drain::relay(bench, &workload, &settings, Place::Slot).await;
+    drain::run_relay(bench, &workload, &settings, RowSource::Slot).await;
 
-    let mut runs = Pair::default();
+    let mut runs = RunsByMode::default();
     let mut old = Vec::new();
     for _ in 0..bench.runs {
         if let Some(program) = old_build() {
             let mut settings = settings.clone();
             settings.program = program;
-            old.push(drain::relay(bench, &workload, &settings, Place::Slot).await);
+            old.push(drain::run_relay(bench, &workload, &settings, RowSource::Slot).await);
         }
         for (mode, runs) in MODES.into_iter().zip(&mut runs) {
             let settings = settings.clone().with("source.postgres.receipts", mode);
-            let before = number(bench, WAL).await;
-            let run = drain::relay(bench, &workload, &settings, Place::Slot).await;
-            let wal_bytes = application_wal + number(bench, WAL).await - before;
+            let before = query_number(bench, WAL_BYTES_QUERY).await;
+            let run = drain::run_relay(bench, &workload, &settings, RowSource::Slot).await;
+            let wal_bytes = application_wal + query_number(bench, WAL_BYTES_QUERY).await - before;
             runs.push((run, wal_bytes));
         }
     }
 
     let cpu_micros_per_event = |run: &drain::Run| run.reader_cpu_seconds * 1e6 / rows;
-    compare(report, "backlog", "rows/s", &runs, |(run, _)| run.rows_a_second);
-    compare(report, "backlog/cpu", "us/event", &runs, |(run, _)| cpu_micros_per_event(run));
-    compare(report, "backlog/wal", "B/event", &runs, |(_, wal_bytes)| wal_bytes / rows);
+    report_both_modes(report, "backlog", "rows/s", &runs, |(run, _)| run.rows_per_second);
+    report_both_modes(report, "backlog/cpu", "us/event", &runs, |(run, _)| {
+        cpu_micros_per_event(run)
+    });
+    report_both_modes(report, "backlog/wal", "B/event", &runs, |(_, wal_bytes)| wal_bytes / rows);
 
     // Compare this build without receipts with the build in `BENCH_OLD`.
     let [_, without] = runs;
-    let builds = Runs { new: without.into_iter().map(|(run, _)| run).collect(), old };
-    report
-        .record_absolute_median("receipts/backlog/off", "rows/s", &builds, |run| run.rows_a_second);
+    let builds =
+        Runs { current_build: without.into_iter().map(|(run, _)| run).collect(), old_build: old };
+    report.record_absolute_median("receipts/backlog/off", "rows/s", &builds, |run| {
+        run.rows_per_second
+    });
     report.record_absolute_median(
         "receipts/backlog/off/cpu",
         "us/event",
@@ -97,7 +104,7 @@ async fn backlog(bench: &Bench, report: &mut Report) {
 }
 
 /// The costs of one run at 1,000 events per second. All but `idle_writes` are per event.
-struct Steady {
+struct SteadyCosts {
     cpu_seconds: f64,
     wal_bytes: f64,
     /// The growth of the table of receipts.
@@ -106,73 +113,79 @@ struct Steady {
     idle_writes: f64,
 }
 
-async fn steady(bench: &Bench, report: &mut Report) {
-    let mut runs = Pair::default();
+async fn measure_steady_load(bench: &Bench, report: &mut Report) {
+    let mut runs = RunsByMode::default();
     for round in 0..bench.runs {
         for (mode, runs) in MODES.into_iter().zip(&mut runs) {
             runs.push(steady_run(bench, &format!("receipts_{mode}_{round}"), mode).await);
         }
     }
-    compare(report, "steady/cpu", "us/event", &runs, |run| run.cpu_seconds * 1e6);
-    compare(report, "steady/wal", "B/event", &runs, |run| run.wal_bytes);
+    report_both_modes(report, "steady/cpu", "us/event", &runs, |run| run.cpu_seconds * 1e6);
+    report_both_modes(report, "steady/wal", "B/event", &runs, |run| run.wal_bytes);
     let [with_receipts, _] = &runs;
     let max_stored_bytes = with_receipts.iter().map(|run| run.stored_bytes).fold(0.0, f64::max);
     report.record_absolute("receipts/steady/stored", max_stored_bytes, "B/event");
-    compare(report, "steady/idle", "writes", &runs, |run| run.idle_writes);
+    report_both_modes(report, "steady/idle", "writes", &runs, |run| run.idle_writes);
 }
 
-async fn steady_run(bench: &Bench, table: &str, mode: &str) -> Steady {
-    let (_topics, settings) = steady::scene(bench, table).await;
+async fn steady_run(bench: &Bench, table: &str, mode: &str) -> SteadyCosts {
+    let (_topics, settings) = steady::set_up_outbox(bench, table).await;
     let mut relay = Relay::streaming(&settings.with("source.postgres.receipts", mode)).await;
     let events_per_second = 1000;
     let events_per_transaction = 1;
-    let write_for_seconds =
-        |seconds| steady::write(bench, table, events_per_second, events_per_transaction, seconds);
-    let warm_up_events = write_for_seconds(steady::WARM_UP).await;
-    reached(&relay, DELIVERED, warm_up_events as f64).await;
+    let write_for_seconds = |seconds| {
+        steady::write_at_rate(bench, table, events_per_second, events_per_transaction, seconds)
+    };
+    let warm_up_events = write_for_seconds(steady::WARM_UP_SECONDS).await;
+    wait_for_metric(&relay, DELIVERED_METRIC, warm_up_events as f64).await;
 
-    let wal_before = number(bench, WAL).await;
-    let stored_before = number(bench, STORED).await;
-    let usage_before = Usage::of(relay.pid());
-    let events = write_for_seconds(steady::SECONDS).await as f64;
-    reached(&relay, DELIVERED, warm_up_events as f64 + events).await;
-    let cpu_seconds = Usage::of(relay.pid()).since(&usage_before).cpu / events;
-    let wal_bytes = (number(bench, WAL).await - wal_before) / events;
-    let stored_bytes = (number(bench, STORED).await - stored_before) / events;
+    let wal_before = query_number(bench, WAL_BYTES_QUERY).await;
+    let stored_before = query_number(bench, RECEIPT_BYTES_QUERY).await;
+    let usage_before = CpuUsage::of(relay.pid());
+    let events = write_for_seconds(steady::MEASURED_SECONDS).await as f64;
+    wait_for_metric(&relay, DELIVERED_METRIC, warm_up_events as f64 + events).await;
+    let cpu_seconds = CpuUsage::of(relay.pid()).since(&usage_before).cpu_seconds / events;
+    let wal_bytes = (query_number(bench, WAL_BYTES_QUERY).await - wal_before) / events;
+    let stored_bytes = (query_number(bench, RECEIPT_BYTES_QUERY).await - stored_before) / events;
     assert_eq!(stored_bytes > 0.0, mode == "on");
 
     // Let the relay store its last progress, and then count the transaction IDs that are used while it is idle.
     tokio::time::sleep(Duration::from_secs(10)).await;
-    let xid = number(bench, NEXT_XID).await;
+    let xid = query_number(bench, NEXT_XID_QUERY).await;
     tokio::time::sleep(Duration::from_secs(10)).await;
-    let idle_writes = number(bench, NEXT_XID).await - xid;
+    let idle_writes = query_number(bench, NEXT_XID_QUERY).await - xid;
     relay.terminate().await;
     drop_slot(bench, table).await;
-    Steady { cpu_seconds, wal_bytes, stored_bytes, idle_writes }
+    SteadyCosts { cpu_seconds, wal_bytes, stored_bytes, idle_writes }
 }
 
 /// Times `pgoutbox trace` and one retention pass in a table of three times `BENCH_ROWS` delivered rows.
-async fn large(bench: &Bench, report: &mut Report) {
+async fn measure_large_table(bench: &Bench, report: &mut Report) {
     let sql = bench.database.sql();
     let rows = bench.rows * 3;
     let rows_per_transaction = 1000;
-    let mut retention_seconds = Pair::default();
+    let mut retention_seconds = RunsByMode::default();
     for (mode, retention_seconds) in MODES.into_iter().zip(&mut retention_seconds) {
         let table = format!("receipts_large_{mode}");
-        sql.run(&create_table_with(&table, SNAPSHOTS)).await;
+        sql.run(&create_table_sql_with(&table, SEQ_AND_XID_COLUMNS)).await;
         let publication = table.clone();
-        let slot = new_slot();
+        let slot = unique_name();
         let end = String::new();
-        let workload =
-            Workload { size: rows_per_transaction, table: table.clone(), publication, slot, end };
-        let settings = drain::settings(bench, &workload, Socket::Tcp, Target::Kafka);
+        let workload = Workload {
+            rows_per_transaction,
+            table: table.clone(),
+            publication,
+            slot,
+            end_lsn: end,
+        };
+        let settings = drain::relay_settings(bench, &workload, Socket::Tcp, SinkKind::Kafka);
         let (settings, topics) = drain::with_new_topic(bench, &settings, &workload.slot).await;
         let settings = settings.with("source.postgres.receipts", mode);
-        Relay::follow(&settings, "pgoutbox init");
+        Relay::run_command_line(&settings, "pgoutbox init");
 
         let mut relay = Relay::streaming(&settings).await;
-        sql.run(&insert_with(&table, rows, rows_per_transaction, PAYLOAD)).await;
-        Relay::follow(&settings, "pgoutbox wait --timeout 10m");
+        sql.run(&insert_rows_sql(&table, rows, rows_per_transaction, PAYLOAD_SQL)).await;
+        Relay::run_command_line(&settings, "pgoutbox wait --timeout 10m");
         sql.run(&format!("VACUUM ANALYZE {table}")).await;
         if mode == "on" {
             let seconds = slowest_trace(bench, &settings, &table, rows).await;
@@ -193,15 +206,15 @@ async fn large(bench: &Bench, report: &mut Report) {
         relay.terminate().await;
 
         let began = Instant::now();
-        Relay::follow(&settings, "pgoutbox clean --keep 1ms");
+        Relay::run_command_line(&settings, "pgoutbox clean --keep 1ms");
         retention_seconds.push(began.elapsed().as_secs_f64());
-        assert_eq!(number(bench, &format!("SELECT count(*) FROM {table}")).await, 0.0);
+        assert_eq!(query_number(bench, &format!("SELECT count(*) FROM {table}")).await, 0.0);
 
-        Relay::follow(&settings, "pgoutbox drop --force");
+        Relay::run_command_line(&settings, "pgoutbox drop --force");
         sql.run(&format!("DROP TABLE {table}")).await;
         topics.delete("bench").await;
     }
-    compare(report, "large/retention", "s", &retention_seconds, |seconds| *seconds);
+    report_both_modes(report, "large/retention", "s", &retention_seconds, |seconds| *seconds);
 }
 
 /// Runs `pgoutbox trace` for the first, middle and last row, and returns the longest duration in seconds.
@@ -211,7 +224,7 @@ async fn slowest_trace(bench: &Bench, settings: &Settings, table: &str, rows: u6
         let query = format!("SELECT id FROM {table} WHERE seq = {seq}");
         let id = bench.database.sql().value(&query).await.unwrap();
         let began = Instant::now();
-        let answer = Relay::follow(settings, &format!("pgoutbox trace {id} --json"));
+        let answer = Relay::run_command_line(settings, &format!("pgoutbox trace {id} --json"));
         slowest = began.elapsed().as_secs_f64().max(slowest);
         assert!(answer.contains("\"delivered\""), "{answer}");
     }

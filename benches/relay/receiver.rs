@@ -9,7 +9,7 @@ use lapin::types::FieldTable;
 use lapin::{Connection, ConnectionProperties};
 use serde_json::Value;
 
-use crate::seen::Seen;
+use crate::seen::ConsumerStatistics;
 
 /// Runs `receive URL QUEUE`. Returns the statistics as JSON once standard input is closed and no more messages arrive.
 pub(crate) fn run(arguments: &[String]) -> Value {
@@ -24,11 +24,11 @@ async fn receive(url: &str, queue: &str) -> Value {
     let consuming = channel.basic_consume(queue.into(), "".into(), options, FieldTable::default());
     let mut consumer = consuming.await.unwrap();
 
-    let mut statistics = Seen::listen();
+    let mut statistics = ConsumerStatistics::start();
     loop {
         match tokio::time::timeout(Duration::from_millis(100), consumer.next()).await {
-            Ok(delivery) => statistics.take(&delivery.unwrap().unwrap().data),
-            Err(_) if statistics.is_over() => return statistics.finish(),
+            Ok(delivery) => statistics.record_event(&delivery.unwrap().unwrap().data),
+            Err(_) if statistics.is_done_after_empty_poll() => return statistics.finish(),
             Err(_) => {}
         }
     }

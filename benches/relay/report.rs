@@ -12,7 +12,7 @@ use crate::run::Runs;
 pub(crate) struct Report {
     file: File,
     /// The prefixes in `BENCH_ONLY`, or `None` if every result is selected.
-    only: Option<Vec<String>>,
+    selected_prefixes: Option<Vec<String>>,
 }
 
 impl Report {
@@ -20,26 +20,26 @@ impl Report {
         fs::create_dir_all("target").unwrap();
         let prefixes = std::env::var("BENCH_ONLY").ok();
         let prefixes = prefixes.map(|list| list.split(',').map(str::to_owned).collect());
-        Self { file: File::create("target/bench.jsonl").unwrap(), only: prefixes }
+        Self { file: File::create("target/bench.jsonl").unwrap(), selected_prefixes: prefixes }
     }
 
     /// Returns whether the result `name` is selected.
-    pub(crate) fn wants(&self, name: &str) -> bool {
-        self.only
+    pub(crate) fn selects(&self, name: &str) -> bool {
+        self.selected_prefixes
             .as_ref()
             .is_none_or(|prefixes| prefixes.iter().any(|prefix| name.starts_with(prefix)))
     }
 
     /// Returns whether any result whose name begins with `group` can be selected.
-    pub(crate) fn wants_some(&self, group: &str) -> bool {
+    pub(crate) fn selects_any_in(&self, group: &str) -> bool {
         let overlaps_group =
             |prefix: &String| prefix.starts_with(group) || group.starts_with(prefix);
-        self.only.as_ref().is_none_or(|prefixes| prefixes.iter().any(overlaps_group))
+        self.selected_prefixes.as_ref().is_none_or(|prefixes| prefixes.iter().any(overlaps_group))
     }
 
     /// Returns whether the names of all selected results begin with `group`.
-    pub(crate) fn wants_only(&self, group: &str) -> bool {
-        self.only
+    pub(crate) fn selects_only(&self, group: &str) -> bool {
+        self.selected_prefixes
             .as_ref()
             .is_some_and(|prefixes| prefixes.iter().all(|prefix| prefix.starts_with(group)))
     }
@@ -50,7 +50,7 @@ impl Report {
     }
 
     /// Prints and writes one result. If there is a `reference` to compare it with, their ratio is included.
-    pub(crate) fn figure(&mut self, name: &str, value: f64, unit: &str, reference: Option<f64>) {
+    pub(crate) fn record(&mut self, name: &str, value: f64, unit: &str, reference: Option<f64>) {
         let ratio = reference.map(|reference| value / reference);
         match (reference, ratio) {
             (Some(reference), Some(ratio)) => {
@@ -69,7 +69,7 @@ impl Report {
     /// Records a result that has no reference.
     pub(crate) fn record_absolute(&mut self, name: &str, value: f64, unit: &str) {
         let reference = None;
-        self.figure(name, value, unit, reference);
+        self.record(name, value, unit, reference);
     }
 
     /// Records a median like [`Self::record_median`], without a reference.
@@ -81,12 +81,12 @@ impl Report {
         value_of: impl Fn(&T) -> f64,
     ) {
         let reference = None;
-        self.runs(name, unit, reference, runs, value_of);
+        self.record_median(name, unit, reference, runs, value_of);
     }
 
     /// Records the median of `value_of` over the current build's runs. If the build in `BENCH_OLD` has run too, a second
     /// result, `…/beside-old`, has that build's median as its reference.
-    pub(crate) fn runs<T>(
+    pub(crate) fn record_median<T>(
         &mut self,
         name: &str,
         unit: &str,
@@ -95,10 +95,15 @@ impl Report {
         value_of: impl Fn(&T) -> f64,
     ) {
         let median_of = |runs: &[T]| median(runs.iter().map(&value_of).collect());
-        let current = median_of(&runs.new);
-        self.figure(name, current, unit, reference);
-        if !runs.old.is_empty() {
-            self.figure(&format!("{name}/beside-old"), current, unit, Some(median_of(&runs.old)));
+        let current = median_of(&runs.current_build);
+        self.record(name, current, unit, reference);
+        if !runs.old_build.is_empty() {
+            self.record(
+                &format!("{name}/beside-old"),
+                current,
+                unit,
+                Some(median_of(&runs.old_build)),
+            );
         }
     }
 

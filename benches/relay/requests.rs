@@ -9,16 +9,16 @@ use serde_json::{Value, json};
 
 use crate::common::nats::NatsServer;
 use crate::common::nginx::Nginx;
-use crate::delay::Delay;
+use crate::delay::LatencyProxy;
 use crate::load::{Bench, Workload};
 use crate::report::{Report, median};
-use crate::run::{Runs, copy_slot, drop_slot, reached};
+use crate::run::{Runs, copy_slot, drop_slot, wait_for_metric};
 use crate::support::{Relay, Settings};
 use crate::usage;
 
 /// The bare clients' payload, which is about as large as an event's.
 const BODY: Bytes = Bytes::from_static(&[b'x'; 400]);
-const DELIVERED: &str = "pgoutbox_events_delivered_total";
+const DELIVERED_METRIC: &str = "pgoutbox_events_delivered_total";
 /// The name and the added round-trip time, in milliseconds, of each distance to the server.
 const DISTANCES: [(&str, u64); 2] = [("local", 0), ("remote", 5)];
 /// About how long a run should take if latency limits its rate.
@@ -30,20 +30,20 @@ struct RelayRun {
     peak_mib: f64,
 }
 
-pub(crate) async fn all(bench: &Bench, report: &mut Report) {
-    if !report.wants_some("http") && !report.wants_some("nats") {
+pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
+    if !report.selects_any_in("http") && !report.selects_any_in("nats") {
         return;
     }
     let rows_per_transaction = 100;
     let extra_columns = "";
-    let workload = bench.write("requests", rows_per_transaction, extra_columns).await;
+    let workload = bench.write_backlog("requests", rows_per_transaction, extra_columns).await;
     // The HTTP client needs a crypto provider. An error means that one is already installed.
     rustls::crypto::ring::default_provider().install_default().ok();
 
     for (kind, concurrency) in [("http", 32), ("nats", 256)] {
         for (distance, round_trip_ms) in DISTANCES {
             let name = format!("{kind}/{distance}");
-            if !report.wants(&name) {
+            if !report.selects(&name) {
                 continue;
             }
 
@@ -52,12 +52,12 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
                 _ => (concurrency as u64 * TARGET_RUN_MS / round_trip_ms).min(bench.rows),
             };
             let mut bare_runs = Vec::new();
-            let mut runs = Runs::none();
+            let mut runs = Runs::empty();
             for _ in 0..bench.runs {
                 let nginx = Nginx::start("return 204;");
                 let nats = NatsServer::start("");
                 let port = if kind == "http" { nginx.port } else { nats.port };
-                let delay = Delay::start(port, Duration::from_millis(round_trip_ms)).await;
+                let delay = LatencyProxy::start(port, Duration::from_millis(round_trip_ms)).await;
                 let url = format!(
                     "{kind}://127.0.0.1:{}",
                     if round_trip_ms == 0 { port } else { delay.port }
@@ -73,14 +73,15 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
                 };
                 sink["concurrency"] = concurrency.into();
                 let run = async |build: &Settings| {
-                    relay(bench, &workload, build, json!({kind: sink}), count).await
+                    run_relay(bench, &workload, build, json!({kind: sink}), count).await
                 };
-                runs.measure(&Settings::stdout(&bench.database), run).await;
+                runs.measure_each_build(&Settings::stdout(&bench.database), run).await;
                 bare_runs.push(bare_rate);
             }
 
-            report
-                .runs(&name, "events/s", Some(median(bare_runs)), &runs, |it| it.events_per_second);
+            report.record_median(&name, "events/s", Some(median(bare_runs)), &runs, |it| {
+                it.events_per_second
+            });
             report.record_absolute_median(&format!("{name}/cpu"), "µs/event", &runs, |it| {
                 it.cpu_micros_per_event
             });
@@ -90,7 +91,7 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
 }
 
 /// Delivers the first `count` events of the backlog `workload` to `sink`. `build` has the base settings and the executable.
-async fn relay(
+async fn run_relay(
     bench: &Bench,
     workload: &Workload,
     build: &Settings,
@@ -113,8 +114,9 @@ async fn relay(
     assert!(output.status.success(), "{output:?}");
 
     let mut relay = Relay::start(&settings);
-    let started_at = reached(&relay, DELIVERED, 1.0).await;
-    let seconds = (reached(&relay, DELIVERED, count as f64).await - started_at).as_secs_f64();
+    let started_at = wait_for_metric(&relay, DELIVERED_METRIC, 1.0).await;
+    let seconds =
+        (wait_for_metric(&relay, DELIVERED_METRIC, count as f64).await - started_at).as_secs_f64();
     let cpu_micros_per_event = usage::cpu_seconds(relay.pid()).unwrap() * 1e6 / count as f64;
     let peak_mib = relay.peak_memory() as f64 / f64::from(1 << 20);
     relay.kill();
@@ -123,7 +125,7 @@ async fn relay(
 }
 
 /// Calls `send` with each number below `count`, up to `concurrency` at a time, and returns the calls per second.
-async fn rate<F: Future<Output = ()> + Send>(
+async fn measure_rate<F: Future<Output = ()> + Send>(
     count: u64,
     concurrency: usize,
     send: impl FnMut(u64) -> F + Send + 'static,
@@ -141,7 +143,7 @@ async fn rate<F: Future<Output = ()> + Send>(
 async fn bare_http(url: &str, count: u64, concurrency: usize) -> f64 {
     let client = reqwest::Client::builder().no_proxy().build().unwrap();
     let url = url.to_owned();
-    rate(count, concurrency, move |n| {
+    measure_rate(count, concurrency, move |n| {
         let request = client
             .post(&url)
             .header("id", format!("{n:036}"))
@@ -157,7 +159,7 @@ async fn bare_http(url: &str, count: u64, concurrency: usize) -> f64 {
 /// Publishes `count` messages to JetStream, and returns the acknowledgements per second.
 async fn bare_nats(url: &str, count: u64, concurrency: usize) -> f64 {
     let client = std::sync::Arc::new(Box::pin(async_nats::connect(url)).await.unwrap());
-    rate(count, concurrency, move |n| {
+    measure_rate(count, concurrency, move |n| {
         let client = std::sync::Arc::clone(&client);
         let mut headers = async_nats::HeaderMap::new();
         headers.insert("id", format!("{n:036}"));

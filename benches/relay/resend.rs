@@ -6,29 +6,29 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::common::nginx::Nginx;
-use crate::delay::Delay;
+use crate::delay::LatencyProxy;
 use crate::report::Report;
-use crate::run::reached;
+use crate::run::wait_for_metric;
 use crate::support::{Database, Relay, Server, Settings};
 
 const EVENTS: u32 = 2500;
-const DELIVERED: &str = "pgoutbox_events_delivered_total";
+const DELIVERED_METRIC: &str = "pgoutbox_events_delivered_total";
 
-pub(crate) async fn all(report: &mut Report) {
+pub(crate) async fn run_selected(report: &mut Report) {
     for keys in [EVENTS, EVENTS / 10] {
         let name = format!("resend/{keys}-keys");
-        if report.wants(&name) {
-            let [live, resent] = rates(keys).await;
-            report.figure(&name, resent, "events/s", Some(live));
+        if report.selects(&name) {
+            let [live, resent] = measure_live_and_resend_rates(keys).await;
+            report.record(&name, resent, "events/s", Some(live));
         }
     }
 }
 
 /// Delivers events with `keys` ordering keys, and then resends them. Returns the events per second of both, in that order.
-async fn rates(keys: u32) -> [f64; 2] {
+async fn measure_live_and_resend_rates(keys: u32) -> [f64; 2] {
     let database = Database::create(Server::Newest, "resend").await;
     let nginx = Nginx::start("return 204;");
-    let delay = Delay::start(nginx.port, Duration::from_millis(250)).await;
+    let delay = LatencyProxy::start(nginx.port, Duration::from_millis(250)).await;
     database.create_outbox().await;
     // The resend orders the rows by this column.
     database.sql().run("ALTER TABLE outbox ADD seq bigserial").await;
@@ -39,8 +39,10 @@ async fn rates(keys: u32) -> [f64; 2] {
 
     // This times the next `EVENTS` deliveries, from the first to the last.
     let rate_after = async |earlier_deliveries: u32| {
-        let started_at = reached(&relay, DELIVERED, f64::from(earlier_deliveries + 1)).await;
-        let ended_at = reached(&relay, DELIVERED, f64::from(earlier_deliveries + EVENTS)).await;
+        let started_at =
+            wait_for_metric(&relay, DELIVERED_METRIC, f64::from(earlier_deliveries + 1)).await;
+        let ended_at =
+            wait_for_metric(&relay, DELIVERED_METRIC, f64::from(earlier_deliveries + EVENTS)).await;
         f64::from(EVENTS) / (ended_at - started_at).as_secs_f64()
     };
     let insert = format!(
@@ -49,6 +51,6 @@ async fn rates(keys: u32) -> [f64; 2] {
     );
     database.sql().run(&insert).await;
     let live = rate_after(0).await;
-    Relay::follow(&settings, "pgoutbox resend --all --no-wait");
+    Relay::run_command_line(&settings, "pgoutbox resend --all --no-wait");
     [live, rate_after(EVENTS).await]
 }

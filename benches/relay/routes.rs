@@ -12,15 +12,15 @@ use pgoutbox::internals::routing::{Routed, Router};
 use crate::report::{Report, median};
 
 /// The number of different event types, which are all equally frequent.
-const TYPES: usize = 200;
+const EVENT_TYPES: usize = 200;
 
 const RUNS: usize = 7;
 const PAYLOAD_BYTES: usize = 400;
 const TEXT_TYPE_OID: u32 = 25;
-const EVENTS: usize = 1_000_000;
+const EVENTS_PER_RUN: usize = 1_000_000;
 
 /// The name and YAML of routes that each match every event, and use a different feature.
-const KINDS: [(&str, &str); 5] = [
+const SINGLE_ROUTES: [(&str, &str); 5] = [
     ("exact", "{topic: events}"),
     ("templated", "{topic: 'events.${aggregate_type}', key: '${aggregate_type}/${aggregate_id}'}"),
     ("regex", "{match: {event_type: {regex: 'Type[0-9]+'}}, topic: events}"),
@@ -28,11 +28,11 @@ const KINDS: [(&str, &str); 5] = [
     ("cloudevents", "{topic: events, cloudevents: {source: /shop}}"),
 ];
 
-pub(crate) fn all(report: &mut Report) {
-    if !report.wants_some("routes") {
+pub(crate) fn run_selected(report: &mut Report) {
+    if !report.selects_any_in("routes") {
         return;
     }
-    for (kind, route) in KINDS {
+    for (kind, route) in SINGLE_ROUTES {
         let [nanos] = measure([route.to_owned()]);
         report.record_absolute(&format!("routes/{kind}"), 1e9 / nanos, "events/s");
     }
@@ -41,24 +41,24 @@ pub(crate) fn all(report: &mut Report) {
     let regex = |number: usize| {
         format!("{{match: {{event_type: {{regex: 'Type0*{number}'}}}}, topic: events}}")
     };
-    many(report, "literal", &literal);
-    many(report, "regex", &regex);
+    report_many_routes(report, "literal", &literal);
+    report_many_routes(report, "regex", &regex);
 }
 
 /// Reports the cost of 20 routes and of one route per event type, relative to a single route. `route` returns the YAML
 /// that matches the event type with a given number. The last route of each list takes the remaining events.
-fn many(report: &mut Report, kind: &str, route: &dyn Fn(usize) -> String) {
+fn report_many_routes(report: &mut Report, kind: &str, route: &dyn Fn(usize) -> String) {
     let routes = |count: usize| {
         let mut routes: Vec<String> = (1..count).map(route).collect();
         routes.push("{topic: events}".to_owned());
         routes.join(", ")
     };
     let [nanos_with_one, nanos_with_twenty, nanos_with_all] =
-        measure([routes(1), routes(20), routes(TYPES)]);
-    for (count, nanos) in [(20, nanos_with_twenty), (TYPES, nanos_with_all)] {
+        measure([routes(1), routes(20), routes(EVENT_TYPES)]);
+    for (count, nanos) in [(20, nanos_with_twenty), (EVENT_TYPES, nanos_with_all)] {
         let name = format!("routes/{kind}/{count}");
         report.record_absolute(&name, 1e9 / nanos, "events/s");
-        report.figure(&format!("{name}/cpu"), nanos, "ns/event", Some(nanos_with_one));
+        report.record(&format!("{name}/cpu"), nanos, "ns/event", Some(nanos_with_one));
     }
 }
 
@@ -86,7 +86,7 @@ fn setup(routes: &str) -> (Router, Vec<OutboxEvent>) {
         Arc::new(Shape::resolve(&config.source.postgres().unwrap().tables[0], columns).unwrap());
 
     let payload = "x".repeat(PAYLOAD_BYTES);
-    let events = (0..TYPES).map(|number| {
+    let events = (0..EVENT_TYPES).map(|number| {
         let id = format!("id-{number}");
         let event_type = format!("Type{number}");
         let values = [&id, "order", &id, &event_type, &payload, "2026-01-02 01:04:05.678901+00"];
@@ -100,11 +100,11 @@ fn setup(routes: &str) -> (Router, Vec<OutboxEvent>) {
 fn run(router: &mut Router, events: &[OutboxEvent]) -> f64 {
     let transaction = Transaction::default();
     let nanos_before = cpu_nanos();
-    for event in events.iter().cycle().take(EVENTS) {
+    for event in events.iter().cycle().take(EVENTS_PER_RUN) {
         let routed = black_box(router.route(event.clone(), &transaction));
         assert!(matches!(routed, Routed::Deliver(_)));
     }
-    (cpu_nanos() - nanos_before) as f64 / EVENTS as f64
+    (cpu_nanos() - nanos_before) as f64 / EVENTS_PER_RUN as f64
 }
 
 /// Returns this thread's CPU time so far, which is the first field of `schedstat` (see Linux's "Scheduler Statistics").

@@ -10,32 +10,32 @@ use crate::load::Bench;
 use crate::support::{Relay, Settings, wait_until};
 
 /// How long to wait for a metric. No healthy run takes this long.
-const LIMIT: Duration = Duration::from_secs(300);
+const METRIC_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The results of one repeated measurement, for each build of the relay.
 pub(crate) struct Runs<T> {
-    pub(crate) new: Vec<T>,
+    pub(crate) current_build: Vec<T>,
     /// This is empty unless `BENCH_OLD` names an older build.
-    pub(crate) old: Vec<T>,
+    pub(crate) old_build: Vec<T>,
 }
 
 impl<T> Runs<T> {
-    pub(crate) fn none() -> Self {
-        Self { new: Vec::new(), old: Vec::new() }
+    pub(crate) fn empty() -> Self {
+        Self { current_build: Vec::new(), old_build: Vec::new() }
     }
 
     /// Calls `run` once for each build, with `settings` that name its executable, and stores the results. The builds
     /// alternate because a shared machine's speed drifts.
-    pub(crate) async fn measure(
+    pub(crate) async fn measure_each_build(
         &mut self,
         settings: &Settings,
         mut run: impl AsyncFnMut(&Settings) -> T,
     ) {
-        self.new.push(run(settings).await);
+        self.current_build.push(run(settings).await);
         if let Some(program) = old_build() {
             let mut settings = settings.clone();
             settings.program = program;
-            self.old.push(run(&settings).await);
+            self.old_build.push(run(&settings).await);
         }
     }
 }
@@ -47,14 +47,14 @@ pub(crate) fn old_build() -> Option<PathBuf> {
 
 /// Creates a slot at the same position as `slot`, and returns its name.
 pub(crate) async fn copy_slot(bench: &Bench, slot: &str) -> String {
-    let name = new_slot();
+    let name = unique_name();
     let copy = format!("SELECT pg_copy_logical_replication_slot('{slot}', '{name}')");
     bench.database.sql().run(&copy).await;
     name
 }
 
 /// Returns a random name for a slot or table.
-pub(crate) fn new_slot() -> String {
+pub(crate) fn unique_name() -> String {
     format!("run_{}", &Uuid::new_v4().simple().to_string()[..8])
 }
 
@@ -71,8 +71,8 @@ pub(crate) async fn drop_slot(bench: &Bench, slot: &str) {
 }
 
 /// Waits until the relay's `metric` is at least `value`, and returns the time of the scrape that showed it.
-pub(crate) async fn reached(relay: &Relay, metric: &str, value: f64) -> Instant {
-    let deadline = Instant::now() + LIMIT;
+pub(crate) async fn wait_for_metric(relay: &Relay, metric: &str, value: f64) -> Instant {
+    let deadline = Instant::now() + METRIC_TIMEOUT;
     loop {
         let now = Instant::now();
         if relay.metric(metric, &[]).await.is_some_and(|seen| seen >= value) {

@@ -4,43 +4,45 @@
 use serde_json::{Value, json};
 
 use crate::common::collector::MockCollector;
-use crate::drain::{self, Place, Socket, Target};
-use crate::load::{Bench, Workload, create_slot, create_table_with, insert_with};
+use crate::drain::{self, RowSource, SinkKind, Socket};
+use crate::load::{
+    Bench, Workload, create_publication_and_slot, create_table_sql_with, insert_rows_sql,
+};
 use crate::report::{Report, median};
 use crate::run::{drop_slot, old_build};
 
 const TABLE: &str = "schemas";
 const ROWS_PER_TRANSACTION: u32 = 10;
 /// A column that gives every row a W3C `traceparent`, of which 1% have the flag "sampled".
-const TRACE: &str = ", trace text DEFAULT concat('00-', md5(random()::text), '-b7ad6b7169203331-0', (random() < 0.01)::int)";
+const TRACE_COLUMN: &str = ", trace text DEFAULT concat('00-', md5(random()::text), '-b7ad6b7169203331-0', (random() < 0.01)::int)";
 /// An SQL expression for the payload of row `n`: an order of about 400 bytes, with 15 values.
-const ORDER: &str = "jsonb_build_object('id', n, 'customer', gen_random_uuid(), 'status', 'PAID', 'at', now(), 'total', n * 1.25,
+const ORDER_PAYLOAD_SQL: &str = "jsonb_build_object('id', n, 'customer', gen_random_uuid(), 'status', 'PAID', 'at', now(), 'total', n * 1.25,
     'note', repeat(md5(n::text), 2), 'lines', (SELECT jsonb_agg(jsonb_build_object('sku', 'sku-' || n + k, 'quantity', k, 'price', k * 9.99))
     FROM generate_series(1, 3) AS k))";
 
-pub(crate) async fn all(bench: &Bench, report: &mut Report) {
-    if !report.wants_some("schemas") {
+pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
+    if !report.selects_any_in("schemas") {
         return;
     }
     let sql = bench.database.sql();
     let folder = tempfile::tempdir().unwrap();
     let collector = MockCollector::start().await;
-    sql.run(&create_table_with(TABLE, TRACE)).await;
-    create_slot(sql, TABLE, TABLE).await;
-    sql.run(&insert_with(TABLE, bench.rows, ROWS_PER_TRANSACTION, ORDER)).await;
+    sql.run(&create_table_sql_with(TABLE, TRACE_COLUMN)).await;
+    create_publication_and_slot(sql, TABLE, TABLE).await;
+    sql.run(&insert_rows_sql(TABLE, bench.rows, ROWS_PER_TRANSACTION, ORDER_PAYLOAD_SQL)).await;
     let workload = Workload {
-        size: ROWS_PER_TRANSACTION,
+        rows_per_transaction: ROWS_PER_TRANSACTION,
         table: TABLE.into(),
         publication: TABLE.into(),
         slot: TABLE.into(),
-        end: String::new(),
+        end_lsn: String::new(),
     };
 
     let write_schema_file = |name: &str, schema: Value| {
         std::fs::write(folder.path().join(name), schema.to_string()).unwrap();
         folder.path().join(name)
     };
-    let mut plain = drain::settings(bench, &workload, Socket::Tcp, Target::Kafka);
+    let mut plain = drain::relay_settings(bench, &workload, Socket::Tcp, SinkKind::Kafka);
     plain.environment.push(("OTEL_EXPORTER_OTLP_ENDPOINT", collector.url.clone()));
     let avro = json!({
         "key": {"file": write_schema_file("key", json!("string")), "id": 1},
@@ -59,7 +61,7 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
         ),
     ];
     // This run only warms up the servers.
-    drain::relay(bench, &workload, &plain, Place::Slot).await;
+    drain::run_relay(bench, &workload, &plain, RowSource::Slot).await;
     if let Some(program) = old_build() {
         plain.program = program;
         variants.push(("old", plain));
@@ -71,26 +73,26 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
         for offset in 0..variants.len() {
             let index = (offset + round) % variants.len();
             let (name, settings) = &variants[index];
-            let run = drain::relay(bench, &workload, settings, Place::Slot).await;
-            report.note(&format!("{name}: {:.0} rows/s", run.rows_a_second));
+            let run = drain::run_relay(bench, &workload, settings, RowSource::Slot).await;
+            report.note(&format!("{name}: {:.0} rows/s", run.rows_per_second));
             runs[index].push(run);
         }
     }
     assert!(!collector.requests.lock().is_empty(), "no span was exported");
 
-    let rate = |runs: &[drain::Run]| median(runs.iter().map(|run| run.rows_a_second).collect());
+    let rate = |runs: &[drain::Run]| median(runs.iter().map(|run| run.rows_per_second).collect());
     let cpu = |runs: &[drain::Run]| {
         median(runs.iter().map(|run| run.reader_cpu_seconds * 1e6 / bench.rows as f64).collect())
     };
     // The first variant, `plain`, is the reference of the others.
     for ((name, _), variant_runs) in variants.iter().zip(&runs).skip(1) {
-        report.figure(
+        report.record(
             &format!("schemas/{name}"),
             rate(variant_runs),
             "rows/s",
             Some(rate(&runs[0])),
         );
-        report.figure(
+        report.record(
             &format!("schemas/{name}/cpu"),
             cpu(variant_runs),
             "us/event",

@@ -9,18 +9,21 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::child::Client;
-use crate::load::{Bench, PAYLOAD, TOPIC_PARTITIONS, create_slot, create_table, create_topic};
+use crate::child::ChildProcess;
+use crate::load::{
+    Bench, PAYLOAD_SQL, TOPIC_PARTITIONS, create_publication_and_slot, create_table_sql,
+    create_topic,
+};
 use crate::report::{Report, median};
-use crate::run::{Runs, reached};
+use crate::run::{Runs, wait_for_metric};
 use crate::support::{Relay, Settings, Topics};
-use crate::usage::{Meter, Usage};
+use crate::usage::{CpuMeter, CpuUsage};
 
 /// Each load has a rate, and a number of events per transaction.
 pub(crate) const LOADS: [(u64, u64); 4] = [(200, 1), (1000, 1), (10_000, 1), (10_000, 10)];
-pub(crate) const SECONDS: u64 = 15;
-pub(crate) const WARM_UP: u64 = 5;
-const IDLE: Duration = Duration::from_secs(30);
+pub(crate) const MEASURED_SECONDS: u64 = 15;
+pub(crate) const WARM_UP_SECONDS: u64 = 5;
+const IDLE_PERIOD: Duration = Duration::from_secs(30);
 
 /// One measured run, of the relay or of a bare producer.
 struct Run {
@@ -35,21 +38,21 @@ struct Run {
     broker: f64,
 }
 
-pub(crate) async fn all(bench: &Bench, report: &mut Report) {
+pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     for (rate, events_per_transaction) in LOADS {
-        let name = name(rate, events_per_transaction);
+        let name = benchmark_name(rate, events_per_transaction);
         // The slash lets `BENCH_ONLY` select `steady/1000/` without also selecting `steady/10000`.
-        if report.wants(&format!("{name}/")) {
-            at_rate(bench, report, &name, rate, events_per_transaction).await;
+        if report.selects(&format!("{name}/")) {
+            compare_with_bare_producer(bench, report, &name, rate, events_per_transaction).await;
         }
     }
-    if report.wants_some("start") || report.wants_some("idle") {
-        idle(bench, report).await;
+    if report.selects_any_in("start") || report.selects_any_in("idle") {
+        measure_start_and_idle(bench, report).await;
     }
 }
 
 /// Returns a name such as `steady/1000`, or `steady/10000x10` with ten events per transaction.
-pub(crate) fn name(rate: u64, events_per_transaction: u64) -> String {
+pub(crate) fn benchmark_name(rate: u64, events_per_transaction: u64) -> String {
     if events_per_transaction == 1 {
         format!("steady/{rate}")
     } else {
@@ -57,7 +60,7 @@ pub(crate) fn name(rate: u64, events_per_transaction: u64) -> String {
     }
 }
 
-async fn at_rate(
+async fn compare_with_bare_producer(
     bench: &Bench,
     report: &mut Report,
     name: &str,
@@ -65,21 +68,21 @@ async fn at_rate(
     events_per_transaction: u64,
 ) {
     let table = format!("steady_{rate}_{events_per_transaction}");
-    let (topics, settings) = scene(bench, &table).await;
+    let (topics, settings) = set_up_outbox(bench, &table).await;
     let topic = topics.name("bench");
     let mut bare_runs = Vec::new();
-    let mut runs = Runs::none();
+    let mut runs = Runs::empty();
     for _ in 0..bench.runs {
-        bare_runs.push(produced(bench, &topic, rate).await);
+        bare_runs.push(measure_bare_producer(bench, &topic, rate).await);
         let relay = async |settings: &Settings| {
-            relay(bench, settings, &table, &topic, rate, events_per_transaction).await
+            measure_relay(bench, settings, &table, &topic, rate, events_per_transaction).await
         };
-        runs.measure(&settings, relay).await;
+        runs.measure_each_build(&settings, relay).await;
     }
 
     let mut record = |metric: &str, unit: &str, value_of: fn(&Run) -> f64| {
         let reference = median(bare_runs.iter().map(value_of).collect());
-        report.runs(&format!("{name}/{metric}"), unit, Some(reference), &runs, value_of);
+        report.record_median(&format!("{name}/{metric}"), unit, Some(reference), &runs, value_of);
     };
     record("p50", "ms", |run| run.p50);
     record("p99", "ms", |run| run.p99);
@@ -89,12 +92,12 @@ async fn at_rate(
 }
 
 /// Creates a topic, and a table, publication and slot called `name`. Initializes a relay for them, and returns its settings.
-pub(crate) async fn scene(bench: &Bench, name: &str) -> (Topics, Settings) {
+pub(crate) async fn set_up_outbox(bench: &Bench, name: &str) -> (Topics, Settings) {
     let topics = Topics::new(&bench.kafka.brokers(), "steady");
     create_topic(&topics, "bench").await;
     let sql = bench.database.sql();
-    sql.run(&create_table(name)).await;
-    create_slot(sql, name, name).await;
+    sql.run(&create_table_sql(name)).await;
+    create_publication_and_slot(sql, name, name).await;
     let settings = Settings::new(&bench.database, &topics)
         .with("source.postgres.url", bench.database.admin_url())
         .with("source.postgres.slot", name)
@@ -105,11 +108,14 @@ pub(crate) async fn scene(bench: &Bench, name: &str) -> (Topics, Settings) {
 }
 
 /// Starts a consumer that reads the records that `topic` gets from now on.
-pub(crate) fn consumer(bench: &Bench, topic: &str) -> Client {
-    Client::start("consume", &[&bench.kafka.brokers(), topic, &TOPIC_PARTITIONS.to_string(), "end"])
+pub(crate) fn start_consumer(bench: &Bench, topic: &str) -> ChildProcess {
+    ChildProcess::start(
+        "consume",
+        &[&bench.kafka.brokers(), topic, &TOPIC_PARTITIONS.to_string(), "end"],
+    )
 }
 
-async fn relay(
+async fn measure_relay(
     bench: &Bench,
     settings: &Settings,
     table: &str,
@@ -117,45 +123,59 @@ async fn relay(
     rate: u64,
     events_per_transaction: u64,
 ) -> Run {
-    let mut consumer = consumer(bench, topic);
+    let mut consumer = start_consumer(bench, topic);
     let mut relay = Relay::streaming(settings).await;
     // The warm-up excludes the startup costs of the Kafka client, and of the broker's JIT compiler.
-    let warm_up_events = write(bench, table, rate, events_per_transaction, WARM_UP).await;
-    reached(&relay, "pgoutbox_events_delivered_total", warm_up_events as f64).await;
+    let warm_up_events =
+        write_at_rate(bench, table, rate, events_per_transaction, WARM_UP_SECONDS).await;
+    wait_for_metric(&relay, "pgoutbox_events_delivered_total", warm_up_events as f64).await;
 
     consumer.begin_phase();
-    let broker = Meter::start("kafka.Kafka".to_owned());
-    let before = Usage::of(relay.pid());
-    let written = write(bench, table, rate, events_per_transaction, SECONDS).await;
-    reached(&relay, "pgoutbox_events_delivered_total", (warm_up_events + written) as f64).await;
-    let used = Usage::of(relay.pid()).since(&before);
-    let broker = broker.finish() * 100.0 / SECONDS as f64;
+    let broker = CpuMeter::for_processes_matching("kafka.Kafka".to_owned());
+    let before = CpuUsage::of(relay.pid());
+    let written = write_at_rate(bench, table, rate, events_per_transaction, MEASURED_SECONDS).await;
+    wait_for_metric(&relay, "pgoutbox_events_delivered_total", (warm_up_events + written) as f64)
+        .await;
+    let used = CpuUsage::of(relay.pid()).since(&before);
+    let broker = broker.finish() * 100.0 / MEASURED_SECONDS as f64;
     relay.terminate().await;
 
     let latencies = last_phase(&consumer.finish().await);
     assert_eq!(latencies["count"], written, "the consumer has other events");
     let written = written as f64;
-    let cpu = used.cpu * 1e6 / written;
-    let switches = used.switches / written;
-    Run { p50: number(&latencies, "p50"), p99: number(&latencies, "p99"), cpu, switches, broker }
+    let cpu = used.cpu_seconds * 1e6 / written;
+    let switches = used.context_switches / written;
+    Run {
+        p50: json_number(&latencies, "p50"),
+        p99: json_number(&latencies, "p99"),
+        cpu,
+        switches,
+        broker,
+    }
 }
 
 /// Measures a bare producer at `rate`. It warms up for as long as the relay does.
-async fn produced(bench: &Bench, topic: &str, rate: u64) -> Run {
-    let mut consumer = consumer(bench, topic);
+async fn measure_bare_producer(bench: &Bench, topic: &str, rate: u64) -> Run {
+    let mut consumer = start_consumer(bench, topic);
     let brokers = bench.kafka.brokers();
-    let arguments = [&brokers, topic, &rate.to_string(), &SECONDS.to_string()];
-    let producer = Client::start("produce", &arguments);
-    tokio::time::sleep(Duration::from_secs(WARM_UP)).await;
+    let arguments = [&brokers, topic, &rate.to_string(), &MEASURED_SECONDS.to_string()];
+    let producer = ChildProcess::start("produce", &arguments);
+    tokio::time::sleep(Duration::from_secs(WARM_UP_SECONDS)).await;
 
     consumer.begin_phase();
-    let broker = Meter::start("kafka.Kafka".to_owned());
+    let broker = CpuMeter::for_processes_matching("kafka.Kafka".to_owned());
     let usage = producer.finish().await;
-    let broker = broker.finish() * 100.0 / SECONDS as f64;
+    let broker = broker.finish() * 100.0 / MEASURED_SECONDS as f64;
     let latencies = last_phase(&consumer.finish().await);
-    let p50 = number(&latencies, "p50");
-    let p99 = number(&latencies, "p99");
-    Run { p50, p99, cpu: number(&usage, "cpu"), switches: number(&usage, "switches"), broker }
+    let p50 = json_number(&latencies, "p50");
+    let p99 = json_number(&latencies, "p99");
+    Run {
+        p50,
+        p99,
+        cpu: json_number(&usage, "cpu"),
+        switches: json_number(&usage, "switches"),
+        broker,
+    }
 }
 
 /// Returns the event count and the latencies of the last phase in a consumer's `statistics`.
@@ -163,12 +183,12 @@ pub(crate) fn last_phase(statistics: &Value) -> Value {
     statistics["phases"].as_array().unwrap().last().unwrap().clone()
 }
 
-pub(crate) fn number(object: &Value, name: &str) -> f64 {
+pub(crate) fn json_number(object: &Value, name: &str) -> f64 {
     object[name].as_f64().unwrap()
 }
 
 /// Writes events of the aggregate type `bench` to `table` for `seconds`, and returns their number.
-pub(crate) async fn write(
+pub(crate) async fn write_at_rate(
     bench: &Bench,
     table: &str,
     rate: u64,
@@ -192,16 +212,16 @@ pub(crate) async fn write_to_topics(
     let insert = format!(
         "INSERT INTO {table} (id, aggregate_type, aggregate_id, event_type, payload)
          SELECT gen_random_uuid(), concat('bench', nullif(floor(random() * {topic_count}), 0)),
-           (random() * 10000)::int::text, 'Happened', {PAYLOAD}
+           (random() * 10000)::int::text, 'Happened', {PAYLOAD_SQL}
            || jsonb_build_object('at', (extract(epoch FROM clock_timestamp()) * 1000000)::bigint)
          FROM generate_series(1, {events_per_transaction}) AS n"
     );
-    write_by(bench, rate, events_per_transaction, seconds, |_| insert.clone()).await
+    run_inserts_at_rate(bench, rate, events_per_transaction, seconds, |_| insert.clone()).await
 }
 
 /// Writes events at `rate` for `seconds` from five connections, and returns their number. `insert` gets a connection's
 /// index, and returns the SQL of its transactions, which must insert `events_per_transaction` rows.
-pub(crate) async fn write_by(
+pub(crate) async fn run_inserts_at_rate(
     bench: &Bench,
     rate: u64,
     events_per_transaction: u64,
@@ -248,26 +268,26 @@ pub(crate) async fn write_by(
 }
 
 /// Reports how long a starting relay takes to deliver a few waiting events, and its CPU usage while it is then idle.
-async fn idle(bench: &Bench, report: &mut Report) {
-    let (_topics, settings) = scene(bench, "idle_outbox").await;
-    let mut runs = Runs::none();
-    runs.measure(&settings, async |settings| {
+async fn measure_start_and_idle(bench: &Bench, report: &mut Report) {
+    let (_topics, settings) = set_up_outbox(bench, "idle_outbox").await;
+    let mut runs = Runs::empty();
+    runs.measure_each_build(&settings, async |settings| {
         let rate = 5;
         let events_per_transaction = 1;
         let seconds = 1;
         let waiting_events =
-            write(bench, "idle_outbox", rate, events_per_transaction, seconds).await;
+            write_at_rate(bench, "idle_outbox", rate, events_per_transaction, seconds).await;
         let started_at = std::time::Instant::now();
         let mut relay = Relay::start(settings);
         let delivered_at =
-            reached(&relay, "pgoutbox_events_delivered_total", waiting_events as f64).await;
+            wait_for_metric(&relay, "pgoutbox_events_delivered_total", waiting_events as f64).await;
 
-        let before = Usage::of(relay.pid());
-        tokio::time::sleep(IDLE).await;
-        let used = Usage::of(relay.pid()).since(&before);
+        let before = CpuUsage::of(relay.pid());
+        tokio::time::sleep(IDLE_PERIOD).await;
+        let used = CpuUsage::of(relay.pid()).since(&before);
         relay.terminate().await;
         let start_seconds = (delivered_at - started_at).as_secs_f64();
-        let idle_cpu_percent = 100.0 * used.cpu / IDLE.as_secs_f64();
+        let idle_cpu_percent = 100.0 * used.cpu_seconds / IDLE_PERIOD.as_secs_f64();
         (start_seconds, idle_cpu_percent)
     })
     .await;

@@ -7,11 +7,11 @@ use futures_util::future::join_all;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::load::{Bench, SNAPSHOTS, create_table_with, variable};
+use crate::load::{Bench, SEQ_AND_XID_COLUMNS, create_table_sql_with, env_number};
 use crate::report::Report;
-use crate::run::{Runs, new_slot};
+use crate::run::{Runs, unique_name};
 use crate::support::{Database, PrivatePostgres, Relay, Server, Settings};
-use crate::usage::Meter;
+use crate::usage::CpuMeter;
 
 const TENANTS: u32 = 1000;
 const WARM_UP: Duration = Duration::from_secs(20);
@@ -19,18 +19,18 @@ const WARM_UP: Duration = Duration::from_secs(20);
 /// much weight.
 const AUDIT_PERIOD_SECONDS: u64 = 300;
 /// How often a *busy* server commits to an unrelated table. A *quiet* one has no writes but the relay's.
-const TICK: Duration = Duration::from_millis(100);
+const UNRELATED_COMMIT_INTERVAL: Duration = Duration::from_millis(100);
 
 struct Run {
     /// The CPU usage of all the relay's backends, in percent of a core.
-    server: f64,
+    server_cpu_percent: f64,
     /// The number of the relay's write transactions.
     writes: f64,
 }
 
 /// Runs all cases concurrently, each on its own server.
-pub(crate) async fn all(bench: &Bench, report: &mut Report) {
-    if !report.wants_some("tenants/") {
+pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
+    if !report.selects_any_in("tenants/") {
         return;
     }
     let cases = [("wal", "quiet"), ("wal", "busy"), ("table", "quiet"), ("table", "busy")];
@@ -45,7 +45,7 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
         let name = format!("tenants/{mode}/{load}");
         let runs = runs.unwrap();
         report.record_absolute_median(&format!("{name}/server"), "% of a core", &runs, |run| {
-            run.server
+            run.server_cpu_percent
         });
         report
             .record_absolute_median(&format!("{name}/writes"), "commits", &runs, |run| run.writes);
@@ -57,7 +57,7 @@ async fn measure(mode: &str, is_busy: bool, run_count: usize) -> Runs<Run> {
     let postgres = PrivatePostgres::start(Server::Newest, &[("autovacuum", "off")]).await;
     let database = Database::create_on(&postgres.cluster(), "tenants").await;
     for n in 0..TENANTS {
-        let table = create_table_with(&format!("tenant_{n}.outbox"), SNAPSHOTS);
+        let table = create_table_sql_with(&format!("tenant_{n}.outbox"), SEQ_AND_XID_COLUMNS);
         let index = format!("CREATE INDEX ON tenant_{n}.outbox (xid, seq)");
         database.sql().run(&format!("CREATE SCHEMA tenant_{n}; {table}; {index}")).await;
     }
@@ -67,16 +67,19 @@ async fn measure(mode: &str, is_busy: bool, run_count: usize) -> Runs<Run> {
     let settings = Settings::stdout(&database)
         .with("source.postgres.mode", mode)
         .with("source.postgres.tables", json!(["tenant_*.outbox"]));
-    let mut runs = Runs::none();
+    let mut runs = Runs::empty();
     for _ in 0..run_count {
-        runs.measure(&settings, async |settings| run(&database, settings, is_busy).await).await;
+        runs.measure_each_build(&settings, async |settings| {
+            run(&database, settings, is_busy).await
+        })
+        .await;
     }
     runs
 }
 
 /// Measures one new relay, and then removes its slot and its stored state.
 async fn run(database: &Database, settings: &Settings, is_busy: bool) -> Run {
-    let settings = settings.clone().with("source.postgres.slot", new_slot());
+    let settings = settings.clone().with("source.postgres.slot", unique_name());
     let sql = database.sql();
     let role = database.name();
     Relay::init(&settings, &database.admin_url());
@@ -88,19 +91,19 @@ async fn run(database: &Database, settings: &Settings, is_busy: bool) -> Run {
         sql.value("SELECT pg_snapshot_xmax(pg_current_snapshot())").await.unwrap().parse().unwrap()
     };
     // A backend's process title has its role and database, which have the same name. A walsender's has that word and its role.
-    let meters =
-        [role, "walsender"].map(|prefix| Meter::start(format!("postgres: {prefix} {role}")));
+    let meters = [role, "walsender"]
+        .map(|prefix| CpuMeter::for_processes_matching(format!("postgres: {prefix} {role}")));
     let mut expected_xid = next_xid().await;
     let began = Instant::now();
-    while began.elapsed().as_secs() < variable("BENCH_SECONDS", AUDIT_PERIOD_SECONDS) {
+    while began.elapsed().as_secs() < env_number("BENCH_SECONDS", AUDIT_PERIOD_SECONDS) {
         if is_busy {
             sql.run("INSERT INTO unrelated DEFAULT VALUES").await;
             expected_xid += 1.0;
         }
-        sleep(TICK).await;
+        sleep(UNRELATED_COMMIT_INTERVAL).await;
     }
 
-    let cpu_seconds: f64 = meters.map(Meter::finish).iter().sum();
+    let cpu_seconds: f64 = meters.map(CpuMeter::finish).iter().sum();
     let server = cpu_seconds * 100.0 / began.elapsed().as_secs_f64();
     // The relay has used every transaction ID that the loop above has not.
     let writes = next_xid().await - expected_xid;
@@ -108,5 +111,5 @@ async fn run(database: &Database, settings: &Settings, is_busy: bool) -> Run {
     relay.terminate().await;
     database.drop_slots().await;
     sql.run("DROP SCHEMA pgoutbox CASCADE").await;
-    Run { server, writes }
+    Run { server_cpu_percent: server, writes }
 }

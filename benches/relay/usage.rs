@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 /// The unit of CPU time in `/proc/PID/stat`, which is the same on every Linux that Rust runs on.
-const TICKS: f64 = 100.0;
+const CLOCK_TICKS_PER_SECOND: f64 = 100.0;
 
 /// Returns the CPU seconds that a process has used so far, or `None` if it no longer exists.
 pub(crate) fn cpu_seconds(pid: u32) -> Option<f64> {
@@ -17,7 +17,7 @@ pub(crate) fn cpu_seconds(pid: u32) -> Option<f64> {
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let user_ticks: u64 = fields.get(11)?.parse().ok()?;
     let system_ticks: u64 = fields.get(12)?.parse().ok()?;
-    Some((user_ticks + system_ticks) as f64 / TICKS)
+    Some((user_ticks + system_ticks) as f64 / CLOCK_TICKS_PER_SECOND)
 }
 
 /// Returns the idle time of all cores so far, which shows whether a run has saturated the machine.
@@ -25,7 +25,7 @@ pub(crate) fn idle_seconds() -> f64 {
     let stat = fs::read_to_string("/proc/stat").unwrap();
     // The file begins with `cpu user nice system idle iowait`.
     let idle_and_iowait = stat.split_whitespace().skip(4).take(2);
-    idle_and_iowait.map(|ticks| ticks.parse::<f64>().unwrap() / TICKS).sum()
+    idle_and_iowait.map(|ticks| ticks.parse::<f64>().unwrap() / CLOCK_TICKS_PER_SECOND).sum()
 }
 
 /// Returns the peak resident memory of a process, in bytes.
@@ -36,14 +36,14 @@ pub(crate) fn peak_memory(pid: u32) -> f64 {
 }
 
 /// Resets the peak memory of a process that serves several runs, and returns its CPU seconds so far.
-pub(crate) fn restart_count(pid: u32) -> f64 {
+pub(crate) fn reset_peak_memory_and_read_cpu(pid: u32) -> f64 {
     // The value 5 resets the peak resident set size; see proc(5).
     fs::write(format!("/proc/{pid}/clear_refs"), "5").unwrap();
     cpu_seconds(pid).unwrap()
 }
 
 /// Returns the IDs of the running processes whose command line contains `pattern`.
-pub(crate) fn pids_of(pattern: &str) -> Vec<u32> {
+pub(crate) fn pids_matching(pattern: &str) -> Vec<u32> {
     let all_pids = fs::read_dir("/proc")
         .unwrap()
         .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<u32>().ok());
@@ -57,29 +57,32 @@ pub(crate) fn pids_of(pattern: &str) -> Vec<u32> {
 
 /// The scheduler's counters for the threads of a process, except those that have exited. They are more precise than
 /// [`cpu_seconds`], whose clock ticks are too coarse for a mostly idle process.
-pub(crate) struct Usage {
-    pub(crate) cpu: f64,
+pub(crate) struct CpuUsage {
+    pub(crate) cpu_seconds: f64,
     /// How often one of the threads was scheduled on a core.
-    pub(crate) switches: f64,
+    pub(crate) context_switches: f64,
 }
 
-impl Usage {
+impl CpuUsage {
     pub(crate) fn of(pid: u32) -> Self {
-        let mut sum = Self { cpu: 0.0, switches: 0.0 };
+        let mut sum = Self { cpu_seconds: 0.0, context_switches: 0.0 };
         for thread in fs::read_dir(format!("/proc/{pid}/task")).unwrap() {
             // The fields are the nanoseconds on a core, the nanoseconds spent waiting for one, and the number of time slices.
             let Ok(text) = fs::read_to_string(thread.unwrap().path().join("schedstat")) else {
                 continue;
             };
             let fields: Vec<f64> = text.split_whitespace().map(|n| n.parse().unwrap()).collect();
-            sum.cpu += fields[0] / 1e9;
-            sum.switches += fields[2];
+            sum.cpu_seconds += fields[0] / 1e9;
+            sum.context_switches += fields[2];
         }
         sum
     }
 
     pub(crate) fn since(&self, earlier: &Self) -> Self {
-        Self { cpu: self.cpu - earlier.cpu, switches: self.switches - earlier.switches }
+        Self {
+            cpu_seconds: self.cpu_seconds - earlier.cpu_seconds,
+            context_switches: self.context_switches - earlier.context_switches,
+        }
     }
 }
 
@@ -94,21 +97,21 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const SAMPLES_PER_PROCESS_SEARCH: u32 = 5;
 
 /// Measures the CPU time of a group of processes. A thread samples them, so that those that exit meanwhile count too.
-pub(crate) struct Meter {
+pub(crate) struct CpuMeter {
     stop: Arc<AtomicBool>,
     /// For each process ID, the CPU seconds when the meter started and at the latest sample.
-    used: Arc<Mutex<HashMap<u32, (f64, f64)>>>,
+    samples: Arc<Mutex<HashMap<u32, (f64, f64)>>>,
     thread: thread::JoinHandle<()>,
 }
 
-impl Meter {
+impl CpuMeter {
     /// Starts measuring the processes whose command lines contain `pattern`, including those that start later.
-    pub(crate) fn start(pattern: String) -> Self {
+    pub(crate) fn for_processes_matching(pattern: String) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let samples: Arc<Mutex<HashMap<u32, (f64, f64)>>> = Arc::default();
         let thread_stop = Arc::clone(&stop);
         let thread_samples = Arc::clone(&samples);
-        let initial_seconds: HashMap<u32, f64> = pids_of(&pattern)
+        let initial_seconds: HashMap<u32, f64> = pids_matching(&pattern)
             .into_iter()
             .filter_map(|pid| Some((pid, cpu_seconds(pid)?)))
             .collect();
@@ -118,7 +121,7 @@ impl Meter {
             for sample_number in 0u32.. {
                 let is_last_sample = thread_stop.load(Ordering::Relaxed);
                 if is_last_sample || sample_number.is_multiple_of(SAMPLES_PER_PROCESS_SEARCH) {
-                    pids = pids_of(&pattern);
+                    pids = pids_matching(&pattern);
                 }
                 for pid in &pids {
                     if let Some(latest) = cpu_seconds(*pid) {
@@ -132,14 +135,14 @@ impl Meter {
                 thread::sleep(SAMPLE_INTERVAL);
             }
         });
-        Self { stop, used: samples, thread }
+        Self { stop, samples, thread }
     }
 
     /// Stops measuring, and returns the CPU seconds that all the processes have used since the start.
     pub(crate) fn finish(self) -> f64 {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().unwrap();
-        let samples = self.used.lock().unwrap();
+        let samples = self.samples.lock().unwrap();
         samples.values().map(|(initial, latest)| latest - initial).sum()
     }
 }

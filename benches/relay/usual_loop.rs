@@ -13,19 +13,19 @@ use rdkafka::producer::{BaseRecord, ProducerContext, ThreadedProducer};
 use serde_json::{Value, json};
 use tokio_postgres::{Client, NoTls, Statement};
 
-const BATCH: usize = 100;
+const MAX_BATCH_ROWS: usize = 100;
 /// How long the loop sleeps after a batch that was not full.
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-static END: AtomicBool = AtomicBool::new(false);
+static IS_STDIN_CLOSED: AtomicBool = AtomicBool::new(false);
 
 /// A producer context that signals each acknowledged record on its channel. A failed delivery ends the program, because
 /// an unacknowledged row must not be marked.
-struct Acknowledged(Sender<()>);
+struct AckNotifier(Sender<()>);
 
-impl ClientContext for Acknowledged {}
+impl ClientContext for AckNotifier {}
 
-impl ProducerContext for Acknowledged {
+impl ProducerContext for AckNotifier {
     type DeliveryOpaque = ();
 
     fn delivery(&self, result: &DeliveryResult<'_>, (): ()) {
@@ -39,14 +39,14 @@ pub(crate) fn run(arguments: &[String]) -> Value {
     let [url, brokers, topic, table] = arguments else { panic!("loop URL BROKERS TOPIC TABLE") };
     thread::spawn(|| {
         io::copy(&mut io::stdin(), &mut io::sink()).unwrap();
-        END.store(true, Ordering::SeqCst);
+        IS_STDIN_CLOSED.store(true, Ordering::SeqCst);
     });
 
     let (sender, acknowledgements) = mpsc::channel();
-    let producer: ThreadedProducer<Acknowledged> = ClientConfig::new()
+    let producer: ThreadedProducer<AckNotifier> = ClientConfig::new()
         .set("bootstrap.servers", brokers)
         .set("enable.idempotence", "true")
-        .create_with_context(Acknowledged(sender))
+        .create_with_context(AckNotifier(sender))
         .unwrap();
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -55,13 +55,13 @@ pub(crate) fn run(arguments: &[String]) -> Value {
         tokio::spawn(connection);
         let statements = Statements::prepare(&client, table).await;
         let mut sent = 0;
-        while !END.load(Ordering::SeqCst) {
+        while !IS_STDIN_CLOSED.load(Ordering::SeqCst) {
             let batch_rows =
-                turn(&mut client, &statements, &producer, &acknowledgements, topic).await;
+                process_batch(&mut client, &statements, &producer, &acknowledgements, topic).await;
             sent += batch_rows;
             // Sleeping after full batches too would limit the loop to 200 events per second.
-            if batch_rows < BATCH {
-                tokio::time::sleep(PAUSE).await;
+            if batch_rows < MAX_BATCH_ROWS {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         sent
@@ -78,7 +78,7 @@ impl Statements {
     async fn prepare(client: &Client, table: &str) -> Self {
         let select = format!(
             "SELECT id::text, aggregate_id, payload::text FROM {table} WHERE processed_at IS NULL
-             ORDER BY created_at LIMIT {BATCH} FOR UPDATE SKIP LOCKED"
+             ORDER BY created_at LIMIT {MAX_BATCH_ROWS} FOR UPDATE SKIP LOCKED"
         );
         let mark =
             format!("UPDATE {table} SET processed_at = now() WHERE id = ANY ($1::text[]::uuid[])");
@@ -90,10 +90,10 @@ impl Statements {
 }
 
 /// Selects, sends and marks one batch in a single transaction. Returns the number of its rows.
-async fn turn(
+async fn process_batch(
     client: &mut Client,
     statements: &Statements,
-    producer: &ThreadedProducer<Acknowledged>,
+    producer: &ThreadedProducer<AckNotifier>,
     acknowledgements: &Receiver<()>,
     topic: &str,
 ) -> usize {

@@ -21,8 +21,8 @@ pub async fn open(config: &Config<PostgresConfig>) -> Result<Audit, Failure> {
     if config.source.slot.is_none() {
         return Err(Failure::configuration("`audit` requires `source.postgres.slot`"));
     }
-    let settings = Settings::of(config)?;
-    let session = connection::to_state(config, &settings, APPLICATION_NAME).await?;
+    let settings = Settings::from_config(config)?;
+    let session = connection::open_for_state(config, &settings, APPLICATION_NAME).await?;
     // `None` checks the access of the connected role.
     if ReceiptAccess::read(&session, None).await? != ReceiptAccess::Ready {
         return Err(Failure::fixable("receipts are not enabled for this relay")
@@ -53,5 +53,5 @@ pub async fn accept(
     // Store the receipts, and then take the rows off the stored list of unaccounted rows.
     let unaccounted = audit.findings().await?;
     receipts::insert(unaccounted.session, unaccounted.relay, accepted.batches()).await?;
-    unaccounted.remove(rows).await
+    unaccounted.remove_unaccounted(rows).await
 }

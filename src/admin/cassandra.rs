@@ -19,11 +19,11 @@ pub(super) use self::wait::WrittenRows;
 use super::check::RowSample;
 use super::drop::DropOptions;
 use super::init::{InitObserver, InitOptions};
-use crate::cassandra::listing::Head;
+use crate::cassandra::listing::BucketHead;
 use crate::cassandra::offset::Offset;
 use crate::cassandra::outbox::{Bucket, Outbox, Projection, Row, RowId};
-use crate::cassandra::preflight::{Check, Connected, Outcome};
-use crate::cassandra::retention::{self, Cleaned};
+use crate::cassandra::preflight::{Check, GroupConnection, Outcome};
+use crate::cassandra::retention::{self, CleanedTopic};
 use crate::cassandra::setup::{self, SetupOptions};
 use crate::cassandra::teardown::Teardown;
 use crate::config::{CassandraConfig, Config};
@@ -39,7 +39,7 @@ use crate::routing::{Routed, Router};
 const MAX_SAMPLED_BUCKETS: usize = 50;
 
 /// Fails if an option was given that only PostgreSQL supports. Each pair is an option's name and whether it was given.
-fn refuse_options<const N: usize>(options: [(&str, bool); N]) -> Result<(), Failure> {
+fn reject_postgres_options<const N: usize>(options: [(&str, bool); N]) -> Result<(), Failure> {
     match options.into_iter().find(|(_, is_given)| *is_given) {
         Some((option, _)) => Err(Failure::configuration(format!("`{option}` needs PostgreSQL"))),
         None => Ok(()),
@@ -47,7 +47,7 @@ fn refuse_options<const N: usize>(options: [(&str, bool); N]) -> Result<(), Fail
 }
 
 fn setup_options(options: &InitOptions) -> Result<SetupOptions, Failure> {
-    refuse_options([
+    reject_postgres_options([
         ("--url", options.url.is_some()),
         ("--partitioned", options.partitioned),
         ("--notify", options.notify),
@@ -80,7 +80,7 @@ pub(super) async fn check(
     config: &Config,
     cassandra: &CassandraConfig,
 ) -> (Vec<Finding>, RowSample) {
-    let connected = match Connected::open(cassandra).await {
+    let connected = match GroupConnection::open(cassandra).await {
         Ok(connected) => connected,
         Err(failure) => {
             return (vec![Finding::from_failure("Cassandra", &failure)], RowSample::default());
@@ -104,14 +104,14 @@ pub(super) async fn check(
     }
 
     // A failure to read the sample is ignored, because the checks above report it.
-    (findings, sample(config, &connected.outbox, &bucket_heads).await.unwrap_or_default())
+    (findings, sample_rows(config, &connected.outbox, &bucket_heads).await.unwrap_or_default())
 }
 
 /// Reads and routes the rows that `bucket_heads` point to. Each head gives the offset of one row of a bucket.
-async fn sample(
+async fn sample_rows(
     config: &Config,
     outbox: &Outbox,
-    bucket_heads: &[Head],
+    bucket_heads: &[BucketHead],
 ) -> Result<RowSample, Failure> {
     let mut router = Router::new(config);
     let mut destinations = HashSet::new();
@@ -157,9 +157,9 @@ pub async fn clean(
         Failure::configuration("`source.cassandra.retention` is not configured")
             .fix(format!("`{CLEAN} --keep 3d`"))
     })?;
-    let connected = Connected::open(cassandra).await?;
+    let connected = GroupConnection::open(cassandra).await?;
     // `held` describes the expired rows that must stay, because a reader has not processed them.
-    let report = |Cleaned { topic, rows, held }| CleaningReport {
+    let report = |CleanedTopic { topic, rows, held }| CleaningReport {
         table: format!("topic {topic}"),
         rows,
         overdue: held.as_ref().map_or(0, |held| held.rows),
@@ -167,7 +167,7 @@ pub async fn clean(
             by: hold.by,
             rows: hold.rows,
             fix: hold.fix,
-            reason: HoldReason::Unpublished,
+            reason: HoldReason::Unprocessed,
         })),
         ..CleaningReport::default()
     };
@@ -185,12 +185,15 @@ pub struct GroupDrop {
 
 impl GroupDrop {
     pub async fn plan(cassandra: &CassandraConfig, options: &DropOptions) -> Result<Self, Failure> {
-        refuse_options([("--url", options.url.is_some()), ("--slot", options.slot.is_some())])?;
+        reject_postgres_options([
+            ("--url", options.url.is_some()),
+            ("--slot", options.slot.is_some()),
+        ])?;
         let teardown = Teardown::find(cassandra).await?;
         let mut refusal = None;
         let mut steps = Vec::new();
         if let Some(teardown) = &teardown {
-            refusal = if options.force { None } else { teardown.refusal().await? };
+            refusal = if options.force { None } else { teardown.reason_to_refuse().await? };
             let reason_to_keep =
                 "its consumers can resume from them; until they do, they hold back retention";
             steps.push(DropStep::Drop(

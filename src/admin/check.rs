@@ -11,33 +11,35 @@
 //! A check that depends on a failed one is skipped, so that each cause is reported once.
 
 mod doctor;
-mod scatter;
+mod key_order;
 mod cloudevents;
-mod surveyed;
+mod checked_sink;
 mod kafka;
 mod rabbitmq;
 mod schemas;
 mod sinks;
 mod rows;
 
-pub use doctor::replication_connection;
-pub use kafka::compacted;
+pub use doctor::check_replication_connection;
+pub use kafka::compacted_topics;
 pub(super) use sinks::RowSample;
 
 use std::time::Duration;
 
 use crate::config::{Config, PostgresConfig, SourceConfig, SourceMode};
-use crate::net::tls::{expiry, server_config};
+use crate::net::tls::{expired_certificate_failure, server_config};
 use crate::outbox::Shape;
 use crate::postgres::client::{Settings, SqlSession, SslMode};
-use crate::postgres::preflight::{Context, Preflight, Reading, polling, preflight, reword};
+use crate::postgres::preflight::{
+    Context, Preflight, PreflightPurpose, adapt_fixes_to_provider, polling, preflight,
+};
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
 /// Runs all checks. Problems are returned as findings, so this fails only if the configuration cannot be used.
-pub async fn everything(config: &Config) -> Result<Vec<Finding>, Failure> {
+pub async fn run_all(config: &Config) -> Result<Vec<Finding>, Failure> {
     let (source_findings, sample) = match &config.source {
-        SourceConfig::Postgres(source) => postgres(&config.for_postgres(source)).await?,
+        SourceConfig::Postgres(source) => check_postgres(&config.for_postgres(source)).await?,
         #[cfg(feature = "cassandra")]
         SourceConfig::Cassandra(source) => super::cassandra::check(config, source).await,
     };
@@ -48,31 +50,33 @@ pub async fn everything(config: &Config) -> Result<Vec<Finding>, Failure> {
         if let Err(failure) = server_config(tls_files) {
             config_findings.push(Finding::from_failure("HTTP endpoint", &failure));
         }
-        if let Some(expired) = expiry(tls_files) {
+        if let Some(expired) = expired_certificate_failure(tls_files) {
             let warning = Finding::warning("HTTP endpoint", expired.to_string());
             config_findings.push(warning.fix(expired.known_fix().unwrap_or_default()));
         }
     }
 
-    let sink_findings = sinks::ask(config, sample).await?;
+    let sink_findings = sinks::check(config, sample).await?;
     Ok([source_findings, config_findings, sink_findings].concat())
 }
 
 /// Runs the checks of the routes that need no connection. `shapes` describes the tables whose columns are known.
-pub(super) fn of_routes(config: &Config, shapes: &[Shape]) -> Vec<Finding> {
-    scatter::scatters(config, shapes)
+pub(super) fn check_routes(config: &Config, shapes: &[Shape]) -> Vec<Finding> {
+    key_order::split_key_warnings(config, shapes)
         .into_iter()
         .chain(cloudevents::invalid_sources(config))
         .collect()
 }
 
 /// Checks PostgreSQL for each selected shard, and samples the outbox rows for the checks of the sinks.
-async fn postgres(config: &Config<PostgresConfig>) -> Result<(Vec<Finding>, RowSample), Failure> {
-    let settings = Settings::of(config)?;
+async fn check_postgres(
+    config: &Config<PostgresConfig>,
+) -> Result<(Vec<Finding>, RowSample), Failure> {
+    let settings = Settings::from_config(config)?;
     let mut findings = Vec::new();
     let mut session = None;
     for shard in config.selected_shards() {
-        let (mut found, connected) = Box::pin(database(&shard, &settings)).await?;
+        let (mut found, connected) = Box::pin(check_shard(&shard, &settings)).await?;
         // Most findings are the same for all shards.
         found.retain(|finding| !findings.contains(finding));
         findings.extend(found);
@@ -86,16 +90,18 @@ async fn postgres(config: &Config<PostgresConfig>) -> Result<(Vec<Finding>, RowS
 }
 
 /// Checks PostgreSQL for one relay or shard. Also returns the SQL session, if it could connect.
-async fn database(
+async fn check_shard(
     config: &Config<PostgresConfig>,
     settings: &Settings,
 ) -> Result<(Vec<Finding>, Option<SqlSession>), Failure> {
     // Check for a relay that reads new rows, as `run` does, rather than old ones from the WAL.
-    let (preflight, session) = preflight(config, settings, Reading::New).await?;
+    let (preflight, session) = preflight(config, settings, PreflightPurpose::Validate).await?;
     let Preflight { mut findings, slot, members, is_outside_set, .. } = preflight;
-    findings.extend(unverified(settings));
+    findings.extend(unverified_server_warning(settings));
     let set_status = members.status().unwrap_or_default();
-    for advice in set_status.inactivity().into_iter().chain(set_status.unfinished_reshard()) {
+    for advice in
+        set_status.inactive_shards_advice().into_iter().chain(set_status.unfinished_reshard())
+    {
         findings.push(Finding::from_advice("shards", advice));
     }
 
@@ -104,22 +110,24 @@ async fn database(
     if !is_outside_set && let Some(session) = &session {
         let context = Context { config, settings, session };
         match config.source.mode {
-            SourceMode::Wal => findings.extend(doctor::ask(&context, slot.as_ref()).await),
+            SourceMode::Wal => {
+                findings.extend(doctor::check_wal_mode(&context, slot.as_ref()).await)
+            }
             SourceMode::Table => {
                 // Check that the notifications of an insert trigger reach the poller.
-                findings.extend(polling::wakeup(&context).await);
-                findings.extend(doctor::without_slot(&context).await);
+                findings.extend(polling::check_wakeup_trigger(&context).await);
+                findings.extend(doctor::check_polling_mode(&context).await);
             }
         }
-        findings.extend(doctor::in_any_mode(&context).await);
+        findings.extend(doctor::check_any_mode(&context).await);
         // Adapt the fixes to the service or cluster manager that runs the server.
-        reword(&mut findings, session).await;
+        adapt_fixes_to_provider(&mut findings, session).await;
     }
     Ok((findings, session))
 }
 
 /// Awaits `operation`, or returns a transient failure once `limit` has passed.
-async fn within<T>(
+async fn with_timeout<T>(
     limit: Duration,
     operation: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
@@ -131,7 +139,7 @@ async fn within<T>(
 
 /// Warns if TLS does not verify the identity of a remote server. Anyone on the network path could then pose as the
 /// server, and read or change what the relay reads.
-fn unverified(settings: &Settings) -> Option<Finding> {
+fn unverified_server_warning(settings: &Settings) -> Option<Finding> {
     let (host, _) = settings.servers().find(|(host, _)| !host.is_local())?;
     let mode = settings.encryption.mode.name();
     let message = format!("`sslmode={mode}` does not verify that the server is `{host}`");

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::connection;
 use crate::config::{Config, PostgresConfig, RetentionConfig, TableConfig};
 use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::jobs::retention::{CleanedTable, Cleaning, CleaningStep, CleaningWay};
+use crate::postgres::jobs::retention::{CleanedTable, Cleaning, CleaningMethod, CleaningStep};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::advice::CLEAN;
@@ -17,7 +17,7 @@ use crate::primitives::failure::Failure;
 use crate::report::cleaning::CleaningReport;
 
 /// How long to wait before retrying while a relay is cleaning the same table. The relay yields to this command.
-const BUSY: Duration = Duration::from_millis(200);
+const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The tables to clean. Rows are selected during the scan, batch by batch.
 pub struct CleanPlan<'a> {
@@ -54,11 +54,11 @@ pub async fn plan(
         ));
     }
 
-    let settings = Settings::of(config)?;
-    let session = connection::to_state(config, &settings, "pgoutbox clean").await?;
+    let settings = Settings::from_config(config)?;
+    let session = connection::open_for_state(config, &settings, "pgoutbox clean").await?;
     let mut tables = Vec::new();
-    for table in publication::tables(&session, &config.source).await? {
-        if let Some(retention) = retention(&table, keep) {
+    for table in publication::configured_tables(&session, &config.source).await? {
+        if let Some(retention) = effective_retention(&table, keep) {
             tables.push((table, retention));
         }
     }
@@ -101,13 +101,13 @@ impl CleanPlan<'_> {
                 CleanedTable::describe(session, &config.source, table, retention).await?;
             let table =
                 // `None` says that the missing table is not known under a new name.
-                described.ok_or_else(|| publication::no_table(&TableName::from(table), None))?;
+                described.ok_or_else(|| publication::missing_table_failure(&TableName::from(table), None))?;
             // A missing privilege fails the command, but a preview only reports it.
-            match table.denied(settings) {
+            match table.require_privileges(settings) {
                 Err(failure) if dry_run => observe(CleanEvent::Denied(failure))?,
                 result => result?,
             }
-            if table.way == CleaningWay::Partman {
+            if table.method == CleaningMethod::Partman {
                 observe(CleanEvent::ManagedByPartman(&table.table.name))?;
                 continue;
             }
@@ -118,12 +118,12 @@ impl CleanPlan<'_> {
                 let began = Instant::now();
                 match cleaning.step(session).await? {
                     CleaningStep::Done => break,
-                    CleaningStep::Busy => sleep(BUSY).await,
+                    CleaningStep::Busy => sleep(BUSY_RETRY_INTERVAL).await,
                     // Pause for as long as the batch took, so that the database is loaded only half of the time.
-                    CleaningStep::On => sleep(began.elapsed()).await,
+                    CleaningStep::InProgress => sleep(began.elapsed()).await,
                 }
                 let current = &cleaning.report;
-                let scanned_fraction = cleaning.share();
+                let scanned_fraction = cleaning.fraction_done();
                 observe(CleanEvent::Progress {
                     done: &reports,
                     current,
@@ -137,7 +137,7 @@ impl CleanPlan<'_> {
 }
 
 /// Returns the table's retention settings, with the period `keep` if that is given.
-fn retention(table: &TableConfig, keep: Option<Duration>) -> Option<RetentionConfig> {
+fn effective_retention(table: &TableConfig, keep: Option<Duration>) -> Option<RetentionConfig> {
     let configured = table.retention.clone();
     match keep {
         Some(keep) => Some(RetentionConfig { keep, column: configured.and_then(|it| it.column) }),

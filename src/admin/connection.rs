@@ -9,18 +9,18 @@ use tokio::time::timeout;
 
 use crate::config::{Config, PostgresConfig, Secret};
 use crate::postgres::client::{Settings, SqlSession, connect};
-use crate::postgres::preflight::suitable_server;
+use crate::postgres::preflight::check_server;
 use crate::postgres::replication::slot;
 use crate::postgres::store::StateFormat;
 use crate::postgres::store::shards;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 
 /// The timeout for [`other_server_warning`]. It limits the delay if the configured address is unreachable from the
 /// administrator's machine.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the connection settings of the administrator's `url`, or the relay's own `settings` if there is none.
-pub(super) fn administrator(
+pub(super) fn admin_settings(
     settings: &Settings,
     url: Option<&Secret>,
 ) -> Result<Settings, Failure> {
@@ -43,25 +43,25 @@ pub(super) fn administrator(
 
 /// Opens an SQL session as the relay's role, if that role may manage replication slots and the administrator may not.
 /// Returns `None` if the caller should use the session `admin`.
-pub(super) async fn for_slots(
+pub(super) async fn open_for_slots(
     admin: &SqlSession,
     relay: &Settings,
     application_name: &str,
 ) -> Result<Option<SqlSession>, Failure> {
-    if slot::is_permitted(admin).await? {
+    if slot::has_replication_privilege(admin).await? {
         return Ok(None);
     }
     let Ok(session) = connect(relay, application_name).await else { return Ok(None) };
     // `--url` may name another server, such as a copy with the same slot name.
     let is_same = is_same_server(admin, &session).await?;
-    Ok((is_same && slot::is_permitted(&session).await?).then_some(session))
+    Ok((is_same && slot::has_replication_privilege(&session).await?).then_some(session))
 }
 
 /// Returns a warning if the administrator's `url` leads to another server than the configuration does, such as production
 /// instead of staging. Different addresses can lead to one server, so there is no warning unless both answer.
 pub async fn other_server_warning(config: &Config<PostgresConfig>, url: &Secret) -> Option<String> {
-    let relay = Settings::of(config).ok()?;
-    let admin = administrator(&relay, Some(url)).ok()?;
+    let relay = Settings::from_config(config).ok()?;
+    let admin = admin_settings(&relay, Some(url)).ok()?;
     if admin.to_string() == relay.to_string() {
         return None;
     }
@@ -89,23 +89,23 @@ async fn is_same_server(first: &SqlSession, second: &SqlSession) -> Result<bool,
 }
 
 /// Connects to the primary, even if it can no longer serve a relay. Fails on a standby.
-pub(super) async fn to_primary(
+pub(super) async fn open_primary(
     config: &Config<PostgresConfig>,
     settings: &Settings,
     application_name: &str,
 ) -> Result<SqlSession, Failure> {
     let session = connect(settings, application_name).await?;
-    let finding = suitable_server(&session, settings, config.source.mode).await?;
+    let finding = check_server(&session, settings, config.source.mode).await?;
     // The only transient finding is that the server is a standby, which may yet be promoted.
-    if finding.class == Class::Transient {
-        return Err(finding.failure());
+    if finding.class == FailureClass::Transient {
+        return Err(finding.to_failure());
     }
     Ok(session)
 }
 
 /// Connects for a command that uses the relay's stored state. Fails if that state exists, but is not in the current format
 /// or has a different number of shards than the configuration.
-pub(super) async fn to_state(
+pub(super) async fn open_for_state(
     config: &Config<PostgresConfig>,
     settings: &Settings,
     application_name: &str,

@@ -10,50 +10,51 @@ use super::trial::describe_relay;
 use crate::config::SourceMode;
 use crate::outbox::Role;
 use crate::postgres::client::{self, Settings, SqlSession};
-use crate::postgres::preflight::{large_object, suitable_server};
+use crate::postgres::preflight::{check_server, large_object};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::setup::discovery::{self, FoundOutbox, FoundServer};
 use crate::postgres::store::NamedRelay;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::report::finding::{Finding, Level};
 
 /// The roles that the default route needs.
-pub const STANDARD: [Role; 4] = [Role::Id, Role::AggregateType, Role::AggregateId, Role::Payload];
+pub const STANDARD_ROLES: [Role; 4] =
+    [Role::Id, Role::AggregateType, Role::AggregateId, Role::Payload];
 
 /// Read-only access to the catalog of a server whose tables can be polled, even if its WAL cannot be streamed.
 pub struct Catalog {
     session: SqlSession,
     /// Why logical replication is unavailable, with the fix.
-    pub unreadable: Option<Failure>,
+    pub replication_failure: Option<Failure>,
 }
 
 impl Catalog {
     /// Connects, and fails unless the server supports polling. With `accepts_standby`, a standby server passes too.
     pub async fn open(settings: &Settings, accepts_standby: bool) -> Result<Self, Failure> {
         let session = client::connect(settings, "pgoutbox").await?;
-        let polling_check = suitable_server(&session, settings, SourceMode::Table).await?;
+        let polling_check = check_server(&session, settings, SourceMode::Table).await?;
         // Only a standby is a transient problem, because it may be promoted.
-        let is_standby = polling_check.class == Class::Transient;
+        let is_standby = polling_check.class == FailureClass::Transient;
         if polling_check.severity == Level::Error && !(is_standby && accepts_standby) {
-            return Err(polling_check.failure());
+            return Err(polling_check.to_failure());
         }
 
-        let streaming_check = suitable_server(&session, settings, SourceMode::Wal).await?;
+        let streaming_check = check_server(&session, settings, SourceMode::Wal).await?;
         let replication_failure =
-            (streaming_check.severity == Level::Error).then(|| streaming_check.failure());
-        Ok(Self { session, unreadable: replication_failure })
+            (streaming_check.severity == Level::Error).then(|| streaming_check.to_failure());
+        Ok(Self { session, replication_failure })
     }
 
     /// Reads the server's version and `wal_level`, and the TLS version of the connection.
     pub async fn server(&self) -> Result<FoundServer, Failure> {
-        discovery::server(&self.session).await
+        discovery::describe_server(&self.session).await
     }
 
     /// Chooses a name for a relay that the user has not named.
     pub async fn default_name(&self, dbname: &str, mode: SourceMode) -> Result<String, Failure> {
         match mode {
-            SourceMode::Wal => discovery::free_slot(&self.session, dbname).await,
-            SourceMode::Table => discovery::polling_name(&self.session, dbname).await,
+            SourceMode::Wal => discovery::free_slot_name(&self.session, dbname).await,
+            SourceMode::Table => discovery::polling_relay_name(&self.session, dbname).await,
         }
     }
 
@@ -67,18 +68,18 @@ impl Catalog {
 
     /// Finds the tables that are most likely outboxes. The configuration's default table comes first.
     pub async fn outboxes(&self) -> Result<Vec<FoundOutbox>, Failure> {
-        let candidates = discovery::candidates(&self.session, &guess::telling_columns()).await?;
-        Ok(guess::likeliest(candidates))
+        let candidates = discovery::candidates(&self.session, &guess::candidate_columns()).await?;
+        Ok(guess::likeliest_outboxes(candidates))
     }
 
     /// Finds the tables whose `schema.table` is exactly `table`, with or without quotes.
-    pub async fn named(&self, table: &str) -> Result<Vec<FoundOutbox>, Failure> {
-        discovery::named(&self.session, table).await
+    pub async fn tables_named(&self, table: &str) -> Result<Vec<FoundOutbox>, Failure> {
+        discovery::tables_named(&self.session, table).await
     }
 
     /// Finds an existing publication through which `table` can be read without changes.
     pub async fn publication(&self, table: &TableName) -> Result<Option<String>, Failure> {
-        discovery::publication(&self.session, table).await
+        discovery::reusable_publication(&self.session, table).await
     }
 }
 

@@ -8,10 +8,10 @@ mod trial;
 use std::collections::BTreeSet;
 
 pub use self::trial::plan_trial;
-use super::connection::{self, administrator};
+use super::connection::{self, admin_settings};
 use crate::config::{Config, PostgresConfig, Secret, Shard};
 use crate::postgres::client::{HasSqlState as _, Settings, SqlSession, SqlState};
-use crate::postgres::setup::teardown::{self, Leaving};
+use crate::postgres::setup::teardown::{self, DropTarget};
 use crate::postgres::store::members::Members;
 use crate::postgres::store::shards;
 use crate::postgres::store::{incomplete, resend_job};
@@ -41,7 +41,7 @@ pub struct TrialDrop {
 pub struct DropPlan {
     session: SqlSession,
     /// A second SQL session as the relay's role, if only that role may manage slots.
-    slots: Option<SqlSession>,
+    slot_session: Option<SqlSession>,
     options: DropOptions,
     /// Why the drop must not proceed without `--force`.
     refusal: Option<Failure>,
@@ -55,7 +55,7 @@ impl DropPlan {
         let Some(failure) = self.refusal.clone() else { return Ok(()) };
         // The refusal's fix is worded so that the forced command completes it.
         let fix = failure.known_fix().unwrap_or_default();
-        let fix = format!("{fix} `{}`", self.options.typed(&["--force"]));
+        let fix = format!("{fix} `{}`", self.options.command_line(&["--force"]));
         Err(failure.fix(fix))
     }
 }
@@ -65,39 +65,39 @@ pub async fn plan(
     config: &Config<PostgresConfig>,
     options: DropOptions,
 ) -> Result<DropPlan, Failure> {
-    let settings = Settings::of(config)?;
-    let admin = administrator(&settings, options.url.as_ref())?;
-    let session = connection::to_primary(config, &admin, "pgoutbox drop").await?;
-    plan_on(session, config, options).await
+    let settings = Settings::from_config(config)?;
+    let admin = admin_settings(&settings, options.url.as_ref())?;
+    let session = connection::open_primary(config, &admin, "pgoutbox drop").await?;
+    plan_with_session(session, config, options).await
 }
 
-async fn plan_on(
+async fn plan_with_session(
     session: SqlSession,
     config: &Config<PostgresConfig>,
     options: DropOptions,
 ) -> Result<DropPlan, Failure> {
-    let settings = Settings::of(config)?;
+    let settings = Settings::from_config(config)?;
     let source = &config.source;
     let requested_slot = options.slot.as_deref();
-    let set = requested_slot.or(source.sharding.set.as_deref());
+    let set = requested_slot.or(source.sharding.set_name.as_deref());
     let members = match requested_slot {
         Some(set) => Members::read(&session, set).await?,
         None => shards::verify_count(&session, source).await?,
     };
-    let mut relays = leaving(&session, source, requested_slot, &members).await?;
+    let mut relays = find_relays_to_drop(&session, source, requested_slot, &members).await?;
     if options.trial.is_some() {
         for relay in &mut relays {
-            relay.keep_what_no_trial_created();
+            relay.limit_to_trial_objects();
         }
     }
 
     // The steps mention the privileges that the relay's role keeps. That role is known only for the configured relay, and
     // `run --url`, which has no file, grants nothing.
-    let is_configured_relay = set == source.sharding.set.as_deref() && config.file.is_some();
+    let is_configured_relay = set == source.sharding.set_name.as_deref() && config.file.is_some();
     let role = is_configured_relay.then_some(settings.user.as_str());
-    let steps = teardown::steps(&session, set, &relays, role).await?;
+    let steps = teardown::plan_steps(&session, set, &relays, role).await?;
     let slot_session = match steps.iter().any(|it| matches!(it, DropStep::DropSlot(..))) {
-        true => connection::for_slots(&session, &settings, "pgoutbox drop").await?,
+        true => connection::open_for_slots(&session, &settings, "pgoutbox drop").await?,
         false => None,
     };
 
@@ -105,7 +105,7 @@ async fn plan_on(
     for relay in &relays {
         // A shard has no events to deliver if it still waits for a reshard, or was replaced and has no stored state.
         let is_active =
-            relay.has_marker && relay.membership().is_none_or(|shard| !shard.is_pending);
+            relay.has_stored_state && relay.membership().is_none_or(|shard| !shard.is_pending);
         let may_have_events = relays.len() == 1 || is_active;
         if options.force || !may_have_events {
             continue;
@@ -116,19 +116,19 @@ async fn plan_on(
         } else {
             relay.refusal(&session, slot_session.as_ref().unwrap_or(&session)).await
         };
-        let found = found.map_err(|failure| options.explained(failure))?;
+        let found = found.map_err(|failure| options.with_privilege_fix(failure))?;
         refusal = refusal.or(found);
     }
 
-    let mut warnings = stale_keys(&session, set, &relays).await;
+    let mut warnings = incomplete_key_warnings(&session, set, &relays).await;
     if options.force {
-        warnings.extend(running_pollers(&session, &relays).await);
+        warnings.extend(running_poller_warnings(&session, &relays).await);
     }
-    Ok(DropPlan { session, slots: slot_session, options, refusal, steps, warnings })
+    Ok(DropPlan { session, slot_session, options, refusal, steps, warnings })
 }
 
 /// Warns of the polling relays that a forced drop leaves running. Unlike a slot's reader, they have no connection to terminate.
-async fn running_pollers(session: &SqlSession, relays: &[Leaving]) -> Vec<String> {
+async fn running_poller_warnings(session: &SqlSession, relays: &[DropTarget]) -> Vec<String> {
     let mut warnings = Vec::new();
     for relay in relays {
         if let Ok(Some(process)) = relay.polling_process(session).await {
@@ -142,9 +142,13 @@ async fn running_pollers(session: &SqlSession, relays: &[Leaving]) -> Vec<String
 
 /// Warns of the keys that a stopped or unfinished resend leaves on an old event. State that is unreadable, or predates
 /// resends, is ignored so that it does not prevent the drop.
-async fn stale_keys(session: &SqlSession, set: Option<&str>, relays: &[Leaving]) -> Vec<String> {
+async fn incomplete_key_warnings(
+    session: &SqlSession,
+    set: Option<&str>,
+    relays: &[DropTarget],
+) -> Vec<String> {
     let Some(set) = set else { return Vec::new() };
-    let has_stored_state = relays.iter().any(|relay| relay.has_marker);
+    let has_stored_state = relays.iter().any(|relay| relay.has_stored_state);
     if !has_stored_state {
         return Vec::new();
     }
@@ -158,7 +162,7 @@ async fn stale_keys(session: &SqlSession, set: Option<&str>, relays: &[Leaving])
         if let Ok(Some(job)) = resend_job::read(session, slot).await
             && job.is_open()
             && !job.only
-            && job.has_open_range()
+            && job.may_have_partial_keys()
         {
             warnings.push(format!("the relay with slot `{slot}` has an unfinished resend, whose keys in progress may end with an old event; repeat that resend with its successor"));
         }
@@ -170,34 +174,36 @@ async fn stale_keys(session: &SqlSession, set: Option<&str>, relays: &[Leaving])
 ///
 /// `requested_slot` is the value of `--slot`, and `members` has the stored shards of the set. Fails if `--slot` names a
 /// single shard.
-async fn leaving(
+async fn find_relays_to_drop(
     session: &SqlSession,
     source: &PostgresConfig,
     requested_slot: Option<&str>,
     members: &Members,
-) -> Result<Vec<Leaving>, Failure> {
+) -> Result<Vec<DropTarget>, Failure> {
     let is_configured =
-        requested_slot.is_none() || requested_slot == source.sharding.set.as_deref();
+        requested_slot.is_none() || requested_slot == source.sharding.set_name.as_deref();
 
     // During a reshard, the set exists with several shard counts. The configured count matters only if nothing is stored.
     let has_stored_shards = !members.0.is_empty();
-    let configured_count = (is_configured && !has_stored_shards).then_some(source.sharding.own.of);
+    let configured_count =
+        (is_configured && !has_stored_shards).then_some(source.sharding.own_shard.count);
     let replaced_count = members.replaced().map(|replaced| replaced.of);
     let counts = [members.count(), members.pending_count(), replaced_count, configured_count];
     let counts: BTreeSet<u32> = counts.into_iter().flatten().collect();
     let is_sharded = counts.iter().any(|count| *count > 1);
 
     let sharded_set =
-        if is_sharded { requested_slot.or(source.sharding.set.as_deref()) } else { None };
+        if is_sharded { requested_slot.or(source.sharding.set_name.as_deref()) } else { None };
     let Some(set) = sharded_set else {
-        let source = if is_configured { source.for_shard(Shard::WHOLE) } else { source.clone() };
-        let relay = Leaving::find(session, &source, requested_slot).await?;
+        let source =
+            if is_configured { source.for_shard(Shard::UNSHARDED) } else { source.clone() };
+        let relay = DropTarget::find(session, &source, requested_slot).await?;
         let Some(membership) = relay.membership().filter(|it| it.of > 1) else {
             return Ok(vec![relay]);
         };
         let message =
             format!("this is one of {} shards, which can only be dropped together", membership.of);
-        let drop = DROP.with(["--slot", &membership.set]);
+        let drop = DROP.with_args(["--slot", &membership.set]);
         return Err(Failure::fixable(message).fix(format!("to drop all of them: `{drop}`")));
     };
 
@@ -215,10 +221,10 @@ async fn leaving(
         }
 
         // Requesting a slot by name claims it. An unsharded relay that polled owns none, even if a slot has its name.
-        let owns_slot = shard.of > 1
+        let owns_slot = shard.count > 1
             || members.replaced().is_some_and(|replaced| replaced.of == 1 && replaced.has_slots);
         let slot = (owns_slot || !is_configured).then_some(name.as_str());
-        relays.push(Leaving::find(session, &shard_source, slot).await?);
+        relays.push(DropTarget::find(session, &shard_source, slot).await?);
     }
     Ok(relays)
 }
@@ -226,28 +232,28 @@ async fn leaving(
 /// Drops the objects if the plan passes [`DropPlan::check`].
 pub async fn apply(plan: &DropPlan) -> Result<(), Failure> {
     plan.check()?;
-    teardown::execute(&plan.session, plan.slots.as_ref(), &plan.steps)
+    teardown::execute(&plan.session, plan.slot_session.as_ref(), &plan.steps)
         .await
-        .map_err(|failure| plan.options.explained(failure))
+        .map_err(|failure| plan.options.with_privilege_fix(failure))
 }
 
 impl DropOptions {
     /// If `failure` is a lack of privileges, sets its fix to connecting as a more privileged role, which always works.
-    fn explained(&self, failure: Failure) -> Failure {
+    fn with_privilege_fix(&self, failure: Failure) -> Failure {
         if !failure.is(SqlState::INSUFFICIENT_PRIVILEGE) {
             return failure;
         }
         failure.fix(match self.url {
             None => format!(
                 "the relay was not dropped; retry as an administrator: `{}`",
-                self.typed(&["--url", "ADMIN"])
+                self.command_line(&["--url", "ADMIN"])
             ),
             Some(_) => "the relay was not dropped; connect as a superuser".to_owned(),
         })
     }
 
     /// Returns the command line that repeats this `drop` with `extra_args`, for a fix.
-    fn typed(&self, extra_args: &[&str]) -> String {
+    fn command_line(&self, extra_args: &[&str]) -> String {
         let mut words = Vec::from_iter(self.slot.iter().flat_map(|slot| ["--slot", slot.as_str()]));
         if self.url.is_some() {
             words.extend(["--url", "ADMIN"]);
@@ -259,6 +265,6 @@ impl DropOptions {
             }
         }
         words.extend(extra_args);
-        DROP.with(words)
+        DROP.with_args(words)
     }
 }

@@ -67,19 +67,20 @@ pub(crate) struct Imported {
 /// Converts the Debezium connector in the request's input.
 pub(crate) fn debezium(request: &ImportRequest<'_>) -> Result<Imported, ConfigError> {
     let connector = request.connector()?;
-    let yaml = configuration(&connector).map_err(|error| error.in_file(request.input.file))?;
+    let yaml =
+        render_configuration(&connector).map_err(|error| error.in_file(request.input.file))?;
     let mut summary = connector.summary();
     // The summary also lists the environment variables that the user must set.
-    summary.require_variables(&yaml);
+    summary.record_required_variables(&yaml);
     Ok(Imported { yaml, summary })
 }
 
 /// Renders the whole configuration file, with its comments.
-fn configuration(connector: &DebeziumConnector) -> Result<String, ConfigError> {
+fn render_configuration(connector: &DebeziumConnector) -> Result<String, ConfigError> {
     let router = EventRouter::of(connector)?;
-    let tables = tables::tables(connector, &router)?;
+    let tables = tables::classify_tables(connector, &router)?;
     // The import fails if Debezium masks a column of the events, because pgoutbox would send it unchanged.
-    masks::refuse(connector, &router, &tables)?;
+    masks::reject_masked_columns(connector, &router, &tables)?;
     // The choice of the slot depends on whether Debezium must keep capturing other tables.
     let slot = Slot::of(connector, &tables.others);
 
@@ -99,7 +100,7 @@ fn configuration(connector: &DebeziumConnector) -> Result<String, ConfigError> {
     let route = route::route(connector, &router, is_kafka)?;
 
     let mut file = Mapping::default();
-    if let Some(name) = name(connector) {
+    if let Some(name) = relay_name(connector) {
         file.set("name", name);
     }
     let postgres = source::postgres(connector, &router, &tables, &slot)?;
@@ -110,20 +111,25 @@ fn configuration(connector: &DebeziumConnector) -> Result<String, ConfigError> {
     if route.fields.is_empty() {
         notes.extend(route.notes.iter().map(|note| yaml::comment(NO_INDENT, note)));
     } else {
-        file.noted(route.notes, "routes", vec![route.fields.into()]);
+        file.set_with_comments(route.notes, "routes", vec![route.fields.into()]);
     }
 
-    let header = format!("{HEAD}\n\n{}", slot.explained());
-    Ok([yaml::comment(NO_INDENT, &header), yaml::render(&file), notes, foot(connector, &router)]
-        .concat())
+    let header = format!("{HEADER_COMMENT}\n\n{}", slot.migration_instructions());
+    Ok([
+        yaml::comment(NO_INDENT, &header),
+        yaml::render(&file),
+        notes,
+        footer_comment(connector, &router),
+    ]
+    .concat())
 }
 
-const HEAD: &str =
+const HEADER_COMMENT: &str =
     "Imported from a Debezium connector. See docs/debezium.md for migration and rollback.";
 
 /// Renders the closing comment, which lists the options that have no pgoutbox equivalent.
-fn foot(connector: &DebeziumConnector, router: &EventRouter<'_>) -> String {
-    let reasons = needless::explained(connector, router);
+fn footer_comment(connector: &DebeziumConnector, router: &EventRouter<'_>) -> String {
+    let reasons = needless::explain_unused_options(connector, router);
     if reasons.is_empty() {
         return String::new();
     }
@@ -132,11 +138,11 @@ fn foot(connector: &DebeziumConnector, router: &EventRouter<'_>) -> String {
 }
 
 /// Derives a valid relay name from the connector's name, or else from its topic prefix.
-fn name(connector: &DebeziumConnector) -> Option<String> {
-    let prefix = || connector.first(&["topic.prefix", "database.server.name"]);
+fn relay_name(connector: &DebeziumConnector) -> Option<String> {
+    let prefix = || connector.first_of(&["topic.prefix", "database.server.name"]);
     let mut names = [connector.get("name"), prefix()].into_iter().flatten();
     // The name must be literal. Variables are replaced by their defaults, and a name with any other variable is skipped.
-    let name = names.find_map(|name| reference::defaults(&name.value))?;
+    let name = names.find_map(|name| reference::substitute_defaults(&name.value))?;
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
     let plain = name.chars().map(|c| if is_plain(c) { c } else { '-' });
     Some(plain.take(MAX_NAME_CHARS).collect())

@@ -9,8 +9,8 @@ pub mod inbox;
 
 use std::time::Duration;
 
-pub(super) use self::database::{PendingStep, pending};
-use super::connection::administrator;
+pub(super) use self::database::{PendingStep, prepare_pending_shards};
+use super::connection::admin_settings;
 use crate::config::{Config, PostgresConfig, Secret, SourceMode};
 use crate::postgres::client::{HasSqlState as _, Settings, SqlState};
 use crate::postgres::setup::migration::{migration, schedule_migration};
@@ -54,7 +54,7 @@ pub trait InitObserver {
     fn report(&mut self, verb: &str, what: &str) -> Result<(), Failure>;
 
     /// Reports existing rows that now count as processed, and so will not be sent.
-    fn skipped(&mut self, notice: &SkipNotice) -> Result<(), Failure> {
+    fn report_skipped_rows(&mut self, notice: &SkipNotice) -> Result<(), Failure> {
         self.report("skipped", &notice.to_string())
     }
 
@@ -86,7 +86,7 @@ pub struct InitPlan<'a> {
 impl InitPlan<'_> {
     /// Returns the plan as an idempotent psql script.
     pub fn script(&self) -> Result<String, Failure> {
-        if self.config.source.sharding.is_split() {
+        if self.config.source.sharding.has_multiple_shards() {
             let message =
                 "`--print` cannot set up shards: their row filters depend on the column types";
             return Err(Failure::configuration(message).fix(format!("`{INIT} --url ADMIN`")));
@@ -124,19 +124,23 @@ pub fn plan<'a>(
              expired partitions";
         return Err(Failure::configuration(message));
     }
-    let settings = Settings::of(config)?;
-    let admin = administrator(&settings, options.url.as_ref())?;
+    let settings = Settings::from_config(config)?;
+    let admin = admin_settings(&settings, options.url.as_ref())?;
     Ok(InitPlan { config, options, settings, admin })
 }
 
 /// Creates the missing objects and reports each object that it creates, finds or grants.
 pub async fn apply(plan: &InitPlan<'_>, observer: &mut dyn InitObserver) -> Result<(), Failure> {
-    let result = database::prepare(plan, observer).await;
-    result.map_err(|failure| explained(failure, plan.config, plan.options))
+    let result = database::run_steps(plan, observer).await;
+    result.map_err(|failure| with_privilege_fix(failure, plan.config, plan.options))
 }
 
 /// Adds the advice to connect as an administrator to a privilege error that has no fix yet.
-fn explained(failure: Failure, config: &Config<PostgresConfig>, options: &InitOptions) -> Failure {
+fn with_privilege_fix(
+    failure: Failure,
+    config: &Config<PostgresConfig>,
+    options: &InitOptions,
+) -> Failure {
     if !failure.is(SqlState::INSUFFICIENT_PRIVILEGE) || failure.known_fix().is_some() {
         return failure;
     }
@@ -153,8 +157,8 @@ fn explained(failure: Failure, config: &Config<PostgresConfig>, options: &InitOp
     failure.fix(match options.url {
         None => format!(
             "connect as an administrator with `{}` or print the SQL for one to run: `{}`",
-            INIT.with(["--url", "ADMIN"].iter().chain(table_flags)),
-            INIT.with(["--print"].iter().chain(table_flags))
+            INIT.with_args(["--url", "ADMIN"].iter().chain(table_flags)),
+            INIT.with_args(["--print"].iter().chain(table_flags))
         ),
         Some(_) => {
             "connect as a superuser, or as a role with REPLICATION that owns the database and \

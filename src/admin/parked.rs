@@ -6,8 +6,8 @@ use crate::outbox::Place;
 use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::store::parked::{self};
 use crate::primitives::failure::Failure;
-use crate::relay::parked::{Fate, ParkedFilter};
-use crate::report::parked::{ParkedLine, ParkedRow};
+use crate::relay::parked::{ParkedFilter, ParkedState};
+use crate::report::parked::{ParkedEventSummary, ParkedRow};
 
 /// The parked events of one relay, or of a set of shards.
 pub enum ParkedTable {
@@ -47,7 +47,8 @@ impl ParkedTable {
         }
         refresh.await;
         let session =
-            connection::to_state(config, &Settings::of(config)?, "pgoutbox parked").await?;
+            connection::open_for_state(config, &Settings::from_config(config)?, "pgoutbox parked")
+                .await?;
         Ok(Self::Postgres { session: session.into(), slots })
     }
 
@@ -56,18 +57,18 @@ impl ParkedTable {
     pub async fn find(
         &self,
         filter: &ParkedFilter,
-        states: &[Fate],
+        states: &[ParkedState],
         after: Option<Place>,
         limit: usize,
-    ) -> Result<Vec<ParkedLine>, Failure> {
+    ) -> Result<Vec<ParkedEventSummary>, Failure> {
         match self {
             Self::Postgres { session, slots } => {
                 let mut found = Vec::new();
                 for slot in slots {
                     found.extend(parked::find(session, slot, filter, states, after, limit).await?);
                 }
-                found.sort_by_key(ParkedLine::place);
-                end_page(&mut found, limit);
+                found.sort_by_key(ParkedEventSummary::place);
+                truncate_page(&mut found, limit);
                 Ok(found)
             }
             #[cfg(feature = "cassandra")]
@@ -79,7 +80,7 @@ impl ParkedTable {
     pub async fn check_unambiguous(
         &self,
         filter: &ParkedFilter,
-        states: &[Fate],
+        states: &[ParkedState],
     ) -> Result<(), Failure> {
         match self {
             Self::Postgres { session, slots } => {
@@ -114,9 +115,9 @@ impl ParkedTable {
 
 /// Truncates events that are sorted by place to `limit`, but keeps any that share the last one's place. Events of different
 /// shards can have the same place, and the next page starts after it.
-pub fn end_page(events: &mut Vec<ParkedLine>, limit: usize) {
+pub fn truncate_page(events: &mut Vec<ParkedEventSummary>, limit: usize) {
     let last_place =
-        limit.checked_sub(1).and_then(|index| events.get(index)).map(ParkedLine::place);
+        limit.checked_sub(1).and_then(|index| events.get(index)).map(ParkedEventSummary::place);
     if events.len() > limit {
         events.retain(|event| last_place.is_some_and(|last| event.place() <= last));
     }

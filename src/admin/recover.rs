@@ -8,25 +8,26 @@
 
 use std::sync::Arc;
 
-use super::connection::{self, administrator};
+use super::connection::{self, admin_settings};
 use crate::config::{Config, PostgresConfig, Secret, SourceMode};
 use crate::postgres::client::{Settings, SqlSession, functions};
-use crate::postgres::preflight::wrong_kind;
+use crate::postgres::preflight::slot_incompatibility;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot;
 use crate::postgres::setup::live;
-use crate::postgres::store::receipts::current_horizon;
+use crate::postgres::store::receipts::current_receipt_horizon;
 use crate::postgres::store::shards;
 use crate::postgres::store::state::{Repair, Selection, Source, State};
 use crate::postgres::store::{
-    Edit, SkipNotice, SkippedRows, StateFormat, Unsent, View, tables_with_event,
+    RelayView, SkipNotice, SkippedRows, StateFormat, StateTransaction, UnprocessedRows,
+    tables_with_event,
 };
 use crate::postgres::table::{Progress, Table};
 use crate::primitives::advice::RESEND;
 use crate::primitives::failure::Failure;
 
 /// The reason that is stored with each table that this command pins.
-const REQUESTED: &str = "`recover` requested a backfill";
+const PIN_REASON: &str = "`recover` requested a backfill";
 
 pub struct RecoverOptions {
     /// The administrator's URL; without it, the relay's role connects.
@@ -44,28 +45,28 @@ pub struct RecoverOptions {
     /// Trusts state that appears to come from a dump.
     pub accept: bool,
     /// The IDs of the events to exclude from the backfill.
-    pub without: Vec<String>,
+    pub excluded_ids: Vec<String>,
 }
 
 pub struct RecoverPlan<'a> {
     session: SqlSession,
     config: &'a Config<PostgresConfig>,
-    request: Request,
+    request: RecoveryRequest,
     pub slot: &'a str,
     /// The rows to backfill.
-    pub unsent: Unsent,
+    pub unprocessed: UnprocessedRows,
     /// The tables to backfill that have no column for the order of their rows.
     pub unordered: Vec<TableName>,
     /// Describes the unprocessed rows that will count as processed without being sent.
     pub skipped: Option<SkipNotice>,
-    pub fate: SlotFate,
+    pub slot_outcome: SlotOutcome,
     /// Whether the recovery sends rows that may have been delivered long ago.
-    pub repeats: bool,
+    pub may_redeliver: bool,
 }
 
 /// What happens to the replication slot in the recovery.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum SlotFate {
+pub enum SlotOutcome {
     /// The relay polls, and needs no slot.
     None,
     Kept,
@@ -81,12 +82,12 @@ pub enum RecoveryStart {
 }
 
 /// The options, with the values that were looked up for them in the database.
-struct Request {
+struct RecoveryRequest {
     options: RecoverOptions,
     /// The progress that replaces that of every selected table, or `None` to keep the stored progress.
-    from: Option<Progress>,
+    new_progress: Option<Progress>,
     /// Covers the rows that existed when the plan was made. `options.condition` applies only to those.
-    now: Progress,
+    existing_rows: Progress,
     /// The table OID and the ID of each event to exclude.
     excluded: Vec<(u32, String)>,
 }
@@ -97,48 +98,49 @@ pub async fn plan(
     options: RecoverOptions,
 ) -> Result<RecoverPlan<'_>, Failure> {
     let source = &config.source;
-    let settings = Settings::of(config)?;
+    let settings = Settings::from_config(config)?;
     let Some(name) = &source.slot else {
         return Err(Failure::definite(
             "nothing to recover: without `slot`, the relay uses a temporary slot",
         ));
     };
 
-    let admin = administrator(&settings, options.url.as_ref())?;
-    let session = connection::to_primary(config, &admin, "pgoutbox recover").await?;
+    let admin = admin_settings(&settings, options.url.as_ref())?;
+    let session = connection::open_primary(config, &admin, "pgoutbox recover").await?;
     StateFormat::require_current(&session, name).await?;
     shards::verify(&session, source).await?;
-    let mut view = View::require(&session, source).await?;
-    if view.state.is_pending() {
+    let mut view = RelayView::require(&session, source).await?;
+    if view.state.is_pending_shard() {
         let message = "these shards wait for `reshard`, and have nothing to recover";
         return Err(Failure::fixable(message).fix("use the configuration of the current shards"));
     }
     if source.mode == SourceMode::Wal
         && let Some(slot) = slot::describe(&session, name).await?
-        && let Some(failure) = wrong_kind(name, &slot, &settings.dbname)
+        && let Some(failure) = slot_incompatibility(name, &slot, &settings.dbname)
     {
         return Err(failure);
     }
     // This fails if a client other than the relay is using the slot.
-    own_reader(&view)?;
+    relay_walsender_pid(&view)?;
     options.validate(&session, &view).await?;
 
     let now = Progress::now(&session).await?;
     let state_before = view.state.clone();
-    let new_progress = start(&session, &options, &now).await?;
-    let mut request = Request { from: new_progress, now, options, excluded: Vec::new() };
-    let may_redeliver = view.catalog.tables.values().any(|it| request.repeats(&view, it));
+    let new_progress = requested_progress(&session, &options, &now).await?;
+    let mut request =
+        RecoveryRequest { new_progress, existing_rows: now, options, excluded: Vec::new() };
+    let may_redeliver = view.catalog.tables.values().any(|it| request.may_redeliver(&view, it));
 
     // Find the tables of the excluded events, in the state that the recovery would have without the exclusions.
     let mut view_without_exclusions = view.clone();
     request.apply_to(config, &mut view_without_exclusions);
-    for id in &request.options.without {
+    for id in &request.options.excluded_ids {
         let tables = tables_with_event(&session, &view_without_exclusions, id).await?;
         request.excluded.extend(tables.into_iter().map(|oid| (oid, id.clone())));
     }
 
     request.apply_to(config, &mut view);
-    let View { state, catalog, .. } = &view;
+    let RelayView { state, catalog, .. } = &view;
     let pinned: Vec<_> = catalog
         .tables
         .values()
@@ -146,8 +148,8 @@ pub async fn plan(
         .map(Arc::clone)
         .collect();
     let unordered =
-        pinned.iter().filter(|it| it.order.is_none()).map(|it| it.name.clone()).collect();
-    let unprocessed = Unsent::count_in(&session, source, state, pinned).await;
+        pinned.iter().filter(|it| it.order_column.is_none()).map(|it| it.name.clone()).collect();
+    let unprocessed = UnprocessedRows::count_in(&session, source, state, pinned).await;
 
     let RecoverOptions { skip, accept, from, .. } = &request.options;
     let may_skip_rows = *skip || *accept || from.is_some();
@@ -161,32 +163,33 @@ pub async fn plan(
     let skipped = SkipNotice::count(&session, source, catalog, &skipped, reason_suffix).await;
 
     let slot_outcome = match (state.checkpoint.source, source.mode) {
-        (Source::Slot, _) => SlotFate::Kept,
-        (Source::Tables, SourceMode::Wal) => SlotFate::Created,
-        (Source::Tables, SourceMode::Table) => SlotFate::None,
+        (Source::Slot, _) => SlotOutcome::Kept,
+        (Source::Tables, SourceMode::Wal) => SlotOutcome::Created,
+        (Source::Tables, SourceMode::Table) => SlotOutcome::None,
     };
     Ok(RecoverPlan {
         session,
         config,
         request,
         slot: name,
-        unsent: unprocessed,
+        unprocessed,
         unordered,
         skipped,
-        fate: slot_outcome,
-        repeats: may_redeliver,
+        slot_outcome,
+        may_redeliver,
     })
 }
 
 /// Applies the request to the state as it is now, and fences the running session.
 pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
     let RecoverPlan { session, config, request, slot, .. } = plan;
-    let mut transaction = Edit::begin(&session, slot).await?;
-    let mut view = View::require(&session, &config.source).await?;
-    let walsender_pid = own_reader(&view)?;
+    let mut transaction = StateTransaction::begin(&session, slot).await?;
+    let mut view = RelayView::require(&session, &config.source).await?;
+    let walsender_pid = relay_walsender_pid(&view)?;
     request.apply_to(config, &mut view);
     // A table whose receipt horizon was removed gets a new one, which starts now.
-    view.state.set_missing_horizons(current_horizon(&session).await?, &view.catalog);
+    view.state
+        .set_missing_receipt_horizons(current_receipt_horizon(&session).await?, &view.catalog);
     let checkpoint = &mut view.state.checkpoint;
     if config.source.mode == SourceMode::Wal || checkpoint.source == Source::Slot {
         // This allows the relay to replace the slot if the server cannot decode the WAL that exists so far.
@@ -197,15 +200,17 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
     }
 
     // Taking ownership of the state fences the running session.
-    let holder = transaction.take(&mut view.state, &view.catalog).await?;
+    let holder = transaction.take_ownership(&mut view.state, &view.catalog).await?;
     if !view.stored.is_trusted {
         // Parked events from a dump have another server's positions and table OIDs, so both are reassigned.
         holder.renumber(&session).await?;
-        holder.follow_rows(&session, &view.catalog).await?;
+        holder.detect_renamed_tables(&session, &view.catalog).await?;
     }
     if !view.stored.is_trusted || request.options.skip {
         // The origin is the snapshot whose rows were never meant to be sent.
-        transaction.set_origin(request.from.as_ref().map(|from| &from.snapshot)).await?;
+        transaction
+            .set_start_snapshot(request.new_progress.as_ref().map(|from| &from.snapshot))
+            .await?;
     }
     transaction.commit(&view.state).await?;
 
@@ -220,7 +225,7 @@ impl RecoverOptions {
     }
 
     /// Fails if a named table is unknown, if `all` cannot backfill a table, or if `condition` is invalid SQL.
-    async fn validate(&self, session: &SqlSession, view: &View) -> Result<(), Failure> {
+    async fn validate(&self, session: &SqlSession, view: &RelayView) -> Result<(), Failure> {
         let tables = || view.catalog.tables.values();
         if let Some(name) =
             self.tables.iter().find(|name| tables().all(|table| table.name.to_string() != **name))
@@ -230,7 +235,7 @@ impl RecoverOptions {
         }
 
         for table in tables().filter(|it| self.all && self.selects(it)) {
-            if view.state.mark(table).is_some() {
+            if view.state.polled_status_column(table).is_some() {
                 let message = format!(
                     "table `{}` is polled by its status column, so a backfill omits its marked rows",
                     table.name
@@ -246,39 +251,39 @@ impl RecoverOptions {
     }
 }
 
-impl Request {
+impl RecoveryRequest {
     /// Applies the recovery to the state in `view`, in memory only.
-    fn apply_to(&self, config: &Config<PostgresConfig>, view: &mut View) {
+    fn apply_to(&self, config: &Config<PostgresConfig>, view: &mut RelayView) {
         if self.options.accept {
-            view.accept(&config.source);
+            view.trust_stored_state(&config.source);
         }
         // This pins all tables if an earlier release wrote the state and did not stop cleanly.
-        view.doubt_imported_slot();
+        view.pin_after_unclean_legacy_stop();
         let has_slot = view.state.checkpoint.source == Source::Slot;
         let is_slot_lost = has_slot && !view.has_usable_slot();
         let skips_slot_backlog =
             self.options.skip && (has_slot || config.source.mode == SourceMode::Wal);
         if is_slot_lost || skips_slot_backlog {
-            view.state.abandon_slot(REQUESTED);
+            view.state.abandon_slot(PIN_REASON);
         }
         // The recovery resolves any earlier replacement of the slot, so the record of it is cleared.
         view.state.checkpoint.replaced_at = None;
 
         for table in view.catalog.tables.values() {
-            if self.repeats(view, table) {
-                view.state.edit(table.oid, |entry| *entry.recoveries.get_or_insert(0) += 1);
+            if self.may_redeliver(view, table) {
+                view.state.edit_entry(table.oid, |entry| *entry.recoveries.get_or_insert(0) += 1);
             }
             self.apply_to_table(&mut view.state, table);
         }
     }
 
     /// Whether the recovery may send rows of `table` that were already delivered.
-    fn repeats(&self, view: &View, table: &Table) -> bool {
-        if self.from.is_some() && self.options.selects(table) {
+    fn may_redeliver(&self, view: &RelayView, table: &Table) -> bool {
+        if self.new_progress.is_some() && self.options.selects(table) {
             return !self.options.skip;
         }
         // In a restored database, only a status column still tells which rows were delivered.
-        !view.stored.is_trusted && view.state.mark(table).is_none()
+        !view.stored.is_trusted && view.state.polled_status_column(table).is_none()
     }
 
     /// Applies the new progress, the condition and the excluded events to one table.
@@ -287,11 +292,15 @@ impl Request {
     /// finished backfill, which the relay may have to repeat.
     fn apply_to_table(&self, state: &mut State, table: &Table) {
         let oid = table.oid;
-        let new_progress = if self.options.selects(table) { self.from.as_ref() } else { None };
+        let new_progress =
+            if self.options.selects(table) { self.new_progress.as_ref() } else { None };
         // The operator's condition never excludes an unprocessed row. The newline ends any `--` comment in it.
         let selection = self.options.condition.as_ref().map(|condition| Selection {
-            condition: format!("({condition}\n) OR {}", state.unsent(table).without_parentheses()),
-            scope: Some(self.now.clone()),
+            condition: format!(
+                "({condition}\n) OR {}",
+                state.unprocessed_sql(table).without_parentheses()
+            ),
+            scope: Some(self.existing_rows.clone()),
         });
         let excluded_ids: Vec<_> = self
             .excluded
@@ -301,11 +310,11 @@ impl Request {
             .collect();
 
         if new_progress.is_some() || (!excluded_ids.is_empty() && state.pin_of(oid).is_none()) {
-            state.pin(oid, Repair::Requested, REQUESTED);
+            state.pin(oid, Repair::Requested, PIN_REASON);
         }
         // The rows that the operator excludes need no receipt, so the receipt horizon starts over.
         if new_progress.is_some() || self.options.accept || !excluded_ids.is_empty() {
-            state.edit(oid, |entry| entry.horizon = None);
+            state.edit_entry(oid, |entry| entry.horizon = None);
         }
 
         if let Some(new_progress) = new_progress {
@@ -320,10 +329,10 @@ impl Request {
                 new_progress
             };
             if self.options.skip || selection.is_some() {
-                state.edit(oid, |entry| entry.closed_gap = None);
+                state.edit_entry(oid, |entry| entry.closed_gap = None);
             }
             // The progress replaces the status column until a polling relay has marked the rows that it covers.
-            state.edit(oid, |entry| {
+            state.edit_entry(oid, |entry| {
                 entry.progress = new_progress.clone();
                 entry.mark = None;
             });
@@ -336,9 +345,11 @@ impl Request {
         }
 
         let exclusions = || {
-            excluded_ids.iter().map(|id| Selection { condition: table.other_than(id), scope: None })
+            excluded_ids
+                .iter()
+                .map(|id| Selection { condition: table.id_differs_sql(id), scope: None })
         };
-        state.edit(oid, |entry| {
+        state.edit_entry(oid, |entry| {
             if let Some(closed_gap) = &mut entry.closed_gap {
                 closed_gap.pin.selections.extend(exclusions());
             }
@@ -353,7 +364,7 @@ impl Request {
 
 /// Returns the progress that the options request: no rows for `all`, the snapshot of `from`, or `now` for `skip`.
 /// Returns `None` if the stored progress is kept.
-async fn start(
+async fn requested_progress(
     session: &SqlSession,
     options: &RecoverOptions,
     now: &Progress,
@@ -363,7 +374,7 @@ async fn start(
     }
     let Some(from) = &options.from else { return Ok(options.skip.then(|| now.clone())) };
     let snapshot_text = functions::snapshot(session, Some(from)).await?;
-    let from = Progress::of(snapshot_text.parse().map_err(Failure::definite)?);
+    let from = Progress::from_snapshot(snapshot_text.parse().map_err(Failure::definite)?);
     if now.snapshot.covers(&from.snapshot) {
         return Ok(Some(from));
     }
@@ -375,7 +386,7 @@ async fn start(
 }
 
 /// Returns the PID of the walsender through which the relay streams, if any. Fails if another client holds the slot.
-fn own_reader(view: &View) -> Result<Option<i32>, Failure> {
+fn relay_walsender_pid(view: &RelayView) -> Result<Option<i32>, Failure> {
     let holder = view.slot.as_ref().and_then(|slot| slot.holder.as_ref());
     let Some(holder) = holder else { return Ok(None) };
     if view.stored.source() != Source::Slot {

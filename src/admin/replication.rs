@@ -11,7 +11,7 @@ use crate::report::finding::{Finding, Level, Remedy};
 /// Returns why the role of `config` cannot stream from a new slot, with the fix, or `None` if it
 /// can. `config` must be in WAL mode.
 pub(super) async fn obstacle(config: &Config<PostgresConfig>) -> Result<Option<Failure>, Failure> {
-    let settings = Settings::of(config)?;
+    let settings = Settings::from_config(config)?;
     // In WAL mode, connecting fails if the address is that of a connection pooler.
     let session = match client::connect(&settings, "pgoutbox check").await {
         Ok(session) => session,
@@ -20,12 +20,12 @@ pub(super) async fn obstacle(config: &Config<PostgresConfig>) -> Result<Option<F
     let context = Context { config, settings: &settings, session: &session };
     let is_error = |finding: &Finding| finding.severity == Level::Error;
 
-    let mut findings =
-        vec![preflight::suitable_server(&session, &settings, SourceMode::Wal).await?];
+    let mut findings = vec![preflight::check_server(&session, &settings, SourceMode::Wal).await?];
     if !findings.iter().any(is_error) {
         let existing_slot = None;
-        findings.extend(preflight::server::settings(&context, existing_slot).await?);
-        let mut login = check::replication_connection(&context).await;
+        findings
+            .extend(preflight::server::check_replication_settings(&context, existing_slot).await?);
+        let mut login = check::check_replication_connection(&context).await;
         if matches!(login.remedy, Some(Remedy::GrantReplication(_))) {
             login.subject = format!("role `{}`", settings.user);
             login.message = "lacks the REPLICATION privilege".to_owned();
@@ -34,6 +34,6 @@ pub(super) async fn obstacle(config: &Config<PostgresConfig>) -> Result<Option<F
     }
 
     // Adapt the fixes to the managed service that hosts the server, if any.
-    preflight::reword(&mut findings, &session).await;
-    Ok(findings.iter().find(|finding| is_error(finding)).map(Finding::failure))
+    preflight::adapt_fixes_to_provider(&mut findings, &session).await;
+    Ok(findings.iter().find(|finding| is_error(finding)).map(Finding::to_failure))
 }

@@ -15,7 +15,7 @@ pub use self::forecast::{DestinationCount, ResendForecast};
 use self::history::note_on_previous;
 use self::parked_key::ParkedKeyOutcome;
 use super::connection;
-use crate::admin::check::compacted;
+use crate::admin::check::compacted_topics;
 use crate::config::{Config, NameRules, PostgresConfig, SinkConfig, TargetConfig};
 use crate::outbox::OutboxEvent;
 use crate::postgres::client::functions::parse_time;
@@ -26,14 +26,14 @@ use crate::postgres::jobs::resend::{
 };
 use crate::postgres::store::incomplete::{self, IncompleteEntry};
 use crate::postgres::store::resend_job::ResendLayout;
-use crate::postgres::store::{Stored, parked};
+use crate::postgres::store::{StoredState, parked};
 use crate::primitives::advice::{INIT, RESEND};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
-use crate::relay::parked::ParkedUnit;
-use crate::report::resend::{MAX_REASONS, ResendProgress, ResendStatus};
+use crate::relay::parked::ParkedQueueSummary;
+use crate::report::resend::{MAX_LISTED_REASONS, ResendProgress, ResendStatus};
 use crate::routing::{Destination, ResendTarget, Router, ordering_hash};
 
 /// The events to resend and their destination; see `pgoutbox resend --help`.
@@ -107,7 +107,7 @@ pub struct ResendPlan<R> {
 pub struct ResendJobs {
     session: SqlSession,
     /// The name of the set of shards, or of the unsharded relay, under which incomplete keys are stored.
-    set: String,
+    set_name: String,
     /// Describes the relay and its database for the operator.
     relay: String,
     /// The slot name and the configuration of each selected shard.
@@ -122,16 +122,16 @@ impl ResendJobs {
             config.selected_shards().into_iter().map(with_slot_name).collect();
         let shards = shards
             .ok_or_else(|| Failure::configuration("`resend` requires `source.postgres.slot`"))?;
-        let settings = Settings::of(config)?;
-        let session = connection::to_state(config, &settings, "pgoutbox resend").await?;
+        let settings = Settings::from_config(config)?;
+        let session = connection::open_for_state(config, &settings, "pgoutbox resend").await?;
 
         let mut relay = format!("`{}` on {settings}", config.name);
         let shard_count = config.all_shards().len();
         if shards.len() < shard_count {
             relay.push_str(&format!(", only {} of its {shard_count} shards", shards.len()));
         }
-        let set = config.source.sharding.set.clone().unwrap_or_default();
-        Ok(Self { session, set, relay, shards })
+        let set = config.source.sharding.set_name.clone().unwrap_or_default();
+        Ok(Self { session, set_name: set, relay, shards })
     }
 }
 
@@ -150,7 +150,9 @@ impl ResendStore for ResendJobs {
         let mut notes = BTreeSet::new();
         let mut forecast = ResendForecast::new(options.redirect());
         for (slot, config) in &self.shards {
-            match plan(&self.session, slot, config, options, &mut forecast, &mut notes).await? {
+            match plan_shard(&self.session, slot, config, options, &mut forecast, &mut notes)
+                .await?
+            {
                 None => return Ok(None),
                 Some(Ok(job)) => {
                     request.push((slot.clone(), ResendJob { asked_at: requested_at, ..job }))
@@ -179,16 +181,16 @@ impl ResendStore for ResendJobs {
         {
             refuse_compacted(config, &forecast).await?;
         }
-        let mut notes: Vec<_> = notes.into_iter().take(MAX_REASONS).collect();
+        let mut notes: Vec<_> = notes.into_iter().take(MAX_LISTED_REASONS).collect();
         notes.extend(forecast.note_on_later_events());
         Ok(Some(ResendPlan { request, events, keys, forecast, relay: self.relay.clone(), notes }))
     }
 
     async fn apply(&self, jobs: &Self::Request) -> Result<(), Failure> {
         // Either all jobs are stored, or none is and the result names the shard that rejects its job.
-        let rejecting_slot = resend::ask_all(&self.session, jobs).await?;
+        let rejecting_slot = resend::submit_all(&self.session, jobs).await?;
         match rejecting_slot {
-            Some(slot) => Err(refused(&self.session, slot).await?),
+            Some(slot) => Err(explain_rejected_job(&self.session, slot).await?),
             None => Ok(()),
         }
     }
@@ -202,12 +204,12 @@ impl ResendStore for ResendJobs {
         let latest = jobs.iter().map(|job| job.asked_at).max();
         jobs.retain(|job| job.is_open() || Some(job.asked_at) == latest);
         let ResendJob { events, is_canceled, progress, .. } =
-            jobs.into_iter().reduce(ResendJob::merge).ok_or_else(nothing)?;
+            jobs.into_iter().reduce(ResendJob::merge).ok_or_else(no_resend_failure)?;
         Ok(ResendStatus { events, is_canceled, progress })
     }
 
     async fn incomplete(&self) -> Result<Vec<IncompleteEntry>, Failure> {
-        incomplete::read(&self.session, &self.set).await
+        incomplete::read(&self.session, &self.set_name).await
     }
 
     async fn cancel(&self, force: bool) -> Result<Option<String>, Failure> {
@@ -222,7 +224,7 @@ impl ResendStore for ResendJobs {
                 resend::force_cancel(&self.session, config, slot).await?;
             }
         }
-        if was_in_progress { Ok(None) } else { Err(nothing()) }
+        if was_in_progress { Ok(None) } else { Err(no_resend_failure()) }
     }
 }
 
@@ -230,7 +232,7 @@ impl ResendStore for ResendJobs {
 ///
 /// Returns `None` if the options have neither a filter nor `all`. The inner error explains why no events match, which is
 /// a failure only if no other shard has any.
-async fn plan(
+async fn plan_shard(
     session: &SqlSession,
     slot: &str,
     config: &Config<PostgresConfig>,
@@ -252,12 +254,12 @@ async fn plan(
         return Ok(None);
     }
 
-    let redirect = options.target(config)?;
+    let redirect = options.validated_redirect(config)?;
     let mut router = Router::new(config);
     let tables = ResendTable::all(session, config, &mut router, &filter, options.only).await?;
-    let is_initialized = Stored::read(session, slot).await?.is_some();
+    let is_initialized = StoredState::read(session, slot).await?.is_some();
     let parked_queues =
-        if is_initialized { parked::units(session, slot).await? } else { Vec::new() };
+        if is_initialized { parked::queues(session, slot).await? } else { Vec::new() };
 
     let mut events = 0;
     let mut keys = 0;
@@ -265,11 +267,14 @@ async fn plan(
         let totals =
             count_table(session, config, table, &parked_queues, &mut router, forecast).await?;
         if totals.events > 0 && !table.has_order && !options.only {
-            return Err(unordered(&table.table.name.to_string(), &table.table.name.sql()));
+            return Err(unordered_table_failure(
+                &table.table.name.to_string(),
+                &table.table.name.sql(),
+            ));
         }
         let has_key_with_several_events = totals.events > totals.keys;
         let is_order_unreliable =
-            table.table.order.is_none() || table.table.unordered_sequence.is_some();
+            table.table.order_column.is_none() || table.table.unordered_sequence.is_some();
         if has_key_with_several_events && !options.only && is_order_unreliable {
             notes.insert(format!("table `{}` does not record insertion order reliably, so a key can end on an old event; see docs/resend.md", table.table.name));
         }
@@ -277,7 +282,7 @@ async fn plan(
         keys += totals.keys;
     }
     if events == 0 {
-        return Ok(Some(Err(none(&filter, &tables))));
+        return Ok(Some(Err(no_matching_events_failure(&filter, &tables))));
     }
 
     let job = ResendJob {
@@ -308,7 +313,7 @@ async fn count_table(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
     table: &ResendTable,
-    parked_queues: &[ParkedUnit],
+    parked_queues: &[ParkedQueueSummary],
     router: &mut Router,
     forecast: &mut ResendForecast,
 ) -> Result<ResendTotals, Failure> {
@@ -323,7 +328,7 @@ async fn count_table(
             match ParkedKeyOutcome::predict(queue, &config.sinks) {
                 // The resend waits for the parked events, and then sends this key as usual.
                 ParkedKeyOutcome::Awaited => continue,
-                ParkedKeyOutcome::Uncertain => forecast.mark_key_uncertain(ordering_key),
+                ParkedKeyOutcome::Uncertain => forecast.add_uncertain_key(ordering_key),
                 ParkedKeyOutcome::Omitted => forecast.omit_parked_key(ordering_key),
             }
             has_parked_keys = true;
@@ -332,7 +337,7 @@ async fn count_table(
 
     // The rows are counted in groups, by the columns that determine their destination. Also grouping by key returns a row
     // for every key, so it is done only if some keys may be omitted.
-    let mut group_by = router.deciding_parts(shape);
+    let mut group_by = router.destination_inputs(shape);
     if has_parked_keys {
         group_by.extend(router.key_columns(shape).parts);
     }
@@ -354,7 +359,10 @@ impl ResendOptions {
     }
 
     /// Returns the redirect, after checking that some route has a destination of its kind.
-    pub(super) fn target<S>(&self, config: &Config<S>) -> Result<Option<ResendTarget>, Failure> {
+    pub(super) fn validated_redirect<S>(
+        &self,
+        config: &Config<S>,
+    ) -> Result<Option<ResendTarget>, Failure> {
         let any_route_target = |is_match: fn(&TargetConfig) -> bool| {
             config.routes.iter().any(|route| is_match(&route.target))
         };
@@ -395,12 +403,12 @@ fn check_destination<S>(config: &Config<S>, name: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) fn nothing() -> Failure {
+pub(super) fn no_resend_failure() -> Failure {
     Failure::definite("no resend is in progress")
         .fix("select events to resend; see `pgoutbox resend --help`")
 }
 
-fn none(filter: &ResendFilter, tables: &[ResendTable]) -> Failure {
+fn no_matching_events_failure(filter: &ResendFilter, tables: &[ResendTable]) -> Failure {
     let by_time = filter.since.is_some() || filter.until.is_some();
     match tables.iter().find(|table| by_time && !table.has_time) {
         Some(table) => Failure::definite(format!(
@@ -413,7 +421,7 @@ fn none(filter: &ResendFilter, tables: &[ResendTable]) -> Failure {
 }
 
 /// Returns the failure for a table in which the newest event of a key cannot be determined.
-fn unordered(name: &str, quoted_name: &str) -> Failure {
+fn unordered_table_failure(name: &str, quoted_name: &str) -> Failure {
     Failure::fixable(format!("table `{name}` has no column that records insertion order")).fix(
         format!(
             "`ALTER TABLE {quoted_name} ADD COLUMN seq bigint GENERATED BY DEFAULT AS IDENTITY`, or use \
@@ -423,7 +431,7 @@ fn unordered(name: &str, quoted_name: &str) -> Failure {
 }
 
 /// Finds out why the job of the shard `slot` could not be stored, and returns that as `Ok`. `Err` means that the lookup failed.
-async fn refused(session: &SqlSession, slot: &str) -> Result<Failure, Failure> {
+async fn explain_rejected_job(session: &SqlSession, slot: &str) -> Result<Failure, Failure> {
     Ok(match resend::read(session, slot).await? {
         Some(job) => Failure::definite(format!(
             "a resend is already in progress: {} of {}",
@@ -454,7 +462,7 @@ pub(super) async fn refuse_compacted<S>(
         topics.sort();
         topics.dedup();
         let client_id = format!("pgoutbox-{name}");
-        let compacted_topics = compacted(kafka, &client_id, topics).await?;
+        let compacted_topics = compacted_topics(kafka, &client_id, topics).await?;
         if let Some(topic) = compacted_topics.first() {
             return Err(Failure::definite(format!(
                 "topic `{topic}` is compacted (`cleanup.policy`): the resent event would replace \

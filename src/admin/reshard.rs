@@ -13,31 +13,31 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::connection::{self, administrator};
+use super::connection::{self, admin_settings};
 use super::init::{self, InitObserver, InitOptions, PendingStep};
 use crate::config::{Config, PostgresConfig, Secret, Shard, SourceMode};
 use crate::postgres::client::{HasSqlState as _, Settings, SqlSession, SqlState};
-use crate::postgres::setup::teardown::{self, Leaving};
+use crate::postgres::setup::teardown::{self, DropTarget};
 use crate::postgres::store::members::Members;
 use crate::postgres::store::shards::{self, Handover};
-use crate::postgres::store::{StateFormat, no_relay};
-use crate::primitives::failure::{Class, Failure};
+use crate::postgres::store::{StateFormat, no_relay_failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::unit::counted;
 use crate::report::teardown::DropStep;
 
 /// How long to wait between two attempts at the handover.
-const PAUSE: Duration = Duration::from_millis(250);
+const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long to wait after a failure before reconnecting.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// The command gives up after this many transient failures.
-const ATTEMPTS: u32 = 5;
+const MAX_ATTEMPTS: u32 = 5;
 
 pub struct ReshardOptions {
     /// The administrator's URL; without it, the relay's role connects.
     pub url: Option<Secret>,
-    pub to: u32,
+    pub target_count: u32,
     /// Allows the resulting relay to use a publication that another relay reads, as can happen when returning to one shard.
     pub share_publication: bool,
     /// Maximum time that slot creation waits for open transactions.
@@ -49,9 +49,9 @@ pub struct ReshardPlan<'a> {
     config: &'a Config<PostgresConfig>,
     options: &'a ReshardOptions,
     /// The current and the pending shards, as they were stored when the plan was made.
-    members: Members,
+    stored_shards: Members,
     /// The current shard count.
-    pub from: u32,
+    pub current_count: u32,
     /// Why the handover would have to wait, or `None` if nothing delayed it when the plan was made.
     obstacle: Option<String>,
 }
@@ -63,14 +63,21 @@ pub async fn plan<'a>(
 ) -> Result<ReshardPlan<'a>, Failure> {
     let source = &config.source;
     let needs_slot = || Failure::configuration("`reshard` requires `source.postgres.slot`");
-    let set = source.sharding.set.as_deref().ok_or_else(needs_slot)?;
-    let admin = administrator(&Settings::of(config)?, options.url.as_ref())?;
-    let session = connection::to_primary(config, &admin, "pgoutbox reshard").await?;
+    let set = source.sharding.set_name.as_deref().ok_or_else(needs_slot)?;
+    let admin = admin_settings(&Settings::from_config(config)?, options.url.as_ref())?;
+    let session = connection::open_primary(config, &admin, "pgoutbox reshard").await?;
     StateFormat::require_current(&session, set).await?;
     let members = Members::read(&session, set).await?;
-    let from = members.count().ok_or_else(|| no_relay(set))?;
-    let mut plan = ReshardPlan { session, config, options, members, from, obstacle: None };
-    if from != options.to {
+    let from = members.count().ok_or_else(|| no_relay_failure(set))?;
+    let mut plan = ReshardPlan {
+        session,
+        config,
+        options,
+        stored_shards: members,
+        current_count: from,
+        obstacle: None,
+    };
+    if from != options.target_count {
         plan.obstacle = plan.validate().await?;
     }
     Ok(plan)
@@ -90,19 +97,19 @@ pub async fn apply(plan: ReshardPlan<'_>, observer: &mut dyn InitObserver) -> Re
         sleep(RECONNECT_DELAY).await;
         plan = match self::plan(config, options).await {
             Ok(plan) => plan,
-            Err(_) => return Err(explained(failure)),
+            Err(_) => return Err(with_retry_fix(failure)),
         };
 
-        let is_handed_over = plan.from == options.to;
-        let is_still_pending = plan.members.pending_count() == Some(options.to);
+        let is_handed_over = plan.current_count == options.target_count;
+        let is_still_pending = plan.stored_shards.pending_count() == Some(options.target_count);
         if has_created_states && !is_handed_over && !is_still_pending {
             // This command may have created a slot after the other one removed the pending shards.
-            plan.remove_pending(options.to, observer).await?;
+            plan.remove_pending(options.target_count, observer).await?;
             return Err(Failure::definite("another command has canceled this reshard"));
         }
         attempt += 1;
-        if failure.class() != Class::Transient || attempt == ATTEMPTS {
-            return Err(explained(failure));
+        if failure.class() != FailureClass::Transient || attempt == MAX_ATTEMPTS {
+            return Err(with_retry_fix(failure));
         }
         observer.report("retry", &failure.to_string())?;
     }
@@ -111,22 +118,22 @@ pub async fn apply(plan: ReshardPlan<'_>, observer: &mut dyn InitObserver) -> Re
 impl ReshardPlan<'_> {
     /// Returns what [`apply`] would do. Each step is a verb, such as `drop`, and a description of its object.
     pub fn steps(&self) -> Vec<(&'static str, String)> {
-        let from = self.from;
-        let to = self.options.to;
+        let from = self.current_count;
+        let to = self.options.target_count;
         let mut steps = Vec::new();
         let has_slots = self.config.source.mode == SourceMode::Wal;
         let objects = |shard_count: u32| {
             let names: Vec<_> =
-                self.sources(shard_count).into_iter().filter_map(|it| it.slot).collect();
+                self.shard_sources(shard_count).into_iter().filter_map(|it| it.slot).collect();
             let kinds = if has_slots { "state, slot and publication" } else { "state" };
             format!("{kinds} of {}", names.join(", "))
         };
 
         // An interrupted reshard may have left replaced or pending shards, which are dropped first.
-        if let Some(replaced) = self.members.replaced() {
+        if let Some(replaced) = self.stored_shards.replaced() {
             steps.push(("drop", objects(replaced.of)));
         }
-        if let Some(shard_count) = self.abandoned() {
+        if let Some(shard_count) = self.abandoned_shard_count() {
             steps.push(("drop", objects(shard_count)));
         }
         if from != to {
@@ -146,19 +153,19 @@ impl ReshardPlan<'_> {
         observer: &mut dyn InitObserver,
     ) -> Result<(), Failure> {
         let session = &self.session;
-        let to = self.options.to;
+        let to = self.options.target_count;
         self.drop_replaced(observer).await?;
-        if let Some(shard_count) = self.abandoned() {
+        if let Some(shard_count) = self.abandoned_shard_count() {
             self.remove_pending(shard_count, observer).await?;
             observer.report("canceled", &format!("the reshard to {shard_count}"))?;
         }
-        if self.from == to {
+        if self.current_count == to {
             return Ok(());
         }
 
-        let old = self.sources(self.from);
-        let new = self.sources(to);
-        let target = self.config.for_shard(Shard { index: 0, of: to });
+        let old = self.shard_sources(self.current_count);
+        let new = self.shard_sources(to);
+        let target = self.config.for_shard(Shard { index: 0, count: to });
         let ReshardOptions { url, timeout, .. } = self.options;
         let options = InitOptions {
             url: url.clone(),
@@ -168,16 +175,16 @@ impl ReshardPlan<'_> {
         };
         let setup = init::plan(&target, &options)?;
         if !*has_created_states {
-            init::pending(&setup, PendingStep::States, session, observer).await?;
+            init::prepare_pending_shards(&setup, PendingStep::States, session, observer).await?;
             *has_created_states = true;
         }
 
         let mut last_reported_obstacle = None;
         loop {
-            init::pending(&setup, PendingStep::Sources, session, observer).await?;
+            init::prepare_pending_shards(&setup, PendingStep::Sources, session, observer).await?;
             // The handover is first checked without locks, so that waiting does not delay the relays.
             let handover = Handover::read(session, &old, &new).await?;
-            handover.check()?;
+            handover.check_preconditions()?;
             let obstacle = match handover.obstacle(session).await? {
                 None => Handover::commit(session, &old, &new).await?,
                 obstacle => obstacle,
@@ -187,11 +194,13 @@ impl ReshardPlan<'_> {
                 observer.report("waiting", &obstacle)?;
                 last_reported_obstacle = Some(obstacle);
             }
-            sleep(PAUSE).await;
+            sleep(HANDOVER_POLL_INTERVAL).await;
         }
 
-        observer
-            .report("switched", &format!("from {} to {to}", counted(self.from.into(), "shard")))?;
+        observer.report(
+            "switched",
+            &format!("from {} to {to}", counted(self.current_count.into(), "shard")),
+        )?;
         self.drop_replaced(observer).await
     }
 
@@ -201,14 +210,14 @@ impl ReshardPlan<'_> {
         shard_count: u32,
         observer: &mut dyn InitObserver,
     ) -> Result<(), Failure> {
-        shards::cancel(&self.session, &self.sources(shard_count)).await?;
+        shards::cancel(&self.session, &self.shard_sources(shard_count)).await?;
         self.drop_publications(shard_count, observer).await
     }
 
     /// Drops the slots and publications of the shards that a handover has replaced, if any, and then the record of them.
     async fn drop_replaced(&self, observer: &mut dyn InitObserver) -> Result<(), Failure> {
         let session = &self.session;
-        let set = self.config.source.sharding.set.as_deref().unwrap_or_default();
+        let set = self.config.source.sharding.set_name.as_deref().unwrap_or_default();
         let members = Members::read(session, set).await?;
         let Some((replaced, shard_count)) = members.replaced().zip(members.count()) else {
             return Ok(());
@@ -217,7 +226,7 @@ impl ReshardPlan<'_> {
             observer.report("dropped", &format!("slot {name}"))?;
         }
         self.drop_publications(replaced.of, observer).await?;
-        for source in self.sources(shard_count) {
+        for source in self.shard_sources(shard_count) {
             shards::forget_replaced(session, &source).await?;
         }
         Ok(())
@@ -229,12 +238,12 @@ impl ReshardPlan<'_> {
         shard_count: u32,
         observer: &mut dyn InitObserver,
     ) -> Result<(), Failure> {
-        for source in self.sources(shard_count) {
+        for source in self.shard_sources(shard_count) {
             // Look up what remains of the shard that `source` describes. One that still has stored state keeps its publication.
             let other_slot = None;
-            let shard = Leaving::find(&self.session, &source, other_slot).await?;
-            let Some(step) = shard.publication(&self.session).await? else { continue };
-            if shard.has_marker {
+            let shard = DropTarget::find(&self.session, &source, other_slot).await?;
+            let Some(step) = shard.publication_step(&self.session).await? else { continue };
+            if shard.has_stored_state {
                 continue;
             }
 
@@ -245,7 +254,7 @@ impl ReshardPlan<'_> {
                 DropStep::Drop(what, _)
                 | DropStep::DropLocking(what, _)
                 | DropStep::DropSlot(what, _)
-                | DropStep::End(what, _) => {
+                | DropStep::TerminateConnection(what, _) => {
                     observer.report("dropped", &what)?;
                 }
             }
@@ -254,18 +263,20 @@ impl ReshardPlan<'_> {
     }
 
     /// Returns the size of a pending set that an earlier reshard to another count has left. This command cancels that set.
-    fn abandoned(&self) -> Option<u32> {
-        self.members.pending_count().filter(|shard_count| *shard_count != self.options.to)
+    fn abandoned_shard_count(&self) -> Option<u32> {
+        self.stored_shards
+            .pending_count()
+            .filter(|shard_count| *shard_count != self.options.target_count)
     }
 
     /// Returns the source configuration of each shard in a set of `shard_count` shards.
-    fn sources(&self, shard_count: u32) -> Vec<PostgresConfig> {
+    fn shard_sources(&self, shard_count: u32) -> Vec<PostgresConfig> {
         Shard::all(shard_count).map(|shard| self.config.source.for_shard(shard)).collect()
     }
 }
 
 /// Adds the advice to run the command again, unless the failure already has a fix.
-fn explained(failure: Failure) -> Failure {
+fn with_retry_fix(failure: Failure) -> Failure {
     match failure.known_fix() {
         Some(_) => failure,
         None if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::config::route_test::{RouteTest, Sample, SampleKind};
+use crate::config::route_test::{RouteTest, SampleKind, SampleValue};
 use crate::config::{Config, ConfigError, Inspection};
 use crate::outbox::Transaction;
 use crate::routing::{Destination, Routed, RoutedEvent, Router};
@@ -35,7 +35,7 @@ pub struct FieldDifference {
 
 /// Returns the configuration from an `inspection`, a lenient parse that tolerates unset variables and missing secrets.
 /// Fails if the configuration is invalid, or if routing depends on such an unresolved value.
-pub fn routable(inspection: Inspection) -> Result<Config, ConfigError> {
+pub fn routing_config(inspection: Inspection) -> Result<Config, ConfigError> {
     let affects_routing = |path: &str| {
         let sections =
             ["routes", "on_unmatched", "source.postgres.tables", "source.postgres.messages"];
@@ -70,7 +70,7 @@ pub fn run(config: &Config, file: &Path, test: &RouteTest) -> Result<TestResult,
         Routed::Deliver(event) => {
             require_local_schemas(config, &event, test)?;
             for part in [RecordPart::Key, RecordPart::Value] {
-                if let Some(json) = event.decoded(&config.routes, part) {
+                if let Some(json) = event.avro_as_json(&config.routes, part) {
                     decoded.insert(part.name(), unquoted(json));
                 }
             }
@@ -78,7 +78,7 @@ pub fn run(config: &Config, file: &Path, test: &RouteTest) -> Result<TestResult,
             (
                 "delivered",
                 format!("to `{}`", Destination::label(&event.destination.name())),
-                fields(config, &event),
+                message_fields(config, &event),
             )
         }
         Routed::Dropped(_, route) => {
@@ -149,7 +149,7 @@ fn unquoted(json: String) -> Bytes {
 }
 
 /// Returns the parts of a message that are not null, by their names in `expect`.
-fn fields(config: &Config, event: &RoutedEvent) -> BTreeMap<String, Bytes> {
+fn message_fields(config: &Config, event: &RoutedEvent) -> BTreeMap<String, Bytes> {
     let text = |text: &str| Some(Bytes::copy_from_slice(text.as_bytes()));
     let sink = config.sinks.get(usize::from(event.sink.0));
     let destination = match &event.destination {
@@ -178,7 +178,7 @@ fn fields(config: &Config, event: &RoutedEvent) -> BTreeMap<String, Bytes> {
 
 /// Returns the difference, or `None` if the values match. An expected JSON value is compared structurally. Other text
 /// must equal the actual bytes, or their `\x…` hexadecimal form.
-fn compare(expected: &Sample, actual: Option<&Bytes>) -> Option<FieldDifference> {
+fn compare(expected: &SampleValue, actual: Option<&Bytes>) -> Option<FieldDifference> {
     let json = |text: &[u8]| serde_json::from_slice::<Value>(text).ok();
     let is_equal = match (&expected.text, actual) {
         (Some(text), Some(actual)) if expected.kind == SampleKind::Json => {
@@ -207,8 +207,8 @@ mod tests {
     /// Tests [`ROW`] with one route. Returns the names of the fields that differ from `expect`, or the error message.
     fn differences(route: &str, expect: &str) -> Result<Vec<String>, String> {
         let text = format!("source: {{postgres: {{url: '${{env:URL}}'}}}}\nroutes: [{route}]");
-        let inspection = Inspection::of(&text, Path::new("a.yaml"), &|_| None);
-        let result = routable(inspection).and_then(|config| {
+        let inspection = Inspection::from_text(&text, Path::new("a.yaml"), &|_| None);
+        let result = routing_config(inspection).and_then(|config| {
             let tests = parse(&format!("tests:\n- {{name: a, row: {ROW},\n   expect: {expect}}}"))?;
             run(&config, Path::new(""), &tests[0])
         });

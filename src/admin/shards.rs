@@ -4,7 +4,7 @@
 use super::connection;
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::Settings;
-use crate::postgres::monitor::{SlotFigures, read_slots};
+use crate::postgres::monitor::{SlotStatistics, read_slots};
 use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::relays;
 use crate::postgres::store::shards;
@@ -12,9 +12,11 @@ use crate::primitives::failure::Failure;
 
 /// Returns the set's status, and the number of parked events of each shard, in shard order.
 pub async fn overview(config: &Config<PostgresConfig>) -> Result<(SetStatus, Vec<u64>), Failure> {
-    let session = connection::to_state(config, &Settings::of(config)?, "pgoutbox status").await?;
+    let session =
+        connection::open_for_state(config, &Settings::from_config(config)?, "pgoutbox status")
+            .await?;
     let members = shards::verify_count(&session, &config.source).await?;
-    let status = members.status().ok_or_else(|| shards::no_state(&config.source))?;
+    let status = members.status().ok_or_else(|| shards::missing_state_failure(&config.source))?;
 
     let mut parked = Vec::new();
     for shard in config.all_shards() {
@@ -25,7 +27,7 @@ pub async fn overview(config: &Config<PostgresConfig>) -> Result<(SetStatus, Vec
 }
 
 /// Returns the statistics of the server's replication slots, or `None` if reading them fails or times out.
-pub async fn slots(config: &Config<PostgresConfig>) -> Option<Vec<SlotFigures>> {
-    let read = async { read_slots(&Settings::of(config).ok()?).await.ok() };
+pub async fn slot_statistics(config: &Config<PostgresConfig>) -> Option<Vec<SlotStatistics>> {
+    let read = async { read_slots(&Settings::from_config(config).ok()?).await.ok() };
     tokio::time::timeout(std::time::Duration::from_secs(5), read).await.ok().flatten()
 }

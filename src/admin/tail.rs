@@ -11,7 +11,7 @@ use super::replication;
 use crate::config::{Config, PostgresConfig, PreviewStart, SourceMode, TrialSource};
 use crate::postgres::backend::{PostgresSource, UncomparedTables};
 use crate::postgres::client::Settings;
-use crate::postgres::preflight::{Reading, preflight};
+use crate::postgres::preflight::{PreflightPurpose, preflight};
 use crate::postgres::source::preview::Preview;
 use crate::postgres::source::wal::{Subscription, Wal};
 use crate::postgres::store::StateFormat;
@@ -41,13 +41,15 @@ pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result
     let is_polling_relay = config.source.mode == SourceMode::Table;
     // A source without a stored position streams from a temporary slot.
     let temporary_slot_config =
-        config.with_source(config.source.without_position(TrialSource::Ordinary));
+        config.with_source(config.source.without_stored_state(TrialSource::Ordinary));
     let preview_reason = if is_polling_relay && unconfirmed {
         Failure::fixable("a polling relay has no slot to copy")
     } else if let Some(obstacle) = replication::obstacle(&temporary_slot_config).await? {
         obstacle
     } else {
-        match Box::pin(stream(temporary_slot_config, relay_to_follow.clone())).await {
+        match Box::pin(stream_from_temporary_slot(temporary_slot_config, relay_to_follow.clone()))
+            .await
+        {
             // A polling relay usually has no publication.
             Err(failure) if is_polling_relay => failure,
             started => return started,
@@ -55,7 +57,7 @@ pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result
     };
 
     let start = relay_to_follow.map_or(PreviewStart::NewRows, PreviewStart::PositionOfRelay);
-    let source = config.source.without_position(TrialSource::Preview(start.clone()));
+    let source = config.source.without_stored_state(TrialSource::Preview(start.clone()));
     let window = Window::new(source.limits.window_bytes);
     let (preview, changes) = Preview::start(&config.with_source(source), &start, window).await?;
     let source = PostgresSource::Preview(preview);
@@ -64,13 +66,13 @@ pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result
 
 /// Runs the checks of `pgoutbox run`, except those of the relay's slot and state, and streams from a temporary slot.
 /// That slot starts at the position of `slot_to_copy`, or else at the end of the WAL.
-async fn stream(
+async fn stream_from_temporary_slot(
     config: Config<PostgresConfig>,
     slot_to_copy: Option<String>,
 ) -> Result<Tail, Failure> {
-    let settings = Settings::of(&config)?;
+    let settings = Settings::from_config(&config)?;
     // As at a relay's start, a missing column is only a warning, because older rows in the WAL may still have it.
-    let (report, _) = preflight(&config, &settings, Reading::Old).await?;
+    let (report, _) = preflight(&config, &settings, PreflightPurpose::Start).await?;
     if let Some(failure) = report.first_error() {
         return Err(failure);
     }
@@ -80,12 +82,12 @@ async fn stream(
         settings,
         // A relay that holds a slot is recognized by its application name, so this name must have another form.
         application_name: "pgoutbox tail".to_owned(),
-        copied: slot_to_copy,
+        slot_to_copy,
         // These are the columns of each table that must stay published.
-        needed: report.needed,
-        names: Default::default(),
+        required_columns: report.required_columns,
+        table_names: Default::default(),
         partitions: report.coverage.map(|it| it.partitions).unwrap_or_default(),
-        interval: config.monitor.interval,
+        check_interval: config.monitor.interval,
         source: config.source,
         format: StateFormat::default(),
         drain: None,

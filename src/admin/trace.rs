@@ -24,17 +24,17 @@ use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::jobs::schedule::ScheduleTable;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
 use crate::postgres::store::receipts::{
-    Findings, ReceiptSource, UnaccountedRow, WantedReceipt, latest_receipts,
+    AuditStore, ReceiptSource, UnaccountedRow, WantedReceipt, latest_receipts,
 };
-use crate::postgres::store::{View, parked};
+use crate::postgres::store::{RelayView, parked};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::ParkedAnswer;
-use crate::relay::parked::{Fate, ParkedFilter, qualified_name};
+use crate::relay::parked::{ParkedFilter, ParkedState, qualified_name};
 use crate::relay::receipt::{Receipt, ReceiptKey};
 
 /// The maximum number of parked events that are read for one ID from each shard.
-const MAX_PARKED: usize = 100;
+const MAX_PARKED_EVENTS_PER_ID: usize = 100;
 
 /// Selects the events to trace.
 pub enum TraceTarget {
@@ -50,11 +50,11 @@ struct Tracer<'a, L> {
     /// The name of the relay or set of shards that the receipts belong to.
     relay: &'a str,
     /// The stored state and the table descriptions of each shard.
-    views: Vec<View>,
+    views: Vec<RelayView>,
     /// Limits the search to one table.
     table: Option<String>,
     /// Asks the running relay how many matching events it has in memory. It yields `None` if no relay answers.
-    locate: L,
+    locate_in_memory: L,
     /// `None` if the receipts cannot be read.
     audit: Option<AuditResults>,
 }
@@ -79,38 +79,40 @@ pub async fn trace<F>(
 where
     F: Future<Output = Option<ParkedAnswer>>,
 {
-    let Some(relay) = &config.source.sharding.set else {
+    let Some(relay) = &config.source.sharding.set_name else {
         return Err(Failure::configuration("`trace` requires `source.postgres.slot`"));
     };
 
-    let session = connection::to_state(config, &Settings::of(config)?, "pgoutbox trace").await?;
+    let session =
+        connection::open_for_state(config, &Settings::from_config(config)?, "pgoutbox trace")
+            .await?;
     let shards = config.all_shards();
     let mut views = Vec::new();
     for shard in &shards {
-        views.push(View::require(&session, &shard.source).await?);
+        views.push(RelayView::require(&session, &shard.source).await?);
     }
 
     let mut audit = None;
     // `None` checks the privileges of the current database role.
     if ReceiptAccess::read(&session, None).await?.may_read() {
-        let findings = Findings { session: &session, relay };
+        let findings = AuditStore { session: &session, relay };
         audit = Some(AuditResults {
-            unaccounted: findings.list().await?,
+            unaccounted: findings.list_unaccounted().await?,
             expired_before: findings.progress().await?.expired_before,
         });
     }
 
     let table_filter = ParkedFilter { table: table.clone(), ..ParkedFilter::default() };
-    let scheduled = scheduled(&session, &config.source, target, &table_filter).await;
+    let scheduled = find_scheduled(&session, &config.source, target, &table_filter).await;
     let rows = rows::find(&session, &shards, &views, target, &table_filter).await?;
 
-    let tracer = Tracer { session, relay, views, table, locate, audit };
+    let tracer = Tracer { session, relay, views, table, locate_in_memory: locate, audit };
     let mut events = Vec::new();
     for rows_of_table in rows.chunk_by(|a, b| a.table.oid == b.table.oid) {
-        events.extend(tracer.of_rows(rows_of_table).await?);
+        events.extend(tracer.trace_rows(rows_of_table).await?);
     }
     if let TraceTarget::Id(id) = target {
-        events.extend(tracer.without_row(id, &rows).await?);
+        events.extend(tracer.trace_without_row(id, &rows).await?);
     }
 
     // A failure to read the schedule tables is only a warning if the event was found elsewhere.
@@ -130,7 +132,7 @@ where
 }
 
 /// Finds the target's events in the schedule tables. `table_filter` may name a schedule table or its outbox.
-async fn scheduled(
+async fn find_scheduled(
     session: &SqlSession,
     source: &PostgresConfig,
     target: &TraceTarget,
@@ -154,7 +156,7 @@ async fn scheduled(
 
 impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<'_, L> {
     /// Traces `rows`, which all belong to one table, with a single scan of that table's receipts.
-    async fn of_rows(&self, rows: &[OutboxRow]) -> Result<Vec<TracedEvent>, Failure> {
+    async fn trace_rows(&self, rows: &[OutboxRow]) -> Result<Vec<TracedEvent>, Failure> {
         let Some(OutboxRow { table, state, .. }) = rows.first() else { return Ok(Vec::new()) };
 
         let mut found = Vec::new();
@@ -166,8 +168,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
                 ..ParkedFilter::default()
             };
             let in_memory =
-                if row.is_published { None } else { (self.locate)(filter.clone()).await };
-            let parked = self.parked(&filter, Some(row)).await?.into_values().next();
+                if row.is_processed { None } else { (self.locate_in_memory)(filter.clone()).await };
+            let parked = self.find_parked(&filter, Some(row)).await?.into_values().next();
             found.push((row, in_memory, parked));
         }
 
@@ -177,8 +179,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
             parked.is_none() || row.created_at.is_none()
         };
         let to_look_up = found.iter().filter(|(row, _, parked)| needs_receipt_lookup(row, parked));
-        let wanted: Vec<_> = to_look_up.map(|(row, ..)| row.wanted()).collect();
-        let sources = ReceiptSource::of_table(&self.sources().await?, table, state);
+        let wanted: Vec<_> = to_look_up.map(|(row, ..)| row.receipt_query()).collect();
+        let sources = ReceiptSource::of_table(&self.receipt_sources().await?, table, state);
         let mut receipts = latest_receipts(&self.session, &sources, &wanted).await?.into_iter();
 
         // `receipts` has one entry for each row that was looked up, in the same order.
@@ -186,19 +188,19 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
             let receipt =
                 if needs_receipt_lookup(row, &parked) { receipts.next().flatten() } else { None };
             let current_parked = match (parked, &receipt) {
-                (Some(parked), Some(receipt)) if parked.precedes(receipt) => None,
+                (Some(parked), Some(receipt)) if parked.is_superseded_by(receipt) => None,
                 (parked, _) => parked,
             };
             match current_parked {
                 Some(parked) => TracedEvent { created_at: row.created_at, has_row: true, ..parked },
-                None => self.of_row(row, in_memory, receipt),
+                None => self.trace_unparked_row(row, in_memory, receipt),
             }
         });
         Ok(answers.collect())
     }
 
     /// Determines the state of a row that is not parked. `in_memory` is the relay's answer, if it has given one.
-    fn of_row(
+    fn trace_unparked_row(
         &self,
         row: &OutboxRow,
         in_memory: Option<ParkedAnswer>,
@@ -216,7 +218,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
 
         let mut audit_findings = self.audit.iter().flat_map(|audit| &audit.unaccounted);
         let audit_finding = audit_findings.find(|finding| {
-            finding.key.matches(row.wanted().key) && finding.may_be_in(&row.table, &row.state)
+            finding.key.matches(row.receipt_query().key)
+                && finding.may_be_in(&row.table, &row.state)
         });
         let expired_before = self.audit.as_ref().and_then(|audit| audit.expired_before);
         let receipt_may_have_expired = expired_before
@@ -226,15 +229,15 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         match audit_finding {
             Some(finding) => event.unaccounted(Some(finding)),
             None if !row.is_event => event.excluded(),
-            None if !row.is_published => {
+            None if !row.is_processed => {
                 let gap_reason = row.state.pin_of(row.table.oid).map(|pin| &*pin.reason);
                 event.unsettled(in_memory, gap_reason)
             }
             // The receipt is missing, but the audit has no finding for the row yet.
             None if needs_receipt => event.unaccounted(None),
-            None if row.is_after_horizon && !row.needs_receipt => event.exempt(),
+            None if row.is_after_receipt_horizon && !row.needs_receipt => event.exempt(),
             None => {
-                let receipt_horizon = row.state.horizon(row.table.oid, &row.table);
+                let receipt_horizon = row.state.receipt_horizon(row.table.oid, &row.table);
                 event.unknown(self.receipts_since(receipt_horizon.map(|it| it.time)))
             }
         }
@@ -242,11 +245,15 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
 
     /// Traces `id` in the tables that have none of the `rows` already found. An event can outlive its row as a parked
     /// event, a receipt or a finding of the audit.
-    async fn without_row(&self, id: &str, rows: &[OutboxRow]) -> Result<Vec<TracedEvent>, Failure> {
+    async fn trace_without_row(
+        &self,
+        id: &str,
+        rows: &[OutboxRow],
+    ) -> Result<Vec<TracedEvent>, Failure> {
         // IDs are stored as their column's type prints them, such as a UUID in lower case, so search for each form.
         let tables = self.views.iter().flat_map(|view| view.catalog.tables.values());
-        let id_types = tables.filter_map(|table| table.id_type()).collect();
-        let id_by_type = rows::spellings(&self.session, id, id_types).await?;
+        let id_types = tables.filter_map(|table| table.id_cast_type()).collect();
+        let id_by_type = rows::normalize_id(&self.session, id, id_types).await?;
         let ids: BTreeSet<_> = id_by_type.values().cloned().chain([id.to_owned()]).collect();
         let filter = ParkedFilter {
             ids: ids.into_iter().collect(),
@@ -255,12 +262,13 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         };
 
         // Search the relay's memory and the parked events. `events` holds one event per table name.
-        let in_memory = if rows.is_empty() { (self.locate)(filter.clone()).await } else { None };
-        let mut events = self.parked(&filter, None).await?;
+        let in_memory =
+            if rows.is_empty() { (self.locate_in_memory)(filter.clone()).await } else { None };
+        let mut events = self.find_parked(&filter, None).await?;
         events.retain(|table, _| rows.iter().all(|row| row.table.name.to_string() != *table));
 
         // The receipts of the tables that have a row were already searched.
-        let mut sources = self.sources().await?;
+        let mut sources = self.receipt_sources().await?;
         for row in rows {
             let searched = ReceiptSource::of_table(&sources, &row.table, &row.state);
             sources.retain(|it| !searched.contains(it));
@@ -276,7 +284,7 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
                 let ids = match current_table {
                     Some(table) => {
                         let normalized_id =
-                            table.id_type().and_then(|id_type| id_by_type.get(id_type));
+                            table.id_cast_type().and_then(|id_type| id_by_type.get(id_type));
                         vec![normalized_id.map_or(id, String::as_str).to_owned()]
                     }
                     // The ID type of a former table is unknown, so try every form.
@@ -298,7 +306,7 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
             let found = ids.iter().zip(found).filter_map(|(id, receipt)| Some((id, receipt?)));
             if let Some((id, latest)) = found.max_by_key(|(_, receipt)| receipt.at)
                 && events.get(&table).is_none_or(|parked| {
-                    parked.state != EventState::Parked && parked.precedes(&latest)
+                    parked.state != EventState::Parked && parked.is_superseded_by(&latest)
                 })
             {
                 events
@@ -340,27 +348,29 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
 
     /// Returns each table's newest event in `pgoutbox.parked` that matches `filter`, by table name. If `row` is given,
     /// the events of other rows with the same ID are left out.
-    async fn parked(
+    async fn find_parked(
         &self,
         filter: &ParkedFilter,
         row: Option<&OutboxRow>,
     ) -> Result<BTreeMap<String, TracedEvent>, Failure> {
         let mut events = BTreeMap::new();
         for slot in self.views.iter().map(|view| &view.stored.row.slot) {
-            let states = [Fate::Parked, Fate::Halted, Fate::Dead, Fate::Skipped];
+            let states =
+                [ParkedState::Parked, ParkedState::Halted, ParkedState::Dead, ParkedState::Skipped];
             for parked_event in
-                parked::find(&self.session, slot, filter, &states, None, MAX_PARKED).await?
+                parked::find(&self.session, slot, filter, &states, None, MAX_PARKED_EVENTS_PER_ID)
+                    .await?
             {
                 if let Some(row) = row
-                    && !self.is_copy(slot, parked_event.place(), row).await?
+                    && !self.is_parked_from_row(slot, parked_event.place(), row).await?
                 {
                     continue;
                 }
                 let blocking_event =
-                    parked::ahead_of(&self.session, slot, parked_event.place()).await?;
+                    parked::blocking_event(&self.session, slot, parked_event.place()).await?;
                 events.insert(
                     qualified_name(&parked_event.schema, &parked_event.table),
-                    TracedEvent::stored(parked_event, blocking_event),
+                    TracedEvent::from_parked(parked_event, blocking_event),
                 );
             }
         }
@@ -368,17 +378,22 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
     }
 
     /// Returns whether the event that the relay `slot` has parked at `place` was read from `row`.
-    async fn is_copy(&self, slot: &str, place: Place, row: &OutboxRow) -> Result<bool, Failure> {
+    async fn is_parked_from_row(
+        &self,
+        slot: &str,
+        place: Place,
+        row: &OutboxRow,
+    ) -> Result<bool, Failure> {
         let slots = [slot.to_owned()];
         let config = &row.table.config;
         let stored =
             parked::stored_identities(&self.session, &slots, Some(&[place]), |_| Some(config))
                 .await?;
-        Ok(stored.iter().any(|it| row.wanted().matches(it.key, it.xmin)))
+        Ok(stored.iter().any(|it| row.receipt_query().matches(it.key, it.xmin)))
     }
 
     /// Returns all receipt sources of the relay, or none if the receipts cannot be read.
-    async fn sources(&self) -> Result<Vec<ReceiptSource>, Failure> {
+    async fn receipt_sources(&self) -> Result<Vec<ReceiptSource>, Failure> {
         match self.audit {
             Some(_) => ReceiptSource::all(&self.session, self.relay).await,
             None => Ok(Vec::new()),

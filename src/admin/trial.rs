@@ -25,9 +25,9 @@ use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot::{self, SlotInfo};
 use crate::postgres::setup::live;
 use crate::postgres::store::state::{Deployment, DeploymentKind};
-use crate::postgres::store::{NamedRelay, Stored, relays};
-use crate::postgres::table::{Catalog, Mark, Table};
-use crate::primitives::failure::{Class, Failure};
+use crate::postgres::store::{NamedRelay, StoredState, relays};
+use crate::postgres::table::{Catalog, StatusColumn, Table};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::report::finding::Level;
 
 const APPLICATION_NAME: &str = "pgoutbox check";
@@ -70,7 +70,7 @@ pub async fn plan(
     config: &Config<PostgresConfig>,
     options: TrialOptions,
 ) -> Result<TrialPlan, Failure> {
-    let settings = Settings { may_be_pooled: true, ..Settings::of(config)? };
+    let settings = Settings { may_be_pooled: true, ..Settings::from_config(config)? };
     let session = client::connect(&settings, APPLICATION_NAME).await?;
     let planner = Planner {
         context: Context { config, settings: &settings, session: &session },
@@ -78,8 +78,8 @@ pub async fn plan(
         options,
     };
     match &config.source.slot {
-        None => Box::pin(planner.without_position()).await,
-        Some(name) => Box::pin(planner.with_position(name)).await,
+        None => Box::pin(planner.plan_temporary_relay()).await,
+        Some(name) => Box::pin(planner.plan_lasting_relay(name)).await,
     }
 }
 
@@ -88,9 +88,9 @@ pub async fn plan(
 pub async fn create_missing_table(
     config: &Config<PostgresConfig>,
 ) -> Result<Option<TableName>, Failure> {
-    let session = client::connect(&Settings::of(config)?, APPLICATION_NAME).await?;
+    let session = client::connect(&Settings::from_config(config)?, APPLICATION_NAME).await?;
     let Some(table) = config.source.tables.first() else { return Ok(None) };
-    if Catalog::table(&session, &config.source, table).await?.is_some() {
+    if Catalog::read_table(&session, &config.source, table).await?.is_some() {
         return Ok(None);
     }
     let is_partitioned = false;
@@ -107,38 +107,37 @@ struct Planner<'a> {
 
 impl Planner<'_> {
     /// Plans a trial without `--slot` and `--poll`.
-    async fn without_position(&self) -> Result<TrialPlan, Failure> {
+    async fn plan_temporary_relay(&self) -> Result<TrialPlan, Failure> {
         if let Some(obstacle) = replication::obstacle(self.context.config).await? {
-            return Ok(self.preview(self.default_start(), obstacle));
+            return Ok(self.preview(self.default_preview_start(), obstacle));
         }
         Ok(match PublicationNeed::find(&self.context).await? {
             PublicationNeed::Nothing => self.as_requested(TrialEffect::TemporarySlot),
             PublicationNeed::Change => self.as_requested(TrialEffect::TemporarySlotAndPublication),
             // The publication needs a change that could affect its other readers, or that the role may not make.
             PublicationNeed::SharedChange(obstacle) | PublicationNeed::Denied(obstacle) => {
-                self.preview(self.default_start(), obstacle)
+                self.preview(self.default_preview_start(), obstacle)
             }
         })
     }
 
     /// Plans a trial that would store its position as the relay `name`.
-    async fn with_position(&self, name: &str) -> Result<TrialPlan, Failure> {
+    async fn plan_lasting_relay(&self, name: &str) -> Result<TrialPlan, Failure> {
         let Context { config, settings, session } = self.context;
         // Check only the requirements of polling here, which apply to any relay that stores a position.
-        let server_finding =
-            preflight::suitable_server(session, settings, SourceMode::Table).await?;
+        let server_finding = preflight::check_server(session, settings, SourceMode::Table).await?;
         if server_finding.severity == Level::Error {
-            return Err(server_finding.failure());
+            return Err(server_finding.to_failure());
         }
 
         let (plan, stored) = match NamedRelay::find(session, name).await? {
-            NamedRelay::Absent => (self.new_relay(name).await?, None),
+            NamedRelay::Absent => (self.plan_new_relay(name).await?, None),
             NamedRelay::Unreadable(failure) if self.deployment.delivers() => return Err(failure),
             NamedRelay::Unreadable(failure) => {
-                return Ok(self.preview(self.default_start(), failure));
+                return Ok(self.preview(self.default_preview_start(), failure));
             }
             NamedRelay::Found { stored, deployment } => {
-                (self.existing_relay(name, &stored, &deployment).await?, Some(stored))
+                (self.plan_existing_relay(name, &stored, &deployment).await?, Some(stored))
             }
         };
         if matches!(plan.effect, TrialEffect::ReadOnly(_)) {
@@ -152,13 +151,13 @@ impl Planner<'_> {
     }
 
     /// Plans a trial for a name that has no stored state.
-    async fn new_relay(&self, name: &str) -> Result<TrialPlan, Failure> {
+    async fn plan_new_relay(&self, name: &str) -> Result<TrialPlan, Failure> {
         let own_relay = self.as_requested(TrialEffect::OwnRelay(name.to_owned()));
         if self.context.config.source.mode == SourceMode::Table {
             return Ok(own_relay);
         }
         if usable_slot(self.context.session, name).await?.is_some() {
-            return self.foreign_slot(name).await;
+            return self.plan_foreign_slot(name).await;
         }
 
         // Find out what, if anything, prevents logical replication.
@@ -169,19 +168,19 @@ impl Planner<'_> {
                 _ => return Ok(own_relay),
             },
         };
-        if obstacle.class() == Class::Transient {
+        if obstacle.class() == FailureClass::Transient {
             // The relay waits until the obstacle is gone.
             Ok(own_relay)
         } else if self.deployment.delivers() {
             // The user relies on a lasting relay, which a preview is not.
             Err(obstacle)
         } else {
-            Ok(self.preview(self.default_start(), obstacle))
+            Ok(self.preview(self.default_preview_start(), obstacle))
         }
     }
 
     /// Plans a trial for a slot that another client, such as Debezium, has created.
-    async fn foreign_slot(&self, name: &str) -> Result<TrialPlan, Failure> {
+    async fn plan_foreign_slot(&self, name: &str) -> Result<TrialPlan, Failure> {
         if self.deployment.delivers() {
             let mut plan = self.as_requested(TrialEffect::ExistingRelay);
             plan.warnings.push(format!(
@@ -197,15 +196,15 @@ impl Planner<'_> {
         let publication = &self.context.config.source.publication;
         Ok(match self.copy_of_slot(name, publication).await? {
             Some(config) => read_only(config, reason),
-            None => self.preview(self.default_start(), reason),
+            None => self.preview(self.default_preview_start(), reason),
         })
     }
 
     /// Plans a trial for a name whose stored state belongs to `owner`.
-    async fn existing_relay(
+    async fn plan_existing_relay(
         &self,
         name: &str,
-        stored: &Stored,
+        stored: &StoredState,
         owner: &Deployment,
     ) -> Result<TrialPlan, Failure> {
         let description = describe_relay(name, owner);
@@ -225,7 +224,7 @@ impl Planner<'_> {
             let start = if stored.row.slot == name {
                 PreviewStart::PositionOfRelay(name.to_owned())
             } else {
-                self.default_start()
+                self.default_preview_start()
             };
             return Ok(self.preview(start, reason));
         }
@@ -257,14 +256,14 @@ impl Planner<'_> {
     async fn protect_publication(
         &self,
         mut plan: TrialPlan,
-        stored: Option<&Stored>,
+        stored: Option<&StoredState>,
     ) -> Result<TrialPlan, Failure> {
         let PublicationNeed::SharedChange(risk) = PublicationNeed::find(&self.context).await?
         else {
             return Ok(plan);
         };
         if stored.is_none() && !self.deployment.delivers() {
-            return Ok(self.preview(self.default_start(), risk));
+            return Ok(self.preview(self.default_preview_start(), risk));
         }
         plan.warnings.push(format!("{risk}. This command adds the table to it"));
         Ok(plan)
@@ -276,7 +275,7 @@ impl Planner<'_> {
     async fn protect_status_columns(
         &self,
         mut plan: TrialPlan,
-        stored: Option<&Stored>,
+        stored: Option<&StoredState>,
     ) -> Result<TrialPlan, Failure> {
         let Context { config, session, .. } = self.context;
         let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
@@ -285,17 +284,18 @@ impl Planner<'_> {
         };
 
         // Another relay may already use this status column for the same rows.
-        let relays = Stored::all(session).await?;
+        let relays = StoredState::all(session).await?;
         let name = config.source.slot.as_deref().unwrap_or_default();
         let filter = table.filter.as_ref();
-        if let Some(conflict) = relays::mark_conflict(&relays, name, table, filter, &status_column)
+        if let Some(conflict) =
+            relays::status_column_conflict(&relays, name, table, filter, &status_column)
         {
             let conflict =
                 conflict.fix("omit `--poll` and `--slot`, which leaves the column alone");
             if self.deployment.delivers() {
                 return Err(conflict);
             }
-            return Ok(self.preview(self.default_start(), conflict));
+            return Ok(self.preview(self.default_preview_start(), conflict));
         }
 
         let update = format!("set `{}` in the rows of `{}`", status_column.column, table.name);
@@ -308,7 +308,7 @@ impl Planner<'_> {
         }
         let reason = Failure::fixable(format!("polling would {update}"))
             .fix("to run a relay that does, name it with `--slot`");
-        Ok(self.preview(self.default_start(), reason))
+        Ok(self.preview(self.default_preview_start(), reason))
     }
 
     /// Returns a configuration that reads a temporary copy of the slot `name`, or `None` if that is not possible.
@@ -322,17 +322,17 @@ impl Planner<'_> {
             return Ok(None);
         }
         let mut copy = config.clone();
-        copy.source = config.source.without_position(TrialSource::CopyOfSlot(name.to_owned()));
+        copy.source = config.source.without_stored_state(TrialSource::CopyOfSlot(name.to_owned()));
         publication.clone_into(&mut copy.source.publication);
         // Logical replication must be available, and the publication must cover every table.
         let is_possible = replication::obstacle(&copy).await?.is_none()
-            && preflight::coverage(session, &copy).await?.gaps.is_empty();
+            && preflight::coverage(session, &copy).await?.omissions.is_empty();
         Ok(is_possible.then_some(copy))
     }
 
     /// Returns where a preview starts unless it follows a relay. A broker gets only new rows, because another poller
     /// may be about to send the unprocessed ones.
-    fn default_start(&self) -> PreviewStart {
+    fn default_preview_start(&self) -> PreviewStart {
         if self.deployment.delivers() || self.options.skips_existing_rows {
             PreviewStart::NewRows
         } else {
@@ -343,7 +343,7 @@ impl Planner<'_> {
     /// Returns a plan that uses the preview. `reason` tells the user why the requested source is not used.
     fn preview(&self, start: PreviewStart, reason: Failure) -> TrialPlan {
         let mut config = self.context.config.clone();
-        config.source = config.source.without_position(TrialSource::Preview(start));
+        config.source = config.source.without_stored_state(TrialSource::Preview(start));
         read_only(config, reason)
     }
 
@@ -360,17 +360,17 @@ fn read_only(config: Config<PostgresConfig>, reason: Failure) -> TrialPlan {
 /// Returns the `pgoutput` slot of this name in this database, unless it is missing or invalidated.
 async fn usable_slot(session: &SqlSession, name: &str) -> Result<Option<SlotInfo>, Failure> {
     let found = slot::describe(session, name).await?;
-    Ok(found.filter(|slot| slot.is_local() && !slot.is_lost()))
+    Ok(found.filter(|slot| slot.is_local_pgoutput() && !slot.is_lost()))
 }
 
 /// Returns the first table whose status column polling would set for the first time, and that column.
 /// Fails if a table cannot be polled at all, which `init` would find only after creating the schema.
 fn first_new_status_column<'a>(
     catalog: &'a Catalog,
-    stored: Option<&Stored>,
-) -> Result<Option<(&'a Arc<Table>, Mark)>, Failure> {
+    stored: Option<&StoredState>,
+) -> Result<Option<(&'a Arc<Table>, StatusColumn)>, Failure> {
     for table in catalog.tables.values() {
-        let status_column = match table.polling_mark() {
+        let status_column = match table.polling_status_column() {
             Ok(Some(status_column)) => status_column,
             // Only a table that is configured by name must be pollable. One that matches a pattern is skipped.
             Err(failure) if table.is_named => return Err(failure),

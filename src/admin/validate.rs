@@ -27,14 +27,16 @@ pub fn validate(file: &Path, inspection: &Inspection) -> Vec<Finding> {
         let location = locations.get(&path).copied().unwrap_or_default();
         // An error about a substitute means nothing, but an unknown Kafka property is wrong whatever its value.
         let is_resolved = unresolved.iter().all(|value| value.path != path);
-        if failure.peer_code() == Some(UNKNOWN_PROPERTY) || is_resolved {
+        if failure.error_code() == Some(UNKNOWN_PROPERTY) || is_resolved {
             errors.push((location, failure));
         }
     }
 
     errors.sort_by_key(|(location, _)| *location);
     let mut findings = Vec::from_iter(
-        errors.iter().map(|(at, failure)| Finding::from_failure(place(file, *at), failure)),
+        errors
+            .iter()
+            .map(|(at, failure)| Finding::from_failure(format_location(file, *at), failure)),
     );
 
     if let Some(config) = config {
@@ -42,13 +44,13 @@ pub fn validate(file: &Path, inspection: &Inspection) -> Vec<Finding> {
         findings.extend(warnings(config, &[]));
         // A substitute in a route would cause false warnings.
         if parsed_without_errors && unresolved.iter().all(|it| !it.path.starts_with("routes")) {
-            findings.extend(super::check::of_routes(config, &[]));
+            findings.extend(super::check::check_routes(config, &[]));
         }
     }
 
     findings.extend(unresolved.iter().map(|value| {
         Finding::ok(
-            place(file, value.location),
+            format_location(file, value.location),
             format!("`{}` is not checked: {}", value.path, value.reason),
         )
     }));
@@ -57,7 +59,7 @@ pub fn validate(file: &Path, inspection: &Inspection) -> Vec<Finding> {
 
 /// Returns the path and the error of each setting that the PostgreSQL or Kafka client library would reject.
 pub fn client_errors(config: &Config) -> Vec<(String, Failure)> {
-    let url_error = config.postgres().and_then(|it| Settings::of(&it).err());
+    let url_error = config.postgres().and_then(|it| Settings::from_config(&it).err());
     let mut errors =
         Vec::from_iter(url_error.map(|failure| ("source.postgres.url".to_owned(), failure)));
     for (name, sink) in &config.sinks {
@@ -84,13 +86,13 @@ fn certificate_error(config: &Config) -> Option<(String, Failure)> {
 pub fn warnings(config: &Config, columns: &[&str]) -> Vec<Finding> {
     let file = config.file.as_deref().unwrap_or(Path::new("configuration"));
     let finding = |warning: ConfigWarning| {
-        Finding::warning(place(file, warning.location), warning.message).fix(warning.fix)
+        Finding::warning(format_location(file, warning.location), warning.message).fix(warning.fix)
     };
     config.warnings(columns).into_iter().map(finding).collect()
 }
 
 /// Formats a location as `file:line:column`, or as the file alone for line 0, which means that the line is unknown.
-fn place(file: &Path, Location { line, column }: Location) -> String {
+fn format_location(file: &Path, Location { line, column }: Location) -> String {
     if line == 0 {
         file.display().to_string()
     } else {
@@ -106,9 +108,9 @@ mod tests {
     /// Validates `text` without environment variables. Each line that ends in `#: WORDS` must get one finding of `level`
     /// that contains those words, and the other lines must get none.
     #[track_caller]
-    fn check(level: Level, text: &str) {
+    fn assert_annotated_findings(level: Level, text: &str) {
         let file = Path::new("f");
-        let mut found = validate(file, &Inspection::of(text, file, &|_| None));
+        let mut found = validate(file, &Inspection::from_text(text, file, &|_| None));
         found.retain(|it| it.severity == level);
         let expected = Vec::from_iter(
             (1..)
@@ -127,7 +129,7 @@ mod tests {
 
     #[test]
     fn all_errors_are_reported_without_secrets_or_consequential_errors() {
-        check(
+        assert_annotated_findings(
             Level::Error,
             "
 source:
@@ -163,7 +165,7 @@ on_halt: die  #: `exit`
 
     #[test]
     fn text_that_resembles_a_placeholder_gets_a_warning() {
-        check(
+        assert_annotated_findings(
             Level::Warning,
             "
 source: {postgres: {url: postgres://a/b}}
@@ -180,7 +182,7 @@ routes:
     }
 
     #[test]
-    fn payloads_beyond_loopback_need_a_token() {
+    fn showing_payloads_on_a_non_loopback_address_without_a_token_gets_a_warning() {
         for (http, expected_warnings) in
             [("listen: ':1'", 1), ("listen: ':1', token: a", 0), ("listen: '[::1]:1'", 0)]
         {
@@ -202,15 +204,15 @@ routes:
         {
             let path = entry.unwrap().path();
             if path.extension().is_some_and(|it| it == "yaml") {
-                check(Level::Error, &std::fs::read_to_string(path).unwrap());
+                assert_annotated_findings(Level::Error, &std::fs::read_to_string(path).unwrap());
             }
         }
     }
 
     #[test]
-    fn a_misspelled_property_is_found_without_its_value() {
+    fn a_misspelled_property_is_reported_even_if_its_value_is_unresolved() {
         let source = "source: {postgres: {url: 'postgres://u@h/d', slot: s}}";
         let sinks = "sinks: {k: {kafka: {brokers: 'h:1', properties: {lingr.ms: '${env:L}'}}}}";
-        check(Level::Error, &format!("{source}\n{sinks}  #: lingr.ms"));
+        assert_annotated_findings(Level::Error, &format!("{source}\n{sinks}  #: lingr.ms"));
     }
 }

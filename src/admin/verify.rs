@@ -12,7 +12,7 @@ mod sinks;
 mod compared;
 mod setup;
 mod rows;
-mod lanes;
+mod partitions;
 mod groups;
 mod resend_scope;
 mod elsewhere;
@@ -26,15 +26,15 @@ pub mod migration;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use self::compared::{ComparedEvent, ComparedEvents, MOST, id_hash, identity};
+use self::compared::{ComparedEvent, ComparedEvents, MAX_EVENTS_IN_MEMORY, id_hash, identity};
 pub use self::elsewhere::{EarlierDestination, ElsewhereResult, EventsElsewhere};
-pub(super) use self::encoding::bare_id;
+pub(super) use self::encoding::normalize_id_header;
 use self::groups::EventGroups;
-use self::lanes::{ComparedTopic, PartitionTable};
+use self::partitions::{ComparedTopic, PartitionTable};
 pub use self::report::{AbsentEvents, Deviation, MissingCauses, VerifyExample, VerifyReport};
-use self::rows::{ComparedRow, ComparedTable, RelayNotes};
-use self::sinks::{CLIENT, kafka_sinks, literal_topic, topic_logs};
-use super::check::compacted;
+use self::rows::{ComparedRow, ComparedTable, RelayStateSnapshot};
+use self::sinks::{KAFKA_CLIENT_ID, connect_topic_readers, kafka_sinks, literal_topic};
+use super::check::compacted_topics;
 use super::connection;
 use crate::config::{Config, PostgresConfig, RouteConfig, TemplatePart, TimestampConfig};
 use crate::net::registry;
@@ -44,13 +44,15 @@ use crate::postgres::client::{Settings, SqlSession};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::ReceiptKey;
-use crate::routing::{Destination, EventPlace, Placed, RESENT, Router, TARGET};
+use crate::routing::{
+    Destination, Located, MessageLocation, ORIGINAL_TARGET_HEADER, RESENT_HEADER, Router,
+};
 use crate::sink::kafka::log::{TopicLogs, TopicRecord, WantedHeaders};
 use crate::sink::start::literal_destinations;
 
 /// Selects the events to compare, by their creation time and topic. A field that is `None` does not restrict them.
 #[derive(Clone, Debug, Default)]
-pub struct VerifyWish {
+pub struct VerifyFilter {
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
     pub topic: Option<String>,
@@ -60,17 +62,17 @@ pub struct VerifyWish {
 struct Comparison<'a> {
     config: &'a Config<PostgresConfig>,
     session: &'a SqlSession,
-    wish: &'a VerifyWish,
-    began: Timestamp,
+    filter: &'a VerifyFilter,
+    started_at: Timestamp,
     router: Router,
-    notes: Arc<RelayNotes>,
+    relay_state: Arc<RelayStateSnapshot>,
     tables: Vec<ComparedTable>,
     /// The topic reader of each Kafka sink, by the sink's index.
     logs: HashMap<usize, TopicLogs>,
     /// The headers to extract from each record.
     headers: WantedHeaders,
     /// Whether no record's timestamp is much earlier than its row's creation time, so that the two can be compared.
-    has_row_times: bool,
+    has_comparable_timestamps: bool,
     /// Gives each partition of the compared topics an index.
     partitions: PartitionTable,
     /// The events of the current pass.
@@ -78,18 +80,18 @@ struct Comparison<'a> {
     /// Numbers the combinations of table and aggregate type, by which a suggested resend selects events.
     groups: EventGroups,
     /// The records that matched no event and await a lookup by ID, each with its topic and identity.
-    strange: Vec<(ComparedTopic, TopicRecord, u64)>,
+    unmatched_records: Vec<(ComparedTopic, TopicRecord, u64)>,
     /// Whether this is the first pass. Rows and records that every pass sees are counted only in the first.
-    is_first: bool,
+    is_first_pass: bool,
     /// The topics that cannot be verified, because one of their routes sets no event ID header.
-    nameless: BTreeSet<Arc<str>>,
+    topics_without_ids: BTreeSet<Arc<str>>,
     report: VerifyReport,
 }
 
 /// An open SQL session, and the filter for the events to compare.
 pub struct VerifyPlan {
     session: SqlSession,
-    wish: VerifyWish,
+    filter: VerifyFilter,
 }
 
 /// Connects and resolves the time range.
@@ -99,16 +101,18 @@ pub async fn plan(
     until: Option<&str>,
     topic: Option<String>,
 ) -> Result<VerifyPlan, Failure> {
-    let session = connection::to_state(config, &Settings::of(config)?, "pgoutbox verify").await?;
+    let session =
+        connection::open_for_state(config, &Settings::from_config(config)?, "pgoutbox verify")
+            .await?;
     let since = parse_time(&session, since).await?;
     let until = parse_time(&session, until).await?;
-    Ok(VerifyPlan { session, wish: VerifyWish { since, until, topic } })
+    Ok(VerifyPlan { session, filter: VerifyFilter { since, until, topic } })
 }
 
 /// Runs the comparison. `on_progress` receives a description of the current step, and its completed fraction.
 pub async fn verify(
     config: &Config<PostgresConfig>,
-    VerifyPlan { session, wish: filter }: &VerifyPlan,
+    VerifyPlan { session, filter }: &VerifyPlan,
     on_progress: &mut dyn FnMut(&str, f64),
 ) -> Result<VerifyReport, Failure> {
     if config.source.slot.is_none() {
@@ -117,7 +121,7 @@ pub async fn verify(
         ));
     }
 
-    let logs = topic_logs(config).await?;
+    let logs = connect_topic_readers(config).await?;
     // Records are matched by their encoded keys, so the routes need their schemas.
     let mut config_with_schemas = config.clone();
     Box::pin(registry::load(&mut config_with_schemas.routes, registry::LoadPurpose::Command))
@@ -125,11 +129,11 @@ pub async fn verify(
 
     let started_at = Timestamp::now();
     let router = Router::new(&config_with_schemas);
-    let relay_state = RelayNotes::read(session, config).await?;
+    let relay_state = RelayStateSnapshot::read(session, config).await?;
     let time_range = (filter.since, filter.until);
     let tables = ComparedTable::all(session, config, &router, &relay_state, time_range).await?;
     let has_time_filter = filter.since.is_some() || filter.until.is_some();
-    if has_time_filter && let Some(table) = tables.iter().find(|table| !table.has_time) {
+    if has_time_filter && let Some(table) = tables.iter().find(|table| !table.has_creation_time) {
         let message = format!("table `{}` has no creation time column", table.name());
         return Err(Failure::fixable(message).fix("omit `--since` and `--until`"));
     }
@@ -138,43 +142,43 @@ pub async fn verify(
     let comparison = Comparison {
         config,
         session,
-        wish: filter,
-        began: started_at,
+        filter,
+        started_at,
         router,
-        notes: Arc::new(relay_state),
+        relay_state: Arc::new(relay_state),
         tables,
         logs,
         headers: WantedHeaders {
             ids: id_headers.into_iter().map(str::to_owned).collect(),
             // These headers identify a resent record, and a dead letter's original topic. `records` relies on their order.
-            marks: vec![RESENT, TARGET],
+            extra: vec![RESENT_HEADER, ORIGINAL_TARGET_HEADER],
         },
-        has_row_times: has_row_times(config),
+        has_comparable_timestamps: has_comparable_timestamps(config),
         partitions: PartitionTable::default(),
-        events: ComparedEvents::new(MOST),
+        events: ComparedEvents::new(MAX_EVENTS_IN_MEMORY),
         groups: EventGroups::default(),
-        strange: Vec::new(),
-        is_first: true,
-        nameless: BTreeSet::new(),
+        unmatched_records: Vec::new(),
+        is_first_pass: true,
+        topics_without_ids: BTreeSet::new(),
         report: VerifyReport::default(),
     };
     comparison.run(on_progress).await
 }
 
 /// Returns the identity of the record that the routes produce for an event.
-fn identity_of(location: &EventPlace) -> u64 {
-    let EventPlace { sink, destination, key, header_id, .. } = location;
+fn identity_of(location: &MessageLocation) -> u64 {
+    let MessageLocation { sink, destination, key, header_id, .. } = location;
     identity(
         usize::from(sink.0),
         &destination.name(),
         key.as_deref(),
-        &encoding::bare_id(header_id),
+        &encoding::normalize_id_header(header_id),
     )
 }
 
 /// Returns whether no record's timestamp can be much earlier than its row's creation time. That holds unless a route
 /// takes the timestamp from a column other than `created_at`.
-fn has_row_times(config: &Config<PostgresConfig>) -> bool {
+fn has_comparable_timestamps(config: &Config<PostgresConfig>) -> bool {
     config.routes.iter().all(|route| match &route.message.timestamp {
         TimestampConfig::Commit | TimestampConfig::Broker => true,
         TimestampConfig::Column { column, .. } => {
@@ -191,12 +195,12 @@ impl Comparison<'_> {
         self.add_named_topics()?;
         loop {
             self.read_rows(on_progress).await?;
-            self.events.complete();
-            if self.is_first {
-                self.find_compacted().await?;
+            self.events.finish_adding();
+            if self.is_first_pass {
+                self.detect_compacted_topics().await?;
             }
 
-            let topics_without_ids = &self.nameless;
+            let topics_without_ids = &self.topics_without_ids;
             let mut topics = self.partitions.topics();
             topics.retain(|topic| !topics_without_ids.contains(&topic.name));
             for topic in topics {
@@ -206,16 +210,17 @@ impl Comparison<'_> {
 
             let report = &mut self.report;
             let partitions = &self.partitions;
-            let needs_another_pass = self.events.judge(&partitions.kept, |event, verdict| {
-                report.take(event, verdict, partitions);
-            });
-            self.is_first = false;
+            let needs_another_pass =
+                self.events.finish_pass(&partitions.retentions, |event, verdict| {
+                    report.add_verdict(event, verdict, partitions);
+                });
+            self.is_first_pass = false;
             if !needs_another_pass {
                 break;
             }
         }
 
-        self.name_examples(on_progress).await?;
+        self.resolve_event_ids(on_progress).await?;
         let table_names: Vec<_> = self.tables.iter().map(ComparedTable::name).collect();
         self.report.finish(&self.groups, &table_names);
         self.add_notes();
@@ -229,19 +234,19 @@ impl Comparison<'_> {
         let dead_letters: Vec<String> =
             routes.filter_map(|it| literal_topic(it.dead_letter()?)).collect();
         for (sink, logs) in &self.logs {
-            let mut names = literal_destinations(&self.config.generic(), *sink);
-            if let Some(wanted) = &self.wish.topic {
+            let mut names = literal_destinations(&self.config.to_generic(), *sink);
+            if let Some(wanted) = &self.filter.topic {
                 names.retain(|name| dead_letters.contains(name));
                 names.push(wanted.clone());
             }
             for name in names.into_iter().filter(|name| logs.partitions(name) > 0) {
                 let topic = ComparedTopic { sink: *sink, name: name.into() };
                 // Asking for the index of one partition registers the whole topic.
-                self.partitions.lane(&topic, 0, logs);
+                self.partitions.index_of(&topic, 0, logs);
             }
         }
 
-        match &self.wish.topic {
+        match &self.filter.topic {
             Some(topic) if self.logs.values().all(|logs| logs.partitions(topic) == 0) => {
                 Err(Failure::fixable(format!(
                     "topic `{topic}` does not exist or access to it is denied"
@@ -252,12 +257,12 @@ impl Comparison<'_> {
     }
 
     /// Asks the brokers which of the compared topics are compacted, and records that in `partitions`.
-    async fn find_compacted(&mut self) -> Result<(), Failure> {
+    async fn detect_compacted_topics(&mut self) -> Result<(), Failure> {
         for (sink, kafka) in kafka_sinks(self.config) {
             let topics = self.partitions.topics().into_iter().filter(|topic| topic.sink == sink);
             let names = topics.map(|topic| topic.name.to_string()).collect();
-            for name in compacted(kafka, CLIENT, names).await? {
-                self.partitions.compact(&ComparedTopic { sink, name: name.into() });
+            for name in compacted_topics(kafka, KAFKA_CLIENT_ID, names).await? {
+                self.partitions.set_compacted(&ComparedTopic { sink, name: name.into() });
             }
         }
         Ok(())
@@ -269,11 +274,11 @@ impl Comparison<'_> {
         for (index, table) in std::mem::take(&mut self.tables).into_iter().enumerate() {
             let activity = format!("reading `{}`", table.name());
             let session = self.session;
-            let relay_state = Arc::clone(&self.notes);
+            let relay_state = Arc::clone(&self.relay_state);
             // The callback returns `true` to continue the scan.
-            let on_row = |row| self.take_row(index, &row).map(|()| true);
+            let on_row = |row| self.add_row(index, &row).map(|()| true);
             table
-                .each(session, &relay_state, &mut |done| on_progress(&activity, done), on_row)
+                .scan_rows(session, &relay_state, &mut |done| on_progress(&activity, done), on_row)
                 .await?;
             self.tables.push(table);
         }
@@ -281,23 +286,23 @@ impl Comparison<'_> {
     }
 
     /// Routes a row and adds its event to the comparison. A row that has no record to look for is at most counted.
-    fn take_row(&mut self, table_index: usize, row: &ComparedRow) -> Result<(), Failure> {
-        let placed = self.router.place(&row.event, &Transaction::default());
+    fn add_row(&mut self, table_index: usize, row: &ComparedRow) -> Result<(), Failure> {
+        let placed = self.router.locate(&row.event, &Transaction::default());
         let (location, topic) = match placed {
-            Placed::At(location) => match self.topic(&location) {
+            Located::At(location) => match self.topic_to_compare(&location) {
                 Some(topic) => (location, topic),
                 None => return Ok(()),
             },
-            Placed::Dropped => {
-                if self.is_first {
+            Located::Dropped => {
+                if self.is_first_pass {
                     self.report.absent.dropped += 1;
                 }
                 return Ok(());
             }
             // The event cannot be routed.
-            Placed::Nowhere => {
-                if self.is_first {
-                    self.report.absent.add(row.doing, 1);
+            Located::Undeliverable => {
+                if self.is_first_pass {
+                    self.report.absent.add(row.status, 1);
                 }
                 return Ok(());
             }
@@ -305,20 +310,21 @@ impl Comparison<'_> {
 
         let Some(logs) = self.logs.get(&topic.sink) else { return Ok(()) };
         let identity = identity_of(&location);
-        let EventPlace { id, header_id, key, partition, ordering_key, .. } = location;
+        let MessageLocation { id, header_id, key, partition, ordering_key, .. } = location;
         let partition_of_key = || logs.partition_of(&topic.name, key.as_ref().unwrap_or(&id));
         let partition_index =
-            self.partitions.lane(&topic, partition.unwrap_or_else(partition_of_key), logs);
+            self.partitions.index_of(&topic, partition.unwrap_or_else(partition_of_key), logs);
 
-        let created = row.written.map(Timestamp::from_micros).or_else(|| row.event.receipt_time());
+        let created =
+            row.created_micros.map(Timestamp::from_micros).or_else(|| row.event.receipt_time());
         let event = ComparedEvent {
-            place: row.place,
-            written: row.written.unwrap_or(compared::UNKNOWN_TIME),
-            doing: row.doing,
-            is_blank: row.is_blank,
+            insert_order: row.insert_order,
+            created_micros: row.created_micros.unwrap_or(compared::UNKNOWN_TIME),
+            status: row.status,
+            has_null_payload: row.has_null_payload,
             receipt: ReceiptKey::new(&id, created),
-            id_hash: id_hash(&bare_id(&header_id)),
-            group: self.groups.add(table_index, &row.event),
+            id_hash: id_hash(&normalize_id_header(&header_id)),
+            group: self.groups.get_or_insert(table_index, &row.event),
             evidence: row.evidence,
             ..ComparedEvent::new(identity, ordering_key, partition_index)
         };
@@ -336,36 +342,36 @@ impl Comparison<'_> {
 
     /// Returns the event's topic, or `None` if the event is not compared. It also records, for the report, the events of
     /// other sinks than Kafka and the topics without an ID header.
-    fn topic(&mut self, location: &EventPlace) -> Option<ComparedTopic> {
+    fn topic_to_compare(&mut self, location: &MessageLocation) -> Option<ComparedTopic> {
         let sink = usize::from(location.sink.0);
         let Destination::Topic(name) = &location.destination else {
             let name = self.config.sinks.get(sink).map(|(name, _)| name.clone())?;
             let unread_events = self.report.not_read.entry(name).or_default();
-            if self.is_first {
+            if self.is_first_pass {
                 *unread_events += 1;
             }
             return None;
         };
         if !self.logs.contains_key(&sink)
-            || self.wish.topic.as_ref().is_some_and(|it| **it != **name)
+            || self.filter.topic.as_ref().is_some_and(|it| **it != **name)
         {
             return None;
         }
         let route = self.config.routes.get(usize::from(location.route.0))?;
         if route.id_header().is_none() {
-            self.nameless.insert(Arc::clone(name));
+            self.topics_without_ids.insert(Arc::clone(name));
             return None;
         }
         Some(ComparedTopic { sink, name: Arc::clone(name) })
     }
 
     /// Scans the tables again to find the IDs and keys of the reported events, of which only the identity was kept.
-    async fn name_examples(
+    async fn resolve_event_ids(
         &mut self,
         on_progress: &mut dyn FnMut(&str, f64),
     ) -> Result<(), Failure> {
-        let Self { report, router, tables, notes: relay_state, session, .. } = self;
-        let mut unresolved = report.unnamed();
+        let Self { report, router, tables, relay_state, session, .. } = self;
+        let mut unresolved = report.unresolved_identities();
         for table in tables {
             if unresolved.is_empty() {
                 break;
@@ -373,17 +379,18 @@ impl Comparison<'_> {
             let activity = format!("looking up event IDs in `{}`", table.name());
             // The callback returns whether to continue the scan.
             let on_row = |row: ComparedRow| {
-                let Placed::At(location) = router.place(&row.event, &Transaction::default()) else {
+                let Located::At(location) = router.locate(&row.event, &Transaction::default())
+                else {
                     return Ok(true);
                 };
                 let identity = identity_of(&location);
                 if unresolved.remove(&identity) {
-                    report.name(identity, &location);
+                    report.resolve_identity(identity, &location);
                 }
                 Ok(!unresolved.is_empty())
             };
             table
-                .each(session, relay_state, &mut |done| on_progress(&activity, done), on_row)
+                .scan_rows(session, relay_state, &mut |done| on_progress(&activity, done), on_row)
                 .await?;
         }
         Ok(())
@@ -399,13 +406,13 @@ impl Comparison<'_> {
         let absent = self.partitions.topics().into_iter().filter(|topic| !exists(topic));
         let absent = absent
             .map(|it| format!("topic `{}` does not exist or access to it is denied", it.name));
-        let without_ids = self.nameless.iter().map(|topic| {
+        let without_ids = self.topics_without_ids.iter().map(|topic| {
             format!(
                 "topic `{topic}` was not verified: its records have no event ID header; add one \
                  to its route: `headers: {{id: '${{id}}'}}`"
             )
         });
-        let unordered = self.tables.iter().filter(|table| !table.has_order).map(|table| {
+        let unordered = self.tables.iter().filter(|table| !table.has_insert_order).map(|table| {
             format!(
                 "event order was not verified for `{}`: no column records insertion order",
                 table.name()

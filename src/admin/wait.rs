@@ -17,23 +17,23 @@ use crate::postgres::jobs::schedule::ScheduleTable;
 use crate::postgres::preflight::recovery;
 use crate::postgres::replication::slot;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
-use crate::postgres::store::receipts::{Findings, current_horizon};
+use crate::postgres::store::receipts::{AuditStore, current_receipt_horizon};
 use crate::postgres::store::state::Source;
-use crate::postgres::store::{CommittedRows, View, parked};
+use crate::postgres::store::{CommittedRows, RelayView, parked};
 use crate::postgres::table::Progress;
 use crate::primitives::advice::{PARKED_LIST, RECOVER};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_bytes};
 
 const APPLICATION_NAME: &str = "pgoutbox wait";
 /// The minimum time between two checks. The duration of the last check is added, to limit the load on the database.
-const PAUSE: Duration = Duration::from_millis(50);
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The first check may take this long even if the command's timeout is shorter.
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub enum Waited {
+pub enum WaitOutcome {
     Delivered,
     TimedOut {
         /// The obstacle that the last check found.
@@ -55,7 +55,7 @@ pub(super) trait DeliveryTarget {
 }
 
 /// The events that PostgreSQL had committed at the cutoff.
-struct Committed {
+struct CommittedEvents {
     session: RenewedSession,
     /// Each selected shard's configuration, and the search for its unprocessed rows from before the cutoff.
     shards: Vec<(PostgresConfig, CommittedRows)>,
@@ -63,19 +63,22 @@ struct Committed {
     /// The schedule tables. This is emptied once the events that were due at the cutoff are in their outboxes.
     schedules: Vec<ScheduleTable>,
     /// The cutoff as a snapshot.
-    progress: Progress,
+    cutoff_progress: Progress,
     /// The cutoff on the server's clock.
-    time: Timestamp,
+    cutoff_time: Timestamp,
     /// The cutoff as a WAL position. It is `None` until a shard needs it, because polling must call no WAL function.
     wal_end: Option<Lsn>,
 }
 
 /// Waits until all events that are committed by now are delivered, or `timeout` has passed.
-pub async fn wait(config: &Config, timeout: Duration) -> Result<Waited, Failure> {
+pub async fn wait(config: &Config, timeout: Duration) -> Result<WaitOutcome, Failure> {
     match &config.source {
         SourceConfig::Postgres(source) => {
-            until_delivered(Committed::until_now(&config.for_postgres(source)).await?, timeout)
-                .await
+            until_delivered(
+                CommittedEvents::until_now(&config.for_postgres(source)).await?,
+                timeout,
+            )
+            .await
         }
         #[cfg(feature = "cassandra")]
         SourceConfig::Cassandra(source) => {
@@ -99,7 +102,7 @@ pub(super) fn undeliverable(count: u64, first_id: &str, reason: Option<&str>) ->
 async fn until_delivered(
     mut target: impl DeliveryTarget,
     timeout: Duration,
-) -> Result<Waited, Failure> {
+) -> Result<WaitOutcome, Failure> {
     // Even with a timeout of zero, the loop runs one check.
     let deadline = Instant::now() + timeout;
     let mut last_obstacle = None;
@@ -112,39 +115,39 @@ async fn until_delivered(
             deadline.max(began + FIRST_CHECK_TIMEOUT)
         };
         last_obstacle = Some(match timeout_at(check_deadline, target.obstacle()).await {
-            Ok(Ok(None)) => return Ok(Waited::Delivered),
+            Ok(Ok(None)) => return Ok(WaitOutcome::Delivered),
             Ok(Ok(Some(obstacle))) => obstacle,
-            Ok(Err(failure)) if failure.class() == Class::Transient => failure.to_string(),
+            Ok(Err(failure)) if failure.class() == FailureClass::Transient => failure.to_string(),
             Ok(Err(failure)) => return Err(failure),
             Err(_) => last_obstacle.unwrap_or_else(|| "the database does not respond".to_owned()),
         });
 
-        let interval = PAUSE + began.elapsed();
+        let interval = MIN_CHECK_INTERVAL + began.elapsed();
         let remaining = deadline.saturating_duration_since(Instant::now());
         sleep(interval.min(remaining)).await;
     }
-    Ok(Waited::TimedOut {
+    Ok(WaitOutcome::TimedOut {
         obstacle: last_obstacle.unwrap_or_default(),
         shard: target.lagging_shard(),
     })
 }
 
-impl Committed {
+impl CommittedEvents {
     /// Connects, and takes the present moment as the cutoff.
     async fn until_now(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
         if config.source.slot.is_none() {
             return Err(Failure::configuration("`wait` requires `source.postgres.slot`"));
         }
-        let settings = Settings::of(config)?;
-        let session = connection::to_state(config, &settings, APPLICATION_NAME).await?;
+        let settings = Settings::from_config(config)?;
+        let session = connection::open_for_state(config, &settings, APPLICATION_NAME).await?;
         let progress = Progress::now(&session).await?;
         let shards = config.selected_shards().into_iter();
         Ok(Self {
             shards: shards.map(|it| (it.source, CommittedRows::new(progress.clone()))).collect(),
             lagging_shard: 0,
             schedules: ScheduleTable::all(&config.source),
-            progress,
-            time: current_horizon(&session).await?.time,
+            cutoff_progress: progress,
+            cutoff_time: current_receipt_horizon(&session).await?.time,
             wal_end: match config.source.mode {
                 SourceMode::Wal => Some(flushed_wal_end(&session).await?),
                 SourceMode::Table => None,
@@ -156,10 +159,10 @@ impl Committed {
 
     /// Returns an obstacle while events that were due at the cutoff are still in a schedule table. Once all have moved
     /// to their outboxes, it advances the cutoff to the present, so that the wait includes their new rows.
-    async fn unmoved(&mut self) -> Result<Option<String>, Failure> {
+    async fn check_schedules(&mut self) -> Result<Option<String>, Failure> {
         let session = self.session.get().await?;
         for table in &self.schedules {
-            if table.has_due(session, self.time).await.is_ok_and(|has_due| !has_due) {
+            if table.has_due(session, self.cutoff_time).await.is_ok_and(|has_due| !has_due) {
                 continue;
             }
             let status = table.status(session).await?;
@@ -168,17 +171,17 @@ impl Committed {
                 Some((cause, None)) => Err(Failure::fixable(cause)),
                 None => Ok(Some(
                     status
-                        .delay()
+                        .overdue_message()
                         .unwrap_or_else(|| format!("`{}` still has due events", table.name)),
                 )),
             };
         }
 
-        self.progress = Progress::now(session).await?;
+        self.cutoff_progress = Progress::now(session).await?;
         for (_, rows) in &mut self.shards {
-            *rows = CommittedRows::new(self.progress.clone());
+            *rows = CommittedRows::new(self.cutoff_progress.clone());
         }
-        self.time = current_horizon(session).await?.time;
+        self.cutoff_time = current_receipt_horizon(session).await?.time;
         self.wal_end = None;
         self.schedules = Vec::new();
         Ok(None)
@@ -187,7 +190,7 @@ impl Committed {
     /// Checks the schedule tables and then every shard, and returns the first obstacle.
     async fn check(&mut self) -> Result<Option<String>, Failure> {
         if !self.schedules.is_empty()
-            && let Some(obstacle) = self.unmoved().await?
+            && let Some(obstacle) = self.check_schedules().await?
         {
             return Ok(Some(obstacle));
         }
@@ -195,7 +198,7 @@ impl Committed {
         let session = self.session.get().await?;
         let mut obstacle = None;
         for (index, (source, rows)) in self.shards.iter_mut().enumerate() {
-            let view = View::require(session, source).await?;
+            let view = RelayView::require(session, source).await?;
             if view.state.checkpoint.source == Source::Slot && self.wal_end.is_none() {
                 self.wal_end = Some(flushed_wal_end(session).await?);
             }
@@ -205,11 +208,11 @@ impl Committed {
             // The role name is left empty, because it appears only in a message that is discarded here.
             let will_recover = source.recovers_lost_slot
                 && recovery::is_invalidated(&view)
-                && recovery::obstacle_of_tables(&view, "").is_none();
+                && recovery::first_table_obstacle(&view, "").is_none();
             let shard_obstacle = if will_recover {
                 Some(format!("slot `{}` is invalid and not recovered yet", view.stored.row.slot))
             } else {
-                unsettled(session, &view, rows, self.wal_end).await?.or(missing_table)
+                check_settled(session, &view, rows, self.wal_end).await?.or(missing_table)
             };
             if obstacle.is_none() {
                 obstacle = shard_obstacle;
@@ -222,10 +225,10 @@ impl Committed {
             let xmax = if has_undated_events(&view) {
                 Progress::now(session).await?.snapshot.xmax
             } else {
-                self.progress.snapshot.xmax
+                self.cutoff_progress.snapshot.xmax
             };
             if let Some((count, first_id, reason, is_transient)) =
-                parked::undelivered_before(session, slot, self.time, xmax).await?
+                parked::undelivered_before(session, slot, self.cutoff_time, xmax).await?
             {
                 // With a WAL budget, the relay parks events during a broker outage so that the slot can advance. They
                 // are delivered when the outage ends, so keep waiting for them.
@@ -245,9 +248,10 @@ impl Committed {
 
             // Fail if the audit has found a problem, provided that the current database role may read its findings.
             if obstacle.is_none() && ReceiptAccess::read(session, None).await?.may_read() {
-                let status =
-                    Findings { session, relay: view.stored.set() }.status(&view.state).await?;
-                if let Some(advice) = status.problem() {
+                let status = AuditStore { session, relay: view.stored.set_name() }
+                    .status(&view.state)
+                    .await?;
+                if let Some(advice) = status.unaccounted_rows_advice() {
                     return Err(advice.into_failure());
                 }
             }
@@ -256,7 +260,7 @@ impl Committed {
     }
 }
 
-impl DeliveryTarget for Committed {
+impl DeliveryTarget for CommittedEvents {
     async fn obstacle(&mut self) -> Result<Option<String>, Failure> {
         self.check().await.inspect_err(|_| self.session.close())
     }
@@ -267,13 +271,13 @@ impl DeliveryTarget for Committed {
 }
 
 /// Returns why one relay has not settled everything that was committed before the cutoff, or `None` if it has.
-async fn unsettled(
+async fn check_settled(
     session: &SqlSession,
-    view: &View,
+    view: &RelayView,
     rows: &mut CommittedRows,
     wal_end: Option<Lsn>,
 ) -> Result<Option<String>, Failure> {
-    let View { stored, state, catalog, slot: slot_info } = view;
+    let RelayView { stored, state, catalog, slot: slot_info } = view;
     let name = &stored.row.slot;
     let is_streaming = state.checkpoint.source == Source::Slot;
     if !stored.is_trusted || (is_streaming && !view.has_usable_slot()) {
@@ -303,8 +307,11 @@ async fn unsettled(
 
     // Check the rows that the slot does not deliver: all of them when polling, and otherwise those of a table that is
     // pinned or may still have to repeat rows after a backfill.
-    let is_read_from_table =
-        |oid| !is_streaming || state.pin_of(oid).is_some() || state.pending_repeat(oid).is_some();
+    let is_read_from_table = |oid| {
+        !is_streaming
+            || state.pin_of(oid).is_some()
+            || state.backfill_that_may_repeat(oid).is_some()
+    };
     for table in catalog.tables.values().filter(|it| is_read_from_table(it.oid)) {
         if rows.has_pending(session, state, table).await? {
             let why =
@@ -320,9 +327,12 @@ async fn unsettled(
 
 /// Returns whether the relay polls a table that has neither a transaction ID column nor a creation time. Its parked events
 /// are dated only by their rows' last update, so any of them may precede the cutoff.
-fn has_undated_events(View { state, catalog, .. }: &View) -> bool {
+fn has_undated_events(RelayView { state, catalog, .. }: &RelayView) -> bool {
     state.checkpoint.source == Source::Tables
-        && catalog.tables.values().any(|it| it.xid.is_none() && it.created_at_sql().is_none())
+        && catalog
+            .tables
+            .values()
+            .any(|it| it.xid_column.is_none() && it.created_at_sql().is_none())
 }
 
 /// Returns the current end of the WAL, and makes the server flush up to there, because a slot reads only flushed WAL.

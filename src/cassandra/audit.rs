@@ -18,9 +18,9 @@ use tracing::warn;
 
 use self::rows::GroupRecords;
 pub use self::rows::{UnreadRows, settle};
-use super::listing::{Head, Listing};
+use super::listing::{BucketHead, Listing};
 use super::offset::{Offset, OffsetOrder, ago};
-use super::preflight::{Connected, is_in_place};
+use super::preflight::{GroupConnection, is_in_expected_bucket};
 use super::store::unread::StrayBucket;
 use crate::config::CassandraConfig;
 use crate::primitives::advice::AUDIT;
@@ -33,11 +33,11 @@ const MAX_AUDIT_INTERVAL: Duration = Duration::from_secs(1800);
 /// Within those limits, the wait after a background audit is this many times as long as the audit took.
 const INTERVAL_PER_AUDIT_TIME: u32 = 10;
 /// How often a background audit also lists old rows. That is expensive, because it reads across all tombstones.
-const FULL_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const FULL_LISTING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The listing of recent rows starts this long before the previous audit began.
-const OVERLAP: i64 = 300_000_000;
+const OVERLAP_MICROS: i64 = 300_000_000;
 /// The maximum number of buckets that an audit stores. A background audit stops once it has found as many.
-const MAX_STORED: usize = 1000;
+const MAX_STORED_BUCKETS: usize = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuditMode {
@@ -49,7 +49,7 @@ pub enum AuditMode {
 }
 
 struct Audit<'a> {
-    connected: &'a Connected,
+    connected: &'a GroupConnection,
     mode: AuditMode,
     /// The relays' progress and their logs of settled rows, which show whether a row is unread.
     records: GroupRecords<'a>,
@@ -57,7 +57,7 @@ struct Audit<'a> {
 }
 
 /// Runs background audits periodically, and warns when unread rows appear. On any shard but the first, it does nothing.
-pub async fn watch(connected: &Connected) -> Infallible {
+pub async fn run_periodically(connected: &GroupConnection) -> Infallible {
     let mut interval = MIN_AUDIT_INTERVAL;
     let mut had_unread = false;
     if connected.outbox.config.shard().index != 0 {
@@ -86,7 +86,7 @@ pub async fn watch(connected: &Connected) -> Infallible {
 
 /// Runs one audit, and returns the unread rows by bucket. It also stores the buckets, for the monitors and the next audit.
 pub async fn run(
-    connected: &Connected,
+    connected: &GroupConnection,
     mode: AuditMode,
 ) -> Result<BTreeMap<StrayBucket, UnreadRows>, Failure> {
     let config = &connected.outbox.config;
@@ -94,7 +94,7 @@ pub async fn run(
 
     // In the stored result, `checked_at` is when the last finished audit began, and `listed_at` is when the last full
     // listing began. A change of the topics, partitions or buckets requires a new full listing.
-    let previous = connected.unread().await?;
+    let previous = connected.last_audit_result().await?;
     let scope = format!("{}, topics {}", config.layout(), config.topics.join(" "));
     let mut updated = previous.clone().unwrap_or_default();
     if updated.scope != scope {
@@ -109,19 +109,20 @@ pub async fn run(
     }
 
     // List the recent offsets separately, because a full listing does not see a new row behind an old bucket's head.
-    let recent = Timestamp::from_micros(updated.checked_at.unwrap_or(began).as_micros() - OVERLAP);
+    let recent =
+        Timestamp::from_micros(updated.checked_at.unwrap_or(began).as_micros() - OVERLAP_MICROS);
     audit.list_after(Offset::before(recent)).await?;
-    if connected.outbox.order == OffsetOrder::Uuid {
+    if connected.outbox.offset_order == OffsetOrder::Uuid {
         // In a `uuid` column, UUIDs of higher versions sort after all time-based ones.
         audit.list_after(Offset::MAX).await?;
     }
     let is_full = mode == AuditMode::Complete
-        || updated.listed_at.is_none_or(|listed_at| listed_at < ago(FULL_INTERVAL));
+        || updated.listed_at.is_none_or(|listed_at| listed_at < ago(FULL_LISTING_INTERVAL));
     if is_full {
         audit.list_after(Offset::MIN).await?;
     }
 
-    if audit.found.len() < MAX_STORED {
+    if audit.found.len() < MAX_STORED_BUCKETS {
         updated.checked_at = Some(began);
         if is_full {
             updated.listed_at = Some(began);
@@ -130,15 +131,15 @@ pub async fn run(
         // The stored buckets may be incomplete, so the next audit must list everything.
         updated.listed_at = None;
     }
-    updated.buckets = audit.found.keys().take(MAX_STORED).cloned().collect();
-    updated.store(&connected.registry.relay(&connected.group, 0), previous.as_ref()).await?;
+    updated.buckets = audit.found.keys().take(MAX_STORED_BUCKETS).cloned().collect();
+    updated.store(&connected.registry.relay_state(&connected.group, 0), previous.as_ref()).await?;
     Ok(audit.found)
 }
 
 /// Counts the unread rows of buckets that retention is about to delete. It also stores the buckets that have some, because
 /// a later audit would miss those whose head is not misplaced.
 pub async fn count_unread(
-    connected: &Connected,
+    connected: &GroupConnection,
     buckets: BTreeSet<StrayBucket>,
 ) -> Result<u64, Failure> {
     let mut audit = Audit::new(connected, AuditMode::Complete).await?;
@@ -146,15 +147,15 @@ pub async fn count_unread(
         audit.examine(bucket).await?;
     }
 
-    let previous = connected.unread().await?;
+    let previous = connected.last_audit_result().await?;
     let mut updated = previous.clone().unwrap_or_default();
     updated.buckets.extend(audit.found.keys().cloned());
-    updated.store(&connected.registry.relay(&connected.group, 0), previous.as_ref()).await?;
+    updated.store(&connected.registry.relay_state(&connected.group, 0), previous.as_ref()).await?;
     Ok(audit.found.values().map(|rows| rows.offsets.len() as u64).sum())
 }
 
 impl<'a> Audit<'a> {
-    async fn new(connected: &'a Connected, mode: AuditMode) -> Result<Self, Failure> {
+    async fn new(connected: &'a GroupConnection, mode: AuditMode) -> Result<Self, Failure> {
         Ok(Self {
             connected,
             mode,
@@ -170,7 +171,7 @@ impl<'a> Audit<'a> {
         let mut listing = Listing::new(outbox, (after, Offset::MAX), outbox.consistency);
         loop {
             let began = Instant::now();
-            if is_background && self.found.len() >= MAX_STORED {
+            if is_background && self.found.len() >= MAX_STORED_BUCKETS {
                 break;
             }
             let Some(heads) = listing.next().await? else { break };
@@ -194,7 +195,7 @@ impl<'a> Audit<'a> {
     /// Reads the bucket, unless it is already in `found`, and adds it there if it has unread rows.
     async fn examine(&mut self, bucket: StrayBucket) -> Result<(), Failure> {
         if !self.found.contains_key(&bucket) {
-            let rows = self.records.unread(&bucket, self.mode).await?;
+            let rows = self.records.find_unread(&bucket, self.mode).await?;
             if !rows.is_empty() {
                 self.found.insert(bucket, rows);
             }
@@ -204,11 +205,13 @@ impl<'a> Audit<'a> {
 }
 
 /// Returns whether the row belongs to a configured topic, but is not where the relay would look for it.
-fn is_stray(config: &CassandraConfig, head: &Head) -> bool {
+fn is_stray(config: &CassandraConfig, head: &BucketHead) -> bool {
     if !config.topics.contains(&head.topic) {
         return false;
     }
     let is_where_expected = config.has_partition(head.partition)
-        && head.offset.is_some_and(|offset| is_in_place(&config.buckets, &head.bucket, offset));
+        && head
+            .offset
+            .is_some_and(|offset| is_in_expected_bucket(&config.buckets, &head.bucket, offset));
     !is_where_expected
 }

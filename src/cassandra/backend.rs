@@ -13,33 +13,33 @@ use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
 use super::offset::{Cursor, in_future};
-use super::preflight::{Connected, Outcome, first_error};
+use super::preflight::{GroupConnection, Outcome, fail_on_first_error};
 pub use super::session::CassandraSource;
-use super::session::Holder;
+use super::session::SessionResources;
 use super::setup;
-use super::store::lease::{Expiry, Lease, is_fenced, is_retriable, renewal_interval};
+use super::store::lease::{Lease, LeaseExpiry, is_fenced, is_retriable, renewal_interval};
 use super::store::locks::{LockTable, OwnLocks};
 use super::store::parked::ParkedStore;
 use super::store::progress::{Progress, TopicProgress};
-use super::store::registry::Start;
+use super::store::registry::TopicStart;
 use crate::config::{CassandraConfig, Config};
 use crate::outbox::Position;
 use crate::primitives::failure::Failure;
 use crate::relay::backend::{
-    Backend, Notice, OpenContext, Opened, Setback, Settled, Storage, Stream,
+    Backend, Notice, OpenContext, Opened, RecurringFailure, SettledProgress, Storage, Stream,
 };
 use crate::relay::report::state::State;
 use crate::relay::resend::Resender;
 use crate::relay::source::Source as _;
 
 /// How often to check a lease or lock that another process holds.
-const STANDBY: Duration = Duration::from_millis(400);
+const STANDBY_POLL_INTERVAL: Duration = Duration::from_millis(400);
 
 #[derive(Debug)]
 pub struct Cassandra {
     pub config: CassandraConfig,
     /// Detects that another instance has stopped renewing the lease.
-    expiry: Expiry,
+    expiry: LeaseExpiry,
     /// The owner ID with which this process last tried to take the lease. If the lease still has that owner, the process
     /// can take it again without waiting for it to expire.
     last_owner: Option<String>,
@@ -56,8 +56,9 @@ impl Backend for Cassandra {
     }
 
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure> {
-        let (checks, _sampled_rows) = Connected::open(&self.config).await?.all_checks(config).await;
-        first_error(&checks)?;
+        let (checks, _sampled_rows) =
+            GroupConnection::open(&self.config).await?.all_checks(config).await;
+        fail_on_first_error(&checks)?;
         let warnings = checks.into_iter().filter_map(|check| match check.outcome {
             Outcome::Warning(failure) => Some(Notice::Warning {
                 message: format!("{}: {failure}", check.subject),
@@ -69,10 +70,10 @@ impl Backend for Cassandra {
     }
 
     async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<CassandraSource>, Failure> {
-        let connected = Connected::open(&self.config).await?;
-        first_error(&connected.checks(context.config).await)?;
+        let connected = GroupConnection::open(&self.config).await?;
+        fail_on_first_error(&connected.basic_checks(context.config).await)?;
 
-        let (lease, stored) = self.acquire(&connected, context).await?;
+        let (lease, stored) = self.acquire_lease(&connected, context).await?;
         // The preparation can take longer than the lease lasts, so keep renewing it.
         let (store, progress, starts) = tokio::select! {
             prepared = Box::pin(self.prepare(&connected, context, &lease, stored.clone())) => prepared?,
@@ -87,7 +88,8 @@ impl Backend for Cassandra {
         let abandoned = store.abandoned();
         let (resender, orders) = Resender::channel();
         let locks = self.locks.clone();
-        let holder = Holder { connected, orders, lease, locks, starts, progress, abandoned };
+        let holder =
+            SessionResources { connected, orders, lease, locks, starts, progress, abandoned };
         let (source, batches) = CassandraSource::start(holder, context);
         let (store, stored_events) = store.start(start);
         let store = Some(store);
@@ -102,13 +104,13 @@ impl Backend for Cassandra {
         })))
     }
 
-    async fn closed(
+    async fn close_failed_source(
         &mut self,
         _: &Config,
         source: CassandraSource,
         failure: Failure,
-        settled: Settled,
-    ) -> (Failure, Option<Setback>) {
+        settled: SettledProgress,
+    ) -> (Failure, Option<RecurringFailure>) {
         source.confirm(settled.position);
         if let Err(failure) = source.finish().await {
             debug!(%failure, "cannot store the final progress");
@@ -122,22 +124,22 @@ impl Cassandra {
     pub fn new(config: &CassandraConfig) -> Self {
         Self {
             config: config.clone(),
-            expiry: Expiry::default(),
+            expiry: LeaseExpiry::default(),
             last_owner: None,
             locks: OwnLocks::default(),
         }
     }
 
     /// Stands by until the lease can be taken, and returns it with the progress that it stores.
-    async fn acquire(
+    async fn acquire_lease(
         &mut self,
-        connected: &Connected,
+        connected: &GroupConnection,
         context: OpenContext<'_>,
     ) -> Result<(Arc<Mutex<Lease>>, Progress), Failure> {
         loop {
-            let row = connected.lease(&connected.relay()).await?;
+            let row = connected.read_lease(&connected.own_state()).await?;
             if self.expiry.is_free(&row) || row.owner == self.last_owner {
-                let mut lease = Lease::after(connected.relay(), &row);
+                let mut lease = Lease::for_takeover(connected.own_state(), &row);
                 self.last_owner = lease.owner().map(str::to_owned);
                 let progress = Progress { lease: self.config.lease, ..row.progress };
                 match lease.save(&progress).await {
@@ -147,9 +149,9 @@ impl Cassandra {
                     Ok(()) => return Ok((Arc::new(Mutex::new(lease)), progress)),
                 }
             } else {
-                stand_by(context, row.holder().unwrap_or_default().to_owned());
+                report_standby(context, row.holder().unwrap_or_default().to_owned());
             }
-            sleep(STANDBY).await;
+            sleep(STANDBY_POLL_INTERVAL).await;
         }
     }
 
@@ -157,41 +159,42 @@ impl Cassandra {
     /// Returns the store, the new progress, and where the group began to read each configured topic.
     async fn prepare(
         &self,
-        connected: &Connected,
+        connected: &GroupConnection,
         context: OpenContext<'_>,
         lease: &Arc<Mutex<Lease>>,
         mut progress: Progress,
-    ) -> Result<(ParkedStore, Progress, BTreeMap<String, Start>), Failure> {
-        let Connected { outbox, registry, .. } = connected;
-        let group = registry.require(&self.config).await?;
+    ) -> Result<(ParkedStore, Progress, BTreeMap<String, TopicStart>), Failure> {
+        let GroupConnection { outbox, registry, .. } = connected;
+        let group = registry.require_group(&self.config).await?;
         let skip_existing_rows = false;
         for (topic, (start, start_description)) in
-            setup::starts(outbox, Some(&group), skip_existing_rows).await?
+            setup::find_new_topic_starts(outbox, Some(&group), skip_existing_rows).await?
         {
             info!(topic, "adding a topic, {start_description}");
             registry.add_topic(&group, &topic, &start).await?;
         }
-        let mut starts = registry.require(&self.config).await?.topics;
+        let mut starts = registry.require_group(&self.config).await?.topics;
         starts.retain(|topic, _| self.config.topics.contains(topic));
 
         // Stand by for as long as another consumer holds one of the locks.
         let locks = LockTable::new(outbox);
         while let Some(foreign_lock) = locks.renew(&self.locks, &progress).await? {
-            stand_by(context, foreign_lock.holder());
-            sleep(STANDBY).await;
+            report_standby(context, foreign_lock.holder());
+            sleep(STANDBY_POLL_INTERVAL).await;
         }
 
-        self.configure(&starts, &mut progress);
-        let mut store = ParkedStore::open(lease, &self.config.events).await?;
+        self.adapt_progress(&starts, &mut progress);
+        let mut store = ParkedStore::open(lease, &self.config.event_table).await?;
         // Remove the parked events of unsettled pages, because their rows will be read again.
-        progress.position = store.forget_from(progress.position, &self.config.topics).await?;
+        progress.position =
+            store.remove_unsettled_from(progress.position, &self.config.topics).await?;
         store.reroute(context.config).await?;
         Ok((store, progress, starts))
     }
 
     /// Adds new topics to `progress`, and applies the configured sweeps. If the *layout* (the partition count and the
     /// bucket names) has changed, it schedules a sweep of everything that was read under the old one.
-    fn configure(&self, starts: &BTreeMap<String, Start>, progress: &mut Progress) {
+    fn adapt_progress(&self, starts: &BTreeMap<String, TopicStart>, progress: &mut Progress) {
         let layout = self.config.layout();
         let sweep_due_times: Vec<_> = self.config.sweeps.iter().copied().map(in_future).collect();
         for (name, start) in starts {
@@ -199,7 +202,7 @@ impl Cassandra {
                 .topics
                 .entry(name.clone())
                 .or_insert_with(|| TopicProgress::new(start.layout.clone(), start.cursor));
-            topic.configure(&sweep_due_times);
+            topic.configure_sweeps(&sweep_due_times);
             if topic.layout != layout {
                 warn!(
                     topic = name,
@@ -213,8 +216,8 @@ impl Cassandra {
 }
 
 /// Reports this instance as a standby that waits for `holder`.
-fn stand_by(context: OpenContext<'_>, holder: String) {
-    context.waiting.send_replace(State::Standby { holder });
+fn report_standby(context: OpenContext<'_>, holder: String) {
+    context.waiting_state.send_replace(State::Standby { holder });
 }
 
 /// Renews the lease until a renewal fails permanently.

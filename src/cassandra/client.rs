@@ -16,14 +16,14 @@ pub use scylla::statement::Consistency;
 use scylla::statement::Statement;
 use scylla::statement::batch::{Batch, BatchType};
 
-pub use self::error::{ReadSplitter, is_invalid};
+pub use self::error::{ReadSplitter, is_invalid_statement};
 use self::renewal::RenewingSession;
 pub use self::value::{Cells, Param, Rows};
 use crate::config::CassandraConfig;
 use crate::primitives::failure::Failure;
 
 /// The maximum number of statements that one call has in flight.
-const CONCURRENCY: usize = 64;
+const MAX_CONCURRENT_STATEMENTS: usize = 64;
 const PAGE_ROWS: i32 = 500;
 /// The maximum size of a batch's values, which is far below the server's limit for a mutation.
 const MAX_BATCH_BYTES: usize = 1 << 20;
@@ -84,7 +84,7 @@ impl Client {
         let result = Box::pin(execution)
             .await
             .map_err(|error| self.failure(table, &query.text, Some(consistency), &error))?;
-        Rows::of(result)
+        Rows::from_result(result)
     }
 
     /// Runs statements concurrently, and returns their results in order. Fails as soon as one of them fails.
@@ -95,7 +95,7 @@ impl Client {
         consistency: Consistency,
     ) -> Result<Vec<Rows>, Failure> {
         let mut results = Vec::with_capacity(queries.len());
-        for chunk in queries.chunks(CONCURRENCY) {
+        for chunk in queries.chunks(MAX_CONCURRENT_STATEMENTS) {
             let running: Vec<_> = chunk.iter().map(|it| self.run(table, it, consistency)).collect();
             results.extend(try_join_all(running).await?);
         }
@@ -111,7 +111,7 @@ impl Client {
         consistency: Consistency,
     ) -> Vec<Result<Rows, Failure>> {
         let mut results = Vec::with_capacity(queries.len());
-        for chunk in queries.chunks(CONCURRENCY) {
+        for chunk in queries.chunks(MAX_CONCURRENT_STATEMENTS) {
             let running: Vec<_> = chunk.iter().map(|it| self.run(table, it, consistency)).collect();
             results.extend(join_all(running).await);
             if results.iter().any(Result::is_err) {
@@ -130,7 +130,7 @@ impl Client {
         }
         let values: Vec<&[Param]> = queries.iter().map(|query| &*query.values).collect();
         let result = Box::pin(self.session.current().batch(&batch, values)).await;
-        Rows::of(result.map_err(|error| self.failure(table, "BATCH", None, &error))?)
+        Rows::from_result(result.map_err(|error| self.failure(table, "BATCH", None, &error))?)
     }
 
     pub fn pages<'a>(
@@ -143,7 +143,7 @@ impl Client {
     }
 
     /// Runs DDL, and waits until the nodes agree on the schema.
-    pub async fn create(&self, table: &TableName, statement: &str) -> Result<(), Failure> {
+    pub async fn run_ddl(&self, table: &TableName, statement: &str) -> Result<(), Failure> {
         let result =
             Box::pin(self.session.current().get_session().query_unpaged(statement, ())).await;
         result.map(drop).map_err(|error| self.failure(table, statement, None, &error))
@@ -157,7 +157,7 @@ impl Client {
         consistency: Option<Consistency>,
         error: &scylla::errors::ExecutionError,
     ) -> Failure {
-        error::of_statement(error, statement, consistency, table, self.user.as_deref())
+        error::classify_statement_error(error, statement, consistency, table, self.user.as_deref())
     }
 }
 
@@ -176,7 +176,7 @@ impl Pager<'_> {
             PagingStateResponse::HasMorePages { state } => Some(state),
             PagingStateResponse::NoMorePages => None,
         };
-        Ok(Some(Rows::of(result)?.rows))
+        Ok(Some(Rows::from_result(result)?.rows))
     }
 
     pub async fn all(mut self) -> Result<Vec<Cells>, Failure> {
@@ -233,7 +233,7 @@ pub fn literal(text: &str) -> String {
 }
 
 /// Splits writes to one partition into batches of limited size, keeping their order.
-pub fn batches(queries: Vec<Query>) -> Vec<Vec<Query>> {
+pub fn split_into_batches(queries: Vec<Query>) -> Vec<Vec<Query>> {
     let mut batches = Vec::<Vec<Query>>::new();
     let mut batch_bytes = 0;
     for query in queries {

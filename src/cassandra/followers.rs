@@ -9,7 +9,7 @@ use std::hash::BuildHasher;
 use foldhash::quality::FixedState;
 
 /// The maximum number of keys in the hash set. Further keys go into a Bloom filter, which bounds the memory.
-const MAX_EXACT: usize = 200_000;
+const MAX_EXACT_KEYS: usize = 200_000;
 /// The size of the Bloom filter. With 5 million keys in it, its false positive rate is 0.5%.
 const FILTER_BYTES: usize = 8 << 20;
 const FILTER_HASHES: u64 = 4;
@@ -22,7 +22,7 @@ pub struct Followers {
     exact: HashSet<u64>,
     /// The Bloom filter for the remaining keys. It is empty until it is needed.
     filter: Vec<u8>,
-    count: usize,
+    key_count: usize,
 }
 
 impl Followers {
@@ -33,13 +33,13 @@ impl Followers {
             return;
         }
 
-        self.count += 1;
-        if self.exact.len() < MAX_EXACT {
+        self.key_count += 1;
+        if self.exact.len() < MAX_EXACT_KEYS {
             self.exact.insert(hash(key, EXACT_HASH_SEED));
             return;
         }
         self.filter.resize(FILTER_BYTES, 0);
-        for (index, mask) in bits(key) {
+        for (index, mask) in filter_bits(key) {
             if let Some(byte) = self.filter.get_mut(index) {
                 *byte |= mask;
             }
@@ -51,21 +51,21 @@ impl Followers {
             self.filter.get(index).is_some_and(|byte| byte & mask != 0)
         };
         key.is_some_and(|key| {
-            self.exact.contains(&hash(key, EXACT_HASH_SEED)) || bits(key).all(is_set)
+            self.exact.contains(&hash(key, EXACT_HASH_SEED)) || filter_bits(key).all(is_set)
         })
     }
 
-    pub fn count(&self) -> usize {
-        self.count
+    pub fn key_count(&self) -> usize {
+        self.key_count
     }
 
     pub fn is_empty(&self) -> bool {
-        self.count == 0
+        self.key_count == 0
     }
 }
 
 /// Returns the byte index and the mask of each of the key's bits in the Bloom filter.
-fn bits(key: &[u8]) -> impl Iterator<Item = (usize, u8)> {
+fn filter_bits(key: &[u8]) -> impl Iterator<Item = (usize, u8)> {
     // The upper half of a hash selects the byte, and its lowest three bits select the bit.
     let bit = |hash: u64| {
         (usize::try_from(hash >> 32).unwrap_or_default() % FILTER_BYTES, 1 << (hash & 7))
@@ -82,9 +82,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_keys_all_follow_and_others_do_not() {
+    fn keys_beyond_the_exact_limit_are_found_and_other_keys_are_not() {
         let mut followers = Followers::default();
-        let count = MAX_EXACT + 20_000;
+        let count = MAX_EXACT_KEYS + 20_000;
         for n in 0..count {
             followers.insert(Some(&n.to_be_bytes()));
         }
@@ -92,6 +92,6 @@ mod tests {
         let is_contained = |n: usize| followers.contains(Some(&n.to_be_bytes()));
         assert!((0..count).all(is_contained));
         assert!(!(count..count + 20_000).any(is_contained));
-        assert_eq!(followers.count(), count);
+        assert_eq!(followers.key_count(), count);
     }
 }

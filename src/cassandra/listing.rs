@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::client::{
-    Cells, Consistency, Pager, Param, Query, ReadSplitter, identifier, is_invalid,
+    Cells, Consistency, Pager, Param, Query, ReadSplitter, identifier, is_invalid_statement,
 };
 use super::inventory::Inventory;
 use super::offset::{Offset, ago, minute_of, split_points};
@@ -28,7 +28,7 @@ const ALL_TOKENS: (i64, i64) = (i64::MIN, i64::MAX);
 /// The number of parts into which a token range is split.
 const TOKEN_PARTS: u64 = 16;
 /// A range of fewer tokens has so few buckets that it is split by offset instead.
-const NARROW: u64 = 1 << 53;
+const MIN_TOKENS_TO_SPLIT: u64 = 1 << 53;
 
 /// A sample ends once it has this many buckets, or after `SAMPLE_TIME`.
 const SAMPLE_BUCKETS: usize = 500;
@@ -36,7 +36,7 @@ const SAMPLE_TIME: Duration = Duration::from_secs(2);
 
 /// A bucket's *head*: its first row within the listed range of offsets.
 #[derive(Clone, Debug)]
-pub struct Head {
+pub struct BucketHead {
     pub topic: String,
     pub partition: i64,
     pub bucket: String,
@@ -65,7 +65,7 @@ struct Region {
 }
 
 /// Returns the heads of the first buckets that a listing of the whole table finds.
-pub async fn sample(outbox: &Outbox) -> Result<Vec<Head>, Failure> {
+pub async fn sample(outbox: &Outbox) -> Result<Vec<BucketHead>, Failure> {
     let mut listing = Listing::new(outbox, ALL_OFFSETS, Consistency::LocalOne);
     let began = Instant::now();
     let mut heads = Vec::new();
@@ -97,12 +97,12 @@ pub async fn inventory(
     let mut listing = Listing::new(&outbox, ALL_OFFSETS, outbox.consistency);
     let mut minutes = BTreeMap::<_, BTreeSet<_>>::new();
     while let Some(heads) = listing.next().await? {
-        for Head { topic, partition, bucket, .. } in heads {
+        for BucketHead { topic, partition, bucket, .. } in heads {
             if let Buckets::Minutes(format) = &config.buckets
                 && config.topics.contains(&topic)
                 && config.has_partition(partition)
             {
-                minutes.entry(topic).or_default().extend(format.minute(&bucket));
+                minutes.entry(topic).or_default().extend(format.minute_of(&bucket));
             }
         }
     }
@@ -126,7 +126,7 @@ impl<'a> Listing<'a> {
     }
 
     /// Returns the next page of heads, which may be empty, or `None` once the listing is complete.
-    pub async fn next(&mut self) -> Result<Option<Vec<Head>>, Failure> {
+    pub async fn next(&mut self) -> Result<Option<Vec<BucketHead>>, Failure> {
         let outbox = self.outbox;
         let Some(&region) = self.regions.last() else { return Ok(None) };
         let pages = self.pages.get_or_insert_with(|| {
@@ -136,10 +136,10 @@ impl<'a> Listing<'a> {
         let replacements = match pages.next().await {
             Ok(Some(rows)) => {
                 self.splitter = ReadSplitter::default();
-                return Ok(Some(rows.iter().filter_map(|row| head(outbox, row)).collect()));
+                return Ok(Some(rows.iter().filter_map(|row| decode_head(outbox, row)).collect()));
             }
             Ok(None) => Vec::new(),
-            Err(failure) if is_invalid(&failure) && region.offsets != ALL_OFFSETS => {
+            Err(failure) if is_invalid_statement(&failure) && region.offsets != ALL_OFFSETS => {
                 // The server forbids `ALLOW FILTERING`. Merge the regions that differ only in their offsets, and list
                 // this token range without a filter.
                 self.may_filter = false;
@@ -167,11 +167,11 @@ impl<'a> Listing<'a> {
         let (start_token, end_token) = tokens;
         let width = end_token.abs_diff(start_token);
         // If offsets cannot be filtered, keep splitting by token for as long as each part gets one.
-        let min_width = if self.may_filter { NARROW } else { TOKEN_PARTS };
+        let min_width = if self.may_filter { MIN_TOKENS_TO_SPLIT } else { TOKEN_PARTS };
         if width >= min_width && self.has_integer_tokens().await? {
             let points = (1..TOKEN_PARTS)
                 .map(|part| start_token.saturating_add_unsigned(width / TOKEN_PARTS * part));
-            return Ok(parts(tokens, points.collect())
+            return Ok(split_range(tokens, points.collect())
                 .map(|tokens| Region { tokens, offsets })
                 .collect());
         }
@@ -179,7 +179,7 @@ impl<'a> Listing<'a> {
         let likely_minute = None;
         let points =
             if self.may_filter { split_points(offsets, likely_minute) } else { Vec::new() };
-        Ok(parts(offsets, points).map(|offsets| Region { tokens, offsets }).collect())
+        Ok(split_range(offsets, points).map(|offsets| Region { tokens, offsets }).collect())
     }
 
     async fn has_integer_tokens(&self) -> Result<bool, Failure> {
@@ -208,9 +208,9 @@ impl Region {
             (tokens != ALL_TOKENS).then(|| (format!("{token} > ?"), Param::from(tokens.0))),
             (tokens != ALL_TOKENS).then(|| (format!("{token} <= ?"), tokens.1.into())),
             (after != Offset::MIN)
-                .then(|| (format!("{offset} > ?"), outbox.order.convert(after).into())),
+                .then(|| (format!("{offset} > ?"), outbox.offset_order.convert(after).into())),
             (until != Offset::MAX)
-                .then(|| (format!("{offset} <= ?"), outbox.order.convert(until).into())),
+                .then(|| (format!("{offset} <= ?"), outbox.offset_order.convert(until).into())),
         ];
         let (conditions, values): (Vec<_>, Vec<_>) = bounds.into_iter().flatten().unzip();
 
@@ -226,18 +226,19 @@ impl Region {
 }
 
 /// Divides a range into consecutive ranges at the ascending `points`.
-fn parts<T: Copy>((start, end): (T, T), points: Vec<T>) -> impl Iterator<Item = (T, T)> {
+fn split_range<T: Copy>((start, end): (T, T), points: Vec<T>) -> impl Iterator<Item = (T, T)> {
     let starts = [start].into_iter().chain(points.clone());
     let ends = points.into_iter().chain([end]);
     starts.zip(ends)
 }
 
 /// Decodes a row of [`Region::query`], whose columns are 0 the topic, 1 the partition, 2 the bucket and 3 the offset.
-fn head(outbox: &Outbox, row: &Cells) -> Option<Head> {
-    let bucket = String::from_utf8_lossy(&outbox::text(row, 2, outbox.bucket_kind)?).into_owned();
+fn decode_head(outbox: &Outbox, row: &Cells) -> Option<BucketHead> {
+    let bucket =
+        String::from_utf8_lossy(&outbox::cell_text(row, 2, outbox.bucket_kind)?).into_owned();
     // Skip a bucket that has only static columns, and therefore no offset.
     row.bytes(3)?;
-    Some(Head {
+    Some(BucketHead {
         topic: row.text(0)?.to_owned(),
         partition: row.int(1)?,
         bucket,

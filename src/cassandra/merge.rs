@@ -14,7 +14,7 @@ use crate::primitives::advice::CHECK;
 use crate::primitives::failure::Failure;
 
 /// The row limit of the first statements, before the size of the rows is known.
-const FIRST_ROWS: usize = 8;
+const INITIAL_ROW_LIMIT: usize = 8;
 const PAGE_BYTES: usize = 4 << 20;
 /// The row limit grows by one for every this many rows in results that reached it. It grows slowly, because Cassandra
 /// cannot limit a result by bytes, and the next rows may be much larger.
@@ -39,23 +39,23 @@ pub struct MergeReader {
     /// How many bytes one call of `next` aims to stay below, judging by the sizes of the previous rows.
     pub max_bytes: usize,
     /// The `LIMIT` for the next statements.
-    limit: usize,
+    row_limit: usize,
     splitter: ReadSplitter,
     /// The minute since the Unix epoch in which most offsets are expected, if known. It guides the splitting of a range.
-    minute: Option<i64>,
-    lanes: Vec<Lane>,
+    likely_minute: Option<i64>,
+    buffers: Vec<BucketBuffer>,
 }
 
 /// The progress of reading one bucket.
 #[derive(Debug)]
-struct Lane {
+struct BucketBuffer {
     bucket: Arc<Bucket>,
     /// The rows that were read but not returned yet.
     rows: VecDeque<Row>,
     /// The offset up to which the bucket has been read.
     read_to: Offset,
     /// The end offsets of the unread parts of the range, in descending order. There are several only after a split.
-    ends: Vec<Offset>,
+    part_ends: Vec<Offset>,
 }
 
 impl MergeReader {
@@ -68,10 +68,10 @@ impl MergeReader {
             consistency: outbox.consistency,
             max_rows: outbox.config.page_size.min(limits.window_events),
             max_bytes: PAGE_BYTES.min(limits.window_bytes / 4),
-            limit: FIRST_ROWS,
+            row_limit: INITIAL_ROW_LIMIT,
             splitter: ReadSplitter::default(),
-            minute: None,
-            lanes: Vec::new(),
+            likely_minute: None,
+            buffers: Vec::new(),
         }
     }
 
@@ -81,14 +81,14 @@ impl MergeReader {
         ranges: impl IntoIterator<Item = BucketRange>,
         likely_minute: Option<i64>,
     ) {
-        let buffer = |BucketRange { bucket, after, until }| Lane {
+        let buffer = |BucketRange { bucket, after, until }| BucketBuffer {
             bucket,
             rows: VecDeque::new(),
             read_to: after,
-            ends: vec![until],
+            part_ends: vec![until],
         };
-        self.lanes = ranges.into_iter().filter(|it| it.after < it.until).map(buffer).collect();
-        self.minute = likely_minute;
+        self.buffers = ranges.into_iter().filter(|it| it.after < it.until).map(buffer).collect();
+        self.likely_minute = likely_minute;
     }
 
     /// Returns the next rows, possibly none, and the offset up to which all rows have now been returned. That offset is
@@ -97,9 +97,10 @@ impl MergeReader {
         self.refill().await?;
 
         // A row can be returned only once every unfinished bucket has been read up to its offset.
-        let complete_to = self.lanes.iter().filter_map(Lane::range).map(|(after, _)| after).min();
+        let complete_to =
+            self.buffers.iter().filter_map(BucketBuffer::next_range).map(|(after, _)| after).min();
         let mut rows = Vec::new();
-        for buffer in &mut self.lanes {
+        for buffer in &mut self.buffers {
             let ready =
                 buffer.rows.partition_point(|row| complete_to.is_none_or(|to| row.id.offset <= to));
             rows.extend(buffer.rows.drain(..ready));
@@ -111,13 +112,13 @@ impl MergeReader {
     /// Reads more rows for each unfinished bucket whose buffer is at most half full, and adapts the row limit.
     async fn refill(&mut self) -> Result<(), Failure> {
         let outbox = &self.outbox;
-        let bucket_count = self.lanes.len().max(1);
-        let limit = self.limit.min(self.max_rows / bucket_count).max(1);
+        let bucket_count = self.buffers.len().max(1);
+        let limit = self.row_limit.min(self.max_rows / bucket_count).max(1);
 
         let mut queried = Vec::new();
         let mut queries = Vec::new();
-        for buffer in &mut self.lanes {
-            if let Some(range) = buffer.range()
+        for buffer in &mut self.buffers {
+            if let Some(range) = buffer.next_range()
                 && buffer.rows.len() <= limit / 2
             {
                 queries.push(outbox.select(
@@ -156,9 +157,9 @@ impl MergeReader {
 
         // After a failure, ask for fewer rows. The failure is returned unless every failed range can be split.
         if let Some(failure) = failure {
-            self.limit = limit / 4;
+            self.row_limit = limit / 4;
             let is_split = self.splitter.may_split(&failure)
-                && failed.into_iter().all(|buffer| buffer.split(self.minute));
+                && failed.into_iter().all(|buffer| buffer.split(self.likely_minute));
             return if is_split { Ok(()) } else { Err(failure) };
         }
 
@@ -169,16 +170,16 @@ impl MergeReader {
             Projection::Offsets => 4 * limit,
             Projection::Rows => limit + (full_results * limit / GROWTH_DIVISOR).min(limit) + 1,
         };
-        self.limit = grown.min(self.max_bytes / bucket_count / largest_average_row_bytes);
+        self.row_limit = grown.min(self.max_bytes / bucket_count / largest_average_row_bytes);
         self.splitter = ReadSplitter::default();
         Ok(())
     }
 }
 
-impl Lane {
+impl BucketBuffer {
     /// Returns the exclusive start and the inclusive end of the next part to read, or `None` once the bucket is read.
-    fn range(&self) -> Option<(Offset, Offset)> {
-        Some((self.read_to, *self.ends.last()?))
+    fn next_range(&self) -> Option<(Offset, Offset)> {
+        Some((self.read_to, *self.part_ends.last()?))
     }
 
     /// Buffers the result of reading the next part. Fewer than `limit` rows mean that the part is complete.
@@ -190,7 +191,7 @@ impl Lane {
             let id = RowId::new(self.read_to, self.bucket.partition);
             self.rows.push_back(Row { id, bucket: Arc::clone(&self.bucket), cells });
         }
-        if is_complete && let Some(part_end) = self.ends.pop() {
+        if is_complete && let Some(part_end) = self.part_ends.pop() {
             self.read_to = part_end;
         }
         Ok(())
@@ -199,8 +200,8 @@ impl Lane {
     /// Splits the next part into smaller ones. Returns `false` if it is too small to split.
     fn split(&mut self, likely_minute: Option<i64>) -> bool {
         let points =
-            self.range().map(|range| split_points(range, likely_minute)).unwrap_or_default();
-        self.ends.extend(points.iter().rev());
+            self.next_range().map(|range| split_points(range, likely_minute)).unwrap_or_default();
+        self.part_ends.extend(points.iter().rev());
         !points.is_empty()
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::offset::ago;
-use super::preflight::Connected;
+use super::preflight::GroupConnection;
 use crate::config::CassandraConfig;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
@@ -19,23 +19,24 @@ use crate::report::lag::LagReport;
 pub async fn run(config: CassandraConfig, interval: Duration, publish: impl Fn(LagReport) + Sync) {
     let mut latest = LagReport::default();
     loop {
-        let Err(failure) = Box::pin(watch(&config, interval, &mut latest, &publish)).await;
+        let Err(failure) =
+            Box::pin(report_until_failure(&config, interval, &mut latest, &publish)).await;
         publish(LagReport { failure: Some(failure.to_string()), ..latest.clone() });
         sleep(interval).await;
     }
 }
 
 /// Connects, and then reports the lag until a query fails. It keeps the last successful report in `latest`.
-async fn watch(
+async fn report_until_failure(
     cassandra: &CassandraConfig,
     interval: Duration,
     latest: &mut LagReport,
     publish: &impl Fn(LagReport),
 ) -> Result<Infallible, Failure> {
-    let connected = Connected::open(cassandra).await?;
+    let connected = GroupConnection::open(cassandra).await?;
     loop {
         // The progress is stored in the lease row. A topic without progress is still at its registered start.
-        let lease_row = connected.lease(&connected.relay()).await?;
+        let lease_row = connected.read_lease(&connected.own_state()).await?;
         let cursor = |topic: &String| match lease_row.progress.topics.get(topic) {
             Some(progress) => Some(progress.cursor),
             None => connected.group.topics.get(topic).map(|start| start.cursor),
@@ -44,7 +45,7 @@ async fn watch(
         let lag_seconds = oldest.map(|cursor| ago(cassandra.delay).seconds_since(cursor.time()));
 
         // Include the last audit's result: the rows that the relay does not read because they are misplaced.
-        let unread = connected.unread().await?.map(|it| it.status());
+        let unread = connected.last_audit_result().await?.map(|it| it.status());
         *latest =
             LagReport { unread, looked_at: Some(Timestamp::now()), failure: None, lag_seconds };
         publish(latest.clone());

@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 use crate::primitives::timestamp::Timestamp;
 
 /// The Unix epoch in ticks since 1582-10-15, where a UUID's time starts (RFC 9562, section 5.1).
-const UNIX_EPOCH: i64 = 0x01B2_1DD2_1381_4000;
+const UNIX_EPOCH_TICKS: i64 = 0x01B2_1DD2_1381_4000;
 const TICKS_PER_MICRO: i64 = 10;
 /// The highest value of a UUID's 60-bit timestamp.
 const LAST_TICK: i64 = (1 << 60) - 1;
 /// The sign bit of each of eight bytes. A `timeuuid` column breaks a tie by comparing the last eight bytes as signed
 /// numbers, and flipping these bits gives a `u64` that sorts in the same way.
-const SIGNS: u64 = 0x8080_8080_8080_8080;
-const MINUTE: i64 = 60_000_000;
+const SIGN_BITS: u64 = 0x8080_8080_8080_8080;
+const MICROS_PER_MINUTE: i64 = 60_000_000;
 /// The version field within the first eight bytes of a UUID.
 const VERSION_MASK: u64 = 0xF000;
 const VERSION_1: u64 = 0x1000;
@@ -63,7 +63,7 @@ impl OffsetOrder {
     pub fn convert(self, offset: Offset) -> Offset {
         match self {
             Self::TimeUuid => offset,
-            Self::Uuid => Offset { rest: offset.rest ^ SIGNS, ..offset },
+            Self::Uuid => Offset { rest: offset.rest ^ SIGN_BITS, ..offset },
         }
     }
 }
@@ -74,7 +74,8 @@ impl Offset {
 
     /// Returns the highest offset that is earlier than `time`.
     pub fn before(time: Timestamp) -> Self {
-        let ticks = time.as_micros().saturating_mul(TICKS_PER_MICRO).saturating_add(UNIX_EPOCH - 1);
+        let ticks =
+            time.as_micros().saturating_mul(TICKS_PER_MICRO).saturating_add(UNIX_EPOCH_TICKS - 1);
         Self { ticks: ticks.clamp(0, LAST_TICK), rest: u64::MAX }
     }
 
@@ -93,7 +94,7 @@ impl Offset {
         let ticks = (time_high << 48) | (time_mid << 32) | time_low;
         Some(Self {
             ticks: ticks.cast_signed(),
-            rest: u64::from_be_bytes(rest.try_into().ok()?) ^ SIGNS,
+            rest: u64::from_be_bytes(rest.try_into().ok()?) ^ SIGN_BITS,
         })
     }
 
@@ -103,11 +104,11 @@ impl Offset {
         let time_mid = (ticks >> 32) & 0xFFFF;
         let time_high = ticks >> 48;
         let time = (time_low << 32) | (time_mid << 16) | VERSION_1 | time_high;
-        (u128::from(time) << 64 | u128::from(self.rest ^ SIGNS)).to_be_bytes()
+        (u128::from(time) << 64 | u128::from(self.rest ^ SIGN_BITS)).to_be_bytes()
     }
 
     pub fn time(self) -> Timestamp {
-        Timestamp::from_micros((self.ticks - UNIX_EPOCH).div_euclid(TICKS_PER_MICRO))
+        Timestamp::from_micros((self.ticks - UNIX_EPOCH_TICKS).div_euclid(TICKS_PER_MICRO))
     }
 
     /// Returns the offset's time in seconds since the Unix epoch.
@@ -138,12 +139,12 @@ impl Cursor {
 }
 
 pub fn minute_of(time: Timestamp) -> i64 {
-    time.as_micros().div_euclid(MINUTE)
+    time.as_micros().div_euclid(MICROS_PER_MINUTE)
 }
 
 /// Returns the highest offset before `minute`, which is the exclusive start of that minute's range.
 pub fn minute_start(minute: i64) -> Offset {
-    Offset::before(Timestamp::from_micros(minute.saturating_mul(MINUTE)))
+    Offset::before(Timestamp::from_micros(minute.saturating_mul(MICROS_PER_MINUTE)))
 }
 
 /// Returns ascending offsets that divide a range which is too expensive to read, or none if it is too small to divide.
@@ -245,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_is_that_of_the_standard() {
+    fn the_time_of_a_uuid_is_decoded_as_in_rfc_9562() {
         // This is the example from appendix A.1.
         let offset: Offset = "C232AB00-9414-11EC-B3C8-9F6BDECED846".parse().unwrap();
         assert_eq!(offset.time().to_string(), "2022-02-22T19:22:22.000000Z");

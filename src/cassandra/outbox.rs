@@ -14,16 +14,16 @@ use tokio::sync::Mutex;
 use super::client::{Cells, Client, Consistency, Query, TableName, identifier};
 use super::inventory::Inventory;
 use super::offset::{Offset, OffsetOrder, uuid_text};
-use super::schema::{self, Kind};
+use super::schema::{self, TypeFamily};
 use crate::config::{CassandraConfig, ReadConsistency};
 use crate::outbox::{Column, OutboxEvent, Shape, Tuple, Value, pairs, types};
 use crate::primitives::failure::Failure;
 
 // These are the indexes of the cells that `Projection::Rows` selects. The offset is at index 0.
-const KEY: usize = 1;
-const VALUE: usize = 2;
-const VERSION: usize = 3;
-const HEADERS: usize = 4;
+const KEY_INDEX: usize = 1;
+const VALUE_INDEX: usize = 2;
+const VERSION_INDEX: usize = 3;
+const HEADERS_INDEX: usize = 4;
 
 /// The outbox table, with the client that reads it.
 #[derive(Debug)]
@@ -34,22 +34,22 @@ pub struct Outbox {
     /// The configured consistency level for reads.
     pub consistency: Consistency,
     /// The CQL condition that selects one bucket. Its parameters are the topic, the partition and the bucket name.
-    pub in_bucket: String,
+    pub bucket_condition: String,
     /// The CQL expression for a bucket's token.
     pub token: String,
     /// The type of the bucket column.
-    pub bucket_kind: Kind,
+    pub bucket_kind: TypeFamily,
     /// How the offset column sorts. Its `convert` translates between the column's UUIDs and offsets that sort alike.
-    pub order: OffsetOrder,
+    pub offset_order: OffsetOrder,
     /// The cached list of the minutes that have rows, which all scans share. It is `None` until a scan needs it.
     pub inventory: Mutex<Option<Arc<Inventory>>>,
     select_offsets: Arc<str>,
     select_rows: Arc<str>,
-    key: Kind,
+    key_kind: TypeFamily,
     /// The type of the payload version column, if one is configured.
-    version: Option<Kind>,
+    version_kind: Option<TypeFamily>,
     /// The type of the headers column, if one is configured.
-    headers: Option<Kind>,
+    headers_kind: Option<TypeFamily>,
     shape: Arc<Shape>,
 }
 
@@ -133,7 +133,7 @@ impl Outbox {
             },
             token: format!("token({})", table.partition_key.join(", ")),
             bucket_kind: table.kind(&names.bucket),
-            order: if table.kind(&names.offset) == Kind::Uuid {
+            offset_order: if table.kind(&names.offset) == TypeFamily::Uuid {
                 OffsetOrder::Uuid
             } else {
                 OffsetOrder::TimeUuid
@@ -141,14 +141,14 @@ impl Outbox {
             inventory: Mutex::default(),
             select_offsets: select(&offset),
             select_rows: select(&format!("{offset}, {key}, {value}, {version}, {headers}")),
-            key: table.kind(&names.key),
-            version: kind(&names.version),
-            headers: kind(&names.headers),
-            shape: Arc::new(Shape::of(
-                &config.events,
-                columns(table.kind(&names.value), kind(&names.version)),
+            key_kind: table.kind(&names.key),
+            version_kind: kind(&names.version),
+            headers_kind: kind(&names.headers),
+            shape: Arc::new(Shape::resolve_lenient(
+                &config.event_table,
+                event_columns(table.kind(&names.value), kind(&names.version)),
             )),
-            in_bucket,
+            bucket_condition: in_bucket,
             name: spec.name,
         }))
     }
@@ -159,7 +159,7 @@ impl Outbox {
 
     /// Returns the partitions of the configured shard.
     pub fn own_partitions(&self) -> Vec<u32> {
-        (0..self.config.partitions).filter(|it| self.config.shard().has(*it)).collect()
+        (0..self.config.partitions).filter(|it| self.config.shard().owns_partition(*it)).collect()
     }
 
     /// Builds the query for a bucket's first `limit` rows after `after` and up to `until`.
@@ -180,8 +180,8 @@ impl Outbox {
                 topic.into(),
                 bucket.partition.into(),
                 (*bucket.name).into(),
-                self.order.convert(after).into(),
-                self.order.convert(until).into(),
+                self.offset_order.convert(after).into(),
+                self.offset_order.convert(until).into(),
                 limit.into(),
             ],
         )
@@ -189,12 +189,12 @@ impl Outbox {
 
     /// Decodes the offset in the cell at `index`. Returns `None` unless the cell has a time-based UUID.
     pub fn offset(&self, cells: &Cells, index: usize) -> Option<Offset> {
-        cells.offset(index).map(|offset| self.order.convert(offset))
+        cells.offset(index).map(|offset| self.offset_order.convert(offset))
     }
 
     /// Returns the message key of a row that was read with [`Projection::Rows`].
     pub fn key<'a>(&self, row: &'a Row) -> Option<Cow<'a, [u8]>> {
-        text(&row.cells, KEY, self.key)
+        cell_text(&row.cells, KEY_INDEX, self.key_kind)
     }
 
     /// Converts a row that was read with [`Projection::Rows`] to an event. `added_headers` are headers that the relay adds
@@ -202,8 +202,8 @@ impl Outbox {
     pub fn event(&self, topic: &str, row: &Row, added_headers: Option<&[u8]>) -> OutboxEvent {
         let Row { id, bucket, cells } = row;
         let key = self.key(row);
-        let value = cells.bytes(VALUE);
-        let version = self.version.and_then(|kind| text(cells, VERSION, kind));
+        let value = cells.bytes(VALUE_INDEX);
+        let version = self.version_kind.and_then(|kind| cell_text(cells, VERSION_INDEX, kind));
         // A defect is a reason why the row cannot be delivered. It travels with the event, in a column of its own.
         let (headers, defect) = match self.headers(cells) {
             Err(raw) => {
@@ -217,7 +217,7 @@ impl Outbox {
         };
 
         let partition = bucket.partition.to_string();
-        let offset = uuid_text(self.order.convert(id.offset).to_bytes());
+        let offset = uuid_text(self.offset_order.convert(id.offset).to_bytes());
         // The values are in the order of `event_columns`.
         let values = [
             Some(&offset[..]),
@@ -244,9 +244,9 @@ impl Outbox {
     /// Returns the row's headers in the encoding of [`pairs`], which a CQL map already has. If the column holds invalid
     /// JSON, the error is its raw content.
     fn headers<'a>(&self, cells: &'a Cells) -> Result<Option<Cow<'a, [u8]>>, &'a [u8]> {
-        match self.headers.zip(cells.bytes(HEADERS)) {
+        match self.headers_kind.zip(cells.bytes(HEADERS_INDEX)) {
             None | Some((_, [])) => Ok(None),
-            Some((Kind::Map, map)) => Ok(Some(Cow::Borrowed(map))),
+            Some((TypeFamily::Map, map)) => Ok(Some(Cow::Borrowed(map))),
             Some((_, json)) => json_headers(json).map(|pairs| Some(Cow::Owned(pairs))).ok_or(json),
         }
     }
@@ -255,7 +255,7 @@ impl Outbox {
 /// Returns the topic and the ID of the row that an event came from. The offset is the column's UUID, without
 /// [`OffsetOrder::convert`] applied.
 pub fn origin(event: &OutboxEvent) -> Option<(String, RowId)> {
-    let text = |name| match event.tuple.value(event.shape.column(name)?)? {
+    let text = |name| match event.tuple.value(event.shape.column_index(name)?)? {
         Value::Text(text) => std::str::from_utf8(text).ok(),
         _ => None,
     };
@@ -264,15 +264,18 @@ pub fn origin(event: &OutboxEvent) -> Option<(String, RowId)> {
 }
 
 /// Returns the columns of every event, given the types of two of the table's. The relay supplies those that start with `@`.
-fn columns(value: Kind, version: Option<Kind>) -> Vec<Column> {
+fn event_columns(value: TypeFamily, version: Option<TypeFamily>) -> Vec<Column> {
     let columns = [
         ("offset", types::UUID),
         ("topic", types::TEXT),
         ("partition_id", types::INT4),
         ("bucket", types::TEXT),
         ("key", types::TEXT),
-        ("value", if value == Kind::Blob { types::BYTES } else { types::TEXT }),
-        ("payload_version", if version == Some(Kind::Integer) { types::INT8 } else { types::TEXT }),
+        ("value", if value == TypeFamily::Blob { types::BYTES } else { types::TEXT }),
+        (
+            "payload_version",
+            if version == Some(TypeFamily::Integer) { types::INT8 } else { types::TEXT },
+        ),
         ("headers", types::PAIRS),
         ("@headers", types::SOURCE_HEADERS),
         ("@defect", types::DEFECT),
@@ -281,11 +284,15 @@ fn columns(value: Kind, version: Option<Kind>) -> Vec<Column> {
 }
 
 /// Returns a cell's content, with numbers and UUIDs formatted as text and everything else unchanged. `None` is null.
-pub fn text(cells: &Cells, index: usize, kind: Kind) -> Option<Cow<'_, [u8]>> {
+pub fn cell_text(cells: &Cells, index: usize, kind: TypeFamily) -> Option<Cow<'_, [u8]>> {
     let bytes = cells.bytes(index)?;
     Some(match (kind, cells.int(index), bytes.try_into()) {
-        (Kind::Integer | Kind::Timestamp, Some(number), _) => Cow::Owned(number.to_string().into()),
-        (Kind::Uuid | Kind::TimeUuid, _, Ok(uuid)) => Cow::Owned(uuid_text(uuid).into()),
+        (TypeFamily::Integer | TypeFamily::Timestamp, Some(number), _) => {
+            Cow::Owned(number.to_string().into())
+        }
+        (TypeFamily::Uuid | TypeFamily::TimeUuid, _, Ok(uuid)) => {
+            Cow::Owned(uuid_text(uuid).into())
+        }
         _ => Cow::Borrowed(bytes),
     })
 }

@@ -10,15 +10,15 @@ mod layout;
 use std::sync::Arc;
 
 use self::layout::check_rows;
-pub use self::layout::is_in_place;
+pub use self::layout::is_in_expected_bucket;
 use super::client::{Client, Consistency, Query, identifier};
-use super::listing::{self, Head};
+use super::listing::{self, BucketHead};
 use super::offset::Offset;
 use super::outbox::{Bucket, Outbox, Projection};
 use super::schema;
 use super::store::lease::LeaseRow;
 use super::store::locks::LockTable;
-use super::store::registry::{Group, Registry, no_state};
+use super::store::registry::{Group, Registry, missing_state_failure};
 use super::store::table::StatePartition;
 use super::store::unread::UnreadBuckets;
 use crate::config::{CassandraConfig, Config};
@@ -44,13 +44,13 @@ pub enum Outcome {
 
 /// A registered group, with everything that commands need to work on it.
 #[derive(Clone, Debug)]
-pub struct Connected {
+pub struct GroupConnection {
     pub outbox: Arc<Outbox>,
     pub registry: Registry,
     pub group: Group,
 }
 
-impl Connected {
+impl GroupConnection {
     /// Connects, and fails unless all tables exist and the configured group is registered.
     pub async fn open(cassandra: &CassandraConfig) -> Result<Self, Failure> {
         let client = Client::connect(cassandra).await?;
@@ -60,37 +60,37 @@ impl Connected {
             table.require(&client).await?;
         }
         let registry = Registry::new(&client, cassandra);
-        Ok(Self { group: registry.require(cassandra).await?, outbox, registry })
+        Ok(Self { group: registry.require_group(cassandra).await?, outbox, registry })
     }
 
     /// Returns the partition of the state table that belongs to the configured shard.
-    pub fn relay(&self) -> StatePartition {
-        self.registry.relay(&self.group, self.outbox.config.shard().index)
+    pub fn own_state(&self) -> StatePartition {
+        self.registry.relay_state(&self.group, self.outbox.config.shard().index)
     }
 
     /// Reads a shard's lease row, without taking the lease.
-    pub async fn lease(&self, shard_state: &StatePartition) -> Result<LeaseRow, Failure> {
-        LeaseRow::read(shard_state).await?.ok_or_else(|| no_state(&self.group.name))
+    pub async fn read_lease(&self, shard_state: &StatePartition) -> Result<LeaseRow, Failure> {
+        LeaseRow::read(shard_state).await?.ok_or_else(|| missing_state_failure(&self.group.name))
     }
 
     /// Returns the buckets in which the last audit found undelivered stray rows, or `None` before the first audit.
-    pub async fn unread(&self) -> Result<Option<UnreadBuckets>, Failure> {
+    pub async fn last_audit_result(&self) -> Result<Option<UnreadBuckets>, Failure> {
         // Shard 0 stores the result for the whole group.
-        UnreadBuckets::read(&self.registry.relay(&self.group, 0)).await
+        UnreadBuckets::read(&self.registry.relay_state(&self.group, 0)).await
     }
 
     /// Runs [`Self::basic_checks`] and, if they pass, checks a sample of the rows and the last audit. Returns the results
     /// and the sample. A relay does this only at startup, because stray rows that appear later raise an alert instead.
-    pub async fn all_checks(&self, config: &Config) -> (Vec<Check>, Vec<Head>) {
-        let mut checks = self.checks(config).await;
-        if first_error(&checks).is_err() {
+    pub async fn all_checks(&self, config: &Config) -> (Vec<Check>, Vec<BucketHead>) {
+        let mut checks = self.basic_checks(config).await;
+        if fail_on_first_error(&checks).is_err() {
             return (checks, Vec::new());
         }
 
-        let (row_checks, heads) = sampled(&self.outbox, &self.registry).await;
+        let (row_checks, heads) = check_sample(&self.outbox, &self.registry).await;
         checks.extend(row_checks);
 
-        let audit_problem = match self.unread().await {
+        let audit_problem = match self.last_audit_result().await {
             Ok(Some(unread_buckets)) => unread_buckets.failure(),
             Ok(None) => None,
             Err(failure) => Some(failure),
@@ -102,7 +102,7 @@ impl Connected {
     }
 
     /// Checks the table's columns, the permissions, the lease and the registered topics.
-    pub async fn checks(&self, config: &Config) -> Vec<Check> {
+    pub async fn basic_checks(&self, config: &Config) -> Vec<Check> {
         let outbox = &self.outbox;
         let group = &self.group;
         let mut datacenters = outbox.client.datacenters();
@@ -111,19 +111,19 @@ impl Connected {
         let routes = Router::new(config).check_columns(outbox.shape()).map_err(Failure::from);
         let access =
             self.check_access().await.map(|()| "are readable and writable as needed".to_owned());
-        let lease = self.lease(&self.relay()).await.map(|row| match row.holder() {
+        let lease = self.read_lease(&self.own_state()).await.map(|row| match row.holder() {
             Some(holder) => format!("its lease was last held by {holder}"),
             None => "its lease is free".to_owned(),
         });
 
         let mut checks = vec![
-            Check::of("cluster", Ok(format!("{nodes} in `{}`", datacenters.join("`, `")))),
-            Check::of(
+            Check::from_result("cluster", Ok(format!("{nodes} in `{}`", datacenters.join("`, `")))),
+            Check::from_result(
                 format!("table `{}`", outbox.name),
                 routes.map(|()| "has the required columns".to_owned()),
             ),
-            Check::of("tables", access),
-            Check::of(format!("group `{}`", group.name), lease),
+            Check::from_result("tables", access),
+            Check::from_result(format!("group `{}`", group.name), lease),
         ];
         for topic in group.topics.keys().filter(|topic| !outbox.config.topics.contains(topic)) {
             let failure =
@@ -138,7 +138,8 @@ impl Connected {
 
     /// Checks the permissions by trying each kind of statement on a row that does not exist, such as one of the topic `/`.
     async fn check_access(&self) -> Result<(), Failure> {
-        let Outbox { client, config, name, in_bucket, consistency, .. } = &*self.outbox;
+        let Outbox { client, config, name, bucket_condition: in_bucket, consistency, .. } =
+            &*self.outbox;
 
         // Read from the outbox. The bucket's name must be valid for its column, so use a current one.
         let current_minute = super::offset::minute_of(super::offset::ago(config.delay));
@@ -155,7 +156,7 @@ impl Connected {
         client.run(name, &read, *consistency).await?;
 
         // Delete a nonexistent entry of the state table, then write to the lock table and the table of sent rows.
-        self.relay().remove("check", "").await?;
+        self.own_state().remove("check", "").await?;
         LockTable::new(&self.outbox).check_writable().await?;
         let sent = schema::sent(config).name;
         let text = format!(
@@ -177,7 +178,7 @@ impl Connected {
 }
 
 impl Check {
-    pub fn of(subject: impl Into<String>, result: Result<String, Failure>) -> Self {
+    pub fn from_result(subject: impl Into<String>, result: Result<String, Failure>) -> Self {
         Self { subject: subject.into(), outcome: result.map_or_else(Outcome::Error, Outcome::Ok) }
     }
 
@@ -188,12 +189,12 @@ impl Check {
 
 /// Compares a sample of the rows with the layout. Returns the results, and the first row of each sampled bucket. A failure
 /// to read the sample is only a warning.
-pub async fn sampled(outbox: &Outbox, registry: &Registry) -> (Vec<Check>, Vec<Head>) {
+pub async fn check_sample(outbox: &Outbox, registry: &Registry) -> (Vec<Check>, Vec<BucketHead>) {
     let read = async {
         // Find the latest time up to which retention has deleted any topic's rows.
         let mut cleaned_before = None;
         for topic in &outbox.config.topics {
-            if let Some(time) = registry.cleaned(topic).await?
+            if let Some(time) = registry.cleaned_before(topic).await?
                 && cleaned_before.is_none_or(|latest| time > latest)
             {
                 cleaned_before = Some(time);
@@ -202,7 +203,9 @@ pub async fn sampled(outbox: &Outbox, registry: &Registry) -> (Vec<Check>, Vec<H
         let heads = listing::sample(outbox).await?;
         let mut checks = check_rows(&outbox.config, &heads, cleaned_before);
         // If the relay has already run with this layout, stray rows must not prevent its restart.
-        if first_error(&checks).is_err() && has_run_with_layout(&outbox.config, registry).await? {
+        if fail_on_first_error(&checks).is_err()
+            && has_run_with_layout(&outbox.config, registry).await?
+        {
             for check in &mut checks {
                 if let Outcome::Error(failure) = &check.outcome {
                     check.outcome = Outcome::Warning(failure.clone());
@@ -221,11 +224,11 @@ async fn has_run_with_layout(
     registry: &Registry,
 ) -> Result<bool, Failure> {
     let Some(group) = registry.group(&config.group).await? else { return Ok(false) };
-    let row = LeaseRow::read(&registry.relay(&group, config.shard().index)).await?;
+    let row = LeaseRow::read(&registry.relay_state(&group, config.shard().index)).await?;
     Ok(row.is_some_and(|row| row.progress.topics.values().any(|it| it.layout == config.layout())))
 }
 
-pub fn first_error(checks: &[Check]) -> Result<(), Failure> {
+pub fn fail_on_first_error(checks: &[Check]) -> Result<(), Failure> {
     checks.iter().try_for_each(|check| match &check.outcome {
         Outcome::Error(failure) => Err(failure.clone()),
         Outcome::Ok(_) | Outcome::Warning(_) => Ok(()),

@@ -12,8 +12,8 @@ use super::followers::Followers;
 use super::merge::BucketRange;
 use super::offset::{Cursor, minute_of};
 use super::outbox::{Outbox, Projection, Row};
-use super::preflight::Connected;
-use super::scan::{Scan, whole};
+use super::preflight::GroupConnection;
+use super::scan::{Scan, whole_partitions};
 use super::store::requests::{ResendRequest, StrayRange};
 use crate::config::Shard;
 use crate::primitives::failure::Failure;
@@ -38,7 +38,7 @@ pub struct ResendCount {
 impl Selection {
     /// Returns whether the row is selected or is a follower, and remembers the key of a selected row. `may_select` is false
     /// once the request is canceled, after which only followers are resent.
-    pub fn takes(
+    pub fn should_resend(
         &mut self,
         request: &ResendRequest,
         outbox: &Outbox,
@@ -51,7 +51,7 @@ impl Selection {
         let is_selected = may_select
             && (request.extension.strays.is_empty() || row.bucket.is_stray)
             && (request.ids.is_empty()
-                || request.ids.contains(&outbox.order.convert(row.id.offset)))
+                || request.ids.contains(&outbox.offset_order.convert(row.id.offset)))
             && request.key.as_ref().is_none_or(|wanted| key.as_deref() == Some(wanted.as_bytes()))
             && request.since.is_none_or(|since| since <= time)
             && request.until.is_none_or(|until| time < until);
@@ -84,7 +84,7 @@ pub fn scan(outbox: &Arc<Outbox>, request: &ResendRequest, topic: &str, shard: S
     let mut scan = Scan::new(
         outbox,
         topic,
-        whole((0..partition_count).filter(|it| shard.has(*it))),
+        whole_partitions((0..partition_count).filter(|it| shard.owns_partition(*it))),
         Projection::Rows,
         from,
     );
@@ -93,7 +93,8 @@ pub fn scan(outbox: &Arc<Outbox>, request: &ResendRequest, topic: &str, shard: S
         // A partition that is out of range belongs to the shard of its non-negative remainder, because that is where the
         // application will put the same keys once it is corrected.
         let corrected_partition = bucket.partition.rem_euclid(partition_count.into());
-        let is_own = u32::try_from(corrected_partition).is_ok_and(|partition| shard.has(partition));
+        let is_own = u32::try_from(corrected_partition)
+            .is_ok_and(|partition| shard.owns_partition(partition));
         if bucket.topic == topic && is_own {
             let range = BucketRange { bucket: bucket.to_bucket(), after: *after, until: *until };
             scan.strays.entry(minute_of(until.time())).or_default().push(range);
@@ -104,14 +105,14 @@ pub fn scan(outbox: &Arc<Outbox>, request: &ResendRequest, topic: &str, shard: S
 
 /// Counts what the relays of all shards would resend now, and calls `visit` with the topic and each such row.
 pub async fn count(
-    connected: &Connected,
+    connected: &GroupConnection,
     request: &ResendRequest,
     mut visit: impl FnMut(&str, &Row),
 ) -> Result<ResendCount, Failure> {
-    let Connected { outbox, registry, group } = connected;
+    let GroupConnection { outbox, registry, group } = connected;
     let mut count = ResendCount::default();
-    for (shard, relay) in Shard::all(group.shards).zip(registry.relays(group)) {
-        let progress = connected.lease(&relay).await?.progress;
+    for (shard, relay) in Shard::all(group.shards).zip(registry.relay_states(group)) {
+        let progress = connected.read_lease(&relay).await?.progress;
         for topic in request.from.keys() {
             // The resend ends at the relay's stored cursor, because later rows are still to be delivered normally.
             let end = progress.topics.get(topic).map(|it| it.cursor).unwrap_or_default();
@@ -122,13 +123,13 @@ pub async fn count(
             {
                 let chunk = scan.next(end).await?;
                 for row in &chunk.rows {
-                    if selection.takes(request, outbox, row, may_select) {
+                    if selection.should_resend(request, outbox, row, may_select) {
                         count.events += 1;
                         visit(topic, row);
                     }
                 }
             }
-            count.keys += selection.keys.count() as u64;
+            count.keys += selection.keys.key_count() as u64;
             count.followers += selection.followers;
         }
     }

@@ -18,13 +18,13 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use self::consumers::Consumers;
-pub use self::consumers::Held;
+pub use self::consumers::RetentionHold;
 use super::audit;
 use super::client::{Consistency, Param, Query, identifier};
 use super::offset::{Cursor, Offset, OffsetOrder, ago, minute_of, minute_start};
 use super::outbox::{Outbox, Projection, Row};
-use super::preflight::{Connected, is_in_place};
-use super::scan::{Scan, first_minute, whole};
+use super::preflight::{GroupConnection, is_in_expected_bucket};
+use super::scan::{Scan, first_minute_with_rows, whole_partitions};
 use super::store::unread::StrayBucket;
 use crate::config::{Buckets, CassandraConfig};
 use crate::primitives::advice::AUDIT;
@@ -38,38 +38,40 @@ const MAX_CLEANING_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The result of cleaning one topic.
 #[derive(Debug, Default)]
-pub struct Cleaned {
+pub struct CleanedTopic {
     pub topic: String,
     /// The number of rows that were deleted, or that a dry run would delete.
     pub rows: u64,
     /// Why the oldest remaining minute was kept, if it is old enough to be deleted.
-    pub held: Option<Held>,
+    pub held: Option<RetentionHold>,
 }
 
 /// Deletes the consumed rows of the configured topics that are older than `keep`. A dry run only counts them.
 pub async fn clean(
-    connected: &Connected,
+    connected: &GroupConnection,
     keep: Duration,
     is_dry_run: bool,
-) -> Result<Vec<Cleaned>, Failure> {
+) -> Result<Vec<CleanedTopic>, Failure> {
     let outbox = &connected.outbox;
     let began = Timestamp::now();
     let end_minute = minute_of(ago(keep));
-    let partitions = whole(0..outbox.config.partitions);
+    let partitions = whole_partitions(0..outbox.config.partitions);
     let mut reports = Vec::new();
     for topic in &outbox.config.topics {
-        let mut report = Cleaned { topic: topic.clone(), ..Cleaned::default() };
+        let mut report = CleanedTopic { topic: topic.clone(), ..CleanedTopic::default() };
         let mut next_minute = 0;
         while let Some(minute) =
-            first_minute(outbox, topic, partitions.clone(), next_minute..end_minute).await?
+            first_minute_with_rows(outbox, topic, partitions.clone(), next_minute..end_minute)
+                .await?
         {
             let mut consumers = Consumers::read(connected, topic).await?;
-            let (rows, strays) = verify(outbox, topic, minute, &mut consumers).await?;
-            report.held = consumers.held();
+            let (rows, strays) = scan_minute(outbox, topic, minute, &mut consumers).await?;
+            report.held = consumers.first_hold();
             if report.held.is_none() && !strays.is_empty() {
                 let rows = audit::count_unread(connected, strays).await?;
                 let by = "the audit, because their bucket does not match their offset".to_owned();
-                report.held = (rows > 0).then(|| Held { by, rows, fix: format!("`{AUDIT}`") });
+                report.held =
+                    (rows > 0).then(|| RetentionHold { by, rows, fix: format!("`{AUDIT}`") });
             }
 
             if report.held.is_some() {
@@ -83,10 +85,13 @@ pub async fn clean(
 
             if !is_dry_run {
                 // Record how far the topic is cleaned before deleting anything.
-                connected.registry.raise_cleaned(topic, Cursor::start(minute + 1).time()).await?;
-                delete(outbox, topic, minute, began).await?;
+                connected
+                    .registry
+                    .advance_cleaned_before(topic, Cursor::start(minute + 1).time())
+                    .await?;
+                delete_minute(outbox, topic, minute, began).await?;
                 // Delete the log of sent rows last. Otherwise a sweep would take the remaining rows for unsent ones.
-                consumers.forget(minute).await?;
+                consumers.delete_sent_logs(minute).await?;
             }
             report.rows += rows;
             next_minute = minute + 1;
@@ -98,7 +103,7 @@ pub async fn clean(
 
 /// Reads every row of the minute, and lets `consumers` count those that they still need. Returns the total number of rows,
 /// and the buckets with stray rows. It reads from all replicas, so that a row that only one of them has counts too.
-async fn verify(
+async fn scan_minute(
     outbox: &Arc<Outbox>,
     topic: &str,
     minute: i64,
@@ -107,7 +112,7 @@ async fn verify(
     let mut scan = Scan::new(
         outbox,
         topic,
-        whole(0..outbox.config.partitions),
+        whole_partitions(0..outbox.config.partitions),
         Projection::Offsets,
         Cursor::start(minute),
     );
@@ -117,11 +122,11 @@ async fn verify(
     let mut strays = BTreeSet::new();
     while scan.cursor().minute == minute {
         let chunk = scan.next(Cursor::start(minute + 1)).await?;
-        consumers.see(&chunk).await?;
+        consumers.count_needed_rows(&chunk).await?;
         rows += chunk.rows.len() as u64;
         for Row { id, bucket, .. } in &chunk.rows {
             if minute_of(id.offset.time()) != minute
-                && !is_in_place(&outbox.config.buckets, &bucket.name, id.offset)
+                && !is_in_expected_bucket(&outbox.config.buckets, &bucket.name, id.offset)
             {
                 strays.insert(StrayBucket {
                     topic: topic.to_owned(),
@@ -136,26 +141,26 @@ async fn verify(
 
 /// Deletes one minute of a topic in all partitions. The deletion has the timestamp `began`, so it spares rows that were
 /// written after the cleaning began.
-async fn delete(
+async fn delete_minute(
     outbox: &Outbox,
     topic: &str,
     minute: i64,
     began: Timestamp,
 ) -> Result<(), Failure> {
-    let Outbox { client, config, name, in_bucket, .. } = outbox;
+    let Outbox { client, config, name, bucket_condition: in_bucket, .. } = outbox;
     // `until` is the last offset to delete, or `None` to delete whole buckets.
     let until = match config.buckets {
         // The range always starts at the lowest offset, so that its tombstone replaces the earlier ones.
         Buckets::Pool(_) => Some(minute_start(minute + 1)),
         // A `uuid` column can hold values outside the range of offsets. Those rows were never read, and must stay.
-        Buckets::Minutes(_) if outbox.order == OffsetOrder::Uuid => Some(Offset::MAX),
+        Buckets::Minutes(_) if outbox.offset_order == OffsetOrder::Uuid => Some(Offset::MAX),
         Buckets::Minutes(_) => None,
     };
     let mut bounds = Vec::new();
     let mut range = String::new();
     if let Some(until) = until {
-        bounds.push(Param::from(outbox.order.convert(Offset::MIN)));
-        bounds.push(Param::from(outbox.order.convert(until)));
+        bounds.push(Param::from(outbox.offset_order.convert(Offset::MIN)));
+        bounds.push(Param::from(outbox.offset_order.convert(until)));
         range = format!(" AND {0} > ? AND {0} <= ?", identifier(&config.columns.offset));
     }
 
@@ -196,12 +201,12 @@ pub fn start(
                 continue;
             }
             let connect_and_clean = async {
-                let connected = Connected::open(&cassandra).await?;
+                let connected = GroupConnection::open(&cassandra).await?;
                 let is_dry_run = false;
                 clean(&connected, keep, is_dry_run).await
             };
             match connect_and_clean.await {
-                Ok(reports) => report(&reports, &metrics),
+                Ok(reports) => log_and_update_metrics(&reports, &metrics),
                 Err(failure) => {
                     warn!(%failure, fix = failure.known_fix(), "cannot delete old rows");
                 }
@@ -211,14 +216,14 @@ pub fn start(
     task
 }
 
-fn report(reports: &[Cleaned], metrics: &Metrics) {
+fn log_and_update_metrics(reports: &[CleanedTopic], metrics: &Metrics) {
     let mut overdue = 0;
-    for Cleaned { topic, rows, held } in reports {
+    for CleanedTopic { topic, rows, held } in reports {
         if *rows > 0 {
             info!(topic, rows, "deleted old rows");
-            metrics.cleaning.rows.inc_by(*rows);
+            metrics.cleaning.rows_deleted.inc_by(*rows);
         }
-        if let Some(Held { by, rows, fix }) = held {
+        if let Some(RetentionHold { by, rows, fix }) = held {
             warn!(topic, rows, fix, "old rows are held back by {by}");
             overdue += rows.cast_signed();
         }

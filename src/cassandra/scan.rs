@@ -100,7 +100,7 @@ impl Scan {
                 self.cursor = Cursor::start(next_minute);
                 return Ok(Chunk::default());
             }
-            None => self.open(to),
+            None => self.open_minute(to),
         };
 
         let (rows, complete_to) = self.reader.next().await?;
@@ -118,14 +118,15 @@ impl Scan {
     }
 
     /// Opens the reader on the rest of the cursor's minute, but not beyond `to`. Returns where those ranges end.
-    fn open(&mut self, to: Cursor) -> Cursor {
+    fn open_minute(&mut self, to: Cursor) -> Cursor {
         let Cursor { minute, after } = self.cursor;
         let end = to.min(Cursor::start(minute + 1));
         let until = if end.minute > minute { Offset::MAX } else { end.after };
         let strays = self.strays.get(&minute).into_iter().flatten().cloned();
-        let minute_ranges = ranges(&self.reader.outbox, &self.partitions, minute, minute + 1)
-            .into_iter()
-            .chain(strays);
+        let minute_ranges =
+            bucket_ranges(&self.reader.outbox, &self.partitions, minute, minute + 1)
+                .into_iter()
+                .chain(strays);
         let unread_part = |range: BucketRange| BucketRange {
             after: range.after.max(after),
             until: range.until.min(until),
@@ -138,7 +139,7 @@ impl Scan {
 }
 
 /// Returns the first minute of `period` in which one of the `partitions` has a row above its floor.
-pub async fn first_minute(
+pub async fn first_minute_with_rows(
     outbox: &Arc<Outbox>,
     topic: &str,
     partitions: Vec<(u32, Offset)>,
@@ -156,13 +157,13 @@ pub async fn first_minute(
 }
 
 /// Pairs each partition with the lowest floor, so that a scan reads all its rows.
-pub fn whole(partitions: impl IntoIterator<Item = u32>) -> Vec<(u32, Offset)> {
+pub fn whole_partitions(partitions: impl IntoIterator<Item = u32>) -> Vec<(u32, Offset)> {
     partitions.into_iter().map(|partition| (partition, Offset::MIN)).collect()
 }
 
 /// Returns the bucket ranges that hold the rows of `minute`, above each partition's floor. With a pool, they extend to the
 /// start of `end_minute`, which is otherwise ignored.
-fn ranges(
+fn bucket_ranges(
     outbox: &Outbox,
     partitions: &[(u32, Offset)],
     minute: i64,

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use super::client::{Client, Consistency, Query, TableName, identifier};
-use crate::config::{Buckets, CassandraConfig, MinuteFormat, did_you_mean, nearest};
+use crate::config::{Buckets, CassandraConfig, MinuteFormat, did_you_mean, most_similar};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
 /// A family of CQL types that the relay treats alike.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum TypeFamily {
     Text,
     Blob,
     Integer,
@@ -25,11 +25,11 @@ pub enum Kind {
 
 /// The part of the primary key to which a column must belong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
+enum KeyPart {
     Partition,
     Clustering,
     /// The column may be in the partition key or be a clustering column.
-    Key,
+    PartitionOrClustering,
     /// The column must be outside the primary key.
     Regular,
 }
@@ -40,10 +40,10 @@ struct ColumnSpec {
     /// The setting under `columns` or `lock_columns` that names the column. It is empty for the relay's own tables.
     setting: &'static str,
     /// The type that `init` creates.
-    cql: &'static str,
+    cql_type: &'static str,
     /// The types that the column may have in an existing table.
-    accepted: &'static [Kind],
-    part: Part,
+    accepted: &'static [TypeFamily],
+    part: KeyPart,
 }
 
 /// The columns and primary key that a table must have.
@@ -58,9 +58,9 @@ pub struct TableSpec {
 
 /// The details of an existing table that matches its [`TableSpec`].
 #[derive(Clone, Debug)]
-pub struct Described {
+pub struct ValidatedTable {
     /// The actual type of each specified column, by column name.
-    kinds: BTreeMap<String, Kind>,
+    kinds: BTreeMap<String, TypeFamily>,
     /// The quoted names of the partition key's columns, in key order.
     pub partition_key: Vec<String>,
 }
@@ -73,10 +73,10 @@ pub fn tables(config: &CassandraConfig) -> [TableSpec; 4] {
 /// Specifies the outbox table. A topic's rows are divided into numbered partitions, and those into *buckets*, such as
 /// one per minute. A row's *offset* is a time-based UUID that orders it within its bucket.
 pub fn outbox(config: &CassandraConfig) -> TableSpec {
-    use Kind::{Blob, Integer, Map, Text, TimeUuid, Timestamp, Uuid};
+    use TypeFamily::{Blob, Integer, Map, Text, TimeUuid, Timestamp, Uuid};
     let names = &config.columns;
     let is_number = |name: &String| name.parse::<i64>().is_ok_and(|it| it.to_string() == *name);
-    let bucket_types: &[Kind] = match &config.buckets {
+    let bucket_types: &[TypeFamily] = match &config.buckets {
         // At 60,000 per minute, a bucket's name is in milliseconds since 1970, like a CQL timestamp.
         Buckets::Minutes(MinuteFormat::Epoch(60_000)) => &[Text, Integer, Timestamp],
         // The names for minute 0 serve as a sample of the format.
@@ -85,12 +85,12 @@ pub fn outbox(config: &CassandraConfig) -> TableSpec {
     };
 
     let mut columns = vec![
-        column(&names.topic, "topic", "text", &[Text], Part::Partition),
-        column(&names.partition, "partition_id", "int", &[Integer], Part::Partition),
-        column(&names.bucket, "bucket", "text", bucket_types, Part::Partition),
-        column(&names.offset, "offset", "timeuuid", &[TimeUuid, Uuid], Part::Clustering),
-        column(&names.key, "key", "blob", &[Blob, Text, Integer, Uuid, TimeUuid], Part::Regular),
-        column(&names.value, "value", "blob", &[Blob, Text], Part::Regular),
+        column(&names.topic, "topic", "text", &[Text], KeyPart::Partition),
+        column(&names.partition, "partition_id", "int", &[Integer], KeyPart::Partition),
+        column(&names.bucket, "bucket", "text", bucket_types, KeyPart::Partition),
+        column(&names.offset, "offset", "timeuuid", &[TimeUuid, Uuid], KeyPart::Clustering),
+        column(&names.key, "key", "blob", &[Blob, Text, Integer, Uuid, TimeUuid], KeyPart::Regular),
+        column(&names.value, "value", "blob", &[Blob, Text], KeyPart::Regular),
     ];
     let optional = [
         (&names.version, "payload_version", "int", &[Integer, Text][..]),
@@ -98,7 +98,7 @@ pub fn outbox(config: &CassandraConfig) -> TableSpec {
     ];
     for (name, setting, cql_type, accepted) in optional {
         if let Some(name) = name {
-            columns.push(column(name, setting, cql_type, accepted, Part::Regular));
+            columns.push(column(name, setting, cql_type, accepted, KeyPart::Regular));
         }
     }
 
@@ -110,11 +110,23 @@ pub fn outbox(config: &CassandraConfig) -> TableSpec {
 pub fn locks(config: &CassandraConfig) -> TableSpec {
     let [group, topic, partition, offset, until] = &config.lock_columns;
     let columns = vec![
-        column(group, "group_id", "text", &[Kind::Text], Part::Key),
-        column(topic, "topic", "text", &[Kind::Text], Part::Key),
-        column(partition, "partition_id", "int", &[Kind::Integer], Part::Key),
-        column(offset, "offset", "timeuuid", &[Kind::TimeUuid, Kind::Uuid], Part::Regular),
-        column(until, "locked_till", "timestamp", &[Kind::Timestamp], Part::Regular),
+        column(group, "group_id", "text", &[TypeFamily::Text], KeyPart::PartitionOrClustering),
+        column(topic, "topic", "text", &[TypeFamily::Text], KeyPart::PartitionOrClustering),
+        column(
+            partition,
+            "partition_id",
+            "int",
+            &[TypeFamily::Integer],
+            KeyPart::PartitionOrClustering,
+        ),
+        column(
+            offset,
+            "offset",
+            "timeuuid",
+            &[TypeFamily::TimeUuid, TypeFamily::Uuid],
+            KeyPart::Regular,
+        ),
+        column(until, "locked_till", "timestamp", &[TypeFamily::Timestamp], KeyPart::Regular),
     ];
     let name = TableName::new(&config.keyspace, &config.lock_table);
     TableSpec { name, settings: Some(["lock_table", "lock_columns"]), columns }
@@ -122,30 +134,30 @@ pub fn locks(config: &CassandraConfig) -> TableSpec {
 
 /// Specifies `pgoutbox_state`, which holds the relay's state as JSON documents in `meta`.
 pub fn state(config: &CassandraConfig) -> TableSpec {
-    let text = |name, part| column(name, "", "text", &[Kind::Text], part);
+    let text = |name, part| column(name, "", "text", &[TypeFamily::Text], part);
     let columns = vec![
-        text("relay", Part::Partition),
-        text("kind", Part::Clustering),
-        text("name", Part::Clustering),
-        text("owner", Part::Regular),
-        column("version", "", "bigint", &[Kind::Integer], Part::Regular),
-        text("meta", Part::Regular),
-        column("body", "", "blob", &[Kind::Blob], Part::Regular),
+        text("relay", KeyPart::Partition),
+        text("kind", KeyPart::Clustering),
+        text("name", KeyPart::Clustering),
+        text("owner", KeyPart::Regular),
+        column("version", "", "bigint", &[TypeFamily::Integer], KeyPart::Regular),
+        text("meta", KeyPart::Regular),
+        column("body", "", "blob", &[TypeFamily::Blob], KeyPart::Regular),
     ];
     TableSpec { name: TableName::new(&config.keyspace, "pgoutbox_state"), settings: None, columns }
 }
 
 /// Specifies `pgoutbox_sent`, which records the offsets of settled outbox rows.
 pub fn sent(config: &CassandraConfig) -> TableSpec {
-    let text = |name| column(name, "", "text", &[Kind::Text], Part::Partition);
-    let number = |name, part| column(name, "", "bigint", &[Kind::Integer], part);
+    let text = |name| column(name, "", "text", &[TypeFamily::Text], KeyPart::Partition);
+    let number = |name, part| column(name, "", "bigint", &[TypeFamily::Integer], part);
     let columns = vec![
         text("relay"),
         text("topic"),
-        number("minute", Part::Partition),
-        number("second", Part::Clustering),
-        number("page", Part::Clustering),
-        column("offsets", "", "blob", &[Kind::Blob], Part::Regular),
+        number("minute", KeyPart::Partition),
+        number("second", KeyPart::Clustering),
+        number("page", KeyPart::Clustering),
+        column("offsets", "", "blob", &[TypeFamily::Blob], KeyPart::Regular),
     ];
     TableSpec { name: TableName::new(&config.keyspace, "pgoutbox_sent"), settings: None, columns }
 }
@@ -154,15 +166,16 @@ fn column(
     name: &str,
     setting: &'static str,
     cql: &'static str,
-    accepted: &'static [Kind],
-    part: Part,
+    accepted: &'static [TypeFamily],
+    part: KeyPart,
 ) -> ColumnSpec {
-    ColumnSpec { name: name.to_owned(), setting, cql, accepted, part }
+    ColumnSpec { name: name.to_owned(), setting, cql_type: cql, accepted, part }
 }
 
 impl TableSpec {
     pub fn ddl(&self) -> String {
-        let definition = |it: &ColumnSpec| format!("    {} {},\n", identifier(&it.name), it.cql);
+        let definition =
+            |it: &ColumnSpec| format!("    {} {},\n", identifier(&it.name), it.cql_type);
         let columns: String = self.columns.iter().map(definition).collect();
         format!(
             "CREATE TABLE IF NOT EXISTS {} (\n{columns}    PRIMARY KEY {}\n)",
@@ -172,7 +185,7 @@ impl TableSpec {
     }
 
     /// Reads the table's definition, and fails unless it matches this spec. Returns `None` if the table does not exist.
-    pub async fn describe(&self, client: &Client) -> Result<Option<Described>, Failure> {
+    pub async fn describe(&self, client: &Client) -> Result<Option<ValidatedTable>, Failure> {
         let text = "SELECT column_name, kind, type, position FROM system_schema.columns WHERE keyspace_name = ? AND table_name = ?";
         let query = Query::new(text, [(*self.name.keyspace).into(), (*self.name.table).into()]);
         let rows = client.run(&self.name, &query, Consistency::LocalOne).await?.rows;
@@ -187,26 +200,26 @@ impl TableSpec {
 
         let mut kinds = BTreeMap::new();
         for column in &self.columns {
-            kinds.insert(column.name.clone(), self.check(column, &found)?);
+            kinds.insert(column.name.clone(), self.check_column(column, &found)?);
         }
 
         // The primary key must not have any further column.
         let key_columns =
             found.values().filter(|(part, _)| ["partition_key", "clustering"].contains(part));
-        let expected_key_columns = self.columns.iter().filter(|it| it.part != Part::Regular);
+        let expected_key_columns = self.columns.iter().filter(|it| it.part != KeyPart::Regular);
         if key_columns.count() != expected_key_columns.count() {
-            return Err(self.wrong_key());
+            return Err(self.primary_key_mismatch());
         }
 
         let partition_columns = rows.iter().filter(|row| row.text(1) == Some("partition_key"));
         let names_by_position: BTreeMap<_, _> = partition_columns
             .filter_map(|row| Some((row.int(3)?, identifier(row.text(0)?))))
             .collect();
-        Ok(Some(Described { kinds, partition_key: names_by_position.into_values().collect() }))
+        Ok(Some(ValidatedTable { kinds, partition_key: names_by_position.into_values().collect() }))
     }
 
     /// Validates the table as [`Self::describe`] does, but also fails if it does not exist.
-    pub async fn require(&self, client: &Client) -> Result<Described, Failure> {
+    pub async fn require(&self, client: &Client) -> Result<ValidatedTable, Failure> {
         if let Some(described) = self.describe(client).await? {
             return Ok(described);
         }
@@ -225,12 +238,12 @@ impl TableSpec {
 
     /// Checks that a column exists, with an accepted type and in the right part of the key, and returns its type.
     /// `found` maps the table's column names to their `kind` and `type` in `system_schema.columns`.
-    fn check(
+    fn check_column(
         &self,
         spec: &ColumnSpec,
         found: &BTreeMap<&str, (&str, &str)>,
-    ) -> Result<Kind, Failure> {
-        let ColumnSpec { name, setting, cql, .. } = spec;
+    ) -> Result<TypeFamily, Failure> {
+        let ColumnSpec { name, setting, cql_type: cql, .. } = spec;
         let fix = match self.settings {
             Some([_, columns]) => {
                 format!("set `source.cassandra.{columns}.{setting}` to a column of type `{cql}`")
@@ -241,7 +254,7 @@ impl TableSpec {
         };
 
         let Some((part, cql)) = found.get(name.as_str()) else {
-            let suggestion = did_you_mean(nearest(name, found.keys().copied()));
+            let suggestion = did_you_mean(most_similar(name, found.keys().copied()));
             let or_null = if ["payload_version", "headers"].contains(setting) {
                 ", or to `null`"
             } else {
@@ -254,7 +267,8 @@ impl TableSpec {
             .fix(format!("{fix}{or_null}")));
         };
 
-        let Some(kind) = Kind::of(cql).filter(|kind| spec.accepted.contains(kind)) else {
+        let Some(kind) = TypeFamily::from_cql(cql).filter(|kind| spec.accepted.contains(kind))
+        else {
             let message = format!(
                 "column `{name}` of table `{}` has the unsupported type `{cql}`",
                 self.name
@@ -268,15 +282,15 @@ impl TableSpec {
         };
 
         let is_in_expected_part = match spec.part {
-            Part::Partition => *part == "partition_key",
-            Part::Clustering => *part == "clustering",
-            Part::Key => ["partition_key", "clustering"].contains(part),
-            Part::Regular => *part == "regular",
+            KeyPart::Partition => *part == "partition_key",
+            KeyPart::Clustering => *part == "clustering",
+            KeyPart::PartitionOrClustering => ["partition_key", "clustering"].contains(part),
+            KeyPart::Regular => *part == "regular",
         };
-        if is_in_expected_part { Ok(kind) } else { Err(self.wrong_key()) }
+        if is_in_expected_part { Ok(kind) } else { Err(self.primary_key_mismatch()) }
     }
 
-    fn wrong_key(&self) -> Failure {
+    fn primary_key_mismatch(&self) -> Failure {
         Failure::fixable(format!(
             "table `{}` must have `PRIMARY KEY {}`",
             self.name,
@@ -287,12 +301,15 @@ impl TableSpec {
 
     /// Formats the expected primary key as CQL, such as `((a, b), c)`.
     fn primary_key(&self) -> String {
-        let names = |parts: &[Part]| -> Vec<String> {
+        let names = |parts: &[KeyPart]| -> Vec<String> {
             let columns = self.columns.iter().filter(|it| parts.contains(&it.part));
             columns.map(|it| identifier(&it.name)).collect()
         };
-        let partition = format!("({})", names(&[Part::Partition, Part::Key]).join(", "));
-        format!("({})", [vec![partition], names(&[Part::Clustering])].concat().join(", "))
+        let partition = format!(
+            "({})",
+            names(&[KeyPart::Partition, KeyPart::PartitionOrClustering]).join(", ")
+        );
+        format!("({})", [vec![partition], names(&[KeyPart::Clustering])].concat().join(", "))
     }
 }
 
@@ -318,16 +335,16 @@ pub async fn require_keyspace(client: &Client, table: &TableName) -> Result<(), 
     )))
 }
 
-impl Described {
+impl ValidatedTable {
     /// Returns the type of a column, or `Text` for one that is not in the table's spec.
-    pub fn kind(&self, column: &str) -> Kind {
-        self.kinds.get(column).copied().unwrap_or(Kind::Text)
+    pub fn kind(&self, column: &str) -> TypeFamily {
+        self.kinds.get(column).copied().unwrap_or(TypeFamily::Text)
     }
 }
 
-impl Kind {
+impl TypeFamily {
     /// Classifies a CQL type name. Returns `None` if the type is unsupported.
-    fn of(cql: &str) -> Option<Self> {
+    fn from_cql(cql: &str) -> Option<Self> {
         let unfrozen =
             cql.strip_prefix("frozen<").and_then(|it| it.strip_suffix('>')).unwrap_or(cql);
         Some(match &*unfrozen.replace("ascii", "text") {

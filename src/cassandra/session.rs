@@ -38,12 +38,12 @@ use self::reader::Reader;
 use self::redirect::Redirect;
 use self::resender::Resender;
 use super::audit;
-use super::preflight::Connected;
+use super::preflight::GroupConnection;
 use super::store::lease::{Lease, is_retriable};
 use super::store::locks::{LockTable, OwnLocks};
-use super::store::parked::Abandoned;
+use super::store::parked::AbandonedRows;
 use super::store::progress::Progress;
-use super::store::registry::Start;
+use super::store::registry::TopicStart;
 use super::store::sent::SentLog;
 use crate::outbox::Position;
 use crate::primitives::failure::Failure;
@@ -52,27 +52,27 @@ use crate::relay::resend::ResendOrder;
 use crate::relay::source::{Batch, Health, Source};
 
 /// How many batches can wait in the channel to the relay.
-const BATCHES: usize = 4;
+const MAX_QUEUED_BATCHES: usize = 4;
 /// The time limit for the final checkpoint and the release of the locks and the lease.
-const CLOSING: Duration = Duration::from_secs(5);
-const HEARTBEAT: Duration = Duration::from_millis(200);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The connection, lease and stored state that the backend hands to a new session.
 #[derive(Debug)]
-pub struct Holder {
+pub struct SessionResources {
     /// The outbox table and the relay's consumer group, both validated.
-    pub connected: Connected,
+    pub connected: GroupConnection,
     /// The channel on which a resend to another destination submits its events to the core.
     pub orders: mpsc::Sender<ResendOrder>,
     pub lease: Arc<Mutex<Lease>>,
     /// Identifies this process's locks in the application's lock table, which keep the group's other consumers out.
     pub locks: OwnLocks,
     /// Where the group began to read each configured topic, by topic name.
-    pub starts: BTreeMap<String, Start>,
+    pub starts: BTreeMap<String, TopicStart>,
     /// The stored progress, from which the session resumes.
     pub progress: Progress,
     /// The rows of skipped events and dead letters, which must not be sent again.
-    pub abandoned: Abandoned,
+    pub abandoned: AbandonedRows,
 }
 
 /// The relay's handle to the session's task.
@@ -88,15 +88,19 @@ pub struct CassandraSource {
 
 impl CassandraSource {
     /// Spawns the session's task, and returns its handle and the stream of batches.
-    pub fn start(resources: Holder, context: OpenContext<'_>) -> (Self, mpsc::Receiver<Batch>) {
-        let Holder { connected, orders, lease, locks, starts, progress, abandoned } = resources;
+    pub fn start(
+        resources: SessionResources,
+        context: OpenContext<'_>,
+    ) -> (Self, mpsc::Receiver<Batch>) {
+        let SessionResources { connected, orders, lease, locks, starts, progress, abandoned } =
+            resources;
         let outbox = &connected.outbox;
-        let relay_state = connected.relay();
-        let (sender, batches) = mpsc::channel(BATCHES);
+        let relay_state = connected.own_state();
+        let (sender, batches) = mpsc::channel(MAX_QUEUED_BATCHES);
         let (confirmed, confirmations) = watch::channel(Position::new(progress.position, 0));
         let (failed, failure) = oneshot::channel();
 
-        let ledger = Ledger::shared(&progress);
+        let ledger = Ledger::new_shared(&progress);
         let sent_log = SentLog::new(&relay_state, &outbox.config);
         let keeper = Keeper::new(
             lease,
@@ -137,7 +141,7 @@ impl Source for CassandraSource {
     }
 
     /// Never returns, because this source does not watch for a server shutdown.
-    async fn server_stops(&self, _: Duration) -> Failure {
+    async fn wait_for_server_shutdown(&self, _: Duration) -> Failure {
         std::future::pending().await
     }
 
@@ -168,7 +172,7 @@ impl Source for CassandraSource {
 }
 
 struct Session {
-    connected: Connected,
+    connected: GroupConnection,
     locks: OwnLocks,
     ledger: SharedLedger,
     confirmations: watch::Receiver<Position>,
@@ -188,9 +192,9 @@ impl Session {
             () = self.stopped() => None,
             failure = reader.run() => Some(failure),
             failure = keeper.run() => Some(failure),
-            failure = self.keep_locks(&lock_table) => Some(failure),
-            never = Box::pin(audit::watch(&self.connected)) => match never {},
-            never = self.beat() => match never {},
+            failure = self.renew_locks(&lock_table) => Some(failure),
+            never = Box::pin(audit::run_periodically(&self.connected)) => match never {},
+            never = self.send_heartbeats() => match never {},
         };
         if let Some(failure) = failure {
             drop(failed.send(failure));
@@ -200,12 +204,12 @@ impl Session {
 
         let close = async {
             keeper.checkpoint().await?;
-            let progress = self.ledger.lock().stored.clone();
+            let progress = self.ledger.lock().stored_progress.clone();
             // A failure is ignored, because an unreleased lock only delays the next lease holder until it expires.
             drop(lock_table.release(&self.locks, &progress).await);
-            keeper.release().await
+            keeper.release_lease().await
         };
-        timeout(CLOSING, close)
+        timeout(CLOSE_TIMEOUT, close)
             .await
             .unwrap_or_else(|_| Err(Failure::transient("timed out waiting for Cassandra")))
     }
@@ -217,11 +221,11 @@ impl Session {
     }
 
     /// Renews the locks three times per lease period, until another consumer takes one or an error is permanent.
-    async fn keep_locks(&self, table: &LockTable) -> Failure {
+    async fn renew_locks(&self, table: &LockTable) -> Failure {
         let mut previous_renewal_conflicted = false;
         loop {
             sleep(self.connected.outbox.config.lease / 3).await;
-            let progress = self.ledger.lock().stored.clone();
+            let progress = self.ledger.lock().stored_progress.clone();
             match table.renew(&self.locks, &progress).await {
                 // Only a second conflict in a row counts, because the first may be a delayed write of this relay.
                 Ok(Some(foreign_lock)) if previous_renewal_conflicted => {
@@ -240,10 +244,10 @@ impl Session {
     }
 
     /// Keeps raising the counter from which the liveness check sees that this task is running.
-    async fn beat(&self) -> std::convert::Infallible {
+    async fn send_heartbeats(&self) -> std::convert::Infallible {
         loop {
-            self.ledger.lock().turns += 1;
-            sleep(HEARTBEAT).await;
+            self.ledger.lock().heartbeats += 1;
+            sleep(HEARTBEAT_INTERVAL).await;
         }
     }
 }

@@ -14,13 +14,13 @@ use tokio::time::timeout;
 use super::client::{Client, identifier};
 use super::offset::{Cursor, Offset, ago, minute_of};
 use super::outbox::{Outbox, Projection};
-use super::preflight::{first_error, sampled};
-use super::scan::{Scan, first_minute, whole};
+use super::preflight::{check_sample, fail_on_first_error};
+use super::scan::{Scan, first_minute_with_rows, whole_partitions};
 use super::schema::{self, TableSpec};
 use super::store::handover::Handover;
 use super::store::lease::LeaseRow;
 use super::store::locks::{Lock, LockTable};
-use super::store::registry::{Group, Registry, Start};
+use super::store::registry::{Group, Registry, TopicStart};
 use crate::config::CassandraConfig;
 use crate::primitives::advice::{RESEND, WAIT};
 use crate::primitives::failure::Failure;
@@ -41,7 +41,7 @@ pub struct SetupOptions {
 }
 
 /// A callback that reports each step as a verb and its object, such as `created` and `group orders`.
-pub type Report<'a> = &'a mut dyn FnMut(&str, &str) -> Result<(), Failure>;
+pub type StepReporter<'a> = &'a mut dyn FnMut(&str, &str) -> Result<(), Failure>;
 
 /// Returns the DDL and grants as a script for cqlsh. With `create_table`, it also creates the application's tables.
 pub fn script(config: &CassandraConfig, create_table: bool) -> String {
@@ -52,7 +52,7 @@ pub fn script(config: &CassandraConfig, create_table: bool) -> String {
     script.extend(
         tables
             .iter()
-            .filter(|table| is_created(table, create_table))
+            .filter(|table| may_create(table, create_table))
             .map(|table| table.ddl() + ";\n"),
     );
 
@@ -80,14 +80,14 @@ pub fn script(config: &CassandraConfig, create_table: bool) -> String {
 pub async fn init(
     config: &CassandraConfig,
     options: SetupOptions,
-    report: Report<'_>,
+    report: StepReporter<'_>,
 ) -> Result<(), Failure> {
     let client = Client::connect(config).await?;
     for table in schema::tables(config) {
         let is_missing = table.describe(&client).await?.is_none();
-        if is_missing && is_created(&table, options.create_table) {
+        if is_missing && may_create(&table, options.create_table) {
             schema::require_keyspace(&client, &table.name).await?;
-            client.create(&table.name, &table.ddl()).await?;
+            client.run_ddl(&table.name, &table.ddl()).await?;
         }
         table.require(&client).await?;
         report(if is_missing { "created" } else { "found" }, &format!("table {}", table.name))?;
@@ -95,14 +95,15 @@ pub async fn init(
 
     let outbox = Outbox::describe(client.clone(), config).await?;
     let registry = Registry::new(&client, config);
-    let (sample_checks, _) = sampled(&outbox, &registry).await;
-    first_error(&sample_checks)?;
+    let (sample_checks, _) = check_sample(&outbox, &registry).await;
+    fail_on_first_error(&sample_checks)?;
 
     // Find the starts before the group is registered, so that a failure leaves no group that holds back retention.
     let existing_group = registry.group(&config.group).await?;
-    let starts = starts(&outbox, existing_group.as_ref(), options.skip_existing).await?;
+    let starts =
+        find_new_topic_starts(&outbox, existing_group.as_ref(), options.skip_existing).await?;
     let is_new = registry.add_group(config).await?;
-    let group = registry.require(config).await?;
+    let group = registry.require_group(config).await?;
     report(if is_new { "created" } else { "found" }, &format!("group {}", group.name))?;
 
     for topic in &config.topics {
@@ -113,9 +114,9 @@ pub async fn init(
         registry.add_topic(&group, topic, start).await?;
         report("added", &format!("topic {topic}, {description}"))?;
         if options.skip_existing
-            && let Some(rows) = skipped_rows(&outbox, topic, start).await
+            && let Some(rows) = describe_skipped_rows(&outbox, topic, start).await
         {
-            let resend = RESEND.with(["--aggregate-type", topic]);
+            let resend = RESEND.with_args(["--aggregate-type", topic]);
             let fix = format!(
                 "to send them, followed by the later rows, start the relay and run `{WAIT}`, `{resend}`"
             );
@@ -123,13 +124,13 @@ pub async fn init(
         }
     }
 
-    for relay in registry.relays(&group) {
+    for relay in registry.relay_states(&group) {
         LeaseRow::create(&relay).await?;
     }
     for topic in group.topics.keys().filter(|topic| options.prune && !config.topics.contains(topic))
     {
         // Keep how far the topic was searched for late rows, so that a later registration does not miss any.
-        Handover::record(&client, config, &group, topic).await?;
+        Handover::record_swept_offsets(&client, config, &group, topic).await?;
         registry.remove_topic(&group, topic).await?;
         report("removed", &format!("topic {topic}"))?;
     }
@@ -139,11 +140,11 @@ pub async fn init(
 /// Decides where to begin each configured topic that `group` has not registered. `group` is `None` if it is new itself.
 ///
 /// Returns each start with its description for the operator, by topic. Fails if another consumer of the group is active.
-pub async fn starts(
+pub async fn find_new_topic_starts(
     outbox: &Arc<Outbox>,
     group: Option<&Group>,
     skip_existing: bool,
-) -> Result<BTreeMap<String, (Start, String)>, Failure> {
+) -> Result<BTreeMap<String, (TopicStart, String)>, Failure> {
     let config = &outbox.config;
     let is_new = |topic: &&String| group.is_none_or(|group| !group.topics.contains_key(*topic));
     let topics: Vec<_> = config.topics.iter().filter(is_new).collect();
@@ -177,8 +178,8 @@ pub async fn starts(
         }
         // An adopted offset takes precedence over `skip_existing`.
         floors.extend(adopted.clone());
-        let mut start = Start { cursor: Cursor::default(), layout: config.layout(), floors };
-        let partitions = start.of(0..config.partitions);
+        let mut start = TopicStart { cursor: Cursor::default(), layout: config.layout(), floors };
+        let partitions = start.partition_floors(0..config.partitions);
 
         // Search from one minute before the lowest floor, because a minute's bucket can hold a row of the next minute.
         let oldest_minute = partitions
@@ -191,7 +192,8 @@ pub async fn starts(
         let longest_sweep_age = config.sweeps.last().copied().unwrap_or_default();
         let recent_minute = minute_of(ago(config.delay + longest_sweep_age));
         let first_nonempty_minute =
-            first_minute(outbox, topic, partitions, oldest_minute.max(0)..recent_minute).await?;
+            first_minute_with_rows(outbox, topic, partitions, oldest_minute.max(0)..recent_minute)
+                .await?;
         let start_minute = first_nonempty_minute.unwrap_or(oldest_minute.max(recent_minute));
         let latest_readable_minute = minute_of(ago(config.delay));
         start.cursor = Cursor::start(start_minute.min(latest_readable_minute));
@@ -210,11 +212,15 @@ pub async fn starts(
 }
 
 /// Counts the rows before the topic's start, and returns text such as "at least 12 rows", or `None` if there are none.
-async fn skipped_rows(outbox: &Arc<Outbox>, topic: &str, start: &Start) -> Option<String> {
+async fn describe_skipped_rows(
+    outbox: &Arc<Outbox>,
+    topic: &str,
+    start: &TopicStart,
+) -> Option<String> {
     let mut rows = 0;
     let end = Cursor::at(start.floors.values().max()?.time());
     // Scan every partition without a floor, from minute 0 of the Unix epoch.
-    let partitions = whole(0..outbox.config.partitions);
+    let partitions = whole_partitions(0..outbox.config.partitions);
     let mut scan = Scan::new(outbox, topic, partitions, Projection::Offsets, Cursor::start(0));
     let count = async {
         while scan.cursor() < end {
@@ -232,6 +238,6 @@ async fn skipped_rows(outbox: &Arc<Outbox>, topic: &str, start: &Start) -> Optio
 }
 
 /// Returns whether `init` may create `table`. That is always so for the relay's own tables, which no settings name.
-fn is_created(table: &TableSpec, create_table: bool) -> bool {
+fn may_create(table: &TableSpec, create_table: bool) -> bool {
     create_table || table.settings.is_none()
 }

@@ -23,7 +23,7 @@ use crate::config::{CassandraConfig, Shard};
 use crate::primitives::advice::PARKED_LIST;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
-use crate::relay::parked::Fate;
+use crate::relay::parked::ParkedState;
 
 /// The removal of a group. It covers all registered shards, whatever number the configuration has.
 #[derive(Debug)]
@@ -49,12 +49,12 @@ impl Teardown {
     /// Returns why dropping the group would lose events or stop a running relay, or `None` if it is safe.
     ///
     /// The failure's fix is an unfinished sentence, to which the caller appends the `drop --force` command.
-    pub async fn refusal(&self) -> Result<Option<Failure>, Failure> {
+    pub async fn reason_to_refuse(&self) -> Result<Option<Failure>, Failure> {
         let name = &self.group.name;
         let outbox = Outbox::describe(self.client.clone(), &self.config).await?;
         let mut parked = 0;
         let mut late = 0;
-        for (index, relay) in (0..).zip(self.registry.relays(&self.group)) {
+        for (index, relay) in (0..).zip(self.registry.relay_states(&self.group)) {
             let Some(row) = LeaseRow::read(&relay).await? else { continue };
             if let Some(holder) = row.holder() {
                 // A crashed relay still owns its lease. Wait for three renewals, which only a running relay would make.
@@ -68,12 +68,13 @@ impl Teardown {
                 }
             }
 
-            let records = ParkedIndex::read(&relay, &self.config.events).await?.records;
-            let undelivered =
-                records.values().filter(|record| matches!(record.fate, Fate::Parked | Fate::Dead));
+            let records = ParkedIndex::read(&relay, &self.config.event_table).await?.records;
+            let undelivered = records
+                .values()
+                .filter(|record| matches!(record.fate, ParkedState::Parked | ParkedState::Dead));
             parked += undelivered.count() as u64;
-            let shard = Shard { index, of: self.group.shards };
-            late += self.late_rows(&outbox, &relay, shard, &row.progress).await?;
+            let shard = Shard { index, count: self.group.shards };
+            late += self.count_late_rows(&outbox, &relay, shard, &row.progress).await?;
         }
 
         let (undelivered, fix) = match (parked, late) {
@@ -96,12 +97,12 @@ impl Teardown {
     /// Records how far the group has swept, and then deletes its state. This can be repeated after an interruption.
     pub async fn execute(&self) -> Result<(), Failure> {
         for topic in self.group.topics.keys() {
-            Handover::record(&self.client, &self.config, &self.group, topic).await?;
+            Handover::record_swept_offsets(&self.client, &self.config, &self.group, topic).await?;
         }
-        for relay in self.registry.relays(&self.group) {
+        for relay in self.registry.relay_states(&self.group) {
             // The deletion is fenced if a running relay renews its lease first, so repeat it until the lease is gone.
             while let Some(row) = LeaseRow::read(&relay).await? {
-                match Lease::after(relay.clone(), &row).destroy().await {
+                match Lease::for_takeover(relay.clone(), &row).destroy().await {
                     Err(failure) if !is_fenced(&failure) => return Err(failure),
                     _ => {}
                 }
@@ -112,7 +113,7 @@ impl Teardown {
     }
 
     /// Counts the late rows of one shard that a pending sweep would send.
-    async fn late_rows(
+    async fn count_late_rows(
         &self,
         outbox: &Arc<Outbox>,
         relay: &StatePartition,
@@ -123,13 +124,15 @@ impl Teardown {
         let mut late = 0;
         for (name, start) in &self.group.topics {
             let Some(topic) = progress.topics.get(name) else { continue };
-            let partitions = start.of((0..self.config.partitions).filter(|it| shard.has(*it)));
+            let partitions = start.partition_floors(
+                (0..self.config.partitions).filter(|it| shard.owns_partition(*it)),
+            );
             let from = unswept_from(relay, name, topic).await?;
             let mut scan = Scan::new(outbox, name, partitions, Projection::Offsets, from);
             while scan.cursor() < topic.cursor {
                 let chunk = scan.next(topic.cursor).await?;
                 let every_row = |_| true;
-                late += sent_log.missing(name, &chunk, every_row).await?.len() as u64;
+                late += sent_log.unrecorded_in_chunk(name, &chunk, every_row).await?.len() as u64;
             }
         }
         Ok(late)

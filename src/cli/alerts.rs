@@ -6,12 +6,12 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 
 use super::screen::print;
-use super::{ConfigArgs, endpoint, runtime, unwritable};
+use super::{ConfigArgs, endpoint, output_failure, runtime};
 use crate::config::Config;
 use crate::primitives::failure::Failure;
 use crate::primitives::terminal::escape;
 use crate::service::alert;
-use crate::service::status::{AlertStatus, AlertsAnswer};
+use crate::service::status::{AlertStatus, AlertsResponse};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -23,11 +23,11 @@ Examples:
 #[command(after_help = EXAMPLES)]
 pub(super) struct AlertsArgs {
     #[command(subcommand)]
-    what: What,
+    what: AlertsCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum AlertsCommand {
     /// List all alert rules, with their current states if the relay is reachable at `http.listen`
     List {
         #[command(flatten)]
@@ -47,27 +47,27 @@ enum What {
 
 pub(super) fn run(arguments: AlertsArgs) -> Result<ExitCode, Failure> {
     match arguments.what {
-        What::List { config, json } => {
-            let (rules, unknown_states_reason) = runtime()?.block_on(rules(&config.load()?));
-            print_rules(&rules, unknown_states_reason, json).map_err(unwritable)?;
+        AlertsCommand::List { config, json } => {
+            let (rules, unknown_states_reason) = runtime()?.block_on(fetch_rules(&config.load()?));
+            print_rules(&rules, unknown_states_reason, json).map_err(output_failure)?;
             Ok(ExitCode::SUCCESS)
         }
-        What::Test { config } => test(&config.load()?),
+        AlertsCommand::Test { config } => send_test_alert(&config.load()?),
     }
 }
 
 /// Fetches the rules and their current states from the running relay. If that fails, it returns the configured rules,
 /// together with the reason why their states are unknown.
-async fn rules(config: &Config) -> (AlertsAnswer, Option<String>) {
+async fn fetch_rules(config: &Config) -> (AlertsResponse, Option<String>) {
     let configured_rules =
-        || AlertsAnswer { relay: config.name.clone(), alerts: alert::rules(config) };
-    let Ok(peer) = endpoint::configured(config) else {
+        || AlertsResponse { relay: config.name.clone(), alerts: alert::configured_rules(config) };
+    let Ok(peer) = endpoint::configured_relay(config) else {
         return (configured_rules(), Some("`http.listen` is `off`".to_owned()));
     };
     let url = &peer.url;
     let response = peer.get("/alerts").await.ok();
-    let answer =
-        response.and_then(|response| serde_json::from_slice::<AlertsAnswer>(response.body()).ok());
+    let answer = response
+        .and_then(|response| serde_json::from_slice::<AlertsResponse>(response.body()).ok());
     // Another relay may be listening at this address.
     match answer.filter(|answer| answer.relay == config.name) {
         Some(answer) => (answer, None),
@@ -78,7 +78,7 @@ async fn rules(config: &Config) -> (AlertsAnswer, Option<String>) {
 }
 
 fn print_rules(
-    rules: &AlertsAnswer,
+    rules: &AlertsResponse,
     unknown_states_reason: Option<String>,
     json: bool,
 ) -> io::Result<()> {
@@ -105,7 +105,7 @@ fn print_rules(
 }
 
 /// Sends a test alert to every receiver and prints each result. The exit code is a failure unless all accept it.
-fn test(config: &Config) -> Result<ExitCode, Failure> {
+fn send_test_alert(config: &Config) -> Result<ExitCode, Failure> {
     if config.alerts.receivers.is_empty() {
         return Err(Failure::configuration("no alert receiver is configured")
             .fix("configure an Alertmanager: `alerts: {alertmanager: http://…:9093}`"));
@@ -121,7 +121,7 @@ fn test(config: &Config) -> Result<ExitCode, Failure> {
                 format!("error  {receiver}: {failure}\n")
             }
         };
-        print(&line).map_err(unwritable)?;
+        print(&line).map_err(output_failure)?;
     }
     Ok(code)
 }

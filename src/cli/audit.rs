@@ -12,10 +12,10 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use tokio::time::sleep;
 
-use super::parked::user;
+use super::parked::current_user_name;
 use super::resend::ResendArgs;
-use super::screen::{Screen, StatusLine, Tone, note, print_json};
-use super::{ConfigArgs, runtime, unwritable};
+use super::screen::{Screen, StatusLine, Tone, print_json, print_note};
+use super::{ConfigArgs, output_failure, runtime};
 use crate::admin::audit;
 use crate::config::{Config, PostgresConfig, SourceConfig};
 use crate::postgres::jobs::audit::Audit;
@@ -25,7 +25,7 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
 /// How many rows or buckets are printed as text. `--json` lists all of them.
-const SHOWN: usize = 100;
+const MAX_PRINTED_ENTRIES: usize = 100;
 /// How many times to check for the receipts of resent rows, which the relay stores shortly after their delivery.
 const MAX_RECEIPT_CHECKS: u32 = 20;
 const RECEIPT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -76,7 +76,7 @@ pub(super) struct AuditArgs {
 }
 
 pub(super) fn run(arguments: AuditArgs) -> Result<ExitCode, Failure> {
-    arguments.config.refuse_shard("audit")?;
+    arguments.config.reject_shard_option("audit")?;
     let config = arguments.config.load()?;
     let done = runtime()?.block_on(arguments.audit(&config));
     done.map(|()| ExitCode::SUCCESS)
@@ -93,10 +93,10 @@ impl AuditArgs {
         // These combinations get past clap, which waives a required option if another option conflicts with it, as
         // `--resend` does with `--accept`.
         if self.reason.is_some() && !self.accept {
-            note("warning: `--reason` has no effect without `--accept`");
+            print_note("warning: `--reason` has no effect without `--accept`");
         }
         if !self.resend && (self.only || !self.url.is_empty()) {
-            note("warning: `--only` and `--url` have no effect without `--resend`");
+            print_note("warning: `--only` and `--url` have no effect without `--resend`");
         }
 
         match &config.source {
@@ -114,7 +114,7 @@ impl AuditArgs {
         let remaining = match &self.reason {
             Some(reason) if self.accept => self.accept(&mut audit, reason).await?,
             _ if self.resend => self.resend(&mut audit, config).await?,
-            _ => self.list(&mut audit).await?,
+            _ => self.scan_and_list(&mut audit).await?,
         };
         if remaining == 0 {
             return Ok(());
@@ -129,9 +129,9 @@ impl AuditArgs {
     }
 
     /// Scans all tables, prints the unaccounted rows, and returns their number.
-    async fn list(&self, audit: &mut Audit) -> Result<usize, Failure> {
+    async fn scan_and_list(&self, audit: &mut Audit) -> Result<usize, Failure> {
         let (compared, omitted_table_notes) = audit.run().await?;
-        let rows = audit.findings().await?.list().await?;
+        let rows = audit.findings().await?.list_unaccounted().await?;
         if self.json {
             print_json(
                 &serde_json::json!({"compared": compared, "omitted": omitted_table_notes, "unaccounted": rows}),
@@ -140,30 +140,30 @@ impl AuditArgs {
         }
 
         for text in &omitted_table_notes {
-            note(text);
+            print_note(text);
         }
         let line = |UnaccountedRow { table, id, created_at, .. }: &UnaccountedRow| {
             let created = created_at.map(|at| format!(", created at {at}")).unwrap_or_default();
-            StatusLine::new("unaccounted", format!("{id} in {table}{created}")).tone(Tone::Bad)
+            StatusLine::new("unaccounted", format!("{id} in {table}{created}")).with_tone(Tone::Bad)
         };
         let mut lines = vec![StatusLine::new("compared", counted(compared, "published row"))];
-        lines.extend(rows.iter().take(SHOWN).map(line));
-        if rows.len() > SHOWN {
+        lines.extend(rows.iter().take(MAX_PRINTED_ENTRIES).map(line));
+        if rows.len() > MAX_PRINTED_ENTRIES {
             lines.push(StatusLine::new(
                 "",
-                format!("and {} more; --json lists all", rows.len() - SHOWN),
+                format!("and {} more; --json lists all", rows.len() - MAX_PRINTED_ENTRIES),
             ));
         }
-        Screen::scrolling().show(&lines).map_err(unwritable)?;
+        Screen::scrolling().show(&lines).map_err(output_failure)?;
         Ok(rows.len())
     }
 
     /// Accepts the selected rows, and returns how many unaccounted rows remain.
     async fn accept(&self, audit: &mut Audit, reason: &str) -> Result<usize, Failure> {
         let (selected, unselected_count) = self.select(audit).await?;
-        audit::accept(audit, &selected, user(), reason.to_owned()).await?;
+        audit::accept(audit, &selected, current_user_name(), reason.to_owned()).await?;
         let line = StatusLine::new("accepted", counted(selected.len() as u64, "row"));
-        Screen::scrolling().show(&[line]).map_err(unwritable)?;
+        Screen::scrolling().show(&[line]).map_err(output_failure)?;
         Ok(unselected_count)
     }
 
@@ -175,7 +175,7 @@ impl AuditArgs {
     ) -> Result<usize, Failure> {
         let (selected, unselected_count) = self.select(audit).await?;
         if selected.is_empty() {
-            note("no unaccounted rows are listed");
+            print_note("no unaccounted rows are listed");
             return Ok(unselected_count);
         }
         // A resend compares a `char(n)` ID without its padding, so pass both forms.
@@ -183,29 +183,31 @@ impl AuditArgs {
         let mut ids: Vec<_> = ids.map(str::to_owned).collect();
         ids.dedup();
 
-        let rows = audit.locate(&selected).await?;
-        ResendArgs::new(ids, self.only, self.url.clone())
+        let rows = audit.select_for_resend(&selected).await?;
+        ResendArgs::for_audit(ids, self.only, self.url.clone())
             .with_rows(rows)
-            .resend(&config.generic())
+            .resend(&config.to_generic())
             .await?;
 
         for _ in 0..MAX_RECEIPT_CHECKS {
-            let still_unaccounted = audit.resolve().await?.len();
+            let still_unaccounted = audit.recheck_unaccounted().await?.len();
             if still_unaccounted <= unselected_count {
                 break;
             }
             sleep(RECEIPT_CHECK_INTERVAL).await;
         }
-        Ok(audit.findings().await?.list().await?.len())
+        Ok(audit.findings().await?.list_unaccounted().await?.len())
     }
 
     /// Returns the listed rows that `--id` and `--table` select, and the number of the others. Fails if a given ID or table
     /// matches no row.
     async fn select(&self, audit: &mut Audit) -> Result<(Vec<UnaccountedRow>, usize), Failure> {
         // This first takes the rows that are accounted for by now off the list.
-        let listed = audit.resolve().await?;
+        let listed = audit.recheck_unaccounted().await?;
         if listed.len() >= MAX_UNACCOUNTED {
-            note(&format!("the list is full; run `{AUDIT}` afterwards to find the remaining rows"));
+            print_note(&format!(
+                "the list is full; run `{AUDIT}` afterwards to find the remaining rows"
+            ));
         }
 
         let is_selected = |row: &UnaccountedRow| {

@@ -12,8 +12,8 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::screen::print;
-use super::{ConfigArgs, endpoint, runtime, unwritable};
-use crate::admin::check::everything;
+use super::{ConfigArgs, endpoint, output_failure, runtime};
+use crate::admin::check::run_all;
 use crate::config::Config;
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
@@ -44,10 +44,11 @@ pub(super) struct CheckArgs {
 pub(super) fn run(CheckArgs { config, json }: CheckArgs) -> Result<ExitCode, Failure> {
     let config = config.load()?;
     let runtime = runtime()?;
-    let mut findings = runtime.block_on(everything(&config))?;
+    let mut findings = runtime.block_on(run_all(&config))?;
 
-    let mut problems =
-        runtime.block_on(join_all(config.selected_shards().iter().map(problems))).concat();
+    let mut problems = runtime
+        .block_on(join_all(config.selected_shards().iter().map(fetch_relay_problems)))
+        .concat();
     // List the most severe problems first, and a problem that several shards share only once.
     problems.sort_by(|a, b| {
         (Reverse(a.severity), a.kind, &a.cause).cmp(&(Reverse(b.severity), b.kind, &b.cause))
@@ -55,14 +56,14 @@ pub(super) fn run(CheckArgs { config, json }: CheckArgs) -> Result<ExitCode, Fai
     problems.dedup_by(|a, b| a.cause == b.cause);
     findings.extend(problems.iter().map(Problem::finding));
 
-    print_findings(&findings, json).map_err(unwritable)?;
+    print_findings(&findings, json).map_err(output_failure)?;
     let has_error = findings.iter().any(|finding| finding.severity == Level::Error);
     Ok(if has_error { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 /// Returns the current problems of this configuration's relay, or none if it does not answer on this host.
-async fn problems(config: &Config) -> Vec<Problem> {
-    let request = async { endpoint::ask(&endpoint::configured(config)?).await };
+async fn fetch_relay_problems(config: &Config) -> Vec<Problem> {
+    let request = async { endpoint::fetch_status(&endpoint::configured_relay(config)?).await };
     let Ok(Ok((_, status))) = timeout(STATUS_TIMEOUT, request).await else {
         return Vec::new();
     };

@@ -9,8 +9,8 @@ use std::time::Duration;
 use clap::Args;
 use tokio::time::Instant;
 
-use super::screen::{Screen, StatusLine, Tone, note, print_json};
-use super::{ConfigArgs, duration, prompt, runtime, unwritable};
+use super::screen::{Screen, StatusLine, Tone, print_json, print_note};
+use super::{ConfigArgs, duration, output_failure, prompt, runtime};
 use crate::admin::clean::{self, CleanEvent};
 use crate::config::{Config, PostgresConfig, SourceConfig, TableConfig};
 use crate::primitives::failure::Failure;
@@ -49,7 +49,7 @@ pub(super) struct CleanArgs {
 }
 
 /// The minimum time between two updates of the progress on a terminal.
-const LOOK: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn run(arguments: CleanArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load()?;
@@ -72,7 +72,7 @@ fn retention_warning(config: &Config, keep: Duration) -> Option<String> {
     let periods: Vec<(String, Option<Duration>)> = match &config.source {
         SourceConfig::Postgres(source) => {
             // The source lists logical messages like tables, but with an empty schema. They have no rows to delete.
-            let tables = source.kinds().filter(|table| !table.schema.is_empty());
+            let tables = source.table_configs().filter(|table| !table.schema.is_empty());
             let name_and_period = |table: &TableConfig| {
                 let period = table.retention.as_ref().map(|retention| retention.keep);
                 (format!("{}.{}", table.schema, table.table), period)
@@ -113,7 +113,7 @@ impl CleanArgs {
                 crate::admin::cassandra::clean(source, self.keep, self.dry_run).await?
             }
         };
-        self.show(reports, &mut screen)
+        self.print_reports(reports, &mut screen)
     }
 
     /// Cleans PostgreSQL's tables, or previews that for a dry run. Returns one report per table.
@@ -128,16 +128,21 @@ impl CleanArgs {
         let mut observe = |event: CleanEvent<'_>| {
             match event {
                 CleanEvent::Denied(failure) => {
-                    note(&format!("{failure}; fix: {}", failure.known_fix().unwrap_or_default()));
+                    print_note(&format!(
+                        "{failure}; fix: {}",
+                        failure.known_fix().unwrap_or_default()
+                    ));
                 }
                 CleanEvent::ManagedByPartman(name) => {
-                    note(&format!("skipping `{name}`: it is managed by pg_partman"));
+                    print_note(&format!("skipping `{name}`: it is managed by pg_partman"));
                 }
                 CleanEvent::Started => last_shown_at = Instant::now(),
                 CleanEvent::Progress { done, current, scanned } => {
-                    if shows_progress && last_shown_at.elapsed() >= LOOK {
+                    if shows_progress && last_shown_at.elapsed() >= PROGRESS_INTERVAL {
                         last_shown_at = Instant::now();
-                        screen.show(&self.progress(done, current, scanned)).map_err(unwritable)?;
+                        screen
+                            .show(&self.progress_lines(done, current, scanned))
+                            .map_err(output_failure)?;
                     }
                 }
             }
@@ -151,29 +156,34 @@ impl CleanArgs {
         }
     }
 
-    fn show(&self, reports: Vec<CleaningReport>, screen: &mut Screen) -> Result<(), Failure> {
+    fn print_reports(
+        &self,
+        reports: Vec<CleaningReport>,
+        screen: &mut Screen,
+    ) -> Result<(), Failure> {
         if self.json {
             return print_json(&serde_json::json!({"tables": reports}));
         }
-        let lines: Vec<_> = reports.iter().flat_map(|it| self.lines(it)).collect();
-        screen.show(&lines).map_err(unwritable)
+        let lines: Vec<_> = reports.iter().flat_map(|it| self.report_lines(it)).collect();
+        screen.show(&lines).map_err(output_failure)
     }
 
     /// Formats the totals of the finished tables and the current one, and how much of the current one is scanned.
-    fn progress(
+    fn progress_lines(
         &self,
         done: &[CleaningReport],
         current: &CleaningReport,
         scanned_fraction: f64,
     ) -> Vec<StatusLine> {
-        let mut lines: Vec<_> = done.iter().chain([current]).map(|it| self.gone(it)).collect();
+        let mut lines: Vec<_> =
+            done.iter().chain([current]).map(|it| self.deleted_line(it)).collect();
         let percent = (scanned_fraction * 100.0).floor();
         lines.push(StatusLine::new("scanned", format!("{percent}% of the table")));
         lines
     }
 
     /// Formats the rows and partitions that were deleted from a table, or that a dry run would delete.
-    fn gone(&self, report: &CleaningReport) -> StatusLine {
+    fn deleted_line(&self, report: &CleaningReport) -> StatusLine {
         let CleaningReport { table, rows, partitions, .. } = report;
         let mut text = format!("{} of {table}", counted(*rows, "row"));
         if !partitions.is_empty() {
@@ -184,14 +194,14 @@ impl CleanArgs {
     }
 
     /// Formats a table's result: what was deleted, which old rows had to be kept, and which partitions were in use.
-    fn lines(&self, report: &CleaningReport) -> Vec<StatusLine> {
-        let mut lines = vec![self.gone(report)];
+    fn report_lines(&self, report: &CleaningReport) -> Vec<StatusLine> {
+        let mut lines = vec![self.deleted_line(report)];
         for held in &report.held_back {
             let text = format!("{} by {}; fix: {}", counted(held.rows, "row"), held.by, held.fix);
-            lines.push(StatusLine::new("held back", text).tone(Tone::Warning));
+            lines.push(StatusLine::new("held back", text).with_tone(Tone::Warning));
         }
         let in_use = report.in_use.iter().map(|it| format!("partition {it}: try again later"));
-        lines.extend(in_use.map(|text| StatusLine::new("in use", text).tone(Tone::Warning)));
+        lines.extend(in_use.map(|text| StatusLine::new("in use", text).with_tone(Tone::Warning)));
         lines
     }
 }

@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 
 use super::check::print_findings;
 use super::screen::{print, print_json};
-use super::{ConfigArgs, unwritable};
+use super::{ConfigArgs, output_failure};
 use crate::admin::route_test::{self, FieldDifference, TestResult};
 use crate::admin::validate::{client_errors, validate};
 use crate::config::{self, Inspection, JSON_SCHEMA};
@@ -74,7 +74,9 @@ pub(super) fn run(command: ConfigCommand) -> Result<ExitCode, Failure> {
         ConfigCommand::Show(ShowArgs { config }) => show(&config),
         ConfigCommand::Validate { config, strict, json } => run_validation(&config, strict, json),
         ConfigCommand::Test { config, files, json } => run_tests(&config, &files, json),
-        ConfigCommand::Schema => print(JSON_SCHEMA).map(|()| ExitCode::SUCCESS).map_err(unwritable),
+        ConfigCommand::Schema => {
+            print(JSON_SCHEMA).map(|()| ExitCode::SUCCESS).map_err(output_failure)
+        }
     }
 }
 
@@ -86,7 +88,7 @@ fn show(config: &ConfigArgs) -> Result<ExitCode, Failure> {
     if let Some((_, failure)) = client_errors(&config).into_iter().next() {
         return Err(failure);
     }
-    io::stdout().write_all(config.shown.as_bytes()).map_err(unwritable)?;
+    io::stdout().write_all(config.redacted_yaml.as_bytes()).map_err(output_failure)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -107,7 +109,7 @@ fn run_validation(
         findings.push(Finding::ok(file.display().to_string(), "valid"));
         0
     };
-    print_findings(&findings, json).map_err(unwritable)?;
+    print_findings(&findings, json).map_err(output_failure)?;
     Ok(code.into())
 }
 
@@ -118,7 +120,7 @@ fn run_tests(
     json: bool,
 ) -> Result<ExitCode, Failure> {
     // The configuration may lack secrets, but not a value on which routing depends.
-    let config = route_test::routable(Inspection::load(path, *shard)?)
+    let config = route_test::routing_config(Inspection::load(path, *shard)?)
         .map_err(|error| error.in_file(Some(path)))?;
 
     let mut results = Vec::new();
@@ -133,14 +135,14 @@ fn run_tests(
     if json {
         print_json(&results)?;
     } else {
-        let lines = String::from_iter(results.iter().map(describe));
+        let lines = String::from_iter(results.iter().map(format_test_result));
         print(&format!("{lines}{} passed, {failed} failed\n", results.len() - failed))
-            .map_err(unwritable)?;
+            .map_err(output_failure)?;
     }
     Ok(if failed > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-fn describe(TestResult { file, name, line, differences }: &TestResult) -> String {
+fn format_test_result(TestResult { file, name, line, differences }: &TestResult) -> String {
     if differences.is_empty() {
         return format!("ok      {}\n", escape(name));
     }

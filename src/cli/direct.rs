@@ -18,10 +18,10 @@ use clap::Args;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use self::sink::DirectSink;
-use self::table::Layout;
-use self::url::BareUrl;
-use super::init::Existing;
+use self::sink::CommandLineSink;
+use self::table::TableLayout;
+use self::url::RedactedUrl;
+use super::init::ExistingRowsAction;
 use super::prompt::{self, Answer};
 use crate::admin::discover::Catalog;
 use crate::admin::trial::{self, TrialOptions, TrialPlan};
@@ -35,7 +35,7 @@ use crate::relay::report::state::{RelayStatus, State};
 use crate::report::finding::Finding;
 
 /// The minimum time between two lines that report the number of delivered events.
-const BETWEEN_COUNTS: Duration = Duration::from_secs(1);
+const COUNT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 // These options take the place of a configuration file's sink, table, slot and mode. Each requires the argument group
 // `direct`, which is `--url` for `run`, and `--example` for `init`.
@@ -46,13 +46,13 @@ pub(super) struct DirectArgs {
     #[arg(long, value_name = "HOST:PORT", requires = "direct", conflicts_with = "rabbitmq")]
     kafka: Option<String>,
     /// Send events to this RabbitMQ broker, creating missing exchanges with one queue each
-    #[arg(long, value_name = "URL", requires = "direct", value_parser = secret)]
+    #[arg(long, value_name = "URL", requires = "direct", value_parser = parse_secret)]
     rabbitmq: Option<Secret>,
     /// Send events to this NATS server, creating the stream `OUTBOX` if it is missing
-    #[arg(long, value_name = "URL", requires = "direct", value_parser = secret, conflicts_with_all = ["kafka", "rabbitmq"])]
+    #[arg(long, value_name = "URL", requires = "direct", value_parser = parse_secret, conflicts_with_all = ["kafka", "rabbitmq"])]
     nats: Option<Secret>,
     /// Post events to this URL
-    #[arg(long, value_name = "URL", requires = "direct", value_parser = secret, conflicts_with_all = ["kafka", "rabbitmq", "nats"])]
+    #[arg(long, value_name = "URL", requires = "direct", value_parser = parse_secret, conflicts_with_all = ["kafka", "rabbitmq", "nats"])]
     webhook: Option<Secret>,
     /// Outbox table, as `schema.table` [default: detected from its name or columns]
     #[arg(long, value_name = "TABLE", requires = "direct")]
@@ -66,7 +66,7 @@ pub(super) struct DirectArgs {
 }
 
 /// Wraps an option's value for clap, so that it is never printed. This cannot fail.
-pub(super) fn secret(text: &str) -> Result<Secret, String> {
+pub(super) fn parse_secret(text: &str) -> Result<Secret, String> {
     Ok(Secret::new(text))
 }
 
@@ -81,26 +81,26 @@ pub(super) enum Purpose {
 
 /// The inputs of a generated configuration: the options, and what was discovered in the database.
 #[derive(Debug)]
-pub(super) struct Direct {
+pub(super) struct DiscoveredSetup {
     options: DirectArgs,
-    database: BareUrl,
+    database: RedactedUrl,
     /// The sink that the options select. If there is none, a trial prints its events on standard output.
-    sink: Option<DirectSink>,
+    sink: Option<CommandLineSink>,
     dbname: String,
     /// The database as `host:port/dbname`, for messages.
-    place: String,
+    database_address: String,
     server: FoundServer,
     /// Why the WAL cannot be read, or `None` if it can.
-    unreadable: Option<Failure>,
+    wal_failure: Option<Failure>,
     /// The outbox table as `schema.table`, quoted as in a configuration file.
     table: String,
     /// The names of the table's columns. The list is empty if the table was not found.
     columns: Vec<String>,
     publication: String,
     /// The relay's name if `--slot` does not give one.
-    slot: String,
+    default_slot: String,
     /// Whether the table was found, and how its columns map to roles.
-    layout: Layout,
+    layout: TableLayout,
     /// The warning for a payload column that refers to large objects instead of holding the payload.
     payload_warning: Option<Finding>,
     /// For `init --example`, this describes the relay that is already stored under the file's `slot`, if there is one.
@@ -109,7 +109,7 @@ pub(super) struct Direct {
 
 impl DirectArgs {
     /// Adds the default schema to `--table`, and the default port to `--kafka`, where they are missing.
-    fn completed(self) -> Self {
+    fn with_defaults(self) -> Self {
         let table =
             self.table.map(|name| if name.contains('.') { name } else { format!("public.{name}") });
         let kafka =
@@ -118,18 +118,18 @@ impl DirectArgs {
     }
 }
 
-impl Direct {
+impl DiscoveredSetup {
     /// Connects to the database at `url`, and discovers its capabilities and its outbox table. This changes nothing.
-    pub(super) async fn find(
+    pub(super) async fn discover(
         options: DirectArgs,
         url: &Secret,
         creates_table: bool,
         purpose: Purpose,
     ) -> Result<Self, Failure> {
-        let options = options.completed();
+        let options = options.with_defaults();
         let separate_password = None;
         let settings = Settings::parse(url.expose(), separate_password)?;
-        let database = BareUrl::new(settings.url(), settings.password.as_ref(), "PGPASSWORD");
+        let database = RedactedUrl::new(settings.url(), settings.password.as_ref(), "PGPASSWORD");
         let password = database.password.clone();
 
         // A trial without `--slot` can fall back to a preview, which only queries the table. That also works through a
@@ -137,7 +137,7 @@ impl Direct {
         let may_preview = purpose == Purpose::Trial && options.slot.is_none();
         let may_be_pooled = options.poll || may_preview;
         let settings = Settings { password, may_be_pooled, ..settings };
-        let sink = DirectSink::of(&options)?;
+        let sink = CommandLineSink::from_options(&options)?;
 
         let catalog = Catalog::open(&settings, may_preview).await?;
         let mode = if options.poll { SourceMode::Table } else { SourceMode::Wal };
@@ -151,18 +151,18 @@ impl Direct {
 
         let mut direct = Self {
             server: catalog.server().await?,
-            slot,
+            default_slot: slot,
             existing_relay,
             options,
             dbname: settings.dbname.clone(),
-            place: settings.to_string(),
+            database_address: settings.to_string(),
             database,
             sink,
-            unreadable: catalog.unreadable.clone(),
+            wal_failure: catalog.replication_failure.clone(),
             table: "public.outbox".to_owned(),
             columns: Vec::new(),
             publication: "pgoutbox".to_owned(),
-            layout: Layout::Missing,
+            layout: TableLayout::Missing,
             payload_warning: None,
         };
         direct.find_table(&catalog, creates_table).await?;
@@ -174,14 +174,14 @@ impl Direct {
     pub(super) async fn plan(
         &self,
         creates_table: bool,
-        existing: Option<Existing>,
+        existing: Option<ExistingRowsAction>,
     ) -> Result<TrialPlan, Failure> {
-        self.accept_table(creates_table)?;
-        let config = self.config()?;
+        self.confirm_table(creates_table)?;
+        let config = self.trial_config()?;
         require_slot_for_backfill(&config.source, existing)?;
         let options = TrialOptions {
             has_named_slot: self.options.slot.is_some(),
-            skips_existing_rows: existing == Some(Existing::Skip),
+            skips_existing_rows: existing == Some(ExistingRowsAction::Skip),
         };
         trial::plan(&config, options).await
     }
@@ -189,17 +189,17 @@ impl Direct {
     /// Prints the warnings of `init --example`.
     pub(super) fn warn_about_file(&self) {
         if let Some(Finding { subject, message, fix: Some(fix), .. }) = &self.payload_warning {
-            say("warning", &format!("{subject} {message}; {fix}"));
+            print_step("warning", &format!("{subject} {message}; {fix}"));
         }
         if let Some(relay) = &self.existing_relay {
             let consequence = "This file continues from its position. For a separate relay, \
                                choose another name with `--slot`";
-            say("warning", &format!("{relay}. {consequence}"));
+            print_step("warning", &format!("{relay}. {consequence}"));
         }
     }
 
     /// Returns the sink's address for messages, or `None` if the events go to standard output.
-    pub(super) fn broker(&self) -> Option<String> {
+    pub(super) fn sink_address(&self) -> Option<String> {
         self.sink.as_ref().map(|sink| sink.address.clone())
     }
 }
@@ -207,9 +207,9 @@ impl Direct {
 /// Fails for `--existing send` without a stored position, because nothing could track the backfill.
 pub(super) fn require_slot_for_backfill(
     source: &PostgresConfig,
-    existing: Option<Existing>,
+    existing: Option<ExistingRowsAction>,
 ) -> Result<(), Failure> {
-    if existing == Some(Existing::Send) && source.slot.is_none() {
+    if existing == Some(ExistingRowsAction::Send) && source.slot.is_none() {
         return Err(Failure::configuration("`--existing send` requires a persistent slot")
             .fix("set `source.postgres.slot`, or `--slot` with `--url`"));
     }
@@ -222,12 +222,12 @@ fn user_agrees(question: &str) -> bool {
 }
 
 /// Prints a progress line on standard error, in the two columns that `init` uses: a verb and its details.
-pub(super) fn say(verb: &str, details: &str) {
-    write(&format!("{verb:8} {details}\n"));
+pub(super) fn print_step(verb: &str, details: &str) {
+    write_stderr(&format!("{verb:8} {details}\n"));
 }
 
 /// Writes to standard error, because standard output carries the events.
-pub(super) fn write(text: &str) {
+pub(super) fn write_stderr(text: &str) {
     // A failed write is ignored, because there is nowhere else to report it.
     io::stderr().write_all(escape_lines(text).as_bytes()).ok();
 }
@@ -236,7 +236,7 @@ pub(super) fn write(text: &str) {
 ///
 /// `reading_message` is printed when the relay first streams, and "resumed" on later occasions. If there is a
 /// `sink_address`, the running total of delivered events is printed too.
-pub(super) async fn tell(
+pub(super) async fn report_progress(
     mut status: watch::Receiver<RelayStatus>,
     mut reading_message: String,
     sink_address: Option<String>,
@@ -248,11 +248,14 @@ pub(super) async fn tell(
         if state != reported_state {
             match &state {
                 State::Streaming => {
-                    say("reading", &mem::replace(&mut reading_message, "resumed".to_owned()));
+                    print_step(
+                        "reading",
+                        &mem::replace(&mut reading_message, "resumed".to_owned()),
+                    );
                 }
                 // These states need no line, because any problem in them is logged as a warning.
                 State::Starting { .. } | State::Stopping { .. } => {}
-                _ => say(state.name(), state.reason().unwrap_or_default()),
+                _ => print_step(state.name(), state.reason().unwrap_or_default()),
             }
             reported_state = state;
         }
@@ -261,9 +264,9 @@ pub(super) async fn tell(
         if let Some(sink_address) = &sink_address
             && delivered != reported_count
         {
-            say("sent", &format!("{} to {sink_address}", counted(delivered, "event")));
+            print_step("sent", &format!("{} to {sink_address}", counted(delivered, "event")));
             reported_count = delivered;
-            sleep(BETWEEN_COUNTS).await;
+            sleep(COUNT_REPORT_INTERVAL).await;
         }
 
         if status.changed().await.is_err() {

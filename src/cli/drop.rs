@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::admin_url::warn_of_other_server;
-use super::screen::{note, print};
-use super::{ConfigArgs, runtime, unwritable};
+use super::screen::{print, print_note};
+use super::{ConfigArgs, output_failure, runtime};
 use crate::admin::drop::{self, DropOptions, DropPlan};
 use crate::config::{Config, Secret, SourceConfig};
 use crate::primitives::failure::Failure;
@@ -58,31 +58,32 @@ pub(super) struct DropArgs {
 pub(super) fn run(arguments: DropArgs) -> Result<ExitCode, Failure> {
     // Without a configuration file, `--url` with `--slot` implies `--trial`. With a file, these options select any relay of
     // that file's database.
-    let is_trial = arguments.trial || (arguments.slot.is_some() && arguments.config.is_absent());
+    let is_trial =
+        arguments.trial || (arguments.slot.is_some() && arguments.config.is_default_file_missing());
     if is_trial && let Some(url) = &arguments.url {
         runtime()?.block_on(async {
             let plan = drop::plan_trial(url, arguments.slot.clone(), arguments.force).await?;
-            carry_out(&plan, arguments.dry_run).await
+            apply_and_print(&plan, arguments.dry_run).await
         })?;
         return Ok(ExitCode::SUCCESS);
     }
 
     let config = arguments.config.load()?;
-    let done = runtime()?.block_on(arguments.drop(&config));
+    let done = runtime()?.block_on(arguments.drop_relay(&config));
     done.map(|()| ExitCode::SUCCESS)
 }
 
 impl DropArgs {
     /// Removes the configured relay, or the one that `--slot` names.
-    async fn drop(self, config: &Config) -> Result<(), Failure> {
+    async fn drop_relay(self, config: &Config) -> Result<(), Failure> {
         let Self { url, slot, force, dry_run, yes, config: config_args, trial: _ } = self;
         let options = DropOptions { url, slot, force, trial: None };
         match &config.source {
             SourceConfig::Postgres(source) => {
-                config_args.refuse_shard("drop")?;
+                config_args.reject_shard_option("drop")?;
                 let config = config.for_postgres(source);
                 warn_of_other_server(&config, options.url.as_ref(), yes || dry_run).await;
-                carry_out(&drop::plan(&config, options).await?, dry_run).await
+                apply_and_print(&drop::plan(&config, options).await?, dry_run).await
             }
             #[cfg(feature = "cassandra")]
             SourceConfig::Cassandra(source) => {
@@ -94,7 +95,7 @@ impl DropArgs {
                 if !dry_run {
                     plan.apply().await?;
                 }
-                show(&plan.steps, dry_run)?;
+                print_steps(&plan.steps, dry_run)?;
                 // A dry run fails here if the real drop would be refused.
                 plan.check()
             }
@@ -103,20 +104,20 @@ impl DropArgs {
 }
 
 /// Applies a plan for PostgreSQL unless this is a dry run, and prints its warnings and steps.
-async fn carry_out(plan: &DropPlan, dry_run: bool) -> Result<(), Failure> {
+async fn apply_and_print(plan: &DropPlan, dry_run: bool) -> Result<(), Failure> {
     for warning in &plan.warnings {
-        note(&format!("warning: {warning}"));
+        print_note(&format!("warning: {warning}"));
     }
     if !dry_run {
         drop::apply(plan).await?;
     }
-    show(&plan.steps, dry_run)?;
+    print_steps(&plan.steps, dry_run)?;
     // A dry run fails here if the real drop would be refused, because the slot is in use or events would be lost.
     plan.check()
 }
 
 /// Prints one line per step, in the past tense unless this is a dry run.
-fn show(steps: &[DropStep], dry_run: bool) -> Result<(), Failure> {
+fn print_steps(steps: &[DropStep], dry_run: bool) -> Result<(), Failure> {
     let [drop_verb, stop_verb, keep_verb] =
         if dry_run { ["drop", "stop", "keep"] } else { ["dropped", "stopped", "kept"] };
     let line = |step: &DropStep| match step {
@@ -125,12 +126,12 @@ fn show(steps: &[DropStep], dry_run: bool) -> Result<(), Failure> {
         | DropStep::DropLocking(object, _) => {
             format!("{drop_verb:8} {object}\n")
         }
-        DropStep::End(object, _) => format!("{stop_verb:8} {object}\n"),
+        DropStep::TerminateConnection(object, _) => format!("{stop_verb:8} {object}\n"),
         DropStep::Keep(object, reason) => format!("{keep_verb:8} {object}: {reason}\n"),
     };
 
     let lines: String = steps.iter().map(line).collect();
     let keeps_everything = steps.iter().all(|step| matches!(step, DropStep::Keep(..)));
     let heading = if keeps_everything { "nothing to drop\n" } else { "" };
-    print(&format!("{heading}{}", escape_lines(&lines))).map_err(unwritable)
+    print(&format!("{heading}{}", escape_lines(&lines))).map_err(output_failure)
 }

@@ -3,32 +3,36 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::reached;
+use super::local_connect_address;
 use crate::config::{Config, HttpTls};
 use crate::net::http_client::{HttpError, RelayPeer};
 use crate::primitives::advice::RUN;
 use crate::primitives::failure::Failure;
-use crate::service::status::{ProblemTracker, StatusAnswer};
+use crate::service::status::{ProblemTracker, StatusSnapshot};
 
 /// Returns a client for the relay at `url`. It uses the TLS settings of `config`, or the defaults if there is none.
-pub(super) fn at(url: &str, config: Option<&Config>) -> Result<RelayPeer, Failure> {
-    let tls = config.and_then(|it| it.http_tls.as_ref()).map(HttpTls::client).unwrap_or_default();
-    Ok(RelayPeer { url: checked(url)?, credentials: None, tls })
+pub(super) fn relay_at_url(url: &str, config: Option<&Config>) -> Result<RelayPeer, Failure> {
+    let tls = config
+        .and_then(|it| it.http_tls.as_ref())
+        .map(HttpTls::client_settings)
+        .unwrap_or_default();
+    Ok(RelayPeer { url: validate_url(url)?, credentials: None, tls })
 }
 
 /// Returns a client for the relay at this configuration's `http.listen` address. Fails if that is `off`.
-pub(super) fn configured(config: &Config) -> Result<RelayPeer, Failure> {
+pub(super) fn configured_relay(config: &Config) -> Result<RelayPeer, Failure> {
     match config.http_listen {
-        Some(listen) => {
-            at(&format!("{}://{}", config.http_scheme(), reached(listen)), Some(config))
-        }
+        Some(listen) => relay_at_url(
+            &format!("{}://{}", config.http_scheme(), local_connect_address(listen)),
+            Some(config),
+        ),
         None => Err(Failure::configuration("cannot query the relay: `http.listen` is `off`")
             .fix("set `http.listen` and restart the relay")),
     }
 }
 
 /// Checks that the value of `--url` is an HTTP or HTTPS URL, and returns it without trailing slashes.
-fn checked(url: &str) -> Result<String, Failure> {
+fn validate_url(url: &str) -> Result<String, Failure> {
     if ["http://", "https://"].iter().any(|scheme| url.starts_with(scheme)) {
         return Ok(url.trim_end_matches('/').to_owned());
     }
@@ -39,9 +43,9 @@ fn checked(url: &str) -> Result<String, Failure> {
 }
 
 /// Fetches `/status`. Returns both the complete JSON document, and the parsed fields that this version knows.
-pub(super) async fn ask(peer: &RelayPeer) -> Result<(Value, StatusAnswer), Failure> {
+pub(super) async fn fetch_status(peer: &RelayPeer) -> Result<(Value, StatusSnapshot), Failure> {
     let url = &peer.url;
-    let response = peer.get("/status").await.map_err(|error| unanswered(url, error))?;
+    let response = peer.get("/status").await.map_err(|error| request_failure(url, error))?;
     let wrong_address_fix = "check that the URL is a relay's `http.listen` address";
     if !response.status().is_success() {
         let message = format!("`{url}/status` returned {}", response.status());
@@ -49,7 +53,7 @@ pub(super) async fn ask(peer: &RelayPeer) -> Result<(Value, StatusAnswer), Failu
     }
 
     let parsed = serde_json::from_slice::<Value>(response.body())
-        .and_then(|document| Ok((StatusAnswer::deserialize(&document)?, document)));
+        .and_then(|document| Ok((StatusSnapshot::deserialize(&document)?, document)));
     let (mut status, document) = parsed.map_err(|error| {
         Failure::definite(format!(
             "`{url}/status` did not return a relay status that this version can read"
@@ -66,7 +70,7 @@ pub(super) async fn ask(peer: &RelayPeer) -> Result<(Value, StatusAnswer), Failu
 }
 
 /// Converts the error of a request to the relay at `url` into a failure with a fix.
-pub(super) fn unanswered(url: &str, error: HttpError) -> Failure {
+pub(super) fn request_failure(url: &str, error: HttpError) -> Failure {
     let message = match error {
         HttpError::Tls(failure) => {
             return failure.fix(
@@ -87,10 +91,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_needs_its_scheme() {
-        assert_eq!(checked("http://one:7432/").unwrap(), "http://one:7432");
-        let failure = checked("one:7432").unwrap_err();
+    fn a_url_without_an_http_scheme_is_rejected_without_printing_a_password() {
+        assert_eq!(validate_url("http://one:7432/").unwrap(), "http://one:7432");
+        let failure = validate_url("one:7432").unwrap_err();
         assert!(failure.to_string().contains("`--url one:7432`"), "{failure}");
-        assert!(!checked("postgres://me:hunter2@db").unwrap_err().to_string().contains("hunter2"));
+        assert!(
+            !validate_url("postgres://me:hunter2@db").unwrap_err().to_string().contains("hunter2")
+        );
     }
 }

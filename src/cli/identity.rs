@@ -40,7 +40,7 @@ pub(super) struct ExpectedRelay {
 }
 
 impl ExpectedRelay {
-    pub(super) fn of(config: &Config) -> Self {
+    pub(super) fn from_config(config: &Config) -> Self {
         let shards = config.postgres().map(|it| it.all_shards()).unwrap_or_default();
         Self {
             name: config.name.clone(),
@@ -63,7 +63,7 @@ impl ExpectedRelay {
     fn mismatch(&self, status: &Value) -> Option<Mismatch> {
         let actual = RelayIdentity::deserialize(status).ok()?;
         if actual.group != self.group {
-            return Some(Mismatch::Certain(differs(
+            return Some(Mismatch::Certain(describe_difference(
                 "group",
                 actual.group.as_deref(),
                 self.group.as_deref(),
@@ -73,7 +73,7 @@ impl ExpectedRelay {
         let expected_slot = self.source.as_ref().and_then(|it| it.slot.as_deref());
         match (&actual.source, &actual.slot) {
             (Some(source), _) if source.slot.as_deref() != expected_slot => {
-                return Some(Mismatch::Certain(differs(
+                return Some(Mismatch::Certain(describe_difference(
                     "slot",
                     source.slot.as_deref(),
                     expected_slot,
@@ -81,7 +81,11 @@ impl ExpectedRelay {
             }
             // An older relay reports only its shard's slot.
             (None, Some(slot)) if expected_slot.is_some() && !self.slots.contains(slot) => {
-                return Some(Mismatch::Certain(differs("slot", Some(slot), expected_slot)));
+                return Some(Mismatch::Certain(describe_difference(
+                    "slot",
+                    Some(slot),
+                    expected_slot,
+                )));
             }
             _ => {}
         }
@@ -89,27 +93,31 @@ impl ExpectedRelay {
         let actual_database = actual.source.as_ref().and_then(|it| it.database.as_deref());
         let expected_database = self.source.as_ref().and_then(|it| it.database.as_deref());
         if actual_database.is_some() && actual_database != expected_database {
-            return Some(Mismatch::Possible(differs(
+            return Some(Mismatch::Possible(describe_difference(
                 "database",
                 actual_database,
                 expected_database,
             )));
         }
         if actual.name != self.name {
-            return Some(Mismatch::Possible(differs("name", Some(&actual.name), Some(&self.name))));
+            return Some(Mismatch::Possible(describe_difference(
+                "name",
+                Some(&actual.name),
+                Some(&self.name),
+            )));
         }
         None
     }
 
     /// Returns a warning if the `status` of the relay at `url` differs in any way, for a command that uses it regardless.
-    pub(super) fn warning(&self, url: &str, status: &Value) -> Option<String> {
+    pub(super) fn mismatch_warning(&self, url: &str, status: &Value) -> Option<String> {
         let (Mismatch::Certain(difference) | Mismatch::Possible(difference)) =
             self.mismatch(status)?;
         Some(format!("the relay at `{url}` {difference}"))
     }
 }
 
-fn differs(property: &str, actual: Option<&str>, expected: Option<&str>) -> String {
+fn describe_difference(property: &str, actual: Option<&str>, expected: Option<&str>) -> String {
     let describe = |value: Option<&str>| match value {
         Some(value) => format!("{property} `{value}`"),
         None => format!("no {property}"),

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-use super::unwritable;
+use super::output_failure;
 use crate::admin::import::{self, ConverterChoice, DifferenceKind, ImportRequest, Input};
 use crate::config::text::{self, TextError};
 use crate::primitives::failure::Failure;
@@ -59,7 +59,7 @@ struct DebeziumArgs {
     #[arg(long, value_name = "CONVERTER", value_parser = ConverterChoice::parse)]
     header_converter: Option<ConverterChoice>,
     /// Set a connector option, or remove it with an empty value; repeatable
-    #[arg(long, value_name = "NAME=VALUE", value_parser = assignment)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_assignment)]
     set: Vec<(String, String)>,
     /// Exit with code 1 and print no configuration if consumers would see a difference, or if a converter is unknown
     #[arg(long)]
@@ -71,8 +71,8 @@ struct DebeziumArgs {
 
 pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
     let OtherRelay::Debezium(arguments) = arguments.from;
-    let file = named(&arguments.file);
-    let worker_file = arguments.worker.as_deref().map(named);
+    let file = path_unless_stdin(&arguments.file);
+    let worker_file = arguments.worker.as_deref().map(path_unless_stdin);
     let connector_is_stdin = file.is_none();
     let worker_is_stdin = worker_file == Some(None);
     if connector_is_stdin && worker_is_stdin {
@@ -102,7 +102,7 @@ pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
     let unaccepted = imported.summary.unaccepted(&accepted);
     let fails_strict_check = arguments.strict && !unaccepted.is_empty();
     if !fails_strict_check {
-        io::stdout().write_all(imported.yaml.as_bytes()).map_err(unwritable)?;
+        io::stdout().write_all(imported.yaml.as_bytes()).map_err(output_failure)?;
     }
 
     let summary = if arguments.strict {
@@ -111,7 +111,7 @@ pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
     } else {
         imported.summary.to_string()
     };
-    io::stderr().write_all(summary.as_bytes()).map_err(unwritable)?;
+    io::stderr().write_all(summary.as_bytes()).map_err(output_failure)?;
 
     if fails_strict_check {
         return Err(Failure::fixable("consumers may see different records").fix(format!(
@@ -123,13 +123,13 @@ pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
 }
 
 /// Parses the value of `--set` into a name and a value.
-fn assignment(text: &str) -> Result<(String, String), String> {
+fn parse_assignment(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected `NAME=VALUE`")?;
     Ok((name.trim().to_owned(), value.to_owned()))
 }
 
 /// Returns the path, or `None` if it is `-`, which stands for standard input.
-fn named(file: &Path) -> Option<&Path> {
+fn path_unless_stdin(file: &Path) -> Option<&Path> {
     (file != Path::new("-")).then_some(file)
 }
 

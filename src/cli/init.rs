@@ -12,9 +12,9 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use super::admin_url::warn_of_other_server;
-use super::direct::{Direct, DirectArgs, Purpose};
+use super::direct::{DirectArgs, DiscoveredSetup, Purpose};
 use super::prompt::{self, Answer};
-use super::{ConfigArgs, duration, runtime, unwritable};
+use super::{ConfigArgs, duration, output_failure, runtime};
 use crate::admin::init::{self, InitObserver, InitOptions, inbox};
 use crate::admin::validate;
 use crate::config::{Config, Secret, SourceConfig};
@@ -114,7 +114,7 @@ struct SetupArgs {
     yes: bool,
     /// How to handle rows that exist before the relay first reads a table
     #[arg(long, value_name = "WHAT", help_heading = ROWS)]
-    existing: Option<Existing>,
+    existing: Option<ExistingRowsAction>,
     /// SQL condition that selects the rows to backfill [default: rows that are unsent according to `processed_at` or
     /// the table's `mark` column, otherwise all rows]
     #[arg(long, value_name = "CONDITION", help_heading = ROWS)]
@@ -122,7 +122,7 @@ struct SetupArgs {
 }
 
 impl SetupArgs {
-    fn options(self) -> InitOptions {
+    fn into_options(self) -> InitOptions {
         InitOptions {
             url: self.url,
             create_table: self.create_table,
@@ -131,7 +131,7 @@ impl SetupArgs {
             share_publication: self.share_publication,
             prune: self.prune,
             timeout: self.timeout,
-            backfill: self.existing.map(|existing| existing == Existing::Send),
+            backfill: self.existing.map(|existing| existing == ExistingRowsAction::Send),
             existing_where: self.existing_where,
             skips_countdown: self.yes,
             // Unlike with `run --init`, an operator is reading the output, so every step is reported.
@@ -143,7 +143,7 @@ impl SetupArgs {
 
 // The values of `--existing`, which decides about the rows that are in a table before the relay first reads it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Existing {
+pub(super) enum ExistingRowsAction {
     /// Backfill them in insertion order before new events
     Send,
     /// Treat them as already sent
@@ -151,7 +151,7 @@ pub(super) enum Existing {
 }
 
 pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
-    ignored::warn(&arguments);
+    ignored::warn_about_options(&arguments);
     let InitArgs { config, print, migration, schedule_only, example, inbox, role, direct, setup } =
         arguments;
     let mut out = io::stdout();
@@ -166,18 +166,23 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
                 let separate_password = None;
                 Settings::parse(url.expose(), separate_password)?
             }
-            None => Settings::of(&config.load_postgres("init --inbox")?)?,
+            None => Settings::from_config(&config.load_postgres("init --inbox")?)?,
         };
         let settings = Settings { may_be_pooled: true, ..settings };
-        runtime()?.block_on(inbox::create(&settings, role.as_deref(), &mut Console(&mut out)))?;
+        runtime()?.block_on(inbox::create(
+            &settings,
+            role.as_deref(),
+            &mut ConsoleObserver(&mut out),
+        ))?;
         return Ok(ExitCode::SUCCESS);
     }
 
     if example && let Some(url) = &setup.url {
-        let discovery = Direct::find(direct, url, setup.create_table, Purpose::ExampleFile);
+        let discovery =
+            DiscoveredSetup::discover(direct, url, setup.create_table, Purpose::ExampleFile);
         let discovered = runtime()?.block_on(discovery)?;
         discovered.warn_about_file();
-        write(&mut out, &discovered.file())?;
+        write(&mut out, &discovered.example_file())?;
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -189,7 +194,7 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
         write(&mut io::stderr(), &format!("{warning}\n"))?;
     }
 
-    let options = setup.options();
+    let options = setup.into_options();
     if migration {
         let source = config.source.postgres().ok_or_else(|| {
             Failure::configuration("`--migration` requires PostgreSQL")
@@ -207,7 +212,7 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
             let url = options.url.as_ref();
             runtime.block_on(warn_of_other_server(&config, url, options.skips_countdown));
         }
-        runtime.block_on(init(&config, &options, &mut Console(&mut out)))?;
+        runtime.block_on(init(&config, &options, &mut ConsoleObserver(&mut out)))?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -241,9 +246,9 @@ pub(super) async fn init(
 }
 
 /// Writes the steps of a setup to the given stream, and asks its questions on the terminal.
-pub(super) struct Console<'a>(pub(super) &'a mut dyn Write);
+pub(super) struct ConsoleObserver<'a>(pub(super) &'a mut dyn Write);
 
-impl InitObserver for Console<'_> {
+impl InitObserver for ConsoleObserver<'_> {
     fn report(&mut self, verb: &str, what: &str) -> Result<(), Failure> {
         write(self.0, &format!("{verb:8} {}\n", escape_lines(what)))
     }
@@ -264,7 +269,7 @@ impl InitObserver for Console<'_> {
     }
 }
 
-impl Console<'_> {
+impl ConsoleObserver<'_> {
     /// Reports what was `found`, and asks a question whose default is no. Without a terminal, it only returns `false`.
     fn confirm(&mut self, found: &str, question: &str) -> Result<bool, Failure> {
         if !prompt::can_ask(&io::stdout()) {
@@ -276,5 +281,5 @@ impl Console<'_> {
 }
 
 fn write(out: &mut dyn Write, text: &str) -> Result<(), Failure> {
-    out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(unwritable)
+    out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(output_failure)
 }

@@ -21,14 +21,14 @@ use self::moved::{WithReleasedTarget, with_current_paths};
 use crate::primitives::failure::Failure;
 
 /// The environment variable with the log filter, such as `info,pgoutbox::relay=debug`. An invalid value is an error.
-const VARIABLE: &str = "PGOUTBOX_LOG";
+const FILTER_VARIABLE: &str = "PGOUTBOX_LOG";
 
 /// This is used if `PGOUTBOX_LOG` is not set. It may be meant for other programs, so an invalid value is ignored.
-const COMMON_VARIABLE: &str = "RUST_LOG";
+const FALLBACK_FILTER_VARIABLE: &str = "RUST_LOG";
 
 /// The crates that a filter may name as a bare word, without a level or `::`. Any other word that is not a level is rejected.
 /// It is most likely a misspelled level, and `EnvFilter` would take it for a crate and log nothing else.
-const CRATES: &[&str] = &["pgoutbox", "rdkafka", "tokio_postgres", "rustls", "hyper"];
+const KNOWN_CRATES: &[&str] = &["pgoutbox", "rdkafka", "tokio_postgres", "rustls", "hyper"];
 
 /// The prefixes of the targets that are never logged, whatever the filter says. These libraries return their problems as
 /// errors, and their logs can leak data:
@@ -37,7 +37,8 @@ const CRATES: &[&str] = &["pgoutbox", "rdkafka", "tokio_postgres", "rustls", "hy
 /// - The NATS and Cassandra clients can also log payloads or logins.
 /// - The AWS SDK logs tokens, and reqwest logs URLs.
 /// - tokio-postgres logs the parameters of statements, and the notices of triggers.
-const SILENT: [&str; 6] = ["lapin", "async_nats", "scylla", "aws_", "reqwest", "tokio_postgres"];
+const SILENCED_TARGETS: [&str; 6] =
+    ["lapin", "async_nats", "scylla", "aws_", "reqwest", "tokio_postgres"];
 
 /// Installs the global subscriber. Fails if `PGOUTBOX_LOG` is invalid.
 ///
@@ -48,11 +49,11 @@ pub(super) fn init(is_trial: bool, prints_check_report: bool) -> Result<(), Fail
     let default_level =
         if prints_check_report || (is_trial && is_terminal) { "warn" } else { "info" };
     let is_set = |text: &String| !text.trim().is_empty();
-    let fallback_filter = || env::var(COMMON_VARIABLE).ok().filter(is_set);
-    let filter = match env::var(VARIABLE) {
-        Ok(text) if is_set(&text) => filter(&text)?,
+    let fallback_filter = || env::var(FALLBACK_FILTER_VARIABLE).ok().filter(is_set);
+    let filter = match env::var(FILTER_VARIABLE) {
+        Ok(text) if is_set(&text) => parse_filter(&text)?,
         Err(VarError::NotUnicode(_)) => {
-            let message = format!("environment variable `{VARIABLE}` is not valid UTF-8");
+            let message = format!("environment variable `{FILTER_VARIABLE}` is not valid UTF-8");
             return Err(Failure::configuration(message));
         }
         _ => fallback_filter()
@@ -61,8 +62,9 @@ pub(super) fn init(is_trial: bool, prints_check_report: bool) -> Result<(), Fail
     };
 
     // This is a separate layer, because a directive in the filter would lose to a longer one, like `lapin::channel=trace`.
-    let silencing_layer =
-        filter_fn(|metadata| !SILENT.iter().any(|prefix| metadata.target().starts_with(prefix)));
+    let silencing_layer = filter_fn(|metadata| {
+        !SILENCED_TARGETS.iter().any(|prefix| metadata.target().starts_with(prefix))
+    });
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(io::stderr)
@@ -86,25 +88,25 @@ pub(super) fn init(is_trial: bool, prints_check_report: bool) -> Result<(), Fail
 }
 
 /// Parses the value of `PGOUTBOX_LOG`, and translates the earlier paths of moved modules to their current ones.
-fn filter(text: &str) -> Result<EnvFilter, Failure> {
+fn parse_filter(text: &str) -> Result<EnvFilter, Failure> {
     let parts: Vec<&str> = text.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
     for part in &parts {
-        let invalid_directive =
-            || {
-                Failure::configuration(format!(
-                "environment variable `{VARIABLE}`: `{part}` is neither a level nor `TARGET=LEVEL`"
+        let invalid_directive = || {
+            Failure::configuration(format!(
+                "environment variable `{FILTER_VARIABLE}`: `{part}` is neither a level nor `TARGET=LEVEL`"
             ))
             .fix("use the level `off`, `error`, `warn`, `info`, `debug` or `trace`, for example \
                  `info,pgoutbox::relay=debug`")
-            };
+        };
         let is_bare = !part.contains(['=', '[']) && !part.contains("::");
-        if is_bare && part.parse::<LevelFilter>().is_err() && !CRATES.contains(part) {
+        if is_bare && part.parse::<LevelFilter>().is_err() && !KNOWN_CRATES.contains(part) {
             return Err(invalid_directive());
         }
         part.parse::<Directive>().map_err(|error| invalid_directive().cause(error))?;
     }
     EnvFilter::try_new(with_current_paths(&parts.join(","))).map_err(|error| {
-        Failure::configuration(format!("invalid environment variable `{VARIABLE}`")).cause(error)
+        Failure::configuration(format!("invalid environment variable `{FILTER_VARIABLE}`"))
+            .cause(error)
     })
 }
 
@@ -113,14 +115,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_asked_for_is_heard_whatever_blanks_are_in_it() {
+    fn a_valid_filter_is_accepted_with_or_without_spaces() {
         for (text, expected) in [
             ("info", "info"),
             ("WARN, pgoutbox::relay=debug", "pgoutbox::relay=debug,warn"),
             ("rdkafka", "rdkafka=trace"),
             ("[span]=debug", "[span]=debug"),
         ] {
-            assert_eq!(filter(text).unwrap().to_string(), expected);
+            assert_eq!(parse_filter(text).unwrap().to_string(), expected);
         }
     }
 
@@ -128,20 +130,20 @@ mod tests {
     fn a_module_can_be_named_by_its_earlier_path() {
         let current = "pgoutbox::postgres::source::wal::guard=debug";
         for text in ["pgoutbox::postgres::wal::guard=debug", current] {
-            assert_eq!(filter(text).unwrap().to_string(), current);
+            assert_eq!(parse_filter(text).unwrap().to_string(), current);
         }
     }
 
     #[test]
-    fn what_would_mute_the_relay_is_an_error() {
+    fn an_invalid_directive_is_rejected_and_named() {
         for (text, part) in [
             ("loud", "`loud`"),
             ("info,pgoutbox::relay=trce", "`pgoutbox::relay=trce`"),
             ("inf,pgoutbox=debug", "`inf`"),
             ("pgoutbox=debug,=", "`=`"),
         ] {
-            let failure = filter(text).unwrap_err().to_string();
-            assert!(failure.contains(VARIABLE) && failure.contains(part), "{failure}");
+            let failure = parse_filter(text).unwrap_err().to_string();
+            assert!(failure.contains(FILTER_VARIABLE) && failure.contains(part), "{failure}");
         }
     }
 }

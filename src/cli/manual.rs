@@ -12,12 +12,14 @@ use clap_complete::{Shell, generate_to};
 
 use crate::primitives::failure::Failure;
 
-const WORD: &str = "write-manual";
+const HIDDEN_COMMAND: &str = "write-manual";
 
 /// Returns the directory if the process's arguments are `PROGRAM write-manual DIRECTORY`, and otherwise `None`.
-pub(super) fn wanted(arguments: impl IntoIterator<Item = OsString>) -> Option<PathBuf> {
+pub(super) fn requested_directory(
+    arguments: impl IntoIterator<Item = OsString>,
+) -> Option<PathBuf> {
     let mut arguments = arguments.into_iter().skip(1);
-    if arguments.next()? != WORD {
+    if arguments.next()? != HIDDEN_COMMAND {
         return None;
     }
     arguments.next().map(PathBuf::from)
@@ -25,14 +27,14 @@ pub(super) fn wanted(arguments: impl IntoIterator<Item = OsString>) -> Option<Pa
 
 /// Writes the man pages and completions to their standard locations below `share_directory`, such as `/usr/share`.
 pub(super) fn write(share_directory: &Path, command: &clap::Command) -> Result<(), Failure> {
-    let written = write_pages(&share_directory.join("man/man1"), command)
+    let written = write_man_pages(&share_directory.join("man/man1"), command)
         .and_then(|()| write_completions(share_directory, command));
     written.map_err(|error| {
         Failure::definite(format!("cannot write to `{}`", share_directory.display())).cause(error)
     })
 }
 
-fn write_pages(folder: &Path, command: &clap::Command) -> io::Result<()> {
+fn write_man_pages(folder: &Path, command: &clap::Command) -> io::Result<()> {
     fs::create_dir_all(folder)?;
     clap_mangen::generate_to(command.clone(), folder)
 }
@@ -58,9 +60,9 @@ mod tests {
     use crate::cli::Cli;
 
     /// Lists the paths of `command` and all its subcommands, such as `["pgoutbox", "parked", "list"]`.
-    fn commands(command: &clap::Command, parent_path: &[String]) -> Vec<Vec<String>> {
+    fn command_paths(command: &clap::Command, parent_path: &[String]) -> Vec<Vec<String>> {
         let words = [parent_path, &[command.get_name().to_owned()]].concat();
-        let descendants = command.get_subcommands().flat_map(|child| commands(child, &words));
+        let descendants = command.get_subcommands().flat_map(|child| command_paths(child, &words));
         std::iter::once(words.clone()).chain(descendants).collect()
     }
 
@@ -75,7 +77,7 @@ mod tests {
             read("fish/vendor_completions.d/pgoutbox.fish"),
         ];
 
-        let commands = commands(&Cli::command(), &[]);
+        let commands = command_paths(&Cli::command(), &[]);
         // This lower bound ensures that the loop really covers the subcommands.
         assert!(commands.len() > 15, "{commands:?}");
         for words in commands {
@@ -83,7 +85,7 @@ mod tests {
             assert!(page.contains(".SH SYNOPSIS"), "{page}");
             let name = words.last().unwrap();
             assert!(completions.iter().all(|text| text.contains(name)), "{words:?}");
-            assert!(completions.iter().all(|text| !text.contains(WORD)));
+            assert!(completions.iter().all(|text| !text.contains(HIDDEN_COMMAND)));
         }
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! Each subcommand receives its `relay_client` as a `Result`, because reading the table also works without a relay to contact.
 
-mod wanted;
+mod filter_args;
 mod event;
 mod request;
 mod summary;
@@ -16,13 +16,13 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-use self::event::{block, details};
-pub(super) use self::request::RelayLine;
+use self::event::{detail_lines, list_entry_lines};
+use self::filter_args::{FilterArgs, RequiredFilterArgs};
+pub(super) use self::request::RelayClient;
 use self::summary::BlockedKeys;
-use self::wanted::{Chosen, ParkedWanted};
-use super::screen::{Screen, StatusLine, note, print};
-use super::{ConfigArgs, runtime, unwritable};
-use crate::admin::parked::{ParkedTable, end_page};
+use super::screen::{Screen, StatusLine, print, print_note};
+use super::{ConfigArgs, output_failure, runtime};
+use crate::admin::parked::{ParkedTable, truncate_page};
 use crate::config::Config;
 use crate::outbox::Place;
 use crate::primitives::advice::PARKED_LIST;
@@ -30,16 +30,17 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
 use crate::relay::control::{ParkedAnswer, ParkedRequest};
-use crate::relay::parked::{Fate, ParkedFilter};
-use crate::report::parked::ParkedLine;
+use crate::relay::parked::{ParkedFilter, ParkedState};
+use crate::report::parked::ParkedEventSummary;
 
 /// How many events to read per query when all of them must be counted.
-const PAGE: usize = 1000;
+const PAGE_SIZE: usize = 1000;
 /// How many events a dry run prints.
 const MAX_PREVIEW_EVENTS: usize = 50;
 
 /// The states of the events that still await a delivery or an operator's decision, which are all but the skipped ones.
-const OPEN: [Fate; 3] = [Fate::Parked, Fate::Halted, Fate::Dead];
+const UNRESOLVED_STATES: [ParkedState; 3] =
+    [ParkedState::Parked, ParkedState::Halted, ParkedState::Dead];
 
 const EXAMPLES: &str = "\
 An event that cannot be delivered is parked, together with later events that have the same ordering key.
@@ -119,7 +120,7 @@ struct ListArgs {
     #[command(flatten)]
     relay: RelayArgs,
     #[command(flatten)]
-    wanted: ParkedWanted,
+    wanted: FilterArgs,
     /// List skipped events, with the user and the reason.
     #[arg(long)]
     skipped: bool,
@@ -157,7 +158,7 @@ struct RetryArgs {
     #[command(flatten)]
     relay: RelayArgs,
     #[command(flatten)]
-    chosen: Chosen,
+    chosen: RequiredFilterArgs,
     /// List the selected events without retrying them.
     #[arg(long)]
     dry_run: bool,
@@ -171,7 +172,7 @@ struct SkipArgs {
     #[command(flatten)]
     relay: RelayArgs,
     #[command(flatten)]
-    chosen: Chosen,
+    chosen: RequiredFilterArgs,
     /// Reason for skipping, stored with the events; required except with --dry-run.
     #[arg(long, value_name = "TEXT", required_unless_present = "dry_run")]
     reason: Option<String>,
@@ -194,7 +195,7 @@ pub(super) fn run(ParkedArgs { what: subcommand }: ParkedArgs) -> Result<ExitCod
         | ParkedCommand::Skip(SkipArgs { relay, .. }) => relay,
     };
     let config = relay.config.load()?;
-    let relay_client = RelayLine::new(&config, &relay.url);
+    let relay_client = RelayClient::new(&config, &relay.url);
     let outcome = runtime()?.block_on(async {
         match subcommand {
             ParkedCommand::List(arguments) => list(&config, relay_client, arguments).await,
@@ -208,15 +209,15 @@ pub(super) fn run(ParkedArgs { what: subcommand }: ParkedArgs) -> Result<ExitCod
 
 async fn list(
     config: &Config,
-    relay_client: Result<RelayLine, Failure>,
+    relay_client: Result<RelayClient, Failure>,
     arguments: ListArgs,
 ) -> Result<(), Failure> {
     let ListArgs { wanted: filter_args, skipped, events: lists_events, count, after, json, .. } =
         arguments;
     let table = open_table(config, relay_client).await?;
-    let filter = filter_args.filter();
+    let filter = filter_args.into_filter();
     let is_unfiltered = filter.all && !skipped && after.is_none();
-    let states = if skipped { &[Fate::Skipped][..] } else { &OPEN };
+    let states = if skipped { &[ParkedState::Skipped][..] } else { &UNRESOLVED_STATES };
     let empty_message = if is_unfiltered { "nothing is parked\n" } else { "no matching events\n" };
 
     // A terminal gets a summary by ordering key, unless an option calls for individual events.
@@ -227,26 +228,26 @@ async fn list(
             Some(lines) => Screen::scrolling().show(&lines),
             None => print(empty_message),
         };
-        return shown.map_err(unwritable);
+        return shown.map_err(output_failure);
     }
 
     // Read one extra event to learn whether another page follows.
     let mut found = table.find(&filter, states, after, count.saturating_add(1)).await?;
     if found.is_empty() && !json {
-        return print(empty_message).map_err(unwritable);
+        return print(empty_message).map_err(output_failure);
     }
     let has_more = found.len() > count;
-    end_page(&mut found, count);
+    truncate_page(&mut found, count);
     print_events(&found, json)?;
     if has_more && let Some(last) = found.last() {
-        note(&format!("more events follow; continue with --after {}", last.place()));
+        print_note(&format!("more events follow; continue with --after {}", last.place()));
     }
     Ok(())
 }
 
 async fn show(
     config: &Config,
-    relay_client: Result<RelayLine, Failure>,
+    relay_client: Result<RelayClient, Failure>,
     ParkedShowArgs { id, table, json, .. }: ParkedShowArgs,
 ) -> Result<(), Failure> {
     let rows = open_table(config, relay_client).await?.show(&id, table).await?;
@@ -256,59 +257,59 @@ async fn show(
     }
     let mut screen = Screen::scrolling();
     for row in &rows {
-        let shown = if json { print(&json_line(row)) } else { screen.show(&details(row)) };
-        shown.map_err(unwritable)?;
+        let shown = if json { print(&json_line(row)) } else { screen.show(&detail_lines(row)) };
+        shown.map_err(output_failure)?;
     }
     Ok(())
 }
 
 async fn retry(
     config: &Config,
-    relay_client: Result<RelayLine, Failure>,
+    relay_client: Result<RelayClient, Failure>,
     RetryArgs { chosen: selection, dry_run, yes, .. }: RetryArgs,
 ) -> Result<(), Failure> {
     if let Ok(relay_client) = &relay_client {
         relay_client.warn_of_other_relay(yes || dry_run).await;
     }
 
-    let filter = selection.filter();
+    let filter = selection.into_filter();
     // Skipped events and dead letters are retried only if they are selected by ID.
     let states = if filter.ids.is_empty() {
-        vec![Fate::Parked, Fate::Halted]
+        vec![ParkedState::Parked, ParkedState::Halted]
     } else {
-        vec![Fate::Parked, Fate::Halted, Fate::Dead, Fate::Skipped]
+        vec![ParkedState::Parked, ParkedState::Halted, ParkedState::Dead, ParkedState::Skipped]
     };
     if dry_run {
         return preview(config, relay_client, &filter, &states, "would retry").await;
     }
 
-    let answer = relay_client?.ask(&ParkedRequest::Retry(filter)).await?;
-    done(answer, "retrying")?;
+    let answer = relay_client?.send_request(&ParkedRequest::Retry(filter)).await?;
+    print_totals(answer, "retrying")?;
     let hint = format!("to check the result: `{PARKED_LIST}`");
-    note(&hint);
+    print_note(&hint);
     Ok(())
 }
 
 async fn skip(
     config: &Config,
-    relay_client: Result<RelayLine, Failure>,
+    relay_client: Result<RelayClient, Failure>,
     SkipArgs { chosen: selection, reason, by, dry_run, yes, .. }: SkipArgs,
 ) -> Result<(), Failure> {
     if let Ok(relay_client) = &relay_client {
         relay_client.warn_of_other_relay(yes || dry_run).await;
     }
 
-    let filter = selection.filter();
+    let filter = selection.into_filter();
     if dry_run {
-        return preview(config, relay_client, &filter, &OPEN, "would skip").await;
+        return preview(config, relay_client, &filter, &UNRESOLVED_STATES, "would skip").await;
     }
 
     let reason = reason.unwrap_or_default();
-    let by = by.unwrap_or_else(user);
-    let answer = relay_client?.ask(&ParkedRequest::Skip { filter, reason, by }).await?;
-    done(answer, "skipped")?;
+    let by = by.unwrap_or_else(current_user_name);
+    let answer = relay_client?.send_request(&ParkedRequest::Skip { filter, reason, by }).await?;
+    print_totals(answer, "skipped")?;
     if answer.in_doubt > 0 {
-        note(&format!(
+        print_note(&format!(
             "warning: {} may already have reached the broker, so consumers may receive {} despite the skip",
             counted(answer.in_doubt, "skipped event"),
             if answer.in_doubt == 1 { "it" } else { "them" },
@@ -320,15 +321,17 @@ async fn skip(
 /// Opens the table after asking the relay to store the events that it holds only in memory.
 async fn open_table(
     config: &Config,
-    relay_client: Result<RelayLine, Failure>,
+    relay_client: Result<RelayClient, Failure>,
 ) -> Result<ParkedTable, Failure> {
     let refresh = async {
         let refreshed = match relay_client {
-            Ok(relay_client) => relay_client.ask(&ParkedRequest::Refresh).await,
+            Ok(relay_client) => relay_client.send_request(&ParkedRequest::Refresh).await,
             Err(failure) => Err(failure),
         };
         if let Err(failure) = refreshed {
-            note(&format!("events held only in the relay's memory may be missing: {failure}"));
+            print_note(&format!(
+                "events held only in the relay's memory may be missing: {failure}"
+            ));
         }
     };
     ParkedTable::open(config, refresh).await
@@ -346,9 +349,9 @@ async fn blocked_keys(
     // The filter may now have no condition left, and would then select nothing without `all`.
     filter.all = true;
     loop {
-        let found = table.find(&filter, &OPEN, after, PAGE).await?;
-        let is_last_page = found.len() < PAGE;
-        after = found.last().map(ParkedLine::place);
+        let found = table.find(&filter, &UNRESOLVED_STATES, after, PAGE_SIZE).await?;
+        let is_last_page = found.len() < PAGE_SIZE;
+        after = found.last().map(ParkedEventSummary::place);
         for event in found {
             keys.add(event);
         }
@@ -361,9 +364,9 @@ async fn blocked_keys(
 /// Carries out a dry run. It prints the first selected events, and then their total after `action`, such as "would skip".
 async fn preview(
     config: &Config,
-    relay_client: Result<RelayLine, Failure>,
+    relay_client: Result<RelayClient, Failure>,
     filter: &ParkedFilter,
-    states: &[Fate],
+    states: &[ParkedState],
     action: &str,
 ) -> Result<(), Failure> {
     let table = open_table(config, relay_client).await?;
@@ -374,24 +377,27 @@ async fn preview(
     let mut keys = HashSet::new();
     let mut after = None;
     loop {
-        let found = table.find(filter, states, after, PAGE).await?;
+        let found = table.find(filter, states, after, PAGE_SIZE).await?;
         let is_first_page = after.is_none();
         if is_first_page {
             let json = false;
             print_events(found.get(..MAX_PREVIEW_EVENTS).unwrap_or(&found), json)?;
         }
         events += found.len() as u64;
-        keys.extend(found.iter().map(unit));
-        after = found.last().map(ParkedLine::place);
-        if found.len() < PAGE {
+        keys.extend(found.iter().map(queue_identity));
+        after = found.last().map(ParkedEventSummary::place);
+        if found.len() < PAGE_SIZE {
             break;
         }
     }
-    done(ParkedAnswer { events, keys: keys.len() as u64, ..ParkedAnswer::default() }, action)
+    print_totals(
+        ParkedAnswer { events, keys: keys.len() as u64, ..ParkedAnswer::default() },
+        action,
+    )
 }
 
 /// Prints each event as a line of JSON or a block of text. The text shows each distinct fix only once.
-fn print_events(events: &[ParkedLine], json: bool) -> Result<(), Failure> {
+fn print_events(events: &[ParkedEventSummary], json: bool) -> Result<(), Failure> {
     let mut screen = Screen::scrolling();
     let tables: HashSet<_> = events.iter().map(|it| (&it.schema, &it.table)).collect();
     let has_several_tables = tables.len() > 1;
@@ -400,22 +406,25 @@ fn print_events(events: &[ParkedLine], json: bool) -> Result<(), Failure> {
         let shown = if json {
             print(&json_line(event))
         } else {
-            let mut lines = block(event, has_several_tables);
+            let mut lines = list_entry_lines(event, has_several_tables);
             if let Some(fix) = &event.fix
-                && event.fate != Fate::Skipped
+                && event.fate != ParkedState::Skipped
                 && printed_fixes.insert(fix)
             {
                 lines.push(StatusLine::new("fix", fix));
             }
             screen.show(&lines)
         };
-        shown.map_err(unwritable)?;
+        shown.map_err(output_failure)?;
     }
     Ok(())
 }
 
 /// Prints a command's last line, such as "skipped: 3 events with 2 keys". Fails if no event was selected.
-fn done(ParkedAnswer { events, keys, .. }: ParkedAnswer, action: &str) -> Result<(), Failure> {
+fn print_totals(
+    ParkedAnswer { events, keys, .. }: ParkedAnswer,
+    action: &str,
+) -> Result<(), Failure> {
     if events == 0 {
         return Err(Failure::definite(
             "no matching events are parked; an automatic retry may have delivered them",
@@ -426,7 +435,7 @@ fn done(ParkedAnswer { events, keys, .. }: ParkedAnswer, action: &str) -> Result
     // Zero means that the relay does not know the number of keys.
     let keys = if keys == 0 { String::new() } else { format!(" with {}", counted(keys, "key")) };
     let line = format!("{action}: {events}{keys}");
-    Screen::scrolling().show(&[StatusLine::whole(line)]).map_err(unwritable)
+    Screen::scrolling().show(&[StatusLine::unlabeled(line)]).map_err(output_failure)
 }
 
 fn json_line(event: &impl serde::Serialize) -> String {
@@ -435,7 +444,7 @@ fn json_line(event: &impl serde::Serialize) -> String {
 }
 
 /// Returns the name of the operating system user who ran the command, or else their numeric ID.
-pub(super) fn user() -> String {
+pub(super) fn current_user_name() -> String {
     let names = ["SUDO_USER", "USER", "LOGNAME"].iter().filter_map(|name| std::env::var(name).ok());
     let name = names.into_iter().find(|name| !name.is_empty());
     // Containers and cron often set none of these variables.
@@ -446,8 +455,8 @@ pub(super) fn user() -> String {
 /// an event without a key, which is a queue of its own.
 type QueueIdentity = [Option<String>; 5];
 
-fn unit(event: &ParkedLine) -> QueueIdentity {
-    let ParkedLine { sink, schema, table, key, id, .. } = event;
+fn queue_identity(event: &ParkedEventSummary) -> QueueIdentity {
+    let ParkedEventSummary { sink, schema, table, key, id, .. } = event;
     let id_if_keyless = key.is_none().then(|| id.clone());
     [sink.clone(), Some(schema.clone()), Some(table.clone()), key.clone(), id_if_keyless]
 }

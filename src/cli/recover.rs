@@ -9,8 +9,8 @@ use clap::Args;
 
 use super::admin_url::warn_of_other_server;
 use super::screen::print;
-use super::{ConfigArgs, prompt, runtime, unwritable};
-use crate::admin::recover::{self, RecoverOptions, RecoverPlan, RecoveryStart, SlotFate};
+use super::{ConfigArgs, output_failure, prompt, runtime};
+use crate::admin::recover::{self, RecoverOptions, RecoverPlan, RecoveryStart, SlotOutcome};
 use crate::config::{Config, PostgresConfig, Secret, SinkConfig};
 use crate::primitives::advice::{RESEND, RUN};
 use crate::primitives::failure::Failure;
@@ -88,7 +88,7 @@ pub(super) fn run(arguments: RecoverArgs) -> Result<ExitCode, Failure> {
             // One wait covers all shards.
             skips_countdown = true;
         }
-        runtime.block_on(arguments.recover(shard, plan))?;
+        runtime.block_on(arguments.apply_and_print(shard, plan))?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -96,7 +96,7 @@ pub(super) fn run(arguments: RecoverArgs) -> Result<ExitCode, Failure> {
 impl RecoverArgs {
     fn options(&self) -> RecoverOptions {
         let Self { url, from, all, condition, tables, skip, accept, without, .. } = self.clone();
-        RecoverOptions { url, from, all, condition, tables, skip, accept, without }
+        RecoverOptions { url, from, all, condition, tables, skip, accept, excluded_ids: without }
     }
 
     /// Returns a warning if the recovery skips undelivered events, or repeats delivered ones. A dry run needs none, because it
@@ -116,10 +116,10 @@ impl RecoverArgs {
                 "relay `{relay}` will discard every event that it has not delivered yet"
             ));
         }
-        let has_rows_to_send = !plan.unsent.is_none();
-        let may_repeat_delivered_rows = plan.repeats;
+        let has_rows_to_send = !plan.unprocessed.is_empty();
+        let may_repeat_delivered_rows = plan.may_redeliver;
         if may_repeat_delivered_rows && has_rows_to_send {
-            let rows = plan.unsent.rows();
+            let rows = plan.unprocessed.describe_count();
             return Some(format!(
                 "relay `{relay}` will send {rows}, including any that it has already delivered"
             ));
@@ -128,22 +128,22 @@ impl RecoverArgs {
     }
 
     /// Stores the request for one shard unless this is a dry run, and prints its plan.
-    async fn recover(
+    async fn apply_and_print(
         &self,
         config: &Config<PostgresConfig>,
         plan: RecoverPlan<'_>,
     ) -> Result<(), Failure> {
         let name = plan.slot;
-        let unprocessed = &plan.unsent;
+        let unprocessed = &plan.unprocessed;
         let mut lines = Vec::new();
         // Only a relay that is split into shards has a shard label.
-        if let Some(index) = config.source.sharding.own.label() {
+        if let Some(index) = config.source.sharding.own_shard.label() {
             lines.push(("shard", index));
         }
         lines.push(("send", unprocessed.to_string()));
         lines.extend(plan.skipped.as_ref().map(|notice| ("skip", notice.to_string())));
 
-        let has_rows_to_send = !unprocessed.is_none();
+        let has_rows_to_send = !unprocessed.is_empty();
         if has_rows_to_send {
             for table in &plan.unordered {
                 lines.push((
@@ -155,7 +155,7 @@ impl RecoverArgs {
             }
         }
         let has_webhook = config.sinks.iter().any(|(_, sink)| matches!(sink, SinkConfig::Http(_)));
-        if plan.repeats && has_webhook {
+        if plan.may_redeliver && has_webhook {
             // The receiver accepts a key's old events again, but discards its recent ones as duplicates.
             let text = "a webhook that remembers only recent `webhook-id` values ends each key on an old event";
             lines.push((
@@ -164,19 +164,19 @@ impl RecoverArgs {
             ));
         }
 
-        match plan.fate {
+        match plan.slot_outcome {
             // A polling relay has no slot.
-            SlotFate::None => {}
-            SlotFate::Kept => lines.push(("keep", format!("slot {name} with its backlog; it is replaced only if the server cannot decode it"))),
-            SlotFate::Created => {
+            SlotOutcome::None => {}
+            SlotOutcome::Kept => lines.push(("keep", format!("slot {name} with its backlog; it is replaced only if the server cannot decode it"))),
+            SlotOutcome::Created => {
                 // A backfill cannot restore what only the old slot had, such as deleted rows and logical messages.
-                lines.extend(unprocessed.lost().map(|lost| ("lost", lost)));
+                lines.extend(unprocessed.describe_unrecoverable().map(|lost| ("lost", lost)));
                 lines.push(("create", format!("slot {name}, after the backfill")));
             }
         }
 
         if self.dry_run {
-            return say(&lines);
+            return print_steps(&lines);
         }
         lines.push(match recover::apply(plan).await? {
             RecoveryStart::Now => ("next", "the running relay starts the recovery now".to_owned()),
@@ -191,13 +191,13 @@ impl RecoverArgs {
                 )
             }
         });
-        say(&lines)
+        print_steps(&lines)
     }
 }
 
 /// Prints each step as a verb and its details, in two columns.
-fn say(lines: &[(&str, String)]) -> Result<(), Failure> {
+fn print_steps(lines: &[(&str, String)]) -> Result<(), Failure> {
     let lines: String =
         lines.iter().map(|(verb, details)| format!("{verb:8} {details}\n")).collect();
-    print(&lines).map_err(unwritable)
+    print(&lines).map_err(output_failure)
 }

@@ -13,13 +13,13 @@ use std::process::ExitCode;
 
 use clap::{ArgGroup, Args};
 
-use self::progress::follow;
+use self::progress::follow_progress;
 use self::redirect::RedirectArgs;
-use self::requirement::Requirement;
-use super::parked::RelayLine;
+use self::requirement::DeliveryRequirement;
+use super::parked::RelayClient;
 use super::prompt::warn_and_count_down;
-use super::screen::{Screen, StatusLine, note};
-use super::{ConfigArgs, runtime, unwritable};
+use super::screen::{Screen, StatusLine, print_note};
+use super::{ConfigArgs, output_failure, runtime};
 use crate::admin::resend::{ResendJobs, ResendOptions, ResendPlan, ResendStore};
 use crate::config::{Config, SourceConfig};
 use crate::postgres::jobs::resend::SelectedRow;
@@ -154,7 +154,7 @@ pub(super) fn run(arguments: ResendArgs) -> Result<ExitCode, Failure> {
 
 impl ResendArgs {
     /// Creates the arguments of a resend that `audit` starts. The parameters are the values of `--id`, `--only` and `--url`.
-    pub(super) fn new(id: Vec<String>, only: bool, url: Vec<String>) -> Self {
+    pub(super) fn for_audit(id: Vec<String>, only: bool, url: Vec<String>) -> Self {
         Self { id, only, url, caller: Caller::Audit, ..Self::default() }
     }
 
@@ -172,13 +172,13 @@ impl ResendArgs {
                 if self.dismiss
                     && let Some(reason) = &self.reason
                 {
-                    self.dismiss(&jobs, reason).await
+                    self.dismiss_incomplete_keys(&jobs, reason).await
                 } else if self.incomplete {
                     let has_all_shards = postgres_config.selected_shards().len()
                         == postgres_config.all_shards().len();
-                    self.repair(&jobs, config, has_all_shards).await
+                    self.repair_incomplete_keys(&jobs, config, has_all_shards).await
                 } else {
-                    self.submit(&jobs, config).await
+                    self.start_or_cancel(&jobs, config).await
                 }
             }
             #[cfg(feature = "cassandra")]
@@ -188,7 +188,7 @@ impl ResendArgs {
             }
             #[cfg(feature = "cassandra")]
             SourceConfig::Cassandra(source) => {
-                self.submit(
+                self.start_or_cancel(
                     &crate::admin::cassandra::GroupResends::open(config, source).await?,
                     config,
                 )
@@ -198,30 +198,34 @@ impl ResendArgs {
     }
 
     /// Cancels the current resend, or starts one if the options select events. In any case, it then shows the latest resend.
-    async fn submit(&self, jobs: &impl ResendStore, config: &Config) -> Result<(), Failure> {
+    async fn start_or_cancel(
+        &self,
+        jobs: &impl ResendStore,
+        config: &Config,
+    ) -> Result<(), Failure> {
         if self.cancel {
             if let Some(remaining_work) = jobs.cancel(self.force).await? {
-                note(&remaining_work);
+                print_note(&remaining_work);
             }
         } else if let Some(plan) = jobs.plan(&self.options()).await? {
-            return self.execute(jobs, config, &plan).await;
+            return self.execute_plan(jobs, config, &plan).await;
         }
         let no_plan_lines = &[];
         self.watch(jobs, config, no_plan_lines).await
     }
 
     /// Prints the plan. Unless this is a dry run, it then stores the request and shows its progress.
-    pub(super) async fn execute<S: ResendStore>(
+    pub(super) async fn execute_plan<S: ResendStore>(
         &self,
         jobs: &S,
         config: &Config,
         plan: &ResendPlan<S::Request>,
     ) -> Result<(), Failure> {
         for text in &plan.notes {
-            note(text);
+            print_note(text);
         }
         let lines = plan::lines(plan, config);
-        Screen::scrolling().show(&lines).map_err(unwritable)?;
+        Screen::scrolling().show(&lines).map_err(output_failure)?;
 
         if let Some(warning) = self.redirect.warning(config, &plan.forecast) {
             warn_and_count_down(&warning, self.yes || self.dry_run);
@@ -246,32 +250,35 @@ impl ResendArgs {
         config: &Config,
         plan_lines: &[StatusLine],
     ) -> Result<(), Failure> {
-        let notification = self.wake(config).await;
+        let notification = self.notify_relay(config).await;
         if !self.no_wait {
-            return follow(jobs, plan_lines, self.requirement(), || self.wake(config)).await;
+            return follow_progress(jobs, plan_lines, self.requirement(), || {
+                self.notify_relay(config)
+            })
+            .await;
         }
         if let Err(failure) = notification {
             let fix = failure.known_fix().map_or_else(String::new, |fix| format!("; {fix}"));
-            note(&format!("{failure}{fix}"));
+            print_note(&format!("{failure}{fix}"));
         }
         Ok(())
     }
 
     /// Returns how many of the selected events must be sent for the command to succeed.
-    fn requirement(&self) -> Requirement {
+    fn requirement(&self) -> DeliveryRequirement {
         if self.strict {
-            Requirement::EveryEvent
+            DeliveryRequirement::EveryEvent
         } else if self.caller == Caller::Audit || self.incomplete || self.cancel {
-            Requirement::Nothing
+            DeliveryRequirement::Nothing
         } else {
-            Requirement::AnyEvent
+            DeliveryRequirement::AnyEvent
         }
     }
 
     /// Warns if `--url` is not an HTTP address. Other commands take a database as `--url`, but this one always stores its
     /// request in the configured database.
     fn warn_of_database_url(&self, config: &Config) {
-        if !self.url.is_empty() && RelayLine::new(config, &self.url).is_err() {
+        if !self.url.is_empty() && RelayClient::new(config, &self.url).is_err() {
             // The URL is not repeated, because a database URL can contain a password.
             let warning = "`--url` is ignored, because it is not the relay's HTTP address. This \
                            command uses the database of the configuration, which `-c FILE` selects";
@@ -299,9 +306,10 @@ impl ResendArgs {
     }
 
     /// Makes the running relay check for a stored request now. If this fails, the request waits for the next start or reload.
-    async fn wake(&self, config: &Config) -> Result<(), Failure> {
-        let request =
-            async { RelayLine::new(config, &self.url)?.ask(&ParkedRequest::Resend).await };
+    async fn notify_relay(&self, config: &Config) -> Result<(), Failure> {
+        let request = async {
+            RelayClient::new(config, &self.url)?.send_request(&ParkedRequest::Resend).await
+        };
         let consequence = "the request stays pending until a relay is started or reloaded";
         request.await.map(drop).map_err(|failure| failure.while_doing(consequence))
     }

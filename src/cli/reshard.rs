@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::admin_url::warn_of_other_server;
-use super::init::Console;
+use super::init::ConsoleObserver;
 use super::{ConfigArgs, duration, runtime};
 use crate::admin::init::InitObserver;
 use crate::admin::reshard::{self, ReshardOptions};
@@ -56,7 +56,7 @@ pub(super) struct ReshardArgs {
 
 pub(super) fn run(arguments: ReshardArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load_postgres("reshard")?;
-    arguments.config.refuse_shard("reshard")?;
+    arguments.config.reject_shard_option("reshard")?;
     let done = runtime()?.block_on(Box::pin(arguments.reshard(&config)));
     done.map(|()| ExitCode::SUCCESS)
 }
@@ -65,9 +65,9 @@ impl ReshardArgs {
     async fn reshard(self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
         let Self { to, url, timeout, share_publication, dry_run, yes, .. } = self;
         warn_of_other_server(config, url.as_ref(), yes || dry_run).await;
-        let options = ReshardOptions { url, to, share_publication, timeout };
+        let options = ReshardOptions { url, target_count: to, share_publication, timeout };
         let mut out = io::stdout();
-        let mut console = Progress { console: Console(&mut out) };
+        let mut console = ReshardObserver { console: ConsoleObserver(&mut out) };
 
         let plan = reshard::plan(config, &options).await?;
         let steps = plan.steps();
@@ -92,11 +92,11 @@ impl ReshardArgs {
 }
 
 /// Prints the steps of a reshard as `init` does, but approves any backfill without asking.
-struct Progress<'a> {
-    console: Console<'a>,
+struct ReshardObserver<'a> {
+    console: ConsoleObserver<'a>,
 }
 
-impl InitObserver for Progress<'_> {
+impl InitObserver for ReshardObserver<'_> {
     fn report(&mut self, verb: &str, what: &str) -> Result<(), Failure> {
         self.console.report(verb, what)
     }

@@ -12,25 +12,25 @@ use clap::{ArgGroup, Args};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::direct::{self, Direct, DirectArgs, Purpose};
-use super::init::{self, Console, Existing};
+use super::direct::{self, DirectArgs, DiscoveredSetup, Purpose};
+use super::init::{self, ConsoleObserver, ExistingRowsAction};
 use super::{ConfigArgs, prompt, runtime};
 use crate::admin::init::{InitObserver, InitOptions, SkipNotice};
 use crate::admin::trial::{TrialEffect, TrialPlan, create_missing_table};
 use crate::config::{Config, Secret};
 use crate::primitives::advice;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::relay::{Options, Relay};
 use crate::service::backend::AnyBackend;
 use crate::service::http;
 use crate::service::process::Service;
-use crate::service::signals::{self, SignalAsk};
+use crate::service::signals::{self, ControlRequest};
 
 /// How long a new slot may wait for open transactions.
 const INIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long `--init` waits before it retries after a transient failure.
-const INIT_PAUSE: Duration = Duration::from_secs(2);
+const INIT_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 const EXAMPLES: &str = "\
 SIGTERM and SIGINT stop the relay gracefully, waiting for acknowledgements of in-flight events.
@@ -53,7 +53,7 @@ pub(super) struct RunArgs {
     #[command(flatten)]
     config: ConfigArgs,
     /// Run against this database without a configuration file; the password can be set in PGPASSWORD
-    #[arg(long, value_name = "URL", group = "direct", conflicts_with = "config", value_parser = direct::secret)]
+    #[arg(long, value_name = "URL", group = "direct", conflicts_with = "config", value_parser = direct::parse_secret)]
     url: Option<Secret>,
     // The options that choose a trial's sink, table and slot.
     #[command(flatten)]
@@ -66,7 +66,7 @@ pub(super) struct RunArgs {
     create_table: bool,
     /// With `--init` or `--url`, whether to `send` or `skip` the rows that exist before the relay first reads a table
     #[arg(long, value_name = "WHAT", requires = "prepared", hide_possible_values = true)]
-    existing: Option<Existing>,
+    existing: Option<ExistingRowsAction>,
     /// With `--url`, do not wait 10 s after a warning on a terminal
     #[arg(long, requires = "url")]
     yes: bool,
@@ -77,7 +77,7 @@ pub(super) struct RunArgs {
 
 impl RunArgs {
     /// Returns whether this is a trial, which prints progress lines for a person instead of the logs of a service.
-    pub(super) fn is_direct(&self) -> bool {
+    pub(super) fn is_trial(&self) -> bool {
         self.url.is_some()
     }
 }
@@ -85,7 +85,7 @@ impl RunArgs {
 /// What a trial has discovered and planned, from which it composes its messages.
 #[derive(Clone, Copy)]
 struct Trial<'a> {
-    direct: &'a Direct,
+    discovered: &'a DiscoveredSetup,
     plan: &'a TrialPlan,
 }
 
@@ -117,8 +117,12 @@ fn run_configured(arguments: &RunArgs, options: Options) -> Result<(), Failure> 
 fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), Failure> {
     let RunArgs { direct, create_table, existing, yes, .. } = arguments;
     let planning_runtime = runtime()?;
-    let discovered =
-        planning_runtime.block_on(Direct::find(direct, url, create_table, Purpose::Trial))?;
+    let discovered = planning_runtime.block_on(DiscoveredSetup::discover(
+        direct,
+        url,
+        create_table,
+        Purpose::Trial,
+    ))?;
     let plan = planning_runtime.block_on(discovered.plan(create_table, existing))?;
     if !plan.warnings.is_empty() {
         prompt::warn_and_count_down(&plan.warnings.join("\nwarning: "), yes);
@@ -130,7 +134,7 @@ fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), F
         if create_table
             && let Some(table) = planning_runtime.block_on(create_missing_table(&plan.config))?
         {
-            direct::say("created", &format!("table {table}"));
+            direct::print_step("created", &format!("table {table}"));
         }
         None
     } else {
@@ -140,19 +144,19 @@ fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), F
     };
     drop(planning_runtime);
 
-    let trial = Trial { direct: &discovered, plan: &plan };
-    let outcome = start(plan.config.generic(), options, setup, Some(trial));
+    let trial = Trial { discovered: &discovered, plan: &plan };
+    let outcome = start(plan.config.to_generic(), options, setup, Some(trial));
     if outcome.is_ok() {
-        direct::write(&discovered.next_steps());
-        direct::write(&discovered.leftovers(&plan));
+        direct::write_stderr(&discovered.next_steps());
+        direct::write_stderr(&discovered.leftovers(&plan));
     } else if let Some(leftovers) = discovered.leftovers_after_failure(&plan) {
-        direct::write(&leftovers);
+        direct::write_stderr(&leftovers);
     }
     outcome
 }
 
-fn init_options(create_table: bool, existing: Option<Existing>) -> InitOptions {
-    let backfill = existing.map(|existing| existing == Existing::Send);
+fn init_options(create_table: bool, existing: Option<ExistingRowsAction>) -> InitOptions {
+    let backfill = existing.map(|existing| existing == ExistingRowsAction::Send);
     InitOptions { create_table, backfill, timeout: INIT_TIMEOUT, ..InitOptions::default() }
 }
 
@@ -184,7 +188,7 @@ async fn run_relay(
     if trial.is_some()
         && let Some(first_address) = config.http_listen
     {
-        trial_listener = http::bind_free(first_address).await;
+        trial_listener = http::bind_free_port(first_address).await;
         config.http_listen =
             trial_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     }
@@ -195,12 +199,12 @@ async fn run_relay(
     let mut control_requests = signals::listen(can_reload)?;
 
     if let Some(setup) = init {
-        let log = InitLog { direct: trial.map(|trial| trial.direct) };
-        let mut init = pin!(init_when_possible(config, &setup, log));
+        let log = InitLog { discovered: trial.map(|trial| trial.discovered) };
+        let mut init = pin!(init_with_retries(config, &setup, log));
         // A stop interrupts the setup. Other requests, such as a reload, are ignored until it is done.
         loop {
             tokio::select! {
-                request = control_requests.recv() => if request == Some(SignalAsk::Stop) {
+                request = control_requests.recv() => if request == Some(ControlRequest::Stop) {
                     return Ok(());
                 },
                 done = &mut init => break done?,
@@ -208,34 +212,34 @@ async fn run_relay(
         }
     }
 
-    if let Some(Trial { direct: discovered, plan }) = trial {
+    if let Some(Trial { discovered, plan }) = trial {
         let summary = discovered.startup_summary(plan, config.http_listen);
-        tokio::spawn(direct::tell(relay.status(), summary, discovered.broker()));
+        tokio::spawn(direct::report_progress(relay.status(), summary, discovered.sink_address()));
     }
     service.run(relay, control_requests).await
 }
 
 /// Runs `init`, and retries it after each transient failure, for example until the server is available.
-async fn init_when_possible(
+async fn init_with_retries(
     config: &Config,
     setup: &InitOptions,
     mut log: InitLog<'_>,
 ) -> Result<(), Failure> {
     loop {
         match init::init(config, setup, &mut log).await {
-            Err(failure) if failure.class() == Class::Transient => {
+            Err(failure) if failure.class() == FailureClass::Transient => {
                 warn!(%failure, "cannot start yet; retrying");
             }
             done => return done,
         }
-        sleep(INIT_PAUSE).await;
+        sleep(INIT_RETRY_DELAY).await;
     }
 }
 
 /// Prints the steps of `--init`, and logs what needs attention as a warning.
 struct InitLog<'a> {
     /// What a trial has discovered, or `None` for a relay with a configuration file.
-    direct: Option<&'a Direct>,
+    discovered: Option<&'a DiscoveredSetup>,
 }
 
 impl InitObserver for InitLog<'_> {
@@ -243,14 +247,17 @@ impl InitObserver for InitLog<'_> {
         match verb {
             "warning" => warn!("{what}"),
             "skipped" => warn!("skipped {what}"),
-            _ => Console(&mut io::stderr()).report(verb, what)?,
+            _ => ConsoleObserver(&mut io::stderr()).report(verb, what)?,
         }
         Ok(())
     }
 
     /// Logs that existing rows will not be sent. The fix needs a configuration file, which a trial must create first.
-    fn skipped(&mut self, SkipNotice { message, fix }: &SkipNotice) -> Result<(), Failure> {
-        let create_file_step = self.direct.map(|discovered| {
+    fn report_skipped_rows(
+        &mut self,
+        SkipNotice { message, fix }: &SkipNotice,
+    ) -> Result<(), Failure> {
+        let create_file_step = self.discovered.map(|discovered| {
             format!("create a configuration file with `{}`; then, ", discovered.example_command())
         });
         warn!(fix = create_file_step.unwrap_or_default() + fix, "skipped {message}");

@@ -6,16 +6,16 @@
 use std::env;
 use std::io::{self, IsTerminal, Write};
 
-use super::unwritable;
+use super::output_failure;
 use crate::primitives::failure::Failure;
-use crate::primitives::terminal::{cut, escape, escape_lines, terminal_size};
+use crate::primitives::terminal::{escape, escape_lines, terminal_size, truncate_with_ellipsis};
 pub(super) use crate::service::status::{StatusLine, Tone};
 
 /// Moves the cursor to the upper left corner.
-const HOME: &str = "\x1b[H";
+const CURSOR_HOME: &str = "\x1b[H";
 /// Turns line wrapping off. A line with double-width characters can be too wide even after it was truncated.
-const CUT: &str = "\x1b[?7l";
-const WRAP: &str = "\x1b[?7h";
+const DISABLE_WRAP: &str = "\x1b[?7l";
+const ENABLE_WRAP: &str = "\x1b[?7h";
 /// Clears from the cursor to the end of the line.
 const CLEAR_LINE: &str = "\x1b[K";
 /// Clears from the cursor to the end of the screen.
@@ -27,11 +27,11 @@ const LABEL_WIDTH: usize = 12;
 
 impl StatusLine {
     /// Renders the label and the text, truncated to `columns` characters and without a newline. `colour` enables ANSI colors.
-    pub(crate) fn show(&self, colour: bool, columns: usize) -> String {
+    pub(crate) fn render(&self, colour: bool, columns: usize) -> String {
         let label = self.label.map_or_else(String::new, |label| format!("{label:LABEL_WIDTH$}"));
         // The text can come from rows or servers, and must not be able to move the cursor.
         let text = self.text.replace(['\n', '\t'], " ");
-        let text = cut(&escape(&text), columns.saturating_sub(label.len()));
+        let text = truncate_with_ellipsis(&escape(&text), columns.saturating_sub(label.len()));
 
         // These are the ANSI codes for green, yellow and red.
         let ansi_code = match self.tone {
@@ -54,7 +54,7 @@ pub(super) struct Screen {
     /// Whether each block replaces the previous one, instead of following it.
     in_place: bool,
     colour: bool,
-    is_first: bool,
+    is_first_block: bool,
 }
 
 impl Screen {
@@ -75,19 +75,19 @@ impl Screen {
         let is_terminal = io::stdout().is_terminal();
         // https://no-color.org
         let colour = is_terminal && env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-        Self { in_place: watch && is_terminal, colour, is_first: true }
+        Self { in_place: watch && is_terminal, colour, is_first_block: true }
     }
 
     /// Prints one block.
     pub(super) fn show(&mut self, lines: &[StatusLine]) -> io::Result<()> {
-        let is_first = std::mem::replace(&mut self.is_first, false);
+        let is_first = std::mem::replace(&mut self.is_first_block, false);
         // The size is read each time, because the terminal can be resized. Scrolling output is never truncated.
         let (columns, rows) =
             if self.in_place { terminal_size() } else { (usize::MAX, usize::MAX) };
-        let lines = lines.iter().map(|line| line.show(self.colour, columns)).collect();
+        let lines = lines.iter().map(|line| line.render(self.colour, columns)).collect();
         if self.in_place {
-            let visible_lines = fit(lines, (columns, rows));
-            return write(&in_place(&visible_lines, is_first));
+            let visible_lines = fit_to_terminal(lines, (columns, rows));
+            return write(&redraw_sequence(&visible_lines, is_first));
         }
         let separator = if is_first { "" } else { "\n" };
         write(&format!("{separator}{}\n", lines.join("\n")))
@@ -96,13 +96,13 @@ impl Screen {
 
 /// Keeps as many of the first lines as fit the terminal, with one row left for the cursor. If any are omitted, the last
 /// line says how many.
-fn fit(mut lines: Vec<String>, (columns, rows): (usize, usize)) -> Vec<String> {
+fn fit_to_terminal(mut lines: Vec<String>, (columns, rows): (usize, usize)) -> Vec<String> {
     let rows = rows.saturating_sub(1).max(1);
     if lines.len() > rows {
         let omitted = lines.len() - (rows - 1);
         lines.truncate(rows - 1);
         let notice = format!("… {omitted} more lines; `pgoutbox status` without --watch shows all");
-        lines.push(cut(&notice, columns));
+        lines.push(truncate_with_ellipsis(&notice, columns));
     }
     lines
 }
@@ -110,12 +110,12 @@ fn fit(mut lines: Vec<String>, (columns, rows): (usize, usize)) -> Vec<String> {
 /// Returns the text and escape sequences that redraw the terminal with `lines`. The first block also clears the screen.
 ///
 /// Each line is cleared before it is written. Clearing afterwards would erase the last character of a full-width line.
-fn in_place(lines: &[String], is_first: bool) -> String {
-    let mut text = format!("{}{HOME}{CUT}", if is_first { CLEAR_ALL } else { "" });
+fn redraw_sequence(lines: &[String], is_first: bool) -> String {
+    let mut text = format!("{}{CURSOR_HOME}{DISABLE_WRAP}", if is_first { CLEAR_ALL } else { "" });
     for line in lines {
         text.extend([CLEAR_LINE, line, "\n"]);
     }
-    text + WRAP + CLEAR_BELOW
+    text + ENABLE_WRAP + CLEAR_BELOW
 }
 
 /// Writes lines of text or JSON to standard output and flushes it. Unprintable characters are escaped.
@@ -126,7 +126,7 @@ pub(super) fn print(text: &str) -> io::Result<()> {
 pub(super) fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
     let json = serde_json::to_string_pretty(value);
     let json = json.map_err(|error| Failure::definite("writing JSON").cause(error))?;
-    print(&format!("{json}\n")).map_err(unwritable)
+    print(&format!("{json}\n")).map_err(output_failure)
 }
 
 fn write(text: &str) -> io::Result<()> {
@@ -136,7 +136,7 @@ fn write(text: &str) -> io::Result<()> {
 }
 
 /// Prints a remark for the user. It goes to standard error, because standard output is only for data.
-pub(super) fn note(text: &str) {
+pub(super) fn print_note(text: &str) {
     // A failed write is ignored, because there is nowhere else to report it.
     io::stderr().write_all(format!("note: {}\n", escape_lines(text)).as_bytes()).ok();
 }
@@ -149,9 +149,9 @@ mod tests {
     const PLAIN: bool = false;
 
     #[test]
-    fn a_block_takes_the_place_of_the_one_before() {
+    fn only_the_first_redraw_clears_the_whole_screen() {
         let lines = ["one".to_owned(), "two".to_owned()];
-        let [first, later] = [true, false].map(|is_first| in_place(&lines, is_first));
+        let [first, later] = [true, false].map(|is_first| redraw_sequence(&lines, is_first));
         // A redraw moves home, disables wrapping, clears and writes each line, enables wrapping, and clears the rest.
         let redraw = "\x1b[H\x1b[?7l\x1b[Kone\n\x1b[Ktwo\n\x1b[?7h\x1b[J";
         assert_eq!(first, format!("{CLEAR_ALL}{redraw}"));
@@ -159,9 +159,9 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_counted_below_what_comes_first() {
+    fn lines_that_do_not_fit_are_replaced_by_their_count() {
         let lines = |count: usize| (1..=count).map(|line| line.to_string()).collect::<Vec<_>>();
-        let fitted = |count, columns, rows| fit(lines(count), (columns, rows));
+        let fitted = |count, columns, rows| fit_to_terminal(lines(count), (columns, rows));
         assert_eq!(fitted(3, 80, 4), ["1", "2", "3"]);
         let more = "… 2 more lines; `pgoutbox status` without --watch shows all";
         assert_eq!(fitted(4, 80, 4), ["1", "2", more]);
@@ -171,18 +171,18 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_from_elsewhere_cannot_move_the_cursor() {
-        let line = StatusLine::new("reason", "a\x1b[2J\nb").tone(Tone::Bad);
-        assert_eq!(line.show(PLAIN, usize::MAX), "reason      a\\u001b[2J b");
-        assert_eq!(line.show(COLOURED, usize::MAX), "reason      \x1b[31ma\\u001b[2J b\x1b[0m");
+    fn control_characters_in_the_text_cannot_move_the_cursor() {
+        let line = StatusLine::new("reason", "a\x1b[2J\nb").with_tone(Tone::Bad);
+        assert_eq!(line.render(PLAIN, usize::MAX), "reason      a\\u001b[2J b");
+        assert_eq!(line.render(COLOURED, usize::MAX), "reason      \x1b[31ma\\u001b[2J b\x1b[0m");
     }
 
     #[test]
-    fn a_line_fits_the_terminal_with_its_label_and_its_colour() {
-        let line = StatusLine::new("reason", "no broker").tone(Tone::Bad);
+    fn truncation_counts_the_label_but_not_the_colour_codes() {
+        let line = StatusLine::new("reason", "no broker").with_tone(Tone::Bad);
         // The padded label has 12 characters, and the text has 9.
-        assert_eq!(line.show(PLAIN, 21), "reason      no broker");
-        assert_eq!(line.show(PLAIN, 20), "reason      no brok…");
-        assert_eq!(line.show(COLOURED, 20), "reason      \x1b[31mno brok…\x1b[0m");
+        assert_eq!(line.render(PLAIN, 21), "reason      no broker");
+        assert_eq!(line.render(PLAIN, 20), "reason      no brok…");
+        assert_eq!(line.render(COLOURED, 20), "reason      \x1b[31mno brok…\x1b[0m");
     }
 }

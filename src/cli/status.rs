@@ -13,21 +13,21 @@ use clap::Args;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::endpoint::{ask, at, configured};
+use super::endpoint::{configured_relay, fetch_status, relay_at_url};
 use super::identity::ExpectedRelay;
-use super::screen::{Screen, StatusLine, note, print};
-use super::{ConfigArgs, report, runtime, unwritable};
-use crate::admin::shards::slots;
+use super::screen::{Screen, StatusLine, print, print_note};
+use super::{ConfigArgs, output_failure, print_failure, runtime};
+use crate::admin::shards::slot_statistics;
 use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::net::http_client::RelayPeer;
 use crate::primitives::failure::Failure;
-use crate::service::status::{StatusAnswer, lines, slot_summary};
+use crate::service::status::{StatusSnapshot, slot_summary, status_lines};
 
 /// The address of a relay that does not set `http.listen`.
-const USUAL: &str = "http://127.0.0.1:7432";
+const DEFAULT_RELAY_URL: &str = "http://127.0.0.1:7432";
 
 /// The time between two status requests. Rates are calculated from the difference between their answers.
-const INTERVAL: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str = "\
 Queries the relay's /status endpoint twice, 1 s apart, to calculate rates (once with --json).
@@ -70,10 +70,12 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
             // With `--url`, the configuration file is optional, and only supplies the certificates to trust.
             let config =
                 if url.starts_with("https://") { arguments.config.load().ok() } else { None };
-            (at(url, config.as_ref())?, None)
+            (relay_at_url(url, config.as_ref())?, None)
         }
         // A relay that `run --url` started has no configuration file, and listens on the default address.
-        None if arguments.config.is_absent() => (at(USUAL, None)?, None),
+        None if arguments.config.is_default_file_missing() => {
+            (relay_at_url(DEFAULT_RELAY_URL, None)?, None)
+        }
         None => {
             let config = arguments.config.load()?;
             if let Some(config) = config.postgres()
@@ -81,15 +83,15 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
             {
                 return runtime()?.block_on(set::run(&config, arguments.watch, arguments.json));
             }
-            expected_relay = Some(ExpectedRelay::of(&config));
-            (configured(&config)?, config.postgres())
+            expected_relay = Some(ExpectedRelay::from_config(&config));
+            (configured_relay(&config)?, config.postgres())
         }
     };
 
-    let command = AskedRelay { peer, expected: expected_relay, config, json: arguments.json };
+    let command = StatusCommand { peer, expected: expected_relay, config, json: arguments.json };
     runtime()?.block_on(async {
         if !arguments.watch {
-            return command.once().await;
+            return command.show_once().await;
         }
         tokio::select! {
             ended = command.watch() => ended?,
@@ -102,7 +104,7 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
 }
 
 /// The relay to query, and the format in which to print its status.
-struct AskedRelay {
+struct StatusCommand {
     /// The relay's HTTP endpoint.
     peer: RelayPeer,
     /// The identity that the answering relay must have. It is only known if the address comes from the configuration.
@@ -114,12 +116,12 @@ struct AskedRelay {
     json: bool,
 }
 
-impl AskedRelay {
+impl StatusCommand {
     /// Requests `/status`, and returns the response both as raw JSON and in parsed form.
     ///
     /// Fails if another relay listens on the configured address, because its status says nothing about this one.
-    async fn ask(&self) -> Result<(Value, StatusAnswer), Failure> {
-        let (document, status) = ask(&self.peer).await?;
+    async fn fetch_status(&self) -> Result<(Value, StatusSnapshot), Failure> {
+        let (document, status) = fetch_status(&self.peer).await?;
         if let Some(expected) = &self.expected {
             expected.refuse_other_relay(&self.peer.url, &document)?;
         }
@@ -127,17 +129,17 @@ impl AskedRelay {
     }
 
     /// Prints the status once. The exit code says whether the relay is ready.
-    async fn once(&self) -> Result<ExitCode, Failure> {
+    async fn show_once(&self) -> Result<ExitCode, Failure> {
         let redraws_in_place = false;
-        let answer = self.ask().await;
+        let answer = self.fetch_status().await;
         if answer.is_err()
-            && let Some(slot) = self.slot().await
+            && let Some(slot) = self.slot_line().await
         {
             if self.json {
                 // This goes to standard error, so that standard output has only JSON.
-                note(&format!("slot {}", slot.text));
+                print_note(&format!("slot {}", slot.text));
             } else {
-                Screen::new(redraws_in_place).show(&[slot]).map_err(unwritable)?;
+                Screen::new(redraws_in_place).show(&[slot]).map_err(output_failure)?;
             }
         }
 
@@ -146,21 +148,21 @@ impl AskedRelay {
             print(&format!("{document:#}\n"))
         } else {
             // The text shows rates, which need a second sample.
-            sleep(INTERVAL).await;
-            let (_document, latest) = self.ask().await?;
+            sleep(SAMPLE_INTERVAL).await;
+            let (_document, latest) = self.fetch_status().await?;
             let previous = std::mem::replace(&mut status, latest);
-            Screen::new(redraws_in_place).show(&lines(&status, Some(&previous)))
+            Screen::new(redraws_in_place).show(&status_lines(&status, Some(&previous)))
         };
-        write_result.map_err(unwritable)?;
+        write_result.map_err(output_failure)?;
         Ok(if status.relay.state.is_ready() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
     /// Describes the relay's slot as the database reports it. Returns `None` if there is no configuration, the relay
     /// needs no persistent slot, or the database does not answer.
-    async fn slot(&self) -> Option<StatusLine> {
+    async fn slot_line(&self) -> Option<StatusLine> {
         let config = self.config.as_ref()?;
         let name = config.source.slot.as_ref()?;
-        let summary = match slots(config).await?.iter().find(|it| it.name == *name) {
+        let summary = match slot_statistics(config).await?.iter().find(|it| it.name == *name) {
             Some(slot) => slot_summary(slot),
             None if config.source.mode == SourceMode::Table => return None,
             None => "does not exist".to_owned(),
@@ -175,28 +177,29 @@ impl AskedRelay {
         let mut screen = Screen::new(redraws_in_place);
         let mut previous_status = None;
         loop {
-            let answer = self.ask().await;
+            let answer = self.fetch_status().await;
             let write_result = match &answer {
                 Ok((document, _)) if self.json => print(&format!("{document}\n")),
-                Ok((_, status)) => screen.show(&lines(status, previous_status.as_ref())),
+                Ok((_, status)) => screen.show(&status_lines(status, previous_status.as_ref())),
                 Err(failure) if self.json => {
-                    report(failure);
+                    print_failure(failure);
                     Ok(())
                 }
                 Err(failure) => {
-                    let slot = self.slot().await;
-                    let error = StatusLine::whole(format!("error: {failure}"));
-                    let fix =
-                        failure.known_fix().map(|fix| StatusLine::whole(format!(" fix: {fix}")));
+                    let slot = self.slot_line().await;
+                    let error = StatusLine::unlabeled(format!("error: {failure}"));
+                    let fix = failure
+                        .known_fix()
+                        .map(|fix| StatusLine::unlabeled(format!(" fix: {fix}")));
                     screen.show(&[error].into_iter().chain(fix).chain(slot).collect::<Vec<_>>())
                 }
             };
             match write_result {
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
-                write_result => write_result.map_err(unwritable)?,
+                write_result => write_result.map_err(output_failure)?,
             }
             previous_status = answer.ok().map(|(_, status)| status);
-            sleep(INTERVAL).await;
+            sleep(SAMPLE_INTERVAL).await;
         }
     }
 }

@@ -13,9 +13,9 @@ use clap::Args;
 use tokio::time::timeout;
 use tracing::info;
 
-use self::event::{Seen, Wanted};
+use self::event::{TailFilter, TailedEvent};
 use super::screen::{Screen, print};
-use super::{ConfigArgs, duration, runtime, unwritable};
+use super::{ConfigArgs, duration, output_failure, runtime};
 use crate::admin::tail::{Tail, start};
 use crate::config::{Config, PostgresConfig};
 use crate::net::registry;
@@ -51,7 +51,7 @@ pub(super) struct TailArgs {
     #[arg(short = 'n', long, value_name = "NUMBER")]
     count: Option<u64>,
     #[command(flatten)]
-    filter: Wanted,
+    filter: TailFilter,
     /// Print one JSON line per event; `not_sent` gives the reason if the event would not be sent
     #[arg(long)]
     json: bool,
@@ -60,13 +60,13 @@ pub(super) struct TailArgs {
 /// Prints events until the limit of `--count` or `--for` is reached.
 pub(super) fn run(arguments: TailArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load_postgres("tail")?;
-    config.generic().require_shard_index()?;
+    config.to_generic().require_shard_index()?;
     let runtime = runtime()?;
     let time_limit = arguments.time;
     let ended = runtime.block_on(async {
         // The work runs on another thread, so that the timeout fires even while a write to standard output blocks.
         // Otherwise, a stalled consumer of the output would keep the slot, and its WAL, indefinitely.
-        let tail = tokio::spawn(tail(config, arguments));
+        let tail = tokio::spawn(print_events(config, arguments));
         timeout(time_limit, tail).await
     });
     runtime.shutdown_background();
@@ -81,7 +81,10 @@ pub(super) fn run(arguments: TailArgs) -> Result<ExitCode, Failure> {
 }
 
 /// Prints the events that match the filter, until `--count` is reached or the source fails.
-async fn tail(mut config: Config<PostgresConfig>, arguments: TailArgs) -> Result<(), Failure> {
+async fn print_events(
+    mut config: Config<PostgresConfig>,
+    arguments: TailArgs,
+) -> Result<(), Failure> {
     let TailArgs { unconfirmed, count, filter, json, .. } = arguments;
     Box::pin(registry::load(&mut config.routes, registry::LoadPurpose::Command)).await?;
     let Tail { mut source, mut changes, preview_reason } =
@@ -101,11 +104,11 @@ async fn tail(mut config: Config<PostgresConfig>, arguments: TailArgs) -> Result
             match change {
                 Change::Begin(begun, ..) => transaction = begun,
                 Change::Event(event) if remaining > 0 => {
-                    let tailed = Seen::new(event, transaction, &mut router, &config);
-                    if filter.takes(&tailed) {
+                    let tailed = TailedEvent::new(event, transaction, &mut router, &config);
+                    if filter.matches(&tailed) {
                         let write_result =
                             if json { print(&tailed.json()) } else { screen.show(&tailed.lines()) };
-                        write_result.map_err(unwritable)?;
+                        write_result.map_err(output_failure)?;
                         remaining -= 1;
                     }
                 }

@@ -10,9 +10,9 @@ use clap::{ArgGroup, Args};
 use serde_json::value::RawValue;
 use tokio::time::timeout;
 
-use super::parked::RelayLine;
-use super::screen::{Screen, StatusLine, Tone, note, print_json};
-use super::{ConfigArgs, runtime, unwritable};
+use super::parked::RelayClient;
+use super::screen::{Screen, StatusLine, Tone, print_json, print_note};
+use super::{ConfigArgs, output_failure, runtime};
 use crate::admin::trace::{EventState, StoredRecord, TraceTarget, TracedEvent, read_record, trace};
 use crate::config::{Config, PostgresConfig};
 use crate::primitives::failure::Failure;
@@ -56,21 +56,21 @@ pub(super) struct TraceArgs {
 }
 
 pub(super) fn run(arguments: TraceArgs) -> Result<ExitCode, Failure> {
-    arguments.config.refuse_shard("trace")?;
+    arguments.config.reject_shard_option("trace")?;
     let config = arguments.config.load_postgres("trace")?;
-    runtime()?.block_on(arguments.trace(&config))?;
+    runtime()?.block_on(arguments.trace_and_print(&config))?;
     Ok(ExitCode::SUCCESS)
 }
 
 impl TraceArgs {
-    async fn trace(&self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
+    async fn trace_and_print(&self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
         let target = match &self.key {
             Some(key) => TraceTarget::Key(key.clone()),
             None => TraceTarget::Id(self.id.clone().unwrap_or_default()),
         };
 
         // The client for the relay's HTTP endpoint is optional, unless `--url` asks for it.
-        let relay_client = match RelayLine::new(&config.generic(), &self.url) {
+        let relay_client = match RelayClient::new(&config.to_generic(), &self.url) {
             Err(failure) if !self.url.is_empty() => return Err(failure),
             result => &result.ok(),
         };
@@ -78,7 +78,7 @@ impl TraceArgs {
         let locate = async |filter| {
             let client = relay_client.as_ref()?;
             let request = ParkedRequest::Locate(filter);
-            let answer = timeout(RELAY_TIMEOUT, client.ask(&request)).await.ok()?;
+            let answer = timeout(RELAY_TIMEOUT, client.send_request(&request)).await.ok()?;
             answer.ok()
         };
         let mut events = trace(config, &target, self.table.clone(), &locate).await?;
@@ -104,16 +104,18 @@ impl TraceArgs {
             return print_json(&serde_json::json!({"events": events}));
         }
         if events.is_empty() {
-            note("no row has this key; an event whose row is deleted can be traced by its ID");
+            print_note(
+                "no row has this key; an event whose row is deleted can be traced by its ID",
+            );
         }
         let redraws_in_place = false;
         let mut screen = Screen::new(redraws_in_place);
-        events.iter().try_for_each(|event| screen.show(&lines(event)).map_err(unwritable))
+        events.iter().try_for_each(|event| screen.show(&event_lines(event)).map_err(output_failure))
     }
 }
 
 /// Formats one traced event for a terminal.
-fn lines(event: &TracedEvent) -> Vec<StatusLine> {
+fn event_lines(event: &TracedEvent) -> Vec<StatusLine> {
     let table_suffix = event.table.as_ref().map(|name| format!(" in {name}")).unwrap_or_default();
     let missing_row_suffix = if event.has_row || event.table.is_none() { "" } else { " (no row)" };
     let tone = match event.state {
@@ -125,14 +127,14 @@ fn lines(event: &TracedEvent) -> Vec<StatusLine> {
     let mut lines =
         vec![StatusLine::new("event", format!("{}{table_suffix}{missing_row_suffix}", event.id))];
     lines.extend(event.created_at.map(|at| StatusLine::new("created", at.to_string())));
-    lines.push(StatusLine::new("state", &event.summary).tone(tone));
+    lines.push(StatusLine::new("state", &event.summary).with_tone(tone));
     lines.extend(event.at.map(|at| StatusLine::new("since", at.to_string())));
     lines.extend(event.record.iter().flat_map(record_lines));
     lines.extend(
         event
             .record_error
             .iter()
-            .map(|error| StatusLine::new("no record", error).tone(Tone::Warning)),
+            .map(|error| StatusLine::new("no record", error).with_tone(Tone::Warning)),
     );
     lines.extend(event.next_step.as_ref().map(|step| StatusLine::new("next", step)));
     lines

@@ -16,7 +16,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::screen::{Screen, StatusLine, print};
-use super::{ConfigArgs, runtime, unwritable};
+use super::{ConfigArgs, output_failure, runtime};
 use crate::admin::verify::migration::{MigrationReport, MigrationRequest, compare};
 use crate::admin::verify::{self, VerifyReport, verify};
 use crate::config::{Config, PostgresConfig};
@@ -42,9 +42,9 @@ Examples:
   pgoutbox verify -c orders.yaml --migration";
 
 /// The minimum time between two progress updates on a terminal.
-const SOON: Duration = Duration::from_millis(200);
+const TERMINAL_PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// The minimum time between two progress updates if standard error is a file or a pipe.
-const LATER: Duration = Duration::from_secs(10);
+const LOG_PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The ANSI sequence that moves the cursor to the start of the line and erases the line.
 const ERASE_LINE: &str = "\r\x1b[K";
@@ -78,19 +78,19 @@ pub(super) struct VerifyArgs {
 pub(super) fn run(arguments: VerifyArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load_postgres("verify")?;
     let is_good = if arguments.migration {
-        let report = finish(arguments.compare(&config))?;
-        arguments.show(&report, migration::of)?;
-        report.is_good()
+        let report = run_to_completion(arguments.compare_with_debezium(&config))?;
+        arguments.show(&report, migration::format_report)?;
+        report.has_passed()
     } else {
-        let report = finish(arguments.verify(&config))?;
-        arguments.show(&report, lines::of)?;
-        report.is_good()
+        let report = run_to_completion(arguments.verify(&config))?;
+        arguments.show(&report, lines::format_report)?;
+        report.has_passed()
     };
     Ok(if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Runs `work` on a new runtime, and returns its result without waiting for the tasks that it leaves behind.
-fn finish<R>(work: impl Future<Output = Result<R, Failure>>) -> Result<R, Failure> {
+fn run_to_completion<R>(work: impl Future<Output = Result<R, Failure>>) -> Result<R, Failure> {
     let runtime = runtime()?;
     let report = runtime.block_on(work);
     // A background task may still be waiting for Kafka, but its result is no longer needed.
@@ -108,24 +108,27 @@ impl VerifyArgs {
         if self.json {
             let json = serde_json::to_string_pretty(report);
             let json = json.map_err(|error| Failure::definite("writing JSON").cause(error))?;
-            return print(&format!("{json}\n")).map_err(unwritable);
+            return print(&format!("{json}\n")).map_err(output_failure);
         }
         let lines = format_text(report);
         let redraws_in_place = false;
-        Screen::new(redraws_in_place).show(&lines).map_err(unwritable)
+        Screen::new(redraws_in_place).show(&lines).map_err(output_failure)
     }
 
     /// Compares Debezium's records with those that this configuration would send, for `--migration`.
-    async fn compare(&self, config: &Config<PostgresConfig>) -> Result<MigrationReport, Failure> {
+    async fn compare_with_debezium(
+        &self,
+        config: &Config<PostgresConfig>,
+    ) -> Result<MigrationReport, Failure> {
         let request = MigrationRequest {
             since: self.since.as_deref(),
             until: self.until.as_deref(),
             topic: self.topic.as_deref(),
             sample: self.sample,
         };
-        let mut progress = SignsOfLife::new();
+        let mut progress = ProgressIndicator::new();
         let report = Box::pin(compare(config, request, &mut |activity, fraction_done| {
-            progress.give(activity, fraction_done)
+            progress.update(activity, fraction_done)
         }))
         .await;
         progress.clear();
@@ -136,9 +139,9 @@ impl VerifyArgs {
     async fn verify(&self, config: &Config<PostgresConfig>) -> Result<VerifyReport, Failure> {
         let Self { since, until, topic, .. } = self;
         let plan = verify::plan(config, since.as_deref(), until.as_deref(), topic.clone()).await?;
-        let mut progress = SignsOfLife::new();
+        let mut progress = ProgressIndicator::new();
         let report = verify(config, &plan, &mut |activity, fraction_done| {
-            progress.give(activity, fraction_done)
+            progress.update(activity, fraction_done)
         })
         .await;
         progress.clear();
@@ -147,23 +150,24 @@ impl VerifyArgs {
 }
 
 /// Reports progress on standard error. On a terminal it rewrites one line, and elsewhere it appends a line per update.
-struct SignsOfLife {
+struct ProgressIndicator {
     is_terminal: bool,
-    last: Instant,
+    last_update: Instant,
 }
 
-impl SignsOfLife {
+impl ProgressIndicator {
     fn new() -> Self {
-        Self { is_terminal: io::stderr().is_terminal(), last: Instant::now() }
+        Self { is_terminal: io::stderr().is_terminal(), last_update: Instant::now() }
     }
 
     /// Shows the current activity and its progress, from 0 to 1, unless the previous update is too recent.
-    fn give(&mut self, activity: &str, fraction_done: f64) {
-        let interval = if self.is_terminal { SOON } else { LATER };
-        if self.last.elapsed() < interval {
+    fn update(&mut self, activity: &str, fraction_done: f64) {
+        let interval =
+            if self.is_terminal { TERMINAL_PROGRESS_INTERVAL } else { LOG_PROGRESS_INTERVAL };
+        if self.last_update.elapsed() < interval {
             return;
         }
-        self.last = Instant::now();
+        self.last_update = Instant::now();
         let (start, end) = if self.is_terminal { (ERASE_LINE, "") } else { ("", "\n") };
         // Progress is only informational, so a failed write is ignored.
         write!(io::stderr(), "{start}{}: {:.0} %{end}", escape(activity), fraction_done * 100.0)

@@ -8,24 +8,24 @@ use std::time::Duration;
 use clap::Args;
 use tokio::time::timeout;
 
-use super::endpoint::{ask, configured};
+use super::endpoint::{configured_relay, fetch_status};
 use super::screen::print;
-use super::{ConfigArgs, duration, runtime, unwritable};
-use crate::admin::wait::{Waited, diagnose, wait};
+use super::{ConfigArgs, duration, output_failure, runtime};
+use crate::admin::wait::{WaitOutcome, diagnose, wait};
 use crate::config::Config;
 use crate::primitives::advice::STATUS;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::show_duration;
-use crate::service::status::{ProblemKind, StatusAnswer};
+use crate::service::status::{ProblemKind, StatusSnapshot};
 
 /// The cap on `--timeout`, which keeps the calculation of the deadline from overflowing.
-const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
+const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// How long to wait for the relay's `/status` endpoint while looking for the cause of a timeout.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The problems in a relay's status that explain a delay. The generic "not streaming" is left out, because a relay
 /// that reports only that may not know the cause yet.
-const DELAYS: [ProblemKind; 10] = [
+const DELAYING_PROBLEMS: [ProblemKind; 10] = [
     ProblemKind::SlotLost,
     ProblemKind::Halted,
     ProblemKind::SourceUnreachable,
@@ -63,24 +63,25 @@ pub(super) struct WaitArgs {
 pub(super) fn run(arguments: WaitArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load()?;
     let runtime = runtime()?;
-    let limit = arguments.timeout.min(LONGEST);
-    if let Waited::TimedOut { obstacle, shard } = runtime.block_on(wait(&config, limit))? {
+    let limit = arguments.timeout.min(MAX_TIMEOUT);
+    if let WaitOutcome::TimedOut { obstacle, shard } = runtime.block_on(wait(&config, limit))? {
         // `shard` is the index of the lagging relay among the selected shards.
         let shards = config.selected_shards();
         let lagging_shard = shards.get(shard).unwrap_or(&config);
-        let causes = runtime.block_on(causes(lagging_shard));
+        let causes = runtime.block_on(find_delay_causes(lagging_shard));
         // The diagnosis may have left a connection attempt to a broker running. Do not wait for it.
         runtime.shutdown_background();
-        return Err(timed_out(&config, limit, obstacle, &causes));
+        return Err(timeout_failure(&config, limit, obstacle, &causes));
     }
-    print("delivered   everything committed before the call\n").map_err(unwritable)?;
+    print("delivered   everything committed before the call\n").map_err(output_failure)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Returns the likely reasons why the relay is behind. A problem that the relay itself reports takes precedence over
 /// this command's own diagnosis.
-async fn causes(config: &Config) -> Vec<Failure> {
-    let answer = timeout(STATUS_TIMEOUT, async { ask(&configured(config)?).await }).await;
+async fn find_delay_causes(config: &Config) -> Vec<Failure> {
+    let answer =
+        timeout(STATUS_TIMEOUT, async { fetch_status(&configured_relay(config)?).await }).await;
     let status = answer.ok().and_then(Result::ok).map(|(_, status)| status);
     // Another relay may be listening on the configured address.
     let status = status.filter(|it| it.name == config.name);
@@ -104,15 +105,20 @@ async fn causes(config: &Config) -> Vec<Failure> {
 }
 
 /// Returns the worst reported problem that delays events. The status lists its problems with the worst first.
-fn worst_problem(status: &StatusAnswer) -> Option<Failure> {
-    let problem = status.problems.iter().find(|it| DELAYS.contains(&it.kind))?;
+fn worst_problem(status: &StatusSnapshot) -> Option<Failure> {
+    let problem = status.problems.iter().find(|it| DELAYING_PROBLEMS.contains(&it.kind))?;
     let detail = problem.detail.as_ref().map(|it| format!(" ({it})")).unwrap_or_default();
     Some(Failure::transient(format!("{}{detail}", problem.cause)).fix(&problem.fix))
 }
 
 /// Builds the error for a timeout after `limit`. `obstacle` describes what is not delivered yet, and is included unless
 /// one of the `causes` already mentions it.
-fn timed_out(config: &Config, limit: Duration, obstacle: String, causes: &[Failure]) -> Failure {
+fn timeout_failure(
+    config: &Config,
+    limit: Duration,
+    obstacle: String,
+    causes: &[Failure],
+) -> Failure {
     let mut reasons: Vec<_> = causes.iter().map(Failure::to_string).collect();
     if !reasons.iter().any(|it| it.contains(&obstacle)) {
         reasons.push(obstacle);

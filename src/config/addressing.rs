@@ -2,7 +2,7 @@
 //! no special cases for the kind of sink. Kafka's rules are here, and those of HTTP and NATS are with their settings.
 
 use super::field::Field;
-use super::{ConfigError, TemplateText, is_topic, target};
+use super::{ConfigError, TemplateText, is_legal_topic_name, target};
 
 /// Escapes a column's `value` for use in a destination name, of which `before` is the part that is already rendered.
 /// Returns `None` if the value is not allowed at that position.
@@ -30,15 +30,15 @@ pub struct NameRules {
 }
 
 /// The rules for Kafka topics, which the `stdout` sink also uses.
-pub(super) static TOPIC: NameRules = NameRules {
+pub(super) static TOPIC_RULES: NameRules = NameRules {
     word: "topic",
     requirement: "1 to 249 letters, digits, `.`, `_` and `-`",
-    is_valid: |name| is_topic(name.as_bytes()),
+    is_valid: |name| is_legal_topic_name(name.as_bytes()),
     escape: None,
     has_key: true,
     default: None,
     read: |field| {
-        let template = target::name(field)?;
+        let template = target::parse_destination_name(field)?;
         template.check_topic()?;
         Ok(template)
     },

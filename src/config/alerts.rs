@@ -15,9 +15,9 @@ use super::field::Field;
 
 pub use metric::{AlertMetric, WAL_STATUSES};
 pub(crate) use receiver::http_address;
-use receiver::receiver;
+use receiver::parse_receiver;
 pub use receiver::{Credentials, EndpointConfig, ReceiverConfig, ReceiverKind};
-pub(super) use receiver::{endpoint, endpoint_settings};
+pub(super) use receiver::{parse_endpoint, parse_endpoint_settings};
 
 #[derive(Clone, Debug)]
 pub struct AlertsConfig {
@@ -43,9 +43,9 @@ pub struct AlertRule {
     pub threshold: f64,
     /// The value to which the metric must return before the alert resolves, which provides hysteresis. It is never on
     /// the firing side of `threshold`.
-    pub clear: f64,
+    pub clear_threshold: f64,
     /// How long the metric must be past the threshold before the alert fires.
-    pub wait: Duration,
+    pub fire_after: Duration,
     /// How long the metric must stay on the healthy side of `clear_threshold` before the alert resolves.
     pub clear_after: Duration,
     pub severity: Severity,
@@ -98,42 +98,43 @@ impl Severity {
 }
 
 /// The labels that the relay sets on every alert, and that the configuration therefore cannot set.
-const OWN_LABELS: [&str; 4] = ["alertname", "severity", "relay", "slot"];
+const RESERVED_LABELS: [&str; 4] = ["alertname", "severity", "relay", "slot"];
 
-pub(super) fn alerts(field: &Field<'_>) -> Result<AlertsConfig, ConfigError> {
+pub(super) fn parse_alerts(field: &Field<'_>) -> Result<AlertsConfig, ConfigError> {
     let keys = &["alertmanager", "webhook", "repeat", "labels", "runbooks", "defaults", "rules"];
-    let fields = field.fields(keys)?;
+    let fields = field.map_with_keys(keys)?;
     let alertmanagers = fields.get("alertmanager").map(Field::one_or_more).unwrap_or_default();
     let alertmanagers =
-        alertmanagers.iter().map(|field| receiver(field, ReceiverKind::Alertmanager));
-    let webhook = fields.get("webhook").map(|field| receiver(field, ReceiverKind::Webhook));
+        alertmanagers.iter().map(|field| parse_receiver(field, ReceiverKind::Alertmanager));
+    let webhook = fields.get("webhook").map(|field| parse_receiver(field, ReceiverKind::Webhook));
     Ok(AlertsConfig {
         receivers: alertmanagers.chain(webhook).collect::<Result<_, _>>()?,
-        repeat: fields.read_or("repeat", "1m", |field| field.duration(Duration::from_secs(1)))?,
-        labels: fields.read("labels", labels)?.unwrap_or_default(),
-        rules: rule::rules(&fields)?,
+        repeat: fields
+            .read_or("repeat", "1m", |field| field.duration_at_least(Duration::from_secs(1)))?,
+        labels: fields.read("labels", parse_labels)?.unwrap_or_default(),
+        rules: rule::parse_rules(&fields)?,
     })
 }
 
 /// Parses a map from Prometheus label names to their values.
-fn labels(field: &Field<'_>) -> Result<BTreeMap<String, String>, ConfigError> {
+fn parse_labels(field: &Field<'_>) -> Result<BTreeMap<String, String>, ConfigError> {
     let mut labels = BTreeMap::new();
-    for (name, value) in field.named()? {
-        if OWN_LABELS.contains(&name) {
+    for (name, value) in field.map_entries()? {
+        if RESERVED_LABELS.contains(&name) {
             let message = format!("label `{name}` is reserved: the relay sets it on every alert");
             return Err(ConfigError::invalid(value.key_location, message));
         }
-        if !is_name(name) {
+        if !is_valid_name(name) {
             let message = format!("invalid label name `{name}`: use only letters, digits and `_`");
             return Err(ConfigError::invalid(value.key_location, message));
         }
-        labels.insert(name.to_owned(), value.filled_text()?);
+        labels.insert(name.to_owned(), value.non_empty_text()?);
     }
     Ok(labels)
 }
 
 /// Whether `name` is a valid Prometheus label name of at most 100 bytes. Rule names have the same restriction.
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_';
     (1..=100).contains(&name.len())
         && name.chars().all(is_allowed)

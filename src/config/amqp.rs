@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use super::{MAX_AMQP_NAME, Sasl, Secret, percent_decode};
+use super::{MAX_AMQP_NAME_BYTES, Sasl, Secret, percent_decode};
 
 /// The default username and password of a new RabbitMQ server, which accepts them only on local connections.
 const GUEST: &str = "guest";
@@ -56,14 +56,14 @@ impl AmqpUrl {
         // Split at the last `@`. A host cannot contain one, so any earlier `@` belongs to the username or password.
         let (userinfo, address) = authority.rsplit_once('@').unwrap_or((GUEST, authority));
         let (username, password) = userinfo.split_once(':').unwrap_or((userinfo, GUEST));
-        let (host, port) = host_and_port(address)?;
+        let (host, port) = split_host_and_port(address)?;
         let mut url = Self {
-            host: decoded("its host", host)?,
+            host: decode_part("its host", host)?,
             port: port.unwrap_or(if is_tls { 5671 } else { 5672 }),
             is_tls,
-            vhost: vhost(path)?,
-            username: decoded("its user", username)?,
-            password: Secret::new(decoded("its password", password)?),
+            vhost: parse_vhost(path)?,
+            username: decode_part("its user", username)?,
+            password: Secret::new(decode_part("its password", password)?),
             sasl: None,
             heartbeat: None,
         };
@@ -72,18 +72,18 @@ impl AmqpUrl {
         if url.username.contains('\0') || url.password.expose().contains('\0') {
             return Err("has a NUL byte in the username or password".to_owned());
         }
-        url.take_parameters(query)?;
+        url.apply_query_parameters(query)?;
         Ok(url)
     }
 
     /// Applies the query parameters `auth_mechanism` and `heartbeat`, and rejects all others.
-    fn take_parameters(&mut self, query: &str) -> Result<(), String> {
+    fn apply_query_parameters(&mut self, query: &str) -> Result<(), String> {
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').ok_or("has a parameter without a value")?;
             let invalid_value = || format!("has an invalid value for the parameter `{name}`");
             match name {
                 "auth_mechanism" => {
-                    let mut mechanisms = Sasl::WORDS.into_iter();
+                    let mut mechanisms = Sasl::BY_NAME.into_iter();
                     let found = mechanisms.find(|(known, _)| value.eq_ignore_ascii_case(known));
                     let (_, mechanism) = found.ok_or_else(invalid_value)?;
                     self.sasl = Some(mechanism);
@@ -105,11 +105,11 @@ impl AmqpUrl {
     }
 }
 
-const NO_PORT: &str = "has an invalid port (enclose an IPv6 address in `[…]`; in the username and password, encode \
+const INVALID_PORT_MESSAGE: &str = "has an invalid port (enclose an IPv6 address in `[…]`; in the username and password, encode \
      `/` as `%2F`, `?` as `%3F` and `#` as `%23`)";
 
 /// Splits `host:port` or `[IPv6 address]:port`. The port is optional.
-fn host_and_port(address: &str) -> Result<(&str, Option<u16>), String> {
+fn split_host_and_port(address: &str) -> Result<(&str, Option<u16>), String> {
     // `port` is all the text after the host, including the colon.
     let (host, port) = match address.strip_prefix('[') {
         Some(rest) => {
@@ -130,27 +130,27 @@ fn host_and_port(address: &str) -> Result<(&str, Option<u16>), String> {
         port.strip_prefix(':').filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
     match number.and_then(|number| number.parse().ok()) {
         Some(port) if port > 0 => Ok((host, Some(port))),
-        _ => Err(NO_PORT.to_owned()),
+        _ => Err(INVALID_PORT_MESSAGE.to_owned()),
     }
 }
 
 /// Decodes the virtual host from the URL's path, which is given without its leading `/`.
-fn vhost(path: Option<&str>) -> Result<String, String> {
+fn parse_vhost(path: Option<&str>) -> Result<String, String> {
     let Some(path) = path else { return Ok("/".to_owned()) };
     if path.contains('/') {
         let message = "has a `/` in the virtual host, username or password: encode it as `%2F` (the path \
              for the default virtual host is `/%2F`)";
         return Err(message.to_owned());
     }
-    let vhost = decoded("its virtual host", path)?;
-    if vhost.len() > MAX_AMQP_NAME {
-        return Err(format!("has a virtual host of more than {MAX_AMQP_NAME} bytes"));
+    let vhost = decode_part("its virtual host", path)?;
+    if vhost.len() > MAX_AMQP_NAME_BYTES {
+        return Err(format!("has a virtual host of more than {MAX_AMQP_NAME_BYTES} bytes"));
     }
     Ok(vhost)
 }
 
 /// Percent-decodes `text`. `part` names that part of the URL in the error.
-fn decoded(part: &str, text: &str) -> Result<String, String> {
+fn decode_part(part: &str, text: &str) -> Result<String, String> {
     percent_decode(text).map_err(|error| format!("{part}: {error}"))
 }
 
@@ -160,49 +160,52 @@ mod tests {
 
     /// Asserts that the URL `text` has the `expected` host, port, virtual host, username and password.
     #[track_caller]
-    fn check(text: &str, expected: (&str, u16, &str, &str, &str)) {
+    fn assert_parses_to(text: &str, expected: (&str, u16, &str, &str, &str)) {
         let url = AmqpUrl::parse(text).unwrap();
         let AmqpUrl { host, port, vhost, username, password, .. } = &url;
         assert_eq!((&**host, *port, &**vhost, &**username, password.expose()), expected, "{text}");
     }
 
     #[test]
-    fn the_specifications_examples_are_read_as_it_says() {
-        check("amqp://user:pass@host:10000/vhost", ("host", 10000, "vhost", "user", "pass"));
-        check(
+    fn the_examples_of_the_specification_are_parsed() {
+        assert_parses_to(
+            "amqp://user:pass@host:10000/vhost",
+            ("host", 10000, "vhost", "user", "pass"),
+        );
+        assert_parses_to(
             "amqp://user%61:%61pass@ho%61st:10000/v%2fhost",
             ("hoast", 10000, "v/host", "usera", "apass"),
         );
-        check("amqp://:@host/", ("host", 5672, "", "", ""));
-        check("amqp://user@host", ("host", 5672, "/", "user", "guest"));
-        check("amqp://user:pass@host", ("host", 5672, "/", "user", "pass"));
-        check("amqp://host", ("host", 5672, "/", "guest", "guest"));
-        check("amqp://host:/vhost", ("host", 5672, "vhost", "guest", "guest"));
-        check("amqp://host/", ("host", 5672, "", "guest", "guest"));
-        check("amqp://host/%2f", ("host", 5672, "/", "guest", "guest"));
-        check("amqp://[::1]", ("::1", 5672, "/", "guest", "guest"));
-        check("amqps://[::1]:5673/a", ("::1", 5673, "a", "guest", "guest"));
-        check("AMQPS://host", ("host", 5671, "/", "guest", "guest"));
+        assert_parses_to("amqp://:@host/", ("host", 5672, "", "", ""));
+        assert_parses_to("amqp://user@host", ("host", 5672, "/", "user", "guest"));
+        assert_parses_to("amqp://user:pass@host", ("host", 5672, "/", "user", "pass"));
+        assert_parses_to("amqp://host", ("host", 5672, "/", "guest", "guest"));
+        assert_parses_to("amqp://host:/vhost", ("host", 5672, "vhost", "guest", "guest"));
+        assert_parses_to("amqp://host/", ("host", 5672, "", "guest", "guest"));
+        assert_parses_to("amqp://host/%2f", ("host", 5672, "/", "guest", "guest"));
+        assert_parses_to("amqp://[::1]", ("::1", 5672, "/", "guest", "guest"));
+        assert_parses_to("amqps://[::1]:5673/a", ("::1", 5673, "a", "guest", "guest"));
+        assert_parses_to("AMQPS://host", ("host", 5671, "/", "guest", "guest"));
     }
 
     #[test]
-    fn every_character_fits_into_every_part() {
-        check(
+    fn credentials_and_virtual_hosts_can_contain_reserved_characters() {
+        assert_parses_to(
             "amqp://us%40er%3a:p%40ss%3Aw%2Frd%3F%23%2525%20%24%C3%A9@host/caf%C3%A9%2F%40%25%3a",
             ("host", 5672, "caf\u{e9}/@%:", "us@er:", "p@ss:w/rd?#%25 $\u{e9}"),
         );
-        check("amqp://u:a@b:c+d@host", ("host", 5672, "/", "u", "a@b:c+d"));
+        assert_parses_to("amqp://u:a@b:c+d@host", ("host", 5672, "/", "u", "a@b:c+d"));
     }
 
     #[test]
-    fn parameters_are_those_of_the_specification_that_mean_something() {
+    fn the_auth_mechanism_and_heartbeat_parameters_are_applied() {
         let url = AmqpUrl::parse("amqps://host?auth_mechanism=EXTERNAL&heartbeat=5").unwrap();
         assert_eq!(url.sasl, Some(Sasl::External));
         assert_eq!(url.heartbeat, Some(Duration::from_secs(5)));
     }
 
     #[test]
-    fn broken_urls_are_refused_without_their_text() {
+    fn invalid_urls_are_rejected_without_revealing_secrets() {
         // `hush` stands for a secret, which no error may contain.
         for (text, expected_error) in [
             ("http://u:hush@host", "must begin with"),

@@ -20,13 +20,13 @@ pub struct AwsRole {
     pub session_name: String,
 }
 
-pub(super) fn aws_iam(field: &Field<'_>) -> Result<AwsIam, ConfigError> {
-    need_feature(field)?;
-    let fields = field.fields(&["region", "role_arn", "external_id", "session_name"])?;
-    let region = fields.read("region", region)?;
+pub(super) fn parse_aws_iam(field: &Field<'_>) -> Result<AwsIam, ConfigError> {
+    require_aws_feature(field)?;
+    let fields = field.map_with_keys(&["region", "role_arn", "external_id", "session_name"])?;
+    let region = fields.read("region", parse_region)?;
     let external_id = fields.read("external_id", Field::secret)?;
-    let session_name = fields.read("session_name", session_name)?;
-    let role = match fields.read("role_arn", role_arn)? {
+    let session_name = fields.read("session_name", parse_session_name)?;
+    let role = match fields.read("role_arn", parse_role_arn)? {
         Some(arn) => {
             let session_name = session_name.unwrap_or_else(|| "pgoutbox".to_owned());
             Some(AwsRole { arn, external_id, session_name })
@@ -38,26 +38,26 @@ pub(super) fn aws_iam(field: &Field<'_>) -> Result<AwsIam, ConfigError> {
 }
 
 /// Fails at `field`, which asks for IAM authentication, if this build lacks the Cargo feature `aws`.
-pub(super) fn need_feature(field: &Field<'_>) -> Result<(), ConfigError> {
+pub(super) fn require_aws_feature(field: &Field<'_>) -> Result<(), ConfigError> {
     let requirement = "uses AWS IAM, but this build lacks the Cargo feature `aws`: use a release binary, or \
                 build with `--features aws`";
     if cfg!(feature = "aws") { Ok(()) } else { Err(field.invalid(requirement)) }
 }
 
-fn region(field: &Field<'_>) -> Result<String, ConfigError> {
+fn parse_region(field: &Field<'_>) -> Result<String, ConfigError> {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     field.valid_text("must be a region such as `eu-west-1`", |name| {
         !name.is_empty() && name.chars().all(is_allowed)
     })
 }
 
-fn role_arn(field: &Field<'_>) -> Result<String, ConfigError> {
+fn parse_role_arn(field: &Field<'_>) -> Result<String, ConfigError> {
     let requirement = "must be a role such as `arn:aws:iam::123456789012:role/relay`";
     field.valid_text(requirement, |arn| arn.starts_with("arn:") && arn.contains(":role/"))
 }
 
 /// Parses a session name, which must be a valid `RoleSessionName` for STS.
-fn session_name(field: &Field<'_>) -> Result<String, ConfigError> {
+fn parse_session_name(field: &Field<'_>) -> Result<String, ConfigError> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_+=,.@-".contains(c);
     let requirement = "must be 2 to 64 letters, digits and `_+=,.@-`";
     field.valid_text(requirement, |name| {

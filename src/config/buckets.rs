@@ -12,11 +12,11 @@ use super::ConfigError;
 use super::field::Field;
 
 /// The letters that may follow `%` in a pattern, from year to minute, each with its width in digits.
-const FIELDS: [(char, usize); 5] = [('Y', 4), ('m', 2), ('d', 2), ('H', 2), ('M', 2)];
+const PATTERN_FIELDS: [(char, usize); 5] = [('Y', 4), ('m', 2), ('d', 2), ('H', 2), ('M', 2)];
 /// The formats that name a bucket by its Unix time, each with the number of its units in a minute.
-const EPOCHS: [(&str, i64); 3] =
+const EPOCH_FORMATS: [(&str, i64); 3] =
     [("epoch_minutes", 1), ("epoch_seconds", 60), ("epoch_millis", 60_000)];
-const MAX_POOL: usize = 256;
+const MAX_POOL_BUCKETS: usize = 256;
 const MAX_UTC_OFFSET_HOURS: u8 = 18;
 /// The arbitrary minute whose bucket name represents a format in [`Buckets::signature`]. It must not change, because
 /// signatures are stored.
@@ -44,7 +44,7 @@ impl Buckets {
     /// Returns the names of the buckets that can have rows of this minute.
     pub fn names(&self, minute: i64) -> Vec<String> {
         match self {
-            Self::Minutes(format) => vec![format.name(minute)],
+            Self::Minutes(format) => vec![format.bucket_name(minute)],
             Self::Pool(names) => names.clone(),
         }
     }
@@ -52,7 +52,7 @@ impl Buckets {
     /// Returns a text that identifies the naming scheme. The backend stores it to detect a change of the scheme.
     pub fn signature(&self) -> String {
         match self {
-            Self::Minutes(format) => format!("minutes {}", format.name(SIGNATURE_MINUTE)),
+            Self::Minutes(format) => format!("minutes {}", format.bucket_name(SIGNATURE_MINUTE)),
             Self::Pool(names) => format!("pool {}", names.join(" ")),
         }
     }
@@ -60,7 +60,7 @@ impl Buckets {
 
 impl MinuteFormat {
     /// Returns the name of the bucket for `minute`.
-    pub fn name(&self, minute: i64) -> String {
+    pub fn bucket_name(&self, minute: i64) -> String {
         let (pattern, zone) = match self {
             Self::Epoch(units_per_minute) => {
                 return minute.saturating_mul(*units_per_minute).to_string();
@@ -76,10 +76,10 @@ impl MinuteFormat {
         let values = [time.year(), month, day, hour, minute];
 
         let mut name = String::new();
-        for (field, literal) in parts(pattern) {
+        for (field, literal) in split_pattern(pattern) {
             if let Some(index) = field
                 && let Some(value) = values.get(index)
-                && let Some((_, width)) = FIELDS.get(index)
+                && let Some((_, width)) = PATTERN_FIELDS.get(index)
             {
                 write!(name, "{value:0width$}").ok();
             }
@@ -89,22 +89,23 @@ impl MinuteFormat {
     }
 
     /// Returns the minute whose bucket is `name`, or `None` if this format never produces exactly that name.
-    pub fn minute(&self, name: &str) -> Option<i64> {
+    pub fn minute_of(&self, name: &str) -> Option<i64> {
         let minute = match self {
             Self::Epoch(units_per_minute) => name.parse::<i64>().ok()? / units_per_minute,
-            Self::Pattern { pattern, zone } => parse(pattern, name)? - zone,
+            Self::Pattern { pattern, zone } => parse_local_minute(pattern, name)? - zone,
         };
-        (self.name(minute) == name).then_some(minute)
+        (self.bucket_name(minute) == name).then_some(minute)
     }
 }
 
 /// Splits a pattern at each `%`. Each item is a field, as an index into [`PATTERN_FIELDS`], and the literal text after
 /// it. The field is `None` for the text before the first `%`, and for an unknown letter.
-fn parts(pattern: &str) -> impl Iterator<Item = (Option<usize>, &str)> {
+fn split_pattern(pattern: &str) -> impl Iterator<Item = (Option<usize>, &str)> {
     pattern.split('%').enumerate().map(|(number, part)| {
         let follows_percent = number > 0;
-        let field =
-            FIELDS.iter().position(|(letter, _)| follows_percent && part.starts_with(*letter));
+        let field = PATTERN_FIELDS
+            .iter()
+            .position(|(letter, _)| follows_percent && part.starts_with(*letter));
         let literal = match field {
             // Skip the field's letter.
             Some(_) => part.get(1..).unwrap_or_default(),
@@ -115,11 +116,11 @@ fn parts(pattern: &str) -> impl Iterator<Item = (Option<usize>, &str)> {
 }
 
 /// Parses a bucket name with `pattern`, and returns its minute as if the time zone were UTC.
-fn parse(pattern: &str, mut name: &str) -> Option<i64> {
-    let mut values = [0_u16; FIELDS.len()];
-    for (field, literal) in parts(pattern) {
+fn parse_local_minute(pattern: &str, mut name: &str) -> Option<i64> {
+    let mut values = [0_u16; PATTERN_FIELDS.len()];
+    for (field, literal) in split_pattern(pattern) {
         if let Some(index) = field {
-            let (_, width) = FIELDS.get(index)?;
+            let (_, width) = PATTERN_FIELDS.get(index)?;
             let (digits, rest) = name.split_at_checked(*width)?;
             *values.get_mut(index)? = digits.parse().ok()?;
             name = rest;
@@ -135,43 +136,46 @@ fn parse(pattern: &str, mut name: &str) -> Option<i64> {
     Some(time.assume_utc().unix_timestamp() / 60)
 }
 
-pub(super) fn buckets(field: &Field<'_>) -> Result<Buckets, ConfigError> {
-    let fields = field.fields(&["minutes", "time_zone", "pool"])?;
+pub(super) fn parse_buckets(field: &Field<'_>) -> Result<Buckets, ConfigError> {
+    let fields = field.map_with_keys(&["minutes", "time_zone", "pool"])?;
     if let Some(names) = fields.get("pool") {
         return match fields.get("minutes").or(fields.get("time_zone")) {
             Some(other) => Err(other.invalid("cannot be combined with `pool`")),
-            None => pool(names),
+            None => parse_pool(names),
         };
     }
 
     let requirement = "must be `epoch_minutes`, `epoch_seconds`, `epoch_millis`, or a pattern with each of \
                 `%Y`, `%m`, `%d`, `%H` and `%M` once";
-    let find_epoch_format = |text: &str| EPOCHS.into_iter().find(|(name, _)| *name == text);
+    let find_epoch_format = |text: &str| EPOCH_FORMATS.into_iter().find(|(name, _)| *name == text);
     let pattern = fields.read_or("minutes", "'%Y-%m-%dT%H:%M'", |field| {
-        field.valid_text(requirement, |text| find_epoch_format(text).is_some() || is_pattern(text))
+        field.valid_text(requirement, |text| {
+            find_epoch_format(text).is_some() || is_valid_pattern(text)
+        })
     })?;
     Ok(Buckets::Minutes(match (find_epoch_format(&pattern), fields.get("time_zone")) {
         (Some(_), Some(zone)) => return Err(zone.invalid("applies only to a pattern")),
         (Some((_, units_per_minute)), None) => MinuteFormat::Epoch(units_per_minute),
-        (None, _) => {
-            MinuteFormat::Pattern { pattern, zone: fields.read_or("time_zone", "UTC", zone)? }
-        }
+        (None, _) => MinuteFormat::Pattern {
+            pattern,
+            zone: fields.read_or("time_zone", "UTC", parse_utc_offset)?,
+        },
     }))
 }
 
 /// Whether `text` has each of the [`PATTERN_FIELDS`] exactly once, and no other `%`.
-fn is_pattern(text: &str) -> bool {
+fn is_valid_pattern(text: &str) -> bool {
     // The first item is the text before any `%`.
-    let mut fields: Vec<_> = parts(text).skip(1).map(|(field, _)| field).collect();
+    let mut fields: Vec<_> = split_pattern(text).skip(1).map(|(field, _)| field).collect();
     fields.sort_unstable();
-    let each_field_once = (0..FIELDS.len()).map(Some);
+    let each_field_once = (0..PATTERN_FIELDS.len()).map(Some);
     fields.into_iter().eq(each_field_once)
 }
 
 /// Parses `time_zone` as minutes east of UTC. Only fixed offsets are allowed, because with daylight saving time, two
 /// minutes would share a bucket name.
-fn zone(field: &Field<'_>) -> Result<i64, ConfigError> {
-    field.parsed("must be `UTC` or a fixed offset, as in `+03:00`", |text| {
+fn parse_utc_offset(field: &Field<'_>) -> Result<i64, ConfigError> {
+    field.parse_text("must be `UTC` or a fixed offset, as in `+03:00`", |text| {
         if text == "UTC" {
             return Some(0);
         }
@@ -191,12 +195,12 @@ fn zone(field: &Field<'_>) -> Result<i64, ConfigError> {
     })
 }
 
-fn pool(field: &Field<'_>) -> Result<Buckets, ConfigError> {
+fn parse_pool(field: &Field<'_>) -> Result<Buckets, ConfigError> {
     let mut names = field.list()?.iter().map(Field::text).collect::<Result<Vec<_>, _>>()?;
     names.sort_unstable();
     names.dedup();
-    if !(1..=MAX_POOL).contains(&names.len()) {
-        return Err(field.invalid(&format!("must list 1 to {MAX_POOL} bucket names")));
+    if !(1..=MAX_POOL_BUCKETS).contains(&names.len()) {
+        return Err(field.invalid(&format!("must list 1 to {MAX_POOL_BUCKETS} bucket names")));
     }
     Ok(Buckets::Pool(names))
 }
@@ -209,36 +213,39 @@ mod tests {
     const MINUTE: i64 = 1_767_323_040 / 60;
 
     fn pattern(pattern: &str, zone: i64) -> MinuteFormat {
-        assert!(is_pattern(pattern));
+        assert!(is_valid_pattern(pattern));
         MinuteFormat::Pattern { pattern: pattern.to_owned(), zone }
     }
 
     #[test]
-    fn a_name_identifies_its_minute() {
+    fn a_minute_round_trips_through_its_bucket_name() {
         for (format, name) in [
             (pattern("%Y-%m-%dT%H:%M", 0), "2026-01-02T03:04"),
             // The time zone is UTC-03:30.
             (pattern("b%d%m%Y %H%Mé", -210), "b01012026 2334é"),
             (MinuteFormat::Epoch(60_000), "1767323040000"),
         ] {
-            assert_eq!((&*format.name(MINUTE), format.minute(name)), (name, Some(MINUTE)));
+            assert_eq!(
+                (&*format.bucket_name(MINUTE), format.minute_of(name)),
+                (name, Some(MINUTE))
+            );
         }
     }
 
     #[test]
-    fn other_names_have_no_minute() {
+    fn malformed_bucket_names_have_no_minute() {
         for name in ["", "2026010203", "20260102030405", "202613020304", "2026+1020304"] {
-            assert_eq!(pattern("%Y%m%d%H%M", 0).minute(name), None, "{name}");
+            assert_eq!(pattern("%Y%m%d%H%M", 0).minute_of(name), None, "{name}");
         }
         // This time is one second past a full minute.
-        assert_eq!(MinuteFormat::Epoch(60).minute("1767323041"), None);
+        assert_eq!(MinuteFormat::Epoch(60).minute_of("1767323041"), None);
     }
 
     #[test]
     fn a_pattern_has_each_field_once() {
         for wrong in ["", "%Y%m%d%H", "%Y%m%d%H%M%S", "%Y%m%d%H%M%M", "%Y%m%d%H%M%", "yyyyMMddHHmm"]
         {
-            assert!(!is_pattern(wrong), "{wrong}");
+            assert!(!is_valid_pattern(wrong), "{wrong}");
         }
     }
 }

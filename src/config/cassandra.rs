@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-use super::buckets::{Buckets, buckets};
+use super::buckets::{Buckets, parse_buckets};
 use super::field::{Field, Fields};
-use super::password::password;
-use super::postgres::LEAST_POLL;
-use super::tls::tls;
+use super::password::parse_password;
+use super::postgres::MIN_POLL_INTERVAL;
+use super::tls::parse_tls;
 use super::{
     ColumnConfig, ConfigError, PasswordSource, Shard, Sharding, SizeLimits, TableConfig, TlsFiles,
 };
@@ -45,9 +45,9 @@ const KEYS: [&str; 26] = [
 ];
 
 const MAX_PARTITIONS: u32 = 4096;
-const MAX_PAGE: u32 = 50_000;
+const MAX_PAGE_ROWS: u32 = 50_000;
 /// The limit on configured durations, ten years. Longer ones would overflow the arithmetic on offsets.
-const LONGEST: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
+const MAX_DURATION: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
 
 #[derive(Clone, Debug)]
 pub struct CassandraConfig {
@@ -65,7 +65,7 @@ pub struct CassandraConfig {
     pub columns: OutboxColumns,
     /// The outbox table as routing sees it. It maps roles to the default column names, which events carry even if
     /// `columns` has other names.
-    pub events: TableConfig,
+    pub event_table: TableConfig,
     pub lock_table: String,
     /// The names of the lock table's columns for the group, topic, partition, offset and lock expiry, in that order.
     pub lock_columns: [String; 5],
@@ -92,7 +92,7 @@ pub struct CassandraConfig {
     /// How long retention keeps processed rows. With `None`, they are never deleted.
     pub keep: Option<Duration>,
     /// Whether the events that a sweep sends get a header that keeps a receiver from discarding them as duplicates.
-    pub marks_repeats: bool,
+    pub adds_sweep_header: bool,
 }
 
 /// The names of the outbox table's columns. An optional one is `None` if the table does not have it.
@@ -130,22 +130,23 @@ impl CassandraConfig {
 
     /// Returns the shard that this process relays.
     pub fn shard(&self) -> Shard {
-        self.sharding.own
+        self.sharding.own_shard
     }
 }
 
-pub(super) fn cassandra(field: &Field<'_>) -> Result<CassandraConfig, ConfigError> {
-    if let Some(schedule) = field.open()?.get("schedule") {
+pub(super) fn parse_cassandra(field: &Field<'_>) -> Result<CassandraConfig, ConfigError> {
+    if let Some(schedule) = field.map_with_any_keys()?.get("schedule") {
         return Err(schedule.invalid(
             "requires PostgreSQL: Cassandra cannot move a row to the outbox in one transaction",
         ));
     }
 
-    let fields = &field.fields(&KEYS)?;
+    let fields = &field.map_with_keys(&KEYS)?;
     // The second argument of `require` is a placeholder, with which `config validate` continues after an error.
-    let keyspace = fields.require("keyspace", "unset", identifier)?;
-    let table = fields.read_or("table", "outbox_events", identifier)?;
-    let partitions = fields.require("partitions", "64", |field| bounded(field, MAX_PARTITIONS))?;
+    let keyspace = fields.require("keyspace", "unset", parse_identifier)?;
+    let table = fields.read_or("table", "outbox_events", parse_identifier)?;
+    let partitions =
+        fields.require("partitions", "64", |field| parse_count_up_to(field, MAX_PARTITIONS))?;
     let consistencies = [
         ("each_quorum", ReadConsistency::EachQuorum),
         ("quorum", ReadConsistency::Quorum),
@@ -157,48 +158,53 @@ pub(super) fn cassandra(field: &Field<'_>) -> Result<CassandraConfig, ConfigErro
 
     Ok(CassandraConfig {
         // `config::root` sets this once it has parsed the sinks.
-        marks_repeats: false,
-        contact_points: fields.require("contact_points", "unset", contact_points)?,
-        datacenter: fields.read("datacenter", Field::filled_text)?,
-        login: login(fields)?,
-        tls: fields.read("tls", tls)?,
+        adds_sweep_header: false,
+        contact_points: fields.require("contact_points", "unset", parse_contact_points)?,
+        datacenter: fields.read("datacenter", Field::non_empty_text)?,
+        login: parse_login(fields)?,
+        tls: fields.read("tls", parse_tls)?,
         verify_address: fields.read_or("verify_address", "true", |field| {
             field.choice(&[("true", true), ("false", false)])
         })?,
-        events: events(&keyspace, &table),
+        event_table: event_table_config(&keyspace, &table),
         keyspace,
         table,
-        columns: fields.read_or("columns", "{}", columns)?,
-        lock_table: fields.read_or("lock_table", "consumer_lock", identifier)?,
-        lock_columns: fields.read_or("lock_columns", "{}", lock_columns)?,
+        columns: fields.read_or("columns", "{}", parse_outbox_columns)?,
+        lock_table: fields.read_or("lock_table", "consumer_lock", parse_identifier)?,
+        lock_columns: fields.read_or("lock_columns", "{}", parse_lock_columns)?,
         group: fields
             .need("group")?
             .valid_text("must not be empty or contain `/`", is_valid_group)?,
-        topics: names(fields.need("topics")?).map(|mut topics| {
+        topics: parse_names(fields.need("topics")?).map(|mut topics| {
             topics.sort_unstable();
             topics.dedup();
             topics
         })?,
         partitions,
-        sharding: super::shard::of_cassandra(fields, partitions)?,
-        buckets: fields.read_or("buckets", "{}", buckets)?,
-        delay: fields.read_or("delay", "10s", |field| duration(field, Duration::ZERO))?,
-        sweeps: fields.read_or("sweeps", "[1m, 10m, 1h]", sweeps)?,
+        sharding: super::shard::parse_for_cassandra(fields, partitions)?,
+        buckets: fields.read_or("buckets", "{}", parse_buckets)?,
+        delay: fields
+            .read_or("delay", "10s", |field| parse_duration_at_least(field, Duration::ZERO))?,
+        sweeps: fields.read_or("sweeps", "[1m, 10m, 1h]", parse_sweep_delays)?,
         consistency: fields
             .read_or("consistency", "each_quorum", |field| field.choice(&consistencies))?,
-        page_size: fields.read_or("page_size", "5000", |field| bounded(field, MAX_PAGE))? as usize,
-        poll_interval: fields.read_or("poll_interval", "1s", |field| field.duration(LEAST_POLL))?,
+        page_size: fields
+            .read_or("page_size", "5000", |field| parse_count_up_to(field, MAX_PAGE_ROWS))?
+            as usize,
+        poll_interval: fields
+            .read_or("poll_interval", "1s", |field| field.duration_at_least(MIN_POLL_INTERVAL))?,
         limits: SizeLimits::read(fields)?,
-        lease: fields.read_or("lease", "15s", |field| duration(field, 2 * second))?,
+        lease: fields
+            .read_or("lease", "15s", |field| parse_duration_at_least(field, 2 * second))?,
         keep: fields.read("retention", |field| {
             let retention = super::table::retention_fields(field, &["keep"])?;
-            duration(retention.need("keep")?, 60 * second)
+            parse_duration_at_least(retention.need("keep")?, 60 * second)
         })?,
     })
 }
 
 /// Builds [`CassandraConfig::event_table`].
-fn events(keyspace: &str, table: &str) -> TableConfig {
+fn event_table_config(keyspace: &str, table: &str) -> TableConfig {
     let column_by_role = [
         ("id", "offset"),
         ("aggregate_type", "topic"),
@@ -215,20 +221,20 @@ fn events(keyspace: &str, table: &str) -> TableConfig {
     }
 }
 
-fn login(fields: &Fields<'_>) -> Result<Option<(String, PasswordSource)>, ConfigError> {
-    match (fields.read("user", Field::filled_text)?, password(fields)?) {
+fn parse_login(fields: &Fields<'_>) -> Result<Option<(String, PasswordSource)>, ConfigError> {
+    match (fields.read("user", Field::non_empty_text)?, parse_password(fields)?) {
         (Some(user), Some(password)) => Ok(Some((user, password))),
         (None, None) => Ok(None),
         _ => Err(fields.field.invalid("needs `user` and `password`, or neither")),
     }
 }
 
-fn columns(field: &Field<'_>) -> Result<OutboxColumns, ConfigError> {
+fn parse_outbox_columns(field: &Field<'_>) -> Result<OutboxColumns, ConfigError> {
     let keys =
         ["topic", "partition_id", "bucket", "offset", "key", "value", "payload_version", "headers"];
-    let fields = field.fields(&keys)?;
+    let fields = field.map_with_keys(&keys)?;
     // A column's name defaults to its YAML key, and `null` says that the table lacks an optional column.
-    let name = |key: &'static str| fields.read_or(key, key, identifier);
+    let name = |key: &'static str| fields.read_or(key, key, parse_identifier);
     let optional = |key| match fields.get(key) {
         Some(field) if field.is_null() => Ok(None),
         _ => name(key).map(Some),
@@ -246,17 +252,17 @@ fn columns(field: &Field<'_>) -> Result<OutboxColumns, ConfigError> {
 }
 
 /// Parses [`CassandraConfig::lock_columns`]. Each column's name defaults to its YAML key.
-fn lock_columns(field: &Field<'_>) -> Result<[String; 5], ConfigError> {
+fn parse_lock_columns(field: &Field<'_>) -> Result<[String; 5], ConfigError> {
     let keys = ["group_id", "topic", "partition_id", "offset", "locked_till"];
-    let fields = field.fields(&keys)?;
+    let fields = field.map_with_keys(&keys)?;
     let [group, topic, partition, offset, until] =
-        keys.map(|key| fields.read_or(key, key, identifier));
+        keys.map(|key| fields.read_or(key, key, parse_identifier));
     Ok([group?, topic?, partition?, offset?, until?])
 }
 
 /// Parses a CQL identifier, which is folded to lower case unless it is in double quotes.
-fn identifier(field: &Field<'_>) -> Result<String, ConfigError> {
-    field.parsed("must be letters, digits and `_`, or be in double quotes as in CQL", |text| {
+fn parse_identifier(field: &Field<'_>) -> Result<String, ConfigError> {
+    field.parse_text("must be letters, digits and `_`, or be in double quotes as in CQL", |text| {
         let is_valid_unquoted = text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         let name = match text.strip_prefix('"') {
             Some(rest) => rest.strip_suffix('"')?.replace("\"\"", "\""),
@@ -267,8 +273,8 @@ fn identifier(field: &Field<'_>) -> Result<String, ConfigError> {
     })
 }
 
-fn contact_points(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
-    let points = names(field)?;
+fn parse_contact_points(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
+    let points = parse_names(field)?;
     if points.iter().any(|point| point.contains(['@', '/'])) {
         return Err(field
             .invalid("must be `host` or `host:port`; a login belongs in `user` and `password`"));
@@ -277,29 +283,34 @@ fn contact_points(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
 }
 
 /// Parses a single name or a non-empty list of names.
-fn names(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
+fn parse_names(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
     match field.one_or_more() {
         [] => Err(field.invalid("must not be empty")),
-        items => items.iter().map(Field::filled_text).collect(),
+        items => items.iter().map(Field::non_empty_text).collect(),
     }
 }
 
-fn bounded(field: &Field<'_>, max: u32) -> Result<u32, ConfigError> {
+fn parse_count_up_to(field: &Field<'_>, max: u32) -> Result<u32, ConfigError> {
     let requirement = format!("must be an integer from 1 to {max}");
-    field.parsed(&requirement, |text| text.parse().ok().filter(|count| (1..=max).contains(count)))
+    field.parse_text(&requirement, |text| {
+        text.parse().ok().filter(|count| (1..=max).contains(count))
+    })
 }
 
 /// Parses a duration from `min` to [`MAX_DURATION`].
-fn duration(field: &Field<'_>, min: Duration) -> Result<Duration, ConfigError> {
-    let duration = field.duration(min)?;
-    if duration > LONGEST {
+fn parse_duration_at_least(field: &Field<'_>, min: Duration) -> Result<Duration, ConfigError> {
+    let duration = field.duration_at_least(min)?;
+    if duration > MAX_DURATION {
         return Err(field.invalid("must be at most 3650d"));
     }
     Ok(duration)
 }
 
-fn sweeps(field: &Field<'_>) -> Result<Vec<Duration>, ConfigError> {
-    let delays = field.one_or_more().iter().map(|item| duration(item, Duration::from_secs(1)));
+fn parse_sweep_delays(field: &Field<'_>) -> Result<Vec<Duration>, ConfigError> {
+    let delays = field
+        .one_or_more()
+        .iter()
+        .map(|item| parse_duration_at_least(item, Duration::from_secs(1)));
     let mut delays = delays.collect::<Result<Vec<_>, _>>()?;
     delays.sort_unstable();
     if delays.is_empty() {

@@ -5,7 +5,7 @@ use super::field::{Field, Fields};
 use super::{ConfigError, SinkConfig, TemplatePart, TemplateText};
 
 /// The names that CloudEvents reserves ("Context Attributes"), and that an extension attribute therefore cannot have.
-const CORE: [&str; 9] = [
+const RESERVED_ATTRIBUTES: [&str; 9] = [
     "specversion",
     "id",
     "source",
@@ -72,11 +72,11 @@ impl CloudEventsConfig {
     }
 }
 
-pub(super) fn cloudevents(
+pub(super) fn parse_cloudevents(
     field: &Field<'_>,
     sink: &SinkConfig,
 ) -> Result<CloudEventsConfig, ConfigError> {
-    let fields = field.fields(&[
+    let fields = field.map_with_keys(&[
         "mode",
         "source",
         "type",
@@ -97,15 +97,18 @@ pub(super) fn cloudevents(
     }
 
     let mut attributes = vec![
-        required("specversion", constant("1.0")),
-        required("id", role("id")),
-        required("source", source),
-        required("type", event_type),
-        optional("subject", fields.read_or("subject", "${aggregate_id}", Field::template)?),
+        required_attribute("specversion", constant_template("1.0")),
+        required_attribute("id", role_template("id")),
+        required_attribute("source", source),
+        required_attribute("type", event_type),
+        optional_attribute(
+            "subject",
+            fields.read_or("subject", "${aggregate_id}", Field::template)?,
+        ),
     ];
     let schema = fields.read("dataschema", Field::template)?;
-    attributes.extend(schema.map(|schema| optional("dataschema", schema)));
-    attributes.extend(extensions(&fields)?);
+    attributes.extend(schema.map(|schema| optional_attribute("dataschema", schema)));
+    attributes.extend(parse_extensions(&fields)?);
     Ok(CloudEventsConfig {
         mode: fields.read_or("mode", "binary", |field| field.choice(&modes))?,
         attributes,
@@ -113,40 +116,40 @@ pub(super) fn cloudevents(
     })
 }
 
-fn extensions(fields: &Fields<'_>) -> Result<Vec<AttributeConfig>, ConfigError> {
+fn parse_extensions(fields: &Fields<'_>) -> Result<Vec<AttributeConfig>, ConfigError> {
     let Some(field) = fields.get("extensions") else { return Ok(Vec::new()) };
-    let entries = field.named()?;
+    let entries = field.map_entries()?;
     if entries.len() > MAX_EXTENSIONS {
         return Err(field.invalid(&format!("can have at most {MAX_EXTENSIONS} extensions")));
     }
     let extension = |(name, value): (&str, &Field<'_>)| {
         let is_legal = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-        let problem = if CORE.contains(&name) {
+        let problem = if RESERVED_ATTRIBUTES.contains(&name) {
             "is a core attribute, not an extension"
         } else if name.is_empty() || !name.chars().all(is_legal) {
             "is not a valid CloudEvents attribute name: use only lower-case letters and digits"
         } else {
-            return Ok(optional(name, value.template()?));
+            return Ok(optional_attribute(name, value.template()?));
         };
         Err(ConfigError::invalid(value.key_location, format!("`{name}` {problem}")))
     };
     entries.into_iter().map(extension).collect()
 }
 
-fn required(name: &str, value: TemplateText) -> AttributeConfig {
-    AttributeConfig { is_required: true, ..optional(name, value) }
+fn required_attribute(name: &str, value: TemplateText) -> AttributeConfig {
+    AttributeConfig { is_required: true, ..optional_attribute(name, value) }
 }
 
-fn optional(name: &str, value: TemplateText) -> AttributeConfig {
+fn optional_attribute(name: &str, value: TemplateText) -> AttributeConfig {
     AttributeConfig { name: name.to_owned(), value, is_required: false }
 }
 
 /// Returns the template `${name}`, without filters, which yields the value of the column with that role.
-fn role(name: &str) -> TemplateText {
+fn role_template(name: &str) -> TemplateText {
     let parts = vec![TemplatePart::Placeholder(name.to_owned(), Vec::new())];
     TemplateText { parts, ..TemplateText::default() }
 }
 
-fn constant(text: &str) -> TemplateText {
+fn constant_template(text: &str) -> TemplateText {
     TemplateText { parts: vec![TemplatePart::Literal(text.to_owned())], ..TemplateText::default() }
 }

@@ -17,11 +17,11 @@ pub struct SecretCommand {
 }
 
 /// Parses a command. A list is a program with its arguments, and a string is a script for `sh -c`.
-pub(super) fn command(field: &Field<'_>) -> Result<SecretCommand, ConfigError> {
+pub(super) fn parse_secret_command(field: &Field<'_>) -> Result<SecretCommand, ConfigError> {
     let Yaml::List(words) = &field.yaml else {
-        let script = field.hidden().filled_text()?;
+        let script = field.treat_as_secret().non_empty_text()?;
         // The shell expands `$NAME` itself, so that is not a mistake here.
-        field.expander.mistakes.forget(field.location);
+        field.context.mistakes.withdraw_warning(field.location);
         let arguments = vec![Secret::new("-c"), Secret::new(script)];
         return Ok(SecretCommand { program: "sh".to_owned(), arguments });
     };
@@ -34,12 +34,12 @@ pub(super) fn command(field: &Field<'_>) -> Result<SecretCommand, ConfigError> {
 
     // A shell in the list, as in `[bash, -c, SCRIPT]`, expands `$NAME` in its arguments.
     let is_shell = |word: &Field<'_>| {
-        let Ok(path) = word.scalar() else { return false };
+        let Ok(path) = word.unexpanded_text() else { return false };
         let file_name = path.rsplit('/').next().unwrap_or(path);
         SHELLS.contains(&file_name)
     };
     for argument in words.iter().skip_while(|word| !is_shell(word)) {
-        field.expander.mistakes.forget(argument.location);
+        field.context.mistakes.withdraw_warning(argument.location);
     }
-    Ok(SecretCommand { program: program.filled_text()?, arguments: secrets })
+    Ok(SecretCommand { program: program.non_empty_text()?, arguments: secrets })
 }

@@ -6,7 +6,7 @@ use super::field::Field;
 use super::{ConfigError, Location, pattern, wildcard};
 
 /// The pseudo-column whose value is the name of the event's table.
-const TABLE: &str = "@table";
+const TABLE_PSEUDO_COLUMN: &str = "@table";
 
 /// One entry of a route's `match`.
 #[derive(Clone, Debug)]
@@ -54,22 +54,23 @@ impl MatchConfig {
 
 impl Condition {
     /// Whether the condition tests the name of the event's table instead of a column.
-    pub fn is_for_table(&self) -> bool {
-        self.column == TABLE
+    pub fn tests_table_name(&self) -> bool {
+        self.column == TABLE_PSEUDO_COLUMN
     }
 }
 
-pub(super) fn conditions(field: &Field<'_>) -> Result<Vec<Condition>, ConfigError> {
+pub(super) fn parse_conditions(field: &Field<'_>) -> Result<Vec<Condition>, ConfigError> {
     let mut conditions = Vec::new();
-    for (column, value) in field.named()? {
+    for (column, value) in field.map_entries()? {
         let location = value.key_location;
-        if column.starts_with('@') && column != TABLE {
-            let message = format!("unknown column `{column}`, did you mean `{TABLE}`?");
+        if column.starts_with('@') && column != TABLE_PSEUDO_COLUMN {
+            let message =
+                format!("unknown column `{column}`, did you mean `{TABLE_PSEUDO_COLUMN}`?");
             return Err(ConfigError::invalid(location, message));
         }
         conditions.push(Condition {
             column: column.to_owned(),
-            accepts: accepts(value)?,
+            accepts: parse_accepted_values(value)?,
             location,
         });
     }
@@ -82,10 +83,10 @@ pub(super) fn conditions(field: &Field<'_>) -> Result<Vec<Condition>, ConfigErro
 }
 
 /// Parses the right-hand side of a condition: a value, a list of values, or `{regex: …}`.
-fn accepts(value: &Field<'_>) -> Result<MatchConfig, ConfigError> {
+fn parse_accepted_values(value: &Field<'_>) -> Result<MatchConfig, ConfigError> {
     if value.is_map() {
-        let fields = value.fields(&["regex"])?;
-        let [anchored, _unanchored] = pattern::regex(fields.need("regex")?)?;
+        let fields = value.map_with_keys(&["regex"])?;
+        let [anchored, _unanchored] = pattern::parse_regex(fields.need("regex")?)?;
         return Ok(MatchConfig::Regex(anchored));
     }
     let mut texts = value.texts()?;
@@ -93,8 +94,8 @@ fn accepts(value: &Field<'_>) -> Result<MatchConfig, ConfigError> {
         return Err(value.invalid("must list at least one value"));
     }
     // Values are compared literally, so one that looks like a pattern or a comma-separated list gets a warning.
-    if let Some(mistake) = wildcard::in_match(value, &texts) {
-        value.expander.mistakes.record(value.location, mistake);
+    if let Some(mistake) = wildcard::find_in_match(value, &texts) {
+        value.context.mistakes.record_warning(value.location, mistake);
     }
     texts.sort_unstable();
     Ok(MatchConfig::Texts(texts))
@@ -105,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_boolean_column_matches_in_any_case() {
+    fn a_boolean_condition_ignores_letter_case() {
         let condition = MatchConfig::Texts(vec!["True".to_owned()]).for_boolean();
         assert!(condition.accepts(b"true") && !condition.accepts(b"false"));
     }

@@ -86,7 +86,7 @@ pub enum Decimals {
 
 impl ConvertersConfig {
     /// Returns the converter of the key or of the value.
-    pub fn of(&self, part: RecordPart) -> Option<Converter> {
+    pub fn for_part(&self, part: RecordPart) -> Option<Converter> {
         match part {
             RecordPart::Key => self.key,
             RecordPart::Value => self.value,
@@ -115,8 +115,8 @@ impl Converter {
     }
 }
 
-pub(super) fn converters(field: &Field<'_>) -> Result<ConvertersConfig, ConfigError> {
-    let fields = field.fields(&KEYS)?;
+pub(super) fn parse_converters(field: &Field<'_>) -> Result<ConvertersConfig, ConfigError> {
+    let fields = field.map_with_keys(&KEYS)?;
     let all = [Converter::Simple, Converter::String, Converter::Json, Converter::JsonWithSchema];
     let header_choices = all.map(|converter| (converter.name(), converter));
     let [_simple, key_or_value_choices @ ..] = header_choices;

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 
 use super::field::{Field, Yaml};
 use super::mistakes::LikelyMistake;
-use super::{ConfigError, MAX_AMQP_NAME};
+use super::{ConfigError, MAX_AMQP_NAME_BYTES};
 use crate::primitives::binding_key;
 
 /// The placeholder in a queue name that is replaced with the name of the exchange.
-const EXCHANGE: &str = "${exchange}";
+const EXCHANGE_PLACEHOLDER: &str = "${exchange}";
 
 // These are the highest values that librdkafka accepts for a new topic.
 const MAX_PARTITIONS: i32 = 100_000;
-const MAX_COPIES: i32 = 10_000;
+const MAX_REPLICATION_FACTOR: i32 = 10_000;
 
 /// How a missing topic is created.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,7 +40,9 @@ pub struct CreateExchanges {
 impl CreateExchanges {
     /// Returns the name and the binding keys of each queue that must be bound to `exchange`.
     pub fn queues_of(&self, exchange: &str) -> impl Iterator<Item = (String, &[String])> {
-        self.queues.iter().map(move |(name, keys)| (name.replace(EXCHANGE, exchange), &**keys))
+        self.queues
+            .iter()
+            .map(move |(name, keys)| (name.replace(EXCHANGE_PLACEHOLDER, exchange), &**keys))
     }
 
     /// Returns the first configured queue that would receive a message with this exchange and routing key.
@@ -61,31 +63,31 @@ impl CreateExchanges {
     }
 }
 
-pub(super) fn create_topics(field: &Field<'_>) -> Result<CreateTopics, ConfigError> {
+pub(super) fn parse_create_topics(field: &Field<'_>) -> Result<CreateTopics, ConfigError> {
     if matches!(field.yaml, Yaml::Scalar { .. }) {
         let requirement = "must be a map, as in `{partitions: 6}`; `{}` uses the broker defaults";
         return Err(field.invalid(requirement));
     }
-    let fields = field.fields(&["partitions", "replication_factor", "config"])?;
+    let fields = field.map_with_keys(&["partitions", "replication_factor", "config"])?;
     let parse_settings = |field: &Field<'_>| {
-        let entries = field.named()?.into_iter();
+        let entries = field.map_entries()?.into_iter();
         entries.map(|(name, value)| Ok((name.to_owned(), value.text()?))).collect()
     };
     Ok(CreateTopics {
         partitions: fields.read("partitions", |field| parse_count_up_to(field, MAX_PARTITIONS))?,
         replication_factor: fields
-            .read("replication_factor", |field| parse_count_up_to(field, MAX_COPIES))?,
+            .read("replication_factor", |field| parse_count_up_to(field, MAX_REPLICATION_FACTOR))?,
         config: fields.read("config", parse_settings)?.unwrap_or_default(),
     })
 }
 
 fn parse_count_up_to(field: &Field<'_>, max: i32) -> Result<i32, ConfigError> {
     let parse = |text: &str| text.parse().ok().filter(|number| (1..=max).contains(number));
-    field.parsed(&format!("must be an integer from 1 to {max}"), parse)
+    field.parse_text(&format!("must be an integer from 1 to {max}"), parse)
 }
 
-pub(super) fn create_exchanges(field: &Field<'_>) -> Result<CreateExchanges, ConfigError> {
-    let fields = field.fields(&["exchange_type", "queue_type", "queues"])?;
+pub(super) fn parse_create_exchanges(field: &Field<'_>) -> Result<CreateExchanges, ConfigError> {
+    let fields = field.map_with_keys(&["exchange_type", "queue_type", "queues"])?;
     // Each choice maps to itself, because the sink passes the name to RabbitMQ.
     let exchange_types = ["topic", "direct", "fanout"].map(|name| (name, name));
     let queue_types = ["quorum", "classic", "stream"].map(|name| (name, name));
@@ -93,19 +95,19 @@ pub(super) fn create_exchanges(field: &Field<'_>) -> Result<CreateExchanges, Con
         exchange_type: fields
             .read_or("exchange_type", "topic", |field| field.choice(&exchange_types))?,
         queue_type: fields.read_or("queue_type", "quorum", |field| field.choice(&queue_types))?,
-        queues: fields.read("queues", queues)?.unwrap_or_default(),
+        queues: fields.read("queues", parse_queues)?.unwrap_or_default(),
     })
 }
 
 /// Parses the map from queue names to their binding keys.
-fn queues(field: &Field<'_>) -> Result<Vec<(String, Vec<String>)>, ConfigError> {
-    let is_too_long = |text: &str| text.len() > MAX_AMQP_NAME;
+fn parse_queues(field: &Field<'_>) -> Result<Vec<(String, Vec<String>)>, ConfigError> {
+    let is_too_long = |text: &str| text.len() > MAX_AMQP_NAME_BYTES;
     let mut queues = Vec::new();
-    for (name, value) in field.named()? {
+    for (name, value) in field.map_entries()? {
         let reject = |message| Err(ConfigError::invalid(value.key_location, message));
-        if name.replace(EXCHANGE, "").contains("${") {
+        if name.replace(EXCHANGE_PLACEHOLDER, "").contains("${") {
             return reject(format!(
-                "invalid queue name `{name}`: the only supported placeholder is `{EXCHANGE}`"
+                "invalid queue name `{name}`: the only supported placeholder is `{EXCHANGE_PLACEHOLDER}`"
             ));
         }
         // Such a name is valid, so it only gets a warning.
@@ -114,16 +116,16 @@ fn queues(field: &Field<'_>) -> Result<Vec<(String, Vec<String>)>, ConfigError> 
                 message: format!(
                     "queue name `{name}` has `$exchange` as literal text, because a placeholder needs braces"
                 ),
-                correction: format!("write `{EXCHANGE}`"),
-                if_literal: None,
+                correction: format!("write `{EXCHANGE_PLACEHOLDER}`"),
+                advice_if_literal: None,
             };
-            field.expander.mistakes.record(value.key_location, mistake);
+            field.context.mistakes.record_warning(value.key_location, mistake);
         }
         let keys = value.texts()?;
         if name.is_empty() || is_too_long(name) || keys.iter().any(|key| is_too_long(key)) {
             return reject(format!(
                 "a queue needs a name, and its name and binding keys must be at most \
-                 {MAX_AMQP_NAME} bytes each"
+                 {MAX_AMQP_NAME_BYTES} bytes each"
             ));
         }
         queues.push((name.to_owned(), keys));
@@ -136,23 +138,24 @@ mod tests {
     use super::*;
     use crate::config::{Config, SinkConfig};
 
-    fn sink(sink: &str) -> Result<SinkConfig, String> {
+    fn parse_sink(sink: &str) -> Result<SinkConfig, String> {
         let text = format!("source: {{postgres: {{url: x, slot: s}}}}\nsinks:\n  s: {sink}\n");
         let config = Config::parse(&text, None, &|_| None).map_err(|error| error.to_string())?;
         Ok(config.sinks[0].1.clone())
     }
 
     #[test]
-    fn what_is_not_said_is_left_to_the_broker() {
-        let sink = sink("{kafka: {brokers: h:1, create_topics: {}}}").unwrap();
+    fn omitted_topic_settings_use_the_broker_defaults() {
+        let sink = parse_sink("{kafka: {brokers: h:1, create_topics: {}}}").unwrap();
         let SinkConfig::Kafka(kafka) = sink else { panic!("{sink:?}") };
         assert_eq!(kafka.create_topics, Some(CreateTopics::default()));
     }
 
     #[test]
-    fn each_exchange_has_the_queues() {
+    fn queue_names_are_expanded_for_each_exchange() {
         let create = "{queues: {\"${exchange}.all\": \"#\", mail: [a.*, b]}}";
-        let sink = sink(&format!("{{rabbitmq: {{url: amqp://h, create: {create}}}}}")).unwrap();
+        let sink =
+            parse_sink(&format!("{{rabbitmq: {{url: amqp://h, create: {create}}}}}")).unwrap();
         let SinkConfig::RabbitMq(rabbitmq) = sink else { panic!("{sink:?}") };
         let create = rabbitmq.create.unwrap();
         assert_eq!((create.exchange_type, create.queue_type), ("topic", "quorum"));
@@ -163,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_created_is_named() {
+    fn invalid_creation_settings_are_rejected() {
         for (invalid_sink, error) in [
             (
                 "{kafka: {brokers: h:1, create_topics: true}}",
@@ -177,7 +180,7 @@ mod tests {
                 "the only supported placeholder is `${exchange}`",
             ),
         ] {
-            let found = sink(invalid_sink).unwrap_err();
+            let found = parse_sink(invalid_sink).unwrap_err();
             assert!(found.contains(error), "{invalid_sink}: {found}");
         }
     }

@@ -9,7 +9,7 @@ use super::Location;
 use crate::primitives::failure::Failure;
 
 /// If an unknown name resembles no valid one, the error lists all valid names, provided there are at most this many.
-const FEW: usize = 4;
+const MAX_LISTED_NAMES: usize = 4;
 
 /// A name resembles a longer one that starts with it only if it has at least this length.
 const MIN_PREFIX_BYTES: usize = 3;
@@ -55,12 +55,12 @@ impl ConfigError {
         let known: Vec<&str> = known.into_iter().collect();
         let synonym = SYNONYMS
             .into_iter()
-            .find(|(theirs, ours)| simplified(name) == *theirs && known.contains(ours));
+            .find(|(theirs, ours)| normalized(name) == *theirs && known.contains(ours));
         let best_match = match synonym {
             Some((_, ours)) => Some(ours),
-            None => nearest(name, known.iter().copied()),
+            None => most_similar(name, known.iter().copied()),
         };
-        let suggestion = if best_match.is_none() && (1..=FEW).contains(&known.len()) {
+        let suggestion = if best_match.is_none() && (1..=MAX_LISTED_NAMES).contains(&known.len()) {
             format!(", expected one of: `{}`", known.join("`, `"))
         } else {
             did_you_mean(best_match)
@@ -70,8 +70,8 @@ impl ConfigError {
 
     /// Makes the location relative to the whole file, for an error in an embedded text that begins on `line`.
     #[must_use]
-    pub(crate) fn below(self, line: u32) -> Self {
-        Self { location: self.location.below(line), ..self }
+    pub(crate) fn shifted_to_line(self, line: u32) -> Self {
+        Self { location: self.location.shifted_to_line(line), ..self }
     }
 
     /// Sets the file that the message names.
@@ -108,12 +108,12 @@ impl From<ConfigError> for Failure {
 }
 
 /// Returns the candidate that is most similar to `name`, or `None` if none is similar enough to suggest.
-pub(crate) fn nearest<'a>(
+pub(crate) fn most_similar<'a>(
     name: &str,
     candidates: impl IntoIterator<Item = &'a str>,
 ) -> Option<&'a str> {
-    let name = simplified(name);
-    let score = |candidate: &'a str| Some((similarity(&name, &simplified(candidate))?, candidate));
+    let name = normalized(name);
+    let score = |candidate: &'a str| Some((similarity(&name, &normalized(candidate))?, candidate));
     candidates
         .into_iter()
         .filter_map(score)
@@ -127,7 +127,7 @@ pub(crate) fn did_you_mean(suggestion: Option<&str>) -> String {
 }
 
 /// Lowercases `name` and removes its separators, where most mistakes are, as in `windowBytes` or `order-by`.
-fn simplified(name: &str) -> String {
+fn normalized(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
@@ -145,18 +145,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_most_alike_name_wins() {
+    fn the_most_similar_name_is_suggested() {
         let known = ["slot", "publication", "tables", "max_event_size"];
-        assert_eq!(nearest("slotname", known), Some("slot"));
-        assert_eq!(nearest("table", known), Some("tables"));
-        assert_eq!(nearest("maxEventSize", known), Some("max_event_size"));
-        assert_eq!(nearest("pubication", known), Some("publication"));
+        assert_eq!(most_similar("slotname", known), Some("slot"));
+        assert_eq!(most_similar("table", known), Some("tables"));
+        assert_eq!(most_similar("maxEventSize", known), Some("max_event_size"));
+        assert_eq!(most_similar("pubication", known), Some("publication"));
     }
 
     #[test]
-    fn a_name_like_none_has_no_nearest() {
-        assert_eq!(nearest("xyz", ["slot", "publication"]), None);
-        assert_eq!(nearest("", ["slot"]), None);
-        assert_eq!(nearest("aggregate_type", ["aggregate_id"]), None);
+    fn dissimilar_names_are_not_suggested() {
+        assert_eq!(most_similar("xyz", ["slot", "publication"]), None);
+        assert_eq!(most_similar("", ["slot"]), None);
+        assert_eq!(most_similar("aggregate_type", ["aggregate_id"]), None);
     }
 }

@@ -11,39 +11,39 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::field::{Field, MIB};
-use super::inspect::Recovery;
+use super::inspect::InspectionLog;
 use super::mistakes::{LikelyMistake, LikelyMistakes};
-use super::regexes::Regexes;
-use super::show::Notes;
-use super::template::placeholder;
-use super::{ConfigError, InputFile, TemplatePart, unbraced};
+use super::regexes::RegexCache;
+use super::show::Annotations;
+use super::template::parse_placeholder;
+use super::{ConfigError, TemplatePart, WatchedFile, unbraced};
 
 /// The maximum size of the text that variables and files may add to one configuration.
-const MAX_EXPANDED: usize = 64 * MIB;
+const MAX_EXPANDED_BYTES: usize = 64 * MIB;
 
 /// The state that all fields share while one file is parsed. It supplies the values of references, and collects what
 /// the parsers find along the way.
-pub(super) struct Expander<'a> {
+pub(super) struct ParseContext<'a> {
     /// Looks up an environment variable.
     pub(super) env: &'a dyn Fn(&str) -> Option<String>,
-    pub(super) read: &'a dyn Fn(&Path) -> io::Result<String>,
+    pub(super) read_file: &'a dyn Fn(&Path) -> io::Result<String>,
     /// The directory against which relative paths are resolved.
-    pub(super) base: PathBuf,
+    pub(super) base_dir: PathBuf,
     /// The files that have been read so far, which the relay watches for changes.
-    pub(super) inputs: RefCell<Vec<InputFile>>,
+    pub(super) watched_files: RefCell<Vec<WatchedFile>>,
     /// The keys, defaults and secrets that the parsers have recorded for `config show`.
-    pub(super) notes: Notes,
+    pub(super) annotations: Annotations,
     /// The warnings about values that are valid, but probably not what was meant.
     pub(super) mistakes: LikelyMistakes,
     /// The regular expressions that have been compiled so far.
-    pub(super) regexes: Regexes,
+    pub(super) regexes: RegexCache,
     /// The errors so far, if parsing continues after errors, as in `config validate`. With `None`, the first error ends it.
-    pub(super) recovery: Option<Recovery>,
+    pub(super) inspection_log: Option<InspectionLog>,
     /// The size of the text that variables and files have added so far.
-    expanded: Cell<usize>,
+    expanded_bytes: Cell<usize>,
 }
 
-impl<'a> Expander<'a> {
+impl<'a> ParseContext<'a> {
     pub(super) fn new(
         env: &'a dyn Fn(&str) -> Option<String>,
         read: &'a dyn Fn(&Path) -> io::Result<String>,
@@ -51,14 +51,14 @@ impl<'a> Expander<'a> {
     ) -> Self {
         Self {
             env,
-            read,
-            base,
-            inputs: RefCell::default(),
-            notes: Notes::default(),
+            read_file: read,
+            base_dir: base,
+            watched_files: RefCell::default(),
+            annotations: Annotations::default(),
             mistakes: LikelyMistakes::default(),
-            regexes: Regexes::default(),
-            recovery: None,
-            expanded: Cell::new(0),
+            regexes: RegexCache::default(),
+            inspection_log: None,
+            expanded_bytes: Cell::new(0),
         }
     }
 
@@ -66,13 +66,13 @@ impl<'a> Expander<'a> {
     ///
     /// `${file:…}` is left as it is, because a file is assumed to hold a secret. So is a variable that is unset, contains
     /// a `$` or follows one, because the output must mean the same when it is parsed again.
-    pub(super) fn resolved(&self, text: &str) -> String {
+    pub(super) fn expand_for_display(&self, text: &str) -> String {
         let mut resolved = String::new();
         let mut rest = text;
         while let Some((before, after_prefix)) = rest.split_once("${env:") {
             let Some((variable, tail)) = after_prefix.split_once('}') else { break };
             let on_unset = Err;
-            let value = self.variable(variable, on_unset);
+            let value = self.expand_variable(variable, on_unset);
             resolved.push_str(before);
             match value {
                 Ok(value) if !value.contains('$') && !before.ends_with('$') => {
@@ -86,8 +86,8 @@ impl<'a> Expander<'a> {
     }
 
     /// Returns the field's text with all references expanded. Placeholders are an error, except that `${$}` is a `$`.
-    pub(super) fn text(&self, field: &Field<'_>) -> Result<String, ConfigError> {
-        self.note_reading(field, unbraced::in_text(field));
+    pub(super) fn expand_text(&self, field: &Field<'_>) -> Result<String, ConfigError> {
+        self.update_missing_braces_warning(field, unbraced::find_in_text(field));
         // The error does not quote the placeholder's name, which may be a part of a secret.
         let reject_placeholder = |name: &str| match name {
             "$" => Ok(TemplatePart::Literal("$".to_owned())),
@@ -98,44 +98,52 @@ impl<'a> Expander<'a> {
             ),
         };
         // Adjacent literals are merged and placeholders are rejected, so there is at most one part.
-        match self.parts(field, "$", reject_placeholder)?.pop() {
+        match self.expand_parts(field, "$", reject_placeholder)?.pop() {
             Some(TemplatePart::Literal(text)) => Ok(text),
             Some(TemplatePart::Placeholder(..)) | None => Ok(String::new()),
         }
     }
 
     /// Parses the field as a template, in which `$$` is a literal `$`.
-    pub(super) fn template(&self, field: &Field<'_>) -> Result<Vec<TemplatePart>, ConfigError> {
-        self.note_reading(field, unbraced::in_template(field));
-        self.parts(field, "$$", placeholder)
+    pub(super) fn expand_template(
+        &self,
+        field: &Field<'_>,
+    ) -> Result<Vec<TemplatePart>, ConfigError> {
+        self.update_missing_braces_warning(field, unbraced::find_in_template(field));
+        self.expand_parts(field, "$$", parse_placeholder)
     }
 
     /// Sets or clears the field's warning about a `$NAME` that lacks its braces. The last call for a field decides,
     /// because a webhook's URL is first tried as a template, and then read as text.
-    fn note_reading(&self, field: &Field<'_>, mistake: Option<LikelyMistake>) {
+    fn update_missing_braces_warning(&self, field: &Field<'_>, mistake: Option<LikelyMistake>) {
         match mistake {
-            Some(mistake) => self.mistakes.record(field.location, mistake),
-            None => self.mistakes.forget(field.location),
+            Some(mistake) => self.mistakes.record_warning(field.location, mistake),
+            None => self.mistakes.withdraw_warning(field.location),
         }
     }
 
     /// Parses the field as the replacement of a regular expression. Each `${name}` of a capture group becomes a
     /// placeholder without filters.
-    pub(super) fn replacement(&self, field: &Field<'_>) -> Result<Vec<TemplatePart>, ConfigError> {
-        self.parts(field, "$", |name| Ok(TemplatePart::Placeholder(name.to_owned(), Vec::new())))
+    pub(super) fn expand_replacement(
+        &self,
+        field: &Field<'_>,
+    ) -> Result<Vec<TemplatePart>, ConfigError> {
+        self.expand_parts(field, "$", |name| {
+            Ok(TemplatePart::Placeholder(name.to_owned(), Vec::new()))
+        })
     }
 
     /// Splits the field's text into literals and placeholders. References become literals, and adjacent literals are merged.
     ///
     /// `dollar_escape` is the sequence that stands for one literal `$`. `parse_placeholder` gets the content of each
     /// `${…}` that begins with neither `env:` nor `file:`.
-    fn parts(
+    fn expand_parts(
         &self,
         field: &Field<'_>,
         dollar_escape: &str,
         parse_placeholder: impl Fn(&str) -> Result<TemplatePart, String>,
     ) -> Result<Vec<TemplatePart>, ConfigError> {
-        let text = field.scalar()?;
+        let text = field.unexpanded_text()?;
         let mut parts = Vec::new();
         let mut rest = text;
         while let Some(dollar_index) = rest.find('$') {
@@ -161,11 +169,17 @@ impl<'a> Expander<'a> {
 
             // An unset variable or unreadable file is an error, except that `config validate` substitutes a dummy value.
             if let Some(variable) = inner.strip_prefix("env:") {
-                let value = self.variable(variable, |reason| field.unresolved(reason));
-                push_literal(&mut parts, &self.counted(value).map_err(error_at_dollar)?);
+                let value =
+                    self.expand_variable(variable, |reason| field.fail_or_substitute(reason));
+                push_literal(&mut parts, &self.enforce_size_limit(value).map_err(error_at_dollar)?);
             } else if let Some(path) = inner.strip_prefix("file:") {
-                let content = self.file(path).or_else(|reason| field.unresolved(reason));
-                push_literal(&mut parts, &self.counted(content).map_err(error_at_dollar)?);
+                let content = self
+                    .read_and_watch_file(path)
+                    .or_else(|reason| field.fail_or_substitute(reason));
+                push_literal(
+                    &mut parts,
+                    &self.enforce_size_limit(content).map_err(error_at_dollar)?,
+                );
             } else {
                 match parse_placeholder(inner).map_err(error_at_dollar)? {
                     TemplatePart::Literal(text) => push_literal(&mut parts, &text),
@@ -178,13 +192,13 @@ impl<'a> Expander<'a> {
     }
 
     /// Adds the size of a successful expansion to the total and returns it. Fails above [`MAX_EXPANDED_BYTES`].
-    fn counted(&self, expansion: Result<String, String>) -> Result<String, String> {
+    fn enforce_size_limit(&self, expansion: Result<String, String>) -> Result<String, String> {
         let text = expansion?;
-        self.expanded.set(self.expanded.get().saturating_add(text.len()));
-        if self.expanded.get() > MAX_EXPANDED {
+        self.expanded_bytes.set(self.expanded_bytes.get().saturating_add(text.len()));
+        if self.expanded_bytes.get() > MAX_EXPANDED_BYTES {
             return Err(format!(
                 "variables and files expand to more than {} MiB",
-                MAX_EXPANDED / MIB
+                MAX_EXPANDED_BYTES / MIB
             ));
         }
         Ok(text)
@@ -192,7 +206,7 @@ impl<'a> Expander<'a> {
 
     /// Looks up `reference`, which is `NAME` or `NAME:-default`. As in a shell, the default also replaces an empty value.
     /// If there is neither a value nor a default, `on_unset` gets the error message and decides the result.
-    fn variable(
+    fn expand_variable(
         &self,
         reference: &str,
         on_unset: impl FnOnce(String) -> Result<String, String>,
@@ -214,14 +228,14 @@ impl<'a> Expander<'a> {
     }
 
     /// Reads the file at `path`, adds it to the watched files, and returns its text without one trailing newline.
-    pub(super) fn file(&self, path: &str) -> Result<String, String> {
+    pub(super) fn read_and_watch_file(&self, path: &str) -> Result<String, String> {
         if path.is_empty() {
             return Err("`${file:…}` needs a path".to_owned());
         }
-        let file = self.base.join(path);
-        let text =
-            (self.read)(&file).map_err(|error| format!("file `{path}` cannot be read: {error}"))?;
-        self.inputs.borrow_mut().push(InputFile::new(file, text.as_bytes()));
+        let file = self.base_dir.join(path);
+        let text = (self.read_file)(&file)
+            .map_err(|error| format!("file `{path}` cannot be read: {error}"))?;
+        self.watched_files.borrow_mut().push(WatchedFile::new(file, text.as_bytes()));
         let text = without_newline(&text);
         // An empty file may be a secret that has not been written yet, which must not be used as an empty password.
         if text.is_empty() { Err(format!("file `{path}` is empty")) } else { Ok(text.to_owned()) }
@@ -229,7 +243,7 @@ impl<'a> Expander<'a> {
 }
 
 /// Escapes `${` in `text`, so that a setting that is not a template reads it back unchanged.
-pub(crate) fn literal(text: &str) -> String {
+pub(crate) fn escape_references(text: &str) -> String {
     text.replace("${", "${$}{")
 }
 
@@ -253,12 +267,15 @@ mod tests {
     use super::*;
     use crate::config::yaml;
 
-    fn expander<'a>(env: &'a dyn Fn(&str) -> Option<String>, base_dir: &Path) -> Expander<'a> {
-        Expander::new(env, &|path| std::fs::read_to_string(path), base_dir.to_owned())
+    fn new_context<'a>(
+        env: &'a dyn Fn(&str) -> Option<String>,
+        base_dir: &Path,
+    ) -> ParseContext<'a> {
+        ParseContext::new(env, &|path| std::fs::read_to_string(path), base_dir.to_owned())
     }
 
     /// Expands `text` as a YAML document that consists of one quoted string.
-    fn read(text: &str, expander: &Expander<'_>) -> Result<String, String> {
+    fn expand_with(text: &str, expander: &ParseContext<'_>) -> Result<String, String> {
         let text = serde_json::to_string(text).unwrap();
         let field = yaml::parse(&text, expander).unwrap();
         field.text().map_err(|error| error.to_string())
@@ -271,39 +288,39 @@ mod tests {
             "EMPTY" => Some(String::new()),
             _ => None,
         };
-        read(text, &expander(&env, Path::new("")))
+        expand_with(text, &new_context(&env, Path::new("")))
     }
 
     #[test]
-    fn what_comes_in_is_not_expanded_again() {
+    fn substituted_text_is_not_expanded_again() {
         assert_eq!(expand("x${env:SECRET}y").unwrap(), "xa${env:USER}$$y");
     }
 
     #[test]
-    fn an_empty_file_is_named_and_is_no_empty_password() {
+    fn an_empty_file_is_an_error_that_names_the_file() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("password"), "\n").unwrap();
-        let expander = expander(&|_| None, directory.path());
-        let error = read("${file:password}", &expander).unwrap_err();
+        let expander = new_context(&|_| None, directory.path());
+        let error = expand_with("${file:password}", &expander).unwrap_err();
         assert!(error.contains("file `password` is empty"), "{error}");
     }
 
     #[test]
-    fn a_default_stands_in_for_an_unset_and_an_empty_variable() {
+    fn a_default_replaces_an_unset_or_empty_variable() {
         assert_eq!(expand("${env:UNSET:-localhost:9092}").unwrap(), "localhost:9092");
         assert_eq!(expand("${env:EMPTY:-x}").unwrap(), "x");
         assert_eq!(expand("<${env:EMPTY}>${env:UNSET:-}").unwrap(), "<>");
     }
 
     #[test]
-    fn a_literal_is_read_back_unchanged() {
+    fn escaped_text_is_read_back_unchanged() {
         for text in ["a${env:SECRET}", "$${$}{${", "${x}$"] {
-            assert_eq!(expand(&literal(text)).unwrap(), text);
+            assert_eq!(expand(&escape_references(text)).unwrap(), text);
         }
     }
 
     #[test]
-    fn dollars_alone_are_dollars() {
+    fn dollar_signs_without_braces_are_literal() {
         assert_eq!(expand("a$b$$c$").unwrap(), "a$b$$c$");
     }
 
@@ -316,20 +333,20 @@ mod tests {
     }
 
     #[test]
-    fn a_file_loses_one_newline_and_no_more() {
+    fn only_one_trailing_newline_is_removed_from_a_file() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("secret"), "  a\n\n").unwrap();
-        let expander = expander(&|_| None, folder.path());
-        assert_eq!(read("${file:secret}|", &expander).unwrap(), "  a\n|");
-        let error = read("${file:absent}", &expander).unwrap_err();
+        let expander = new_context(&|_| None, folder.path());
+        assert_eq!(expand_with("${file:secret}|", &expander).unwrap(), "  a\n|");
+        let error = expand_with("${file:absent}", &expander).unwrap_err();
         assert!(error.starts_with("1:2: file `absent` cannot be read: "), "{error}");
     }
 
     #[test]
-    fn a_template_takes_expansions_as_literals() {
+    fn a_variable_in_a_template_expands_to_literal_text() {
         // The variable's value looks like a placeholder, but must not become one.
         let env = |_: &str| Some("${id}".to_owned());
-        let expander = expander(&env, Path::new(""));
+        let expander = new_context(&env, Path::new(""));
         let template = yaml::parse("$$${env:X}.${event_type}$.$", &expander).unwrap().template();
         let literal = |text: &str| TemplatePart::Literal(text.to_owned());
         let placeholder = TemplatePart::Placeholder("event_type".to_owned(), Vec::new());

@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
-use super::expand::Expander;
-use super::{ConfigError, Location, Secret, TemplatePart, TemplateText, nearest, yaml};
+use super::expand::ParseContext;
+use super::{ConfigError, Location, Secret, TemplatePart, TemplateText, most_similar, yaml};
 use crate::primitives::unit::{parse_bytes, parse_duration, show_bytes};
 
 // These units, in bytes, are for the limits of `Field::bytes_between`.
@@ -19,7 +19,7 @@ pub(super) const EIB: usize = 1 << 60;
 
 /// The keys that are reserved for future releases. A map that does not know one reports it as unsupported instead of
 /// as misspelled.
-const LATER: [&str; 2] = ["delivery", "messages"];
+const RESERVED_KEYS: [&str; 2] = ["delivery", "messages"];
 
 /// One YAML value of the file, with its location.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ pub(super) struct Field<'a> {
     pub(super) location: Location,
     pub(super) yaml: Yaml<'a>,
     /// The state that all fields of the file share, including the environment for `${env:…}`.
-    pub(super) expander: &'a Expander<'a>,
+    pub(super) context: &'a ParseContext<'a>,
 }
 
 /// The content of a [`Field`].
@@ -43,7 +43,7 @@ pub(super) enum Yaml<'a> {
     Scalar {
         text: String,
         /// The location of the text's first character. It is `None` if the text has escapes or spans several lines.
-        verbatim: Option<Location>,
+        text_start: Option<Location>,
     },
     List(Vec<Field<'a>>),
     /// The entries of a map, in file order.
@@ -52,36 +52,36 @@ pub(super) enum Yaml<'a> {
 
 impl<'a> Field<'a> {
     /// Returns the root of an empty file, in which every setting has its default.
-    pub(super) fn empty(context: &'a Expander<'a>) -> Self {
+    pub(super) fn empty(context: &'a ParseContext<'a>) -> Self {
         let location = Location { line: 1, column: 1 };
         let path = String::new();
         let yaml = Yaml::Null;
-        Self { path, key_location: location, location, yaml, expander: context }
+        Self { path, key_location: location, location, yaml, context }
     }
 
     /// Reads the value as a map, and rejects any key that is not `known`. An empty value is an empty map.
-    pub(super) fn fields(&self, known: &[&str]) -> Result<Fields<'_>, ConfigError> {
-        let fields = self.open()?;
+    pub(super) fn map_with_keys(&self, known: &[&str]) -> Result<Fields<'_>, ConfigError> {
+        let fields = self.map_with_any_keys()?;
         for (key, value) in fields.entries.iter().filter(|(key, _)| !known.contains(&key.as_str()))
         {
-            let error = if LATER.contains(&key.as_str()) {
+            let error = if RESERVED_KEYS.contains(&key.as_str()) {
                 ConfigError::invalid(value.key_location, format!("`{key}` is not supported yet"))
             } else {
                 ConfigError::unknown(value.key_location, "key", key, known.iter().copied())
             };
-            self.record(error)?;
+            self.fail_or_record(error)?;
         }
-        self.expander.notes.keys(self, known);
+        self.context.annotations.record_allowed_keys(self, known);
         Ok(fields)
     }
 
     /// Reads the value as a map without checking its keys, for maps that mix known keys with user-defined names.
-    pub(super) fn open(&self) -> Result<Fields<'_>, ConfigError> {
+    pub(super) fn map_with_any_keys(&self) -> Result<Fields<'_>, ConfigError> {
         Ok(Fields { field: self, entries: self.entries()? })
     }
 
     /// Returns the entries of a map whose keys are user-defined names, in file order.
-    pub(super) fn named(&self) -> Result<Vec<(&str, &Field<'a>)>, ConfigError> {
+    pub(super) fn map_entries(&self) -> Result<Vec<(&str, &Field<'a>)>, ConfigError> {
         Ok(self.entries()?.iter().map(|(name, value)| (name.as_str(), value)).collect())
     }
 
@@ -115,11 +115,11 @@ impl<'a> Field<'a> {
 
     /// Reads the value as a string, with `${env:…}` and `${file:…}` expanded.
     pub(super) fn text(&self) -> Result<String, ConfigError> {
-        self.expander.text(self)
+        self.context.expand_text(self)
     }
 
     /// Converts the expanded text with `parse`. If that returns `None`, the error states `requirement`.
-    pub(super) fn parsed<T>(
+    pub(super) fn parse_text<T>(
         &self,
         requirement: &str,
         parse: impl FnOnce(&str) -> Option<T>,
@@ -133,15 +133,15 @@ impl<'a> Field<'a> {
         requirement: &str,
         is_valid: impl FnOnce(&str) -> bool,
     ) -> Result<String, ConfigError> {
-        self.parsed(requirement, |text| is_valid(text).then(|| text.to_owned()))
+        self.parse_text(requirement, |text| is_valid(text).then(|| text.to_owned()))
     }
 
-    pub(super) fn filled_text(&self) -> Result<String, ConfigError> {
+    pub(super) fn non_empty_text(&self) -> Result<String, ConfigError> {
         self.valid_text("must not be empty", |text| !text.is_empty())
     }
 
     pub(super) fn secret(&self) -> Result<Secret, ConfigError> {
-        self.hidden().text().map(Secret::new)
+        self.treat_as_secret().text().map(Secret::new)
     }
 
     /// Reads a secret for the header `Authorization: Bearer …`. It is validated here, because an invalid character
@@ -149,28 +149,29 @@ impl<'a> Field<'a> {
     pub(super) fn bearer_token(&self) -> Result<Secret, ConfigError> {
         let is_visible = |token: &str| token.bytes().all(|byte| byte.is_ascii_graphic());
         let requirement = "must contain only visible ASCII characters";
-        let token =
-            self.hidden().valid_text(requirement, |text| !text.is_empty() && is_visible(text));
+        let token = self
+            .treat_as_secret()
+            .valid_text(requirement, |text| !text.is_empty() && is_visible(text));
         token.map(Secret::new)
     }
 
     /// Records that `config show` must redact this value, and returns the field for chaining.
-    pub(super) fn hidden(&self) -> &Self {
+    pub(super) fn treat_as_secret(&self) -> &Self {
         let visible_prefix = "";
-        self.expander.notes.secret(self, visible_prefix);
+        self.context.annotations.record_secret(self, visible_prefix);
         self
     }
 
     /// Reads the value as a template, whose placeholders, such as `${aggregate_id}`, are filled from each row.
     pub(super) fn template(&self) -> Result<TemplateText, ConfigError> {
-        let parts = self.expander.template(self)?;
+        let parts = self.context.expand_template(self)?;
         Ok(TemplateText { parts, location: self.location, ..TemplateText::default() })
     }
 
     /// Reads the bare name of a column or role, and returns a template that has only the placeholder for it.
-    pub(super) fn column(&self) -> Result<TemplateText, ConfigError> {
+    pub(super) fn column_template(&self) -> Result<TemplateText, ConfigError> {
         // `${name}` is a mistake here, but `${env:…}` and `${file:…}`, which have a colon, may supply the name.
-        if let Some(rest) = self.scalar()?.strip_prefix("${")
+        if let Some(rest) = self.unexpanded_text()?.strip_prefix("${")
             && let Some(name) = rest.strip_suffix('}')
             && !name.contains(':')
         {
@@ -186,16 +187,16 @@ impl<'a> Field<'a> {
     }
 
     /// Returns the text of a scalar as it was written, without expanding anything.
-    pub(super) fn scalar(&self) -> Result<&str, ConfigError> {
+    pub(super) fn unexpanded_text(&self) -> Result<&str, ConfigError> {
         match &self.yaml {
             Yaml::Scalar { text, .. } => Ok(text),
             _ => Err(self.wrong_type("a single value")),
         }
     }
 
-    pub(super) fn duration(&self, min: Duration) -> Result<Duration, ConfigError> {
+    pub(super) fn duration_at_least(&self, min: Duration) -> Result<Duration, ConfigError> {
         let requirement = "must be a duration, as in `30s`, `250ms` or `5m`";
-        let duration = self.parsed(requirement, parse_duration)?;
+        let duration = self.parse_text(requirement, parse_duration)?;
         if duration < min {
             return Err(self.invalid(&format!("must be at least {min:?}")));
         }
@@ -203,8 +204,8 @@ impl<'a> Field<'a> {
     }
 
     /// Reads a size such as `8MiB` as a number of bytes, from `min` to `max` inclusive.
-    pub(super) fn size(&self, min: usize, max: usize) -> Result<usize, ConfigError> {
-        let size = self.parsed("must be a size, as in `8MiB` or `16MB`", parse_bytes)?;
+    pub(super) fn bytes_between(&self, min: usize, max: usize) -> Result<usize, ConfigError> {
+        let size = self.parse_text("must be a size, as in `8MiB` or `16MB`", parse_bytes)?;
         if !(min..=max).contains(&size) {
             let min = show_bytes(min as f64);
             let max = show_bytes(max as f64);
@@ -213,33 +214,33 @@ impl<'a> Field<'a> {
         Ok(size)
     }
 
-    pub(super) fn count(&self) -> Result<usize, ConfigError> {
+    pub(super) fn positive_integer(&self) -> Result<usize, ConfigError> {
         // JSON encoders may write a whole number as `15000.0`.
         let count = |text: &str| {
             text.strip_suffix(".0").unwrap_or(text).parse().ok().filter(|count| *count > 0)
         };
-        self.parsed("must be a positive integer", count)
+        self.parse_text("must be a positive integer", count)
     }
 
     /// Returns the value that `choices` pairs with the field's text. All spellings of a boolean are equivalent, so `yes`
     /// selects the choice `true` or `on`.
     pub(super) fn choice<T: Copy>(&self, choices: &[(&str, T)]) -> Result<T, ConfigError> {
         #[cfg(test)]
-        self.expander.notes.choices(self, choices.iter().map(|(word, _)| *word));
+        self.context.annotations.record_choices(self, choices.iter().map(|(word, _)| *word));
         let text = self.text()?;
-        let boolean = switch(&text);
+        let boolean = parse_boolean(&text);
         let is_selected =
-            |word: &str| word == text || (boolean.is_some() && switch(word) == boolean);
+            |word: &str| word == text || (boolean.is_some() && parse_boolean(word) == boolean);
         if let Some((word, choice)) = choices.iter().find(|(word, _)| is_selected(word)) {
             if *word != text {
-                self.expander.notes.spelling(self, word);
+                self.context.annotations.record_canonical_spelling(self, word);
             }
             return Ok(*choice);
         }
 
         // The error suggests a similar choice if there is one, and otherwise lists all choices.
         let words = || choices.iter().map(|(word, _)| *word);
-        if nearest(&text, words()).is_some() {
+        if most_similar(&text, words()).is_some() {
             let what = format!("value of `{}`", self.path);
             return Err(ConfigError::unknown(self.location, &what, &text, words()));
         }
@@ -278,9 +279,13 @@ impl<'a> Field<'a> {
     }
 
     /// Parses `yaml` as the default value of `key` in this map. The result has the key's path, but no location.
-    pub(super) fn default(&self, key: &str, yaml: &'static str) -> Result<Field<'a>, ConfigError> {
-        let mut value = yaml::parse(yaml, self.expander)?;
-        value.set_path(join(&self.path, key));
+    pub(super) fn default_field(
+        &self,
+        key: &str,
+        yaml: &'static str,
+    ) -> Result<Field<'a>, ConfigError> {
+        let mut value = yaml::parse(yaml, self.context)?;
+        value.set_path(join_path(&self.path, key));
         value.location = Location::default();
         value.key_location = Location::default();
         Ok(value)
@@ -297,7 +302,7 @@ impl<'a> Field<'a> {
             }
             Yaml::Map(entries) => {
                 for (key, value) in entries {
-                    value.set_path(join(&path, key));
+                    value.set_path(join_path(&path, key));
                 }
             }
         }
@@ -307,7 +312,7 @@ impl<'a> Field<'a> {
     /// Returns the location of the byte at `offset` in this scalar's text. If the text has escapes or spans several
     /// lines, it returns the location of the whole value.
     pub(super) fn location_within(&self, offset: usize) -> Location {
-        let Yaml::Scalar { text, verbatim: Some(begin) } = &self.yaml else {
+        let Yaml::Scalar { text, text_start: Some(begin) } = &self.yaml else {
             return self.location;
         };
         let preceding_chars = text.get(..offset).map_or(0, |prefix| prefix.chars().count());
@@ -332,7 +337,7 @@ impl<'a> Fields<'a> {
     /// Returns the field of a required key. Unlike [`Fields::require`], it fails even during an inspection.
     pub(super) fn need(&self, key: &str) -> Result<&'a Field<'a>, ConfigError> {
         self.get(key).ok_or_else(|| {
-            let message = format!("`{}` is missing", join(&self.field.path, key));
+            let message = format!("`{}` is missing", join_path(&self.field.path, key));
             ConfigError::invalid(self.field.location, message)
         })
     }
@@ -344,7 +349,7 @@ impl<'a> Fields<'a> {
         key: &str,
         read: impl FnOnce(&'a Field<'a>) -> Result<T, ConfigError>,
     ) -> Result<Option<T>, ConfigError> {
-        self.get(key).map_or(Ok(None), |value| value.recover(read))
+        self.get(key).map_or(Ok(None), |value| value.read_or_record_error(read))
     }
 
     /// Parses the value of a required key. If it is missing or invalid, an inspection continues with the YAML `substitute`.
@@ -354,7 +359,7 @@ impl<'a> Fields<'a> {
         substitute: &'static str,
         read: impl Fn(&Field<'a>) -> Result<T, ConfigError>,
     ) -> Result<T, ConfigError> {
-        self.field.recover(|_| self.need(key))?;
+        self.field.read_or_record_error(|_| self.need(key))?;
         self.read_or(key, substitute, read)
     }
 
@@ -371,13 +376,13 @@ impl<'a> Fields<'a> {
         if let Some(value) = self.read(key, &read)? {
             return Ok(value);
         }
-        self.field.expander.notes.lacking(self.field, key, default);
-        read(&self.field.default(key, default)?)
+        self.field.context.annotations.record_default(self.field, key, default);
+        read(&self.field.default_field(key, default)?)
     }
 }
 
 /// Parses a boolean in the spellings of YAML 1.1. All are accepted, because tools such as Helm rewrite one as another.
-pub(super) fn switch(text: &str) -> Option<bool> {
+pub(super) fn parse_boolean(text: &str) -> Option<bool> {
     match &*text.to_ascii_lowercase() {
         "true" | "yes" | "on" => Some(true),
         "false" | "no" | "off" => Some(false),
@@ -386,6 +391,6 @@ pub(super) fn switch(text: &str) -> Option<bool> {
 }
 
 /// Returns the path of `key` in the map at `path`.
-pub(super) fn join(path: &str, key: &str) -> String {
+pub(super) fn join_path(path: &str, key: &str) -> String {
     if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
 }

@@ -7,36 +7,36 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::expand::Expander;
+use super::expand::ParseContext;
 use super::{Config, route, yaml};
 
 /// The content of every file that a configuration references. Finding it in the output shows a leak.
-const CONTENT: &str = "hush-hush";
+const SECRET_FILE_CONTENT: &str = "hush-hush";
 
 /// Parses a configuration with an empty environment and without disk access.
 pub(crate) fn parse(text: &str) -> Result<Config, String> {
-    let config = Config::parse_with(text, None, &|_| None, &read);
+    let config = Config::parse_with(text, None, &|_| None, &read_fake_file);
     config.map_err(|error| error.to_string())
 }
 
-fn read(_: &Path) -> io::Result<String> {
-    Ok(CONTENT.to_owned())
+fn read_fake_file(_: &Path) -> io::Result<String> {
+    Ok(SECRET_FILE_CONTENT.to_owned())
 }
 
 /// Returns a copy of `config` with the `routes` section of the YAML `text`, or `None` if that is invalid. This is about
 /// a hundred times faster than parsing a whole configuration.
 pub(crate) fn with_routes(config: &Config, text: &str) -> Option<Config> {
-    let context = Expander::new(&|_| None, &read, PathBuf::new());
+    let context = ParseContext::new(&|_| None, &read_fake_file, PathBuf::new());
     let root = yaml::parse(text, &context).ok()?;
     // The route parser takes each sink's settings as an `Option`, in which `None` is an invalid sink.
     let sinks = Vec::from_iter(config.sinks.iter().cloned().map(|(name, sink)| (name, Some(sink))));
-    let root_fields = root.open().ok()?;
-    let routes = route::routes(&root_fields, &sinks, &route::POSTGRES).ok()?;
+    let root_fields = root.map_with_any_keys().ok()?;
+    let routes = route::parse_routes(&root_fields, &sinks, &route::POSTGRES_DEFAULTS).ok()?;
     Some(Config { routes, ..config.clone() })
 }
 
 /// Whether `text` uses `${file:…}` for a setting other than a password or a token. An error may quote such a value.
-fn has_names(text: &str) -> bool {
+fn reads_non_secret_from_file(text: &str) -> bool {
     // Every piece but the last is the text before a file reference, and so ends with the key of that setting.
     let mut prefixes: Vec<&str> = text.split("${file:").collect();
     prefixes.pop();
@@ -49,15 +49,18 @@ fn has_names(text: &str) -> bool {
 pub fn configuration(bytes: &[u8]) {
     let text = &*String::from_utf8_lossy(bytes);
     // An input that contains the secret itself would be mistaken for a leak.
-    if text.contains(CONTENT) {
+    if text.contains(SECRET_FILE_CONTENT) {
         return;
     }
     match parse(text) {
-        Err(error) => assert!(!error.contains(CONTENT) || has_names(text), "{error}"),
-        Ok(Config { shown: printed, .. }) => {
-            assert!(!printed.contains(CONTENT), "{printed}");
+        Err(error) => assert!(
+            !error.contains(SECRET_FILE_CONTENT) || reads_non_secret_from_file(text),
+            "{error}"
+        ),
+        Ok(Config { redacted_yaml: printed, .. }) => {
+            assert!(!printed.contains(SECRET_FILE_CONTENT), "{printed}");
             let reparsed = parse(&printed).unwrap_or_else(|error| panic!("{error}:\n{printed}"));
-            assert_eq!(reparsed.shown, printed);
+            assert_eq!(reparsed.redacted_yaml, printed);
         }
     }
 }

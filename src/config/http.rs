@@ -4,8 +4,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use super::field::{Field, switch};
-use super::tls::tls;
+use super::field::{Field, parse_boolean};
+use super::tls::parse_tls;
 use super::{ConfigError, Location, Secret, TlsFiles};
 
 /// The variable with the IP address at which Kubernetes probes and Prometheus reach the pod. The Helm chart sets it.
@@ -35,7 +35,7 @@ pub struct HttpTls {
 impl HttpTls {
     /// Returns the TLS settings with which commands connect to the endpoint. They connect by IP address, which
     /// certificates rarely name, so they also accept exactly the certificate in `cert_file`.
-    pub fn client(&self) -> TlsFiles {
+    pub fn client_settings(&self) -> TlsFiles {
         TlsFiles {
             ca_file: self.ca_file.clone(),
             identity: None,
@@ -44,7 +44,7 @@ impl HttpTls {
     }
 
     fn read(field: &Field<'_>) -> Result<Self, ConfigError> {
-        let TlsFiles { ca_file, identity, .. } = tls(field)?;
+        let TlsFiles { ca_file, identity, .. } = parse_tls(field)?;
         let (cert_file, key_file) =
             identity.ok_or_else(|| field.invalid("needs `cert_file` and `key_file`"))?;
         Ok(Self { cert_file, key_file, ca_file })
@@ -52,11 +52,14 @@ impl HttpTls {
 }
 
 /// Parses the section, which is either a map or just the value of `listen`.
-pub(super) fn http(field: &Field<'_>) -> Result<HttpSettings, ConfigError> {
+pub(super) fn parse_http(field: &Field<'_>) -> Result<HttpSettings, ConfigError> {
     if !field.is_map() {
-        return Ok(HttpSettings { listen: listen(field)?, ..HttpSettings::default() });
+        return Ok(HttpSettings {
+            listen: parse_listen_address(field)?,
+            ..HttpSettings::default()
+        });
     }
-    let fields = field.fields(&["listen", "token", "show_payloads", "tls"])?;
+    let fields = field.map_with_keys(&["listen", "token", "show_payloads", "tls"])?;
     let token = fields.read("token", Field::bearer_token)?;
     let yes_no = [("true", true), ("false", false)];
     let show_payloads = fields.read_or("show_payloads", "false", |field| field.choice(&yes_no))?;
@@ -67,7 +70,7 @@ pub(super) fn http(field: &Field<'_>) -> Result<HttpSettings, ConfigError> {
         Some(IpAddr::V6(_)) => "'[::]:7432'",
     };
     Ok(HttpSettings {
-        listen: fields.read_or("listen", default, listen)?,
+        listen: fields.read_or("listen", default, parse_listen_address)?,
         token,
         show_payloads,
         tls: fields.read("tls", HttpTls::read)?,
@@ -76,7 +79,7 @@ pub(super) fn http(field: &Field<'_>) -> Result<HttpSettings, ConfigError> {
 
 /// Returns the address in [`POD_IP_VARIABLE`], if it is set. `field` only provides access to the environment.
 pub(super) fn pod_ip(field: &Field<'_>) -> Result<Option<IpAddr>, ConfigError> {
-    let text = (field.expander.env)(POD_IP_VARIABLE).filter(|text| !text.is_empty());
+    let text = (field.context.env)(POD_IP_VARIABLE).filter(|text| !text.is_empty());
     text.map(|text| text.parse()).transpose().map_err(|_| {
         let message = format!("environment variable `{POD_IP_VARIABLE}` must be an IP address");
         ConfigError::invalid(Location::default(), message)
@@ -84,12 +87,12 @@ pub(super) fn pod_ip(field: &Field<'_>) -> Result<Option<IpAddr>, ConfigError> {
 }
 
 /// Parses the listen address. Returns `None` for `off`.
-fn listen(field: &Field<'_>) -> Result<Option<SocketAddr>, ConfigError> {
+fn parse_listen_address(field: &Field<'_>) -> Result<Option<SocketAddr>, ConfigError> {
     let requirement = "must be `off` or an address and port, as in `127.0.0.1:7432`";
     let wildcard_host =
         if pod_ip(field)?.is_some_and(|ip| ip.is_ipv6()) { "[::]" } else { "0.0.0.0" };
-    field.parsed(requirement, |text| {
-        if switch(text) == Some(false) {
+    field.parse_text(requirement, |text| {
+        if parse_boolean(text) == Some(false) {
             // The value is valid, and disables the endpoint.
             return Some(None);
         }
@@ -108,18 +111,22 @@ fn listen(field: &Field<'_>) -> Result<Option<SocketAddr>, ConfigError> {
 mod tests {
     use crate::config::{Config, ConfigError};
 
-    fn read(http: &str) -> Result<Config, ConfigError> {
+    fn parse_config(http: &str) -> Result<Config, ConfigError> {
         Config::parse(&format!("source: {{postgres: {{url: x}}}}\n{http}\n"), None, &|_| None)
     }
 
     #[test]
     fn a_token_is_read_and_never_shown() {
-        let config = read("http: {token: s3cret}").unwrap();
-        assert!(config.http_token.as_ref().unwrap().is("s3cret"));
+        let config = parse_config("http: {token: s3cret}").unwrap();
+        assert!(config.http_token.as_ref().unwrap().constant_time_eq("s3cret"));
         assert_eq!(config.http_listen, Some("127.0.0.1:7432".parse().unwrap()));
-        assert!(!config.shown.contains("s3cret"), "{}", config.shown);
-        assert!(config.shown.contains("listen: 127.0.0.1:7432"), "{}", config.shown);
-        let error = read("http: {token: s3 cret}").unwrap_err().to_string();
+        assert!(!config.redacted_yaml.contains("s3cret"), "{}", config.redacted_yaml);
+        assert!(
+            config.redacted_yaml.contains("listen: 127.0.0.1:7432"),
+            "{}",
+            config.redacted_yaml
+        );
+        let error = parse_config("http: {token: s3 cret}").unwrap_err().to_string();
         assert!(error.contains("`http.token` must contain only visible ASCII"), "{error}");
         assert!(!error.contains("s3"), "{error}");
     }
@@ -143,7 +150,7 @@ mod tests {
     #[test]
     fn an_address_can_be_localhost_or_only_a_port() {
         let listen =
-            |text: &str| read(&format!("http:\n  listen: {text}")).map(|it| it.http_listen);
+            |text: &str| parse_config(&format!("http:\n  listen: {text}")).map(|it| it.http_listen);
         assert_eq!(listen("localhost:9100").unwrap(), "127.0.0.1:9100".parse().ok());
         assert_eq!(listen(":9100").unwrap(), "0.0.0.0:9100".parse().ok());
         assert_eq!(listen("False").unwrap(), None);
@@ -153,15 +160,17 @@ mod tests {
     }
 
     #[test]
-    fn a_boolean_has_the_spellings_of_yaml() {
+    fn booleans_accept_all_yaml_spellings() {
         let parse_show_payloads =
-            |text: &str| read(&format!("http: {{token: t, show_payloads: {text}}}"));
+            |text: &str| parse_config(&format!("http: {{token: t, show_payloads: {text}}}"));
         for (text, value) in
             [("True", true), ("yes", true), ("ON", true), ("FALSE", false), ("no", false)]
         {
-            assert_eq!(parse_show_payloads(text).unwrap().http_payloads, value, "{text}");
+            assert_eq!(parse_show_payloads(text).unwrap().http_shows_payloads, value, "{text}");
         }
-        assert!(parse_show_payloads("YES").unwrap().shown.contains("show_payloads: true\n"));
+        assert!(
+            parse_show_payloads("YES").unwrap().redacted_yaml.contains("show_payloads: true\n")
+        );
         assert!(parse_show_payloads("maybe").is_err());
     }
 }

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use ring::hmac;
 
-use super::alerts::endpoint_settings;
+use super::alerts::parse_endpoint_settings;
 use super::field::Field;
 use super::percent::percent_encode;
 use super::{ConfigError, EndpointConfig, NameRules, TemplateText};
@@ -33,7 +33,7 @@ const PROTOCOL_HEADERS: [&str; 11] = [
     "webhook-timestamp",
 ];
 /// The headers that choose the receiver or identify the sender. Only the sink's settings may set them, never a row.
-const SINK_HEADERS: [&str; 8] = [
+const SINK_ONLY_HEADERS: [&str; 8] = [
     "authorization",
     "cookie",
     "forwarded",
@@ -43,7 +43,7 @@ const SINK_HEADERS: [&str; 8] = [
     "x-real-ip",
     "x-rewrite-url",
 ];
-const SINK_HEADER_PREFIXES: [&str; 3] = ["proxy-", "x-forwarded-", "x-http-method"];
+const SINK_ONLY_HEADER_PREFIXES: [&str; 3] = ["proxy-", "x-forwarded-", "x-http-method"];
 
 #[derive(Clone, Debug)]
 pub struct HttpSinkConfig {
@@ -59,15 +59,15 @@ pub struct HttpSinkConfig {
 }
 
 /// The rules for this sink's destinations, which are paths below its URL. A request has no message key.
-pub(super) static PATH: NameRules = NameRules {
+pub(super) static PATH_RULES: NameRules = NameRules {
     word: "path",
     requirement: "at most 2048 URL characters that begin with `/` or `?`, with no segment that is empty, `.` or `..`, \
                   and no `/` or `\\` from a row",
-    is_valid: is_path,
-    escape: Some(escape),
+    is_valid: is_valid_path,
+    escape: Some(escape_path_value),
     has_key: false,
     default: Some("/"),
-    read: path,
+    read: parse_path_template,
 };
 
 impl HttpSinkConfig {
@@ -76,14 +76,14 @@ impl HttpSinkConfig {
         HeaderName::try_from(name).ok().filter(|name| {
             let name = name.as_str();
             !PROTOCOL_HEADERS.contains(&name)
-                && !SINK_HEADERS.contains(&name)
-                && !SINK_HEADER_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+                && !SINK_ONLY_HEADERS.contains(&name)
+                && !SINK_ONLY_HEADER_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
         })
     }
 }
 
-pub(super) fn http_sink(field: &Field<'_>) -> Result<HttpSinkConfig, ConfigError> {
-    let fields = field.fields(&[
+pub(super) fn parse_http_sink(field: &Field<'_>) -> Result<HttpSinkConfig, ConfigError> {
+    let fields = field.map_with_keys(&[
         "url",
         "username",
         "password",
@@ -101,53 +101,56 @@ pub(super) fn http_sink(field: &Field<'_>) -> Result<HttpSinkConfig, ConfigError
             "cannot depend on a row: move that part to the route, as in `path: /${aggregate_type}`",
         ));
     }
-    let parse_keys = |field: &Field<'_>| field.one_or_more().iter().map(signing_key).collect();
+    let parse_keys =
+        |field: &Field<'_>| field.one_or_more().iter().map(parse_signing_key).collect();
     Ok(HttpSinkConfig {
-        endpoint: endpoint_settings(&fields, "https://example.com/hooks")?,
-        headers: fields.read("headers", headers)?.unwrap_or_default(),
+        endpoint: parse_endpoint_settings(&fields, "https://example.com/hooks")?,
+        headers: fields.read("headers", parse_headers)?.unwrap_or_default(),
         signing_keys: fields.read("signing_secrets", parse_keys)?.unwrap_or_default(),
-        timeout: fields
-            .read_or("timeout", "15s", |field| field.duration(Duration::from_millis(100)))?,
-        concurrency: fields.read_or("concurrency", "32", Field::count)?,
+        timeout: fields.read_or("timeout", "15s", |field| {
+            field.duration_at_least(Duration::from_millis(100))
+        })?,
+        concurrency: fields.read_or("concurrency", "32", Field::positive_integer)?,
     })
 }
 
-fn headers(field: &Field<'_>) -> Result<HeaderMap, ConfigError> {
+fn parse_headers(field: &Field<'_>) -> Result<HeaderMap, ConfigError> {
     let header = |(name, field): (&str, &Field<'_>)| {
         let name = HeaderName::try_from(name)
             .ok()
             .filter(|parsed| !PROTOCOL_HEADERS.contains(&parsed.as_str()));
         let name = name.ok_or_else(|| field.invalid("has an invalid or reserved name"))?;
-        let mut value = field.hidden().parsed("must not contain control characters", |text| {
-            HeaderValue::try_from(text).ok()
-        })?;
+        let mut value =
+            field.treat_as_secret().parse_text("must not contain control characters", |text| {
+                HeaderValue::try_from(text).ok()
+            })?;
         value.set_sensitive(true);
         Ok((name, value))
     };
-    field.named()?.into_iter().map(header).collect()
+    field.map_entries()?.into_iter().map(header).collect()
 }
 
 /// Parses a signing secret in the Standard Webhooks format: Base64 with the optional prefix `whsec_`.
-fn signing_key(field: &Field<'_>) -> Result<hmac::Key, ConfigError> {
+fn parse_signing_key(field: &Field<'_>) -> Result<hmac::Key, ConfigError> {
     let requirement = "must be at least 24 bytes in base64: generate one with `echo whsec_$(openssl rand -base64 32)`";
-    field.hidden().parsed(requirement, |text| {
+    field.treat_as_secret().parse_text(requirement, |text| {
         let key = STANDARD.decode(text.strip_prefix("whsec_").unwrap_or(text)).ok()?;
         (key.len() >= MIN_SIGNING_KEY_BYTES).then(|| hmac::Key::new(hmac::HMAC_SHA256, &key))
     })
 }
 
-fn path(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
-    let written = field.scalar()?;
+fn parse_path_template(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
+    let written = field.unexpanded_text()?;
     if written.contains("${env:") || written.contains("${file:") {
         return Err(field.invalid(
             "appears in logs, so it cannot use variables or files: move them to the sink's `url`",
         ));
     }
-    PATH.check(field, field.template()?)
+    PATH_RULES.check(field, field.template()?)
 }
 
 /// Whether `text` is a path or query that cannot lead outside the sink's URL.
-fn is_path(text: &str) -> bool {
+fn is_valid_path(text: &str) -> bool {
     let without_query = text.split('?').next().unwrap_or_default();
     // A server may decode `%2e` to a dot before it resolves `..`.
     let path = without_query.to_ascii_lowercase().replace("%2e", ".");
@@ -162,7 +165,7 @@ fn is_path(text: &str) -> bool {
 ///
 /// Outside the query, it returns `None` for a value that is empty or has a slash or backslash. Encoding a slash is not
 /// enough, because nginx and other servers decode it before they match the path.
-fn escape(before: &[u8], value: &[u8]) -> Option<String> {
+fn escape_path_value(before: &[u8], value: &[u8]) -> Option<String> {
     let is_one_segment = !value.is_empty() && !value.iter().any(|byte| b"/\\".contains(byte));
     let is_in_query = before.contains(&b'?');
     (is_one_segment || is_in_query).then(|| percent_encode(value))

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 
 /// A watched file, with a hash of the content that it had when the configuration was loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InputFile {
+pub struct WatchedFile {
     path: PathBuf,
     digest: u64,
 }
 
-impl InputFile {
+impl WatchedFile {
     pub(super) fn new(path: PathBuf, content: &[u8]) -> Self {
         let digest = foldhash::quality::FixedState::default().hash_one(content);
         Self { path, digest }
@@ -39,7 +39,7 @@ mod tests {
     use crate::config::Config;
 
     #[test]
-    fn secrets_and_certificates_are_known_with_what_was_in_them() {
+    fn only_files_that_are_read_once_are_watched_for_changes() {
         let folder = tempfile::tempdir().unwrap();
         let write =
             |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
@@ -62,16 +62,16 @@ routes: [{{sink: tasks}}]
         let file = folder.path().join("relay.yaml");
         let config = Config::parse(&text, Some(file), &|_| None).unwrap();
 
-        let file_name = |file: &InputFile| file.path().file_name().unwrap().to_owned();
-        let watched: Vec<_> = config.inputs.iter().map(file_name).collect();
+        let file_name = |file: &WatchedFile| file.path().file_name().unwrap().to_owned();
+        let watched: Vec<_> = config.watched_files.iter().map(file_name).collect();
         assert_eq!(watched, ["token", "ca.pem"]);
-        assert!(!config.inputs.iter().any(InputFile::has_changed));
+        assert!(!config.watched_files.iter().any(WatchedFile::has_changed));
 
         write("token", "new\n");
-        assert!(config.inputs[0].has_changed() && !config.inputs[1].has_changed());
+        assert!(config.watched_files[0].has_changed() && !config.watched_files[1].has_changed());
 
         // A missing file does not count as changed.
         std::fs::remove_file(folder.path().join("token")).unwrap();
-        assert!(!config.inputs[0].has_changed());
+        assert!(!config.watched_files[0].has_changed());
     }
 }

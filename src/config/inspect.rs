@@ -8,12 +8,12 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::path::Path;
 
-use super::expand::Expander;
+use super::expand::ParseContext;
 use super::field::{Field, Yaml};
 use super::{Config, ConfigError, Location, text, yaml};
 
 /// The text that replaces an unavailable variable or file.
-const UNSET: &str = "unset";
+const UNRESOLVED_SUBSTITUTE: &str = "unset";
 
 /// The result of an inspection.
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ pub struct Unresolved {
 
 /// The errors and unresolved values that an inspection has found so far.
 #[derive(Debug, Default)]
-pub(super) struct Recovery {
+pub(super) struct InspectionLog {
     errors: RefCell<Vec<ConfigError>>,
     unresolved: RefCell<Vec<Unresolved>>,
 }
@@ -46,21 +46,21 @@ pub(super) struct Recovery {
 impl Inspection {
     /// Reads and inspects `file`. `shard_flag` is the value of `--shard`. Fails only if the file cannot be read.
     pub fn load(file: &Path, shard_flag: Option<u32>) -> Result<Self, ConfigError> {
-        Ok(Self::of(&super::read_file(file)?, file, &super::environment(shard_flag)))
+        Ok(Self::from_text(&super::read_file(file)?, file, &super::environment(shard_flag)))
     }
 
     /// Inspects `text`, which is the content of `file`. `env` looks up environment variables.
-    pub fn of(text: &str, file: &Path, env: &dyn Fn(&str) -> Option<String>) -> Self {
+    pub fn from_text(text: &str, file: &Path, env: &dyn Fn(&str) -> Option<String>) -> Self {
         let mut context =
-            Expander::new(env, &text::read_verbatim, file.parent().unwrap_or(file).to_owned());
-        context.recovery = Some(Recovery::default());
+            ParseContext::new(env, &text::read_verbatim, file.parent().unwrap_or(file).to_owned());
+        context.inspection_log = Some(InspectionLog::default());
         let mut locations = HashMap::new();
         let parsed = yaml::parse(text, &context).and_then(|root| {
-            locate(&root, &mut locations);
-            root.recover(super::root::config)
+            collect_key_locations(&root, &mut locations);
+            root.read_or_record_error(super::root::parse_config)
         });
 
-        let (mut errors, unresolved) = match &context.recovery {
+        let (mut errors, unresolved) = match &context.inspection_log {
             Some(log) => (log.errors.take(), log.unresolved.take()),
             None => (Vec::new(), Vec::new()),
         };
@@ -77,7 +77,8 @@ impl Inspection {
         errors.sort_by_key(|it| it.location);
         errors.dedup_by(|a, b| a.location == b.location && a.message == b.message);
         // A likely mistake in an invalid value becomes a part of its error. The other likely mistakes become warnings.
-        let errors = errors.into_iter().map(|error| context.mistakes.explain(error)).collect();
+        let errors =
+            errors.into_iter().map(|error| context.mistakes.append_correction(error)).collect();
         let likely_mistakes = context.mistakes.take_warnings();
         Self {
             config: config.map(|config| Config {
@@ -95,51 +96,54 @@ impl Inspection {
 impl Field<'_> {
     /// Parses this value with `read`. During an inspection, an error is recorded and the result is `Ok(None)`.
     /// Otherwise, the error is returned.
-    pub(super) fn recover<'s, T>(
+    pub(super) fn read_or_record_error<'s, T>(
         &'s self,
         read: impl FnOnce(&'s Self) -> Result<T, ConfigError>,
     ) -> Result<Option<T>, ConfigError> {
-        let errors_before = self.error_count();
+        let errors_before = self.recorded_error_count();
         match read(self) {
             Ok(value) => Ok(Some(value)),
             // An error about a whole map or list is dropped if one of its entries had an error, which probably caused it.
-            Err(error) if error.location == self.location && self.error_count() > errors_before => {
+            Err(error)
+                if error.location == self.location
+                    && self.recorded_error_count() > errors_before =>
+            {
                 Ok(None)
             }
-            Err(error) => self.record(error).map(|()| None),
+            Err(error) => self.fail_or_record(error).map(|()| None),
         }
     }
 
     /// Records `error` during an inspection, so that parsing continues. Otherwise, it returns the error.
-    pub(super) fn record(&self, error: ConfigError) -> Result<(), ConfigError> {
-        let Some(log) = &self.expander.recovery else { return Err(error) };
+    pub(super) fn fail_or_record(&self, error: ConfigError) -> Result<(), ConfigError> {
+        let Some(log) = &self.context.inspection_log else { return Err(error) };
         log.errors.borrow_mut().push(error);
         Ok(())
     }
 
     /// Returns the number of errors that have been recorded for the whole file. It is 0 outside an inspection.
-    pub(super) fn error_count(&self) -> usize {
-        self.expander.recovery.as_ref().map_or(0, |log| log.errors.borrow().len())
+    pub(super) fn recorded_error_count(&self) -> usize {
+        self.context.inspection_log.as_ref().map_or(0, |log| log.errors.borrow().len())
     }
 
     /// Handles a variable or file in this value that is unavailable for `reason`. An inspection records that once per
     /// value, and gets a substitute text. Otherwise, `reason` is returned as the error.
-    pub(super) fn unresolved(&self, reason: String) -> Result<String, String> {
-        let Some(log) = &self.expander.recovery else { return Err(reason) };
+    pub(super) fn fail_or_substitute(&self, reason: String) -> Result<String, String> {
+        let Some(log) = &self.context.inspection_log else { return Err(reason) };
         let mut recorded = log.unresolved.borrow_mut();
         if recorded.iter().all(|it| it.path != self.path) {
             recorded.push(Unresolved { path: self.path.clone(), location: self.location, reason });
         }
-        Ok(UNSET.to_owned())
+        Ok(UNRESOLVED_SUBSTITUTE.to_owned())
     }
 }
 
 /// Adds the key locations of `field` and of its nested maps to `locations`, by path.
-fn locate(field: &Field<'_>, locations: &mut HashMap<String, Location>) {
+fn collect_key_locations(field: &Field<'_>, locations: &mut HashMap<String, Location>) {
     locations.insert(field.path.clone(), field.key_location);
     if let Yaml::Map(entries) = &field.yaml {
         for (_, value) in entries {
-            locate(value, locations);
+            collect_key_locations(value, locations);
         }
     }
 }

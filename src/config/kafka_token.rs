@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::aws::need_feature;
+use super::aws::require_aws_feature;
 use super::field::Field;
 use super::{AwsIam, ConfigError, Secret, SecretCommand, TlsFiles, http_address};
 
 const PREFIX: &str = "sasl.oauthbearer.";
 
 /// The property that names the CA certificates for the token endpoint. It does not apply to the brokers.
-const CA_FILE: &str = "https.ca.location";
+const CA_FILE_PROPERTY: &str = "https.ca.location";
 
 /// The token properties that the relay supports, without their [`PREFIX`].
-const KNOWN: [&str; 6] =
+const SUPPORTED_PROPERTIES: [&str; 6] =
     ["method", "token.endpoint.url", "client.id", "client.secret", "scope", "extensions"];
 
 /// How a client gets the tokens that it logs in with.
@@ -49,13 +49,13 @@ pub struct OidcClient {
 }
 
 /// Whether `name` is one of librdkafka's token properties that the relay does not support.
-pub(super) fn is_refused(name: &str) -> bool {
-    name.strip_prefix(PREFIX).is_some_and(|rest| !KNOWN.contains(&rest))
+pub(super) fn is_unsupported_property(name: &str) -> bool {
+    name.strip_prefix(PREFIX).is_some_and(|rest| !SUPPORTED_PROPERTIES.contains(&rest))
 }
 
 /// Removes the token settings from a Kafka sink's `properties`, and combines them with its `token_command` and
 /// `aws_iam`. Returns `None` if the sink does not authenticate with tokens. Errors point to `field`, the sink's section.
-pub(super) fn tokens(
+pub(super) fn extract_token_settings(
     field: &Field<'_>,
     command: Option<SecretCommand>,
     iam: Option<AwsIam>,
@@ -63,7 +63,7 @@ pub(super) fn tokens(
 ) -> Result<Option<KafkaTokens>, ConfigError> {
     let mut token_properties = BTreeMap::new();
     properties.retain(|name, value| {
-        let is_token_property = name == CA_FILE || name.starts_with(PREFIX);
+        let is_token_property = name == CA_FILE_PROPERTY || name.starts_with(PREFIX);
         if is_token_property {
             token_properties.insert(name.trim_start_matches(PREFIX).to_owned(), value.clone());
         }
@@ -94,7 +94,7 @@ pub(super) fn tokens(
             return Err(field.invalid(requirement));
         }
         ("AWS_MSK_IAM", None) => {
-            need_feature(field)?;
+            require_aws_feature(field)?;
             // librdkafka does not know `AWS_MSK_IAM`. The brokers accept its token through OAUTHBEARER.
             if let Some(mechanism) = mechanism {
                 *mechanism = Secret::new("OAUTHBEARER");
@@ -111,7 +111,7 @@ pub(super) fn tokens(
             }
             let secret = Secret::new(required_property("client.secret")?);
             let tls = TlsFiles {
-                ca_file: optional_property(CA_FILE).map(PathBuf::from),
+                ca_file: optional_property(CA_FILE_PROPERTY).map(PathBuf::from),
                 ..TlsFiles::default()
             };
             let id = required_property("client.id")?;
@@ -127,8 +127,8 @@ pub(super) fn tokens(
         _ => return Ok(None),
     };
 
-    let extensions =
-        extensions(&optional_property("extensions").unwrap_or_default()).ok_or_else(|| {
+    let extensions = parse_extensions(&optional_property("extensions").unwrap_or_default())
+        .ok_or_else(|| {
             field.invalid(&format!(
             "needs `NAME=VALUE,…` in its property `{PREFIX}extensions`: names are letters only and \
              not `auth`, and values are ASCII"
@@ -139,7 +139,7 @@ pub(super) fn tokens(
 
 /// Parses SASL extensions of the form `NAME=VALUE,…`. Returns `None` if they violate RFC 7628, section 3.1, because
 /// librdkafka would then reject every token.
-fn extensions(text: &str) -> Option<Vec<(String, String)>> {
+fn parse_extensions(text: &str) -> Option<Vec<(String, String)>> {
     let parse_pair = |pair: &str| {
         let (name, value) = pair.split_once('=')?;
         let name = name.trim();
@@ -167,16 +167,16 @@ mod tests {
     }
 
     #[test]
-    fn extensions_may_have_blanks_but_nothing_that_librdkafka_refuses() {
+    fn extensions_are_trimmed_and_invalid_ones_are_rejected() {
         let pairs = [("a", "1"), ("bC", "x=y z")].map(|(a, b)| (a.to_owned(), b.to_owned()));
-        assert_eq!(extensions("a=1, bC = x=y z, ").unwrap(), pairs);
+        assert_eq!(parse_extensions("a=1, bC = x=y z, ").unwrap(), pairs);
         for text in ["a", "=1", "a_b=1", "auth=1", "a=\u{e9}"] {
-            assert_eq!(extensions(text), None, "{text}");
+            assert_eq!(parse_extensions(text), None, "{text}");
         }
     }
 
     #[test]
-    fn the_method_may_be_in_capitals() {
+    fn the_oidc_method_is_case_insensitive() {
         let properties =
             ["method: OIDC", "token.endpoint.url: 'https://a'", "client.id: a", "client.secret: b"];
         let properties = properties.map(|it| format!("{PREFIX}{it}")).join(", ");
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn aws_iam_needs_its_mechanism_and_its_feature() {
+    fn aws_iam_requires_its_sasl_mechanism_and_cargo_feature() {
         let msk = "properties: {sasl.mechanism: AWS_MSK_IAM}";
         if !cfg!(feature = "aws") {
             assert!(tokens_of(msk).unwrap_err().contains("lacks the Cargo feature `aws`"));

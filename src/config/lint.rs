@@ -7,7 +7,7 @@ use super::{
 };
 
 /// The default column names of pgoutbox and of Debezium.
-const USUAL_COLUMNS: [&str; 9] = [
+const DEFAULT_COLUMNS: [&str; 9] = [
     "id",
     "aggregate_type",
     "aggregate_id",
@@ -31,8 +31,8 @@ impl Config {
     /// Returns all warnings, including those that were found during parsing. `columns` are the column names of the
     /// outbox tables, and may be empty if they are not known.
     pub fn warnings(&self, columns: &[&str]) -> Vec<ConfigWarning> {
-        let mut known_columns = [&USUAL_COLUMNS, columns].concat();
-        for table in self.source.kinds() {
+        let mut known_columns = [&DEFAULT_COLUMNS, columns].concat();
+        for table in self.source.table_configs() {
             known_columns.extend(table.order_by.iter().map(String::as_str));
             known_columns.extend(table.columns.values().filter_map(|column| match column {
                 ColumnConfig::Name(name) => Some(name.as_str()),
@@ -44,21 +44,21 @@ impl Config {
         let templates = self
             .routes
             .iter()
-            .flat_map(templates)
+            .flat_map(templates_by_setting)
             .filter(|(_, template)| template.location != Location::default());
-        let mistakes =
-            templates.filter_map(|(setting, template)| mistake(&setting, template, &known_columns));
+        let mistakes = templates
+            .filter_map(|(setting, template)| template_warning(&setting, template, &known_columns));
 
         let mut warnings = self.likely_mistakes.clone();
         warnings.extend(mistakes);
         warnings.sort_by_key(|warning| warning.location);
-        warnings.extend(self.exposed_payloads());
-        warnings.extend(self.unstable_keys());
+        warnings.extend(self.exposed_payloads_warning());
+        warnings.extend(self.unstable_keys_warning());
         warnings
     }
 
     /// Warns if a change in the schema registry can change the bytes of Avro keys, and with them their partitions.
-    fn unstable_keys(&self) -> Option<ConfigWarning> {
+    fn unstable_keys_warning(&self) -> Option<ConfigWarning> {
         let mut avro_configs = self.routes.iter().flat_map(|route| &route.avro);
         if !avro_configs.any(AvroConfig::has_unstable_key) {
             return None;
@@ -72,10 +72,10 @@ impl Config {
     }
 
     /// Warns if other hosts can read payloads from the HTTP endpoint without a token.
-    fn exposed_payloads(&self) -> Option<ConfigWarning> {
+    fn exposed_payloads_warning(&self) -> Option<ConfigWarning> {
         let listen = self.http_listen?;
         let is_loopback = listen.ip().to_canonical().is_loopback();
-        if is_loopback || !self.http_payloads || self.http_token.is_some() {
+        if is_loopback || !self.http_shows_payloads || self.http_token.is_some() {
             return None;
         }
         Some(ConfigWarning {
@@ -98,11 +98,11 @@ pub fn is_variable_name(name: &str) -> bool {
 pub(super) fn looks_like_column(text: &str) -> bool {
     let is_name = text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let has_usual_suffix = ["_id", "_key", "_type"].iter().any(|suffix| text.ends_with(suffix));
-    USUAL_COLUMNS.contains(&text) || (is_name && has_usual_suffix)
+    DEFAULT_COLUMNS.contains(&text) || (is_name && has_usual_suffix)
 }
 
 /// Returns the templates of the route's destination, key and headers, each with the name of its setting.
-fn templates(route: &RouteConfig) -> impl Iterator<Item = (String, &TemplateText)> {
+fn templates_by_setting(route: &RouteConfig) -> impl Iterator<Item = (String, &TemplateText)> {
     let target = match &route.target {
         TargetConfig::Topic { topic, key, rules } => {
             // The setting is `topic`, `subject` or `path`, depending on the sink.
@@ -120,7 +120,7 @@ fn templates(route: &RouteConfig) -> impl Iterator<Item = (String, &TemplateText
 
 /// Returns a warning for the first part of `template` that looks like a mistyped placeholder. The warning quotes only
 /// column names, because other literal text may come from a secret.
-fn mistake(
+fn template_warning(
     setting: &str,
     template: &TemplateText,
     known_columns: &[&str],

@@ -7,7 +7,7 @@ use super::field::{Field, Fields};
 use super::{ColumnConfig, ConfigError, TableConfig, table};
 
 /// The maximum length of a logical message's prefix.
-pub const MAX_PREFIX: usize = 255;
+pub const MAX_MESSAGE_PREFIX_BYTES: usize = 255;
 
 /// The settings for the logical messages with one prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,10 +34,10 @@ pub enum LogicalContent {
 }
 
 /// Parses the `messages` list, and rejects duplicate prefixes.
-pub(super) fn messages(field: &Field<'_>) -> Result<Vec<LogicalConfig>, ConfigError> {
+pub(super) fn parse_messages(field: &Field<'_>) -> Result<Vec<LogicalConfig>, ConfigError> {
     let mut messages: Vec<LogicalConfig> = Vec::new();
     for item in field.list()? {
-        let message = message(item)?;
+        let message = parse_entry(item)?;
         if messages.iter().any(|other| other.prefix() == message.prefix()) {
             return Err(item.invalid("has a prefix that is already listed"));
         }
@@ -46,18 +46,18 @@ pub(super) fn messages(field: &Field<'_>) -> Result<Vec<LogicalConfig>, ConfigEr
     Ok(messages)
 }
 
-fn message(item: &Field<'_>) -> Result<LogicalConfig, ConfigError> {
-    let fields = item.fields(&["prefix", "content", "columns", "order_by"])?;
+fn parse_entry(item: &Field<'_>) -> Result<LogicalConfig, ConfigError> {
+    let fields = item.map_with_keys(&["prefix", "content", "columns", "order_by"])?;
     let requirement = "must be 1 to 255 bytes";
     let prefix = fields.need("prefix")?;
-    let prefix =
-        prefix.valid_text(requirement, |prefix| (1..=MAX_PREFIX).contains(&prefix.len()))?;
+    let prefix = prefix
+        .valid_text(requirement, |prefix| (1..=MAX_MESSAGE_PREFIX_BYTES).contains(&prefix.len()))?;
     let contents = [("columns", LogicalContent::Columns), ("payload", LogicalContent::Payload)];
     let content = fields.read_or("content", "columns", |field| field.choice(&contents))?;
-    let columns = fields.read("columns", table::columns)?.unwrap_or_default();
+    let columns = fields.read("columns", table::parse_columns)?.unwrap_or_default();
     let order_by = fields.read("order_by", Field::texts)?.unwrap_or_default();
     if content == LogicalContent::Payload {
-        has_no_members(&fields, &columns)?;
+        reject_member_references(&fields, &columns)?;
     }
     let table = TableConfig {
         schema: String::new(),
@@ -71,7 +71,7 @@ fn message(item: &Field<'_>) -> Result<LogicalConfig, ConfigError> {
 
 /// Rejects `order_by`, and any role in `columns` that names a JSON member. With `content: payload`, the content is not
 /// split into members, so roles can only be constants.
-fn has_no_members(
+fn reject_member_references(
     fields: &Fields<'_>,
     columns: &BTreeMap<String, ColumnConfig>,
 ) -> Result<(), ConfigError> {

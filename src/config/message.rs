@@ -60,7 +60,7 @@ pub enum JsonConfig {
 
 impl MessageConfig {
     /// Whether the route uses the structured mode of CloudEvents, in which the message value is the whole CloudEvent.
-    pub(super) fn is_structured(&self) -> bool {
+    pub(super) fn is_structured_cloudevent(&self) -> bool {
         self.cloudevents
             .as_ref()
             .is_some_and(|cloudevents| cloudevents.mode == CloudEventsMode::Value)
@@ -74,7 +74,7 @@ impl MessageConfig {
             templates.push(column);
         }
         if let Some(value) = &self.value {
-            value.list(&mut templates);
+            value.collect_templates(&mut templates);
         }
         templates.extend(self.cloudevents.iter().flat_map(CloudEventsConfig::templates));
         templates
@@ -82,12 +82,12 @@ impl MessageConfig {
 }
 
 impl JsonConfig {
-    fn list<'a>(&'a self, templates: &mut Vec<&'a TemplateText>) {
+    fn collect_templates<'a>(&'a self, templates: &mut Vec<&'a TemplateText>) {
         match self {
             Self::Value(template) => templates.push(template),
             Self::Object(members) => {
                 for (_, value) in members {
-                    value.list(templates);
+                    value.collect_templates(templates);
                 }
             }
         }
@@ -95,33 +95,34 @@ impl JsonConfig {
 }
 
 /// Parses the [`KEYS`] among the `fields` of a route that sends to `sink`.
-pub(super) fn message(
+pub(super) fn parse_message(
     fields: &Fields<'_>,
     sink: &SinkConfig,
 ) -> Result<MessageConfig, ConfigError> {
     let tombstone_choices = [("keep", false), ("tombstone", true)];
     let message = MessageConfig {
-        payload: fields.read("payload", payload)?,
-        converters: fields.read("converters", converters::converters)?.unwrap_or_default(),
-        timestamp: fields.read_or("timestamp", "commit", timestamp)?,
-        partition: fields.read("partition", Field::column)?,
-        value: fields.read("value", json)?,
+        payload: fields.read("payload", parse_payload)?,
+        converters: fields.read("converters", converters::parse_converters)?.unwrap_or_default(),
+        timestamp: fields.read_or("timestamp", "commit", parse_timestamp)?,
+        partition: fields.read("partition", Field::column_template)?,
+        value: fields.read("value", parse_json_template)?,
         makes_tombstones: fields
             .read_or("empty_payload", "keep", |field| field.choice(&tombstone_choices))?,
-        cloudevents: fields.read("cloudevents", |field| cloudevents::cloudevents(field, sink))?,
+        cloudevents: fields
+            .read("cloudevents", |field| cloudevents::parse_cloudevents(field, sink))?,
     };
     if message.payload.is_some() && message.value.is_some() {
         let requirement = "cannot be combined with `value`: use its placeholder there";
         return Err(fields.need("payload")?.invalid(requirement));
     }
-    if message.is_structured() && message.converters.value.is_some() {
+    if message.is_structured_cloudevent() && message.converters.value.is_some() {
         let requirement = "cannot have a `value` converter with `cloudevents: {mode: structured}`";
         return Err(fields.need("converters")?.invalid(requirement));
     }
     Ok(message)
 }
 
-fn payload(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
+fn parse_payload(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
     let template = field.template()?;
     match &*template.parts {
         [TemplatePart::Placeholder(..)] => Ok(template),
@@ -129,16 +130,16 @@ fn payload(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
     }
 }
 
-fn timestamp(field: &Field<'_>) -> Result<TimestampConfig, ConfigError> {
+fn parse_timestamp(field: &Field<'_>) -> Result<TimestampConfig, ConfigError> {
     if !field.is_map() {
         let requirement = "must be `commit`, `broker` or `{column: NAME}`";
-        return field.parsed(requirement, |text| match text {
+        return field.parse_text(requirement, |text| match text {
             "commit" => Some(TimestampConfig::Commit),
             "broker" => Some(TimestampConfig::Broker),
             _ => None,
         });
     }
-    let fields = field.fields(&["column", "unit"])?;
+    let fields = field.map_with_keys(&["column", "unit"])?;
     let units = [
         ("s", TimeUnit::Seconds),
         ("ms", TimeUnit::Millis),
@@ -146,18 +147,18 @@ fn timestamp(field: &Field<'_>) -> Result<TimestampConfig, ConfigError> {
         ("ns", TimeUnit::Nanos),
     ];
     Ok(TimestampConfig::Column {
-        column: fields.need("column")?.column()?,
+        column: fields.need("column")?.column_template()?,
         unit: fields.read("unit", |field| field.choice(&units))?,
     })
 }
 
-fn json(field: &Field<'_>) -> Result<JsonConfig, ConfigError> {
+fn parse_json_template(field: &Field<'_>) -> Result<JsonConfig, ConfigError> {
     if !field.is_map() {
         return field.template().map(JsonConfig::Value);
     }
     let mut members = Vec::new();
-    for (name, value) in field.named()? {
-        members.push((name.to_owned(), json(value)?));
+    for (name, value) in field.map_entries()? {
+        members.push((name.to_owned(), parse_json_template(value)?));
     }
     Ok(JsonConfig::Object(members))
 }

@@ -17,7 +17,7 @@ pub(super) struct LikelyMistake {
     /// The advice on how to write what was probably meant.
     pub(super) correction: String,
     /// The advice on how to avoid the warning if the text is meant literally. It is `None` if there is no such advice.
-    pub(super) if_literal: Option<String>,
+    pub(super) advice_if_literal: Option<String>,
 }
 
 /// The likely mistakes in one file. Each location has at most one, so that a YAML alias does not repeat a warning.
@@ -25,17 +25,17 @@ pub(super) struct LikelyMistake {
 pub(super) struct LikelyMistakes(RefCell<BTreeMap<Location, LikelyMistake>>);
 
 impl LikelyMistakes {
-    pub(super) fn record(&self, location: Location, mistake: LikelyMistake) {
+    pub(super) fn record_warning(&self, location: Location, mistake: LikelyMistake) {
         self.0.borrow_mut().insert(location, mistake);
     }
 
     /// Withdraws the mistake at `location`, because the text turns out to be intended.
-    pub(super) fn forget(&self, location: Location) {
+    pub(super) fn withdraw_warning(&self, location: Location) {
         self.0.borrow_mut().remove(&location);
     }
 
     /// If a mistake is recorded at the error's location, removes it and appends its correction to the error's message.
-    pub(super) fn explain(&self, mut error: ConfigError) -> ConfigError {
+    pub(super) fn append_correction(&self, mut error: ConfigError) -> ConfigError {
         if let Some(mistake) = self.0.borrow_mut().remove(&error.location) {
             error.message = format!("{}; {}", error.message, mistake.correction);
         }
@@ -46,7 +46,7 @@ impl LikelyMistakes {
     pub(super) fn take_warnings(&self) -> Vec<ConfigWarning> {
         let mut warnings = Vec::new();
         for (location, mistake) in self.0.take() {
-            let fix = match mistake.if_literal {
+            let fix = match mistake.advice_if_literal {
                 Some(literal) => format!("{}; {literal}", mistake.correction),
                 None => mistake.correction,
             };

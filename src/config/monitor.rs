@@ -26,11 +26,12 @@ pub enum WalVolume {
     Path(PathBuf),
 }
 
-pub(super) fn monitor(field: &Field<'_>) -> Result<MonitorConfig, ConfigError> {
-    let fields = field.fields(&["interval", "all_slots", "wal_volume_size", "wal_volume_path"])?;
+pub(super) fn parse_monitor(field: &Field<'_>) -> Result<MonitorConfig, ConfigError> {
+    let fields =
+        field.map_with_keys(&["interval", "all_slots", "wal_volume_size", "wal_volume_path"])?;
     let min_interval = Duration::from_millis(100);
-    let size = fields.read("wal_volume_size", |field| field.size(MIB, EIB))?;
-    let path = fields.read("wal_volume_path", Field::filled_text)?;
+    let size = fields.read("wal_volume_size", |field| field.bytes_between(MIB, EIB))?;
+    let path = fields.read("wal_volume_path", Field::non_empty_text)?;
     let wal_volume = match (size, path) {
         (Some(_), Some(_)) => {
             let message = "`monitor` takes `wal_volume_size` or `wal_volume_path`, not both";
@@ -41,7 +42,8 @@ pub(super) fn monitor(field: &Field<'_>) -> Result<MonitorConfig, ConfigError> {
     };
     let yes_no = [("true", true), ("false", false)];
     Ok(MonitorConfig {
-        interval: fields.read_or("interval", "5s", |field| field.duration(min_interval))?,
+        interval: fields
+            .read_or("interval", "5s", |field| field.duration_at_least(min_interval))?,
         all_slots: fields.read_or("all_slots", "false", |field| field.choice(&yes_no))?,
         wal_volume,
     })

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::field::{Field, Fields, KIB, PIB};
-use super::password::{password, secret_and_file};
+use super::password::{parse_password, parse_secret_and_path};
 use super::tls::tls_files;
 use super::{ConfigError, NameRules, PasswordSource, TlsFiles, http_address, target};
 
@@ -59,17 +59,17 @@ pub struct CreateStream {
 }
 
 /// The rules for this sink's destinations, which are subjects. A NATS message has no key.
-pub(super) static SUBJECT: NameRules = NameRules {
+pub(super) static SUBJECT_RULES: NameRules = NameRules {
     word: "subject",
     requirement: "at most 512 bytes of non-empty tokens separated by `.`, without whitespace, `*` or `>`, and not \
                   beginning with `$` or `_`",
-    is_valid: is_subject,
+    is_valid: is_valid_subject,
     escape: None,
     has_key: false,
     default: None,
     read: |field| {
-        let template = target::name(field)?;
-        SUBJECT.check(field, template)
+        let template = target::parse_destination_name(field)?;
+        SUBJECT_RULES.check(field, template)
     },
 };
 
@@ -88,15 +88,15 @@ impl NatsConfig {
 
 /// Whether events may be sent to the subject `name`. That excludes wildcards, system subjects, which begin with `$`,
 /// and reply subjects such as `_INBOX`, which begin with `_`.
-fn is_subject(name: &str) -> bool {
+fn is_valid_subject(name: &str) -> bool {
     name.len() <= MAX_SUBJECT_BYTES
         && !name.starts_with(['$', '_'])
         && !name.contains(|c: char| c.is_whitespace() || c.is_control() || matches!(c, '*' | '>'))
         && name.split('.').all(|token| !token.is_empty())
 }
 
-pub(super) fn nats(field: &Field<'_>) -> Result<NatsConfig, ConfigError> {
-    let fields = field.fields(&[
+pub(super) fn parse_nats(field: &Field<'_>) -> Result<NatsConfig, ConfigError> {
+    let fields = field.map_with_keys(&[
         "servers",
         "username",
         "password",
@@ -110,28 +110,29 @@ pub(super) fn nats(field: &Field<'_>) -> Result<NatsConfig, ConfigError> {
         "concurrency",
         "create_stream",
     ])?;
-    let (tls, tls_first) = fields.read("tls", tls)?.unzip();
+    let (tls, tls_first) = fields.read("tls", parse_tls)?.unzip();
     Ok(NatsConfig {
         // "unset" is a placeholder, with which `config validate` continues after an error.
-        servers: fields.require("servers", "unset", servers)?,
-        login: login(&fields)?,
+        servers: fields.require("servers", "unset", parse_servers)?,
+        login: parse_login(&fields)?,
         tls,
         tls_first: tls_first.unwrap_or(false),
         inbox_prefix: fields.read_or("inbox_prefix", "_INBOX", |field| {
             field.valid_text("must be a subject without wildcards", |prefix| {
-                is_subject(prefix.trim_start_matches('_'))
+                is_valid_subject(prefix.trim_start_matches('_'))
             })
         })?,
-        timeout: fields
-            .read_or("timeout", "5s", |field| field.duration(Duration::from_millis(100)))?,
-        concurrency: fields.read_or("concurrency", "256", Field::count)?,
-        create_stream: fields.read("create_stream", create_stream)?,
+        timeout: fields.read_or("timeout", "5s", |field| {
+            field.duration_at_least(Duration::from_millis(100))
+        })?,
+        concurrency: fields.read_or("concurrency", "256", Field::positive_integer)?,
+        create_stream: fields.read("create_stream", parse_create_stream)?,
     })
 }
 
 /// Parses `tls`, and returns its files and the value of `handshake_first`.
-fn tls(field: &Field<'_>) -> Result<(TlsFiles, bool), ConfigError> {
-    let fields = field.fields(&["ca_file", "cert_file", "key_file", "handshake_first"])?;
+fn parse_tls(field: &Field<'_>) -> Result<(TlsFiles, bool), ConfigError> {
+    let fields = field.map_with_keys(&["ca_file", "cert_file", "key_file", "handshake_first"])?;
     Ok((
         tls_files(&fields)?,
         fields.read_or("handshake_first", "false", |field| {
@@ -141,7 +142,7 @@ fn tls(field: &Field<'_>) -> Result<(TlsFiles, bool), ConfigError> {
 }
 
 /// Parses the server URLs from a list or a comma-separated string. The scheme defaults to `nats://`.
-fn servers(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
+fn parse_servers(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
     let parse_server = |text: &str| {
         if text.contains('@') {
             return Err(field.invalid(
@@ -165,13 +166,13 @@ fn servers(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
 }
 
 /// Parses the authentication method, of which at most one may be configured.
-fn login(fields: &Fields<'_>) -> Result<Option<NatsLogin>, ConfigError> {
+fn parse_login(fields: &Fields<'_>) -> Result<Option<NatsLogin>, ConfigError> {
     // A secret in a file is kept as its path, so that each connection reads the current value.
     let parse_secret = |field: &Field<'_>| {
-        secret_and_file(field)
+        parse_secret_and_path(field)
             .map(|(secret, file)| file.map_or(PasswordSource::Fixed(secret), PasswordSource::File))
     };
-    let user = match (fields.read("username", Field::filled_text)?, password(fields)?) {
+    let user = match (fields.read("username", Field::non_empty_text)?, parse_password(fields)?) {
         (Some(name), Some(password)) => Some(NatsLogin::User(name, password)),
         (None, None) => None,
         _ => return Err(fields.field.invalid("needs `username` and `password`, or neither")),
@@ -180,7 +181,7 @@ fn login(fields: &Fields<'_>) -> Result<Option<NatsLogin>, ConfigError> {
         user,
         fields.read("token", parse_secret)?.map(NatsLogin::Token),
         fields.read("nkey", parse_secret)?.map(NatsLogin::NKey),
-        fields.read("credentials_file", credentials_file)?,
+        fields.read("credentials_file", parse_credentials_file)?,
     ];
     let mut logins = logins.into_iter().flatten();
     let login = logins.next();
@@ -193,23 +194,23 @@ fn login(fields: &Fields<'_>) -> Result<Option<NatsLogin>, ConfigError> {
 }
 
 /// Parses the path of a credentials file, which is relative to the directory of the configuration file.
-fn credentials_file(field: &Field<'_>) -> Result<NatsLogin, ConfigError> {
+fn parse_credentials_file(field: &Field<'_>) -> Result<NatsLogin, ConfigError> {
     let path = field.valid_text("must be the file's path, not its content", |text| {
         !text.is_empty() && !text.contains('\n')
     })?;
-    Ok(NatsLogin::CredentialsFile(field.expander.base.join(path)))
+    Ok(NatsLogin::CredentialsFile(field.context.base_dir.join(path)))
 }
 
-fn create_stream(field: &Field<'_>) -> Result<CreateStream, ConfigError> {
-    let fields = field.fields(&["name", "subjects", "replicas", "max_age", "max_bytes"])?;
-    let is_stream_name = |name: &str| super::is_plain(name) && !name.contains('.');
+fn parse_create_stream(field: &Field<'_>) -> Result<CreateStream, ConfigError> {
+    let fields = field.map_with_keys(&["name", "subjects", "replicas", "max_age", "max_bytes"])?;
+    let is_stream_name = |name: &str| super::is_plain_name(name) && !name.contains('.');
     Ok(CreateStream {
         name: fields.read_or("name", "OUTBOX", |field| {
             field.valid_text("must be letters, digits, `_` and `-`", is_stream_name)
         })?,
         subjects: fields.read_or("subjects", "outbox.event.>", Field::texts)?,
-        replicas: fields.read("replicas", Field::count)?,
-        max_bytes: fields.read("max_bytes", |field| field.size(KIB, PIB))?,
-        max_age: fields.read("max_age", |field| field.duration(Duration::from_secs(1)))?,
+        replicas: fields.read("replicas", Field::positive_integer)?,
+        max_bytes: fields.read("max_bytes", |field| field.bytes_between(KIB, PIB))?,
+        max_age: fields.read("max_age", |field| field.duration_at_least(Duration::from_secs(1)))?,
     })
 }

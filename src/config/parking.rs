@@ -2,16 +2,16 @@
 //! `dead_letter` and `unroutable`, and the limits in the top-level `parking` section.
 
 use super::field::{Field, Fields, MIB, PIB};
-use super::target::dead_letter;
+use super::target::parse_dead_letter_target;
 use super::{ConfigError, TargetConfig};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 
 /// The upper limit of `parking.max_events` with Cassandra.
 const MAX_CASSANDRA_PARKED_EVENTS: usize = 25_000;
 
 /// What a route does with an event that its destination rejects. This is the setting `refused`.
 #[derive(Clone, Debug, Default)]
-pub enum Refused {
+pub enum RejectionPolicy {
     /// The event and the later events of its ordering key are parked in the database until they can be delivered.
     #[default]
     Park,
@@ -24,11 +24,11 @@ pub enum Refused {
     DeadLetter(Option<TargetConfig>),
 }
 
-impl Refused {
+impl RejectionPolicy {
     /// Whether an event that is rejected for `reason` is dropped or dead-lettered, so that its key continues without it.
     /// That applies only to poison events, never to failures that the event did not cause.
-    pub fn gives_up(&self, reason: &Failure) -> bool {
-        matches!(self, Self::Drop | Self::DeadLetter(_)) && reason.class() == Class::Poison
+    pub fn drops_or_dead_letters(&self, reason: &Failure) -> bool {
+        matches!(self, Self::Drop | Self::DeadLetter(_)) && reason.class() == FailureClass::Poison
     }
 }
 
@@ -42,11 +42,11 @@ pub struct ParkingConfig {
 }
 
 /// Parses `refused` and `dead_letter` from the `fields` of a route, whose normal destination is `target`.
-pub(super) fn refused(
+pub(super) fn parse_rejection_policy(
     fields: &Fields<'_>,
     sink_name: &str,
     target: &TargetConfig,
-) -> Result<Refused, ConfigError> {
+) -> Result<RejectionPolicy, ConfigError> {
     let dead_letter_field = fields.get("dead_letter");
     // Naming a dead-letter destination implies the policy `dead_letter`.
     let default = if dead_letter_field.is_some() { "dead_letter" } else { "park" };
@@ -54,24 +54,25 @@ pub(super) fn refused(
     let policy = fields.read_or("refused", default, |field| field.choice(&policies))?;
     match (policy, dead_letter_field) {
         ("dead_letter", dead_letter_field) => {
-            let dead_letter_target =
-                dead_letter_field.map(|field| dead_letter(field, sink_name, target)).transpose()?;
-            Ok(Refused::DeadLetter(dead_letter_target))
+            let dead_letter_target = dead_letter_field
+                .map(|field| parse_dead_letter_target(field, sink_name, target))
+                .transpose()?;
+            Ok(RejectionPolicy::DeadLetter(dead_letter_target))
         }
         (_, Some(field)) => {
             let message =
                 format!("`dead_letter` conflicts with `refused: {policy}`: remove one of them");
             Err(ConfigError::invalid(field.key_location, message))
         }
-        ("halt", None) => Ok(Refused::Halt),
-        ("drop", None) => Ok(Refused::Drop),
-        _ => Ok(Refused::Park),
+        ("halt", None) => Ok(RejectionPolicy::Halt),
+        ("drop", None) => Ok(RejectionPolicy::Drop),
+        _ => Ok(RejectionPolicy::Park),
     }
 }
 
 /// Parses a route's `unroutable`, and returns whether to drop the events that no RabbitMQ queue is bound to receive.
 /// The result is `false` for other sinks.
-pub(super) fn drops_unroutable(
+pub(super) fn parse_drops_unroutable(
     fields: &Fields<'_>,
     target: &TargetConfig,
 ) -> Result<bool, ConfigError> {
@@ -83,19 +84,23 @@ pub(super) fn drops_unroutable(
 
 /// Parses the `parking` section. The limits are lower for Cassandra, which keeps all parked events in one partition,
 /// where a read may have to skip a range tombstone between any two of them.
-pub(super) fn parking(field: &Field<'_>, is_cassandra: bool) -> Result<ParkingConfig, ConfigError> {
-    let fields = field.fields(&["max_events", "max_bytes", "max_attempts"])?;
+pub(super) fn parse_parking(
+    field: &Field<'_>,
+    is_cassandra: bool,
+) -> Result<ParkingConfig, ConfigError> {
+    let fields = field.map_with_keys(&["max_events", "max_bytes", "max_attempts"])?;
     let default_events = if is_cassandra { "10000" } else { "200000" };
     let default_bytes = if is_cassandra { "64MiB" } else { "1GiB" };
-    let max_bytes = fields.read_or("max_bytes", default_bytes, |field| field.size(MIB, PIB))?;
+    let max_bytes =
+        fields.read_or("max_bytes", default_bytes, |field| field.bytes_between(MIB, PIB))?;
     let max_events = fields.read_or("max_events", default_events, |field| {
-        let count = field.count()?;
+        let count = field.positive_integer()?;
         if is_cassandra && count > MAX_CASSANDRA_PARKED_EVENTS {
             return Err(field.invalid("must be at most 25000 with Cassandra"));
         }
         Ok(count)
     })?;
-    let max_attempts = fields.read("max_attempts", Field::count)?;
+    let max_attempts = fields.read("max_attempts", Field::positive_integer)?;
     Ok(ParkingConfig {
         max_events,
         max_bytes: u64::try_from(max_bytes).unwrap_or(u64::MAX),

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::aws::aws_iam;
-use super::command::command;
+use super::aws::parse_aws_iam;
+use super::command::parse_secret_command;
 use super::field::{Field, Fields};
 use super::{AwsIam, ConfigError, Secret, SecretCommand};
 
@@ -24,9 +24,11 @@ pub enum PasswordSource {
 }
 
 /// Parses `password`, `password_command` or `aws_iam`. Returns `None` if none of them is set.
-pub(super) fn password_or_iam(fields: &Fields<'_>) -> Result<Option<PasswordSource>, ConfigError> {
-    let password = password(fields)?;
-    let iam = fields.read("aws_iam", aws_iam)?;
+pub(super) fn parse_password_or_iam(
+    fields: &Fields<'_>,
+) -> Result<Option<PasswordSource>, ConfigError> {
+    let password = parse_password(fields)?;
+    let iam = fields.read("aws_iam", parse_aws_iam)?;
     if iam.is_some()
         && password.is_some()
         && let Some(field) = fields.get("aws_iam")
@@ -38,13 +40,14 @@ pub(super) fn password_or_iam(fields: &Fields<'_>) -> Result<Option<PasswordSour
 }
 
 /// Parses `password` or `password_command`. Returns `None` if neither is set.
-pub(super) fn password(fields: &Fields<'_>) -> Result<Option<PasswordSource>, ConfigError> {
-    let fixed_or_file = match fields.read("password", secret_and_file)? {
+pub(super) fn parse_password(fields: &Fields<'_>) -> Result<Option<PasswordSource>, ConfigError> {
+    let fixed_or_file = match fields.read("password", parse_secret_and_path)? {
         Some((_, Some(path))) => Some(PasswordSource::File(path)),
         Some((secret, None)) => Some(PasswordSource::Fixed(secret)),
         None => None,
     };
-    let command = fields.read("password_command", command)?.map(PasswordSource::Command);
+    let command =
+        fields.read("password_command", parse_secret_command)?.map(PasswordSource::Command);
     match fields.get("password_command") {
         Some(field) if fixed_or_file.is_some() => {
             Err(field.invalid("cannot be combined with `password`"))
@@ -57,15 +60,18 @@ pub(super) fn password(fields: &Fields<'_>) -> Result<Option<PasswordSource>, Co
 ///
 /// The caller must then read the file again whenever it needs the secret. The file is therefore removed from the
 /// watched files, so that rotating the secret does not reload the relay.
-pub(super) fn secret_and_file(field: &Field<'_>) -> Result<(Secret, Option<PathBuf>), ConfigError> {
+pub(super) fn parse_secret_and_path(
+    field: &Field<'_>,
+) -> Result<(Secret, Option<PathBuf>), ConfigError> {
     let secret = field.secret()?;
-    let path = field.scalar()?.strip_prefix("${file:").and_then(|rest| rest.strip_suffix('}'));
+    let path =
+        field.unexpanded_text()?.strip_prefix("${file:").and_then(|rest| rest.strip_suffix('}'));
     let is_single_reference = path.is_some_and(|path| !path.contains('}'));
     if !is_single_reference {
         return Ok((secret, None));
     }
 
     // Reading the secret above appended its file to the watched files.
-    let file = field.expander.inputs.borrow_mut().pop();
+    let file = field.context.watched_files.borrow_mut().pop();
     Ok((secret, file.map(|file| file.path().to_owned())))
 }

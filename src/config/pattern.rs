@@ -8,11 +8,11 @@ use std::borrow::Cow;
 use regex::{Captures, Regex};
 
 use super::field::{Field, Fields};
-use super::{ConfigError, TemplatePart, did_you_mean, nearest};
+use super::{ConfigError, TemplatePart, did_you_mean, most_similar};
 
 /// The features of other regex engines that the `regex` crate lacks. Each entry has the substring that reveals the
 /// feature in the crate's error or in the pattern, a description for the user, and a workaround.
-const UNSUPPORTED: [(&str, &str, &str); 4] = [
+const UNSUPPORTED_FEATURES: [(&str, &str, &str); 4] = [
     (
         "look-around",
         "uses lookahead or lookbehind",
@@ -24,20 +24,20 @@ const UNSUPPORTED: [(&str, &str, &str); 4] = [
 ];
 
 /// Compiles the field's text as `[whole, part]`, within the memory limit for the expressions of one file.
-pub(super) fn regex(field: &Field<'_>) -> Result<[Regex; 2], ConfigError> {
-    field.expander.regexes.get(field.text()?).map_err(|reason| field.invalid(&reason))
+pub(super) fn parse_regex(field: &Field<'_>) -> Result<[Regex; 2], ConfigError> {
+    field.context.regexes.get_or_compile(field.text()?).map_err(|reason| field.invalid(&reason))
 }
 
 /// Compiles `pattern` as `[whole, part]`, without that limit on the file's total. The error explains the problem.
 pub(crate) fn compile(pattern: &str) -> Result<[Regex; 2], String> {
-    with_whole(pattern, Regex::new(pattern))
+    add_anchored_form(pattern, Regex::new(pattern))
 }
 
 /// Compiles the anchored form of `pattern` and returns `[whole, part]`, or explains why the pattern is invalid.
 ///
 /// `part` is the result of compiling `pattern` alone. That must succeed first, because unbalanced parentheses, as in
 /// `a)(b`, would become valid inside the group that anchors it.
-pub(super) fn with_whole(
+pub(super) fn add_anchored_form(
     pattern: &str,
     part: Result<Regex, regex::Error>,
 ) -> Result<[Regex; 2], String> {
@@ -49,7 +49,7 @@ pub(super) fn with_whole(
         let text = error.to_string();
         let is_present = |marker: &str| text.contains(marker) || pattern.contains(marker);
         if let Some((_, description, workaround)) =
-            UNSUPPORTED.into_iter().find(|(marker, ..)| is_present(marker))
+            UNSUPPORTED_FEATURES.into_iter().find(|(marker, ..)| is_present(marker))
         {
             return format!("{description}, which is not supported: {workaround}");
         }
@@ -65,12 +65,12 @@ pub(super) fn with_whole(
 pub struct Rename {
     whole: Regex,
     part: Regex,
-    replacement: Vec<Piece>,
+    replacement: Vec<ReplacementPiece>,
 }
 
 /// One piece of a replacement string.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Piece {
+enum ReplacementPiece {
     Literal(String),
     /// The text of the capture group with this number, which is empty if the group did not participate in the match.
     Group(usize),
@@ -79,8 +79,8 @@ enum Piece {
 impl Rename {
     /// Parses a rule from the keys `regex` and `replace`.
     pub(super) fn read(fields: &Fields<'_>) -> Result<Self, ConfigError> {
-        let [whole, part] = regex(fields.need("regex")?)?;
-        let replacement = replacement(fields.need("replace")?, &part)?;
+        let [whole, part] = parse_regex(fields.need("regex")?)?;
+        let replacement = parse_replacement(fields.need("replace")?, &part)?;
         Ok(Self { whole, part, replacement })
     }
 
@@ -98,8 +98,8 @@ impl Rename {
     /// detect changed routes, so the format must never change.
     pub(super) fn stable_encoding(&self) -> String {
         let pieces = self.replacement.iter().map(|piece| match piece {
-            Piece::Literal(text) => format!("Literal({text:?})"),
-            Piece::Group(number) => format!("Group({number})"),
+            ReplacementPiece::Literal(text) => format!("Literal({text:?})"),
+            ReplacementPiece::Group(number) => format!("Group({number})"),
         });
         format!(
             "Rename {{ whole: Regex({:?}), part: Regex({:?}), replacement: [{}] }}",
@@ -112,13 +112,13 @@ impl Rename {
     /// Returns the literal pieces of the replacement, which appear in every rewritten name.
     pub fn literals(&self) -> impl Iterator<Item = &str> {
         self.replacement.iter().filter_map(|piece| match piece {
-            Piece::Literal(text) => Some(text.as_str()),
-            Piece::Group(_) => None,
+            ReplacementPiece::Literal(text) => Some(text.as_str()),
+            ReplacementPiece::Group(_) => None,
         })
     }
 }
 
-impl Piece {
+impl ReplacementPiece {
     fn text<'t>(&'t self, groups: &Captures<'t>) -> &'t str {
         match self {
             Self::Literal(text) => text,
@@ -136,52 +136,61 @@ impl PartialEq for Rename {
 impl Eq for Rename {}
 
 /// Parses a replacement in Java's syntax: `$1` and `${name}` refer to groups, and `\` escapes the next character.
-fn replacement(field: &Field<'_>, regex: &Regex) -> Result<Vec<Piece>, ConfigError> {
+fn parse_replacement(
+    field: &Field<'_>,
+    regex: &Regex,
+) -> Result<Vec<ReplacementPiece>, ConfigError> {
     let mut pieces = Vec::new();
     let invalid = |reason: String| field.invalid(&reason);
     // The template parser splits the text at each `${name}`, but leaves `$1` and escapes in the literal parts.
-    for part in field.expander.replacement(field)? {
+    for part in field.context.expand_replacement(field)? {
         match part {
-            TemplatePart::Literal(text) => literal(&text, regex, &mut pieces).map_err(invalid)?,
+            TemplatePart::Literal(text) => {
+                split_numbered_groups(&text, regex, &mut pieces).map_err(invalid)?
+            }
             TemplatePart::Placeholder(name, _) => {
-                pieces.push(named(&name, regex).map_err(invalid)?);
+                pieces.push(resolve_named_group(&name, regex).map_err(invalid)?);
             }
         }
     }
     Ok(pieces)
 }
 
-fn named(name: &str, regex: &Regex) -> Result<Piece, String> {
+fn resolve_named_group(name: &str, regex: &Regex) -> Result<ReplacementPiece, String> {
     let number = regex.capture_names().position(|known| known == Some(name));
-    number.map(Piece::Group).ok_or_else(|| {
-        let suggestion = did_you_mean(nearest(name, regex.capture_names().flatten()));
+    number.map(ReplacementPiece::Group).ok_or_else(|| {
+        let suggestion = did_you_mean(most_similar(name, regex.capture_names().flatten()));
         format!("refers to group `{name}`, which `regex` does not define{suggestion}")
     })
 }
 
 /// Splits `text` into literals and numbered groups such as `$1`, resolves its escapes, and appends to `pieces`.
-fn literal(text: &str, regex: &Regex, pieces: &mut Vec<Piece>) -> Result<(), String> {
+fn split_numbered_groups(
+    text: &str,
+    regex: &Regex,
+    pieces: &mut Vec<ReplacementPiece>,
+) -> Result<(), String> {
     let mut literal = String::new();
     let mut rest = text.chars();
     while let Some(character) = rest.next() {
         match character {
             '\\' => literal.extend(rest.next()),
             '$' => {
-                let (number, digit_count) = numbered(rest.as_str(), regex)?;
-                pieces.push(Piece::Literal(std::mem::take(&mut literal)));
-                pieces.push(Piece::Group(number));
+                let (number, digit_count) = parse_group_number(rest.as_str(), regex)?;
+                pieces.push(ReplacementPiece::Literal(std::mem::take(&mut literal)));
+                pieces.push(ReplacementPiece::Group(number));
                 rest = rest.as_str().get(digit_count..).unwrap_or_default().chars();
             }
             _ => literal.push(character),
         }
     }
-    pieces.push(Piece::Literal(literal));
+    pieces.push(ReplacementPiece::Literal(literal));
     Ok(())
 }
 
 /// Parses the group number at the start of `text`, and returns it with the count of its digits. As in Java, it takes the
 /// longest number for which a group exists, so with only one group, `$10` is `$1` followed by `0`.
-fn numbered(text: &str, regex: &Regex) -> Result<(usize, usize), String> {
+fn parse_group_number(text: &str, regex: &Regex) -> Result<(usize, usize), String> {
     let digit_count = text.bytes().take_while(u8::is_ascii_digit).count();
     if digit_count == 0 {
         return Err(
@@ -200,7 +209,7 @@ fn numbered(text: &str, regex: &Regex) -> Result<(usize, usize), String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Piece, Rename, TemplatePart, compile};
+    use super::{Rename, ReplacementPiece, TemplatePart, compile};
     use crate::config::{Config, ConfigError, TargetConfig};
 
     /// Rewrites the topic `name` with a route that has these values for `regex` and `replace`.
@@ -220,7 +229,8 @@ mod tests {
         assert_eq!(template.stable_encoding(), r#"[Placeholder("type", [])] None"#);
 
         let [whole, part] = compile("a(.*)").unwrap();
-        let replacement = vec![Piece::Literal("b".to_owned()), Piece::Group(1)];
+        let replacement =
+            vec![ReplacementPiece::Literal("b".to_owned()), ReplacementPiece::Group(1)];
         template.rename = Some(Rename { whole, part, replacement }.into());
         template.parts = vec![
             TemplatePart::Literal("é\"".to_owned()),
@@ -235,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn names_become_what_java_makes_of_them() {
+    fn names_are_rewritten_as_in_java() {
         // The expected names are the results of Java's `matches()` followed by `replaceFirst()`.
         for (regex, replace, name, expected) in [
             ("(?<kind>.*)Event", "events.${kind}", "OrderEvent", "events.Order"),
@@ -250,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_done_is_said_with_what_to_write() {
+    fn invalid_patterns_and_replacements_get_helpful_errors() {
         let cases = [
             ("(?!test).*", "x"),
             (r"(.)\1", "x"),

@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use super::alerts::{EndpointConfig, endpoint};
+use super::alerts::{EndpointConfig, parse_endpoint};
 use super::field::{Field, Fields};
-use super::schema::version;
+use super::schema::parse_version;
 use super::{ConfigError, Converter, Decimals, MessageConfig, TargetConfig};
 use crate::schema::{
     AvroSchema, Framing, IdType, JsonSchema, RecordPart, Schema, SchemaTexts, SchemaVersion,
@@ -76,7 +76,7 @@ impl AvroConfig {
 
     /// Whether the running relay loads new versions of the subject automatically. It never does for keys, which a new
     /// version would move to other partitions, or without a framing, because consumers could not tell versions apart.
-    pub fn gains_versions(&self) -> bool {
+    pub fn loads_new_versions(&self) -> bool {
         self.registry.is_some()
             && self.part == RecordPart::Value
             && self.framing != Framing::None
@@ -93,8 +93,8 @@ impl AvroConfig {
     }
 }
 
-pub(super) fn json_schema(field: &Field<'_>) -> Result<JsonSchemaConfig, ConfigError> {
-    let fields = field.fields(&[
+pub(super) fn parse_json_schema(field: &Field<'_>) -> Result<JsonSchemaConfig, ConfigError> {
+    let fields = field.map_with_keys(&[
         "file",
         "references",
         "registry",
@@ -106,39 +106,40 @@ pub(super) fn json_schema(field: &Field<'_>) -> Result<JsonSchemaConfig, ConfigE
     let checks_formats = fields.read_or("check_formats", "true", |field| {
         field.choice(&[("true", true), ("false", false)])
     })?;
-    let schema = local(&fields, |texts| JsonSchema::compile(texts, checks_formats))?;
-    let registered = match (registry(&fields)?, &schema) {
+    let schema = compile_local_schema(&fields, |texts| JsonSchema::compile(texts, checks_formats))?;
+    let registered = match (parse_registry(&fields)?, &schema) {
         (Some(registry), None) => Some((
             registry,
-            fields.need("subject")?.filled_text()?,
-            fields.read("version", version)?.flatten(),
+            fields.need("subject")?.non_empty_text()?,
+            fields.read("version", parse_version)?.flatten(),
         )),
         (None, Some(_)) => {
-            refuse(&fields, &["subject", "version"], "requires `registry`")?;
+            reject_keys(&fields, &["subject", "version"], "requires `registry`")?;
             None
         }
         _ => return Err(field.invalid("needs either `file` or `registry`")),
     };
     let subjects =
-        schema.map(|schema| of_file(Schema::Json(schema), UNUSED_SCHEMA_ID, Framing::None));
+        schema.map(|schema| local_subject(Schema::Json(schema), UNUSED_SCHEMA_ID, Framing::None));
     Ok(JsonSchemaConfig { registered, checks_formats, subjects })
 }
 
 /// Parses `avro`, and returns the encodings of the key and the value, in that order, as far as they are configured.
 /// `target` and `message` are the route's other settings, with which they must be compatible.
-pub(super) fn avro(
+pub(super) fn parse_avro(
     field: &Field<'_>,
     target: &TargetConfig,
     message: &MessageConfig,
 ) -> Result<Vec<AvroConfig>, ConfigError> {
-    let fields = field.fields(&["registry", "group", "framing", "id_type", "key", "value"])?;
-    let registry = registry(&fields)?;
+    let fields =
+        field.map_with_keys(&["registry", "group", "framing", "id_type", "key", "value"])?;
+    let registry = parse_registry(&fields)?;
     // HTTP paths and NATS subjects are also a `Topic`, but only Kafka's topics have message keys.
     let topic = match target {
         TargetConfig::Topic { topic, rules, .. } if rules.has_key => Some(topic),
         _ => None,
     };
-    let (framing, id_type) = framing(&fields, registry.as_ref())?;
+    let (framing, id_type) = parse_framing(&fields, registry.as_ref())?;
     if framing == Framing::ApicurioHeaders && topic.is_none() {
         return Err(
             field.invalid("needs `framing: apicurio`, because only Kafka has binary headers")
@@ -148,11 +149,11 @@ pub(super) fn avro(
     let mut parts = Vec::new();
     for part in [RecordPart::Key, RecordPart::Value] {
         let Some(field) = fields.get(part.name()) else { continue };
-        if let Some(reason) = conflict(part, target, message) {
+        if let Some(reason) = find_avro_conflict(part, target, message) {
             return Err(field.invalid(reason));
         }
         let part_fields =
-            field.fields(&["subject", "version", "file", "references", "id", "shared"])?;
+            field.map_with_keys(&["subject", "version", "file", "references", "id", "shared"])?;
 
         // Some combinations require one more key. This is that key, with the rest of the error message.
         let required = match (&registry, part) {
@@ -174,19 +175,22 @@ pub(super) fn avro(
             return Err(field.invalid(&format!("needs `{key}`, {why}")));
         }
         match registry {
-            Some(_) => refuse(&part_fields, &["id"], "cannot be combined with `registry`")?,
-            None => refuse(&part_fields, &["subject", "version", "shared"], "requires `registry`")?,
+            Some(_) => reject_keys(&part_fields, &["id"], "cannot be combined with `registry`")?,
+            None => {
+                reject_keys(&part_fields, &["subject", "version", "shared"], "requires `registry`")?
+            }
         }
 
-        let file = local(&part_fields, AvroSchema::compile)?;
-        let id = part_fields
-            .read("id", |field| field.parsed("must be a schema ID", |text| text.parse().ok()))?;
+        let file = compile_local_schema(&part_fields, AvroSchema::compile)?;
+        let id = part_fields.read("id", |field| {
+            field.parse_text("must be a schema ID", |text| text.parse().ok())
+        })?;
         let is_shared = part_fields
             .read("shared", |field| field.choice(&[("true", true), ("false", false)]))?;
         // If the topic's name is constant, its subject is already known.
         let subject_of_topic = || {
             let topic_name = topic?.literal()?;
-            Some(part.subject(&topic_name))
+            Some(part.subject_of_topic(&topic_name))
         };
         parts.push(AvroConfig {
             part,
@@ -194,10 +198,10 @@ pub(super) fn avro(
             id_type,
             registry: registry.clone(),
             is_shared: is_shared.unwrap_or(false),
-            subject: part_fields.read("subject", Field::filled_text)?.or_else(subject_of_topic),
-            version: part_fields.read("version", version)?.flatten(),
+            subject: part_fields.read("subject", Field::non_empty_text)?.or_else(subject_of_topic),
+            version: part_fields.read("version", parse_version)?.flatten(),
             subjects: file.clone().map(|schema| {
-                of_file(Schema::Avro(schema), id.unwrap_or(UNUSED_SCHEMA_ID), framing)
+                local_subject(Schema::Avro(schema), id.unwrap_or(UNUSED_SCHEMA_ID), framing)
             }),
             file,
         });
@@ -206,16 +210,16 @@ pub(super) fn avro(
 }
 
 /// Returns the reason why the route's other settings rule out Avro for this key or value, if they do.
-fn conflict(
+fn find_avro_conflict(
     part: RecordPart,
     target: &TargetConfig,
     message: &MessageConfig,
 ) -> Option<&'static str> {
-    Some(match (part, message.converters.of(part)) {
+    Some(match (part, message.converters.for_part(part)) {
         (RecordPart::Key, _) if !matches!(target, TargetConfig::Topic { key: Some(_), .. }) => {
             "requires a route with a message key"
         }
-        (RecordPart::Value, _) if message.is_structured() => {
+        (RecordPart::Value, _) if message.is_structured_cloudevent() => {
             "cannot be combined with `cloudevents: {mode: structured}`"
         }
         (_, Some(Converter::JsonWithSchema)) => {
@@ -230,7 +234,7 @@ fn conflict(
 }
 
 /// Parses `framing` and `id_type`, and rejects the combinations that would label records with the wrong kind of ID.
-fn framing(
+fn parse_framing(
     fields: &Fields<'_>,
     registry: Option<&RegistryConfig>,
 ) -> Result<(Framing, IdType), ConfigError> {
@@ -263,53 +267,53 @@ fn framing(
 }
 
 /// Parses `registry` and `group`. The URL tells whether the API is Apicurio's. Returns `None` without a registry.
-fn registry(fields: &Fields<'_>) -> Result<Option<RegistryConfig>, ConfigError> {
+fn parse_registry(fields: &Fields<'_>) -> Result<Option<RegistryConfig>, ConfigError> {
     let example_url = "http://registry:8081";
-    let parsed = fields.read("registry", |field| endpoint(field, example_url))?;
+    let parsed = fields.read("registry", |field| parse_endpoint(field, example_url))?;
     let endpoint = match (parsed, fields.get("registry")) {
         (Some(endpoint), _) => endpoint,
         // The URL is invalid or unresolved, but `config validate` continues. It uses a placeholder for the kind of
         // registry that the other keys imply, so that they cause no further errors.
         (None, Some(_)) => {
-            let framing_name = fields.get("framing").and_then(|field| field.scalar().ok());
+            let framing_name = fields.get("framing").and_then(|field| field.unexpanded_text().ok());
             let is_apicurio = fields.get("group").is_some()
                 || fields.get("id_type").is_some()
                 || framing_name.is_some_and(|name| name.starts_with("apicurio"));
             let url = if is_apicurio { "http://unset/apis/registry/v2" } else { "http://unset" };
-            endpoint(&fields.field.default("registry", url)?, url)?
+            parse_endpoint(&fields.field.default_field("registry", url)?, url)?
         }
         (None, None) => {
-            refuse(fields, &["group"], "requires `registry`")?;
+            reject_keys(fields, &["group"], "requires `registry`")?;
             return Ok(None);
         }
     };
 
     let group = if endpoint.url.expose().contains("/apis/registry/v2") {
-        Some(fields.read_or("group", "default", Field::filled_text)?)
+        Some(fields.read_or("group", "default", Field::non_empty_text)?)
     } else {
-        refuse(fields, &["group"], "requires a `registry` that ends in `/apis/registry/v2`")?;
+        reject_keys(fields, &["group"], "requires a `registry` that ends in `/apis/registry/v2`")?;
         None
     };
     Ok(Some(RegistryConfig { endpoint, group }))
 }
 
 /// Reads the schema files that the keys `file` and `references` name, and compiles them. Returns `None` without `file`.
-fn local<S>(
+fn compile_local_schema<S>(
     fields: &Fields<'_>,
     compile: impl FnOnce(&SchemaTexts) -> Result<S, String>,
 ) -> Result<Option<Arc<S>>, ConfigError> {
     let Some(file) = fields.get("file") else {
-        refuse(fields, &["references"], "requires `file`")?;
+        reject_keys(fields, &["references"], "requires `file`")?;
         return Ok(None);
     };
     let unusable = |reason| file.invalid(&format!("is not a usable schema: {reason}"));
     let mut texts = SchemaTexts::default();
     let references = fields.get("references").map(Field::one_or_more).unwrap_or_default();
     for field in [file].into_iter().chain(references) {
-        let path = field.filled_text()?;
+        let path = field.non_empty_text()?;
         let text = field
-            .expander
-            .file(&path)
+            .context
+            .read_and_watch_file(&path)
             .map_err(|reason| ConfigError::invalid(field.location, reason))?;
         texts.add(&path, &text).map_err(unusable)?;
     }
@@ -317,14 +321,14 @@ fn local<S>(
 }
 
 /// Wraps a schema from a file as an unnamed subject with one version, so that it is used like a registered schema.
-fn of_file(schema: Schema, id: u32, framing: Framing) -> Arc<Subjects> {
+fn local_subject(schema: Schema, id: u32, framing: Framing) -> Arc<Subjects> {
     let version = SchemaVersion::new(schema, id, framing);
     let loads_new_versions = false;
     Subjects::single("", [version].into(), loads_new_versions).into()
 }
 
 /// Fails with `requirement` at the first of `keys` that is present.
-fn refuse(fields: &Fields<'_>, keys: &[&str], requirement: &str) -> Result<(), ConfigError> {
+fn reject_keys(fields: &Fields<'_>, keys: &[&str], requirement: &str) -> Result<(), ConfigError> {
     match keys.iter().find_map(|key| fields.get(key)) {
         Some(field) => Err(field.invalid(requirement)),
         None => Ok(()),

@@ -6,9 +6,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PercentError {
     #[error("`%` must be followed by two hexadecimal digits (write a literal `%` as `%25`)")]
-    Digits,
+    InvalidEscape,
     #[error("a percent-encoded value is not UTF-8")]
-    Utf8,
+    InvalidUtf8,
 }
 
 /// Decodes `text`. Unlike in HTML forms, a `+` is not decoded to a space.
@@ -18,9 +18,9 @@ pub(crate) fn percent_decode(text: &str) -> Result<String, PercentError> {
         part.as_bytes().get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
     };
     if !text.split('%').skip(1).all(starts_with_two_hex_digits) {
-        return Err(PercentError::Digits);
+        return Err(PercentError::InvalidEscape);
     }
-    percent_decode_str(text).decode_utf8().map(Into::into).map_err(|_| PercentError::Utf8)
+    percent_decode_str(text).decode_utf8().map(Into::into).map_err(|_| PercentError::InvalidUtf8)
 }
 
 /// Encodes all but the unreserved characters of RFC 3986.
@@ -35,10 +35,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_digits_stand_for_goes_in() {
+    fn valid_escapes_are_decoded_and_invalid_ones_are_rejected() {
         assert_eq!(percent_decode("a%2Fb%c3%A9+").as_deref(), Ok("a/b\u{e9}+"));
-        assert_eq!(percent_decode("%"), Err(PercentError::Digits));
-        assert_eq!(percent_decode("%g0"), Err(PercentError::Digits));
-        assert_eq!(percent_decode("%ff"), Err(PercentError::Utf8));
+        assert_eq!(percent_decode("%"), Err(PercentError::InvalidEscape));
+        assert_eq!(percent_decode("%g0"), Err(PercentError::InvalidEscape));
+        assert_eq!(percent_decode("%ff"), Err(PercentError::InvalidUtf8));
     }
 }

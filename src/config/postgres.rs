@@ -3,20 +3,20 @@
 
 use std::time::Duration;
 
-use super::field::{EIB, Field, Fields, MIB, PIB, switch};
-use super::password::password_or_iam;
+use super::field::{EIB, Field, Fields, MIB, PIB, parse_boolean};
+use super::password::parse_password_or_iam;
 use super::{
     ConfigError, LogicalConfig, PasswordSource, Secret, Sharding, SizeLimits, TableConfig,
     TablePattern, TrialSource, logical, shard, table,
 };
 
 /// The upper limit of the setting `gather`. The WAL reader does no other work for the slot during that delay.
-const LONGEST_GATHER: Duration = Duration::from_millis(100);
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(100);
 /// The WAL reader's batching delay with `gather: auto`.
-const AUTO_GATHER: Duration = Duration::from_millis(8);
+const AUTO_BATCH_DELAY: Duration = Duration::from_millis(8);
 
 /// The lower limit of `poll_interval`. With a shorter interval, polling would keep a CPU busy.
-pub(super) const LEAST_POLL: Duration = Duration::from_millis(10);
+pub(super) const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 const KEYS: [&str; 22] = [
     "url",
@@ -73,7 +73,7 @@ pub struct PostgresConfig {
     /// The limits on the window and on the size of an event.
     pub limits: SizeLimits,
     /// How long the reader lets frequent events accumulate, to pass them on as one batch. This is the setting `gather`.
-    pub gather: Duration,
+    pub batch_delay: Duration,
     /// Whether Kafka sinks may add their own batching delay, which they do with `gather: auto` in WAL mode.
     pub batches_adaptively: bool,
     /// The `wal_sender_timeout` of the relay's replication connection. `None` keeps the server's setting.
@@ -129,30 +129,31 @@ pub enum Origin {
     None,
 }
 
-pub(super) fn postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError> {
-    let fields = field.fields(&KEYS)?;
+pub(super) fn parse_postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError> {
+    let fields = field.map_with_keys(&KEYS)?;
     let min_wal_sender_timeout = Duration::from_secs(1);
-    let messages = fields.read("messages", logical::messages)?.unwrap_or_default();
+    let messages = fields.read("messages", logical::parse_messages)?.unwrap_or_default();
     let allows_no_tables = !messages.is_empty();
-    let (tables, patterns) = fields
-        .read_or("tables", "[public.outbox]", |field| table::tables(field, allows_no_tables))?;
+    let (tables, patterns) = fields.read_or("tables", "[public.outbox]", |field| {
+        table::parse_tables(field, allows_no_tables)
+    })?;
     let limits = SizeLimits::read(&fields)?;
     let modes = [("wal", SourceMode::Wal), ("table", SourceMode::Table)];
     let mode = fields.read_or("mode", "wal", |field| field.choice(&modes))?;
     // An invalid `slot` must not count as an absent one. With `require`, `config validate` continues after the error
     // with the placeholder "unset", as it does for `url` below.
     let slot = match fields.get("slot") {
-        Some(_) => Some(fields.require("slot", "unset", slot)?),
+        Some(_) => Some(fields.require("slot", "unset", parse_slot_name)?),
         None => None,
     };
 
-    if let Some(reason) = super::schedule::conflict(&tables, &patterns, slot.is_some()) {
+    if let Some(reason) = super::schedule::find_conflict(&tables, &patterns, slot.is_some()) {
         return Err(fields.need("tables")?.invalid(&reason));
     }
     if mode == SourceMode::Table {
-        polled(&fields, slot.as_deref(), &messages)?;
+        validate_polling_mode(&fields, slot.as_deref(), &messages)?;
     }
-    let pattern_settings = patterns.iter().map(|pattern| &pattern.like);
+    let pattern_settings = patterns.iter().map(|pattern| &pattern.settings);
     let has_retention =
         tables.iter().chain(pattern_settings).any(|table| table.retention.is_some());
     if slot.is_none() && has_retention {
@@ -161,20 +162,21 @@ pub(super) fn postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError>
         return Err(ConfigError::invalid(location, message));
     }
 
-    let publication = fields.read_or("publication", "pgoutbox", publication)?;
-    let sharding = shard::of_postgres(&fields)?;
-    let fixed_batch_delay = fields.read_or("gather", "auto", gather)?;
+    let publication = fields.read_or("publication", "pgoutbox", parse_publication_name)?;
+    let sharding = shard::parse_for_postgres(&fields)?;
+    let fixed_batch_delay = fields.read_or("gather", "auto", parse_batch_delay)?;
     let source = PostgresConfig {
         // `config::root` sets this once it has parsed the routes.
         needs_declarations: false,
         trial: None,
-        sharding: Sharding { set: slot.clone(), publication: publication.clone(), ..sharding },
+        sharding: Sharding { set_name: slot.clone(), publication: publication.clone(), ..sharding },
         url: fields
-            .require("url", "postgres://unset@unset/unset", Field::filled_text)
+            .require("url", "postgres://unset@unset/unset", Field::non_empty_text)
             .map(Secret::new)?,
-        password: password_or_iam(&fields)?,
+        password: parse_password_or_iam(&fields)?,
         mode,
-        poll_interval: fields.read_or("poll_interval", "1s", |field| field.duration(LEAST_POLL))?,
+        poll_interval: fields
+            .read_or("poll_interval", "1s", |field| field.duration_at_least(MIN_POLL_INTERVAL))?,
         slot,
         publication,
         origin: fields.read_or("origin", "any", |field| {
@@ -183,7 +185,7 @@ pub(super) fn postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError>
         streams_large_transactions: fields.read_or("large_transactions", "spill", |field| {
             field.choice(&[("spill", false), ("stream", true)])
         })?,
-        wal_budget: fields.read_or("wal_budget", "auto", wal_budget)?,
+        wal_budget: fields.read_or("wal_budget", "auto", parse_wal_budget)?,
         recovers_lost_slot: fields.read_or("on_slot_lost", "halt", |field| {
             field.choice(&[("halt", false), ("recover", true)])
         })?,
@@ -191,11 +193,11 @@ pub(super) fn postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError>
         patterns,
         messages,
         limits,
-        gather: fixed_batch_delay.unwrap_or(AUTO_GATHER),
+        batch_delay: fixed_batch_delay.unwrap_or(AUTO_BATCH_DELAY),
         // Each poll is a batch already.
         batches_adaptively: fixed_batch_delay.is_none() && mode == SourceMode::Wal,
         wal_sender_timeout: fields
-            .read("wal_sender_timeout", |field| field.duration(min_wal_sender_timeout))?,
+            .read("wal_sender_timeout", |field| field.duration_at_least(min_wal_sender_timeout))?,
         receipts: fields.read_or("receipts", "auto", |field| {
             field.choice(&[
                 ("auto", ReceiptMode::Auto),
@@ -203,13 +205,15 @@ pub(super) fn postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError>
                 ("off", ReceiptMode::Off),
             ])
         })?,
-        receipt_retention: fields
-            .read_or("receipt_retention", "1d", |field| field.duration(Duration::from_secs(1)))?,
-        audit_budget: fields.read_or("audit_budget", "12GiB", |field| field.size(MIB, PIB))?,
+        receipt_retention: fields.read_or("receipt_retention", "1d", |field| {
+            field.duration_at_least(Duration::from_secs(1))
+        })?,
+        audit_budget: fields
+            .read_or("audit_budget", "12GiB", |field| field.bytes_between(MIB, PIB))?,
     };
 
-    if let Some(obstacle) = source.obstacle_to_shards()
-        && source.sharding.is_split()
+    if let Some(obstacle) = source.sharding_conflict()
+        && source.sharding.has_multiple_shards()
     {
         let location = fields.get("shard").unwrap_or(field).key_location;
         return Err(ConfigError::invalid(location, obstacle));
@@ -221,11 +225,11 @@ pub(super) fn postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError>
     }
 
     // Replace the configured names of the slot and the publication with those of this process's shard.
-    Ok(source.for_shard(source.sharding.own))
+    Ok(source.for_shard(source.sharding.own_shard))
 }
 
 /// Checks the requirements of polling mode: it needs `slot`, and cannot read logical messages.
-fn polled(
+fn validate_polling_mode(
     fields: &Fields<'_>,
     slot: Option<&str>,
     messages: &[LogicalConfig],
@@ -249,21 +253,21 @@ fn polled(
     Ok(())
 }
 
-fn wal_budget(field: &Field<'_>) -> Result<WalBudget, ConfigError> {
+fn parse_wal_budget(field: &Field<'_>) -> Result<WalBudget, ConfigError> {
     Ok(match field.text()? {
         text if text == "auto" => WalBudget::Auto,
-        text if switch(&text) == Some(false) => WalBudget::Off,
-        _ => WalBudget::Bytes(field.size(MIB, EIB)? as u64),
+        text if parse_boolean(&text) == Some(false) => WalBudget::Off,
+        _ => WalBudget::Bytes(field.bytes_between(MIB, EIB)? as u64),
     })
 }
 
 /// Parses the setting `gather` as a fixed delay. Returns `None` for `auto`.
-fn gather(field: &Field<'_>) -> Result<Option<Duration>, ConfigError> {
+fn parse_batch_delay(field: &Field<'_>) -> Result<Option<Duration>, ConfigError> {
     if field.text()? == "auto" {
         return Ok(None);
     }
-    let delay = field.duration(Duration::ZERO)?;
-    if delay > LONGEST_GATHER {
+    let delay = field.duration_at_least(Duration::ZERO)?;
+    if delay > MAX_BATCH_DELAY {
         return Err(field.invalid("must be at most 100ms"));
     }
     Ok(Some(delay))
@@ -272,14 +276,14 @@ fn gather(field: &Field<'_>) -> Result<Option<Duration>, ConfigError> {
 impl PostgresConfig {
     /// Returns a copy that reads the same tables in the way that `trial` says, without the relay's slot or stored state.
     #[must_use]
-    pub fn without_position(&self, trial: TrialSource) -> Self {
+    pub fn without_stored_state(&self, trial: TrialSource) -> Self {
         let mut source = self.clone();
         source.mode = match trial {
             TrialSource::Preview(_) => SourceMode::Table,
             TrialSource::Ordinary | TrialSource::CopyOfSlot(_) => SourceMode::Wal,
         };
         source.slot = None;
-        source.sharding.set = None;
+        source.sharding.set_name = None;
         source.trial = Some(trial);
         source
     }
@@ -292,13 +296,13 @@ impl PostgresConfig {
     /// Returns the settings of this outbox table, with its own name even if it only matches a pattern. Returns `None`
     /// if it is not an outbox table.
     pub fn table(&self, schema: &str, table: &str) -> Option<TableConfig> {
-        let settings = self.kind(schema, table)?.clone();
+        let settings = self.table_config(schema, table)?.clone();
         Some(TableConfig { schema: schema.to_owned(), table: table.to_owned(), ..settings })
     }
 
     /// Returns the configured entry that applies to this table. An exact name takes precedence over a pattern. For a
     /// logical message, `schema` is empty and `table` is its prefix.
-    pub fn kind(&self, schema: &str, table: &str) -> Option<&TableConfig> {
+    pub fn table_config(&self, schema: &str, table: &str) -> Option<&TableConfig> {
         let messages = self.messages.iter().map(|messages| &messages.table);
         let mut named = self.tables.iter().chain(messages);
         if let Some(exact) = named.find(|entry| entry.schema == schema && entry.table == table) {
@@ -307,21 +311,21 @@ impl PostgresConfig {
 
         // A schedule table has the columns of an outbox, but its rows are not events yet.
         let pattern = self.patterns.iter().find(|pattern| {
-            pattern.fits(schema, table) && !super::is_schedule_table(schema, table)
+            pattern.matches(schema, table) && !super::is_schedule_table(schema, table)
         })?;
-        Some(&pattern.like)
+        Some(&pattern.settings)
     }
 
     /// Returns the settings of every named table, table pattern and logical message prefix.
-    pub fn kinds(&self) -> impl Iterator<Item = &TableConfig> {
-        let patterns = self.patterns.iter().map(|pattern| &pattern.like);
+    pub fn table_configs(&self) -> impl Iterator<Item = &TableConfig> {
+        let patterns = self.patterns.iter().map(|pattern| &pattern.settings);
         let messages = self.messages.iter().map(|messages| &messages.table);
         self.tables.iter().chain(patterns).chain(messages)
     }
 }
 
 /// Parses a slot name, with the restrictions from "Replication Slots" in the PostgreSQL manual.
-fn slot(field: &Field<'_>) -> Result<String, ConfigError> {
+fn parse_slot_name(field: &Field<'_>) -> Result<String, ConfigError> {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
     let requirement = "must be 1 to 63 lower-case letters, digits and `_`";
     field.valid_text(requirement, |slot| {
@@ -329,6 +333,6 @@ fn slot(field: &Field<'_>) -> Result<String, ConfigError> {
     })
 }
 
-fn publication(field: &Field<'_>) -> Result<String, ConfigError> {
+fn parse_publication_name(field: &Field<'_>) -> Result<String, ConfigError> {
     field.valid_text("must be 1 to 63 bytes", |name| (1..=63).contains(&name.len()))
 }

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use super::create::create_exchanges;
+use super::create::parse_create_exchanges;
 use super::field::{Field, Fields, KIB, MIB};
-use super::password::password;
-use super::tls::tls;
+use super::password::parse_password;
+use super::tls::parse_tls;
 use super::{AmqpUrl, ConfigError, CreateExchanges, PasswordSource, TlsFiles};
 
 const KEYS: [&str; 12] = [
@@ -62,7 +62,7 @@ pub enum Sasl {
 
 impl Sasl {
     /// Each mechanism with its name in the configuration and in URLs.
-    pub(super) const WORDS: [(&str, Self); 2] =
+    pub(super) const BY_NAME: [(&str, Self); 2] =
         [("plain", Self::Plain), ("external", Self::External)];
 }
 
@@ -74,29 +74,29 @@ pub struct ManagementConfig {
     pub password: PasswordSource,
 }
 
-pub(super) fn rabbitmq(field: &Field<'_>) -> Result<RabbitMqConfig, ConfigError> {
-    let fields = field.fields(&KEYS)?;
+pub(super) fn parse_rabbitmq(field: &Field<'_>) -> Result<RabbitMqConfig, ConfigError> {
+    let fields = field.map_with_keys(&KEYS)?;
     // Errors about the URL point to the whole section if the key is missing.
     let url = fields.get("url").unwrap_or(field);
-    let password = password(&fields)?;
+    let password = parse_password(&fields)?;
     // "amqps://unset" is a placeholder, with which `config validate` continues after an error.
-    let servers =
-        fields.require("url", "amqps://unset", |url| servers(url, &fields, password.as_ref()))?;
+    let servers = fields
+        .require("url", "amqps://unset", |url| parse_servers(url, &fields, password.as_ref()))?;
     let Some(first_server) = servers.first() else {
         return Err(url.invalid("must name a server, as in `amqp://localhost`"));
     };
 
     let sasl = match servers.iter().find_map(|server| server.sasl) {
         Some(from_url) if fields.get("sasl").is_none() => from_url,
-        _ => fields.read_or("sasl", "plain", |field| field.choice(&Sasl::WORDS))?,
+        _ => fields.read_or("sasl", "plain", |field| field.choice(&Sasl::BY_NAME))?,
     };
     let heartbeat = match servers.iter().find_map(|server| server.heartbeat) {
         Some(from_url) if fields.get("heartbeat").is_none() => from_url,
         // RabbitMQ's default of 60 s is too long, because a lost peer is noticed only after twice that time.
-        _ => fields.read_or("heartbeat", "10s", heartbeat)?,
+        _ => fields.read_or("heartbeat", "10s", parse_heartbeat)?,
     };
 
-    let tls = fields.read("tls", tls)?.unwrap_or_default();
+    let tls = fields.read("tls", parse_tls)?.unwrap_or_default();
     if let Some(tls) = fields.get("tls")
         && servers.iter().all(|server| !server.is_tls)
     {
@@ -112,13 +112,18 @@ pub(super) fn rabbitmq(field: &Field<'_>) -> Result<RabbitMqConfig, ConfigError>
         heartbeat,
         // The default is longer than a quorum queue needs to elect a leader, or a busy disk to respond.
         confirm_timeout: fields
-            .read_or("confirm_timeout", "30s", |field| field.duration(SECOND))?,
-        max_unsettled_per_key: fields.read_or("max_unsettled_per_key", "1", Field::count)?,
+            .read_or("confirm_timeout", "30s", |field| field.duration_at_least(SECOND))?,
+        max_unsettled_per_key: fields.read_or(
+            "max_unsettled_per_key",
+            "1",
+            Field::positive_integer,
+        )?,
         // RabbitMQ itself allows at most 512 MiB.
-        max_message_size: fields.read("max_message_size", |field| field.size(KIB, 512 * MIB))?,
+        max_message_size: fields
+            .read("max_message_size", |field| field.bytes_between(KIB, 512 * MIB))?,
         management: fields
-            .read("management", |field| management(field, first_server, password.as_ref()))?,
-        create: fields.read("create", create_exchanges)?,
+            .read("management", |field| parse_management(field, first_server, password.as_ref()))?,
+        create: fields.read("create", parse_create_exchanges)?,
         servers,
         password,
         sasl,
@@ -127,7 +132,7 @@ pub(super) fn rabbitmq(field: &Field<'_>) -> Result<RabbitMqConfig, ConfigError>
 }
 
 /// Parses `url`, which is one URL or a list. The sink's `username` and a fixed `password` replace those in each URL.
-fn servers(
+fn parse_servers(
     url: &Field<'_>,
     fields: &Fields<'_>,
     password: Option<&PasswordSource>,
@@ -159,8 +164,8 @@ fn servers(
 }
 
 /// Parses the heartbeat timeout, which AMQP transmits as a 16-bit number of seconds.
-fn heartbeat(field: &Field<'_>) -> Result<Duration, ConfigError> {
-    let heartbeat = field.duration(SECOND)?;
+fn parse_heartbeat(field: &Field<'_>) -> Result<Duration, ConfigError> {
+    let heartbeat = field.duration_at_least(SECOND)?;
     if heartbeat.subsec_nanos() > 0 || heartbeat.as_secs() > u64::from(u16::MAX) {
         return Err(field.invalid("must be whole seconds, at most 65535"));
     }
@@ -169,12 +174,12 @@ fn heartbeat(field: &Field<'_>) -> Result<Duration, ConfigError> {
 
 /// Parses `management`. The username defaults to that of `server`. The password defaults to `sink_password`, and then
 /// to that of `server`.
-fn management(
+fn parse_management(
     field: &Field<'_>,
     server: &AmqpUrl,
     sink_password: Option<&PasswordSource>,
 ) -> Result<ManagementConfig, ConfigError> {
-    let fields = field.fields(&["url", "username", "password", "password_command"])?;
+    let fields = field.map_with_keys(&["url", "username", "password", "password_command"])?;
     let url = fields.need("url")?;
     let text = url.text()?;
     let after_scheme = ["http://", "https://"].iter().find_map(|scheme| text.strip_prefix(scheme));
@@ -192,7 +197,7 @@ fn management(
     Ok(ManagementConfig {
         url: text.trim_end_matches('/').to_owned(),
         username: fields.read("username", Field::text)?.unwrap_or_else(|| server.username.clone()),
-        password: password(&fields)?
+        password: parse_password(&fields)?
             .or_else(|| sink_password.cloned())
             .unwrap_or_else(|| PasswordSource::Fixed(server.password.clone())),
     })

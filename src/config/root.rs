@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use super::field::Field;
 use super::{
-    Config, ConfigError, OnHalt, OnUnmatched, SinkConfig, SourceConfig, alerts, http, is_plain,
-    monitor, parking, route, show, sink, source,
+    Config, ConfigError, OnHalt, OnUnmatched, SinkConfig, SourceConfig, alerts, http,
+    is_plain_name, monitor, parking, route, show, sink, source,
 };
 
 /// The relay's `application_name` is `pgoutbox:<name>`, which PostgreSQL truncates to 63 bytes.
 const MAX_NAME_BYTES: usize = 54;
 
 /// Parses the whole file. The caller fills in `file`, `shard_flag`, `watched_files` and `likely_mistakes`.
-pub(super) fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
-    let fields = root.fields(&[
+pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
+    let fields = root.map_with_keys(&[
         "name",
         "source",
         "sinks",
@@ -34,45 +34,46 @@ pub(super) fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
     let source = fields.require(
         "source",
         "{postgres: {url: postgres://unset@unset/unset, slot: unset}}",
-        source::source,
+        source::parse_source,
     )?;
     // Only Cassandra has a consumer group. It always stores its position, whereas PostgreSQL needs `slot` for that.
     let is_cassandra = source.group().is_some();
     let has_durable_position = source.postgres().is_none_or(|it| it.slot.is_some());
     let sinks = fields.read_or("sinks", "{stdout: {stdout: {}}}", |field| {
-        sink::sinks(field, has_durable_position)
+        sink::parse_sinks(field, has_durable_position)
     })?;
     let on_unmatched_choices =
         [("park", OnUnmatched::Park), ("halt", OnUnmatched::Halt), ("drop", OnUnmatched::Drop)];
     let on_halt_choices = [("stay", OnHalt::Stay), ("exit", OnHalt::Exit)];
-    let http = fields.read_or("http", "{}", http::http)?;
+    let http = fields.read_or("http", "{}", http::parse_http)?;
 
     let mut config = Config {
-        name: fields.read_or("name", "pgoutbox", name)?,
-        routes: route::routes(
+        name: fields.read_or("name", "pgoutbox", parse_relay_name)?,
+        routes: route::parse_routes(
             &fields,
             &sinks,
-            if is_cassandra { &route::CASSANDRA } else { &route::POSTGRES },
+            if is_cassandra { &route::CASSANDRA_DEFAULTS } else { &route::POSTGRES_DEFAULTS },
         )?,
         on_unmatched: fields
             .read_or("on_unmatched", "park", |field| field.choice(&on_unmatched_choices))?,
-        parking: fields.read_or("parking", "{}", |field| parking::parking(field, is_cassandra))?,
+        parking: fields
+            .read_or("parking", "{}", |field| parking::parse_parking(field, is_cassandra))?,
         on_halt: fields.read_or("on_halt", "stay", |field| field.choice(&on_halt_choices))?,
-        max_rate: fields.read("max_rate", Field::count)?,
-        max_delay: fields.read_or("max_delay", "40ms", max_delay)?,
+        max_rate: fields.read("max_rate", Field::positive_integer)?,
+        max_delay: fields.read_or("max_delay", "40ms", parse_max_delay)?,
         grace_period: fields
-            .read_or("grace_period", "25s", |field| field.duration(Duration::ZERO))?,
+            .read_or("grace_period", "25s", |field| field.duration_at_least(Duration::ZERO))?,
         http_listen: http.listen,
         pod_ip: http::pod_ip(root)?,
         http_token: http.token,
-        http_payloads: http.show_payloads,
+        http_shows_payloads: http.show_payloads,
         http_tls: http.tls,
-        monitor: fields.read_or("monitor", "{}", monitor::monitor)?,
-        alerts: fields.read_or("alerts", "{}", alerts::alerts)?,
+        monitor: fields.read_or("monitor", "{}", monitor::parse_monitor)?,
+        alerts: fields.read_or("alerts", "{}", alerts::parse_alerts)?,
         file: None,
         shard_flag: None,
-        inputs: Vec::new(),
-        shown: String::new(),
+        watched_files: Vec::new(),
+        redacted_yaml: String::new(),
         likely_mistakes: Vec::new(),
         source,
         // A sink has no settings only if `config validate` has continued after an error in it.
@@ -86,7 +87,7 @@ pub(super) fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
         SourceConfig::Postgres(source) => {
             // The reader's automatic batching delay counts toward `max_delay`.
             if source.batches_adaptively {
-                source.gather = source.gather.min(config.max_delay);
+                source.batch_delay = source.batch_delay.min(config.max_delay);
             }
             // Kafka Connect's encodings depend on how each column is declared.
             source.needs_declarations =
@@ -95,26 +96,26 @@ pub(super) fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
         #[cfg(feature = "cassandra")]
         SourceConfig::Cassandra(source) => {
             // A sweep for late rows repeats events on purpose, so a receiver must not discard them as duplicates.
-            source.marks_repeats = config.sinks.iter().any(|(_, sink)| sink.deduplicates());
+            source.adds_sweep_header = config.sinks.iter().any(|(_, sink)| sink.deduplicates());
         }
     }
 
     // Shards that share a file listen on consecutive HTTP ports.
     let previous_offset = 0;
-    config.move_port(previous_offset, config.source.sharding().port_offset);
-    config.alerts.rules.retain(|rule| rule.metric.applies(is_cassandra));
-    Ok(Config { shown: show::show(root), ..config })
+    config.replace_port_offset(previous_offset, config.source.sharding().port_offset);
+    config.alerts.rules.retain(|rule| rule.metric.applies_to_source(is_cassandra));
+    Ok(Config { redacted_yaml: show::render_redacted_yaml(root), ..config })
 }
 
-fn max_delay(field: &Field<'_>) -> Result<Duration, ConfigError> {
-    let delay = field.duration(Duration::ZERO)?;
+fn parse_max_delay(field: &Field<'_>) -> Result<Duration, ConfigError> {
+    let delay = field.duration_at_least(Duration::ZERO)?;
     if delay > Duration::from_secs(1) {
         return Err(field.invalid("must be at most 1s"));
     }
     Ok(delay)
 }
 
-fn name(field: &Field<'_>) -> Result<String, ConfigError> {
+fn parse_relay_name(field: &Field<'_>) -> Result<String, ConfigError> {
     let requirement = "must be 1 to 54 letters, digits, `_`, `-` and `.`";
-    field.valid_text(requirement, |name| name.len() <= MAX_NAME_BYTES && is_plain(name))
+    field.valid_text(requirement, |name| name.len() <= MAX_NAME_BYTES && is_plain_name(name))
 }

@@ -5,17 +5,17 @@
 //! template has its location in the file, or `Location::default()` if it is a default. In a message's headers and
 //! content, a template without a location is optional: the table may lack its columns.
 
-use super::condition::conditions;
+use super::condition::parse_conditions;
 use super::field::{Field, Fields};
 use super::message::{self, MessageConfig};
-use super::parking::{drops_unroutable, refused};
-use super::payload_schema::{AvroConfig, JsonSchemaConfig, avro, json_schema};
-use super::schema::schema;
+use super::parking::{parse_drops_unroutable, parse_rejection_policy};
+use super::payload_schema::{AvroConfig, JsonSchemaConfig, parse_avro, parse_json_schema};
+use super::schema::parse_schema;
 use super::sink::{DESTINATION_KEYS, DeclaredSink};
-use super::target::target;
+use super::target::parse_target;
 use super::{
-    CloudEventsBinding, CloudEventsMode, Condition, ConfigError, Location, Refused, SchemaConfig,
-    SinkConfig, TargetConfig, TemplatePart, TemplateText,
+    CloudEventsBinding, CloudEventsMode, Condition, ConfigError, Location, RejectionPolicy,
+    SchemaConfig, SinkConfig, TargetConfig, TemplatePart, TemplateText,
 };
 use crate::schema::{RecordPart, Subjects};
 
@@ -37,13 +37,13 @@ pub(super) struct RouteDefaults {
 }
 
 /// The defaults for PostgreSQL, which follow Debezium's outbox `EventRouter`.
-pub(super) const POSTGRES: RouteDefaults = RouteDefaults {
+pub(super) const POSTGRES_DEFAULTS: RouteDefaults = RouteDefaults {
     destination: "outbox.event.${aggregate_type}",
     headers: [("id", "${id}"), ("eventType", "${event_type}")],
     headers_from: None,
 };
 
-pub(super) const CASSANDRA: RouteDefaults = RouteDefaults {
+pub(super) const CASSANDRA_DEFAULTS: RouteDefaults = RouteDefaults {
     destination: "${aggregate_type}",
     headers: [("id", "${id}"), ("payload_version", "${payload_version}")],
     headers_from: Some("headers"),
@@ -85,7 +85,7 @@ pub struct RouteConfig {
     /// The column with the writer's OpenTelemetry trace context. If it is optional, its template has no location.
     pub trace_context: Option<TemplateText>,
     /// What to do with an event that the destination rejects.
-    pub refused: Refused,
+    pub refused: RejectionPolicy,
     /// Whether to discard the events for which RabbitMQ has no bound queue (`unroutable: drop`).
     pub drops_unroutable: bool,
 }
@@ -104,14 +104,15 @@ impl RouteConfig {
             avro: Vec::new(),
             json_schema: None,
             trace_context: None,
-            refused: Refused::default(),
+            refused: RejectionPolicy::default(),
             drops_unroutable: false,
         }
     }
 
     /// Whether the route's conditions on the table name accept `table`, which is given as `schema.table`.
-    pub fn takes_table(&self, table: &str) -> bool {
-        let mut table_conditions = self.matches.iter().filter(|condition| condition.is_for_table());
+    pub fn matches_table(&self, table: &str) -> bool {
+        let mut table_conditions =
+            self.matches.iter().filter(|condition| condition.tests_table_name());
         table_conditions.all(|condition| condition.accepts.accepts(table.as_bytes()))
     }
 
@@ -143,15 +144,15 @@ impl RouteConfig {
 
     /// Returns the destination for dead letters, if the route sends them somewhere instead of only storing them.
     pub fn dead_letter(&self) -> Option<&TargetConfig> {
-        if let Refused::DeadLetter(target) = &self.refused { target.as_ref() } else { None }
+        if let RejectionPolicy::DeadLetter(target) = &self.refused { target.as_ref() } else { None }
     }
 
     /// Returns the roles and columns that a table must have for this route. Each item has the name, the location of the
     /// setting that uses it, and whether its value decides the event's route or destination.
-    pub fn names(&self) -> impl Iterator<Item = (&str, Location, bool)> {
+    pub fn required_columns(&self) -> impl Iterator<Item = (&str, Location, bool)> {
         let dead_letter = self.dead_letter().map(TargetConfig::templates).unwrap_or_default();
         let dead_letter = dead_letter.into_iter().map(|(template, _)| (template, false));
-        let conditions = self.matches.iter().filter(|condition| !condition.is_for_table());
+        let conditions = self.matches.iter().filter(|condition| !condition.tests_table_name());
         let conditions =
             conditions.map(|condition| (condition.column.as_str(), condition.location, true));
 
@@ -167,17 +168,17 @@ impl RouteConfig {
 
         let templates = self.target.templates().into_iter().chain(dead_letter).chain(contents);
         conditions.chain(templates.flat_map(|(template, decides_destination)| {
-            template.names().map(move |name| (name, template.location, decides_destination))
+            template.column_names().map(move |name| (name, template.location, decides_destination))
         }))
     }
 }
 
 impl RouteConfig {
     /// Returns the roles and columns that decide whether an event matches, and its destination, key and partition.
-    pub fn placing_names(&self) -> impl Iterator<Item = &str> {
-        let conditions = self.matches.iter().filter(|condition| !condition.is_for_table());
+    pub fn routing_columns(&self) -> impl Iterator<Item = &str> {
+        let conditions = self.matches.iter().filter(|condition| !condition.tests_table_name());
         let target = self.target.templates().into_iter().map(|(template, _)| template);
-        let templates = target.chain(&self.message.partition).flat_map(TemplateText::names);
+        let templates = target.chain(&self.message.partition).flat_map(TemplateText::column_names);
         conditions.map(|condition| condition.column.as_str()).chain(templates)
     }
 
@@ -201,15 +202,15 @@ impl RouteConfig {
 
 /// Parses `routes` from the top level of the file. With a single sink, the key is optional, and defaults to one route
 /// that has only default settings.
-pub(super) fn routes(
+pub(super) fn parse_routes(
     root: &Fields<'_>,
     sinks: &[DeclaredSink],
     defaults: &RouteDefaults,
 ) -> Result<Vec<RouteConfig>, ConfigError> {
     match sinks {
-        [_] => root.read_or("routes", "[{}]", |field| list(field, sinks, defaults)),
+        [_] => root.read_or("routes", "[{}]", |field| parse_route_list(field, sinks, defaults)),
         _ => match root.get("routes") {
-            Some(field) => list(field, sinks, defaults),
+            Some(field) => parse_route_list(field, sinks, defaults),
             None => {
                 let message = "`routes` is missing: it is required to assign events to sinks";
                 Err(ConfigError::invalid(root.field.location, message))
@@ -219,7 +220,7 @@ pub(super) fn routes(
 }
 
 /// Parses the list of routes in file order, and rejects a route that follows one that matches every event.
-fn list(
+fn parse_route_list(
     field: &Field<'_>,
     sinks: &[DeclaredSink],
     defaults: &RouteDefaults,
@@ -230,13 +231,13 @@ fn list(
         if let Some(Location { line, .. }) = catch_all_location {
             let requirement =
                 format!("is unreachable: the route on line {line} matches every event");
-            item.record(item.invalid(&requirement))?;
+            item.fail_or_record(item.invalid(&requirement))?;
         }
-        let errors_before = item.error_count();
-        let route = item.recover(|item| route(item, sinks, defaults))?;
+        let errors_before = item.recorded_error_count();
+        let route = item.read_or_record_error(|item| parse_route(item, sinks, defaults))?;
         let matches_all = route.as_ref().is_some_and(|it| it.matches.is_empty());
         // `config validate` continues after errors. A route may then lack conditions only because they were invalid.
-        let is_valid = item.error_count() == errors_before;
+        let is_valid = item.recorded_error_count() == errors_before;
         catch_all_location = (matches_all && is_valid).then_some(item.location);
         routes.extend(route);
     }
@@ -247,41 +248,42 @@ fn list(
     }
 }
 
-fn route(
+fn parse_route(
     item: &Field<'_>,
     sinks: &[DeclaredSink],
     defaults: &RouteDefaults,
 ) -> Result<RouteConfig, ConfigError> {
-    let fields = item.fields(
+    let fields = item.map_with_keys(
         &[&["match", "drop", "sink"][..], &DESTINATION_KEYS, &KEYS, &message::KEYS].concat(),
     )?;
-    let matches = fields.read("match", conditions)?.unwrap_or_default();
+    let matches = fields.read("match", parse_conditions)?.unwrap_or_default();
     let drops_events =
         fields.read("drop", |field| field.choice(&[("true", true), ("false", false)]))?;
     if drops_events.unwrap_or(false) {
-        return dropping(&fields, matches);
+        return parse_drop_route(&fields, matches);
     }
 
     let sink = match (fields.get("sink"), sinks) {
         // A route need not name the only sink.
         (None, [_]) => 0,
-        _ => sink(fields.need("sink")?, sinks)?,
+        _ => find_sink_index(fields.need("sink")?, sinks)?,
     };
     // If the sink is invalid, `config validate` has already recorded its error, and continues with a dummy route.
     let Some((sink_name, Some(sink_config))) = sinks.get(sink) else {
         return Ok(RouteConfig::dropping(matches));
     };
 
-    let message = message::message(&fields, sink_config)?;
+    let message = message::parse_message(&fields, sink_config)?;
     if let Some(schema) = fields.get("schema")
-        && message.is_structured()
+        && message.is_structured_cloudevent()
     {
         let requirement = "cannot be combined with `cloudevents: {mode: structured}`, whose value must be \
              plain JSON";
         return Err(schema.invalid(requirement));
     }
-    let target = target(&fields, sink_name, sink_config, defaults.destination)?;
-    let avro = fields.read("avro", |field| avro(field, &target, &message))?.unwrap_or_default();
+    let target = parse_target(&fields, sink_name, sink_config, defaults.destination)?;
+    let avro =
+        fields.read("avro", |field| parse_avro(field, &target, &message))?.unwrap_or_default();
     let has_avro_value = avro.iter().any(|encoding| encoding.part == RecordPart::Value);
     if has_avro_value && let Some(schema) = fields.get("schema") {
         return Err(
@@ -292,38 +294,44 @@ fn route(
     Ok(RouteConfig {
         matches,
         sink,
-        refused: refused(&fields, sink_name, &target)?,
-        drops_unroutable: drops_unroutable(&fields, &target)?,
+        refused: parse_rejection_policy(&fields, sink_name, &target)?,
+        drops_unroutable: parse_drops_unroutable(&fields, &target)?,
         target,
-        headers: fields.read_or("headers", "{}", |field| headers(field, sink_config, defaults))?,
+        headers: fields
+            .read_or("headers", "{}", |field| parse_headers(field, sink_config, defaults))?,
         headers_from: match (fields.get("headers_from"), defaults.headers_from) {
             // `null` disables the default column.
             (Some(field), Some(_)) if field.is_null() => None,
-            (_, Some(column)) => Some(fields.read_or("headers_from", column, Field::column)?),
-            (_, None) => fields.read("headers_from", Field::column)?,
+            (_, Some(column)) => {
+                Some(fields.read_or("headers_from", column, Field::column_template)?)
+            }
+            (_, None) => fields.read("headers_from", Field::column_template)?,
         },
         message,
-        schema: fields.read("schema", schema)?,
+        schema: fields.read("schema", parse_schema)?,
         avro,
-        json_schema: fields.read("json_schema", json_schema)?,
-        trace_context: fields.read("trace_context", trace_context)?,
+        json_schema: fields.read("json_schema", parse_json_schema)?,
+        trace_context: fields.read("trace_context", parse_trace_context)?,
     })
 }
 
 /// Parses a column name, or `{column: NAME, optional: true}`, whose template is made optional by removing its location.
-fn trace_context(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
+fn parse_trace_context(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
     if !field.is_map() {
-        return field.column();
+        return field.column_template();
     }
-    let fields = field.fields(&["column", "optional"])?;
-    let column = fields.need("column")?.column()?;
+    let fields = field.map_with_keys(&["column", "optional"])?;
+    let column = fields.need("column")?.column_template()?;
     let is_optional = fields
         .read_or("optional", "false", |field| field.choice(&[("true", true), ("false", false)]))?;
     Ok(if is_optional { TemplateText { location: Location::default(), ..column } } else { column })
 }
 
 /// Builds a route with `drop: true`, and rejects any key that describes a destination or a message.
-fn dropping(fields: &Fields<'_>, matches: Vec<Condition>) -> Result<RouteConfig, ConfigError> {
+fn parse_drop_route(
+    fields: &Fields<'_>,
+    matches: Vec<Condition>,
+) -> Result<RouteConfig, ConfigError> {
     let delivery_keys =
         ["sink"].into_iter().chain(DESTINATION_KEYS).chain(KEYS).chain(message::KEYS);
     for key in delivery_keys {
@@ -336,7 +344,7 @@ fn dropping(fields: &Fields<'_>, matches: Vec<Condition>) -> Result<RouteConfig,
 }
 
 /// Returns the index of the sink that `field` names.
-fn sink(field: &Field<'_>, sinks: &[DeclaredSink]) -> Result<usize, ConfigError> {
+fn find_sink_index(field: &Field<'_>, sinks: &[DeclaredSink]) -> Result<usize, ConfigError> {
     if field.is_list() {
         let message = "a route can have only one sink: to deliver to another, run a second relay with its \
              own slot";
@@ -350,13 +358,13 @@ fn sink(field: &Field<'_>, sinks: &[DeclaredSink]) -> Result<usize, ConfigError>
 
 /// Parses `headers` into names and templates. The default headers come first, even if the file overrides their
 /// templates. Setting one to `null` removes it.
-fn headers(
+fn parse_headers(
     field: &Field<'_>,
     sink: &SinkConfig,
     defaults: &RouteDefaults,
 ) -> Result<Vec<(String, TemplateText)>, ConfigError> {
-    let entries = field.named()?;
-    let fields = field.open()?;
+    let entries = field.map_entries()?;
+    let fields = field.map_with_any_keys()?;
     if entries.len() > MAX_HEADERS {
         return Err(field.invalid(&format!("can have at most {MAX_HEADERS} headers")));
     }

@@ -7,12 +7,12 @@ use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::expand::Expander;
-use super::field::{Field, Yaml, join};
+use super::expand::ParseContext;
+use super::field::{Field, Yaml, join_path};
 use super::{ConfigError, Location, yaml};
 
 /// YAML's merge key, which Compose files use. The entries of its maps are merged into the map that contains it.
-const MERGE: &str = "<<";
+const MERGE_KEY: &str = "<<";
 
 /// A scalar value of a document, with its path and location.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,11 +28,11 @@ pub(crate) struct Scalar {
 #[derive(Debug)]
 pub(crate) struct Tree {
     pub(crate) location: Location,
-    pub(crate) branch: Branch,
+    pub(crate) content: TreeContent,
 }
 
 #[derive(Debug)]
-pub(crate) enum Branch {
+pub(crate) enum TreeContent {
     Null,
     Text(String),
     List(Vec<Tree>),
@@ -42,11 +42,12 @@ pub(crate) enum Branch {
 
 /// Parses all documents in `text`, which may be embedded in a larger file and begins on its `first_line`. Locations
 /// refer to that file. Unlike in a pgoutbox configuration, tags and duplicate keys are allowed.
-pub(crate) fn documents(text: &str, first_line: u32) -> Result<Vec<Tree>, ConfigError> {
+pub(crate) fn parse_documents(text: &str, first_line: u32) -> Result<Vec<Tree>, ConfigError> {
     let no_files = |_: &Path| Err(io::ErrorKind::NotFound.into());
-    let context = Expander::new(&|_| None, &no_files, PathBuf::new());
-    let fields = yaml::parse_foreign(text, &context).map_err(|error| error.below(first_line))?;
-    Ok(fields.into_iter().map(|field| Tree::of(field, first_line)).collect())
+    let context = ParseContext::new(&|_| None, &no_files, PathBuf::new());
+    let fields =
+        yaml::parse_foreign(text, &context).map_err(|error| error.shifted_to_line(first_line))?;
+    Ok(fields.into_iter().map(|field| Tree::from_field(field, first_line)).collect())
 }
 
 /// Returns every scalar in `text`, for tests. Like a pgoutbox configuration, the text must be a single document
@@ -54,33 +55,34 @@ pub(crate) fn documents(text: &str, first_line: u32) -> Result<Vec<Tree>, Config
 #[cfg(any(test, feature = "internals"))]
 pub(crate) fn scalars(text: &str) -> Result<Vec<Scalar>, ConfigError> {
     let no_files = |_: &Path| Err(io::ErrorKind::NotFound.into());
-    let context = Expander::new(&|_| None, &no_files, PathBuf::new());
+    let context = ParseContext::new(&|_| None, &no_files, PathBuf::new());
     let first_line = 1;
-    Ok(Tree::of(yaml::parse(text, &context)?, first_line).scalars())
+    Ok(Tree::from_field(yaml::parse(text, &context)?, first_line).scalars())
 }
 
 impl Tree {
     /// Converts a parsed value, resolves its merge keys, and shifts its locations so that the text begins on `first_line`.
-    fn of(field: Field<'_>, first_line: u32) -> Self {
+    fn from_field(field: Field<'_>, first_line: u32) -> Self {
         let content = match field.yaml {
-            Yaml::Null => Branch::Null,
-            Yaml::Scalar { text, .. } => Branch::Text(text),
-            Yaml::List(items) => {
-                Branch::List(items.into_iter().map(|item| Self::of(item, first_line)).collect())
-            }
+            Yaml::Null => TreeContent::Null,
+            Yaml::Scalar { text, .. } => TreeContent::Text(text),
+            Yaml::List(items) => TreeContent::List(
+                items.into_iter().map(|item| Self::from_field(item, first_line)).collect(),
+            ),
             Yaml::Map(entries) => {
-                let entries =
-                    entries.into_iter().map(|(key, value)| (key, Self::of(value, first_line)));
-                Branch::Map(merged(entries.collect()))
+                let entries = entries
+                    .into_iter()
+                    .map(|(key, value)| (key, Self::from_field(value, first_line)));
+                TreeContent::Map(resolve_merge_keys(entries.collect()))
             }
         };
-        Self { location: field.location.below(first_line), branch: content }
+        Self { location: field.location.shifted_to_line(first_line), content }
     }
 
     /// Returns the value at the dotted `path`. A key may itself contain dots, so `a.b` finds both `{a: {b: 1}}` and
     /// `{a.b: 1}`. If several entries match, the last one wins.
     pub(crate) fn at(&self, path: &str) -> Option<&Self> {
-        let Branch::Map(entries) = &self.branch else { return None };
+        let TreeContent::Map(entries) = &self.content else { return None };
         entries.iter().rev().find_map(|(key, value)| {
             let rest = path.strip_prefix(key.as_str())?;
             if rest.is_empty() {
@@ -91,9 +93,9 @@ impl Tree {
     }
 
     pub(crate) fn text(&self) -> Option<&str> {
-        match &self.branch {
-            Branch::Text(text) => Some(text),
-            Branch::Null | Branch::List(_) | Branch::Map(_) => None,
+        match &self.content {
+            TreeContent::Text(text) => Some(text),
+            TreeContent::Null | TreeContent::List(_) | TreeContent::Map(_) => None,
         }
     }
 
@@ -102,23 +104,23 @@ impl Tree {
     }
 
     /// Returns the number of values in this tree, including its root.
-    pub(crate) fn size(&self) -> usize {
-        match &self.branch {
-            Branch::Null | Branch::Text(_) => 1,
-            Branch::List(items) => 1 + items.iter().map(Self::size).sum::<usize>(),
-            Branch::Map(entries) => {
-                1 + entries.iter().map(|(_, value)| value.size()).sum::<usize>()
+    pub(crate) fn node_count(&self) -> usize {
+        match &self.content {
+            TreeContent::Null | TreeContent::Text(_) => 1,
+            TreeContent::List(items) => 1 + items.iter().map(Self::node_count).sum::<usize>(),
+            TreeContent::Map(entries) => {
+                1 + entries.iter().map(|(_, value)| value.node_count()).sum::<usize>()
             }
         }
     }
 
     /// Returns the total length of all keys and scalars in this tree.
-    pub(crate) fn bytes(&self) -> usize {
-        match &self.branch {
-            Branch::Null | Branch::Text(_) => self.text().map_or(0, str::len),
-            Branch::List(items) => items.iter().map(Self::bytes).sum(),
-            Branch::Map(entries) => {
-                entries.iter().map(|(key, value)| key.len() + value.bytes()).sum()
+    pub(crate) fn text_bytes(&self) -> usize {
+        match &self.content {
+            TreeContent::Null | TreeContent::Text(_) => self.text().map_or(0, str::len),
+            TreeContent::List(items) => items.iter().map(Self::text_bytes).sum(),
+            TreeContent::Map(entries) => {
+                entries.iter().map(|(key, value)| key.len() + value.text_bytes()).sum()
             }
         }
     }
@@ -126,25 +128,25 @@ impl Tree {
     /// Returns every scalar in file order, with paths relative to this tree. `null` becomes an empty string.
     pub(crate) fn scalars(&self) -> Vec<Scalar> {
         let mut found = Vec::new();
-        self.collect(String::new(), &mut found);
+        self.collect_scalars(String::new(), &mut found);
         found
     }
 
     /// Appends the scalars of this tree, whose own path is `path`, to `found`.
-    fn collect(&self, path: String, found: &mut Vec<Scalar>) {
-        match &self.branch {
-            Branch::Null | Branch::Text(_) => {
+    fn collect_scalars(&self, path: String, found: &mut Vec<Scalar>) {
+        match &self.content {
+            TreeContent::Null | TreeContent::Text(_) => {
                 let text = self.text().unwrap_or_default().to_owned();
                 found.push(Scalar { path, text, location: self.location });
             }
-            Branch::List(items) => {
+            TreeContent::List(items) => {
                 for (index, item) in items.iter().enumerate() {
-                    item.collect(format!("{path}[{index}]"), found);
+                    item.collect_scalars(format!("{path}[{index}]"), found);
                 }
             }
-            Branch::Map(entries) => {
+            TreeContent::Map(entries) => {
                 for (key, value) in entries {
-                    value.collect(join(&path, key), found);
+                    value.collect_scalars(join_path(&path, key), found);
                 }
             }
         }
@@ -153,12 +155,12 @@ impl Tree {
 
 /// Replaces each `<<` among the `entries` of a map with the entries of the map, or list of maps, that it refers to.
 /// The map's own keys take precedence over merged ones, and earlier merged keys over later ones.
-fn merged(mut entries: Vec<(String, Tree)>) -> Vec<(String, Tree)> {
-    let is_merge = |(key, value): &mut (String, Tree)| key == MERGE && value.text().is_none();
+fn resolve_merge_keys(mut entries: Vec<(String, Tree)>) -> Vec<(String, Tree)> {
+    let is_merge = |(key, value): &mut (String, Tree)| key == MERGE_KEY && value.text().is_none();
     let mut sources = Vec::new();
     for (_, source) in entries.extract_if(.., is_merge) {
-        match source.branch {
-            Branch::List(items) => sources.extend(items.into_iter().map(|item| item.branch)),
+        match source.content {
+            TreeContent::List(items) => sources.extend(items.into_iter().map(|item| item.content)),
             content => sources.push(content),
         }
     }
@@ -168,7 +170,7 @@ fn merged(mut entries: Vec<(String, Tree)>) -> Vec<(String, Tree)> {
 
     let mut keys: HashSet<String> = entries.iter().map(|(key, _)| key.clone()).collect();
     for source in sources {
-        let Branch::Map(source_entries) = source else { continue };
+        let TreeContent::Map(source_entries) = source else { continue };
         for (key, value) in source_entries {
             let is_new = keys.insert(key.clone());
             if is_new {

@@ -23,7 +23,7 @@ pub fn is_schedule_table(schema: &str, table: &str) -> bool {
 }
 
 /// Parses the `schedule` of the table `schema.outbox`, which is `true`, `false` or a map. Returns `None` for `false`.
-pub(super) fn schedule(
+pub(super) fn parse_schedule(
     field: &Field<'_>,
     schema: &str,
     outbox: &str,
@@ -32,7 +32,7 @@ pub(super) fn schedule(
     let mut table = None;
     let mut allows_published = false;
     if field.is_map() {
-        let fields = field.fields(&["table", "allow_published"])?;
+        let fields = field.map_with_keys(&["table", "allow_published"])?;
         // The prefix prevents a clash with the relay's other tables, and lets `pgoutbox check` and `pgoutbox drop`
         // find every schedule table.
         let requirement = "must start with `scheduled_`, without a schema";
@@ -61,12 +61,12 @@ pub(super) fn schedule(
 
 /// Checks the schedules of all outbox tables and wildcard patterns together. Returns the error message for the setting
 /// `tables` if they conflict with each other or with the source.
-pub(super) fn conflict(
+pub(super) fn find_conflict(
     tables: &[TableConfig],
     patterns: &[TablePattern],
     has_slot: bool,
 ) -> Option<String> {
-    let has_scheduled_pattern = patterns.iter().any(|pattern| pattern.like.schedule.is_some());
+    let has_scheduled_pattern = patterns.iter().any(|pattern| pattern.settings.schedule.is_some());
     if has_scheduled_pattern {
         return Some(
             "cannot have `schedule` on a pattern: list each table that needs one by its name"
@@ -83,7 +83,7 @@ pub(super) fn conflict(
     // No pattern may match a schedule table. This release would ignore the match, but an older one without scheduling
     // would read the table as an outbox, and send its events early.
     let is_outbox = |name: &str| {
-        patterns.iter().any(|pattern| pattern.fits("pgoutbox", name))
+        patterns.iter().any(|pattern| pattern.matches("pgoutbox", name))
             || tables.iter().any(|table| table.schema == "pgoutbox" && table.table == name)
     };
     let is_used_twice = |name: &str| names.iter().filter(|other| **other == name).count() > 1;

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::ConfigError;
-use super::alerts::{EndpointConfig, endpoint};
+use super::alerts::{EndpointConfig, parse_endpoint};
 use super::field::Field;
 
 /// A schema in a registry that implements Confluent's API.
@@ -21,31 +21,31 @@ pub struct SchemaConfig {
     pub prefix: Bytes,
 }
 
-pub(super) fn schema(field: &Field<'_>) -> Result<SchemaConfig, ConfigError> {
-    let fields = field.fields(&["registry", "subject", "version", "message_index"])?;
+pub(super) fn parse_schema(field: &Field<'_>) -> Result<SchemaConfig, ConfigError> {
+    let fields = field.map_with_keys(&["registry", "subject", "version", "message_index"])?;
     let parse_message_index = |field: &Field<'_>| {
         let requirement = "must be the zero-based index of the message in its Protobuf file, as in `2` or `[2, \
              0]`";
         let mut indexes: Vec<u32> = Vec::new();
         for item in field.one_or_more() {
-            indexes.push(item.parsed(requirement, |text| text.parse().ok())?);
+            indexes.push(item.parse_text(requirement, |text| text.parse().ok())?);
         }
         if indexes.is_empty() { Err(field.invalid(requirement)) } else { Ok(indexes) }
     };
     let example_url = "http://registry:8081";
     Ok(SchemaConfig {
-        registry: endpoint(fields.need("registry")?, example_url)?,
-        subject: fields.need("subject")?.filled_text()?,
-        version: fields.read("version", version)?.flatten(),
+        registry: parse_endpoint(fields.need("registry")?, example_url)?,
+        subject: fields.need("subject")?.non_empty_text()?,
+        version: fields.read("version", parse_version)?.flatten(),
         message_index: fields.read("message_index", parse_message_index)?,
         prefix: Bytes::new(),
     })
 }
 
 /// Parses a positive version number, or `latest`, for which it returns `None`.
-pub(super) fn version(field: &Field<'_>) -> Result<Option<u32>, ConfigError> {
+pub(super) fn parse_version(field: &Field<'_>) -> Result<Option<u32>, ConfigError> {
     // The outer `Option` says whether the text is valid.
-    field.parsed("must be `latest` or a version number", |text| match text {
+    field.parse_text("must be `latest` or a version number", |text| match text {
         "latest" => Some(None),
         number => number.parse().ok().filter(|number| *number > 0).map(Some),
     })
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schema_is_the_latest_of_its_subject_unless_the_file_says_more() {
+    fn the_version_defaults_to_the_latest_and_can_be_pinned() {
         let schema = parse("{registry: 'http://u:p@r:8081/x', subject: s}").unwrap();
         assert_eq!((&*schema.subject, schema.version, schema.message_index), ("s", None, None));
         assert_eq!(
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_schema_is_named() {
+    fn invalid_schema_settings_are_rejected() {
         for (invalid_schema, error) in [
             ("{subject: s}", "`routes[0].schema.registry` is missing"),
             ("{registry: r, subject: s}", "must be a URL such as `http://registry:8081`"),

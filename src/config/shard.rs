@@ -19,7 +19,7 @@ const COUNT_VARIABLE: &str = "PGOUTBOX_SHARDS";
 pub const MAX_SHARDS: u32 = 64;
 
 /// The maximum length of `slot` for a set. A slot name has at most 63 bytes, including a suffix of up to `_63of64`.
-const MAX_SET_NAME: usize = 56;
+const MAX_SET_NAME_BYTES: usize = 56;
 
 /// One shard of a set. It relays the keys for which `hash % count == index`. With Cassandra, the number of the outbox
 /// partition takes the place of the hash.
@@ -27,20 +27,20 @@ const MAX_SET_NAME: usize = 56;
 pub struct Shard {
     pub index: u32,
     /// The number of shards in the set, which is `shard.of` in the file.
-    pub of: u32,
+    pub count: u32,
 }
 
 /// The sharding settings of a source. An unsharded relay is shard 0 of 1.
 #[derive(Clone, Debug)]
 pub struct Sharding {
     /// The shard that this process relays. Its index is 0 if none was selected.
-    pub own: Shard,
+    pub own_shard: Shard,
     /// Whether the index is known, because it was selected or there is only one shard.
     pub has_index: bool,
     /// The column or role to hash, if the file names one.
     pub column: Option<String>,
     /// The name of the set, which is the configured `slot` without a shard's suffix. It is `None` without a slot.
-    pub set: Option<String>,
+    pub set_name: Option<String>,
     /// The configured `publication`, which applies only while there is a single shard.
     pub(super) publication: String,
     /// The number that is added to the port of `http.listen`, so that shards can share a host.
@@ -49,43 +49,47 @@ pub struct Sharding {
 
 impl Shard {
     /// The only shard of an unsharded relay.
-    pub const WHOLE: Self = Self { index: 0, of: 1 };
+    pub const UNSHARDED: Self = Self { index: 0, count: 1 };
 
     /// Returns every shard of a set with `count` shards.
     pub fn all(count: u32) -> impl Iterator<Item = Self> {
-        (0..count).map(move |index| Self { index, of: count })
+        (0..count).map(move |index| Self { index, count })
     }
 
     /// Whether this shard reads the given partition of a Cassandra outbox.
     #[cfg(feature = "cassandra")]
-    pub fn has(self, partition: u32) -> bool {
-        partition % self.of == self.index
+    pub fn owns_partition(self, partition: u32) -> bool {
+        partition % self.count == self.index
     }
 
     /// Returns the value of the metric label `shard`, or `None` for an unsharded relay.
     pub fn label(self) -> Option<String> {
-        (self.of > 1).then(|| self.index.to_string())
+        (self.count > 1).then(|| self.index.to_string())
     }
 
     /// Returns the name of this shard's slot and stored state, in the set that is named `set`.
     pub fn name_in(self, set: &str) -> String {
-        if self.of == 1 { set.to_owned() } else { format!("{set}_{}of{}", self.index, self.of) }
+        if self.count == 1 {
+            set.to_owned()
+        } else {
+            format!("{set}_{}of{}", self.index, self.count)
+        }
     }
 }
 
 impl Sharding {
-    pub fn is_split(&self) -> bool {
-        self.own.of > 1
+    pub fn has_multiple_shards(&self) -> bool {
+        self.own_shard.count > 1
     }
 
     /// Whether `name` is the slot of any shard of this set.
     pub fn has_slot(&self, name: &str) -> bool {
-        let Some(set) = &self.set else { return false };
-        Shard::all(self.own.of).any(|shard| shard.name_in(set) == name)
+        let Some(set) = &self.set_name else { return false };
+        Shard::all(self.own_shard.count).any(|shard| shard.name_in(set) == name)
     }
 
     /// Returns the column or role whose hash assigns the rows of `table` to shards.
-    pub fn column_of<'a>(&'a self, table: &'a TableConfig) -> &'a str {
+    pub fn hash_column<'a>(&'a self, table: &'a TableConfig) -> &'a str {
         self.column.as_ref().or(table.order_by.first()).map_or("aggregate_id", String::as_str)
     }
 }
@@ -94,25 +98,29 @@ impl PostgresConfig {
     /// Returns a copy with the slot and the publication of `shard`, which may belong to a set of another size.
     #[must_use]
     pub fn for_shard(&self, shard: Shard) -> Self {
-        let slot = self.sharding.set.as_deref().map(|set| shard.name_in(set));
+        let slot = self.sharding.set_name.as_deref().map(|set| shard.name_in(set));
         // Each shard needs its own row filter, so it has its own publication, which is named like its slot.
         let publication = match &slot {
-            Some(slot) if shard.of > 1 => slot.clone(),
+            Some(slot) if shard.count > 1 => slot.clone(),
             _ => self.sharding.publication.clone(),
         };
         Self {
             publication,
             slot,
-            sharding: Sharding { own: shard, ..self.sharding.clone() },
+            sharding: Sharding { own_shard: shard, ..self.sharding.clone() },
             ..self.clone()
         }
     }
 
     /// Returns the reason why this source cannot have several shards, or `None` if it can.
-    pub fn obstacle_to_shards(&self) -> Option<String> {
-        let Some(set) = &self.sharding.set else { return Some("shards require `slot`".into()) };
-        if set.len() > MAX_SET_NAME {
-            return Some(format!("shards require a `slot` of at most {MAX_SET_NAME} characters"));
+    pub fn sharding_conflict(&self) -> Option<String> {
+        let Some(set) = &self.sharding.set_name else {
+            return Some("shards require `slot`".into());
+        };
+        if set.len() > MAX_SET_NAME_BYTES {
+            return Some(format!(
+                "shards require a `slot` of at most {MAX_SET_NAME_BYTES} characters"
+            ));
         }
         if !self.messages.is_empty() {
             return Some(
@@ -121,15 +129,16 @@ impl PostgresConfig {
                     .into(),
             );
         }
-        self.kinds().find_map(|table| self.sharding.obstacle_in(table))
+        self.table_configs().find_map(|table| self.sharding.table_conflict(table))
     }
 }
 
 impl Sharding {
     /// Returns the reason why the settings of `table` rule out several shards, or `None` if they do not.
-    fn obstacle_in(&self, table: &TableConfig) -> Option<String> {
+    fn table_conflict(&self, table: &TableConfig) -> Option<String> {
         let name = format!("{}.{}", table.schema, table.table);
-        let must_be_published = |operation: &Operation| table.on(*operation) != OnOperation::Ignore;
+        let must_be_published =
+            |operation: &Operation| table.policy_for(*operation) != OnOperation::Ignore;
         if let Some(operation) =
             [Operation::Update, Operation::Delete].into_iter().find(must_be_published)
         {
@@ -146,7 +155,7 @@ impl Sharding {
             Some(ColumnConfig::Name(column)) => column.replace('_', ""),
             _ => part.replace('_', ""),
         };
-        let shard_column = self.column_of(table);
+        let shard_column = self.hash_column(table);
         let key = table.ordering_key();
         let is_outside_key =
             key.iter().all(|part| normalized_column(part) != normalized_column(shard_column));
@@ -167,16 +176,19 @@ impl Config {
         if sharding.has_index {
             return Ok(());
         }
-        let shard = sharding.own;
-        Err(Failure::configuration(format!("`shard.of` is {}, but no shard is selected", shard.of))
-            .fix(format!("add `--shard` or set `{INDEX_VARIABLE}`, from 0 to {}", shard.of - 1)))
+        let shard = sharding.own_shard;
+        Err(Failure::configuration(format!(
+            "`shard.of` is {}, but no shard is selected",
+            shard.count
+        ))
+        .fix(format!("add `--shard` or set `{INDEX_VARIABLE}`, from 0 to {}", shard.count - 1)))
     }
 
     /// Returns the configuration of each shard that a command applies to. For Cassandra, that is only this one, because
     /// each shard has its own configuration.
     pub fn selected_shards(&self) -> Vec<Self> {
         match self.postgres() {
-            Some(config) => config.selected_shards().iter().map(Config::generic).collect(),
+            Some(config) => config.selected_shards().iter().map(Config::to_generic).collect(),
             None => vec![self.clone()],
         }
     }
@@ -188,13 +200,13 @@ impl Config<PostgresConfig> {
     pub fn for_shard(&self, shard: Shard) -> Self {
         let mut config = Self { source: self.source.for_shard(shard), ..self.clone() };
         let old_offset = std::mem::replace(&mut config.source.sharding.port_offset, shard.index);
-        config.move_port(old_offset, shard.index);
+        config.replace_port_offset(old_offset, shard.index);
         config
     }
 
     /// Returns the configuration of every shard of the set.
     pub fn all_shards(&self) -> Vec<Self> {
-        Shard::all(self.source.sharding.own.of).map(|it| self.for_shard(it)).collect()
+        Shard::all(self.source.sharding.own_shard.count).map(|it| self.for_shard(it)).collect()
     }
 
     /// Returns the configuration of each shard that a command applies to: all, unless `--shard` selects one.
@@ -206,7 +218,7 @@ impl Config<PostgresConfig> {
 impl<S> Config<S> {
     /// Replaces `old_offset`, which the HTTP port already includes, with `new_offset`. Port 0 is left alone, because it
     /// asks the operating system for a free port.
-    pub(super) fn move_port(&mut self, old_offset: u32, new_offset: u32) {
+    pub(super) fn replace_port_offset(&mut self, old_offset: u32, new_offset: u32) {
         if let Some(listen) = &mut self.http_listen
             && listen.port() != 0
         {
@@ -217,26 +229,29 @@ impl<S> Config<S> {
 }
 
 /// Parses the `shard` of a PostgreSQL source. The caller fills in the set's name and the publication.
-pub(super) fn of_postgres(source: &Fields<'_>) -> Result<Sharding, ConfigError> {
-    let fields = source.read("shard", |field| field.fields(&["index", "of", "column"]))?;
-    let mut sharding = read(source, fields.as_ref(), MAX_SHARDS)?;
+pub(super) fn parse_for_postgres(source: &Fields<'_>) -> Result<Sharding, ConfigError> {
+    let fields = source.read("shard", |field| field.map_with_keys(&["index", "of", "column"]))?;
+    let mut sharding = parse_index_and_count(source, fields.as_ref(), MAX_SHARDS)?;
     if let Some(fields) = fields {
-        sharding.column = fields.read("column", Field::filled_text)?;
+        sharding.column = fields.read("column", Field::non_empty_text)?;
     }
-    sharding.port_offset = sharding.own.index;
+    sharding.port_offset = sharding.own_shard.index;
     Ok(sharding)
 }
 
 /// Parses the `shard` of a Cassandra source, which can have at most one shard per outbox partition. An index in the file
 /// does not change the HTTP port, because such a file belongs to one shard and can set its own port.
 #[cfg(feature = "cassandra")]
-pub(super) fn of_cassandra(source: &Fields<'_>, partitions: u32) -> Result<Sharding, ConfigError> {
-    let fields = source.read("shard", |field| field.fields(&["index", "of"]))?;
-    if fields.is_none() && (source.field.expander.env)(COUNT_VARIABLE).is_none() {
+pub(super) fn parse_for_cassandra(
+    source: &Fields<'_>,
+    partitions: u32,
+) -> Result<Sharding, ConfigError> {
+    let fields = source.read("shard", |field| field.map_with_keys(&["index", "of"]))?;
+    if fields.is_none() && (source.field.context.env)(COUNT_VARIABLE).is_none() {
         // This only records the default, so that `config show` prints it.
         source.read_or("shard", "{index: 0, of: 1}", |_| Ok(()))?;
     }
-    let sharding = read(source, fields.as_ref(), partitions)?;
+    let sharding = parse_index_and_count(source, fields.as_ref(), partitions)?;
     if !sharding.has_index
         && let Some(fields) = fields
     {
@@ -248,12 +263,12 @@ pub(super) fn of_cassandra(source: &Fields<'_>, partitions: u32) -> Result<Shard
 
 /// Determines the shard's index and the number of shards from the environment and from `shard`, which is that section
 /// of `source` if the file has it. Only an index from the environment or `--shard` becomes the port offset.
-fn read(
+fn parse_index_and_count(
     source: &Fields<'_>,
     shard: Option<&Fields<'_>>,
     max_shards: u32,
 ) -> Result<Sharding, ConfigError> {
-    let variable = |name| (source.field.expander.env)(name).filter(|value| !value.is_empty());
+    let variable = |name| (source.field.context.env)(name).filter(|value| !value.is_empty());
     let invalid = |message| ConfigError::invalid(shard.unwrap_or(source).field.location, message);
 
     // The count can come from the environment, from the file, or from both if they agree.
@@ -270,7 +285,7 @@ fn read(
         None => None,
     };
     let file_count =
-        count_field.map(|field| field.parsed(&requirement, parse_count)).transpose()?;
+        count_field.map(|field| field.parse_text(&requirement, parse_count)).transpose()?;
     if let Some(env_count) = env_count
         && let Some(file_count) = file_count
         && env_count != file_count
@@ -293,15 +308,15 @@ fn read(
         .map(|text| parse_index(&text).ok_or_else(invalid_index))
         .transpose()?;
     let index = match shard.and_then(|shard| shard.get("index")) {
-        Some(field) if env_index.is_none() => Some(field.parsed(&requirement, parse_index)?),
+        Some(field) if env_index.is_none() => Some(field.parse_text(&requirement, parse_index)?),
         _ => env_index,
     };
 
     Ok(Sharding {
-        own: Shard { index: index.unwrap_or(0), of: count },
+        own_shard: Shard { index: index.unwrap_or(0), count },
         has_index: index.is_some() || count == 1,
         column: None,
-        set: None,
+        set_name: None,
         publication: String::new(),
         port_offset: env_index.unwrap_or(0),
     })
@@ -322,25 +337,31 @@ mod tests {
             .map_err(|error| error.to_string())
     }
 
-    fn names(config: &Config<PostgresConfig>) -> (&str, &str, u16) {
+    fn slot_publication_and_port(config: &Config<PostgresConfig>) -> (&str, &str, u16) {
         let source = &config.source;
         (source.slot.as_deref().unwrap(), &source.publication, config.http_listen.unwrap().port())
     }
 
     #[test]
-    fn names_and_port_follow_from_the_shard() {
+    fn the_slot_publication_and_port_are_derived_from_the_shard() {
         // The variable overrides the index in the file. The default port is 7432.
         let config = parse("shard: {index: 1, of: 4}", &[(INDEX_VARIABLE, "2")]).unwrap();
-        assert_eq!(names(&config), ("orders_2of4", "orders_2of4", 7434));
-        assert_eq!(names(&config.all_shards()[3]), ("orders_3of4", "orders_3of4", 7435));
-        assert_eq!(names(&config.for_shard(Shard::WHOLE)), ("orders", "pgoutbox", 7432));
+        assert_eq!(slot_publication_and_port(&config), ("orders_2of4", "orders_2of4", 7434));
+        assert_eq!(
+            slot_publication_and_port(&config.all_shards()[3]),
+            ("orders_3of4", "orders_3of4", 7435)
+        );
+        assert_eq!(
+            slot_publication_and_port(&config.for_shard(Shard::UNSHARDED)),
+            ("orders", "pgoutbox", 7432)
+        );
         let config = parse("", &[(COUNT_VARIABLE, "3")]).unwrap();
-        assert_eq!(names(&config).0, "orders_0of3");
+        assert_eq!(slot_publication_and_port(&config).0, "orders_0of3");
         assert!(!config.source.sharding.has_index);
     }
 
     #[test]
-    fn what_cannot_be_sharded_is_refused() {
+    fn invalid_shard_settings_are_rejected() {
         for (source, variables, reason) in [
             ("shard: {of: 2}, messages: [{prefix: a}]", &[][..], "logical messages"),
             ("shard: {of: 2, column: id}", &[], "not part of the ordering key"),

@@ -11,11 +11,11 @@ use serde::ser::{Serialize, Serializer};
 use super::field::{Field, Yaml};
 
 /// The text that replaces a secret, or the password in a URL.
-const HIDDEN: &str = "***";
+const REDACTED: &str = "***";
 
 /// What the parsers have recorded about the fields. Each map is keyed by a field's path, such as `source.postgres`.
 #[derive(Default)]
-pub(super) struct Notes {
+pub(super) struct Annotations {
     /// The keys that a map may have, in the order in which they are shown.
     pub(super) keys: RefCell<HashMap<String, Vec<String>>>,
     /// The allowed values of an enumerated setting, which a test compares with the JSON Schema.
@@ -29,19 +29,23 @@ pub(super) struct Notes {
     spellings: RefCell<HashMap<String, String>>,
 }
 
-impl Notes {
-    pub(super) fn keys(&self, map: &Field<'_>, keys: &[&str]) {
+impl Annotations {
+    pub(super) fn record_allowed_keys(&self, map: &Field<'_>, keys: &[&str]) {
         let keys = keys.iter().map(|key| (*key).to_owned()).collect();
         self.keys.borrow_mut().insert(map.path.clone(), keys);
     }
 
     #[cfg(test)]
-    pub(super) fn choices<'a>(&self, field: &Field<'_>, words: impl Iterator<Item = &'a str>) {
+    pub(super) fn record_choices<'a>(
+        &self,
+        field: &Field<'_>,
+        words: impl Iterator<Item = &'a str>,
+    ) {
         self.choices.borrow_mut().insert(field.path.clone(), words.map(str::to_owned).collect());
     }
 
     /// Records that `map` omits `key`, whose default is `yaml`. If a key is read twice, the first default is kept.
-    pub(super) fn lacking(&self, map: &Field<'_>, key: &str, yaml: &'static str) {
+    pub(super) fn record_default(&self, map: &Field<'_>, key: &str, yaml: &'static str) {
         let mut defaults = self.defaults.borrow_mut();
         let map_defaults = defaults.entry(map.path.clone()).or_default();
         if map_defaults.iter().all(|(known, _)| known != key) {
@@ -49,39 +53,40 @@ impl Notes {
         }
     }
 
-    pub(super) fn spelling(&self, field: &Field<'_>, word: &str) {
+    pub(super) fn record_canonical_spelling(&self, field: &Field<'_>, word: &str) {
         self.spellings.borrow_mut().insert(field.path.clone(), word.to_owned());
     }
 
     /// Records that `field` is a secret, which is printed as `visible_prefix` followed by [`REDACTED`].
-    pub(super) fn secret(&self, field: &Field<'_>, visible_prefix: &str) {
-        self.secrets.borrow_mut().insert(field.path.clone(), format!("{visible_prefix}{HIDDEN}"));
+    pub(super) fn record_secret(&self, field: &Field<'_>, visible_prefix: &str) {
+        self.secrets.borrow_mut().insert(field.path.clone(), format!("{visible_prefix}{REDACTED}"));
     }
 }
 
 /// Renders the file as YAML that parses to the same configuration, apart from the secrets. The parsers must have read
 /// `root` first.
-pub(super) fn show(root: &Field<'_>) -> String {
+pub(super) fn render_redacted_yaml(root: &Field<'_>) -> String {
     // Serialization cannot fail, because all map keys are strings and the output goes to a `String`.
-    serde_saphyr::to_string(&Shown(root)).unwrap_or_default()
+    serde_saphyr::to_string(&RedactedField(root)).unwrap_or_default()
 }
 
 /// Serializes a field with its defaults added and its secrets redacted.
-struct Shown<'a>(&'a Field<'a>);
+struct RedactedField<'a>(&'a Field<'a>);
 
-impl Serialize for Shown<'_> {
+impl Serialize for RedactedField<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self(field) = self;
         match &field.yaml {
-            Yaml::Scalar { text, .. } => scalar(&shown_text(field, text), serializer),
-            Yaml::List(items) => serializer.collect_seq(items.iter().map(Shown)),
+            Yaml::Scalar { text, .. } => serialize_scalar(&display_text(field, text), serializer),
+            Yaml::List(items) => serializer.collect_seq(items.iter().map(RedactedField)),
             // An empty value stays `null`, unless a parser has read it as a map, which may have defaults.
-            Yaml::Null if !field.expander.notes.keys.borrow().contains_key(&field.path) => {
+            Yaml::Null if !field.context.annotations.keys.borrow().contains_key(&field.path) => {
                 serializer.serialize_unit()
             }
             Yaml::Null | Yaml::Map(_) => {
-                let entries = entries(field);
-                serializer.collect_map(entries.iter().map(|(key, value)| (key, Shown(value))))
+                let entries = entries_with_defaults(field);
+                serializer
+                    .collect_map(entries.iter().map(|(key, value)| (key, RedactedField(value))))
             }
         }
     }
@@ -89,11 +94,11 @@ impl Serialize for Shown<'_> {
 
 /// Returns the entries of `map` and the defaults of its omitted keys, in the order in which the parser lists the keys.
 /// User-defined keys keep their order in the file.
-fn entries<'a>(map: &Field<'a>) -> Vec<(String, Field<'a>)> {
-    let annotations = &map.expander.notes;
+fn entries_with_defaults<'a>(map: &Field<'a>) -> Vec<(String, Field<'a>)> {
+    let annotations = &map.context.annotations;
     let mut entries = if let Yaml::Map(entries) = &map.yaml { entries.clone() } else { Vec::new() };
     for (key, yaml) in annotations.defaults.borrow().get(&map.path).into_iter().flatten() {
-        if let Ok(value) = map.default(key, yaml) {
+        if let Ok(value) = map.default_field(key, yaml) {
             entries.push((key.clone(), value));
         }
     }
@@ -104,7 +109,7 @@ fn entries<'a>(map: &Field<'a>) -> Vec<(String, Field<'a>)> {
 }
 
 /// Serializes integers and booleans with their own types, because as strings they would be printed in quotes.
-fn scalar<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_scalar<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
     match (text, text.parse::<u64>()) {
         ("true" | "false", _) => serializer.serialize_bool(text == "true"),
         // A text such as `007` must stay a string to keep its form.
@@ -114,15 +119,15 @@ fn scalar<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
 }
 
 /// Returns the text to print for a scalar, where `written` is its unexpanded text in the file.
-fn shown_text(field: &Field<'_>, written: &str) -> String {
-    if let Some(word) = field.expander.notes.spellings.borrow().get(&field.path) {
+fn display_text(field: &Field<'_>, written: &str) -> String {
+    if let Some(word) = field.context.annotations.spellings.borrow().get(&field.path) {
         return word.clone();
     }
-    match field.expander.notes.secrets.borrow().get(&field.path) {
+    match field.context.annotations.secrets.borrow().get(&field.path) {
         // A reference only says where the secret is stored, so it is safe to print.
         Some(_) if is_reference(written) => written.to_owned(),
         Some(redacted) => redacted.clone(),
-        None => without_password(&field.expander.resolved(written)),
+        None => redact_password(&field.context.expand_for_display(written)),
     }
 }
 
@@ -134,20 +139,20 @@ fn is_reference(text: &str) -> bool {
 
 /// Redacts the password if `text` is a connection string. In a URL, the password ends at the last `@`. Among
 /// `key=value` pairs, its end is not certain, so the whole text is redacted.
-fn without_password(text: &str) -> String {
+fn redact_password(text: &str) -> String {
     // .NET also calls the password `Pwd` or `Psw`, and allows spaces in keywords.
     let normalized = text.split_whitespace().collect::<String>().to_ascii_lowercase();
     let has_password_key = normalized.contains("password") && normalized.contains('=');
     let has_abbreviated_key = |pair: &str| pair.starts_with("pwd=") || pair.starts_with("psw=");
     if has_password_key || normalized.split(';').any(has_abbreviated_key) {
-        return HIDDEN.to_owned();
+        return REDACTED.to_owned();
     }
 
     if let Some((scheme, rest)) = text.split_once("://")
         && let Some((userinfo, address)) = rest.rsplit_once('@')
         && let Some((user, _password)) = userinfo.split_once(':')
     {
-        return format!("{scheme}://{user}:{HIDDEN}@{address}");
+        return format!("{scheme}://{user}:{REDACTED}@{address}");
     }
     text.to_owned()
 }

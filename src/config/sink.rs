@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use super::addressing::TOPIC;
-use super::command::command;
-use super::create::create_topics;
+use super::addressing::TOPIC_RULES;
+use super::command::parse_secret_command;
+use super::create::parse_create_topics;
 use super::field::Field;
-use super::http_sink::{PATH, http_sink};
-use super::nats::{SUBJECT, nats};
-use super::password::secret_and_file;
-use super::rabbitmq::rabbitmq;
+use super::http_sink::{PATH_RULES, parse_http_sink};
+use super::nats::{SUBJECT_RULES, parse_nats};
+use super::password::parse_secret_and_path;
+use super::rabbitmq::parse_rabbitmq;
 use super::{
     AmqpUrl, CloudEventsBinding, ConfigError, CreateTopics, HttpSinkConfig, KafkaTokens, NameRules,
-    NatsConfig, RabbitMqConfig, Secret, is_plain, kafka_token,
+    NatsConfig, RabbitMqConfig, Secret, is_plain_name, kafka_token,
 };
 
 /// The relay indexes its sinks by a `u8`.
@@ -79,10 +79,10 @@ impl SinkConfig {
     /// with a routing key.
     pub fn name_rules(&self) -> Option<&'static NameRules> {
         match self {
-            Self::Kafka(_) | Self::Stdout | Self::Null => Some(&TOPIC),
+            Self::Kafka(_) | Self::Stdout | Self::Null => Some(&TOPIC_RULES),
             Self::RabbitMq(_) => None,
-            Self::Http(_) => Some(&PATH),
-            Self::Nats(_) => Some(&SUBJECT),
+            Self::Http(_) => Some(&PATH_RULES),
+            Self::Nats(_) => Some(&SUBJECT_RULES),
         }
     }
 
@@ -180,7 +180,7 @@ impl SinkConfig {
 
     /// Returns the certificate and key files that the sink's client reads only once, so that a change needs a reload.
     /// RabbitMQ and NATS read theirs again for each connection.
-    pub(super) fn files(&self) -> Vec<PathBuf> {
+    pub(super) fn files_to_watch(&self) -> Vec<PathBuf> {
         match self {
             // librdkafka's file properties are named like `ssl.ca.location` and `ssl.key.location`.
             Self::Kafka(kafka) => {
@@ -205,19 +205,20 @@ impl SinkConfig {
 pub(super) type DeclaredSink = (String, Option<SinkConfig>);
 
 /// Parses all sinks in file order. `has_durable_position` is false for a PostgreSQL source without `slot`.
-pub(super) fn sinks(
+pub(super) fn parse_sinks(
     field: &Field<'_>,
     has_durable_position: bool,
 ) -> Result<Vec<DeclaredSink>, ConfigError> {
     let mut sinks = Vec::new();
-    for (name, settings) in field.named()? {
-        let reject = |message| field.record(ConfigError::invalid(settings.key_location, message));
-        if !is_plain(name) {
+    for (name, settings) in field.map_entries()? {
+        let reject =
+            |message| field.fail_or_record(ConfigError::invalid(settings.key_location, message));
+        if !is_plain_name(name) {
             reject(format!(
                 "invalid sink name `{name}`: use only letters, digits, `_`, `-` and `.`"
             ))?;
         }
-        let sink = settings.recover(sink)?;
+        let sink = settings.read_or_record_error(parse_sink)?;
         if sink.as_ref().is_some_and(SinkConfig::needs_slot) && !has_durable_position {
             reject(format!(
                 "sink `{name}` needs `source.postgres.slot`: without a persistent slot, events \
@@ -234,27 +235,27 @@ pub(super) fn sinks(
 }
 
 /// Parses one sink, which is a map whose only key is the kind of sink.
-fn sink(field: &Field<'_>) -> Result<SinkConfig, ConfigError> {
-    field.fields(&["kafka", "rabbitmq", "http", "nats", "stdout", "null"])?;
-    let [(kind, settings)] = *field.named()? else {
+fn parse_sink(field: &Field<'_>) -> Result<SinkConfig, ConfigError> {
+    field.map_with_keys(&["kafka", "rabbitmq", "http", "nats", "stdout", "null"])?;
+    let [(kind, settings)] = *field.map_entries()? else {
         return Err(field.invalid(
             "must be one of `kafka: …`, `rabbitmq: …`, `http: …`, `nats: …` and `stdout: {}`",
         ));
     };
     match kind {
-        "kafka" => kafka(settings).map(SinkConfig::Kafka),
-        "rabbitmq" => rabbitmq(settings).map(SinkConfig::RabbitMq),
-        "http" => http_sink(settings).map(|it| SinkConfig::Http(it.into())),
-        "nats" => nats(settings).map(SinkConfig::Nats),
+        "kafka" => parse_kafka(settings).map(SinkConfig::Kafka),
+        "rabbitmq" => parse_rabbitmq(settings).map(SinkConfig::RabbitMq),
+        "http" => parse_http_sink(settings).map(|it| SinkConfig::Http(it.into())),
+        "nats" => parse_nats(settings).map(SinkConfig::Nats),
         // These sinks have no settings, so any key is an error.
-        "stdout" => settings.fields(&[]).map(|_| SinkConfig::Stdout),
-        "null" => settings.fields(&[]).map(|_| SinkConfig::Null),
+        "stdout" => settings.map_with_keys(&[]).map(|_| SinkConfig::Stdout),
+        "null" => settings.map_with_keys(&[]).map(|_| SinkConfig::Null),
         _ => Err(field.invalid("has an unknown type")),
     }
 }
 
-fn kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
-    let fields = field.fields(&[
+fn parse_kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
+    let fields = field.map_with_keys(&[
         "brokers",
         "properties",
         "token_command",
@@ -265,28 +266,29 @@ fn kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
         "producer_expiry",
     ])?;
     // "unset:9092" is a placeholder, with which `config validate` continues after an error.
-    let brokers = fields.require("brokers", "unset:9092", brokers)?;
+    let brokers = fields.require("brokers", "unset:9092", parse_brokers)?;
     let (mut properties, password_file) =
-        fields.read("properties", properties)?.unwrap_or_default();
-    let command = fields.read("token_command", command)?;
-    let iam = fields.read("aws_iam", super::aws::aws_iam)?;
-    let tokens = kafka_token::tokens(field, command, iam, &mut properties)?;
-    let create_topics = fields.read("create_topics", create_topics)?;
+        fields.read("properties", parse_properties)?.unwrap_or_default();
+    let command = fields.read("token_command", parse_secret_command)?;
+    let iam = fields.read("aws_iam", super::aws::parse_aws_iam)?;
+    let tokens = kafka_token::extract_token_settings(field, command, iam, &mut properties)?;
+    let create_topics = fields.read("create_topics", parse_create_topics)?;
 
-    let max_producers = fields.read_or("max_producers", "8", |value| match value.count() {
-        Ok(count) if count <= MAX_PRODUCERS => Ok(count),
-        _ => Err(value.invalid("must be an integer from 1 to 64")),
-    })?;
+    let max_producers =
+        fields.read_or("max_producers", "8", |value| match value.positive_integer() {
+            Ok(count) if count <= MAX_PRODUCERS => Ok(count),
+            _ => Err(value.invalid("must be an integer from 1 to 64")),
+        })?;
     let min_producers = fields.read_or("min_producers", "1", |value| {
-        let count = value.count()?;
+        let count = value.positive_integer()?;
         if count > max_producers {
             let requirement = format!("must not exceed `max_producers`, which is {max_producers}");
             return Err(value.invalid(&requirement));
         }
         Ok(count)
     })?;
-    let producer_expiry =
-        fields.read("producer_expiry", |value| value.duration(Duration::from_millis(1)))?;
+    let producer_expiry = fields
+        .read("producer_expiry", |value| value.duration_at_least(Duration::from_millis(1)))?;
     Ok(KafkaConfig {
         brokers,
         properties,
@@ -300,7 +302,7 @@ fn kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
 }
 
 /// Parses the brokers from a list or from a comma-separated string, which suits an environment variable.
-fn brokers(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
+fn parse_brokers(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
     let has_port = |broker: &str| match broker.rsplit_once(':') {
         Some((host, port)) => !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0),
         None => false,
@@ -324,27 +326,27 @@ fn brokers(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
 }
 
 /// Parses the librdkafka properties. Returns them by name, with the file that `sasl.password` refers to, if any.
-fn properties(
+fn parse_properties(
     field: &Field<'_>,
 ) -> Result<(BTreeMap<String, Secret>, Option<PathBuf>), ConfigError> {
     let mut properties = BTreeMap::new();
     let mut password_file = None;
-    for (name, property) in field.named()? {
-        if let Some(reason) = refused(name) {
+    for (name, property) in field.map_entries()? {
+        if let Some(reason) = forbidden_reason(name) {
             let message = format!("`{name}` cannot be set: {reason}");
-            field.record(ConfigError::invalid(property.key_location, message))?;
+            field.fail_or_record(ConfigError::invalid(property.key_location, message))?;
             continue;
         }
         // librdkafka strips `topic.` from a name that it does not know, which would bypass the check above. Releases
         // before 0.3.0 accepted such names, so they are ignored with a warning instead of being rejected.
-        if let Some(reason) = name.strip_prefix("topic.").and_then(refused) {
+        if let Some(reason) = name.strip_prefix("topic.").and_then(forbidden_reason) {
             warn!(fix = "remove the property", "ignoring the Kafka property `{name}`: {reason}");
             continue;
         }
 
         let value = match name {
             "sasl.password" => {
-                let (password, file) = secret_and_file(property)?;
+                let (password, file) = parse_secret_and_path(property)?;
                 password_file = file;
                 password
             }
@@ -352,9 +354,9 @@ fn properties(
             _ => Secret::new(property.text()?),
         };
         if matches!(name, "sasl.mechanism" | "sasl.mechanisms")
-            && let Err(requirement) = mechanism(value.expose())
+            && let Err(requirement) = validate_sasl_mechanism(value.expose())
         {
-            field.record(property.invalid(&requirement))?;
+            field.fail_or_record(property.invalid(&requirement))?;
         }
         properties.insert(name.to_owned(), value);
     }
@@ -376,7 +378,7 @@ fn is_secret(name: &str) -> bool {
 /// Returns the reason why the user may not set the librdkafka property `name`, or `None` if it is allowed.
 ///
 /// Names are those of librdkafka's CONFIGURATION.md, with their aliases.
-fn refused(name: &str) -> Option<&'static str> {
+fn forbidden_reason(name: &str) -> Option<&'static str> {
     const INTERNAL: &str = "it is reserved for internal use";
     Some(match name {
         "bootstrap.servers" | "metadata.broker.list" => "set the sink's `brokers` instead",
@@ -420,14 +422,14 @@ fn refused(name: &str) -> Option<&'static str> {
         _ if name.ends_with("_cb") || name.ends_with("_cmp") => INTERNAL,
         _ if name.starts_with("test.") => INTERNAL,
         _ if name.starts_with("sasl.kerberos.") => "GSSAPI is not supported",
-        _ if kafka_token::is_refused(name) => {
+        _ if kafka_token::is_unsupported_property(name) => {
             "tokens are obtained with `token_command` or OAuth client credentials"
         }
         _ => return None,
     })
 }
 
-fn mechanism(name: &str) -> Result<(), String> {
+fn validate_sasl_mechanism(name: &str) -> Result<(), String> {
     match name {
         "GSSAPI" => Err("cannot be GSSAPI, which is not supported".to_owned()),
         "PLAIN" | "SCRAM-SHA-256" | "SCRAM-SHA-512" | "OAUTHBEARER" | "AWS_MSK_IAM" => Ok(()),

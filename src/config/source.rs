@@ -64,20 +64,20 @@ impl SourceConfig {
     ///
     /// For logical messages, `schema` is empty and `table` is the message prefix. Cassandra has one set of settings
     /// for all events, so it ignores both arguments.
-    pub fn kind(&self, schema: &str, table: &str) -> Option<&TableConfig> {
+    pub fn table_config(&self, schema: &str, table: &str) -> Option<&TableConfig> {
         match self {
-            Self::Postgres(it) => it.kind(schema, table),
+            Self::Postgres(it) => it.table_config(schema, table),
             #[cfg(feature = "cassandra")]
-            Self::Cassandra(it) => Some(&it.events),
+            Self::Cassandra(it) => Some(&it.event_table),
         }
     }
 
     /// Returns the column roles and ordering of all configured tables and logical message prefixes.
-    pub fn kinds(&self) -> Vec<&TableConfig> {
+    pub fn table_configs(&self) -> Vec<&TableConfig> {
         match self {
-            Self::Postgres(it) => it.kinds().collect(),
+            Self::Postgres(it) => it.table_configs().collect(),
             #[cfg(feature = "cassandra")]
-            Self::Cassandra(it) => vec![&it.events],
+            Self::Cassandra(it) => vec![&it.event_table],
         }
     }
 
@@ -96,36 +96,36 @@ impl From<PostgresConfig> for SourceConfig {
 impl SizeLimits {
     /// Reads the limits from a backend's section. The second argument of `read_or` is the default, as YAML.
     pub(super) fn read(source: &Fields<'_>) -> Result<Self, ConfigError> {
-        let (window_bytes, window_events) = source.read_or("window", "{}", window)?;
+        let (window_bytes, window_events) = source.read_or("window", "{}", parse_window)?;
         // The allowed range is 1 KiB to 1 GiB. PostgreSQL itself holds no larger value.
         let max_event_size =
-            source.read_or("max_event_size", "16MiB", |f| f.size(1 << 10, 1 << 30))?;
+            source.read_or("max_event_size", "16MiB", |f| f.bytes_between(1 << 10, 1 << 30))?;
         Ok(Self { window_bytes, window_events, max_event_size })
     }
 }
 
 /// Parses `source`, which must configure exactly one backend.
-pub(super) fn source(field: &Field<'_>) -> Result<SourceConfig, ConfigError> {
-    let source = field.fields(&["postgres", "cassandra"])?;
+pub(super) fn parse_source(field: &Field<'_>) -> Result<SourceConfig, ConfigError> {
+    let source = field.map_with_keys(&["postgres", "cassandra"])?;
     match (source.get("cassandra"), source.get("postgres")) {
         #[cfg(feature = "cassandra")]
         (Some(field), None) => {
-            Ok(SourceConfig::Cassandra(super::cassandra::cassandra(field)?.into()))
+            Ok(SourceConfig::Cassandra(super::cassandra::parse_cassandra(field)?.into()))
         }
         #[cfg(not(feature = "cassandra"))]
         (Some(field), None) => {
             Err(field.invalid("needs a build with the Cargo feature `cassandra`"))
         }
         (Some(field), Some(_)) => Err(field.invalid("cannot be combined with `source.postgres`")),
-        (None, _) => postgres::postgres(source.need("postgres")?).map(Into::into),
+        (None, _) => postgres::parse_postgres(source.need("postgres")?).map(Into::into),
     }
 }
 
 /// Parses `window`, and returns its limit in bytes and its limit in events.
-fn window(field: &Field<'_>) -> Result<(usize, usize), ConfigError> {
-    let fields = field.fields(&["bytes", "events"])?;
+fn parse_window(field: &Field<'_>) -> Result<(usize, usize), ConfigError> {
+    let fields = field.map_with_keys(&["bytes", "events"])?;
     // The allowed range is 1 MiB to 1 TiB.
-    let bytes = fields.read_or("bytes", "16MiB", |f| f.size(1 << 20, 1 << 40))?;
-    let events = fields.read_or("events", "15000", Field::count)?;
+    let bytes = fields.read_or("bytes", "16MiB", |f| f.bytes_between(1 << 20, 1 << 40))?;
+    let events = fields.read_or("events", "15000", Field::positive_integer)?;
     Ok((bytes, events))
 }

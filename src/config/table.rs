@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::field::{Field, Fields};
-use super::schedule::schedule;
+use super::schedule::parse_schedule;
 use super::{ConfigError, ScheduleConfig, TablePattern};
 use crate::primitives::unit::parse_duration;
 
@@ -28,7 +28,7 @@ const KEYS: [&str; 9] = [
 ];
 
 /// The shortest `retention.keep`. With a shorter one, rows might as well be deleted immediately.
-const LEAST_KEPT: Duration = Duration::from_secs(60);
+const MIN_RETENTION: Duration = Duration::from_secs(60);
 
 /// The settings of one outbox table. Names are unquoted and case-sensitive, as in PostgreSQL's catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,7 +107,7 @@ impl TableConfig {
     }
 
     /// Returns what the relay does when it reads `operation` for this table.
-    pub fn on(&self, operation: Operation) -> OnOperation {
+    pub fn policy_for(&self, operation: Operation) -> OnOperation {
         let [update, delete, truncate] = self.on;
         match operation {
             Operation::Update => update,
@@ -146,7 +146,7 @@ impl Default for TableConfig {
 /// Parses the list into the tables with exact names and the patterns. No table may be listed twice.
 ///
 /// The list may be empty only if `has_messages` is set, which means that the relay reads logical messages.
-pub(super) fn tables(
+pub(super) fn parse_tables(
     field: &Field<'_>,
     has_messages: bool,
 ) -> Result<(Vec<TableConfig>, Vec<TablePattern>), ConfigError> {
@@ -154,7 +154,9 @@ pub(super) fn tables(
     let mut patterns = Vec::new();
     for item in field.list()? {
         // When a command collects all errors of a file, an invalid entry is recorded and skipped.
-        let Some((table, has_wildcards)) = item.recover(table)? else { continue };
+        let Some((table, has_wildcards)) = item.read_or_record_error(parse_table)? else {
+            continue;
+        };
         if has_wildcards.contains(&true) {
             patterns.push(TablePattern::new(table, has_wildcards, |requirement| {
                 item.invalid(requirement)
@@ -176,19 +178,19 @@ pub(super) fn tables(
 
 /// Parses one entry, which is a table name or a map of settings. The two flags tell whether the schema name and
 /// the table name contain a wildcard.
-fn table(item: &Field<'_>) -> Result<(TableConfig, [bool; 2]), ConfigError> {
+fn parse_table(item: &Field<'_>) -> Result<(TableConfig, [bool; 2]), ConfigError> {
     if !item.is_map() {
-        let ([schema, table], has_wildcards) = qualified(item)?;
+        let ([schema, table], has_wildcards) = parse_qualified_name(item)?;
         return Ok((TableConfig { schema, table, ..TableConfig::default() }, has_wildcards));
     }
 
-    let fields = item.fields(&KEYS)?;
-    let ([schema, table], has_wildcards) = qualified(fields.need("table")?)?;
-    let columns = fields.read("columns", columns)?.unwrap_or_default();
+    let fields = item.map_with_keys(&KEYS)?;
+    let ([schema, table], has_wildcards) = parse_qualified_name(fields.need("table")?)?;
+    let columns = fields.read("columns", parse_columns)?.unwrap_or_default();
     let order_by = fields.read("order_by", Field::texts)?.unwrap_or_default();
 
-    let mark = fields.read("mark", mark)?;
-    let on = on(&fields)?;
+    let mark = fields.read("mark", parse_status_column)?;
+    let on = parse_operation_policies(&fields)?;
     let [on_update, _, _] = on;
     if let Some(field) = fields.get("on_update")
         && mark.is_some()
@@ -199,11 +201,11 @@ fn table(item: &Field<'_>) -> Result<(TableConfig, [bool; 2]), ConfigError> {
         ));
     }
 
-    let retention = fields.read("retention", retention)?;
-    let schedule = fields.read("schedule", |it| schedule(it, &schema, &table))?.flatten();
+    let retention = fields.read("retention", parse_retention)?;
+    let schedule = fields.read("schedule", |it| parse_schedule(it, &schema, &table))?.flatten();
     let table = TableConfig { schema, table, columns, order_by, mark, retention, schedule, on };
     if let Some(field) = fields.get("retention")
-        && table.on(Operation::Delete) != OnOperation::Ignore
+        && table.policy_for(Operation::Delete) != OnOperation::Ignore
     {
         let message = "`retention` deletes rows, so `on_delete` must be `ignore`";
         return Err(ConfigError::invalid(field.key_location, message));
@@ -211,11 +213,11 @@ fn table(item: &Field<'_>) -> Result<(TableConfig, [bool; 2]), ConfigError> {
     Ok((table, has_wildcards))
 }
 
-fn retention(field: &Field<'_>) -> Result<RetentionConfig, ConfigError> {
+fn parse_retention(field: &Field<'_>) -> Result<RetentionConfig, ConfigError> {
     let fields = retention_fields(field, &["keep", "column"])?;
     Ok(RetentionConfig {
-        keep: fields.need("keep")?.duration(LEAST_KEPT)?,
-        column: fields.read("column", Field::filled_text)?,
+        keep: fields.need("keep")?.duration_at_least(MIN_RETENTION)?,
+        column: fields.read("column", Field::non_empty_text)?,
     })
 }
 
@@ -226,32 +228,32 @@ pub(super) fn retention_fields<'a>(
     field: &'a Field<'a>,
     allowed_keys: &[&str],
 ) -> Result<Fields<'a>, ConfigError> {
-    if let Ok(written) = field.scalar() {
+    if let Ok(written) = field.unexpanded_text() {
         let keep = if parse_duration(written).is_some() { written } else { "7d" };
         return Err(field.invalid(&format!("must be a map, as in `{{keep: {keep}}}`")));
     }
-    let fields = field.fields(allowed_keys)?;
+    let fields = field.map_with_keys(allowed_keys)?;
     let requirement = "must be a duration in days or smaller units, as in `7d` or `12h`";
-    fields.need("keep")?.parsed(requirement, parse_duration)?;
+    fields.need("keep")?.parse_text(requirement, parse_duration)?;
     Ok(fields)
 }
 
 /// Parses `mark`, which is a column name, or a map of the column and its values before and after marking.
-fn mark(field: &Field<'_>) -> Result<MarkConfig, ConfigError> {
+fn parse_status_column(field: &Field<'_>) -> Result<MarkConfig, ConfigError> {
     if !field.is_map() {
-        return Ok(MarkConfig { column: field.filled_text()?, values: None });
+        return Ok(MarkConfig { column: field.non_empty_text()?, values: None });
     }
-    let fields = field.fields(&["column", "unsent", "sent"])?;
+    let fields = field.map_with_keys(&["column", "unsent", "sent"])?;
     let text = |key| fields.need(key)?.text();
     let values = [text("unsent")?, text("sent")?];
     if values[0] == values[1] {
         return Err(field.invalid("must have different values for `sent` and `unsent`"));
     }
-    Ok(MarkConfig { column: fields.need("column")?.filled_text()?, values: Some(values) })
+    Ok(MarkConfig { column: fields.need("column")?.non_empty_text()?, values: Some(values) })
 }
 
 /// Parses `on_update`, `on_delete` and `on_truncate`, in that order.
-fn on(fields: &Fields<'_>) -> Result<[OnOperation; 3], ConfigError> {
+fn parse_operation_policies(fields: &Fields<'_>) -> Result<[OnOperation; 3], ConfigError> {
     let choices =
         [("ignore", OnOperation::Ignore), ("warn", OnOperation::Warn), ("halt", OnOperation::Halt)];
     let read_policy = |key| fields.read_or(key, "ignore", |field| field.choice(&choices));
@@ -259,20 +261,22 @@ fn on(fields: &Fields<'_>) -> Result<[OnOperation; 3], ConfigError> {
 }
 
 /// Parses `columns` into a map from a role's name to the source of its value.
-pub(super) fn columns(field: &Field<'_>) -> Result<BTreeMap<String, ColumnConfig>, ConfigError> {
+pub(super) fn parse_columns(
+    field: &Field<'_>,
+) -> Result<BTreeMap<String, ColumnConfig>, ConfigError> {
     let mut columns = BTreeMap::new();
     // This call only rejects keys that are not roles.
-    field.fields(&ROLES)?;
-    for (role, column) in field.named()? {
+    field.map_with_keys(&ROLES)?;
+    for (role, column) in field.map_entries()? {
         let source = if column.is_map() {
             if matches!(role, "id" | "payload") {
                 return Err(column.invalid("must be a column, not a constant"));
             }
-            ColumnConfig::Value(column.fields(&["value"])?.need("value")?.text()?)
+            ColumnConfig::Value(column.map_with_keys(&["value"])?.need("value")?.text()?)
         } else if column.is_null() && !matches!(role, "id" | "payload") {
             ColumnConfig::Null
         } else {
-            ColumnConfig::Name(column.filled_text()?)
+            ColumnConfig::Name(column.non_empty_text()?)
         };
         columns.insert(role.to_owned(), source);
     }
@@ -280,7 +284,7 @@ pub(super) fn columns(field: &Field<'_>) -> Result<BTreeMap<String, ColumnConfig
 }
 
 /// Parses `schema.table`. Returns the two names, and for each of them whether it contains a wildcard.
-fn qualified(field: &Field<'_>) -> Result<([String; 2], [bool; 2]), ConfigError> {
+fn parse_qualified_name(field: &Field<'_>) -> Result<([String; 2], [bool; 2]), ConfigError> {
     let text = field.text()?;
     let names = parse_names(&text).map_err(|requirement| field.invalid(&requirement))?;
     match names.as_slice() {

@@ -11,7 +11,7 @@ use super::{ConfigError, TableConfig};
 #[derive(Clone, Debug)]
 pub struct TablePattern {
     /// The settings of every matching table. Its `schema` and `table` hold the pattern's text.
-    pub(super) like: TableConfig,
+    pub(super) settings: TableConfig,
     schema: Regex,
     table: Regex,
 }
@@ -28,15 +28,15 @@ impl TablePattern {
     ) -> Result<Self, ConfigError> {
         let [schema_has_wildcard, table_has_wildcard] = has_wildcards;
         let compile = |name: &str, has_wildcard| {
-            expression(name, has_wildcard)
+            name_regex(name, has_wildcard)
                 .map_err(|_| make_error("is not a valid table name pattern"))
         };
         let schema = compile(&settings.schema, schema_has_wildcard)?;
         let table = compile(&settings.table, table_has_wildcard)?;
-        Ok(Self { like: settings, schema, table })
+        Ok(Self { settings, schema, table })
     }
 
-    pub fn fits(&self, schema: &str, table: &str) -> bool {
+    pub fn matches(&self, schema: &str, table: &str) -> bool {
         self.schema.is_match(schema) && self.table.is_match(table)
     }
 
@@ -47,7 +47,7 @@ impl TablePattern {
 
     /// Returns the pattern as `schema.table`, for messages.
     pub fn name(&self) -> String {
-        format!("{}.{}", self.like.schema, self.like.table)
+        format!("{}.{}", self.settings.schema, self.settings.table)
     }
 }
 
@@ -55,7 +55,7 @@ impl TablePattern {
 ///
 /// It uses only syntax that the `regex` crate and PostgreSQL interpret alike: a backslash escapes punctuation,
 /// and `(?s)` lets `.` match a newline.
-fn expression(name: &str, has_wildcard: bool) -> Result<Regex, regex::Error> {
+fn name_regex(name: &str, has_wildcard: bool) -> Result<Regex, regex::Error> {
     let mut expression = regex::escape(name);
     if has_wildcard {
         expression = expression.replace(r"\*", ".*");

@@ -50,7 +50,7 @@ impl TargetConfig {
                 .contains(&&*last_word)
                 || name.ends_with("Id");
             // The only column in the message key counts as an ID, whatever its name.
-            has_id_suffix || key.is_some_and(|key| key.names().eq([name]))
+            has_id_suffix || key.is_some_and(|key| key.column_names().eq([name]))
         };
 
         let mut text = String::new();
@@ -90,7 +90,7 @@ impl TargetConfig {
 ///
 /// `default_destination` is the template of the topic or exchange if neither the route nor the kind of sink has
 /// one. The other defaults match those of Debezium's EventRouter and of Debezium Server.
-pub(super) fn target(
+pub(super) fn parse_target(
     fields: &Fields<'_>,
     sink_name: &str,
     sink: &SinkConfig,
@@ -101,21 +101,36 @@ pub(super) fn target(
             // This is `topic`, `subject` or `path`.
             let destination_setting = rules.word;
             if rules.has_key {
-                refuse_others(fields, sink_name, &[destination_setting, "key"], &["partition"])?;
+                reject_keys_of_other_sinks(
+                    fields,
+                    sink_name,
+                    &[destination_setting, "key"],
+                    &["partition"],
+                )?;
             } else {
-                refuse_others(fields, sink_name, &[destination_setting], &[])?;
+                reject_keys_of_other_sinks(fields, sink_name, &[destination_setting], &[])?;
             }
             let default_topic = rules.default.unwrap_or(default_destination);
             let topic = fields.read_or(destination_setting, default_topic, rules.read)?;
-            let key =
-                if rules.has_key { fields.read_or("key", "${aggregate_id}", key)? } else { None };
+            let key = if rules.has_key {
+                fields.read_or("key", "${aggregate_id}", parse_message_key)?
+            } else {
+                None
+            };
             Ok(TargetConfig::Topic { topic, key, rules })
         }
         // Only RabbitMQ has no name rules, because its destinations have two names.
         None => {
-            refuse_others(fields, sink_name, &["exchange", "routing_key"], &["unroutable"])?;
-            let exchange = fields.read_or("exchange", default_destination, name)?;
-            let routing_key = fields.read("routing_key", name)?.unwrap_or_default();
+            reject_keys_of_other_sinks(
+                fields,
+                sink_name,
+                &["exchange", "routing_key"],
+                &["unroutable"],
+            )?;
+            let exchange =
+                fields.read_or("exchange", default_destination, parse_destination_name)?;
+            let routing_key =
+                fields.read("routing_key", parse_destination_name)?.unwrap_or_default();
             exchange_target(fields, exchange, routing_key)
         }
     }
@@ -123,24 +138,24 @@ pub(super) fn target(
 
 /// Parses the `dead_letter` setting of a route whose own target is `target`. Dead letters keep the route's
 /// message key, and by default its routing key.
-pub(super) fn dead_letter(
+pub(super) fn parse_dead_letter_target(
     field: &Field<'_>,
     sink_name: &str,
     target: &TargetConfig,
 ) -> Result<TargetConfig, ConfigError> {
-    let fields = field.fields(&DESTINATION_KEYS)?;
+    let fields = field.map_with_keys(&DESTINATION_KEYS)?;
     match target {
         TargetConfig::Topic { key, rules, .. } => {
             let destination_setting = rules.word;
             let parse_destination = rules.read;
-            refuse_others(&fields, sink_name, &[destination_setting], &[])?;
+            reject_keys_of_other_sinks(&fields, sink_name, &[destination_setting], &[])?;
             let topic = parse_destination(fields.need(destination_setting)?)?;
             Ok(TargetConfig::Topic { topic, key: key.clone(), rules })
         }
         TargetConfig::Exchange { routing_key, .. } => {
-            refuse_others(&fields, sink_name, &["exchange", "routing_key"], &[])?;
-            let exchange = name(fields.need("exchange")?)?;
-            let routing_key_override = fields.read("routing_key", name)?;
+            reject_keys_of_other_sinks(&fields, sink_name, &["exchange", "routing_key"], &[])?;
+            let exchange = parse_destination_name(fields.need("exchange")?)?;
+            let routing_key_override = fields.read("routing_key", parse_destination_name)?;
             exchange_target(
                 &fields,
                 exchange,
@@ -167,17 +182,17 @@ fn exchange_target(
 }
 
 /// Parses the template of the message key. Returns `None` for `null`, which sends events without a key.
-fn key(field: &Field<'_>) -> Result<Option<TemplateText>, ConfigError> {
+fn parse_message_key(field: &Field<'_>) -> Result<Option<TemplateText>, ConfigError> {
     if field.is_null() { Ok(None) } else { field.template().map(Some) }
 }
 
 /// Parses a destination name. It is either a template, or a map that rewrites the result of the template `from`
 /// with `regex` and `replace`.
-pub(super) fn name(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
+pub(super) fn parse_destination_name(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
     if !field.is_map() {
         return field.template();
     }
-    let fields = field.fields(&["from", "regex", "replace"])?;
+    let fields = field.map_with_keys(&["from", "regex", "replace"])?;
     let from = fields.read_or("from", "${aggregate_type}", Field::template)?;
     let rename = Some(Arc::new(Rename::read(&fields)?));
     Ok(TemplateText { rename, location: field.location, ..from })
@@ -185,7 +200,7 @@ pub(super) fn name(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
 
 /// Fails if `fields` has a setting that belongs to another kind of sink. This sink accepts `main_keys`, which the
 /// error lists, and `optional_keys`.
-fn refuse_others(
+fn reject_keys_of_other_sinks(
     fields: &Fields<'_>,
     sink: &str,
     main_keys: &[&str],

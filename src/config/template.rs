@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use regex::Regex;
 
-use super::{ConfigError, Location, Rename, did_you_mean, nearest};
+use super::{ConfigError, Location, Rename, did_you_mean, most_similar};
 
 /// The placeholders whose value describes the event's origin rather than one of its columns.
-const TRANSACTION: [&str; 4] = ["@lsn", "@commit_time", "@xid", "@table"];
+const METADATA_PLACEHOLDERS: [&str; 4] = ["@lsn", "@commit_time", "@xid", "@table"];
 
 /// The longest short string of AMQP 0-9-1, in bytes.
-pub(crate) const MAX_AMQP_NAME: usize = 255;
+pub(crate) const MAX_AMQP_NAME_BYTES: usize = 255;
 
 /// A parsed template. Any `${env:…}` and `${file:…}` has already been replaced with literal text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -87,7 +87,7 @@ impl Filter {
 
     fn parse(name: &str) -> Result<Self, String> {
         Self::ALL.into_iter().find(|filter| filter.name() == name).ok_or_else(|| {
-            let suggestion = did_you_mean(nearest(name, Self::ALL.map(Self::name)));
+            let suggestion = did_you_mean(most_similar(name, Self::ALL.map(Self::name)));
             format!("unknown filter `{name}`{suggestion}")
         })
     }
@@ -163,7 +163,7 @@ impl TemplateText {
     }
 
     /// Returns the names of the roles and columns that the placeholders refer to.
-    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn column_names(&self) -> impl Iterator<Item = &str> {
         self.parts.iter().filter_map(|part| match part {
             TemplatePart::Placeholder(name, _) if !name.starts_with('@') => Some(name.as_str()),
             _ => None,
@@ -192,7 +192,7 @@ impl TemplateText {
 
         let message = match (illegal, self.literal()) {
             (Some(illegal), _) => format!("a topic name cannot contain {illegal}"),
-            (None, Some(name)) if !is_topic(name.as_bytes()) => {
+            (None, Some(name)) if !is_legal_topic_name(name.as_bytes()) => {
                 format!("`{name}` is not a legal topic name")
             }
             _ => return Ok(()),
@@ -203,9 +203,9 @@ impl TemplateText {
     /// Fails if the template is a constant that is too long for AMQP. `what` is `exchange` or `routing key`.
     pub(super) fn check_amqp(&self, what: &str) -> Result<(), ConfigError> {
         match self.literal().map(|name| name.len()) {
-            Some(length) if length > MAX_AMQP_NAME => {
+            Some(length) if length > MAX_AMQP_NAME_BYTES => {
                 let message = format!(
-                    "this {what} is {length} bytes long; the AMQP limit is {MAX_AMQP_NAME}"
+                    "this {what} is {length} bytes long; the AMQP limit is {MAX_AMQP_NAME_BYTES}"
                 );
                 Err(ConfigError::invalid(self.location, message))
             }
@@ -216,14 +216,14 @@ impl TemplateText {
 
 /// Parses the text between `${` and `}`, which is a name followed by any number of `|filter`. Column names are
 /// not checked here, because that needs the table.
-pub(super) fn placeholder(text: &str) -> Result<TemplatePart, String> {
+pub(super) fn parse_placeholder(text: &str) -> Result<TemplatePart, String> {
     let mut words = text.split('|').map(str::trim);
     let name = words.next().unwrap_or_default();
     if name.is_empty() {
         return Err(format!("`${{{text}}}` has no column name"));
     }
-    if name.starts_with('@') && !TRANSACTION.contains(&name) {
-        let suggestion = did_you_mean(nearest(name, TRANSACTION));
+    if name.starts_with('@') && !METADATA_PLACEHOLDERS.contains(&name) {
+        let suggestion = did_you_mean(most_similar(name, METADATA_PLACEHOLDERS));
         return Err(format!("unknown placeholder `{name}`{suggestion}"));
     }
     let filters = words.map(Filter::parse).collect::<Result<_, _>>()?;
@@ -232,7 +232,7 @@ pub(super) fn placeholder(text: &str) -> Result<TemplatePart, String> {
 
 /// Checks a name against Kafka's own rule (`org.apache.kafka.common.internals.Topic`). librdkafka does not check
 /// it, and a broker would reject an illegal name on every retry.
-pub(crate) fn is_topic(name: &[u8]) -> bool {
+pub(crate) fn is_legal_topic_name(name: &[u8]) -> bool {
     let legal = name.iter().all(|byte| is_topic_char(char::from(*byte)));
     (1..=249).contains(&name.len()) && legal && name != b"." && name != b".."
 }

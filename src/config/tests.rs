@@ -16,17 +16,17 @@ pub(super) fn parse(text: &str) -> Result<Config, String> {
 
 /// Builds a file from a minimal three-line source, followed by `postgres_lines`, which must be indented by four
 /// spaces, and by `top_level_lines`.
-pub(super) fn with(postgres_lines: &str, top_level_lines: &str) -> String {
+pub(super) fn config_text(postgres_lines: &str, top_level_lines: &str) -> String {
     format!(
         "source:\n  postgres:\n    url: postgres://localhost/shop\n{postgres_lines}{top_level_lines}"
     )
 }
 
-pub(super) const SLOT: &str = "    slot: orders\n";
-const KAFKA: &str = "sinks:\n  events: {kafka: {brokers: localhost:9092}}\n";
+pub(super) const SLOT_LINE: &str = "    slot: orders\n";
+const KAFKA_SINK: &str = "sinks:\n  events: {kafka: {brokers: localhost:9092}}\n";
 
 #[test]
-fn an_url_alone_is_a_whole_configuration() {
+fn a_file_with_only_a_url_gets_all_defaults() {
     let config = parse("source: {postgres: {url: postgres://localhost/shop}}").unwrap();
     assert_eq!(config.name, "pgoutbox");
     assert_eq!(config.source.postgres().unwrap().url.expose(), "postgres://localhost/shop");
@@ -49,7 +49,7 @@ fn an_url_alone_is_a_whole_configuration() {
     assert_eq!((topic.parts.len(), key.parts.len()), (2, 1));
 
     assert_eq!(config.on_unmatched, OnUnmatched::Park);
-    assert!(matches!(route.refused, Refused::Park));
+    assert!(matches!(route.refused, RejectionPolicy::Park));
     assert_eq!(
         config.parking,
         ParkingConfig { max_events: 200_000, max_bytes: 1 << 30, max_attempts: None }
@@ -59,7 +59,7 @@ fn an_url_alone_is_a_whole_configuration() {
     assert_eq!(config.http_listen, Some("127.0.0.1:7432".parse().unwrap()));
 }
 
-pub(super) const WHOLE: &str = r#"
+pub(super) const FULL_CONFIG: &str = r#"
 name: orders
 source:
   postgres:
@@ -102,7 +102,7 @@ monitor: {interval: 1s}
 
 #[test]
 fn every_key_is_read() {
-    let config = parse(WHOLE).unwrap();
+    let config = parse(FULL_CONFIG).unwrap();
     assert_eq!(config.name, "orders");
     let source = config.source.postgres().unwrap();
     assert_eq!(source.password, Some(PasswordSource::Fixed(Secret::new("s3cret"))));
@@ -125,7 +125,7 @@ fn every_key_is_read() {
 
 #[test]
 fn tables_keep_their_exact_names_and_columns() {
-    let config = parse(WHOLE).unwrap();
+    let config = parse(FULL_CONFIG).unwrap();
     let [outbox, sales] = &*config.source.postgres().unwrap().tables else { panic!("two tables") };
     assert_eq!(outbox.columns["id"], ColumnConfig::Name("event_id".to_owned()));
     assert_eq!(outbox.columns["aggregate_type"], ColumnConfig::Value("order".to_owned()));
@@ -135,7 +135,7 @@ fn tables_keep_their_exact_names_and_columns() {
 
 #[test]
 fn sinks_keep_the_files_order() {
-    let config = parse(WHOLE).unwrap();
+    let config = parse(FULL_CONFIG).unwrap();
     let names: Vec<&str> = config.sinks.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(names, ["events", "console", "nowhere"]);
     let SinkConfig::Kafka(kafka) = &config.sinks[0].1 else { panic!("kafka") };
@@ -146,7 +146,7 @@ fn sinks_keep_the_files_order() {
 
 #[test]
 fn routes_refer_to_sinks_and_keep_their_templates() {
-    let config = parse(WHOLE).unwrap();
+    let config = parse(FULL_CONFIG).unwrap();
     let [first, second] = &*config.routes else { panic!("two routes") };
     // A route refers to its sink by index: `console` is 1, and `events` is 0.
     assert_eq!((first.sink, second.sink), (1, 0));
@@ -169,12 +169,12 @@ fn routes_refer_to_sinks_and_keep_their_templates() {
 
 #[test]
 fn a_scalar_stays_the_text_that_was_written() {
-    let config = parse(&with("    password: 0012\n", "")).unwrap();
+    let config = parse(&config_text("    password: 0012\n", "")).unwrap();
     assert_eq!(
         config.source.postgres().unwrap().password,
         Some(PasswordSource::Fixed(Secret::new("0012")))
     );
-    let config = parse(&with("    password: 1.10\n", "")).unwrap();
+    let config = parse(&config_text("    password: 1.10\n", "")).unwrap();
     assert_eq!(
         config.source.postgres().unwrap().password,
         Some(PasswordSource::Fixed(Secret::new("1.10")))
@@ -182,10 +182,10 @@ fn a_scalar_stays_the_text_that_was_written() {
 }
 
 #[test]
-fn anchors_and_comments_are_yaml_as_usual() {
+fn yaml_anchors_and_comments_are_supported() {
     let comments = "# a\n".repeat(200);
-    let text = with(
-        SLOT,
+    let text = config_text(
+        SLOT_LINE,
         "sinks:\n  a: &k {kafka: {brokers: h:1}}\n  b: *k\nroutes:\n  - match: {x: y}\n    sink: a\n  - sink: b\n",
     );
     let config = parse(&format!("{comments}{text}")).unwrap();
@@ -193,7 +193,7 @@ fn anchors_and_comments_are_yaml_as_usual() {
 }
 
 #[test]
-fn aliases_of_aliases_end_before_memory_does() {
+fn exponential_alias_expansion_is_stopped_by_the_value_limit() {
     // Each list holds ten aliases of the previous one, so the last would have 10^8 values.
     let mut text = "a: &a [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
     for (name, previous) in ["b", "c", "d", "e", "f", "g", "h"].into_iter().zip("abcdefg".chars()) {
@@ -205,7 +205,7 @@ fn aliases_of_aliases_end_before_memory_does() {
 }
 
 #[test]
-fn anchors_within_anchors_end_before_memory_does() {
+fn nested_anchors_are_stopped_by_the_byte_limit() {
     // Each of the 200 nested anchors would keep its own copy of the 1,000 values and their paths.
     let anchors: String = (0..200).map(|depth| format!("&a{depth} [")).collect();
     let text = format!("{anchors}{}{}", "x, ".repeat(1000), "]".repeat(200));
@@ -215,7 +215,7 @@ fn anchors_within_anchors_end_before_memory_does() {
 
 #[test]
 fn http_can_be_off_in_two_ways() {
-    let listen = |http: &str| parse(&with("", http)).unwrap().http_listen;
+    let listen = |http: &str| parse(&config_text("", http)).unwrap().http_listen;
     assert_eq!(listen("http: off"), None);
     assert_eq!(listen("http: {listen: off}"), None);
     assert_eq!(listen("http: {listen: '[::]:80'}"), Some("[::]:80".parse().unwrap()));
@@ -223,7 +223,7 @@ fn http_can_be_off_in_two_ways() {
 
 /// Each file in `tests/wrong` contains one common mistake.
 #[test]
-fn a_usual_mistake_is_told_with_its_place_and_what_to_write() {
+fn common_mistakes_are_reported_with_their_location_and_a_correction() {
     let files = std::fs::read_dir("tests/wrong").unwrap().map(|entry| entry.unwrap().path());
     let error =
         |path: PathBuf| Config::load(&path, None).expect_err(&path.to_string_lossy()).to_string();
@@ -269,12 +269,12 @@ fn a_usual_mistake_is_told_with_its_place_and_what_to_write() {
 }
 
 #[test]
-fn a_wrong_file_gets_one_error_with_its_place() {
+fn an_invalid_file_gets_one_error_with_its_location() {
     let kafka = |properties: &str| {
         let sinks = "sinks:\n  events:\n    kafka:\n      brokers: h:1\n      properties:\n";
-        with(SLOT, &format!("{sinks}        {properties}\n"))
+        config_text(SLOT_LINE, &format!("{sinks}        {properties}\n"))
     };
-    let routes = |routes: &str| with(SLOT, &format!("{KAFKA}routes:\n{routes}\n"));
+    let routes = |routes: &str| config_text(SLOT_LINE, &format!("{KAFKA_SINK}routes:\n{routes}\n"));
     let cases: Vec<(String, &str)> = vec![
         // The structure of the file.
         (String::new(), "1:1: `source` is missing"),
@@ -287,32 +287,32 @@ fn a_wrong_file_gets_one_error_with_its_place() {
         ("name: !secret x\n".into(), "1:7: unsupported YAML tag `!secret`"),
         ("source: {postgres: {password: x}}".into(), "1:20: `source.postgres.url` is missing"),
         // Keys.
-        (with("    slotname: x\n", ""), "4:5: unknown key `slotname`, did you mean `slot`?"),
-        (with("", "sink: x\n"), "4:1: unknown key `sink`, did you mean `sinks`?"),
-        (with("", "colour: x\n"), "4:1: unknown key `colour`"),
+        (config_text("    slotname: x\n", ""), "4:5: unknown key `slotname`, did you mean `slot`?"),
+        (config_text("", "sink: x\n"), "4:1: unknown key `sink`, did you mean `sinks`?"),
+        (config_text("", "colour: x\n"), "4:1: unknown key `colour`"),
         (
-            with("    slot: a\n    slot: b\n", ""),
+            config_text("    slot: a\n    slot: b\n", ""),
             "5:5: duplicate key `slot`, first defined on line 4",
         ),
         (
-            with(SLOT, "sinks:\n  a: {stdout: {}}\n  a: {stdout: {}}\n"),
+            config_text(SLOT_LINE, "sinks:\n  a: {stdout: {}}\n  a: {stdout: {}}\n"),
             "7:3: duplicate key `a`, first defined on line 6",
         ),
         (
-            with(
+            config_text(
                 "    tables:\n      - table: public.outbox\n        columns: {agregate_type: x}\n",
                 "",
             ),
             "6:19: unknown key `agregate_type`, did you mean `aggregate_type`?",
         ),
         // Unsupported features.
-        (with("", "delivery: {}\n"), "4:1: `delivery` is not supported yet"),
+        (config_text("", "delivery: {}\n"), "4:1: `delivery` is not supported yet"),
         (
             routes("  - sink: [events, tasks]"),
             "8:11: a route can have only one sink: to deliver to another, run a second relay with its own slot",
         ),
         (
-            with(SLOT, "sinks: {e: {kafka: {brokers: h:1, delivery: exactly_once}}}\n"),
+            config_text(SLOT_LINE, "sinks: {e: {kafka: {brokers: h:1, delivery: exactly_once}}}\n"),
             "5:35: `delivery` is not supported yet",
         ),
         // Types and ranges.
@@ -321,74 +321,83 @@ fn a_wrong_file_gets_one_error_with_its_place() {
             "1:26: `source.postgres.url` must be a single value, not a list",
         ),
         ("source: postgres://localhost".into(), "1:9: `source` must be a map, not a single value"),
-        (with("    url2:\n", ""), "4:5: unknown key `url2`, did you mean `url`?"),
-        (with("    slot:\n", ""), "4:9: `source.postgres.slot` must be a single value, not empty"),
+        (config_text("    url2:\n", ""), "4:5: unknown key `url2`, did you mean `url`?"),
         (
-            with("    tables: public.outbox\n", ""),
+            config_text("    slot:\n", ""),
+            "4:9: `source.postgres.slot` must be a single value, not empty",
+        ),
+        (
+            config_text("    tables: public.outbox\n", ""),
             "4:13: `source.postgres.tables` must be a list, not a single value",
         ),
         (
-            with("    tables: []\n", ""),
+            config_text("    tables: []\n", ""),
             "4:13: `source.postgres.tables` must list at least one table unless `messages` is set",
         ),
         (
-            with("    window: {bytes: 512KiB}\n", ""),
+            config_text("    window: {bytes: 512KiB}\n", ""),
             "4:21: `source.postgres.window.bytes` must be from 1MiB to 1024GiB",
         ),
         (
-            with("    window: {events: 0}\n", ""),
+            config_text("    window: {events: 0}\n", ""),
             "4:22: `source.postgres.window.events` must be a positive integer",
         ),
         (
-            with("    wal_sender_timeout: 30\n", ""),
+            config_text("    wal_sender_timeout: 30\n", ""),
             "4:25: `source.postgres.wal_sender_timeout` must be a duration, as in `30s`, `250ms` or `5m`",
         ),
         (
-            with("    wal_sender_timeout: 10ms\n", ""),
+            config_text("    wal_sender_timeout: 10ms\n", ""),
             "4:25: `source.postgres.wal_sender_timeout` must be at least 1s",
         ),
         (
-            with("    slot: Orders\n", ""),
+            config_text("    slot: Orders\n", ""),
             "4:11: `source.postgres.slot` must be 1 to 63 lower-case letters, digits and `_`",
         ),
-        (with("", "name: a b\n"), "4:7: `name` must be 1 to 54 letters, digits, `_`, `-` and `.`"),
-        (with("", "on_halt: 7\n"), "4:10: `on_halt` must be `stay` or `exit`"),
         (
-            with("", "http: {listen: localhost}\n"),
+            config_text("", "name: a b\n"),
+            "4:7: `name` must be 1 to 54 letters, digits, `_`, `-` and `.`",
+        ),
+        (config_text("", "on_halt: 7\n"), "4:10: `on_halt` must be `stay` or `exit`"),
+        (
+            config_text("", "http: {listen: localhost}\n"),
             "4:16: `http.listen` must be `off` or an address and port, as in `127.0.0.1:7432`",
         ),
         // Tables.
         (
-            with("    tables: [outbox]\n", ""),
+            config_text("    tables: [outbox]\n", ""),
             "4:14: `source.postgres.tables[0]` must be schema-qualified, as in `public.outbox`",
         ),
         (
-            with("    tables: [public.a, '\"public\".\"a\"']\n", ""),
+            config_text("    tables: [public.a, '\"public\".\"a\"']\n", ""),
             "4:24: `source.postgres.tables[1]` is a table that is already listed",
         ),
         (
-            with("    tables: [{table: a.b, columns: {id: {value: x}}}]\n", ""),
+            config_text("    tables: [{table: a.b, columns: {id: {value: x}}}]\n", ""),
             "4:41: `source.postgres.tables[0].columns.id` must be a column, not a constant",
         ),
         // Expansion.
         (
-            with("    password: ${env:}\n", ""),
+            config_text("    password: ${env:}\n", ""),
             "4:15: `${env:…}` needs the name of an environment variable",
         ),
         (
-            with("    password: 'x${file:/nonexistent/secret}'\n", ""),
+            config_text("    password: 'x${file:/nonexistent/secret}'\n", ""),
             "4:17: file `/nonexistent/secret` cannot be read: No such file or directory (os error 2)",
         ),
         (
-            with("    publication: a${b}\n", ""),
+            config_text("    publication: a${b}\n", ""),
             "4:19: only `${env:NAME}`, `${env:NAME:-default}` and `${file:PATH}` are allowed here; write a literal `${` as `${$}{`",
         ),
-        (with("    publication: a${b\n", ""), "4:19: `${` has no closing `}`"),
+        (config_text("    publication: a${b\n", ""), "4:19: `${` has no closing `}`"),
         (routes("  - topic: a.${}"), "8:14: `${}` has no column name"),
         (routes("  - topic: a.${b"), "8:14: `${` has no closing `}`"),
         // Routes and their conditions.
         (
-            with(SLOT, "sinks: {a: {stdout: }, b: {stdout: }}\nroutes:\n  - topic: x\n"),
+            config_text(
+                SLOT_LINE,
+                "sinks: {a: {stdout: }, b: {stdout: }}\nroutes:\n  - topic: x\n",
+            ),
             "7:5: `routes[0].sink` is missing",
         ),
         (routes("  []"), "8:3: `routes` must contain at least one route"),
@@ -409,20 +418,23 @@ fn a_wrong_file_gets_one_error_with_its_place() {
             "8:25: `routes[0].match.event_type` must list at least one value",
         ),
         // Sinks.
-        (with(SLOT, "sinks: {}\n"), "5:8: `sinks` must define at least one sink"),
+        (config_text(SLOT_LINE, "sinks: {}\n"), "5:8: `sinks` must define at least one sink"),
         (
-            with(SLOT, "sinks: {a b: {stdout: {}}}\n"),
+            config_text(SLOT_LINE, "sinks: {a b: {stdout: {}}}\n"),
             "5:9: invalid sink name `a b`: use only letters, digits, `_`, `-` and `.`",
         ),
         (
-            with(SLOT, "sinks: {a: {}}\n"),
+            config_text(SLOT_LINE, "sinks: {a: {}}\n"),
             "5:12: `sinks.a` must be one of `kafka: …`, `rabbitmq: …`, `http: …`, `nats: …` and `stdout: {}`",
         ),
         (
-            with(SLOT, "sinks: {a: {kafkaa: {}}}\n"),
+            config_text(SLOT_LINE, "sinks: {a: {kafkaa: {}}}\n"),
             "5:13: unknown key `kafkaa`, did you mean `kafka`?",
         ),
-        (with(SLOT, "sinks: {a: {kafka: {}}}\n"), "5:20: `sinks.a.kafka.brokers` is missing"),
+        (
+            config_text(SLOT_LINE, "sinks: {a: {kafka: {}}}\n"),
+            "5:20: `sinks.a.kafka.brokers` is missing",
+        ),
         (
             kafka("message.timeout.ms: 1"),
             "10:9: `message.timeout.ms` cannot be set: the relay retries each event until it is acknowledged",
@@ -453,10 +465,10 @@ fn a_wrong_file_gets_one_error_with_its_place() {
 #[test]
 fn no_error_shows_a_secret() {
     let secrets = [
-        with("    password: {hunter2: x}\n", ""),
-        with("    password: [hunter2]\n", ""),
-        with("    password: hunter2${x}\n", ""),
-        with("    password: \"hunter2\n", ""),
+        config_text("    password: {hunter2: x}\n", ""),
+        config_text("    password: [hunter2]\n", ""),
+        config_text("    password: hunter2${x}\n", ""),
+        config_text("    password: \"hunter2\n", ""),
         "source: {postgres: {url: 'postgres://a:hunter2@b/${c}'}}".to_owned(),
     ];
     for text in &secrets {
@@ -471,12 +483,12 @@ fn an_unreadable_file_is_named() {
     insta::assert_snapshot!(error, @"/nonexistent/pgoutbox.yaml: cannot be read: No such file or directory (os error 2)");
     assert_eq!(
         crate::primitives::failure::Failure::from(error).class(),
-        crate::primitives::failure::Class::Configuration
+        crate::primitives::failure::FailureClass::Configuration
     );
 }
 
 #[test]
-fn every_connector_is_a_configuration_in_an_environment_that_sets_nothing() {
+fn every_example_in_the_connectors_folder_parses_without_environment_variables() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("connectors");
     let files = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let yaml = files.filter(|path| path.extension().is_some_and(|extension| extension == "yaml"));
@@ -488,7 +500,7 @@ fn every_connector_is_a_configuration_in_an_environment_that_sets_nothing() {
     assert_eq!(yaml.map(read).count(), 17);
 }
 
-pub(super) const RABBITMQ: &str = r#"
+pub(super) const RABBITMQ_CONFIG: &str = r#"
 source: {postgres: {url: postgres://localhost/shop, slot: orders}}
 sinks:
   events: {kafka: {brokers: localhost:9092}}
@@ -518,7 +530,7 @@ routes:
 fn every_key_of_a_rabbitmq_sink_is_read() {
     let file = Some(PathBuf::from("/etc/pgoutbox.yaml"));
     // Every environment variable is set, except the relay's own, which would override settings.
-    let config = Config::parse(RABBITMQ, file, &|name| {
+    let config = Config::parse(RABBITMQ_CONFIG, file, &|name| {
         (!name.starts_with("PGOUTBOX_")).then(|| "s3cret".to_owned())
     })
     .unwrap();
@@ -549,7 +561,7 @@ fn every_key_of_a_rabbitmq_sink_is_read() {
 
 #[test]
 fn a_route_to_rabbitmq_has_an_exchange_and_a_routing_key() {
-    let config = parse(RABBITMQ).unwrap();
+    let config = parse(RABBITMQ_CONFIG).unwrap();
     let literal = |text: &str| TemplatePart::Literal(text.to_owned());
     let placeholder = |text: &str| TemplatePart::Placeholder(text.to_owned(), Vec::new());
     let parts = |index: usize| match &config.routes[index].target {
@@ -567,8 +579,9 @@ fn a_route_to_rabbitmq_has_an_exchange_and_a_routing_key() {
 }
 
 #[test]
-fn an_amqp_url_alone_is_a_whole_sink() {
-    let config = parse(&with(SLOT, "sinks: {tasks: {rabbitmq: {url: amqp://h}}}\n")).unwrap();
+fn a_rabbitmq_sink_with_only_a_url_gets_all_defaults() {
+    let config =
+        parse(&config_text(SLOT_LINE, "sinks: {tasks: {rabbitmq: {url: amqp://h}}}\n")).unwrap();
     let SinkConfig::RabbitMq(rabbitmq) = &config.sinks[0].1 else { panic!("rabbitmq") };
     assert_eq!(rabbitmq.sasl, Sasl::Plain);
     assert_eq!(rabbitmq.heartbeat, Duration::from_secs(10));
@@ -578,17 +591,19 @@ fn an_amqp_url_alone_is_a_whole_sink() {
 }
 
 #[test]
-fn a_wrong_rabbitmq_sink_or_route_is_refused_at_its_place() {
-    let sink = |keys: &str| with(SLOT, &format!("sinks:\n  tasks:\n    rabbitmq: {{{keys}}}\n"));
+fn an_invalid_rabbitmq_sink_or_route_is_rejected_with_its_location() {
+    let sink = |keys: &str| {
+        config_text(SLOT_LINE, &format!("sinks:\n  tasks:\n    rabbitmq: {{{keys}}}\n"))
+    };
     let url = |url: &str| sink(&format!("url: \"{url}\""));
     let tls = |keys: &str| sink(&format!("url: amqps://h, {keys}"));
     let route = |keys: &str| {
         let sinks = "sinks: {tasks: {rabbitmq: {url: amqp://h}}, events: {stdout: {}}}\n";
-        with(SLOT, &format!("{sinks}routes:\n  - {{{keys}}}\n"))
+        config_text(SLOT_LINE, &format!("{sinks}routes:\n  - {{{keys}}}\n"))
     };
     for (text, expected) in [
         (
-            with("", "sinks: {tasks: {rabbitmq: {url: amqp://h}}}\n"),
+            config_text("", "sinks: {tasks: {rabbitmq: {url: amqp://h}}}\n"),
             "4:9: sink `tasks` needs `source.postgres.slot`: without a persistent slot, events written while the relay is stopped would be lost",
         ),
         (sink(""), "7:15: `sinks.tasks.rabbitmq.url` is missing"),
@@ -700,7 +715,7 @@ fn polling_or_an_explicit_gather_or_linger_disables_adaptive_batching() {
 }
 
 #[test]
-fn the_reader_the_batcher_and_the_client_share_max_delay() {
+fn max_delay_is_divided_among_reader_pause_sink_delay_and_client_linger() {
     // Returns the WAL reader's pause, the sink's batching delay and the Kafka client's linger.
     let delays_in_micros = |max_delay: &str, gather: &str| {
         let text = format!(
@@ -708,7 +723,7 @@ fn the_reader_the_batcher_and_the_client_share_max_delay() {
              sinks: {{k: {{kafka: {{brokers: 'b:1'}}}}}}\nmax_delay: {max_delay}"
         );
         let config = Config::parse(&text, None, &|_| None).unwrap();
-        let gather = config.source.postgres().unwrap().gather;
+        let gather = config.source.postgres().unwrap().batch_delay;
         [gather, config.max_sink_delay(), config.client_linger()].map(|it| it.as_micros())
     };
     // The reader takes up to 8 ms, the client up to 0.5 ms, and the sink gets the rest.
@@ -723,7 +738,7 @@ fn the_reader_the_batcher_and_the_client_share_max_delay() {
 fn min_producers_is_between_one_and_max_producers() {
     let read = |keys: &str| {
         let sinks = format!("sinks:\n  events: {{kafka: {{brokers: b:9092, {keys}}}}}\n");
-        parse(&with(SLOT, &sinks))
+        parse(&config_text(SLOT_LINE, &sinks))
     };
     for (keys, expected) in [("max_producers: 1", 1), ("min_producers: 8", 8)] {
         let (_, sink) = read(keys).unwrap().sinks.remove(0);

@@ -32,7 +32,7 @@ pub(crate) fn read(path: &Path) -> Result<String, TextError> {
 
 /// Reads a UTF-8 file without changing any byte, which is necessary for secrets.
 pub(super) fn read_verbatim(path: &Path) -> io::Result<String> {
-    let text = read_file(File::open(path)?).and_then(|bytes| utf8(&bytes));
+    let text = read_file(File::open(path)?).and_then(|bytes| decode_utf8(&bytes));
     text.map_err(io::Error::other)
 }
 
@@ -65,11 +65,11 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<String, TextError> {
         | [0, 0, 0xFE, 0xFF, ..]
         | [0, 0, 0, 1..=0x7F, ..]
         | [1..=0x7F, 0, 0, 0, ..] => Err(TextError::Utf32),
-        [0xFF, 0xFE, ..] | [1..=0x7F, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0xFE, 0xFF, ..] | [0, 1..=0x7F, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => utf8(bytes),
+        [0xFF, 0xFE, ..] | [1..=0x7F, 0, ..] => decode_utf16(bytes, u16::from_le_bytes),
+        [0xFE, 0xFF, ..] | [0, 1..=0x7F, ..] => decode_utf16(bytes, u16::from_be_bytes),
+        _ => decode_utf8(bytes),
     }?;
-    without_nul(text.trim_start_matches('\u{feff}').to_owned())
+    reject_nul(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 /// Like [`decode`], but reads a file that is not Unicode as Latin-1, the encoding of Java's properties files.
@@ -77,13 +77,13 @@ pub(crate) fn decode_or_latin1(bytes: &[u8]) -> Result<String, TextError> {
     let has_utf8_byte_order_mark = bytes.starts_with(b"\xEF\xBB\xBF");
     match decode(bytes) {
         Err(TextError::Invalid { encoding: "UTF-8", .. }) if !has_utf8_byte_order_mark => {
-            without_nul(bytes.iter().copied().map(char::from).collect())
+            reject_nul(bytes.iter().copied().map(char::from).collect())
         }
         decoded => decoded,
     }
 }
 
-fn utf8(bytes: &[u8]) -> Result<String, TextError> {
+fn decode_utf8(bytes: &[u8]) -> Result<String, TextError> {
     str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
         let valid = bytes.get(..error.valid_up_to()).unwrap_or_default();
         TextError::Invalid { encoding: "UTF-8", line: last_line(valid) }
@@ -91,7 +91,7 @@ fn utf8(bytes: &[u8]) -> Result<String, TextError> {
 }
 
 /// Decodes UTF-16 in the byte order that `to_code_unit` implements.
-fn utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
+fn decode_utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
     let invalid =
         |valid: &str| TextError::Invalid { encoding: "UTF-16", line: last_line(valid.as_bytes()) };
     let (units, odd_byte) = bytes.as_chunks();
@@ -103,7 +103,7 @@ fn utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String, TextE
 }
 
 /// Fails if `text` contains NUL, because a parser might take it for the end of the file and ignore the rest.
-fn without_nul(text: String) -> Result<String, TextError> {
+fn reject_nul(text: String) -> Result<String, TextError> {
     match text.split_once('\0') {
         Some((before, _)) => Err(TextError::Binary { line: last_line(before.as_bytes()) }),
         None => Ok(text),
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn other_content_is_refused_with_its_cause() {
+    fn undecodable_content_is_rejected_with_its_cause() {
         // The inputs are UTF-16 of odd length, an unpaired surrogate, UTF-32, text with a NUL, and a gzip header.
         assert!(error(decode(b"\xFF\xFEa\0\n\0b")).starts_with("line 2 is not valid UTF-16"));
         assert!(error(decode(b"\xFF\xFE\x00\xD8a\0")).starts_with("line 1 is not valid UTF-16"));

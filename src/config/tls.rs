@@ -20,15 +20,15 @@ pub struct TlsFiles {
 }
 
 /// Parses a `tls` map that may contain only the three file settings.
-pub(super) fn tls(field: &Field<'_>) -> Result<TlsFiles, ConfigError> {
-    tls_files(&field.fields(&["ca_file", "cert_file", "key_file"])?)
+pub(super) fn parse_tls(field: &Field<'_>) -> Result<TlsFiles, ConfigError> {
+    tls_files(&field.map_with_keys(&["ca_file", "cert_file", "key_file"])?)
 }
 
 /// Reads the three file settings from a map whose keys the caller has already checked.
 pub(super) fn tls_files(fields: &Fields<'_>) -> Result<TlsFiles, ConfigError> {
     let path = |field: &Field<'_>| {
-        let config_directory = &field.expander.base;
-        Ok(config_directory.join(field.filled_text()?))
+        let config_directory = &field.context.base_dir;
+        Ok(config_directory.join(field.non_empty_text()?))
     };
     let ca_file = fields.read("ca_file", path)?;
     let identity = match (fields.read("cert_file", path)?, fields.read("key_file", path)?) {

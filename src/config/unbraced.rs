@@ -24,26 +24,26 @@ struct DollarName<'a> {
 }
 
 /// Looks for a `$NAME` that was probably meant as an environment variable, in a value that is not a template.
-pub(super) fn in_text(field: &Field<'_>) -> Option<LikelyMistake> {
+pub(super) fn find_in_text(field: &Field<'_>) -> Option<LikelyMistake> {
     let is_reference = |found: &DollarName<'_>| {
         let is_variable = found.starts_word() && is_variable_name(found.name);
         (is_variable || found.stands_alone()) && found.name != EVENT_HUBS_USER
     };
-    let names = dollar_names(field.scalar().ok()?);
+    let names = dollar_names(field.unexpanded_text().ok()?);
     if !names.iter().any(is_reference) {
         return None;
     }
     Some(LikelyMistake {
-        message: unexpanded(field),
+        message: not_expanded_message(field),
         correction: "write `${env:NAME}` for an environment variable".to_owned(),
-        if_literal: Some("write `${$}` for a literal `$`".to_owned()),
+        advice_if_literal: Some("write `${$}` for a literal `$`".to_owned()),
     })
 }
 
 /// Looks for a `$name` that was probably meant as a column or an environment variable, in a template.
-pub(super) fn in_template(field: &Field<'_>) -> Option<LikelyMistake> {
+pub(super) fn find_in_template(field: &Field<'_>) -> Option<LikelyMistake> {
     // `$$` is a literal dollar sign, which begins no name.
-    let written = field.scalar().ok()?.replace("$$", " ");
+    let written = field.unexpanded_text().ok()?.replace("$$", " ");
     let names = dollar_names(&written);
     let if_literal = Some("write `$$` for a literal `$`".to_owned());
 
@@ -55,7 +55,7 @@ pub(super) fn in_template(field: &Field<'_>) -> Option<LikelyMistake> {
         return Some(LikelyMistake {
             message,
             correction: format!("write `${{{name}}}`"),
-            if_literal,
+            advice_if_literal: if_literal,
         });
     }
 
@@ -64,9 +64,9 @@ pub(super) fn in_template(field: &Field<'_>) -> Option<LikelyMistake> {
     }
     let correction = "write `${name}` for a column, or `${env:NAME}` for an environment variable";
     Some(LikelyMistake {
-        message: unexpanded(field),
+        message: not_expanded_message(field),
         correction: correction.to_owned(),
-        if_literal,
+        advice_if_literal: if_literal,
     })
 }
 
@@ -83,7 +83,7 @@ impl DollarName<'_> {
     }
 }
 
-fn unexpanded(field: &Field<'_>) -> String {
+fn not_expanded_message(field: &Field<'_>) -> String {
     format!("`{}` has a name after `$` without braces, which is not expanded", field.path)
 }
 

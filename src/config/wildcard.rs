@@ -5,13 +5,13 @@
 
 use regex::Regex;
 
+use super::escape_references;
 use super::field::Field;
-use super::literal;
 use super::mistakes::LikelyMistake;
 use crate::primitives::terminal::is_unprintable;
 
 /// Checks `field`, which is one entry of `match`. `texts` are its values, with variables and files expanded.
-pub(super) fn in_match(field: &Field<'_>, texts: &[String]) -> Option<LikelyMistake> {
+pub(super) fn find_in_match(field: &Field<'_>, texts: &[String]) -> Option<LikelyMistake> {
     let alternatives: Vec<&str> = texts.iter().flat_map(|text| split_at_commas(text)).collect();
     let has_star = texts.iter().any(|text| text.contains('*'));
     // Splitting changes the values only if one of them is a comma-separated list.
@@ -26,26 +26,28 @@ pub(super) fn in_match(field: &Field<'_>, texts: &[String]) -> Option<LikelyMist
         "a comma literally, not as a separator"
     };
     let message = format!("`{}` compares {what}", field.path);
-    if !may_be_quoted(field) {
+    if !may_be_shown(field) {
         return Some(LikelyMistake {
             message,
             correction: "write a list such as `[a, b]`, or a pattern such as `{regex: 'a.*|b'}`"
                 .to_owned(),
-            if_literal: Some(r"`{regex: 'a\*,b'}` would match the literal text `a*,b`".to_owned()),
+            advice_if_literal: Some(
+                r"`{regex: 'a\*,b'}` would match the literal text `a*,b`".to_owned(),
+            ),
         });
     }
 
     let suggestion = if has_star {
-        regex_form(alternatives.iter().copied().map(as_pattern))
+        regex_condition(alternatives.iter().copied().map(intended_regex))
     } else {
         let items: Vec<String> = alternatives.iter().copied().map(quoted).collect();
         format!("[{}]", items.join(", "))
     };
-    let exact = regex_form(texts.iter().map(|text| regex::escape(text)));
+    let exact = regex_condition(texts.iter().map(|text| regex::escape(text)));
     Some(LikelyMistake {
         message,
         correction: format!("write `{suggestion}`"),
-        if_literal: Some(format!("write `{exact}` to match the text as it is")),
+        advice_if_literal: Some(format!("write `{exact}` to match the text as it is")),
     })
 }
 
@@ -57,14 +59,14 @@ fn split_at_commas(text: &str) -> Vec<&str> {
 
 /// Returns whether a warning may show the field's values. A variable or a file may hold a secret, and a control
 /// character cannot be copied from a terminal.
-fn may_be_quoted(field: &Field<'_>) -> bool {
+fn may_be_shown(field: &Field<'_>) -> bool {
     let is_plain = |written: &str| !written.contains("${") && !written.contains(is_unprintable);
-    field.one_or_more().iter().all(|item| item.scalar().is_ok_and(is_plain))
+    field.one_or_more().iter().all(|item| item.unexpanded_text().is_ok_and(is_plain))
 }
 
 /// Returns the regular expression that the user probably meant. A valid expression with `.*` is kept as it is.
 /// In any other text, `*` is taken as a wildcard.
-fn as_pattern(text: &str) -> String {
+fn intended_regex(text: &str) -> String {
     if text.contains(".*") && Regex::new(text).is_ok() {
         return text.to_owned();
     }
@@ -73,12 +75,12 @@ fn as_pattern(text: &str) -> String {
 }
 
 /// Formats the YAML condition `{regex: '…'}` that matches any of `patterns`.
-fn regex_form(patterns: impl Iterator<Item = String>) -> String {
+fn regex_condition(patterns: impl Iterator<Item = String>) -> String {
     let patterns: Vec<String> = patterns.collect();
     format!("{{regex: {}}}", quoted(&patterns.join("|")))
 }
 
 /// Quotes `text` for YAML, and escapes any `${`, so that the configuration parser reads it back unchanged.
 fn quoted(text: &str) -> String {
-    format!("'{}'", literal(text).replace('\'', "''"))
+    format!("'{}'", escape_references(text).replace('\'', "''"))
 }

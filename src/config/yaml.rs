@@ -12,8 +12,8 @@ use serde_saphyr::granit_parser::{
     self, Event, Marker, Parser, ScalarStyle, ScanError, Span, StrInput,
 };
 
-use super::expand::Expander;
-use super::field::{Field, Yaml, join};
+use super::expand::ParseContext;
+use super::field::{Field, Yaml, join_path};
 use super::{ConfigError, Location};
 
 /// The most values in one file, counting aliases each time: far more than any real file has, and few
@@ -22,12 +22,12 @@ const MAX_VALUES: usize = 100_000;
 
 /// The most bytes of text that the tree may have beyond the size of the file, counting aliases each time. The path of
 /// each value counts too, since it repeats the keys above it.
-const MAX_BYTES: usize = 32 << 20;
+const MAX_EXPANSION_BYTES: usize = 32 << 20;
 
 /// Parses one of pgoutbox's own files, which may have only one document.
 pub(super) fn parse<'a>(
     text: &'a str,
-    expander: &'a Expander<'a>,
+    expander: &'a ParseContext<'a>,
 ) -> Result<Field<'a>, ConfigError> {
     let is_foreign = false;
     let root = Builder::new(text, expander, is_foreign).documents()?.pop();
@@ -37,7 +37,7 @@ pub(super) fn parse<'a>(
 /// Reads another program's file, which may have several documents, tags and repeated keys.
 pub(super) fn parse_foreign<'a>(
     text: &'a str,
-    expander: &'a Expander<'a>,
+    expander: &'a ParseContext<'a>,
 ) -> Result<Vec<Field<'a>>, ConfigError> {
     let is_foreign = true;
     Builder::new(text, expander, is_foreign).documents()
@@ -46,7 +46,7 @@ pub(super) fn parse_foreign<'a>(
 /// Builds the tree from the parser's events, and limits its size.
 struct Builder<'a> {
     text: &'a str,
-    expander: &'a Expander<'a>,
+    expander: &'a ParseContext<'a>,
     parser: Parser<'a, StrInput<'a>>,
     /// The anchored values so far, by the parser's anchor ID.
     anchors: HashMap<usize, Field<'a>>,
@@ -57,7 +57,7 @@ struct Builder<'a> {
 }
 
 impl<'a> Builder<'a> {
-    fn new(text: &'a str, expander: &'a Expander<'a>, is_foreign: bool) -> Self {
+    fn new(text: &'a str, expander: &'a ParseContext<'a>, is_foreign: bool) -> Self {
         let options = granit_parser::options! { emit_comments: false };
         let parser = Parser::new_from_str_with_options(text, options);
         Self { text, expander, parser, anchors: HashMap::new(), total: Size::default(), is_foreign }
@@ -67,26 +67,26 @@ impl<'a> Builder<'a> {
     fn documents(mut self) -> Result<Vec<Field<'a>>, ConfigError> {
         let mut roots = Vec::new();
         loop {
-            let (event, span) = self.next()?;
+            let (event, span) = self.next_event()?;
             match event {
                 Event::StreamEnd => break,
                 Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd => {}
                 _ if !roots.is_empty() && !self.is_foreign => {
-                    return Err(wrong(&span, "the file must contain only one YAML document"));
+                    return Err(error_at(&span, "the file must contain only one YAML document"));
                 }
-                event => roots.push(self.field(event, &span, String::new(), None)?),
+                event => roots.push(self.read_field(event, &span, String::new(), None)?),
             }
         }
         Ok(roots)
     }
 
-    fn next(&mut self) -> Result<(Event<'a>, Span), ConfigError> {
+    fn next_event(&mut self) -> Result<(Event<'a>, Span), ConfigError> {
         let end = Ok((Event::StreamEnd, Span::default()));
-        self.parser.next_event().unwrap_or(end).map_err(|error| self.syntax(&error))
+        self.parser.next_event().unwrap_or(end).map_err(|error| self.syntax_error(&error))
     }
 
     /// Reads the field that begins with `event`. `key` is the location of its key, if it is the value of a map entry.
-    fn field(
+    fn read_field(
         &mut self,
         event: Event<'a>,
         span: &Span,
@@ -107,7 +107,7 @@ impl<'a> Builder<'a> {
         let yaml = match event {
             Event::Alias(id) => {
                 let Some(anchored) = self.anchors.get(&id) else {
-                    return Err(wrong(span, "recursive YAML alias"));
+                    return Err(error_at(span, "recursive YAML alias"));
                 };
                 self.total.add(Size::of(anchored, path.len()), self.text, span)?;
                 let mut field = anchored.clone();
@@ -119,17 +119,26 @@ impl<'a> Builder<'a> {
                 let plain = style == ScalarStyle::Plain && tag.is_none();
                 match &*text {
                     "" | "~" | "null" | "Null" | "NULL" if plain => Yaml::Null,
-                    _ => Yaml::Scalar { verbatim: self.verbatim(&text, span), text: text.into() },
+                    _ => Yaml::Scalar {
+                        text_start: self.verbatim_location(&text, span),
+                        text: text.into(),
+                    },
                 }
             }
-            Event::SequenceStart(..) => Yaml::List(self.list(&path)?),
-            Event::MappingStart(..) => Yaml::Map(self.map(&path)?),
-            _ => return Err(wrong(span, "a value is missing here")),
+            Event::SequenceStart(..) => Yaml::List(self.read_list(&path)?),
+            Event::MappingStart(..) => Yaml::Map(self.read_map(&path)?),
+            _ => return Err(error_at(span, "a value is missing here")),
         };
 
         let location = location(&span.start);
         let expander = self.expander;
-        let field = Field { path, key_location: key.unwrap_or(location), location, yaml, expander };
+        let field = Field {
+            path,
+            key_location: key.unwrap_or(location),
+            location,
+            yaml,
+            context: expander,
+        };
         if let Some(anchor) = anchor {
             // `anchors` keeps a deep copy with the same paths, which counts toward the size limits too.
             self.total.add(Size::of(&field, 0), self.text, span)?;
@@ -138,27 +147,27 @@ impl<'a> Builder<'a> {
         Ok(field)
     }
 
-    fn list(&mut self, path: &str) -> Result<Vec<Field<'a>>, ConfigError> {
+    fn read_list(&mut self, path: &str) -> Result<Vec<Field<'a>>, ConfigError> {
         let mut items = Vec::new();
         loop {
-            let (event, span) = self.next()?;
+            let (event, span) = self.next_event()?;
             if event == Event::SequenceEnd {
                 return Ok(items);
             }
             let path = format!("{path}[{}]", items.len());
-            items.push(self.field(event, &span, path, None)?);
+            items.push(self.read_field(event, &span, path, None)?);
         }
     }
 
-    fn map(&mut self, path: &str) -> Result<Vec<(String, Field<'a>)>, ConfigError> {
+    fn read_map(&mut self, path: &str) -> Result<Vec<(String, Field<'a>)>, ConfigError> {
         let mut entries: Vec<(String, Field<'a>)> = Vec::new();
         let mut line_by_key = HashMap::new();
         loop {
-            let (event, span) = self.next()?;
+            let (event, span) = self.next_event()?;
             let (key, location) = match event {
                 Event::MappingEnd => return Ok(entries),
                 Event::Scalar(key, ..) => (key.into_owned(), location(&span.start)),
-                _ => return Err(wrong(&span, "a key must be a plain name")),
+                _ => return Err(error_at(&span, "a key must be a plain name")),
             };
             if let Some(line) = line_by_key.insert(key.clone(), location.line)
                 && !self.is_foreign
@@ -166,15 +175,15 @@ impl<'a> Builder<'a> {
                 let message = format!("duplicate key `{key}`, first defined on line {line}");
                 return Err(ConfigError::invalid(location, message));
             }
-            let (event, span) = self.next()?;
-            let value = self.field(event, &span, join(path, &key), Some(location))?;
+            let (event, span) = self.next_event()?;
+            let value = self.read_field(event, &span, join_path(path, &key), Some(location))?;
             entries.push((key, value));
         }
     }
 
     /// Returns where a scalar's `text` begins in the file, after any opening quote, so that errors can point into it.
     /// Returns `None` unless the file has exactly that text on one line, which it does not if it uses escapes.
-    fn verbatim(&self, text: &str, span: &Span) -> Option<Location> {
+    fn verbatim_location(&self, text: &str, span: &Span) -> Option<Location> {
         let source = self.text.get(span.start.byte_offset()?..)?;
         let unquoted = source.strip_prefix(['"', '\'']);
         let quote_width: u32 = if unquoted.is_some() { 1 } else { 0 };
@@ -184,7 +193,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Converts the parser's error, and adds hints for two common causes.
-    fn syntax(&self, error: &ScanError) -> ConfigError {
+    fn syntax_error(&self, error: &ScanError) -> ConfigError {
         let mut message = format!("not valid YAML: {}", error.info());
         // The usual mistake: YAML ends a bare `${…}` at the brace inside `{…}` and `[…]`.
         let line = error.marker().line().checked_sub(1).and_then(|n| self.text.lines().nth(n));
@@ -235,19 +244,19 @@ impl Size {
     fn add(&mut self, more: Self, file_text: &str, span: &Span) -> Result<(), ConfigError> {
         *self = self.plus(more);
         if self.values > MAX_VALUES {
-            return Err(wrong(span, format!("the file has more than {MAX_VALUES} values")));
+            return Err(error_at(span, format!("the file has more than {MAX_VALUES} values")));
         }
-        if self.bytes.saturating_sub(file_text.len()) > MAX_BYTES {
-            let limit = MAX_BYTES >> 20;
+        if self.bytes.saturating_sub(file_text.len()) > MAX_EXPANSION_BYTES {
+            let limit = MAX_EXPANSION_BYTES >> 20;
             let message =
                 format!("the file's aliases and nested keys expand to more than {limit} MiB");
-            return Err(wrong(span, message));
+            return Err(error_at(span, message));
         }
         Ok(())
     }
 }
 
-fn wrong(span: &Span, message: impl Into<String>) -> ConfigError {
+fn error_at(span: &Span, message: impl Into<String>) -> ConfigError {
     ConfigError::invalid(location(&span.start), message)
 }
 

@@ -4,7 +4,7 @@
 //! cached that could expire.
 
 mod connector;
-mod refusal;
+mod sdk_error;
 mod session_name;
 mod identity;
 mod container;
@@ -15,17 +15,17 @@ use std::time::SystemTime;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-use super::http_client::path_segment;
+use super::http_client::encode_url_component;
 use crate::config::{AwsIam, Secret};
 use crate::primitives::failure::Failure;
-use container::Container;
+use container::ContainerEndpoint;
 use identity::Identity;
-use signature::LIFETIME;
+use signature::TOKEN_LIFETIME;
 
 /// Returns a token for the MSK cluster of these `brokers`, and the time when it expires.
 pub async fn msk_token(iam: &AwsIam, brokers: &[String]) -> Result<(Secret, SystemTime), Failure> {
     let region = brokers.iter().find_map(|broker| region_of(broker));
-    msk(&find(iam, region).await?, SystemTime::now())
+    sign_msk_token(&find_identity(iam, region).await?, SystemTime::now())
 }
 
 /// Returns one token for each host and port in `servers`, in their order. A token serves as `user`'s password.
@@ -35,34 +35,35 @@ pub async fn rds_tokens(
     user: &str,
 ) -> Result<Vec<Secret>, Failure> {
     let region = servers.iter().find_map(|(host, _)| region_of(host));
-    let identity = find(iam, region).await?;
+    let identity = find_identity(iam, region).await?;
     let now = SystemTime::now();
-    servers.iter().map(|(host, port)| rds(&identity, host, *port, user, now)).collect()
+    servers.iter().map(|(host, port)| sign_rds_token(&identity, host, *port, user, now)).collect()
 }
 
 /// Looks up the credentials and the region to sign with. `region` is the one in the server's host name, if any.
-async fn find(iam: &AwsIam, region: Option<&str>) -> Result<Identity, Failure> {
+async fn find_identity(iam: &AwsIam, region: Option<&str>) -> Result<Identity, Failure> {
     match Identity::find(iam, region).await {
-        Err(failure) if failure.peer_code() == Some(refusal::INVALID_TOKEN) => {
+        Err(failure) if failure.error_code() == Some(sdk_error::INVALID_TOKEN) => {
             // The SDK rejects a container's authorization token that ends with a newline, so try again without the SDK.
-            let container = Container::from_env(iam, region).ok_or(failure)?;
-            Box::pin(container.identity()).await
+            let container = ContainerEndpoint::from_env(iam, region).ok_or(failure)?;
+            Box::pin(container.fetch_identity()).await
         }
         found => found,
     }
 }
 
 /// Returns an MSK token and the time when it expires.
-fn msk(identity: &Identity, now: SystemTime) -> Result<(Secret, SystemTime), Failure> {
+fn sign_msk_token(identity: &Identity, now: SystemTime) -> Result<(Secret, SystemTime), Failure> {
     let Identity { credentials, region } = identity;
     let url = format!("https://kafka.{region}.amazonaws.com/?Action=kafka-cluster%3AConnect");
-    let url = signature::presign(&url, credentials, region, "kafka-cluster", LIFETIME, now)?;
+    let url = signature::presign(&url, credentials, region, "kafka-cluster", TOKEN_LIFETIME, now)?;
     // A token stops working when the credentials that signed it expire.
-    let expires = credentials.expiry().map_or(now + LIFETIME, |it| it.min(now + LIFETIME));
+    let expires =
+        credentials.expiry().map_or(now + TOKEN_LIFETIME, |it| it.min(now + TOKEN_LIFETIME));
     Ok((Secret::new(URL_SAFE_NO_PAD.encode(url + "&User-Agent=pgoutbox")), expires))
 }
 
-fn rds(
+fn sign_rds_token(
     identity: &Identity,
     host: &str,
     port: u16,
@@ -73,8 +74,10 @@ fn rds(
     let region = region_of(host).unwrap_or(&identity.region);
     // An IPv6 address needs brackets in a URL.
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-    let url = format!("https://{host}:{port}/?Action=connect&DBUser={}", path_segment(user));
-    let url = signature::presign(&url, &identity.credentials, region, "rds-db", LIFETIME, now)?;
+    let url =
+        format!("https://{host}:{port}/?Action=connect&DBUser={}", encode_url_component(user));
+    let url =
+        signature::presign(&url, &identity.credentials, region, "rds-db", TOKEN_LIFETIME, now)?;
     Ok(Secret::new(url.trim_start_matches("https://")))
 }
 
@@ -99,12 +102,12 @@ mod tests {
 
     use super::*;
 
-    fn at(seconds: u64) -> SystemTime {
+    fn unix_time(seconds: u64) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)
     }
 
     /// This is 2015-08-30T12:36:00Z, the time in AWS's own test vectors.
-    const THEN: u64 = 1_440_938_160;
+    const SIGNED_AT_SECONDS: u64 = 1_440_938_160;
 
     fn identity(session_token: Option<&str>, expiry: Option<SystemTime>) -> Identity {
         let secret = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY";
@@ -133,14 +136,21 @@ mod tests {
             let Identity { credentials, region } = identity(session_token, None);
             let url = format!("https://example.amazonaws.com/{query}");
             // The test vectors are valid for an hour, and our tokens for 15 minutes.
-            let hour = 4 * LIFETIME;
-            let url = signature::presign(&url, &credentials, &region, "service", hour, at(THEN));
+            let hour = 4 * TOKEN_LIFETIME;
+            let url = signature::presign(
+                &url,
+                &credentials,
+                &region,
+                "service",
+                hour,
+                unix_time(SIGNED_AT_SECONDS),
+            );
             assert!(url.unwrap().contains(&format!("&X-Amz-Signature={signature}")), "{query}");
         }
     }
 
     #[test]
-    fn the_region_is_in_the_names_of_amazons_servers() {
+    fn the_region_is_extracted_from_msk_and_rds_host_names() {
         for (host, region) in [
             ("b-1.shop.x1.c2.kafka.eu-west-1.amazonaws.com:9098", Some("eu-west-1")),
             ("boot-x1.c1.kafka-serverless.cn-north-1.amazonaws.com.cn:9098", Some("cn-north-1")),
@@ -155,7 +165,8 @@ mod tests {
 
     #[test]
     fn an_msk_token_is_a_signed_url_that_expires_with_its_credentials() {
-        let (token, expires) = msk(&identity(Some("a/b+c="), None), at(THEN)).unwrap();
+        let (token, expires) =
+            sign_msk_token(&identity(Some("a/b+c="), None), unix_time(SIGNED_AT_SECONDS)).unwrap();
         let url = String::from_utf8(URL_SAFE_NO_PAD.decode(token.expose()).unwrap()).unwrap();
         for part in [
             "https://kafka.us-east-1.amazonaws.com/?Action=kafka-cluster%3AConnect&",
@@ -165,16 +176,27 @@ mod tests {
         ] {
             assert!(url.contains(part), "{url}");
         }
-        assert_eq!(expires, at(THEN + 900));
-        let (_, expires) = msk(&identity(None, Some(at(THEN + 60))), at(THEN)).unwrap();
-        assert_eq!(expires, at(THEN + 60));
+        assert_eq!(expires, unix_time(SIGNED_AT_SECONDS + 900));
+        let (_, expires) = sign_msk_token(
+            &identity(None, Some(unix_time(SIGNED_AT_SECONDS + 60))),
+            unix_time(SIGNED_AT_SECONDS),
+        )
+        .unwrap();
+        assert_eq!(expires, unix_time(SIGNED_AT_SECONDS + 60));
     }
 
     /// The expected signature was computed with an independent implementation of Signature Version 4.
     #[test]
     fn an_rds_token_is_for_one_host_port_and_user() {
         let host = "shop.x1.eu-west-1.rds.amazonaws.com";
-        let token = rds(&identity(None, None), host, 5432, "a b@c", at(THEN)).unwrap();
+        let token = sign_rds_token(
+            &identity(None, None),
+            host,
+            5432,
+            "a b@c",
+            unix_time(SIGNED_AT_SECONDS),
+        )
+        .unwrap();
         let token = token.expose();
         assert!(token.starts_with(&format!("{host}:5432/?Action=connect&DBUser=a%20b%40c&")));
         assert!(token.contains("%2Feu-west-1%2Frds-db%2F"), "{token}");

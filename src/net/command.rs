@@ -14,9 +14,9 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use crate::config::{Secret, SecretCommand};
 use crate::primitives::failure::Failure;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-const MAX_SECRET: u64 = 64 << 10;
+const MAX_SECRET_BYTES: u64 = 64 << 10;
 
 /// Runs `command`, blocking until it ends, and returns its standard output without trailing whitespace.
 /// `setting` is the name of the command's setting, for messages.
@@ -39,12 +39,12 @@ pub fn run(command: &SecretCommand, setting: &str) -> Result<Secret, Failure> {
 
     let (sender, receiver) = mpsc::sync_channel(1);
     // Sending fails after a timeout, when the receiver is gone and the result is no longer needed.
-    thread::spawn(move || sender.send(finish(child)).ok());
-    let Ok(ended) = receiver.recv_timeout(PATIENCE) else {
+    thread::spawn(move || sender.send(wait_for_output(child)).ok());
+    let Ok(ended) = receiver.recv_timeout(COMMAND_TIMEOUT) else {
         if let Some(group) = group {
             kill_process_group(group, Signal::KILL).ok();
         }
-        return Err(failed(format!("timed out after {} s", PATIENCE.as_secs())));
+        return Err(failed(format!("timed out after {} s", COMMAND_TIMEOUT.as_secs())));
     };
 
     let (status, printed) = ended.map_err(|error| failed(format!("failed: {error}")))?;
@@ -63,10 +63,10 @@ pub fn run(command: &SecretCommand, setting: &str) -> Result<Secret, Failure> {
 }
 
 /// Reads up to [`MAX_SECRET_BYTES`] of the child's output, closes the pipe, and waits for the child to exit.
-fn finish(mut child: Child) -> io::Result<(ExitStatus, Vec<u8>)> {
+fn wait_for_output(mut child: Child) -> io::Result<(ExitStatus, Vec<u8>)> {
     let mut printed = Vec::new();
     if let Some(output) = child.stdout.take() {
-        output.take(MAX_SECRET).read_to_end(&mut printed)?;
+        output.take(MAX_SECRET_BYTES).read_to_end(&mut printed)?;
     }
     Ok((child.wait()?, printed))
 }
@@ -81,12 +81,12 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_what_is_printed_without_its_newline() {
+    fn the_secret_is_the_output_without_its_newline() {
         assert_eq!(shell("echo ' two words'").unwrap().expose(), " two words");
     }
 
     #[test]
-    fn a_failure_says_what_happened_and_nothing_that_was_printed() {
+    fn a_failure_names_its_cause_but_never_shows_the_output() {
         for (line, expected) in [
             ("echo hush; echo hush >&2; exit 3", "`password_command` failed with exit code 3"),
             ("true", "`password_command` produced no output"),
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_hangs_is_ended_with_all_that_it_started() {
+    fn a_hanging_command_is_killed_with_its_children() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("pid");
         let failure = shell(&format!("sleep 600 & echo $! > {}; wait", file.display()));

@@ -18,7 +18,7 @@ use reqwest::header::{ACCEPT, CONTENT_TYPE};
 use reqwest::{Method, RequestBuilder, StatusCode, Url};
 
 use crate::config::{Credentials, TlsFiles, percent_encode};
-pub use error::{HttpError, reason};
+pub use error::{HttpError, root_cause_message};
 pub use retry::{is_temporary, retry_after};
 pub(super) use transport::Transport;
 pub use transport::{USER_AGENT, proxy_for};
@@ -46,43 +46,43 @@ pub struct RelayPeer {
 
 /// The body of a request. A request without a body is a GET, and any other is a POST.
 #[derive(Clone, Copy)]
-enum Content<'a> {
+enum RequestBody<'a> {
     Nothing,
     Json(&'a Bytes),
     Form(&'a [(&'a str, &'a str)]),
 }
 
-type Answer = Result<Response<Bytes>, HttpError>;
+type HttpResult = Result<Response<Bytes>, HttpError>;
 
 impl Peer<'_> {
     /// Sends a GET request for `path`, which is appended to the URL's path and may have a query.
-    pub async fn get(&self, path: &str) -> Answer {
+    pub async fn get(&self, path: &str) -> HttpResult {
         let may_use_proxy = true;
-        self.request(path, Content::Nothing, may_use_proxy, is_temporary).await
+        self.request(path, RequestBody::Nothing, may_use_proxy, is_temporary).await
     }
 
     /// Posts a JSON document to `path`. The request may be retried, so it must be idempotent.
-    pub async fn post_json(&self, path: &str, json: Bytes) -> Answer {
+    pub async fn post_json(&self, path: &str, json: Bytes) -> HttpResult {
         let may_use_proxy = true;
-        self.request(path, Content::Json(&json), may_use_proxy, is_temporary).await
+        self.request(path, RequestBody::Json(&json), may_use_proxy, is_temporary).await
     }
 
     /// Posts a form to the peer's URL. The request may be retried, so it must be idempotent.
-    pub async fn post_form(&self, form: &[(&str, &str)]) -> Answer {
+    pub async fn post_form(&self, form: &[(&str, &str)]) -> HttpResult {
         let may_use_proxy = true;
-        self.request("", Content::Form(form), may_use_proxy, is_temporary).await
+        self.request("", RequestBody::Form(form), may_use_proxy, is_temporary).await
     }
 
     /// Sends a request, and retries it a limited number of times while `should_retry` accepts the status.
     async fn request(
         &self,
         path: &str,
-        content: Content<'_>,
+        content: RequestBody<'_>,
         may_use_proxy: bool,
         should_retry: fn(StatusCode) -> bool,
-    ) -> Answer {
-        let url = join(self.url, path)?;
-        let is_get = matches!(content, Content::Nothing);
+    ) -> HttpResult {
+        let url = join_url(self.url, path)?;
+        let is_get = matches!(content, RequestBody::Nothing);
         let has_credentials =
             self.credentials.is_some() || self.tls.identity.is_some() || !url.username().is_empty();
         let transport = Transport::new(&url, self.name, self.tls, may_use_proxy, |client| {
@@ -94,12 +94,18 @@ impl Peer<'_> {
         // duplicates, so the transport may also repeat the request when it bypasses a failing proxy.
         let is_repeatable = should_retry(StatusCode::BAD_GATEWAY);
         let attempt = || {
-            transport.send(method.clone(), is_repeatable, |request| self.complete(request, content))
+            transport.send(method.clone(), is_repeatable, |request| {
+                self.add_headers_and_body(request, content)
+            })
         };
-        Box::pin(retry::repeat(attempt, should_retry)).await
+        Box::pin(retry::with_retries(attempt, should_retry)).await
     }
 
-    fn complete(&self, request: RequestBuilder, content: Content<'_>) -> RequestBuilder {
+    fn add_headers_and_body(
+        &self,
+        request: RequestBuilder,
+        content: RequestBody<'_>,
+    ) -> RequestBuilder {
         let request = request.header(ACCEPT, "application/json");
         let request = match self.credentials {
             Some(Credentials::Password { username, password }) => {
@@ -109,48 +115,48 @@ impl Peer<'_> {
             None => request,
         };
         match content {
-            Content::Nothing => request,
-            Content::Json(json) => {
+            RequestBody::Nothing => request,
+            RequestBody::Json(json) => {
                 request.header(CONTENT_TYPE, "application/json").body(json.clone())
             }
-            Content::Form(form) => request.form(form),
+            RequestBody::Form(form) => request.form(form),
         }
     }
 }
 
 impl RelayPeer {
     /// Sends a GET request like [`Peer::get`], but does not retry a 503, with which the relay reports its own state.
-    pub async fn get(&self, path: &str) -> Answer {
+    pub async fn get(&self, path: &str) -> HttpResult {
         let should_retry =
             |status| is_temporary(status) && status != StatusCode::SERVICE_UNAVAILABLE;
-        self.request(path, Content::Nothing, should_retry).await
+        self.request(path, RequestBody::Nothing, should_retry).await
     }
 
     /// Posts a command without any retry, because a command that failed may still have been applied.
-    pub async fn post_json(&self, path: &str, json: Bytes) -> Answer {
-        self.request(path, Content::Json(&json), |_| false).await
+    pub async fn post_json(&self, path: &str, json: Bytes) -> HttpResult {
+        self.request(path, RequestBody::Json(&json), |_| false).await
     }
 
     async fn request(
         &self,
         path: &str,
-        content: Content<'_>,
+        content: RequestBody<'_>,
         should_retry: fn(StatusCode) -> bool,
-    ) -> Answer {
+    ) -> HttpResult {
         let Self { url, credentials, tls } = self;
         let peer = Peer { url, name: "the relay", credentials: credentials.as_ref(), tls };
-        let may_use_proxy = !is_this_host(url);
+        let may_use_proxy = !is_localhost(url);
         peer.request(path, content, may_use_proxy, should_retry).await
     }
 }
 
 /// Percent-encodes `text` for use as one path segment or one query value.
-pub fn path_segment(text: &str) -> String {
+pub fn encode_url_component(text: &str) -> String {
     percent_encode(text.as_bytes())
 }
 
 /// Appends `path` to the path of the HTTP URL `base`. If `path` has a query, it is appended to that of `base`.
-pub fn join(base: &str, path: &str) -> Result<Url, HttpError> {
+pub fn join_url(base: &str, path: &str) -> Result<Url, HttpError> {
     let mut url = Url::parse(base).map_err(|_| HttpError::Url)?;
     if !matches!(url.scheme(), "http" | "https") {
         return Err(HttpError::Url);
@@ -169,7 +175,7 @@ pub fn join(base: &str, path: &str) -> Result<Url, HttpError> {
 }
 
 /// Returns whether the URL's host is `localhost`, a loopback address or the unspecified address.
-pub fn is_this_host(url: &str) -> bool {
+pub fn is_localhost(url: &str) -> bool {
     let Ok(url) = Url::parse(url) else { return false };
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let address = host.parse::<IpAddr>().map(|address| address.to_canonical());

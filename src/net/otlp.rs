@@ -37,7 +37,7 @@ impl SpanExport {
         config: &Config,
         metrics: &SpanMetrics,
     ) -> Result<Option<(SpanQueue, Self)>, Failure> {
-        let is_otlp_selected = match variable("OTEL_TRACES_EXPORTER") {
+        let is_otlp_selected = match env_var("OTEL_TRACES_EXPORTER") {
             Some(names) => {
                 let names = Vec::from_iter(names.split(',').map(|it| it.trim().to_lowercase()));
                 for name in names.iter().filter(|it| !["otlp", "none"].contains(&it.as_str())) {
@@ -49,10 +49,10 @@ impl SpanExport {
                 }
                 names.iter().any(|it| it == "otlp")
             }
-            None => exporter_variable("ENDPOINT").is_some(),
+            None => otlp_env_var("ENDPOINT").is_some(),
         };
         let is_sdk_disabled =
-            variable("OTEL_SDK_DISABLED").is_some_and(|it| it.eq_ignore_ascii_case("true"));
+            env_var("OTEL_SDK_DISABLED").is_some_and(|it| it.eq_ignore_ascii_case("true"));
         let has_traced_route = config.routes.iter().any(|route| route.trace_context.is_some());
         if !is_otlp_selected || is_sdk_disabled || !has_traced_route {
             return Ok(None);
@@ -64,20 +64,20 @@ impl SpanExport {
     }
 
     /// Waits up to [`FLUSH_TIMEOUT`] for the thread to send its remaining spans. The queues must be dropped first.
-    pub async fn flushed(self) {
+    pub async fn wait_for_flush(self) {
         drop(tokio::time::timeout(FLUSH_TIMEOUT, self.0).await);
     }
 }
 
 /// Reads an environment variable. An empty variable counts as unset.
-fn variable(name: &str) -> Option<String> {
+fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|it| !it.is_empty())
 }
 
 /// Reads `OTEL_EXPORTER_OTLP_TRACES_{suffix}`, or else the general `OTEL_EXPORTER_OTLP_{suffix}`.
-fn exporter_variable(suffix: &str) -> Option<String> {
-    variable(&format!("OTEL_EXPORTER_OTLP_TRACES_{suffix}"))
-        .or_else(|| variable(&format!("OTEL_EXPORTER_OTLP_{suffix}")))
+fn otlp_env_var(suffix: &str) -> Option<String> {
+    env_var(&format!("OTEL_EXPORTER_OTLP_TRACES_{suffix}"))
+        .or_else(|| env_var(&format!("OTEL_EXPORTER_OTLP_{suffix}")))
 }
 
 /// Replaces the exporter in a build without the feature `otel`.

@@ -14,10 +14,10 @@ use crate::primitives::failure::Failure;
 
 /// Returns the current password, and blocks while a command runs. `section` names the part of the configuration
 /// that contains `password` or `password_command`, for messages.
-pub fn look_up(source: &PasswordSource, section: &str) -> Result<Secret, Failure> {
+pub fn look_up_blocking(source: &PasswordSource, section: &str) -> Result<Secret, Failure> {
     match source {
         PasswordSource::Fixed(password) => Ok(password.clone()),
-        PasswordSource::File(path) => of_file(path),
+        PasswordSource::File(path) => read_password_file(path),
         PasswordSource::Command(command) => {
             command::run(command, &format!("{section}.password_command"))
         }
@@ -28,15 +28,15 @@ pub fn look_up(source: &PasswordSource, section: &str) -> Result<Secret, Failure
 }
 
 /// Returns the current password without blocking the async runtime.
-pub async fn wait_for(source: &PasswordSource, section: &str) -> Result<Secret, Failure> {
+pub async fn look_up_async(source: &PasswordSource, section: &str) -> Result<Secret, Failure> {
     let source = source.clone();
     let section = section.to_owned();
-    let found = spawn_blocking(move || look_up(&source, &section)).await;
+    let found = spawn_blocking(move || look_up_blocking(&source, &section)).await;
     found.map_err(|_| Failure::transient("looking up the password was interrupted"))?
 }
 
 /// Reads a password file. A missing or empty file is a transient failure, because it is probably being replaced.
-fn of_file(path: &Path) -> Result<Secret, Failure> {
+fn read_password_file(path: &Path) -> Result<Secret, Failure> {
     let failed = |what| Failure::transient(format!("password file `{}` {what}", path.display()));
     let text = fs::read_to_string(path).map_err(|error| failed("cannot be read").cause(error))?;
     match without_newline(&text) {

@@ -37,12 +37,12 @@ pub struct Schema {
 /// # Errors
 ///
 /// The failure is transient if a registry is unavailable, and fixable if a schema is missing or unusable.
-pub async fn ask(
+pub async fn resolve_route_schemas(
     routes: &mut [RouteConfig],
     purpose: LoadPurpose,
 ) -> Result<LoadedSchemas, Failure> {
     for config in routes.iter_mut().filter_map(|route| route.schema.as_mut()) {
-        let schema = find(config).await?;
+        let schema = fetch_schema_metadata(config).await?;
         let Schema { id, version, .. } = schema;
         tracing::info!(
             subject = config.subject,
@@ -68,9 +68,10 @@ pub async fn ask(
 /// # Errors
 ///
 /// The failure is fixable if the schema is missing or access is denied, and transient if the registry is unavailable.
-pub async fn find(config: &SchemaConfig) -> Result<Schema, Failure> {
+pub async fn fetch_schema_metadata(config: &SchemaConfig) -> Result<Schema, Failure> {
     let SchemaConfig { registry, subject, version, message_index, .. } = config;
-    let schema: Schema = RegistryClient::confluent(registry).version(subject, *version).await?;
+    let schema: Schema =
+        RegistryClient::confluent(registry).fetch_version_metadata(subject, *version).await?;
     if message_index.is_some() && !schema.is_protobuf() {
         let message = format!(
             "subject `{subject}` is not a Protobuf schema, so `message_index` does not apply"
@@ -121,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_payload_begins_with_a_zero_the_id_and_for_protobuf_its_message() {
+    fn the_prefix_is_a_zero_byte_the_schema_id_and_the_protobuf_message_index() {
         // The ID 258 is 0x0102. `expected` is the part of the prefix that follows the ID.
         let check = |kind: Option<&str>, index: Option<&[u32]>, expected: &[u8]| {
             let schema = Schema { id: 258, version: 1, kind: kind.map(str::to_owned) };

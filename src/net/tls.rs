@@ -43,22 +43,22 @@ pub(crate) async fn connect(
     })?;
     TlsConnector::from(Arc::new(config)).connect(name, socket).await.map_err(|error| {
         let message = format!("TLS handshake failed with {peer} at `{host}`");
-        refusal(&error, message.clone())
+        as_tls_failure(&error, message.clone())
             .unwrap_or_else(|| Failure::transient(message).code("TLS").cause(error))
     })
 }
 
 /// Returns a fixable failure with `message` if a TLS error caused `error`, and `None` otherwise.
-pub(crate) fn refusal(error: &(dyn StdError + 'static), message: String) -> Option<Failure> {
+pub(crate) fn as_tls_failure(error: &(dyn StdError + 'static), message: String) -> Option<Failure> {
     let error = rustls_error(error)?;
     let failure = Failure::fixable(message).code("TLS").cause(error.clone());
-    Some(match fix(error) {
+    Some(match suggested_fix(error) {
         Some(fix) => failure.fix(fix),
         None => failure,
     })
 }
 
-fn fix(error: &Error) -> Option<&'static str> {
+fn suggested_fix(error: &Error) -> Option<&'static str> {
     match error {
         Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
@@ -114,27 +114,27 @@ pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
 
     // An unreadable pinned certificate is ignored, because the file may exist only on the relay's host.
     if let Some(path) = &files.pinned
-        && let Ok(chain) = certificates("cert_file", path)
+        && let Ok(chain) = read_certificates("cert_file", path)
     {
-        let mut config = trusting_nobody()?;
+        let mut config = config_without_roots()?;
         let verifier = pinned::PinnedVerifier::new(chain, roots, config.crypto_provider());
         config.dangerous().set_certificate_verifier(Arc::new(verifier));
         return Ok(config);
     }
 
-    let builder = trusting(roots)?;
+    let builder = builder_with_roots(roots)?;
     let Some((certificate, key)) = &files.identity else {
         return Ok(builder.with_no_client_auth());
     };
     let key_setting = "tls.key_file";
     let key =
         private_key(key_setting, key, "the file must contain an unencrypted PEM private key")?;
-    with_identity(builder, ["tls.cert_file", key_setting], certificate, key)
+    with_client_certificate(builder, ["tls.cert_file", key_setting], certificate, key)
 }
 
 /// Reads the certificate and key of the relay's HTTP endpoint, and builds the server's configuration.
 pub(crate) fn server_config(files: &HttpTls) -> Result<Arc<ServerConfig>, Failure> {
-    let chain = certificates("http.tls.cert_file", &files.cert_file)?;
+    let chain = read_certificates("http.tls.cert_file", &files.cert_file)?;
     let key = private_key(
         "http.tls.key_file",
         &files.key_file,
@@ -146,7 +146,7 @@ pub(crate) fn server_config(files: &HttpTls) -> Result<Arc<ServerConfig>, Failur
     let config =
         builder.and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
     config.map(Arc::new).map_err(|error| {
-        unusable("http.tls.cert_file", &files.cert_file)
+        unusable_file_failure("http.tls.cert_file", &files.cert_file)
             .fix("check that `http.tls.key_file` has the key of the file's first certificate, which must be \
                  X.509 v3 with an RSA, P-256, P-384 or Ed25519 key")
             .cause(error)
@@ -155,8 +155,8 @@ pub(crate) fn server_config(files: &HttpTls) -> Result<Arc<ServerConfig>, Failur
 
 /// Returns a failure if the certificate of the relay's HTTP endpoint has expired. The relay still serves with such
 /// a certificate, but its clients reject it.
-pub(crate) fn expiry(files: &HttpTls) -> Option<Failure> {
-    let chain = certificates("http.tls.cert_file", &files.cert_file).ok()?;
+pub(crate) fn expired_certificate_failure(files: &HttpTls) -> Option<Failure> {
+    let chain = read_certificates("http.tls.cert_file", &files.cert_file).ok()?;
     let certificate = openssl::x509::X509::from_der(chain.first()?).ok()?;
     let end = certificate.not_after();
     let now = openssl::asn1::Asn1Time::days_from_now(0).ok()?;
@@ -168,11 +168,13 @@ pub(crate) fn expiry(files: &HttpTls) -> Option<Failure> {
 }
 
 /// Returns a configuration that trusts no CA, for a client that must have one but is not expected to use TLS.
-pub(crate) fn trusting_nobody() -> Result<ClientConfig, Failure> {
-    Ok(trusting(RootCertStore::empty())?.with_no_client_auth())
+pub(crate) fn config_without_roots() -> Result<ClientConfig, Failure> {
+    Ok(builder_with_roots(RootCertStore::empty())?.with_no_client_auth())
 }
 
-fn trusting(roots: RootCertStore) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Failure> {
+fn builder_with_roots(
+    roots: RootCertStore,
+) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Failure> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -182,16 +184,16 @@ fn trusting(roots: RootCertStore) -> Result<ConfigBuilder<ClientConfig, WantsCli
 
 /// Completes `builder` with a client certificate. `settings` are the configuration keys of the certificate file and
 /// of the key file.
-pub(crate) fn with_identity(
+pub(crate) fn with_client_certificate(
     builder: ConfigBuilder<ClientConfig, WantsClientCert>,
     settings: [&str; 2],
     certificate: &Path,
     key: PrivateKeyDer<'static>,
 ) -> Result<ClientConfig, Failure> {
     let [certificate_setting, key_setting] = settings;
-    let chain = certificates(certificate_setting, certificate)?;
+    let chain = read_certificates(certificate_setting, certificate)?;
     builder.with_client_auth_cert(chain, key).map_err(|error| {
-        unusable(certificate_setting, certificate)
+        unusable_file_failure(certificate_setting, certificate)
             .fix(format!("check that the key in `{key_setting}` matches the certificate"))
             .cause(error)
     })
@@ -204,7 +206,7 @@ pub(crate) fn private_key(
     fix: &str,
 ) -> Result<PrivateKeyDer<'static>, Failure> {
     PrivateKeyDer::from_pem_file(path)
-        .map_err(|error| unusable(setting, path).fix(fix).cause(error))
+        .map_err(|error| unusable_file_failure(setting, path).fix(fix).cause(error))
 }
 
 /// Loads the CA certificates that the system trusts.
@@ -231,22 +233,26 @@ pub(crate) fn system_roots(setting: &str) -> Result<RootCertStore, Failure> {
 /// Reads the CA certificates from the PEM file at `path`.
 pub(crate) fn file_roots(setting: &str, path: &Path) -> Result<RootCertStore, Failure> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(setting, path)? {
-        roots.add(certificate).map_err(|error| unusable(setting, path).cause(error))?;
+    for certificate in read_certificates(setting, path)? {
+        roots
+            .add(certificate)
+            .map_err(|error| unusable_file_failure(setting, path).cause(error))?;
     }
     Ok(roots)
 }
 
-fn certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
+fn read_certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
     let certificates: Vec<_> = CertificateDer::pem_file_iter(path)
         .and_then(Iterator::collect)
-        .map_err(|error| unusable(setting, path).cause(error))?;
+        .map_err(|error| unusable_file_failure(setting, path).cause(error))?;
     if certificates.is_empty() {
-        return Err(unusable(setting, path).fix("the file must contain a PEM certificate"));
+        return Err(
+            unusable_file_failure(setting, path).fix("the file must contain a PEM certificate")
+        );
     }
     Ok(certificates)
 }
 
-pub(crate) fn unusable(setting: &str, path: &Path) -> Failure {
+pub(crate) fn unusable_file_failure(setting: &str, path: &Path) -> Failure {
     Failure::fixable(format!("`{setting}` {} cannot be used", path.display())).code("TLS")
 }

@@ -6,48 +6,50 @@ use super::{Column, OutboxEvent, Value, types};
 use crate::config::TableConfig;
 use crate::primitives::timestamp::Timestamp;
 
-const NAME: &str = "created_at";
+const CREATED_AT: &str = "created_at";
 
 /// The types that a creation time can have. The relay's SQL sessions set the time zone to UTC and the date style to ISO.
 /// A `timestamp` without a time zone is assumed to be in UTC.
-const TYPES: [u32; 2] = [types::TIMESTAMPTZ, types::TIMESTAMP];
+const TIMESTAMP_TYPES: [u32; 2] = [types::TIMESTAMPTZ, types::TIMESTAMP];
 
 /// Returns the index of the column `created_at`, if it exists and is a timestamp.
-pub(super) fn column(columns: &[Column]) -> Option<usize> {
-    named(columns, NAME)
+pub(super) fn created_at_column(columns: &[Column]) -> Option<usize> {
+    find_timestamp_column(columns, CREATED_AT)
 }
 
 /// Returns the index of the timestamp column that receipts store to tell rows with the same ID apart.
 ///
 /// That is `created_at`, or else the column by which retention measures a row's age. The status column does not qualify,
 /// because the relay itself changes it.
-pub fn receipt_column(config: &TableConfig, columns: &[Column]) -> Option<usize> {
-    column(columns).or_else(|| {
+pub fn receipt_time_column(config: &TableConfig, columns: &[Column]) -> Option<usize> {
+    created_at_column(columns).or_else(|| {
         let name = config.retention.as_ref()?.column.as_ref()?;
-        let index = named(columns, name)?;
+        let index = find_timestamp_column(columns, name)?;
         let is_status_column = config.mark.as_ref().is_some_and(|status| status.column == *name);
         if is_status_column { None } else { Some(index) }
     })
 }
 
-fn named(columns: &[Column], name: &str) -> Option<usize> {
-    columns.iter().position(|column| column.name == name && TYPES.contains(&column.type_oid))
+fn find_timestamp_column(columns: &[Column], name: &str) -> Option<usize> {
+    columns
+        .iter()
+        .position(|column| column.name == name && TIMESTAMP_TYPES.contains(&column.type_oid))
 }
 
 impl OutboxEvent {
     /// Returns the row's `created_at` in microseconds since the Unix epoch, or `None` if it is missing or cannot be parsed.
     pub fn created_at_micros(&self) -> Option<i64> {
-        self.time_in(self.shape.created_at?)
+        self.micros_in_column(self.shape.created_at?)
     }
 
     /// Returns the creation time that is stored in the event's receipt. See [`receipt_time_column`].
     pub fn receipt_time(&self) -> Option<Timestamp> {
-        self.time_in(self.shape.receipt_time?).map(Timestamp::from_micros)
+        self.micros_in_column(self.shape.receipt_time?).map(Timestamp::from_micros)
     }
 
-    fn time_in(&self, column: usize) -> Option<i64> {
+    fn micros_in_column(&self, column: usize) -> Option<i64> {
         match self.tuple.value(column)? {
-            Value::Text(text) => micros(text),
+            Value::Text(text) => parse_timestamp_micros(text),
             Value::Null | Value::Unchanged | Value::Omitted(_) => None,
         }
     }
@@ -59,7 +61,7 @@ impl OutboxEvent {
 /// Anything else, such as `infinity` or a five-digit year, gives `None`.
 ///
 /// This runs for every event, and takes a tenth of the time that the parser of the `time` crate needs.
-pub fn micros(text: &[u8]) -> Option<i64> {
+pub fn parse_timestamp_micros(text: &[u8]) -> Option<i64> {
     let text = text.strip_suffix(b"+00").unwrap_or(text);
     // `YYYY-MM-DD HH:MM:SS` has 19 bytes.
     let (date_and_time, fraction) = text.split_at_checked(19)?;
@@ -68,8 +70,8 @@ pub fn micros(text: &[u8]) -> Option<i64> {
     };
     let [h1, h2, b':', min1, min2, b':', s1, s2] = rest else { return None };
 
-    let two_digits = |tens: &u8, ones: &u8| u8::try_from(number(&[*tens, *ones])?).ok();
-    let year = number(&[*y1, *y2, *y3, *y4])?;
+    let two_digits = |tens: &u8, ones: &u8| u8::try_from(parse_digits(&[*tens, *ones])?).ok();
+    let year = parse_digits(&[*y1, *y2, *y3, *y4])?;
     let month = Month::try_from(two_digits(m1, m2)?).ok()?;
     let day = two_digits(d1, d2)?;
     let hour = two_digits(h1, h2)?;
@@ -79,7 +81,7 @@ pub fn micros(text: &[u8]) -> Option<i64> {
         [] => 0,
         [b'.', digits @ ..] if (1..=6).contains(&digits.len()) => {
             let omitted_zeros = 6 - u32::try_from(digits.len()).ok()?;
-            number(digits)? * 10_i32.pow(omitted_zeros)
+            parse_digits(digits)? * 10_i32.pow(omitted_zeros)
         }
         _ => return None,
     };
@@ -91,7 +93,7 @@ pub fn micros(text: &[u8]) -> Option<i64> {
 }
 
 /// Parses ASCII decimal digits. The caller must pass at most nine, because more could overflow.
-fn number(digits: &[u8]) -> Option<i32> {
+fn parse_digits(digits: &[u8]) -> Option<i32> {
     digits.iter().try_fold(0, |number, digit| {
         digit.is_ascii_digit().then(|| number * 10 + i32::from(digit - b'0'))
     })
@@ -102,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn postgresqls_own_form_is_read() {
+    fn only_valid_iso_timestamps_are_parsed() {
         for (text, expected) in [
             ("1970-01-01 00:00:00+00", Some(0)),
             ("2026-11-30 09:05:00.00025+00", Some(1_796_029_500_000_250)),
@@ -115,14 +117,14 @@ mod tests {
             ("2026-11-30", None),
             ("0044-03-15 12:00:00+00 BC", None),
         ] {
-            assert_eq!(micros(text.as_bytes()), expected, "{text}");
+            assert_eq!(parse_timestamp_micros(text.as_bytes()), expected, "{text}");
         }
     }
 
     #[test]
-    fn a_column_of_another_type_is_not_taken() {
-        let column_of = |type_oid| [Column { name: NAME.to_owned(), type_oid }];
-        assert_eq!(column(&column_of(types::TIMESTAMPTZ)), Some(0));
-        assert_eq!(column(&column_of(types::TEXT)), None);
+    fn created_at_is_ignored_unless_it_is_a_timestamp() {
+        let column_of = |type_oid| [Column { name: CREATED_AT.to_owned(), type_oid }];
+        assert_eq!(created_at_column(&column_of(types::TIMESTAMPTZ)), Some(0));
+        assert_eq!(created_at_column(&column_of(types::TEXT)), None);
     }
 }

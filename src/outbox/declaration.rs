@@ -23,7 +23,7 @@ pub struct Declaration {
 impl Shape {
     /// Returns this shape with the declarations from `current`, the table's present shape. A column gets the default
     /// declaration unless `current` has a column of the same name and type.
-    pub fn declared_as(self, current: &Self) -> Self {
+    pub fn with_declarations_from(self, current: &Self) -> Self {
         let declarations = self.columns.iter().map(|column| {
             let index = current.columns.iter().position(|current_column| current_column == column);
             let declaration = index.and_then(|index| current.declarations.get(index));

@@ -17,11 +17,11 @@ use crate::config::{ColumnConfig, LogicalConfig, LogicalContent};
 use crate::primitives::lsn::Lsn;
 
 /// The cache of a prefix is cleared at this size. It is small, because an application uses few different member orders.
-const MAX_SHAPES: usize = 32;
+const MAX_CACHED_SHAPES: usize = 32;
 
 /// The name of the column for content that should be a JSON object, but is not one or was too large to be kept. No role
 /// maps to this column, so the event has no payload.
-const CONTENT: &str = "(content)";
+const UNREADABLE_CONTENT_COLUMN: &str = "(content)";
 
 /// Converts messages into events. For each configured prefix, it has the configuration and a cache of the shapes seen.
 #[derive(Debug)]
@@ -36,14 +36,14 @@ impl LogicalMessages {
     ///
     /// Content in the wrong format gives an event without a payload. Routing reports that event as undeliverable, so the
     /// message is not lost silently.
-    pub fn event(
+    pub fn decode(
         &mut self,
         message: &LogicalMessage,
         transaction: &Transaction,
     ) -> Option<OutboxEvent> {
         let (config, shapes) =
             self.0.iter_mut().find(|(config, _)| config.prefix().as_bytes() == message.prefix)?;
-        let mut members = members(config.content, message);
+        let mut members = split_content(config.content, message);
 
         // Generate an ID if the message has none, or if it is null.
         let id_column = match config.table.columns.get(Role::Id.name()) {
@@ -52,15 +52,16 @@ impl LogicalMessages {
         };
         let has_id = members
             .iter()
-            .any(|member| member.name == id_column && !matches!(member.text, Text::Null));
+            .any(|member| member.name == id_column && !matches!(member.value, MemberValue::Null));
         if !has_id {
             members.retain(|member| member.name != id_column);
-            let text = Text::Is(Cow::Owned(made_id(message.lsn, transaction).into_bytes()));
-            members.push(Member { name: id_column.into(), type_oid: types::TEXT, text });
+            let text =
+                MemberValue::Text(Cow::Owned(generate_id(message.lsn, transaction).into_bytes()));
+            members.push(Member { name: id_column.into(), type_oid: types::TEXT, value: text });
         }
 
-        let shape = shape(config, shapes, &members);
-        let tuple = Tuple::from_values(members.iter().map(|member| member.text.value()));
+        let shape = cached_shape(config, shapes, &members);
+        let tuple = Tuple::from_values(members.iter().map(|member| member.value.as_value()));
         drop(members);
         Some(OutboxEvent { shape, tuple })
     }
@@ -71,39 +72,40 @@ impl LogicalMessages {
 pub fn fixed_shape(config: &LogicalConfig) -> Option<Shape> {
     let column = |role: Role| Column { name: role.name().to_owned(), type_oid: types::TEXT };
     let columns = [Role::Payload, Role::Id].map(column).into();
-    (config.content == LogicalContent::Payload).then(|| Shape::of(&config.table, columns))
+    (config.content == LogicalContent::Payload)
+        .then(|| Shape::resolve_lenient(&config.table, columns))
 }
 
 /// One column of the row that a message becomes.
 struct Member<'a> {
     name: Cow<'a, str>,
     type_oid: u32,
-    text: Text<'a>,
+    value: MemberValue<'a>,
 }
 
 /// The value of one column. Unlike a [`Value`], it can own its bytes.
-enum Text<'a> {
+enum MemberValue<'a> {
     Null,
-    Is(Cow<'a, [u8]>),
+    Text(Cow<'a, [u8]>),
     /// The value was too large to be kept. This is its length in bytes.
     Omitted(u32),
 }
 
-impl Text<'_> {
-    fn value(&self) -> Value<'_> {
+impl MemberValue<'_> {
+    fn as_value(&self) -> Value<'_> {
         match self {
             Self::Null => Value::Null,
-            Self::Is(text) => Value::Text(text),
+            Self::Text(text) => Value::Text(text),
             Self::Omitted(length) => Value::Omitted(*length),
         }
     }
 }
 
 /// Splits the content of `message` into columns, according to the configured `format`.
-fn members(format: LogicalContent, message: &LogicalMessage) -> Vec<Member<'_>> {
+fn split_content(format: LogicalContent, message: &LogicalMessage) -> Vec<Member<'_>> {
     let text = match &message.content {
-        Ok(text) => Text::Is(Cow::Borrowed(text)),
-        Err(length) => Text::Omitted(*length),
+        Ok(text) => MemberValue::Text(Cow::Borrowed(text)),
+        Err(length) => MemberValue::Omitted(*length),
     };
     if let (LogicalContent::Columns, Ok(text)) = (format, &message.content)
         && let Ok(Object(members)) = serde_json::from_slice(text)
@@ -111,10 +113,10 @@ fn members(format: LogicalContent, message: &LogicalMessage) -> Vec<Member<'_>> 
         return members;
     }
     let name = match format {
-        LogicalContent::Columns => CONTENT,
+        LogicalContent::Columns => UNREADABLE_CONTENT_COLUMN,
         LogicalContent::Payload => Role::Payload.name(),
     };
-    vec![Member { name: name.into(), type_oid: types::TEXT, text }]
+    vec![Member { name: name.into(), type_oid: types::TEXT, value: text }]
 }
 
 /// The members of a JSON object, in their original order. If a name occurs twice, only the last member is kept.
@@ -140,9 +142,9 @@ impl<'de> Visitor<'de> for ObjectVisitor {
         while let Some((JsonString(name), value)) =
             map.next_entry::<JsonString<'de>, &'de RawValue>()?
         {
-            let (type_oid, text) = value_of(value.get()).map_err(Error::custom)?;
+            let (type_oid, text) = column_type_and_value(value.get()).map_err(Error::custom)?;
             members.retain(|member| member.name != name);
-            members.push(Member { name, type_oid, text });
+            members.push(Member { name, type_oid, value: text });
         }
         Ok(Object(members))
     }
@@ -150,17 +152,17 @@ impl<'de> Visitor<'de> for ObjectVisitor {
 
 /// Returns the column's type OID and value for one JSON value. A string is unescaped, `null` becomes NULL, and any other
 /// value keeps its exact JSON text.
-fn value_of(json: &str) -> serde_json::Result<(u32, Text<'_>)> {
+fn column_type_and_value(json: &str) -> serde_json::Result<(u32, MemberValue<'_>)> {
     Ok(match json.as_bytes() {
-        b"null" => (types::TEXT, Text::Null),
+        b"null" => (types::TEXT, MemberValue::Null),
         [b'"', ..] => {
             let text = match serde_json::from_str::<JsonString<'_>>(json)?.0 {
                 Cow::Borrowed(text) => Cow::Borrowed(text.as_bytes()),
                 Cow::Owned(text) => Cow::Owned(text.into_bytes()),
             };
-            (types::TEXT, Text::Is(text))
+            (types::TEXT, MemberValue::Text(text))
         }
-        json => (types::JSON, Text::Is(Cow::Borrowed(json))),
+        json => (types::JSON, MemberValue::Text(Cow::Borrowed(json))),
     })
 }
 
@@ -170,7 +172,7 @@ struct JsonString<'a>(#[serde(borrow)] Cow<'a, str>);
 
 /// Returns the shape for `members` from the cache `shapes`, and adds it if it is new. Messages with the same member
 /// names and types, in the same order, thus share one shape.
-fn shape(
+fn cached_shape(
     config: &LogicalConfig,
     shapes: &mut Vec<Arc<Shape>>,
     members: &[Member<'_>],
@@ -189,8 +191,9 @@ fn shape(
         name: member.name.clone().into_owned(),
         type_oid: member.type_oid,
     };
-    let shape = Arc::new(Shape::of(&config.table, members.iter().map(column).collect()));
-    if shapes.len() >= MAX_SHAPES {
+    let shape =
+        Arc::new(Shape::resolve_lenient(&config.table, members.iter().map(column).collect()));
+    if shapes.len() >= MAX_CACHED_SHAPES {
         shapes.clear();
     }
     shapes.push(Arc::clone(&shape));
@@ -205,7 +208,7 @@ fn shape(
 /// | 48 bits           | 4 bits  | 12 bits              | 2 bits  | 62 bits               |
 /// | commit time in ms | version | the LSN's top 2 bits | variant | the LSN's low 62 bits |
 /// ```
-fn made_id(lsn: Lsn, transaction: &Transaction) -> String {
+fn generate_id(lsn: Lsn, transaction: &Transaction) -> String {
     const VERSION: u128 = 7;
     const VARIANT: u128 = 0b10;
     const LSN_LOW_BITS: u32 = 62;
@@ -234,7 +237,7 @@ mod tests {
 
     /// Converts a message with `content`, and returns the event and its columns as `name: value`. `prefix_yaml` is the entry
     /// of `messages` in the configuration.
-    fn event(prefix_yaml: &str, content: &'static str) -> (OutboxEvent, Vec<String>) {
+    fn convert(prefix_yaml: &str, content: &'static str) -> (OutboxEvent, Vec<String>) {
         let text = format!("source: {{postgres: {{url: x, messages: [{prefix_yaml}]}}}}");
         let config = Config::parse(&text, None, &|_| None).unwrap();
         let transaction =
@@ -248,8 +251,8 @@ mod tests {
 
         // A second conversion must give the same values, and reuse the cached shape.
         let mut messages = LogicalMessages::new(&config.source.postgres().unwrap().messages);
-        let event = messages.event(&message, &transaction).unwrap();
-        let again = messages.event(&message, &transaction).unwrap();
+        let event = messages.decode(&message, &transaction).unwrap();
+        let again = messages.decode(&message, &transaction).unwrap();
         assert!(Arc::ptr_eq(&event.shape, &again.shape) && event.tuple == again.tuple);
 
         let names = event.shape.columns.iter().map(|column| &column.name);
@@ -262,10 +265,10 @@ mod tests {
     }
 
     #[test]
-    fn members_are_columns_and_what_is_no_string_stays_as_it_is() {
+    fn members_become_columns_and_only_strings_are_unescaped() {
         let content = r#"{"id": "e-1", "aggregatetype": "\u00e4", "n": null, "id": 7,
                           "payload": {"a" : 1.10, "a":1E400}}"#;
-        let (event, row) = event("{prefix: outbox}", content);
+        let (event, row) = convert("{prefix: outbox}", content);
         let expected =
             ["aggregatetype: ä", "n: Null", "id: 7", r#"payload: {"a" : 1.10, "a":1E400}"#];
         assert_eq!(row, expected);
@@ -273,18 +276,18 @@ mod tests {
     }
 
     #[test]
-    fn a_message_without_an_id_has_that_of_its_place() {
-        let (_, row) = event("{prefix: outbox}", r#"{"payload": "x", "id": null}"#);
+    fn a_missing_id_is_generated_from_the_commit_time_and_lsn() {
+        let (_, row) = convert("{prefix: outbox}", r#"{"payload": "x", "id": null}"#);
         assert_eq!(row, ["payload: x", "id: 01a22bb3-4a60-7000-8000-0000016b3748"]);
-        let (event, row) = event("{prefix: outbox, content: payload}", "{");
+        let (event, row) = convert("{prefix: outbox, content: payload}", "{");
         assert_eq!(row, ["payload: {", "id: 01a22bb3-4a60-7000-8000-0000016b3748"]);
         assert_eq!(event.shape.role(Role::Payload), &RoleSource::Column(0));
     }
 
     #[test]
-    fn what_is_no_object_has_no_payload() {
+    fn content_that_is_not_a_json_object_gives_no_payload() {
         for content in ["", "[1]", "{\"payload\": 1", "\"payload\""] {
-            let (event, row) = event("{prefix: outbox, columns: {id: key}}", content);
+            let (event, row) = convert("{prefix: outbox, columns: {id: key}}", content);
             assert_eq!(event.shape.role(Role::Payload), &RoleSource::Missing);
             // The ID column, here `key`, still gets a generated UUID.
             assert!(row[1].starts_with("key: 01"), "{row:?}");

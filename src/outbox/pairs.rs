@@ -16,9 +16,9 @@ pub fn parse(mut bytes: &[u8]) -> Option<Vec<Pair<'_>>> {
     let mut pairs = Vec::new();
     let pair_count = bytes.try_get_i32().ok()?;
     for _ in 0..pair_count {
-        let nullable_name = take(&mut bytes)?;
+        let nullable_name = take_length_prefixed(&mut bytes)?;
         let name = std::str::from_utf8(nullable_name?).ok()?;
-        let value = take(&mut bytes)?;
+        let value = take_length_prefixed(&mut bytes)?;
         pairs.push((name, value));
     }
     bytes.is_empty().then_some(pairs)
@@ -46,7 +46,7 @@ pub fn to_json(bytes: &[u8]) -> String {
 }
 
 /// Removes one name or value from the front of `bytes`. Returns `Some(None)` for NULL, and `None` if `bytes` is too short.
-fn take<'a>(bytes: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
+fn take_length_prefixed<'a>(bytes: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     let Ok(length) = usize::try_from(bytes.try_get_i32().ok()?) else { return Some(None) };
     bytes.split_off(..length).map(Some)
 }

@@ -64,7 +64,7 @@ mod tests {
     use crate::primitives::lsn::Lsn;
 
     #[test]
-    fn text_and_place_agree_both_ways() {
+    fn a_place_round_trips_through_text_and_malformed_text_is_rejected() {
         let place = Place { commit_lsn: Lsn::new(0x16_B374_D848), ordinal: 3 };
         assert_eq!(place.to_string(), "16/B374D848:3");
         assert_eq!("16/B374D848:3".parse(), Ok(place));

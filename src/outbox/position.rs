@@ -46,7 +46,7 @@ impl Position {
 
     /// Returns the place to assign to the next polled row. Such a row has no known commit, so `offset` stands in for the
     /// commit LSN, and `sequence` for the index within the transaction.
-    pub fn next_row(self) -> Place {
+    pub fn next_row_place(self) -> Place {
         Place { commit_lsn: self.lsn(), ordinal: u32::try_from(self.sequence).unwrap_or(u32::MAX) }
     }
 }

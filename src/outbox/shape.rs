@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Column, Role, RoleSource, Shape};
-use crate::config::{ColumnConfig, TableConfig, did_you_mean, nearest};
+use crate::config::{ColumnConfig, TableConfig, did_you_mean, most_similar};
 use crate::primitives::failure::Failure;
 
 impl Shape {
@@ -14,29 +14,29 @@ impl Shape {
     /// Fails if there is no column for `id` or `payload`. Other roles may be missing, because a row may have been written
     /// before their column was added. A route that uses such a role decides whether that is an error.
     pub fn resolve(config: &TableConfig, columns: Vec<Column>) -> Result<Self, Failure> {
-        let shape = Self::of(config, columns);
+        let shape = Self::resolve_lenient(config, columns);
         for (role, source) in Role::ALL.into_iter().zip(&shape.roles) {
             if role.is_required() && *source == RoleSource::Missing {
-                return Err(missing(config, role, &shape.columns));
+                return Err(missing_column_failure(config, role, &shape.columns));
             }
         }
         Ok(shape)
     }
 
     /// Builds the shape like [`Shape::resolve`], but does not check that the required roles have columns.
-    pub fn of(config: &TableConfig, columns: Vec<Column>) -> Self {
+    pub fn resolve_lenient(config: &TableConfig, columns: Vec<Column>) -> Self {
         let source_of_role = |role: Role| match config.columns.get(role.name()) {
             Some(ColumnConfig::Value(value)) => {
                 RoleSource::Literal(Bytes::copy_from_slice(value.as_bytes()))
             }
-            Some(ColumnConfig::Name(name)) => position(&columns, &[name]),
+            Some(ColumnConfig::Name(name)) => find_role_column(&columns, &[name]),
             Some(ColumnConfig::Null) => RoleSource::Null,
-            None => position(&columns, &role.default_columns()),
+            None => find_role_column(&columns, &role.default_columns()),
         };
         let roles = Role::ALL.map(source_of_role);
 
-        let created_at = super::created::column(&columns);
-        let receipt_time = super::receipt_column(config, &columns);
+        let created_at = super::created::created_at_column(&columns);
+        let receipt_time = super::receipt_time_column(config, &columns);
         let schema = config.schema.clone();
         let table = config.table.clone();
         Self { schema, table, columns, roles, created_at, receipt_time, declarations: Vec::new() }
@@ -44,7 +44,7 @@ impl Shape {
 }
 
 /// Returns the column for the first of `names` that exists, or `RoleSource::Missing` if none does.
-fn position(columns: &[Column], names: &[impl AsRef<str>]) -> RoleSource {
+fn find_role_column(columns: &[Column], names: &[impl AsRef<str>]) -> RoleSource {
     names
         .iter()
         .find_map(|name| columns.iter().position(|column| column.name == name.as_ref()))
@@ -52,14 +52,14 @@ fn position(columns: &[Column], names: &[impl AsRef<str>]) -> RoleSource {
 }
 
 /// Builds the failure for a table without a column for the required `role`. It suggests a column with a similar name.
-fn missing(config: &TableConfig, role: Role, columns: &[Column]) -> Failure {
+fn missing_column_failure(config: &TableConfig, role: Role, columns: &[Column]) -> Failure {
     let TableConfig { schema, table, .. } = config;
     let role = role.name();
     let column = match config.columns.get(role) {
         Some(ColumnConfig::Name(name)) => name,
         _ => role,
     };
-    let similar_name = nearest(column, columns.iter().map(|column| column.name.as_str()));
+    let similar_name = most_similar(column, columns.iter().map(|column| column.name.as_str()));
     Failure::fixable(format!(
         "table `{schema}.{table}` has no column `{column}` for the role `{role}`{}",
         did_you_mean(similar_name)
@@ -75,10 +75,10 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::outbox::types;
-    use crate::primitives::failure::Class;
+    use crate::primitives::failure::FailureClass;
 
     /// Returns the configuration of `public.outbox`, in which `columns` maps role names to their settings.
-    fn table(columns: &[(&str, ColumnConfig)]) -> TableConfig {
+    fn table_config(columns: &[(&str, ColumnConfig)]) -> TableConfig {
         TableConfig {
             schema: "public".to_owned(),
             table: "outbox".to_owned(),
@@ -90,7 +90,7 @@ mod tests {
         }
     }
 
-    fn columns(names: &[&str]) -> Vec<Column> {
+    fn text_columns(names: &[&str]) -> Vec<Column> {
         names
             .iter()
             .map(|name| Column { name: (*name).to_owned(), type_oid: types::TEXT })
@@ -98,24 +98,24 @@ mod tests {
     }
 
     #[test]
-    fn both_spellings_are_found_without_configuration() {
+    fn default_and_debezium_column_names_need_no_configuration() {
         // The columns are in the reverse order of `Role::ALL`.
         let ours = ["payload", "event_type", "aggregate_id", "aggregate_type", "id"];
         let debezium = ["payload", "type", "aggregateid", "aggregatetype", "id"];
         for names in [ours, debezium] {
-            let shape = Shape::resolve(&table(&[]), columns(&names)).unwrap();
+            let shape = Shape::resolve(&table_config(&[]), text_columns(&names)).unwrap();
             assert_eq!(shape.roles, [4, 3, 2, 1, 0].map(RoleSource::Column));
         }
     }
 
     #[test]
-    fn configured_names_and_values_come_first() {
-        let config = table(&[
+    fn configured_names_and_values_override_the_defaults() {
+        let config = table_config(&[
             ("id", ColumnConfig::Name("event_id".to_owned())),
             ("aggregate_type", ColumnConfig::Value("order".to_owned())),
         ]);
         let names = ["id", "event_id", "aggregate_type", "payload"];
-        let shape = Shape::resolve(&config, columns(&names)).unwrap();
+        let shape = Shape::resolve(&config, text_columns(&names)).unwrap();
         assert_eq!(shape.role(Role::Id), &RoleSource::Column(1));
         let order = RoleSource::Literal(Bytes::from_static(b"order"));
         assert_eq!(shape.role(Role::AggregateType), &order);
@@ -123,10 +123,11 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_required_column_is_named_with_the_nearest() {
-        let failure = Shape::resolve(&table(&[]), columns(&["id", "pay_load"])).unwrap_err();
+    fn a_missing_required_column_fails_and_suggests_a_similar_name() {
+        let failure =
+            Shape::resolve(&table_config(&[]), text_columns(&["id", "pay_load"])).unwrap_err();
         insta::assert_snapshot!(failure, @"table `public.outbox` has no column `payload` for the role `payload`, did you mean `pay_load`?");
-        assert_eq!(failure.class(), Class::Fixable);
+        assert_eq!(failure.class(), FailureClass::Fixable);
         insta::assert_snapshot!(failure.known_fix().unwrap(), @"add the column, or map an existing one with `columns: {payload: …}` for `public.outbox`");
     }
 
@@ -143,9 +144,9 @@ mod tests {
     }
 
     #[test]
-    fn names_are_exact() {
-        let config = table(&[("id", ColumnConfig::Name("Id".to_owned()))]);
-        let failure = Shape::resolve(&config, columns(&["id", "payload"])).unwrap_err();
+    fn column_names_are_case_sensitive() {
+        let config = table_config(&[("id", ColumnConfig::Name("Id".to_owned()))]);
+        let failure = Shape::resolve(&config, text_columns(&["id", "payload"])).unwrap_err();
         let message = failure.to_string();
         assert!(message.contains("no column `Id`"), "{message}");
         assert!(message.ends_with("did you mean `id`?"), "{message}");

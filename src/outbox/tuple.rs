@@ -47,7 +47,7 @@ pub enum TupleError {
 
 impl Value<'_> {
     /// Appends the value in the form in which [`Tuple::parse`] reads it.
-    pub fn put(self, out: &mut BytesMut) {
+    pub fn encode_into(self, out: &mut BytesMut) {
         match self {
             Self::Null => out.put_u8(b'n'),
             Self::Unchanged => out.put_u8(b'u'),
@@ -69,7 +69,7 @@ impl Tuple {
     pub fn parse(bytes: Bytes, column_count: usize) -> Result<Self, TupleError> {
         let mut rest: &[u8] = &bytes;
         for column in 0..column_count {
-            take(&mut rest, column)?;
+            take_value(&mut rest, column)?;
         }
         if rest.is_empty() { Ok(Self { bytes }) } else { Err(TupleError::Trailing(rest.len())) }
     }
@@ -85,13 +85,13 @@ impl Tuple {
         values: impl IntoIterator<Item = Value<'a>>,
     ) -> Self {
         for value in values {
-            value.put(&mut bytes);
+            value.encode_into(&mut bytes);
         }
         Self { bytes: bytes.freeze() }
     }
 
     /// Copies the row into a buffer of its own. In contrast, a clone keeps the whole read buffer alive.
-    pub fn copied(&self) -> Self {
+    pub fn deep_copy(&self) -> Self {
         Self { bytes: Bytes::copy_from_slice(&self.bytes) }
     }
 
@@ -103,7 +103,7 @@ impl Tuple {
     pub fn values(&self) -> impl Iterator<Item = Value<'_>> {
         let mut rest: &[u8] = &self.bytes;
         // The encoding is valid, so the only error is the end of the row. It is discarded, so its column index can be 0.
-        std::iter::from_fn(move || take(&mut rest, 0).ok())
+        std::iter::from_fn(move || take_value(&mut rest, 0).ok())
     }
 
     /// Returns the value of the column at `index`, or `None` if the row has no such column.
@@ -112,14 +112,14 @@ impl Tuple {
     }
 
     /// Returns `text` as `Bytes` that share the row's buffer. `text` must be a slice of one of this row's values.
-    pub fn share(&self, text: &[u8]) -> Bytes {
+    pub fn slice_ref(&self, text: &[u8]) -> Bytes {
         self.bytes.slice_ref(text)
     }
 }
 
 /// Takes one value off the front of a row; `column` is its index, for errors.
 #[inline]
-fn take<'a>(rest: &mut &'a [u8], column: usize) -> Result<Value<'a>, TupleError> {
+fn take_value<'a>(rest: &mut &'a [u8], column: usize) -> Result<Value<'a>, TupleError> {
     let truncated = |_| TupleError::Truncated(column);
     match rest.try_get_u8().map_err(truncated)? {
         b'n' => Ok(Value::Null),
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_come_back_as_they_were_put_in() {
+    fn values_round_trip_through_the_encoding() {
         let values = [Value::Text(b"a"), Value::Null, Value::Text(b""), Value::Omitted(1 << 30)];
         let tuple = Tuple::from_values(values);
         assert_eq!(tuple.values().collect::<Vec<_>>(), values);
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_cut_anywhere_is_an_error() {
+    fn a_truncated_or_overlong_row_is_rejected() {
         let whole = Tuple::from_values([Value::Text(b"abc"), Value::Null, Value::Text(b"x")]).bytes;
         for length in 0..whole.len() {
             assert!(Tuple::parse(whole.slice(..length), 3).is_err(), "{length}");
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_are_checked_before_they_are_used() {
+    fn invalid_lengths_and_unknown_kinds_are_rejected() {
         let negative = Bytes::from_static(b"t\xff\xff\xff\xff");
         assert_eq!(Tuple::parse(negative, 1), Err(TupleError::NegativeLength(0)));
         let huge = Bytes::from_static(b"t\x7f\xff\xff\xffabc");

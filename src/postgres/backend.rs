@@ -21,7 +21,7 @@ mod polling;
 use tracing::warn;
 
 pub use self::comparison::UncomparedTables;
-use self::lost::Lost;
+use self::lost::FailedSession;
 use self::receipts::SessionReceipts;
 pub use self::source::PostgresSource;
 use self::standby::Standby;
@@ -33,18 +33,20 @@ use crate::postgres::client::{
 };
 use crate::postgres::jobs::resend;
 use crate::postgres::preflight::recovery;
-use crate::postgres::preflight::{Preflight, Reading, preflight};
+use crate::postgres::preflight::{Preflight, PreflightPurpose, preflight};
 use crate::postgres::replication::publication;
 use crate::postgres::source::preview::Preview;
 use crate::postgres::store;
 use crate::postgres::store::budget;
 use crate::postgres::store::deployment::TrialPosition;
-use crate::postgres::store::state::Action;
-use crate::postgres::store::{Decision, Edit, Owner, Stored, Unsent, View, deployment};
-use crate::primitives::failure::{Class, Failure};
+use crate::postgres::store::state::SessionAction;
+use crate::postgres::store::{
+    Decision, RelayView, StateOwner, StateTransaction, StoredState, UnprocessedRows, deployment,
+};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{
-    Backend, Notice, OpenContext, Opened, Setback, Settled, Storage, Stream,
+    Backend, Notice, OpenContext, Opened, RecurringFailure, SettledProgress, Storage, Stream,
 };
 use crate::relay::report::journal::Tone;
 use crate::relay::resend::Resender;
@@ -57,9 +59,9 @@ pub struct Postgres {
     pub source: PostgresConfig,
     pub settings: Settings,
     /// How the previous session failed. If this is `None`, the next stream starts at the slot's position.
-    lost: Option<Lost>,
+    failed_session: Option<FailedSession>,
     /// The last session whose failure was not transient. It is kept until a stream gets past that failure.
-    setback: Option<Lost>,
+    setback: Option<FailedSession>,
     /// What this instance has observed of the slot's holder while waiting for it.
     standby: Standby,
     /// Identifies the events that were read from the tables, and that the slot may stream again.
@@ -81,13 +83,13 @@ impl Backend for Postgres {
         if config.source.is_preview() {
             return Ok(Vec::new());
         }
-        let report = checked(config, &self.settings).await?;
+        let report = require_preflight(config, &self.settings).await?;
         let text = |finding: &Finding| format!("{}: {}", finding.subject, finding.message);
         let warnings = report
             .warnings()
             .map(|finding| Notice::Warning { message: text(finding), fix: finding.fix.clone() });
         // These findings describe what is deliberately left out of a table.
-        let restrictions = report.restricted.iter().map(|finding| Notice::Info(text(finding)));
+        let restrictions = report.restrictions.iter().map(|finding| Notice::Info(text(finding)));
         Ok(warnings.chain(restrictions).collect())
     }
 
@@ -107,66 +109,66 @@ impl Backend for Postgres {
             return open_preview(context, start).await;
         }
 
-        if !context.has_setback {
+        if !context.has_recurring_failure {
             self.setback = None;
         }
-        let mut report = self.checked_and_free(context).await?;
+        let mut report = self.wait_until_free(context).await?;
         self.receipts.store_unrecorded(&self.settings, &context.config.source).await?;
         let skipped = Box::pin(first_start::skipped_rows(&self.settings, &config, &report)).await?;
 
         let action = match &mut report.view {
-            Some(view) => take::plan(&context.config.source, view),
+            Some(view) => take::plan_next_session(&context.config.source, view),
             // The relay has no stored state.
-            None => Action::Stream,
+            None => SessionAction::Stream,
         };
         let opened = match action {
-            Action::Poll | Action::Backfill => {
+            SessionAction::Poll | SessionAction::Backfill => {
                 let known_primary = None;
-                self.tell_what_a_failover_lost(known_primary, context.journal).await;
+                self.warn_of_failover_loss(known_primary, context.journal).await;
                 self.start_polling(context, action).await?
             }
             action => match self.start_streaming(context, &report, action).await {
                 Ok(opened) => opened,
                 Err(failure) => {
-                    return Err(Box::pin(self.retry_if_recoverable(&config, failure)).await);
+                    return Err(Box::pin(self.transient_if_slot_recovers(&config, failure)).await);
                 }
             },
         };
 
         if matches!(opened, Opened::Stream(_)) {
-            self.lost = None;
+            self.failed_session = None;
             self.standby = Standby::default();
             if let Some(notice) = skipped {
                 warn!(fix = notice.fix, "skipped {}", notice.message);
-                context.journal.note(Tone::Warning, format!("skipped {notice}"));
+                context.journal.log_activity(Tone::Warning, format!("skipped {notice}"));
             }
         }
         Ok(opened)
     }
 
-    async fn closed(
+    async fn close_failed_source(
         &mut self,
         config: &Config,
         source: PostgresSource,
         failure: Failure,
-        Settled { position, unrecorded }: Settled,
-    ) -> (Failure, Option<Setback>) {
+        SettledProgress { position, unstored_receipts: unrecorded }: SettledProgress,
+    ) -> (Failure, Option<RecurringFailure>) {
         let config = &config.for_postgres(&self.source);
         self.receipts.unrecorded.extend(unrecorded);
         let remains = source.abandon().await;
-        let mut failed = Lost {
-            failure: Box::pin(self.retry_if_recoverable(config, failure)).await,
+        let mut failed = FailedSession {
+            failure: Box::pin(self.transient_if_slot_recovers(config, failure)).await,
             position,
-            left: remains,
+            source_state: remains,
         };
-        let is_permanent = failed.failure.class() != Class::Transient;
-        let is_row_unsendable = is_permanent && failed.left.unsendable.is_some();
+        let is_permanent = failed.failure.class() != FailureClass::Transient;
+        let is_row_unsendable = is_permanent && failed.source_state.unsendable.is_some();
         self.overlap = Overlap::default();
 
         if (is_row_unsendable || publication::is_missing(&failed.failure))
-            && self.replace_slot(config, &failed).await.unwrap_or(false)
+            && self.abandon_slot_if_permitted(config, &failed).await.unwrap_or(false)
         {
-            self.lost = None;
+            self.failed_session = None;
             self.setback = None;
             return (
                 Failure::transient("replacing the slot as `recover` requested")
@@ -176,22 +178,22 @@ impl Backend for Postgres {
         }
 
         let failure = self.explain(config, &failed, is_row_unsendable).await;
-        if failure.class() != Class::Transient {
+        if failure.class() != FailureClass::Transient {
             failed.failure = failure.clone();
         }
         let setback = if is_permanent {
             self.setback = Some(failed.clone());
             // A position is an LSN and an ordinal. With the highest ordinal, further polled rows at the same LSN do not count
             // as getting past the failure.
-            let last_received_lsn = failed.left.heard;
-            Some(Setback {
+            let last_received_lsn = failed.source_state.received;
+            Some(RecurringFailure {
                 failure: failed.failure.clone(),
                 position: Position::new(last_received_lsn.as_u64(), u64::MAX),
             })
         } else {
             None
         };
-        self.lost = Some(failed);
+        self.failed_session = Some(failed);
         (failure, setback)
     }
 }
@@ -201,8 +203,8 @@ impl Postgres {
     pub fn new(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
         Ok(Self {
             source: config.source.clone(),
-            settings: Settings::of(config)?,
-            lost: None,
+            settings: Settings::from_config(config)?,
+            failed_session: None,
             setback: None,
             standby: Standby::default(),
             overlap: Overlap::default(),
@@ -212,18 +214,18 @@ impl Postgres {
 
     /// Waits until no other process holds the lease or the slot, and returns the preflight report that shows this. It also
     /// waits for the handover to a new shard, and recovers an invalidated slot if the configuration asks for that.
-    async fn checked_and_free(
+    async fn wait_until_free(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
     ) -> Result<Preflight, Failure> {
         loop {
-            let report = checked(context.config, &self.settings).await?;
+            let report = require_preflight(context.config, &self.settings).await?;
             let Some(slot) = &context.config.source.slot else { return Ok(report) };
             let needs_slot = !matches!(report.decision, Some(Decision::RunFromTables));
             let is_slot_held = report.slot.as_ref().is_some_and(|slot| slot.holder.is_some());
             let is_in_use = report.lease_holder.is_some() || (needs_slot && is_slot_held);
             if is_in_use && let Some(view) = &report.view {
-                Box::pin(self.settle_ownership(context.config, &view.stored)).await?;
+                Box::pin(self.resolve_ownership(context.config, &view.stored)).await?;
             }
 
             let awaits_reshard = report.is_pending(&context.config.source);
@@ -233,7 +235,7 @@ impl Postgres {
                 standby::wait_for_lease(context, &self.settings, slot).await?;
             } else if is_in_use {
                 let known_primary = None;
-                self.tell_what_a_failover_lost(known_primary, context.journal).await;
+                self.warn_of_failover_loss(known_primary, context.journal).await;
                 self.standby.wait_for_slot(context, &self.settings, slot).await?;
             } else if report.recovers_slot {
                 self.receipts.store_unrecorded(&self.settings, &context.config.source).await?;
@@ -241,7 +243,7 @@ impl Postgres {
                 if Box::pin(recovery::recover(&session, &context.config.source, slot)).await? {
                     let message = "recovering the invalidated slot; rows that were deleted before delivery are lost";
                     warn!(slot, "{message}");
-                    context.journal.note(Tone::Warning, message);
+                    context.journal.log_activity(Tone::Warning, message);
                 }
             } else {
                 return Ok(report);
@@ -254,14 +256,14 @@ impl Postgres {
     ///
     /// Call this before standing by. A printing trial must not become the standby of a relay that
     /// delivers, and such a relay must not wait for a printing trial.
-    async fn settle_ownership(
+    async fn resolve_ownership(
         &self,
         config: &Config<PostgresConfig>,
-        stored: &Stored,
+        stored: &StoredState,
     ) -> Result<(), Failure> {
         let session = client::connect(&self.settings, "pgoutbox check").await?;
-        deployment::refuse_foreign_state(&session, config, stored).await?;
-        if deployment::succeeds_printing_trial(&session, config, stored).await? {
+        deployment::check_trial_may_use_state(&session, config, stored).await?;
+        if deployment::replaces_printing_trial(&session, config, stored).await? {
             deployment::claim_from_printing_trial(&session, config, TrialPosition::Keep).await?;
         }
         Ok(())
@@ -269,7 +271,7 @@ impl Postgres {
 
     /// Makes `failure` transient if it comes from a lost slot that `on_slot_lost: recover` will replace, or that another
     /// instance is already replacing. The failure would otherwise halt the relay. Any other failure is returned unchanged.
-    async fn retry_if_recoverable(
+    async fn transient_if_slot_recovers(
         &self,
         config: &Config<PostgresConfig>,
         failure: Failure,
@@ -285,7 +287,7 @@ impl Postgres {
         if may_be_lost_slot
             && config.source.recovers_lost_slot
             && self.cursor_name().is_some()
-            && checked(config, &self.settings).await.is_ok_and(recovers)
+            && require_preflight(config, &self.settings).await.is_ok_and(recovers)
         {
             return Failure::transient("the slot is being recovered").cause(failure);
         }
@@ -294,23 +296,24 @@ impl Postgres {
 
     /// Records in the stored state that a slot which the server cannot decode any further is abandoned, if `pgoutbox recover`
     /// has permitted that. Returns whether it did, in which case the next session replaces the slot.
-    async fn replace_slot(
+    async fn abandon_slot_if_permitted(
         &self,
         config: &Config<PostgresConfig>,
-        failed: &Lost,
+        failed: &FailedSession,
     ) -> Result<bool, Failure> {
         let Some(slot) = &config.source.slot else { return Ok(false) };
-        let Some((epoch, _stored_position)) = failed.left.written else { return Ok(false) };
+        let Some((epoch, _stored_position)) = failed.source_state.written else { return Ok(false) };
 
         let session = client::connect(&self.settings, "pgoutbox check").await?;
-        let mut transaction = Edit::begin(&session, slot).await?;
-        let View { stored, mut state, catalog, .. } =
-            View::require(&session, &config.source).await?;
+        let mut transaction = StateTransaction::begin(&session, slot).await?;
+        let RelayView { stored, mut state, catalog, .. } =
+            RelayView::require(&session, &config.source).await?;
 
         let settled_lsn = failed.position.lsn();
-        let last_received_lsn = failed.left.heard;
-        let last_event_lsn = failed.left.eventful;
-        let failed_at = failed.left.unsendable.unwrap_or(last_received_lsn.max(settled_lsn));
+        let last_received_lsn = failed.source_state.received;
+        let last_event_lsn = failed.source_state.last_event_end;
+        let failed_at =
+            failed.source_state.unsendable.unwrap_or(last_received_lsn.max(settled_lsn));
         // Events that were read before the failure may exist only in the slot. They must be settled first, unless an earlier
         // session has already ended in a setback.
         let is_drained = last_event_lsn <= settled_lsn || self.setback.is_some();
@@ -323,7 +326,7 @@ impl Postgres {
         state.abandon_slot("the server cannot decode the slot");
         state.checkpoint.position = functions::wal_end(&session).await?;
         // This raises the epoch.
-        transaction.take(&mut state, &catalog).await?;
+        transaction.take_ownership(&mut state, &catalog).await?;
         transaction.commit(&state).await?;
         Ok(true)
     }
@@ -335,13 +338,13 @@ impl Postgres {
         &self,
         config: &Config<PostgresConfig>,
         session: &SqlSession,
-        owner: &Owner,
+        owner: &StateOwner,
         position: Lsn,
         start: SessionStart,
     ) -> Result<(Storage, Option<Store>, Option<Resender>), Failure> {
         let holder = owner.holder.clone();
         let receipts = self.receipts.writer(&config.source, owner);
-        let content = store::worker::content(session, &holder, position).await?;
+        let content = store::worker::read_content(session, &holder, position).await?;
         let content =
             StoreContent { takes_receipts: receipts.is_some(), start: start.into(), ..content };
 
@@ -363,7 +366,7 @@ impl Postgres {
     async fn explain(
         &self,
         config: &Config<PostgresConfig>,
-        failed: &Lost,
+        failed: &FailedSession,
         is_row_unsendable: bool,
     ) -> Failure {
         let source = &config.source;
@@ -374,21 +377,21 @@ impl Postgres {
         }
 
         // The preflight checks may find the cause, such as a dropped publication.
-        if let Err(found) = checked(config, &self.settings).await {
+        if let Err(found) = require_preflight(config, &self.settings).await {
             return found;
         }
 
         let explained = async {
             let session = client::connect(&self.settings, "pgoutbox check").await?;
-            let view = View::read(&session, source).await?;
-            let unprocessed = Unsent::count(&session, source, view.as_ref()).await?;
+            let view = RelayView::read(&session, source).await?;
+            let unprocessed = UnprocessedRows::count(&session, source, view.as_ref()).await?;
             if is_row_unsendable {
-                return unprocessed.unsendable(&session, failure).await;
+                return unprocessed.unsendable_row_failure(&session, failure).await;
             }
             // The publication exists now, so it must have been created after the slot's position.
             let name = &source.publication;
             let position = failed.position.lsn();
-            let explained = store::made_after_slot(name, slot, position, &unprocessed);
+            let explained = store::publication_newer_than_slot(name, slot, position, &unprocessed);
             Ok::<_, Failure>(explained.cause(failure.clone()))
         };
         explained.await.unwrap_or_else(|_| failure.clone())
@@ -411,12 +414,12 @@ async fn open_preview(
 }
 
 /// Runs the preflight checks. Returns their report if they pass, and their first error otherwise.
-async fn checked(
+async fn require_preflight(
     config: &Config<PostgresConfig>,
     settings: &Settings,
 ) -> Result<Preflight, Failure> {
     // The slot may still hold older rows, so a column that the table lacks today is only a warning.
-    let (report, _) = preflight(config, settings, Reading::Old).await?;
+    let (report, _) = preflight(config, settings, PreflightPurpose::Start).await?;
     match report.first_error() {
         Some(failure) => Err(failure),
         None => Ok(report),

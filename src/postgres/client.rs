@@ -26,7 +26,7 @@ mod parameters;
 mod ddl;
 mod connect;
 mod listener;
-mod manager;
+mod platform;
 mod remedy;
 mod renewed;
 pub mod functions;
@@ -36,16 +36,16 @@ pub mod fuzz;
 pub use connect::connect;
 pub use dial::dial;
 pub use error::{
-    CANCELED, CANNOT_CONNECT_NOW, HasSqlState, INTERNAL, LIMIT_EXCEEDED, LOCKED, failure,
-    from_server, is_lasting,
+    CANCELED, CANNOT_CONNECT_NOW, HasSqlState, INTERNAL_ERROR_CLASS, LIMIT_EXCEEDED,
+    LOCK_NOT_AVAILABLE, from_server, is_persistent, sql_failure,
 };
-pub use limits::{Limits, Switch};
+pub use limits::{Limits, QuerySetting};
 pub use listener::listen;
-pub use manager::{Managed, Manager};
+pub use platform::{HostingPlatform, ManagedServer};
 pub use renewed::{Connector, RenewedSession, renew_after};
 pub use server_error::{ServerError, condition_name};
 pub use servers::Servers;
 pub use session::SqlSession;
 pub use settings::{AuthMethod, Host, Settings, SslMode};
-pub use target::ROLE;
+pub use target::SERVER_ROLE_SQL;
 pub use tokio_postgres::error::SqlState;

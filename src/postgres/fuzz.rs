@@ -10,12 +10,12 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 
 use crate::config::fuzz::{parse, with_routes};
-use crate::config::{Config, TableConfig, is_topic};
+use crate::config::{Config, TableConfig, is_legal_topic_name};
 use crate::outbox::{
     Column, LogicalMessages, OutboxEvent, Shape, Transaction, Tuple, Value, types,
 };
 use crate::postgres::replication::pgoutput::{Message, Streamed};
-use crate::routing::{Content, Destination, Routed, RoutedEvent, Router};
+use crate::routing::{ContentKind, Destination, Routed, RoutedEvent, Router};
 
 /// The size of a CopyData frame's header: a type byte, and a 32-bit length that counts everything after the type byte.
 const FRAME_HEADER_BYTES: usize = 5;
@@ -50,7 +50,7 @@ pub fn pgoutput(bytes: &[u8]) {
                 None
             }
             Ok(Message::Relation(relation)) => {
-                let shape = Shape::of(&TableConfig::default(), relation.columns);
+                let shape = Shape::resolve_lenient(&TableConfig::default(), relation.columns);
                 relations.insert(relation.id, Arc::new(shape));
                 None
             }
@@ -63,13 +63,13 @@ pub fn pgoutput(bytes: &[u8]) {
                     (shape.columns.len() == count).then_some(OutboxEvent { shape, tuple })
                 })
             }
-            Ok(Message::Logical(message)) => logical.event(&message, &transaction),
+            Ok(Message::Logical(message)) => logical.decode(&message, &transaction),
             Ok(_) | Err(_) => None,
         };
 
         if let Some(event) = event {
             assert!(!is_in_block, "an event from a streamed block");
-            routed(&mut router, event, &transaction);
+            route_and_check(&mut router, event, &transaction);
         }
     }
 }
@@ -95,7 +95,7 @@ pub fn template(bytes: &[u8]) {
     let (template, value) = text.split_once('\n').unwrap_or((text, ""));
     let names = ["id", "aggregate_type", "aggregate_id", "event_type", "payload", "tenant"];
     let column = |name: &str| Column { name: name.to_owned(), type_oid: types::TEXT };
-    let shape = Arc::new(Shape::of(&TableConfig::default(), names.map(column).into()));
+    let shape = Arc::new(Shape::resolve_lenient(&TableConfig::default(), names.map(column).into()));
     let values = [Value::Text(value.as_bytes()); 6];
     let event = OutboxEvent { shape, tuple: Tuple::from_values(values) };
 
@@ -107,8 +107,8 @@ pub fn template(bytes: &[u8]) {
         let routes = json!({"routes": [route]}).to_string();
         let Some(config) = with_routes(&CONFIG, &routes) else { continue };
         let transaction = Transaction::default();
-        let routed = routed(&mut Router::new(&config), event.clone(), &transaction);
-        if let Some(RoutedEvent { value: Some(value), content: Content::Json, .. }) = routed {
+        let routed = route_and_check(&mut Router::new(&config), event.clone(), &transaction);
+        if let Some(RoutedEvent { value: Some(value), content: ContentKind::Json, .. }) = routed {
             let parsed = serde_json::from_slice::<IgnoredAny>(&value);
             parsed.unwrap_or_else(|error| panic!("{error}: {value:?}"));
         }
@@ -117,14 +117,14 @@ pub fn template(bytes: &[u8]) {
 
 /// Routes an event, and returns it if it is deliverable. Panics on an invalid topic name, which a broker would reject
 /// forever.
-fn routed(
+fn route_and_check(
     router: &mut Router,
     event: OutboxEvent,
     transaction: &Transaction,
 ) -> Option<RoutedEvent> {
     let Routed::Deliver(event) = router.route(event, transaction) else { return None };
     if let Destination::Topic(topic) = &event.destination {
-        assert!(is_topic(topic.as_bytes()), "{topic}");
+        assert!(is_legal_topic_name(topic.as_bytes()), "{topic}");
     }
     Some(event)
 }

@@ -27,7 +27,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, sleep_
 use tracing::{debug, error, warn};
 
 pub use backfill::BackfillProgress;
-pub use report::{HoldingTransaction, SlotFigures, SlotReport, WalHolder, Walsender};
+pub use report::{HoldingTransaction, SlotReport, SlotStatistics, WalHolder, Walsender};
 
 use crate::config::{Config, PostgresConfig, SourceMode, WalVolume};
 use crate::postgres::client::{Connector, RenewedSession, Settings, SqlSession, connect};
@@ -35,16 +35,16 @@ use crate::postgres::preflight::danger::Danger;
 use crate::postgres::replication::standbys::{self, StandbySlot};
 use crate::postgres::replication::walsender::matching_standby_name;
 use crate::postgres::store::members::{Members, SetStatus};
-use crate::primitives::backoff::Pauses;
+use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{RelayStatus, State};
 use crate::report::lag::LagReport;
-use look::{Looker, free_bytes, inbox_duplicates, wal_files};
+use look::{SlotSampler, free_bytes, inbox_duplicates, wal_files};
 use spill::SpillFiles;
 use tables::TableMonitor;
-use watcher::{Disk, Watcher};
+use watcher::{DiskSample, Watcher};
 
 /// The minimum delay after a sample before a change of the relay's state triggers another one.
 const MIN_RESAMPLE_DELAY: Duration = Duration::from_millis(300);
@@ -58,20 +58,20 @@ const DANGER_LOG_INTERVAL: Duration = Duration::from_secs(600);
 /// The database's standbys are queried once in this many sampling intervals.
 const INTERVALS_PER_STANDBY_CHECK: u32 = 3;
 
-const RECONNECT_BACKOFF: Pauses =
-    Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
+const RECONNECT_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
 
 /// The handle of a relay's monitor task. Dropping it ends the task.
 #[derive(Debug)]
 pub struct SlotMonitor {
     /// The latest report, which has its default value until the first sample.
     pub reports: Receiver<SlotReport>,
-    jobs: Sender<Job>,
+    targets: Sender<MonitorTarget>,
 }
 
 /// The relay and the server to monitor. A reload of the configuration replaces them.
 #[derive(Clone, Debug)]
-struct Job {
+struct MonitorTarget {
     config: Config<PostgresConfig>,
     settings: Settings,
     relay: Receiver<RelayStatus>,
@@ -84,25 +84,25 @@ impl SlotMonitor {
         settings: &Settings,
         relay: Receiver<RelayStatus>,
     ) -> Self {
-        let (targets, target) = watch::channel(Job::of(config, settings, relay));
+        let (targets, target) = watch::channel(MonitorTarget::of(config, settings, relay));
         let (sender, reports) = watch::channel(SlotReport::default());
         tokio::spawn(Monitor::new(sender, &target.borrow()).run(target.clone()));
-        Self { reports, jobs: targets }
+        Self { reports, targets }
     }
 
     /// Switches to the relay that replaces the current one after a reload. The reports continue on the same channel. Earlier
     /// samples are kept if they are comparable, so that the lag and the forecasts continue too.
-    pub fn turn_to(
+    pub fn switch_to(
         &self,
         config: &Config<PostgresConfig>,
         settings: &Settings,
         relay: Receiver<RelayStatus>,
     ) {
-        self.jobs.send_replace(Job::of(config, settings, relay));
+        self.targets.send_replace(MonitorTarget::of(config, settings, relay));
     }
 }
 
-impl Job {
+impl MonitorTarget {
     fn of(
         config: &Config<PostgresConfig>,
         settings: &Settings,
@@ -112,7 +112,7 @@ impl Job {
     }
 
     /// Returns whether the samples of the target `before` can be compared with this one's.
-    fn continues(&self, before: &Self) -> bool {
+    fn is_comparable_with(&self, before: &Self) -> bool {
         let watched = |target: &Self| {
             (target.settings.host.clone(), target.settings.port, target.config.source.slot.clone())
         };
@@ -141,32 +141,32 @@ struct Monitor {
     spill: SpillFiles,
     /// The origin of the times that are passed to the watcher.
     began: Instant,
-    standbys_asked: Option<Instant>,
+    standbys_checked_at: Option<Instant>,
     /// Limits the error that the server may treat the relay as a synchronous standby.
-    synchronous: LogLimit,
-    wal_status: LogLimit,
+    synchronous_log_limit: LogLimit,
+    wal_status_log_limit: LogLimit,
 }
 
 impl Monitor {
-    fn new(reports: Sender<SlotReport>, target: &Job) -> Self {
+    fn new(reports: Sender<SlotReport>, target: &MonitorTarget) -> Self {
         Self {
             reports,
             watcher: Watcher::new(target.config.monitor.clone(), target.settings.user.clone()),
             tables: TableMonitor::default(),
             spill: SpillFiles::default(),
             began: Instant::now(),
-            standbys_asked: None,
-            synchronous: LogLimit::new(DANGER_LOG_INTERVAL),
-            wal_status: LogLimit::new(DANGER_LOG_INTERVAL),
+            standbys_checked_at: None,
+            synchronous_log_limit: LogLimit::new(DANGER_LOG_INTERVAL),
+            wal_status_log_limit: LogLimit::new(DANGER_LOG_INTERVAL),
         }
     }
 
     /// Monitors the latest target until the [`SlotMonitor`] is dropped.
-    async fn run(mut self, mut targets: Receiver<Job>) {
+    async fn run(mut self, mut targets: Receiver<MonitorTarget>) {
         let mut target = targets.borrow_and_update().clone();
         loop {
             tokio::select! {
-                () = self.work(&target) => {}
+                () = self.sample_forever(&target) => {}
                 changed = targets.changed() => if changed.is_err() {
                     return;
                 }
@@ -175,7 +175,7 @@ impl Monitor {
             let next = targets.borrow_and_update().clone();
             let config = next.config.monitor.clone();
             let role = next.settings.user.clone();
-            if next.continues(&target) {
+            if next.is_comparable_with(&target) {
                 self.watcher.config = config;
                 self.watcher.role = role;
             } else {
@@ -187,7 +187,7 @@ impl Monitor {
     }
 
     /// Takes samples forever, with backoff after each failure.
-    async fn work(&mut self, target: &Job) {
+    async fn sample_forever(&mut self, target: &MonitorTarget) {
         if target.config.source.is_preview() {
             return self.report_no_backlog(target).await;
         }
@@ -199,7 +199,7 @@ impl Monitor {
         loop {
             let Err(failure) =
                 self.sample_until_failure(target, &mut connection, &mut failures).await;
-            if failure.peer_code().is_some() {
+            if failure.error_code().is_some() {
                 // The server still answers on this connection, and may refuse another one.
                 connection.renew_soon();
             } else {
@@ -213,7 +213,7 @@ impl Monitor {
             }
             // The report keeps its last values, whose timestamp shows how old they are.
             self.reports.send_modify(|report| report.lag.failure = Some(failure.to_string()));
-            sleep(RECONNECT_BACKOFF.after(failures)).await;
+            sleep(RECONNECT_BACKOFF.jittered_delay(failures)).await;
             failures = failures.saturating_add(1);
         }
     }
@@ -222,7 +222,7 @@ impl Monitor {
     /// Each success resets `failures`.
     async fn sample_until_failure(
         &mut self,
-        target: &Job,
+        target: &MonitorTarget,
         connection: &mut RenewedSession,
         failures: &mut u32,
     ) -> Result<Infallible, Failure> {
@@ -239,9 +239,9 @@ impl Monitor {
             if known_generation != Some(generation) {
                 known_generation = Some(generation);
                 // The primary may be another server now.
-                self.standbys_asked = None;
+                self.standbys_checked_at = None;
                 if has_slot {
-                    slot_sampler = Some(Looker::prepare(session).await?);
+                    slot_sampler = Some(SlotSampler::prepare(session).await?);
                 }
                 ticks.reset();
             }
@@ -277,7 +277,7 @@ impl Monitor {
     }
 
     /// Reports an empty backlog forever. This is for a preview, which has neither a slot nor a stored position to query.
-    async fn report_no_backlog(&self, target: &Job) {
+    async fn report_no_backlog(&self, target: &MonitorTarget) {
         loop {
             let lag = LagReport { looked_at: Some(Timestamp::now()), ..LagReport::default() };
             self.reports.send_replace(SlotReport {
@@ -291,17 +291,18 @@ impl Monitor {
 
     async fn sample_polled_tables(
         &mut self,
-        target: &Job,
+        target: &MonitorTarget,
         session: &SqlSession,
     ) -> Result<(), Failure> {
         let config = &target.config;
         let sampled_at = Some(Timestamp::now());
         let counted =
-            timeout(SAMPLE_TIMEOUT, self.tables.look(session, config, &target.settings.user)).await;
+            timeout(SAMPLE_TIMEOUT, self.tables.sample(session, config, &target.settings.user))
+                .await;
         let timed_out = |_| Failure::transient("counting unpublished rows: timed out");
         let (gaps, backlog) = counted.map_err(timed_out)??;
 
-        let standbys = self.standbys(target, session, None).await;
+        let standbys = self.check_standbys(target, session, None).await;
         let lag_seconds = backlog.and_then(|it| it.oldest_seconds);
         self.reports.send_replace(SlotReport {
             lag: LagReport { looked_at: sampled_at, lag_seconds, ..LagReport::default() },
@@ -312,7 +313,7 @@ impl Monitor {
             receipts: self.tables.receipts.clone(),
             incomplete_keys: self.tables.incomplete_keys.clone(),
             schedules: self.tables.schedules.clone(),
-            shards: set_status(session, config).await?,
+            shards: read_shard_statuses(session, config).await?,
             inbox_duplicates: inbox_duplicates(session).await?,
             ..SlotReport::default()
         });
@@ -321,29 +322,30 @@ impl Monitor {
 
     async fn sample_slot(
         &mut self,
-        target: &Job,
+        target: &MonitorTarget,
         session: &SqlSession,
-        sampler: &Looker,
+        sampler: &SlotSampler,
     ) -> Result<(), Failure> {
-        let report = timeout(SAMPLE_TIMEOUT, self.look(target, session, sampler)).await;
+        let report =
+            timeout(SAMPLE_TIMEOUT, self.build_slot_report(target, session, sampler)).await;
         let timed_out = |_| Failure::transient("querying slot status: timed out");
-        self.publish(report.map_err(timed_out)??);
+        self.send_report(report.map_err(timed_out)??);
         Ok(())
     }
 
     /// Samples the slot, the tables, the WAL volume and the standbys, and combines the results.
-    async fn look(
+    async fn build_slot_report(
         &mut self,
-        target: &Job,
+        target: &MonitorTarget,
         session: &SqlSession,
-        sampler: &Looker,
+        sampler: &SlotSampler,
     ) -> Result<SlotReport, Failure> {
         let relay = target.relay.borrow().clone();
         // The tables are sampled before the slot. A backfill creates the slot when it ends, so the other order could see
         // neither of them.
-        let tables = self.tables.look(session, &target.config, &target.settings.user).await;
+        let tables = self.tables.sample(session, &target.config, &target.settings.user).await;
         let mut sample =
-            sampler.look(session, relay.slot.as_deref(), target.config.monitor.all_slots).await?;
+            sampler.sample(session, relay.slot.as_deref(), target.config.monitor.all_slots).await?;
 
         sample.report.backfill = self.tables.backfill;
         sample.wal_budget =
@@ -365,8 +367,8 @@ impl Monitor {
 
         // The watcher records the sample. It returns a position if it needs the WAL files, for their size or that position's age.
         let now = self.began.elapsed();
-        let mut disk = Disk::default();
-        if let Some(position) = self.watcher.remember(now, &sample) {
+        let mut disk = DiskSample::default();
+        if let Some(position) = self.watcher.record_sample(now, &sample) {
             disk.files = Some(wal_files(session, position).await?);
         }
         if let Some(WalVolume::Path(path)) = &target.config.monitor.wal_volume {
@@ -386,8 +388,8 @@ impl Monitor {
         report.incomplete_keys.clone_from(&self.tables.incomplete_keys);
         report.receipts.clone_from(&self.tables.receipts);
         report.schedules.clone_from(&self.tables.schedules);
-        report.standbys = self.standbys(target, session, report.slot.as_ref()).await;
-        report.shards = match set_status(session, &target.config).await {
+        report.standbys = self.check_standbys(target, session, report.slot.as_ref()).await;
+        report.shards = match read_shard_statuses(session, &target.config).await {
             Ok(status) => status,
             Err(_) => self.reports.borrow().shards.clone(),
         };
@@ -396,19 +398,19 @@ impl Monitor {
 
     /// Returns the state of `slot` on the other configured servers. Without a permanent slot, it only looks for other
     /// primaries. Each check needs a login to each server, so its result is reused for several intervals.
-    async fn standbys(
+    async fn check_standbys(
         &mut self,
-        target: &Job,
+        target: &MonitorTarget,
         session: &SqlSession,
-        slot: Option<&SlotFigures>,
+        slot: Option<&SlotStatistics>,
     ) -> Vec<StandbySlot> {
         let is_fresh = |at: Instant| {
             at.elapsed() < target.config.monitor.interval * INTERVALS_PER_STANDBY_CHECK
         };
-        if self.standbys_asked.is_some_and(is_fresh) {
+        if self.standbys_checked_at.is_some_and(is_fresh) {
             return self.reports.borrow().standbys.clone();
         }
-        self.standbys_asked = Some(Instant::now());
+        self.standbys_checked_at = Some(Instant::now());
         let permanent_slot = if target.config.source.slot.is_some() { slot } else { None };
         let Some(slot) = permanent_slot else {
             return standbys::other_primaries(session, &target.settings).await.unwrap_or_default();
@@ -416,13 +418,13 @@ impl Monitor {
         // A standby's stale copy of the slot may be dropped only if the primary's slot is usable. Only the instance that
         // streams from it knows that.
         let drops_stale_copies = slot.active && target.relay.borrow().state == State::Streaming;
-        standbys::ask(session, &target.settings, &slot.name, drops_stale_copies)
+        standbys::check_slot_copies(session, &target.settings, &slot.name, drops_stale_copies)
             .await
             .unwrap_or_default()
     }
 
     /// Sends the report to its receivers, and logs any new danger.
-    fn publish(&mut self, report: SlotReport) {
+    fn send_report(&mut self, report: SlotReport) {
         debug!(
             wal_position = %report.wal_position,
             lag_seconds = report.lag.lag_seconds,
@@ -430,40 +432,50 @@ impl Monitor {
             "sampled slot status"
         );
         // The danger of unlimited WAL retention is not logged here, because the checks at startup have already reported it.
-        let synchronous_danger = report.synchronous();
-        let wal_status_danger = report.of_wal_status();
+        let synchronous_danger = report.synchronous_standby_danger();
+        let wal_status_danger = report.wal_status_danger();
         let before = self.reports.send_replace(report);
-        if let Some(danger) = news(before.synchronous(), synchronous_danger, &mut self.synchronous)
-        {
-            error!("{}", danger.with_fix(self.reports.borrow().managed.as_ref()));
+        if let Some(danger) = danger_to_log(
+            before.synchronous_standby_danger(),
+            synchronous_danger,
+            &mut self.synchronous_log_limit,
+        ) {
+            error!("{}", danger.describe_with_fix(self.reports.borrow().managed.as_ref()));
         }
-        if let Some(danger) = news(before.of_wal_status(), wal_status_danger, &mut self.wal_status)
-        {
-            warn!("{}", danger.with_fix(self.reports.borrow().managed.as_ref()));
+        if let Some(danger) = danger_to_log(
+            before.wal_status_danger(),
+            wal_status_danger,
+            &mut self.wal_status_log_limit,
+        ) {
+            warn!("{}", danger.describe_with_fix(self.reports.borrow().managed.as_ref()));
         }
     }
 }
 
 /// Reads every slot of the server, for a command that cannot reach a running relay.
-pub async fn read_slots(settings: &Settings) -> Result<Vec<SlotFigures>, Failure> {
+pub async fn read_slots(settings: &Settings) -> Result<Vec<SlotStatistics>, Failure> {
     let session = connect(settings, "pgoutbox status").await?;
-    let sampler = Looker::prepare(&session).await?;
+    let sampler = SlotSampler::prepare(&session).await?;
     let own_slot = None;
     let includes_all_slots = true;
-    Ok(sampler.look(&session, own_slot, includes_all_slots).await?.report.other_slots)
+    Ok(sampler.sample(&session, own_slot, includes_all_slots).await?.report.other_slots)
 }
 
-async fn set_status(
+async fn read_shard_statuses(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
 ) -> Result<Option<SetStatus>, Failure> {
-    let Some(set) = &config.source.sharding.set else { return Ok(None) };
+    let Some(set) = &config.source.sharding.set_name else { return Ok(None) };
     Ok(Members::read(session, set).await?.status())
 }
 
 /// Returns the current danger if it must be logged. A danger that appears is subject to the rate limit. One that replaces
 /// another is always logged, because `wal_status` may have become worse.
-fn news(before: Option<Danger>, current: Option<Danger>, limit: &mut LogLimit) -> Option<Danger> {
+fn danger_to_log(
+    before: Option<Danger>,
+    current: Option<Danger>,
+    limit: &mut LogLimit,
+) -> Option<Danger> {
     let danger = current.filter(|current| before.as_ref() != Some(current))?;
     let is_within_limit = limit.admit(Instant::now()).is_some();
     (is_within_limit || before.is_some()).then_some(danger)
@@ -494,8 +506,8 @@ mod tests {
         let mut before = None;
         let mut logged = 0;
         for wal_status in statuses {
-            let danger = Danger::of_wal_status("orders", wal_status, None);
-            if news(before, danger.clone(), &mut limit).is_some() {
+            let danger = Danger::from_wal_status("orders", wal_status, None);
+            if danger_to_log(before, danger.clone(), &mut limit).is_some() {
                 logged += 1;
             }
             before = danger;
@@ -512,7 +524,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_danger_that_comes_and_goes_is_logged_once_in_a_while() {
+    async fn a_flapping_danger_is_logged_once_per_log_interval() {
         let twenty_minutes = ["extended", "reserved"].into_iter().cycle().take(240);
         assert_eq!(logged(twenty_minutes).await, 2);
     }

@@ -12,20 +12,22 @@ pub mod polling;
 mod publication_need;
 
 pub use publication_need::PublicationNeed;
-pub use server::suitable_server;
-pub use slot::{judge, wrong_kind};
-pub use table::{Reading, coverage, endangered};
+pub use server::check_server;
+pub use slot::{decide_start, slot_incompatibility};
+pub use table::{PreflightPurpose, coverage, replica_identity_warning};
 
 use std::collections::HashMap;
 
 use crate::config::{Config, PostgresConfig, SourceMode};
-use crate::postgres::client::{self, HasSqlState as _, Managed, Settings, SqlSession, SqlState};
+use crate::postgres::client::{
+    self, HasSqlState as _, ManagedServer, Settings, SqlSession, SqlState,
+};
 use crate::postgres::replication::publication::Coverage;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot::SlotInfo;
 use crate::postgres::store::members::{Member, Members};
 use crate::postgres::store::shards;
-use crate::postgres::store::{Decision, StateFormat, View, lease};
+use crate::postgres::store::{Decision, RelayView, StateFormat, lease};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
@@ -45,15 +47,15 @@ pub struct Preflight {
     /// The findings, in the order of the checks.
     pub findings: Vec<Finding>,
     /// The columns that the publication must include for each table. It is incomplete after an error.
-    pub needed: HashMap<TableName, Vec<String>>,
+    pub required_columns: HashMap<TableName, Vec<String>>,
     /// How well the publication covers the tables. `None` if that was not checked.
     pub coverage: Option<Coverage>,
     /// The findings that describe a deliberate row filter or column list. They are also in `findings`.
-    pub restricted: Vec<Finding>,
+    pub restrictions: Vec<Finding>,
     /// The slot, if one is configured and exists.
     pub slot: Option<SlotInfo>,
     /// The relay's stored state with the descriptions of its tables. `None` if there is no readable state.
-    pub view: Option<View>,
+    pub view: Option<RelayView>,
     /// The shards of the relay's set.
     pub members: Members,
     /// Whether the configured shard is not an active member of its set, or not yet.
@@ -70,12 +72,12 @@ pub struct Preflight {
 impl Preflight {
     /// The first error, which keeps `run` from starting.
     pub fn first_error(&self) -> Option<Failure> {
-        self.findings.iter().find(|it| it.severity == Level::Error).map(Finding::failure)
+        self.findings.iter().find(|it| it.severity == Level::Error).map(Finding::to_failure)
     }
 
     /// Whether the relay belongs to a set that `reshard` has not started yet.
     pub fn is_pending(&self, source: &PostgresConfig) -> bool {
-        self.members.get(source.sharding.own).is_some_and(Member::is_pending)
+        self.members.get(source.sharding.own_shard).is_some_and(Member::is_pending)
     }
 
     /// Returns the warnings, which do not keep `run` from starting.
@@ -84,14 +86,14 @@ impl Preflight {
     }
 
     /// Runs the checks for the configured mode. Stops early if a result makes the remaining checks meaningless.
-    async fn ask(
+    async fn run_checks(
         &mut self,
         context: &Context<'_>,
         router: &Router,
-        purpose: Reading,
+        purpose: PreflightPurpose,
     ) -> Result<(), Failure> {
         let mode = context.config.source.mode;
-        let server = suitable_server(context.session, context.settings, mode).await?;
+        let server = check_server(context.session, context.settings, mode).await?;
         let is_suitable = server.severity != Level::Error;
         self.findings.push(server);
         // Nothing below makes sense on a server that cannot serve a relay at all.
@@ -116,35 +118,40 @@ impl Preflight {
         }
 
         if mode == SourceMode::Table {
-            polling::ask(context, router, self).await?;
-            self.ask_payloads(context).await?;
-            return self.ask_state(context, purpose).await;
+            polling::check(context, router, self).await?;
+            self.check_payload_columns(context).await?;
+            return self.check_stored_state(context, purpose).await;
         }
 
-        table::ask(context, router, purpose, self).await?;
+        table::check(context, router, purpose, self).await?;
         if let Some(name) = &context.config.source.slot {
-            slot::ask(context, name, self).await?;
+            slot::check(context, name, self).await?;
         }
-        self.findings.extend(server::settings(context, self.slot.as_ref()).await?);
-        self.ask_payloads(context).await?;
-        self.ask_state(context, purpose).await
+        self.findings
+            .extend(server::check_replication_settings(context, self.slot.as_ref()).await?);
+        self.check_payload_columns(context).await?;
+        self.check_stored_state(context, purpose).await
     }
 
     /// Warns about payload columns that refer to large objects.
-    async fn ask_payloads(&mut self, context: &Context<'_>) -> Result<(), Failure> {
+    async fn check_payload_columns(&mut self, context: &Context<'_>) -> Result<(), Failure> {
         let catalog = match &self.view {
             Some(view) => &view.catalog,
             None => &Catalog::read(context.session, &context.config.source, Vec::new()).await?,
         };
-        self.findings.extend(large_object::payloads(catalog));
+        self.findings.extend(large_object::check_payload_columns(catalog));
         Ok(())
     }
 
     /// Finds the lease holder and reports the gaps. It skips state that is not trusted, because it was restored from a
     /// dump, and state in the oldest format.
-    async fn ask_state(&mut self, context: &Context<'_>, purpose: Reading) -> Result<(), Failure> {
+    async fn check_stored_state(
+        &mut self,
+        context: &Context<'_>,
+        purpose: PreflightPurpose,
+    ) -> Result<(), Failure> {
         let Context { config, settings, session } = context;
-        let Some(View { stored, state, catalog, .. }) =
+        let Some(RelayView { stored, state, catalog, .. }) =
             self.view.as_ref().filter(|it| it.stored.is_trusted)
         else {
             return Ok(());
@@ -154,9 +161,10 @@ impl Preflight {
         }
         self.lease_holder = lease::other_holder(session, &stored.row.slot).await?;
         // A starting relay leaves it to its monitor to count the rows of the gaps.
-        if purpose == Reading::New {
+        if purpose == PreflightPurpose::Validate {
             let gaps = state.gaps(session, &config.source, catalog, &settings.user).await;
-            self.findings.extend(gaps.into_iter().map(|gap| slot::gap(&stored.row.slot, gap)));
+            self.findings
+                .extend(gaps.into_iter().map(|gap| slot::gap_finding(&stored.row.slot, gap)));
         }
         Ok(())
     }
@@ -167,7 +175,7 @@ impl Preflight {
 pub async fn preflight(
     config: &Config<PostgresConfig>,
     settings: &Settings,
-    purpose: Reading,
+    purpose: PreflightPurpose,
 ) -> Result<(Preflight, Option<SqlSession>), Failure> {
     let router = Router::new(config);
     let mut preflight = Preflight::default();
@@ -175,7 +183,7 @@ pub async fn preflight(
     let session = match client::connect(settings, "pgoutbox check").await {
         Ok(session) => {
             let context = Context { config, settings, session: &session };
-            if let Err(failure) = preflight.ask(&context, &router, purpose).await {
+            if let Err(failure) = preflight.run_checks(&context, &router, purpose).await {
                 preflight.findings.push(Finding::from_failure("server", &failure));
             }
             Some(session)
@@ -186,7 +194,7 @@ pub async fn preflight(
         }
     };
     if let Some(session) = &session {
-        reword(&mut preflight.findings, session).await;
+        adapt_fixes_to_provider(&mut preflight.findings, session).await;
     }
 
     Ok((preflight, session))
@@ -194,12 +202,12 @@ pub async fn preflight(
 
 /// Rewrites the fixes for the managed service that hosts the server, such as Amazon RDS. Only a finding with a
 /// `remedy`, the structured form of a fix, can be rewritten.
-pub async fn reword(findings: &mut [Finding], session: &SqlSession) {
+pub async fn adapt_fixes_to_provider(findings: &mut [Finding], session: &SqlSession) {
     if findings.iter().all(|it| it.remedy.is_none()) {
         return;
     }
     // If the provider cannot be determined, the generic fixes remain.
-    let Ok(Some(managed)) = Managed::find(session).await else { return };
+    let Ok(Some(managed)) = ManagedServer::detect(session).await else { return };
     for finding in findings {
         if let Some(remedy) = finding.remedy.take() {
             finding.fix = Some(remedy.render(Some(&managed)));

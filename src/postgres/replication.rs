@@ -28,6 +28,6 @@ pub mod standbys;
 pub mod fuzz;
 
 pub use connection::{Connection, Identity};
-pub use pacing::Gathering;
+pub use pacing::PacingMode;
 pub use protocol::Frame;
-pub use stream::{Filled, Stream};
+pub use stream::{FillOutcome, Stream};

@@ -52,18 +52,20 @@ pub mod gap;
 pub mod shards;
 pub mod budget;
 
-pub use access::state_failure;
+pub use access::explain_state_failure;
 pub use committed::CommittedRows;
-pub use decision::{Decision, judge};
+pub use decision::{Decision, decide_start};
 pub use deployment::NamedRelay;
 pub use format::StateFormat;
-pub use inactive::LeftBehind;
+pub use inactive::InactiveSlot;
 pub use own_transactions::OwnTransactions;
-pub use owner::Owner;
+pub use owner::StateOwner;
 pub use skipped::{SkipNotice, SkippedRows};
-pub use stored::Stored;
-pub use unsent::{Unsent, count_rows, made_after_slot, tables_with_event};
-pub use view::{View, no_relay};
-pub use write::{Edit, amend, check_writable, create_relay, record_slot, set_timeline};
+pub use stored::StoredState;
+pub use unsent::{UnprocessedRows, count_rows, publication_newer_than_slot, tables_with_event};
+pub use view::{RelayView, no_relay_failure};
+pub use write::{
+    StateTransaction, amend_state, check_writable, create_relay, record_slot, set_timeline,
+};
 
 pub use schema::{TableState, table_states};

@@ -9,12 +9,12 @@
 //! A table with both can be polled *by transaction*. Any other table needs a status column to be polled.
 
 mod snapshot;
-mod incarnation;
+mod server_run;
 mod statements;
 mod index;
 mod column;
 mod creation_time;
-mod mark;
+mod status_column;
 mod other_status;
 mod rewrite;
 mod baseline;
@@ -37,18 +37,18 @@ pub use self::baseline::Baseline;
 pub use self::catalog::Catalog;
 use self::column::TableColumn;
 pub use self::digest::{Digests, digest, digest_columns};
-pub use self::incarnation::{Incarnation, RESTARTED};
 pub use self::index::Index;
 pub use self::leftovers::Leftovers;
-pub use self::mark::Mark;
-pub use self::ordering_key::{key_part, output_text};
+pub use self::ordering_key::{key_part_sql, output_text};
 pub use self::other_status::OtherStatus;
 pub use self::progress::Progress;
 pub use self::rewrite::precedes_rewrite;
 pub use self::sequence::UnorderedSequence;
+pub use self::server_run::{RESTARTED, ServerRun};
 pub use self::shard_key::ShardKey;
 pub use self::snapshot::PgSnapshot;
 pub use self::statements::mark_grant_sql;
+pub use self::status_column::StatusColumn;
 use crate::config::TableConfig;
 use crate::outbox::{Shape, types};
 use crate::postgres::replication::quote::{TableName, literal};
@@ -67,24 +67,24 @@ pub struct Table {
     pub shape: Arc<Shape>,
     columns: Vec<TableColumn>,
     /// The name of the column with the event ID.
-    pub id: String,
+    pub id_column: String,
     /// The name of the order column.
-    pub order: Option<String>,
+    pub order_column: Option<String>,
     /// The sequence of the order column, if its values may not follow the order of the inserts.
     pub unordered_sequence: Option<UnorderedSequence>,
     /// The name of the `xid` column.
-    pub xid: Option<String>,
+    pub xid_column: Option<String>,
     /// The columns of the primary key, or else of a unique index.
-    key: Option<Vec<String>>,
+    unique_key: Option<Vec<String>>,
     /// The OIDs of the table and of its partitions or inheritance children.
-    pub members: Vec<u32>,
+    pub member_oids: Vec<u32>,
     /// The OIDs of the partitions that a configured table pattern would match if they were detached.
     pub matching_partitions: Vec<u32>,
     pub is_partitioned: bool,
     /// Whether the connected database role has `USAGE` on the schema and `SELECT` on the table.
-    is_granted: bool,
+    has_select_privilege: bool,
     /// Whether row-level security applies to the connected database role.
-    pub hides_rows: bool,
+    pub has_row_security: bool,
     /// The SQL condition for this relay's rows: the shard's predicate, or else the publication's row filter.
     pub filter: Option<String>,
     /// How rows are assigned to shards, or why they cannot be. It is `None` unless the relay is one of several shards.
@@ -93,7 +93,7 @@ pub struct Table {
     /// have omitted rows, and is `None` while the publication does not cover the table.
     pub fingerprint: Option<String>,
     /// The IDs of the transactions that wrote the catalog rows that `fingerprint` summarizes.
-    pub covered_by: Vec<u32>,
+    pub coverage_xids: Vec<u32>,
 }
 
 impl Table {
@@ -115,39 +115,39 @@ impl Table {
     /// # Errors
     ///
     /// Fails if the table cannot be polled in either way.
-    pub fn polling_mark(&self) -> Result<Option<Mark>, Failure> {
+    pub fn polling_status_column(&self) -> Result<Option<StatusColumn>, Failure> {
         self.check_shape()?;
-        if self.config.mark.is_none() && self.transaction_columns().is_some() {
+        if self.config.mark.is_none() && self.xid_and_order_sql().is_some() {
             return Ok(None);
         }
-        let status = Mark::of(self)?.ok_or_else(|| self.unpollable())?;
+        let status = StatusColumn::of(self)?.ok_or_else(|| self.unpollable_failure())?;
         // Without configured status values, NULL must stand for an unprocessed row.
         if status.values.is_none()
             && let Some(column) = self.column(&status.column)
         {
-            column.check_null_means_unsent(&self.name)?;
+            column.check_null_means_unprocessed(&self.name)?;
         }
         Ok(Some(status))
     }
 
     /// Returns the quoted names of the `xid` column and the order column, if the table has both.
-    pub fn transaction_columns(&self) -> Option<(String, String)> {
-        Some((escape_identifier(self.xid.as_ref()?), self.order_sql()?))
+    pub fn xid_and_order_sql(&self) -> Option<(String, String)> {
+        Some((escape_identifier(self.xid_column.as_ref()?), self.order_sql()?))
     }
 
     /// Returns the quoted name of the order column.
     pub fn order_sql(&self) -> Option<String> {
-        self.order.as_deref().map(escape_identifier)
+        self.order_column.as_deref().map(escape_identifier)
     }
 
     /// Returns the `attnum` of the order column. Unlike the name, it changes when the column is dropped and added again.
-    pub fn order_number(&self) -> Option<i16> {
-        Some(self.column(self.order.as_ref()?)?.number)
+    pub fn order_attnum(&self) -> Option<i16> {
+        Some(self.column(self.order_column.as_ref()?)?.number)
     }
 
     /// Returns the `attnum` of the `xid` column, or 0 if the table has none.
-    pub fn xid_number(&self) -> i16 {
-        self.xid.as_deref().and_then(|xid| self.column(xid)).map_or(0, |it| it.number)
+    pub fn xid_attnum(&self) -> i16 {
+        self.xid_column.as_deref().and_then(|xid| self.column(xid)).map_or(0, |it| it.number)
     }
 
     /// Returns the quoted name of the column with the row's creation time.
@@ -160,42 +160,46 @@ impl Table {
     }
 
     pub fn has_nullable_order(&self) -> bool {
-        self.order.as_deref().and_then(|order| self.column(order)).is_some_and(|it| it.is_nullable)
+        self.order_column
+            .as_deref()
+            .and_then(|order| self.column(order))
+            .is_some_and(|it| it.is_nullable)
     }
 
     /// Returns an SQL condition that holds as long as the table's name resolves to the same OID.
-    pub fn is_same(&self) -> String {
+    pub fn has_same_oid_sql(&self) -> String {
         format!("{}::regclass::oid = '{}'", literal(&self.name.sql()), self.oid)
     }
 
     /// Returns an SQL condition for the rows with these event IDs. It can use an index for the usual ID types.
-    pub fn has_id_in(&self, ids: &[String]) -> String {
-        let id = escape_identifier(&self.id);
-        let id = match self.column(&self.id).map(|column| column.type_oid).unwrap_or_default() {
-            types::UUID | types::INT8 | types::INT4 | types::INT2 | types::NUMERIC => id,
-            types::TEXT | types::VARCHAR | types::BPCHAR | types::BYTEA => id,
-            // Other types are compared as text, because their equality operator may be outside `pg_catalog`.
-            _ => format!("concat({id})"),
-        };
+    pub fn id_in_sql(&self, ids: &[String]) -> String {
+        let id = escape_identifier(&self.id_column);
+        let id =
+            match self.column(&self.id_column).map(|column| column.type_oid).unwrap_or_default() {
+                types::UUID | types::INT8 | types::INT4 | types::INT2 | types::NUMERIC => id,
+                types::TEXT | types::VARCHAR | types::BPCHAR | types::BYTEA => id,
+                // Other types are compared as text, because their equality operator may be outside `pg_catalog`.
+                _ => format!("concat({id})"),
+            };
         let ids: Vec<_> = ids.iter().map(|id| literal(id)).collect();
         if ids.is_empty() { "false".to_owned() } else { format!("{id} IN ({})", ids.join(", ")) }
     }
 
     /// Returns an SQL condition for all rows except those with the event ID `id`.
-    pub fn other_than(&self, id: &str) -> String {
-        format!("{}::text IS DISTINCT FROM {}", escape_identifier(&self.id), literal(id))
+    pub fn id_differs_sql(&self, id: &str) -> String {
+        format!("{}::text IS DISTINCT FROM {}", escape_identifier(&self.id_column), literal(id))
     }
 
     /// Whether the session's role can read every row.
     pub fn may_select(&self) -> bool {
-        self.is_granted && !self.hides_rows
+        self.has_select_privilege && !self.has_row_security
     }
 
     /// Returns the text of a fix, with the statements that let `role` read every row.
     pub fn select_fix(&self, role: &str) -> String {
         let schema = escape_identifier(&self.name.schema);
         let role = escape_identifier(role);
-        if self.is_granted && self.hides_rows {
+        if self.has_select_privilege && self.has_row_security {
             return format!("`ALTER ROLE {role} BYPASSRLS`");
         }
         format!(
@@ -209,21 +213,21 @@ impl Table {
     }
 
     /// Builds the failure for a table that cannot be polled. Its fix adds the missing columns.
-    fn unpollable(&self) -> Failure {
+    fn unpollable_failure(&self) -> Failure {
         let name = &self.name;
         let table = self.name.sql();
         let mut changes = Vec::new();
-        if self.order.is_none() {
+        if self.order_column.is_none() {
             changes.push("ADD COLUMN seq bigint GENERATED BY DEFAULT AS IDENTITY");
         }
-        if self.xid.is_none() {
+        if self.xid_column.is_none() {
             if !self.has_column("xid") {
                 changes.push("ADD COLUMN xid xid8");
             }
             changes.push("ALTER COLUMN xid SET DEFAULT pg_current_xact_id()");
         }
 
-        let duplicates_note = match self.xid.is_none() && !self.has_column("xid") {
+        let duplicates_note = match self.xid_column.is_none() && !self.has_column("xid") {
             true => {
                 " (a relay that has polled the table before then sends its delivered rows again)"
             }

@@ -57,7 +57,7 @@ pub fn set_config_file(file: &Path) {
 
 impl OwnCommand {
     /// Returns the command line followed by `arguments`, which are quoted for a shell.
-    pub fn with<W: AsRef<str>>(self, arguments: impl IntoIterator<Item = W>) -> String {
+    pub fn with_args<W: AsRef<str>>(self, arguments: impl IntoIterator<Item = W>) -> String {
         match shell::command(arguments).as_str() {
             "" => self.to_string(),
             arguments => format!("{self} {arguments}"),

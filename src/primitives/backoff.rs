@@ -11,16 +11,16 @@ const MAX_DOUBLINGS: u32 = 16;
 
 /// An exponential backoff, whose delay doubles with each retry until it reaches a maximum.
 #[derive(Clone, Copy, Debug)]
-pub struct Pauses {
+pub struct BackoffPolicy {
     /// The delay before the first retry.
     pub first: Duration,
     /// The upper limit of every delay.
     pub longest: Duration,
 }
 
-impl Pauses {
+impl BackoffPolicy {
     /// Returns the delay before the next retry, without jitter. `earlier_retries` is 0 for the first retry.
-    pub fn whole(self, earlier_retries: u32) -> Duration {
+    pub fn delay(self, earlier_retries: u32) -> Duration {
         let factor = 1 << earlier_retries.min(MAX_DOUBLINGS);
         let delay = self.first.saturating_mul(factor).min(self.longest);
         // A test build can shorten all waits. A release has no such limit.
@@ -29,13 +29,13 @@ impl Pauses {
 
     /// Returns a random delay between 50% and 100% of [`Self::delay`], so that operations that failed together are not all
     /// retried at the same moment.
-    pub fn after(self, earlier_retries: u32) -> Duration {
-        self.jittered(earlier_retries, &mut rand::rng())
+    pub fn jittered_delay(self, earlier_retries: u32) -> Duration {
+        self.jittered_delay_with(earlier_retries, &mut rand::rng())
     }
 
     /// Like [`Self::jittered_delay`], but takes the jitter from `rng`, which deterministic code can seed.
-    pub fn jittered(self, earlier_retries: u32, rng: &mut impl Rng) -> Duration {
-        self.whole(earlier_retries).mul_f64(rng.random_range(0.5..1.0))
+    pub fn jittered_delay_with(self, earlier_retries: u32, rng: &mut impl Rng) -> Duration {
+        self.delay(earlier_retries).mul_f64(rng.random_range(0.5..1.0))
     }
 }
 
@@ -44,14 +44,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_the_longest_with_jitter_below() {
-        let backoff = Pauses { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
+    fn the_delay_doubles_up_to_the_maximum_and_jitter_at_most_halves_it() {
+        let backoff =
+            BackoffPolicy { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
         for (earlier_retries, full_delay) in
             [(0, 250), (1, 500), (2, 1000), (9, 2000), (u32::MAX, 2000)]
         {
             let full_delay = Duration::from_millis(full_delay);
-            let jittered = backoff.after(earlier_retries);
-            assert_eq!(backoff.whole(earlier_retries), full_delay);
+            let jittered = backoff.jittered_delay(earlier_retries);
+            assert_eq!(backoff.delay(earlier_retries), full_delay);
             assert!(
                 full_delay / 2 <= jittered && jittered < full_delay,
                 "{earlier_retries}: {jittered:?}"

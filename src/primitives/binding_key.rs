@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_and_wildcards() {
+    fn a_star_matches_one_word_and_a_hash_any_number() {
         for (pattern, key, expected) in [
             ("a.b", "a.b", true),
             ("a.b", "a.c", false),
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn many_wildcards_take_no_time() {
+    fn many_wildcards_do_not_cause_exponential_backtracking() {
         let pattern = "#.a.".repeat(60) + "b";
         assert!(!matches(&pattern, &"a.".repeat(120)));
     }

@@ -11,11 +11,11 @@ use std::fmt;
 use std::sync::Arc;
 
 use self::delivery::Classification;
-pub use self::delivery::{BEHIND, FailureKind, FailureScope};
+pub use self::delivery::{BEHIND_EARLIER_EVENT, FailureKind, FailureScope};
 
 /// Determines how the relay reacts to a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
+pub enum FailureClass {
     /// The failure ends without intervention. The relay retries with jittered backoff, and preserves the order of events.
     Transient,
     /// An operator must fix something outside the relay, such as a topic, a grant or a password. At startup, the relay
@@ -42,7 +42,7 @@ pub struct Failure {
 
 #[derive(Clone, Debug)]
 struct Parts {
-    class: Class,
+    class: FailureClass,
     message: String,
     /// A machine-readable error code. See [`Failure::code`].
     code: Option<String>,
@@ -53,17 +53,17 @@ struct Parts {
 }
 
 /// The names under which parked events store their class.
-pub const CLASSES: [(Class, &str); 5] = [
-    (Class::Transient, "transient"),
-    (Class::Fixable, "fixable"),
-    (Class::Definite, "definite"),
-    (Class::Poison, "poison"),
-    (Class::Configuration, "configuration"),
+pub const CLASS_NAMES: [(FailureClass, &str); 5] = [
+    (FailureClass::Transient, "transient"),
+    (FailureClass::Fixable, "fixable"),
+    (FailureClass::Definite, "definite"),
+    (FailureClass::Poison, "poison"),
+    (FailureClass::Configuration, "configuration"),
 ];
 
 impl Failure {
     /// Creates a failure. By convention, `message` starts in lowercase, and names the affected object in backticks.
-    pub fn new(class: Class, message: impl Into<String>) -> Self {
+    pub fn new(class: FailureClass, message: impl Into<String>) -> Self {
         let message = message.into();
         Self {
             parts: Box::new(Parts {
@@ -78,19 +78,19 @@ impl Failure {
     }
 
     pub fn transient(message: impl Into<String>) -> Self {
-        Self::new(Class::Transient, message)
+        Self::new(FailureClass::Transient, message)
     }
 
     pub fn fixable(message: impl Into<String>) -> Self {
-        Self::new(Class::Fixable, message)
+        Self::new(FailureClass::Fixable, message)
     }
 
     pub fn definite(message: impl Into<String>) -> Self {
-        Self::new(Class::Definite, message)
+        Self::new(FailureClass::Definite, message)
     }
 
     pub fn configuration(message: impl Into<String>) -> Self {
-        Self::new(Class::Configuration, message)
+        Self::new(FailureClass::Configuration, message)
     }
 
     /// Prefixes the message with the operation that failed, as in `OPERATION: MESSAGE`.
@@ -121,12 +121,12 @@ impl Failure {
         self
     }
 
-    pub fn class(&self) -> Class {
+    pub fn class(&self) -> FailureClass {
         self.parts.class
     }
 
     /// Returns the error code, if one was set.
-    pub fn peer_code(&self) -> Option<&str> {
+    pub fn error_code(&self) -> Option<&str> {
         self.parts.code.as_deref()
     }
 

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_and_number_agree_both_ways() {
+    fn an_lsn_round_trips_through_text() {
         let lsn: Lsn = "16/B374D848".parse().unwrap();
         assert_eq!(lsn.as_u64(), 0x16_B374_D848);
         assert_eq!(lsn.to_string(), "16/B374D848");
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_refused() {
+    fn malformed_lsns_are_rejected() {
         for text in ["", "16", "16/", "/1", "+1/2", "1/2/3", "G/0", "123456789/0"] {
             assert!(text.parse::<Lsn>().is_err(), "{text}");
         }

@@ -14,7 +14,7 @@ use std::collections::HashMap;
 
 pub use alerts::AlertMetrics;
 pub use cleaning::CleaningMetrics;
-pub use delays::Delays;
+pub use delays::LatencyHistogram;
 use prometheus::core::{Collector, Metric as _};
 use prometheus::{
     Gauge, GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
@@ -26,7 +26,7 @@ const PREFIX: &str = "pgoutbox";
 
 /// The upper bounds of the buckets of the delivery latency histograms. They are densest from 1 to 100 ms, where the
 /// latencies of a healthy relay lie, and reach ten minutes to cover outages.
-const DELIVERY_SECONDS: [f64; 17] = [
+const LATENCY_BOUNDS_SECONDS: [f64; 17] = [
     0.001, 0.0025, 0.005, 0.01, 0.015, 0.02, 0.03, 0.05, 0.075, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0,
     120.0, 600.0,
 ];
@@ -104,7 +104,7 @@ pub struct FailureCount {
 pub struct SinkMetrics {
     pub delivered: IntCounter,
     /// Counts delivery retries, which are exported as `events_resent_total`.
-    pub resent: IntCounter,
+    pub retries: IntCounter,
     /// The latency from an event's commit to the broker's acknowledgement.
     pub delivery_seconds: Histogram,
     /// The latency from the row's `created_at` to the broker's acknowledgement.
@@ -112,27 +112,27 @@ pub struct SinkMetrics {
     pub reconnects: IntCounter,
     producers: GaugeVec,
     failed: IntCounterVec,
-    name: String,
+    sink_name: String,
 }
 
 impl SinkMetrics {
     /// Counts a failed delivery; `reason` comes from a bounded set of codes, never from a payload.
-    pub fn failed(&self, reason: &str) {
-        self.failed.with_label_values(&[self.name.as_str(), reason]).inc();
+    pub fn count_failure(&self, reason: &str) {
+        self.failed.with_label_values(&[self.sink_name.as_str(), reason]).inc();
     }
 
     /// Sets the size of the producer pool. Only a Kafka sink has this series.
     pub fn set_producers(&self, count: usize) {
-        self.producers.with_label_values(&[&self.name]).set(count as f64);
+        self.producers.with_label_values(&[&self.sink_name]).set(count as f64);
     }
 
     /// Returns the latencies of this sink's deliveries since the relay started.
-    fn delays(&self) -> Delays {
+    fn latencies(&self) -> LatencyHistogram {
         let metric = self.delivery_seconds.metric();
         let histogram = metric.get_histogram();
         let buckets =
             histogram.get_bucket().iter().map(prometheus::proto::Bucket::cumulative_count);
-        Delays::of(buckets, histogram.get_sample_count())
+        LatencyHistogram::from_cumulative(buckets, histogram.get_sample_count())
     }
 }
 
@@ -146,11 +146,11 @@ impl Metrics {
         relay: &str,
         sinks: impl IntoIterator<Item = &'a str>,
     ) -> Result<Self, prometheus::Error> {
-        Self::of_shard(relay, None, sinks)
+        Self::with_shard(relay, None, sinks)
     }
 
     /// Like [`Metrics::new`], but also labels every series with the index `shard`, if it is given.
-    pub fn of_shard<'a>(
+    pub fn with_shard<'a>(
         relay: &str,
         shard: Option<String>,
         sinks: impl IntoIterator<Item = &'a str>,
@@ -167,7 +167,7 @@ impl Metrics {
             register(registry, IntCounterVec::new(Opts::new(name, help), labels)?)
         };
         let latency_histogram = |name: &str, help: &str| {
-            let options = HistogramOpts::new(name, help).buckets(DELIVERY_SECONDS.to_vec());
+            let options = HistogramOpts::new(name, help).buckets(LATENCY_BOUNDS_SECONDS.to_vec());
             register(registry, HistogramVec::new(options, &["sink"])?)
         };
         let gauge = |name: &str, help: &str| register(registry, Gauge::new(name, help)?);
@@ -192,13 +192,13 @@ impl Metrics {
 
         let sink_metrics = |name: &str| SinkMetrics {
             delivered: delivered.with_label_values(&[name]),
-            resent: resent.with_label_values(&[name]),
+            retries: resent.with_label_values(&[name]),
             delivery_seconds: delivery.with_label_values(&[name]),
             created_delivery_seconds: created.with_label_values(&[name]),
             reconnects: reconnects.with_label_values(&[name]),
             producers: producers.clone(),
             failed: failed.clone(),
-            name: name.to_owned(),
+            sink_name: name.to_owned(),
         };
 
         Ok(Self {
@@ -256,7 +256,7 @@ impl Metrics {
     }
 
     /// Counts the failure of an event that has no route, and therefore no sink. `reason` is an error code from a bounded set.
-    pub fn failed_unrouted(&self, reason: &str) {
+    pub fn count_unrouted_failure(&self, reason: &str) {
         self.failed.with_label_values(&["", reason]).inc();
     }
 
@@ -277,8 +277,10 @@ impl Metrics {
     }
 
     /// Returns the latencies of all sinks' deliveries since the relay started.
-    pub fn delays(&self) -> Delays {
-        self.sinks.values().fold(Delays::default(), |sum, sink| sum.with(&sink.delays()))
+    pub fn latencies(&self) -> LatencyHistogram {
+        self.sinks
+            .values()
+            .fold(LatencyHistogram::default(), |sum, sink| sum.merged_with(&sink.latencies()))
     }
 
     /// Returns the metrics of the sink `name`, or `None` if that name was not given to the constructor.
@@ -312,7 +314,7 @@ fn register<C: Collector + Clone + 'static>(
     collector: C,
 ) -> Result<C, prometheus::Error> {
     #[cfg(feature = "internals")]
-    families::note(&collector);
+    families::record(&collector);
     registry.register(Box::new(collector.clone()))?;
     Ok(collector)
 }

@@ -178,10 +178,10 @@ pub enum Fault {
 }
 
 /// Whether this build can inject faults.
-pub const IS_POSSIBLE: bool = cfg!(feature = "sabotage");
+pub const IS_COMPILED_IN: bool = cfg!(feature = "sabotage");
 
 /// Simulates a crash: aborts the process without any cleanup if `fault` is active.
-pub fn die_at(fault: Fault) {
+pub fn abort_if_active(fault: Fault) {
     if active(fault) {
         std::process::abort();
     }
@@ -211,7 +211,7 @@ pub fn max_wait() -> std::time::Duration {
 /// Returns whether `PGOUTBOX_RETIRE_TOPICS` is set. Every second, a Kafka sink then retires all healthy topics that have
 /// nothing in flight, even those that a route names literally. It is always false in a release.
 pub fn retires_topics_eagerly() -> bool {
-    IS_POSSIBLE && std::env::var_os("PGOUTBOX_RETIRE_TOPICS").is_some()
+    IS_COMPILED_IN && std::env::var_os("PGOUTBOX_RETIRE_TOPICS").is_some()
 }
 
 /// Returns the interval in `PGOUTBOX_RESIZE_MS`, at which a Kafka sink resizes its producer pool regardless of the load
@@ -219,7 +219,7 @@ pub fn retires_topics_eagerly() -> bool {
 pub fn resize_interval() -> Option<std::time::Duration> {
     static INTERVAL: std::sync::LazyLock<Option<u64>> =
         std::sync::LazyLock::new(|| std::env::var("PGOUTBOX_RESIZE_MS").ok()?.parse().ok());
-    if IS_POSSIBLE { INTERVAL.map(std::time::Duration::from_millis) } else { None }
+    if IS_COMPILED_IN { INTERVAL.map(std::time::Duration::from_millis) } else { None }
 }
 
 #[cfg(feature = "sabotage")]
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_broken_unless_it_was_asked_for() {
+    fn no_fault_is_active_by_default() {
         assert!(!active(Fault::ConfirmEarly) && !active(Fault::SkipResend));
     }
 }

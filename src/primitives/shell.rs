@@ -51,7 +51,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::primitives::awkward;
+    use crate::primitives::special_text;
 
     #[test]
     fn only_words_that_need_it_are_quoted() {
@@ -62,10 +62,10 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(awkward::seeded(64))]
+        #![proptest_config(special_text::fixed_seed_config(64))]
 
         #[test]
-        fn a_command_copied_from_a_json_log_runs_nothing(start in awkward::text()) {
+        fn a_command_copied_from_a_json_log_runs_nothing(start in special_text::text()) {
             // Both words write to standard error if the shell executes any part of them.
             let line = command([&format!("{start}'$(echo ran >&2)'"), "; echo ran >&2 #"]);
             let logged = serde_json::to_string(&line).unwrap();
@@ -76,7 +76,7 @@ mod tests {
         }
 
         #[test]
-        fn a_shell_receives_each_word_unchanged(words in prop::collection::vec(awkward::text(), 1..6)) {
+        fn a_shell_receives_each_word_unchanged(words in prop::collection::vec(special_text::text(), 1..6)) {
             let line = command(&words);
             prop_assert!(!line.contains(|c| c == '`' || (c != '\n' && is_unprintable(c))), "{line}");
             let expected: String = words.iter().map(|word| format!("{word}\0")).collect();

@@ -75,7 +75,7 @@ pub struct SendSpan {
     pub routing_key: Option<Arc<str>>,
     pub event_id: String,
     /// The Kafka partition and offset.
-    pub record: Option<(u32, u64)>,
+    pub partition_and_offset: Option<(u32, u64)>,
     /// The error code of a rejection.
     pub error: Option<String>,
 }

@@ -44,7 +44,7 @@ pub fn terminal_size() -> (usize, usize) {
 }
 
 /// Shortens `text` to at most `columns` characters. If anything is removed, the last character is `…`.
-pub fn cut(text: &str, columns: usize) -> String {
+pub fn truncate_with_ellipsis(text: &str, columns: usize) -> String {
     let fits = text.chars().nth(columns).is_none();
     if fits {
         return text.to_owned();
@@ -58,16 +58,16 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::primitives::awkward;
+    use crate::primitives::special_text;
 
     #[test]
     fn a_text_that_is_too_long_ends_with_an_ellipsis() {
-        assert_eq!(cut("grün", 4), "grün");
-        assert_eq!(cut("grün", 3), "gr…");
-        assert_eq!(cut("grün", 1), "…");
-        assert_eq!(cut("grün", 0), "");
-        assert_eq!(cut("", 0), "");
-        assert_eq!(cut("grün", usize::MAX), "grün");
+        assert_eq!(truncate_with_ellipsis("grün", 4), "grün");
+        assert_eq!(truncate_with_ellipsis("grün", 3), "gr…");
+        assert_eq!(truncate_with_ellipsis("grün", 1), "…");
+        assert_eq!(truncate_with_ellipsis("grün", 0), "");
+        assert_eq!(truncate_with_ellipsis("", 0), "");
+        assert_eq!(truncate_with_ellipsis("grün", usize::MAX), "grün");
     }
 
     #[test]
@@ -77,10 +77,10 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(awkward::seeded(512))]
+        #![proptest_config(special_text::fixed_seed_config(512))]
 
         #[test]
-        fn escaped_text_is_printable_and_can_be_read_back(text in awkward::text()) {
+        fn escaped_text_is_printable_and_can_be_read_back(text in special_text::text()) {
             prop_assert!(!escape(&text).contains(is_unprintable));
             // The first JSON string still has raw control characters, and the second is already escaped.
             let quoted = text.replace('\\', r"\\").replace('"', "\\\"");

@@ -41,7 +41,7 @@ impl Timestamp {
     }
 
     /// Formats the time as `10:41 UTC`, or as `2026-01-02 10:41 UTC` if its date is not that of `now`.
-    pub fn clock(self, now: Self) -> String {
+    pub fn format_to_minute(self, now: Self) -> String {
         let time = self.to_string();
         let now = now.to_string();
         let Some((day, time_of_day)) = time.split_once('T') else { return time };
@@ -55,7 +55,7 @@ impl Timestamp {
     }
 
     /// Formats the time of day, as in `10:41:07 UTC`.
-    pub fn second(self) -> String {
+    pub fn format_time_of_day(self) -> String {
         // `HH:MM:SS` follows the 11 bytes of `YYYY-MM-DDT`.
         format!("{} UTC", self.to_string().get(11..19).unwrap_or_default())
     }
@@ -98,12 +98,12 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(micros: i64, text: &str) {
+    fn assert_displayed_as(micros: i64, text: &str) {
         assert_eq!(Timestamp::from_micros(micros).to_string(), text);
     }
 
     #[test]
-    fn json_gives_back_the_time_that_it_was_given() {
+    fn a_timestamp_round_trips_through_json() {
         for micros in [-1, 1_767_323_045_000_006] {
             let time = Timestamp::from_micros(micros);
             let json = serde_json::to_string(&time).unwrap();
@@ -112,15 +112,17 @@ mod tests {
     }
 
     #[test]
-    fn a_time_has_six_digits_after_the_second() {
-        check(0, "1970-01-01T00:00:00.000000Z");
-        check(1_767_323_045_000_006, "2026-01-02T03:04:05.000006Z");
-        check(-1, "1969-12-31T23:59:59.999999Z");
+    fn the_fraction_always_has_six_digits() {
+        assert_displayed_as(0, "1970-01-01T00:00:00.000000Z");
+        assert_displayed_as(1_767_323_045_000_006, "2026-01-02T03:04:05.000006Z");
+        assert_displayed_as(-1, "1969-12-31T23:59:59.999999Z");
     }
 
     #[test]
-    fn a_clock_shows_the_day_if_it_is_another() {
-        let shown = |micros, now| Timestamp::from_micros(micros).clock(Timestamp::from_micros(now));
+    fn the_short_format_includes_the_date_unless_it_is_today() {
+        let shown = |micros, now| {
+            Timestamp::from_micros(micros).format_to_minute(Timestamp::from_micros(now))
+        };
         let morning = 1_767_323_045_000_006;
         let one_hour = 3_600_000_000;
         let one_day = 86_400_000_000;
@@ -130,8 +132,8 @@ mod tests {
     }
 
     #[test]
-    fn a_time_beyond_all_calendars_is_a_number() {
-        check(i64::MAX, "9223372036854775807");
+    fn a_time_out_of_range_is_displayed_as_microseconds() {
+        assert_displayed_as(i64::MAX, "9223372036854775807");
     }
 
     #[test]
@@ -143,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_systems_clock_becomes_microseconds() {
+    fn an_offset_date_time_converts_to_microseconds() {
         let time = OffsetDateTime::UNIX_EPOCH + Duration::from_millis(1500);
         assert_eq!(Timestamp::from(time), Timestamp::from_micros(1_500_000));
     }

@@ -33,11 +33,11 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     let mut millis = 0_u64;
     let mut rest = text;
     loop {
-        let (number, tail) = leading(rest, is_numeric);
-        let (unit, tail) = leading(tail, |c| c.is_ascii_alphabetic());
+        let (number, tail) = split_while(rest, is_numeric);
+        let (unit, tail) = split_while(tail, |c| c.is_ascii_alphabetic());
         let (_, unit_millis) =
             remaining_units.find(|(names, _)| names.split(' ').any(|name| name == unit))?;
-        millis = millis.checked_add(scaled(number, *unit_millis)?)?;
+        millis = millis.checked_add(parse_and_multiply(number, *unit_millis)?)?;
         if tail.is_empty() {
             return Some(Duration::from_millis(millis));
         }
@@ -47,11 +47,11 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
 
 /// Parses a size such as `8MiB`, `8Mi`, `16MB` or `1.5GiB`, or a bare number of bytes. Units are case-insensitive.
 pub fn parse_bytes(text: &str) -> Option<usize> {
-    let (number, unit) = leading(text, is_numeric);
+    let (number, unit) = split_while(text, is_numeric);
     let unit = if unit.is_empty() { "b" } else { unit };
     let includes_unit = |names: &str| names.split(' ').any(|name| name.eq_ignore_ascii_case(unit));
     let (_, unit_bytes) = SIZE_UNITS.iter().find(|(names, _)| includes_unit(names))?;
-    scaled(number, *unit_bytes)?.try_into().ok()
+    parse_and_multiply(number, *unit_bytes)?.try_into().ok()
 }
 
 fn is_numeric(c: char) -> bool {
@@ -59,7 +59,7 @@ fn is_numeric(c: char) -> bool {
 }
 
 /// Splits `text` into the longest prefix whose characters satisfy `predicate`, and the rest without its leading spaces.
-fn leading(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
+fn split_while(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
     let (head, tail) = text.split_at(text.find(|c| !predicate(c)).unwrap_or(text.len()));
     (head, tail.trim_start())
 }
@@ -67,7 +67,7 @@ fn leading(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
 /// Parses `number`, multiplies it by `unit_size`, and rounds down. Returns `None` if it is invalid or overflows.
 ///
 /// At most two decimal places are accepted, because `1.000` may mean a thousand. The smallest unit accepts none.
-fn scaled(number: &str, unit_size: u64) -> Option<u64> {
+fn parse_and_multiply(number: &str, unit_size: u64) -> Option<u64> {
     let (whole, hundredths) = match number.split_once('.') {
         None => (number, 0),
         Some((whole, fraction)) if unit_size > 1 && (1..=2).contains(&fraction.len()) => {
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_bytes_where_no_unit_says_otherwise() {
+    fn a_size_has_an_optional_unit_that_defaults_to_bytes() {
         assert_eq!(parse_bytes("8MiB"), Some(8 << 20));
         assert_eq!(parse_bytes("16MB"), Some(16_000_000));
         assert_eq!(parse_bytes("1 GiB"), Some(1 << 30));
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_size_is_shown_in_the_largest_unit_that_it_fills() {
+    fn a_size_is_shown_in_the_largest_unit_that_does_not_exceed_it() {
         assert_eq!(show_bytes(0.0), "0B");
         assert_eq!(show_bytes(1000.0), "1000B");
         assert_eq!(show_bytes(1.5 * 1_073_741_824.0), "1.5GiB");

@@ -9,85 +9,86 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Space is reserved in multiples of this size, so that the semaphore's 32-bit permit counts suffice.
-const UNIT: usize = 1024;
+const BYTES_PER_PERMIT: usize = 1024;
 
 /// A memory budget from which space is reserved. Clones are cheap, and share the budget.
 #[derive(Clone, Debug)]
 pub struct Window {
     semaphore: Arc<Semaphore>,
-    units: u32,
+    total_permits: u32,
 }
 
 /// Reserved space in a window, which is released when the last clone is dropped. The default value reserves nothing.
 #[derive(Clone, Debug, Default)]
-pub struct Share {
+pub struct WindowReservation {
     #[expect(dead_code, reason = "held for what its drop does")]
     permit: Option<Arc<OwnedSemaphorePermit>>,
 }
 
 impl Window {
     pub fn new(bytes: usize) -> Self {
-        let total_permits = units(bytes).max(1);
-        Self { semaphore: Arc::new(Semaphore::new(total_permits as usize)), units: total_permits }
+        let total_permits = permits_for(bytes).max(1);
+        Self { semaphore: Arc::new(Semaphore::new(total_permits as usize)), total_permits }
     }
 
     /// Reserves `bytes`, or returns `None` if there is no room. A request larger than the window reserves the whole window.
-    pub fn try_take(&self, bytes: usize) -> Option<Share> {
+    pub fn try_reserve(&self, bytes: usize) -> Option<WindowReservation> {
         let semaphore = Arc::clone(&self.semaphore);
-        let permit = semaphore.try_acquire_many_owned(units(bytes).min(self.units)).ok()?;
-        Some(Share { permit: Some(Arc::new(permit)) })
+        let permit =
+            semaphore.try_acquire_many_owned(permits_for(bytes).min(self.total_permits)).ok()?;
+        Some(WindowReservation { permit: Some(Arc::new(permit)) })
     }
 
     /// Waits until there is room for `bytes`. It does not keep the space, so a later reservation can still fail.
-    pub async fn has_room(&self, bytes: usize) {
+    pub async fn wait_for_room(&self, bytes: usize) {
         // The semaphore is never closed, so this cannot fail.
-        drop(self.semaphore.acquire_many(units(bytes).min(self.units)).await);
+        drop(self.semaphore.acquire_many(permits_for(bytes).min(self.total_permits)).await);
     }
 
-    pub fn held(&self) -> usize {
+    pub fn reserved_bytes(&self) -> usize {
         let free = self.semaphore.available_permits();
-        (self.units as usize).saturating_sub(free) * UNIT
+        (self.total_permits as usize).saturating_sub(free) * BYTES_PER_PERMIT
     }
 }
 
-fn units(bytes: usize) -> u32 {
-    u32::try_from(bytes.div_ceil(UNIT)).unwrap_or(u32::MAX).min(MAX_UNITS)
+fn permits_for(bytes: usize) -> u32 {
+    u32::try_from(bytes.div_ceil(BYTES_PER_PERMIT)).unwrap_or(u32::MAX).min(MAX_PERMITS)
 }
 
 /// The most permits that a tokio semaphore supports on a 32-bit machine. They amount to 512 GiB.
-const MAX_UNITS: u32 = u32::MAX >> 3;
+const MAX_PERMITS: u32 = u32::MAX >> 3;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_share_is_given_back_with_its_last_clone() {
-        let window = Window::new(10 * UNIT);
-        let reservation = window.try_take(6 * UNIT).unwrap();
+    fn a_reservation_is_released_with_its_last_clone() {
+        let window = Window::new(10 * BYTES_PER_PERMIT);
+        let reservation = window.try_reserve(6 * BYTES_PER_PERMIT).unwrap();
         let clone = reservation.clone();
-        assert!(window.try_take(5 * UNIT).is_none());
+        assert!(window.try_reserve(5 * BYTES_PER_PERMIT).is_none());
         drop(reservation);
-        assert_eq!(window.held(), 6 * UNIT);
+        assert_eq!(window.reserved_bytes(), 6 * BYTES_PER_PERMIT);
         drop(clone);
-        assert_eq!(window.held(), 0);
+        assert_eq!(window.reserved_bytes(), 0);
     }
 
     #[test]
-    fn a_share_larger_than_the_window_takes_all_of_it() {
-        let window = Window::new(4 * UNIT);
-        let all = window.try_take(1 << 30).unwrap();
-        assert!(window.try_take(1).is_none());
+    fn an_oversized_reservation_takes_the_whole_window() {
+        let window = Window::new(4 * BYTES_PER_PERMIT);
+        let all = window.try_reserve(1 << 30).unwrap();
+        assert!(window.try_reserve(1).is_none());
         drop(all);
-        assert!(window.try_take(1).is_some());
+        assert!(window.try_reserve(1).is_some());
     }
 
     #[tokio::test]
-    async fn room_is_waited_for() {
-        let window = Window::new(UNIT);
-        let reservation = window.try_take(1).unwrap();
+    async fn a_waiter_resumes_when_space_is_released() {
+        let window = Window::new(BYTES_PER_PERMIT);
+        let reservation = window.try_reserve(1).unwrap();
         let other = window.clone();
-        let waiter = tokio::spawn(async move { other.has_room(1).await });
+        let waiter = tokio::spawn(async move { other.wait_for_room(1).await });
         tokio::task::yield_now().await;
         assert!(!waiter.is_finished());
         drop(reservation);

@@ -40,22 +40,22 @@ pub trait Backend {
 
     /// Closes a source that has ended with `failure`. Returns the best explanation of the failure, and also a
     /// [`RecurringFailure`] if it is likely to recur at the same position.
-    async fn closed(
+    async fn close_failed_source(
         &mut self,
         config: &Config,
         source: Self::Source,
         failure: Failure,
-        settled: Settled,
-    ) -> (Failure, Option<Setback>);
+        settled: SettledProgress,
+    ) -> (Failure, Option<RecurringFailure>);
 }
 
 /// How far a session had come when its source failed.
 #[derive(Debug)]
-pub struct Settled {
+pub struct SettledProgress {
     /// All events up to this position are settled.
     pub position: Position,
     /// Receipts that must be stored before `position` is confirmed.
-    pub unrecorded: Vec<ReceiptBatch>,
+    pub unstored_receipts: Vec<ReceiptBatch>,
 }
 
 /// A preflight finding that the relay logs once at startup.
@@ -75,10 +75,10 @@ pub struct OpenContext<'a, S = SourceConfig> {
     /// Records the recent history that the web UI shows, such as the activity log.
     pub journal: &'a Journal,
     /// Whether an earlier session ended with a [`RecurringFailure`] whose position no stream has passed yet.
-    pub has_setback: bool,
+    pub has_recurring_failure: bool,
     /// While `open` waits for another process to release the stream, it sends here the state that the status should show. It
     /// sends [`State::Starting`] once this relay owns the stream and is preparing the session.
-    pub waiting: &'a watch::Sender<State>,
+    pub waiting_state: &'a watch::Sender<State>,
 }
 
 // A derived implementation would require `S: Copy`.
@@ -93,8 +93,22 @@ impl<S> Clone for OpenContext<'_, S> {
 impl<'a> OpenContext<'a> {
     /// Replaces the configuration with one that has a particular backend's source type.
     pub fn with_config<S>(self, config: &'a Config<S>) -> OpenContext<'a, S> {
-        let Self { window, metrics, journal, has_setback, waiting, .. } = self;
-        OpenContext { config, window, metrics, journal, has_setback, waiting }
+        let Self {
+            window,
+            metrics,
+            journal,
+            has_recurring_failure: has_setback,
+            waiting_state: waiting,
+            ..
+        } = self;
+        OpenContext {
+            config,
+            window,
+            metrics,
+            journal,
+            has_recurring_failure: has_setback,
+            waiting_state: waiting,
+        }
     }
 }
 
@@ -154,7 +168,7 @@ pub enum Storage {
 
 /// A failure that keeps the relay `halted` across reconnects, until a stream gets past the position where it occurred.
 #[derive(Clone, Debug)]
-pub struct Setback {
+pub struct RecurringFailure {
     pub failure: Failure,
     pub position: Position,
 }

@@ -17,10 +17,10 @@ use crate::primitives::advice::{PARKED_LIST, STATUS};
 use crate::primitives::failure::Failure;
 
 /// Limits the time from sending a request to its answer. It is shorter than the HTTP endpoint's limit for a connection.
-const PATIENCE: Duration = Duration::from_secs(8);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The capacity of the request channel. While it is full, further senders wait.
-const WAITING: usize = 4;
+const MAX_QUEUED_REQUESTS: usize = 4;
 
 /// What an operator asks of the relay.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -73,7 +73,7 @@ pub struct ParkedError {
 }
 
 impl ParkedError {
-    pub fn of(failure: &Failure) -> Self {
+    pub fn from_failure(failure: &Failure) -> Self {
         Self { error: failure.to_string(), fix: failure.known_fix().map(str::to_owned) }
     }
 
@@ -88,7 +88,7 @@ impl ParkedError {
 
 impl ParkedRequest {
     /// Rejects a request with an empty filter, which must not select all events by accident, and a skip without a reason.
-    fn check(&self) -> Result<(), Failure> {
+    fn validate(&self) -> Result<(), Failure> {
         let filter = match self {
             Self::Refresh | Self::Resend => return Ok(()),
             Self::Retry(filter) | Self::Locate(filter) | Self::Skip { filter, .. } => filter,
@@ -110,31 +110,31 @@ impl ParkedRequest {
 
 /// A request that has not been answered yet, and the channel for its answer.
 #[derive(Debug)]
-pub struct Ask {
+pub struct PendingRequest {
     pub request: ParkedRequest,
     pub answer: oneshot::Sender<Result<ParkedAnswer, Failure>>,
 }
 
 /// Sends requests to one relay. It is cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Desk(mpsc::Sender<Waiting>);
+pub struct RequestSender(mpsc::Sender<QueuedRequest>);
 
 /// The end of the channel from which the relay accepts requests.
 #[derive(Debug)]
-pub struct Asks(mpsc::Receiver<Waiting>);
+pub struct RequestReceiver(mpsc::Receiver<QueuedRequest>);
 
 /// A request in the channel, which the relay has not accepted yet.
 #[derive(Debug)]
-struct Waiting {
-    ask: Ask,
+struct QueuedRequest {
+    pending: PendingRequest,
     /// Tells the sender that the relay has accepted the request. The sender closes this channel when it stops waiting.
-    taken: oneshot::Sender<()>,
+    accepted: oneshot::Sender<()>,
 }
 
-impl Desk {
-    pub fn new() -> (Self, Asks) {
-        let (sender, receiver) = mpsc::channel(WAITING);
-        (Self(sender), Asks(receiver))
+impl RequestSender {
+    pub fn new() -> (Self, RequestReceiver) {
+        let (sender, receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
+        (Self(sender), RequestReceiver(receiver))
     }
 
     /// Sends `request` to the relay, and waits for the answer.
@@ -143,12 +143,12 @@ impl Desk {
     ///
     /// Fails if the request is invalid, if the relay answers with a failure, or if no answer arrives in time. A request that
     /// the relay has not accepted by then, because it is not streaming, is never executed. An accepted one may still complete.
-    pub async fn ask(&self, request: ParkedRequest) -> Result<ParkedAnswer, Failure> {
-        request.check()?;
-        let deadline = Instant::now() + PATIENCE;
+    pub async fn send_request(&self, request: ParkedRequest) -> Result<ParkedAnswer, Failure> {
+        request.validate()?;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         let (answer, answer_receiver) = oneshot::channel();
         let (accepted, mut accepted_receiver) = oneshot::channel();
-        let queued = Waiting { ask: Ask { request, answer }, taken: accepted };
+        let queued = QueuedRequest { pending: PendingRequest { request, answer }, accepted };
 
         let acceptance = timeout_at(deadline, async {
             self.0.send(queued).await.ok()?;
@@ -177,12 +177,12 @@ impl Desk {
     }
 }
 
-impl Asks {
+impl RequestReceiver {
     /// Accepts the next request whose sender is still waiting. Returns `None` once every [`RequestSender`] is dropped. This
     /// method is cancel-safe.
-    pub async fn recv(&mut self) -> Option<Ask> {
+    pub async fn recv(&mut self) -> Option<PendingRequest> {
         loop {
-            let Waiting { ask: pending, taken: accepted } = self.0.recv().await?;
+            let QueuedRequest { pending, accepted } = self.0.recv().await?;
             // If the sender has stopped waiting, the operator no longer expects the request to run, so it is discarded.
             if accepted.send(()).is_ok() {
                 return Some(pending);
@@ -206,17 +206,18 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_given_up_unsaid() {
-        assert!(skip(everything(), "not needed").check().is_ok());
-        assert!(skip(everything(), " ").check().is_err());
-        assert!(skip(ParkedFilter::default(), "not needed").check().is_err());
-        assert!(ParkedRequest::Retry(ParkedFilter::default()).check().is_err());
+    fn a_request_needs_a_filter_and_a_skip_needs_a_reason() {
+        assert!(skip(everything(), "not needed").validate().is_ok());
+        assert!(skip(everything(), " ").validate().is_err());
+        assert!(skip(ParkedFilter::default(), "not needed").validate().is_err());
+        assert!(ParkedRequest::Retry(ParkedFilter::default()).validate().is_err());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_relay_answers() {
-        let (sender, mut receiver) = Desk::new();
-        let response = tokio::spawn(async move { sender.ask(ParkedRequest::Refresh).await });
+    async fn the_sender_receives_the_answer() {
+        let (sender, mut receiver) = RequestSender::new();
+        let response =
+            tokio::spawn(async move { sender.send_request(ParkedRequest::Refresh).await });
         let pending = receiver.recv().await.unwrap();
         assert_eq!(pending.request, ParkedRequest::Refresh);
         pending.answer.send(Ok(ANSWER)).unwrap();
@@ -224,14 +225,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_given_up_is_not_done_later() {
-        let (sender, mut receiver) = Desk::new();
+    async fn a_request_that_times_out_before_acceptance_is_never_executed() {
+        let (sender, mut receiver) = RequestSender::new();
         // Nothing receives the skip, so it times out in the channel.
-        let failure = sender.ask(skip(everything(), "not needed")).await.unwrap_err();
+        let failure = sender.send_request(skip(everything(), "not needed")).await.unwrap_err();
         assert!(failure.to_string().contains("is not streaming"), "{failure}");
 
         // The receiver passes over the skip. It accepts the next request, and drops it without an answer.
-        let next = tokio::spawn(async move { sender.ask(ParkedRequest::Refresh).await });
+        let next = tokio::spawn(async move { sender.send_request(ParkedRequest::Refresh).await });
         assert_eq!(receiver.recv().await.unwrap().request, ParkedRequest::Refresh);
         let failure = next.await.unwrap().unwrap_err();
         assert!(failure.to_string().contains("interrupted"), "{failure}");
@@ -239,9 +240,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_takes_long_goes_on() {
-        let (sender, mut receiver) = Desk::new();
-        let response = tokio::spawn(async move { sender.ask(ParkedRequest::Refresh).await });
+    async fn an_accepted_request_that_times_out_is_reported_as_still_processing() {
+        let (sender, mut receiver) = RequestSender::new();
+        let response =
+            tokio::spawn(async move { sender.send_request(ParkedRequest::Refresh).await });
         let _unanswered = receiver.recv().await.unwrap();
         let failure = response.await.unwrap().unwrap_err();
         assert!(failure.to_string().contains("still processing"), "{failure}");

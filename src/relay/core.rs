@@ -62,9 +62,9 @@ use self::context::Context;
 pub use self::dispatch::Dispatch;
 use self::dispatch::{Load, Outcomes};
 use self::intake::Intake;
-pub use self::interface::{Effects, End, Input, Now};
+pub use self::interface::{Effects, Input, Now, SessionEnd};
 #[cfg(feature = "internals")]
-pub use self::order::Order;
+pub use self::order::DeliveryQueue;
 use self::parking::Parker;
 pub use self::pipeline::Pipeline;
 use self::shutdown::Drain;
@@ -81,10 +81,10 @@ use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
 
 /// The interval at which the driver must send [`Input::Tick`].
-pub const TICK: Duration = Duration::from_millis(250);
+pub const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the timeouts of waiting events are checked while the window is more than half full. Otherwise, they are checked
 /// on each tick.
-const HALF_FULL_SWEEP: Duration = Duration::from_millis(20);
+const FAST_TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for acknowledgements after the source is lost. Each one avoids a duplicate.
 const LOST_SOURCE_GRACE: Duration = Duration::from_secs(2);
 /// How long to wait for acknowledgements before reopening. It is short, because no new events are read in the meantime.
@@ -101,7 +101,7 @@ pub struct Core<'a> {
     health: Health,
     /// The delivery outcomes that are collected from the sinks' reports. It is a field only to reuse its allocations.
     outcomes: Outcomes,
-    swept_at: Instant,
+    timeouts_checked_at: Instant,
     /// Estimates the age of the oldest unconfirmed event, so that a sink does not retire a topic that may get redeliveries.
     unconfirmed_age: UnconfirmedAge,
 }
@@ -123,7 +123,7 @@ impl<'a> Core<'a> {
             Storage::Ephemeral(_) | Storage::Unavailable(_) => SessionStart::default(),
         };
         pipeline.dispatch.begin_session(&session_start.recoveries);
-        pipeline.repeated.begin_session(&session_start);
+        pipeline.repeated_keys.begin_session(&session_start);
         pipeline.pressure.begin_session(now.instant);
         pipeline.set_active(true);
 
@@ -135,7 +135,7 @@ impl<'a> Core<'a> {
             intake: Intake::default(),
             health: Health::default(),
             outcomes: Outcomes::default(),
-            swept_at: now.instant,
+            timeouts_checked_at: now.instant,
             unconfirmed_age: UnconfirmedAge::new(now.instant),
         }
     }
@@ -152,7 +152,7 @@ impl<'a> Core<'a> {
             Input::Store(StoreAnswer::Recorded) => self.cx.receipts.on_recorded(),
             // This can arrive after the session has ended, so it must not send anything.
             Input::Store(StoreAnswer::Durable(position)) => {
-                self.cx.marks.on_durable(position);
+                self.cx.acks.on_durable(position);
                 self.confirm(effects);
                 return;
             }
@@ -217,17 +217,17 @@ impl<'a> Core<'a> {
 
     /// Returns whether the core has read the beginning of a transaction, but not yet its commit.
     pub fn in_transaction(&self) -> bool {
-        self.cx.marks.in_transaction()
+        self.cx.acks.in_transaction()
     }
 
     /// Returns the number of events in memory, whether they are queued, in flight or held.
     pub fn unsettled(&self) -> usize {
-        self.parker.unsettled(&self.cx)
+        self.parker.unsettled_count(&self.cx)
     }
 
     /// Returns how many events a restart would read again.
     pub fn redeliveries(&self) -> u64 {
-        self.cx.marks.again()
+        self.cx.acks.events_since_oldest_unsettled()
     }
 
     /// Returns whether everything that the source has sent is settled, and nothing was discarded for the next session to read.
@@ -238,19 +238,19 @@ impl<'a> Core<'a> {
     /// Whether parked events are stored, but may be confirmed only after a further [`Input::FinalBatch`] or
     /// [`StoreAnswer::Durable`].
     pub fn awaits_barrier(&self) -> bool {
-        self.cx.marks.awaits_barrier()
+        self.cx.acks.awaits_barrier()
     }
 
     /// Returns the settled position, and the receipts that must be stored before the next session may start there.
     pub fn resume_point(&self) -> (Position, Vec<ReceiptBatch>) {
-        (self.settled(), self.cx.receipts.unrecorded().cloned().collect())
+        (self.settled_position(), self.cx.receipts.unrecorded().cloned().collect())
     }
 
     /// Recomputes every counter and index of parking and resending, and panics at a difference.
     #[cfg(feature = "internals")]
     pub fn check_invariants(&self) {
         // An origin says where an event at a sink came from, such as the stream, the store or a resend.
-        let origins = self.cx.pipeline.dispatch.sinks().flat_map(dispatch::Outgoing::origins);
+        let origins = self.cx.pipeline.dispatch.sinks().flat_map(dispatch::SinkDispatcher::origins);
         let origins: Vec<_> = origins.collect();
         self.parker.queues().check_invariants(&origins);
         self.cx.resending.check_invariants(&origins);
@@ -269,8 +269,8 @@ impl<'a> Core<'a> {
         let Self { cx, parker, outcomes, .. } = self;
         // Two details are collected only on demand: each acknowledged event while a resend needs it, and the destinations
         // that have accepted an event while rejected events are waiting.
-        outcomes.lists_acks = cx.resending.reporter.needs_acks();
-        outcomes.counts_refusals = parker.queues().groups.has_rejections();
+        outcomes.collects_acks = cx.resending.reporter.needs_acks();
+        outcomes.collects_accepting_destinations = parker.queues().groups.has_rejections();
         cx.pipeline.dispatch.collect_reports(
             &cx.pipeline.router,
             outcomes,
@@ -295,24 +295,24 @@ impl<'a> Core<'a> {
         }
         // A sink's startup failure is obsolete once every sink reports its own state.
         if startup_failure.is_some()
-            && dispatch.sinks().all(|sink| sink.is_away() || sink.is_connected())
+            && dispatch.sinks().all(|sink| sink.is_unreachable() || sink.is_connected())
         {
             *startup_failure = None;
         }
 
-        self.sweep();
+        self.check_timeouts();
         // Sample how fast parked events are being delivered, for the status.
         self.parker.observe_catch_up(self.cx.now.instant);
         let must_reread = self.look_ahead();
 
         effects.status = Some(self.status().snapshot());
-        self.cx.pipeline.dispatch.publish_traffic(self.cx.now.instant);
+        self.cx.pipeline.dispatch.update_traffic_statistics(self.cx.now.instant);
         let unconfirmed_age = self.unconfirmed_age.upper_bound(self.cx.now.instant);
         self.cx.pipeline.dispatch.set_unconfirmed_age(unconfirmed_age);
 
         // When a topic gains partitions, keys move to other lanes. To keep their order, the session must drain first.
         if sabotage::active(Fault::SwitchLanesEarly) {
-            self.cx.pipeline.dispatch.take_new_lanes();
+            self.cx.pipeline.dispatch.apply_new_lanes();
         }
         if self.is_running()
             && (must_reread
@@ -336,7 +336,7 @@ impl<'a> Core<'a> {
         }
 
         if intake.is_looking_ahead()
-            && health.log.is_some_and(|log| cx.pipeline.pressure.abandons_lookahead(log))
+            && health.log.is_some_and(|log| cx.pipeline.pressure.try_abandon_lookahead(log))
         {
             return true;
         }
@@ -349,7 +349,7 @@ impl<'a> Core<'a> {
             && !wal_budget_parks_all
             && parker.is_window_full(cx)
             && parker.can_make_room()
-            && !parker.will_park_letters(cx)
+            && !parker.will_park_dead_letters(cx)
         {
             intake.start_lookahead(cx);
         }
@@ -363,8 +363,8 @@ impl<'a> Core<'a> {
     }
 
     /// Handles the timeouts of held events, and releases the live events that have waited too long for a resend of their key.
-    fn sweep(&mut self) {
-        self.swept_at = self.cx.now.instant;
+    fn check_timeouts(&mut self) {
+        self.timeouts_checked_at = self.cx.now.instant;
         self.parker.sweep(&mut self.cx);
         let overdue = self.cx.resending.release_overdue(self.cx.now.instant);
         self.parker.release_live(&mut self.cx, overdue);
@@ -392,14 +392,16 @@ impl<'a> Core<'a> {
     /// and whether the session is over.
     fn advance(&mut self, effects: &mut Effects) {
         let now = self.cx.now.instant;
-        if now >= self.swept_at + HALF_FULL_SWEEP && self.parker.is_half_full(&self.cx) {
-            self.sweep();
+        if now >= self.timeouts_checked_at + FAST_TIMEOUT_CHECK_INTERVAL
+            && self.parker.is_half_full(&self.cx)
+        {
+            self.check_timeouts();
         }
         self.parker.retry_due(&mut self.cx);
         self.parker.take_jobs(&mut effects.store_jobs);
 
         // Once the source is lost, the next session reads again what has not been sent.
-        let load = self.load();
+        let load = self.current_load();
         let next_flush_at =
             if self.cx.may_send() { self.cx.pipeline.dispatch.flush(load, now) } else { None };
 
@@ -408,8 +410,8 @@ impl<'a> Core<'a> {
         effects.wake_at = next_flush_at.into_iter().chain(self.cx.receipts.next_due()).min();
 
         let end_of_drain = self.cx.shutdown.end(now, || self.is_drained());
-        effects.end = end_of_drain.or_else(|| self.exit_reason().map(End::Exit));
-        if matches!(effects.end, Some(End::Stopped)) {
+        effects.end = end_of_drain.or_else(|| self.exit_reason().map(SessionEnd::Exit));
+        if matches!(effects.end, Some(SessionEnd::Stopped)) {
             effects.status = Some(self.status().snapshot());
         }
         if effects.end.is_some() {
@@ -418,7 +420,7 @@ impl<'a> Core<'a> {
     }
 
     /// Classifies the current load, by which the dispatcher decides how long events may wait to form larger batches.
-    fn load(&self) -> Load {
+    fn current_load(&self) -> Load {
         if !self.is_running() || self.parker.is_half_full(&self.cx) {
             Load::Urgent
         } else if self.intake.has_backlog(self.cx.now.instant) {
@@ -430,14 +432,14 @@ impl<'a> Core<'a> {
 
     /// Advances the settled position, and confirms it as far as the receipts are stored. It may add a job that stores more.
     fn confirm(&mut self, effects: &mut Effects) {
-        self.cx.marks.advance();
-        let settled = self.settled();
+        self.cx.acks.advance();
+        let settled = self.settled_position();
         let is_draining = !self.is_running();
         let now = self.cx.now.instant;
         effects.confirm =
             self.cx.receipts.advance(settled, is_draining, now, &mut effects.store_jobs);
 
-        let acks = &self.cx.marks;
+        let acks = &self.cx.acks;
         let sample = StreamSample {
             taken_at: now,
             position: acks.received(),
@@ -447,11 +449,11 @@ impl<'a> Core<'a> {
     }
 
     /// Returns the position up to which all events are settled.
-    fn settled(&self) -> Position {
+    fn settled_position(&self) -> Position {
         if sabotage::active(Fault::ConfirmEarly) {
-            self.cx.marks.received()
+            self.cx.acks.received()
         } else {
-            self.cx.marks.confirmed()
+            self.cx.acks.confirmed()
         }
     }
 
@@ -467,8 +469,9 @@ impl<'a> Core<'a> {
         let is_storing_receipts = self.is_connected() && !self.cx.receipts.is_idle();
         // No acknowledgement is expected for events that only probe an open circuit breaker. Only a stop waits for them, so
         // that they can be parked.
-        let is_sending = |sink: &dispatch::Outgoing| {
-            sink.unsettled() > 0 && (self.cx.shutdown.is_stopping() || !sink.has_only_probes())
+        let is_sending = |sink: &dispatch::SinkDispatcher| {
+            sink.unsettled_count() > 0
+                && (self.cx.shutdown.is_stopping() || !sink.has_only_probes())
         };
         let awaits_schemas = self.is_connected() && self.parker.queues().has_schema_wait();
         !is_reading
@@ -483,7 +486,7 @@ impl<'a> Core<'a> {
         if self.cx.pipeline.limits.on_halt != OnHalt::Exit {
             return None;
         }
-        if let Some(failure) = self.intake.halt() {
+        if let Some(failure) = self.intake.halt_reason() {
             return Some(failure.clone());
         }
         let State::Halted { reason, fix } = self.status().state() else { return None };
@@ -499,7 +502,7 @@ impl<'a> Core<'a> {
             cx: &self.cx,
             parker: &self.parker,
             health: &self.health,
-            source_halt: self.intake.halt(),
+            source_halt: self.intake.halt_reason(),
         }
     }
 }

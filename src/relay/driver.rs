@@ -10,14 +10,14 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use tracing::{info, warn};
 
-use super::backend::{Settled, Stream};
-use super::control::{Asks, ParkedAnswer};
-use super::core::{Core, Effects, End, Input, Now, Pipeline, TICK};
+use super::backend::{SettledProgress, Stream};
+use super::control::{ParkedAnswer, RequestReceiver};
+use super::core::{Core, Effects, Input, Now, Pipeline, SessionEnd, TICK_INTERVAL};
 use super::report::liveness::Liveness;
 use super::report::publisher::Publisher;
 use super::resend::Resender;
 use super::source::{Batch, Source};
-use super::stop::Stop;
+use super::stop::StopSignal;
 use super::store::{Store, StoreAnswer};
 use crate::outbox::Position;
 use crate::primitives::failure::Failure;
@@ -31,25 +31,25 @@ const BATCHES_PER_STEP: usize = 8;
 
 /// The channels of a relay that outlive a session.
 #[derive(Debug)]
-pub(super) struct Ports<'a> {
+pub(super) struct RelayChannels<'a> {
     /// Every sink notifies this when it puts a report into its mailbox.
     pub(super) sink_reports: &'a Notify,
     /// Operators' requests, such as to retry or skip parked events.
-    pub(super) requests: &'a mut Asks,
-    pub(super) stop: &'a mut Stop,
+    pub(super) requests: &'a mut RequestReceiver,
+    pub(super) stop: &'a mut StopSignal,
     pub(super) publisher: &'a Publisher,
     pub(super) liveness: &'a Liveness,
 }
 
 /// How a session has ended, which tells the supervisor what to do next. `S` is the backend's source.
 #[derive(Debug)]
-pub(super) enum SessionEnd<S> {
+pub(super) enum SessionOutcome<S> {
     /// The relay was asked to stop.
     Stopped,
     /// The session has closed cleanly, and the next one must start immediately.
     Reopen,
     /// The source has failed. The backend gets it back, with the position up to which all events are settled.
-    SourceLost { source: S, failure: Failure, settled: Settled },
+    SourceLost { source: S, failure: Failure, settled: SettledProgress },
     /// The relay must exit with this failure.
     Exit(Failure),
 }
@@ -58,7 +58,7 @@ pub(super) enum SessionEnd<S> {
 pub(super) struct Driver<'a, S> {
     core: Core<'a>,
     effects: Effects,
-    ports: Ports<'a>,
+    channels: RelayChannels<'a>,
     source: S,
     batches: mpsc::Receiver<Batch>,
     /// This is `None` if the backend cannot park events.
@@ -70,13 +70,17 @@ pub(super) struct Driver<'a, S> {
 }
 
 impl<'a, S: Source> Driver<'a, S> {
-    pub(super) fn new(pipeline: &'a mut Pipeline, channels: Ports<'a>, stream: Stream<S>) -> Self {
+    pub(super) fn new(
+        pipeline: &'a mut Pipeline,
+        channels: RelayChannels<'a>,
+        stream: Stream<S>,
+    ) -> Self {
         let Stream { source, batches, start, store, storage, resender } = stream;
         let core = Core::new(pipeline, start, storage, Now::read());
         Self {
             core,
             effects: Effects::default(),
-            ports: channels,
+            channels,
             source,
             batches,
             store,
@@ -85,50 +89,50 @@ impl<'a, S: Source> Driver<'a, S> {
         }
     }
 
-    pub(super) async fn run(mut self) -> SessionEnd<S> {
+    pub(super) async fn run(mut self) -> SessionOutcome<S> {
         let end = match self.run_core().await {
-            End::Stopped => SessionEnd::Stopped,
-            End::Reopen => SessionEnd::Reopen,
-            End::SourceLost(failure) => {
+            SessionEnd::Stopped => SessionOutcome::Stopped,
+            SessionEnd::Reopen => SessionOutcome::Reopen,
+            SessionEnd::SourceLost(failure) => {
                 let (position, unrecorded) = self.core.resume_point();
-                let settled = Settled { position, unrecorded };
-                return SessionEnd::SourceLost { source: self.source, failure, settled };
+                let settled = SettledProgress { position, unstored_receipts: unrecorded };
+                return SessionOutcome::SourceLost { source: self.source, failure, settled };
             }
-            End::Exit(failure) => {
+            SessionEnd::Exit(failure) => {
                 drop(self.batches);
                 self.source.abort().await;
-                return SessionEnd::Exit(failure);
+                return SessionOutcome::Exit(failure);
             }
         };
-        self.finish(matches!(end, SessionEnd::Reopen)).await;
+        self.finish(matches!(end, SessionOutcome::Reopen)).await;
         end
     }
 
     /// Feeds the core with inputs until it ends the session.
-    async fn run_core(&mut self) -> End {
-        let mut tick = interval(TICK);
+    async fn run_core(&mut self) -> SessionEnd {
+        let mut tick = interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let wake_at = self.effects.wake_at;
             // The branches are in order of priority: inputs that free memory come before those that take it.
             tokio::select! {
                 biased;
-                () = self.ports.sink_reports.notified() => self.step(Input::SinkReports),
-                Some(answer) = async { self.store.as_mut()?.answer().await } => self.step(Input::Store(answer)),
-                Some(order) = async { self.resender.as_mut()?.order().await } => self.step(Input::Resend(order)),
+                () = self.channels.sink_reports.notified() => self.step(Input::SinkReports),
+                Some(answer) = async { self.store.as_mut()?.next_answer().await } => self.step(Input::Store(answer)),
+                Some(order) = async { self.resender.as_mut()?.next_order().await } => self.step(Input::Resend(order)),
                 () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => self.step(Input::Wake),
-                () = self.ports.stop.requested(), if self.core.accepts_stop() => self.step(Input::Stop),
-                failure = self.source.server_stops(SHUTDOWN_GRACE), if self.core.is_connected() => {
+                () = self.channels.stop.requested(), if self.core.accepts_stop() => self.step(Input::Stop),
+                failure = self.source.wait_for_server_shutdown(SHUTDOWN_GRACE), if self.core.is_connected() => {
                     warn!("the server is shutting down; closing the connection");
                     self.step(Input::Disconnect(failure));
                 }
-                Some(ask) = self.ports.requests.recv(), if self.core.accepts_request() => {
+                Some(ask) = self.channels.requests.recv(), if self.core.accepts_request() => {
                     self.requester = Some(ask.answer);
                     self.step(Input::Request(ask.request));
                 }
                 _ = tick.tick() => self.tick().await,
                 batch = self.batches.recv(), if self.core.accepts_batch() => match batch {
-                    Some(batch) => self.read(batch).await,
+                    Some(batch) => self.step_with_batches(batch).await,
                     None => self.source_ended().await,
                 },
             }
@@ -141,7 +145,7 @@ impl<'a, S: Source> Driver<'a, S> {
     /// Updates the liveness heartbeat, passes the source's health to the core, and checks whether the source has ended.
     async fn tick(&mut self) {
         let health = self.source.health();
-        self.ports.liveness.beat_with(health.turns);
+        self.channels.liveness.beat_if_reader_advanced(health.reader_iterations);
         self.step(Input::Tick(health));
 
         // While the window is full, `run_core` does not poll the batch channel, and would not notice that it has closed.
@@ -157,7 +161,7 @@ impl<'a, S: Source> Driver<'a, S> {
     }
 
     /// Passes `first`, and further batches that are already waiting, to the core in one step.
-    async fn read(&mut self, first: Batch) {
+    async fn step_with_batches(&mut self, first: Batch) {
         let ready = iter::from_fn(|| self.batches.try_recv().ok());
         let mut batches = iter::once(first).chain(ready).take(BATCHES_PER_STEP);
         self.core.set_owned_until(self.source.owned_until());
@@ -187,7 +191,7 @@ impl<'a, S: Source> Driver<'a, S> {
         if let Some(store) = &self.store
             && let Err(failure) = effects.store_jobs.drain(..).try_for_each(|job| store.submit(job))
         {
-            effects.end = Some(End::SourceLost(failure));
+            effects.end = Some(SessionEnd::SourceLost(failure));
         }
 
         if let Some(reply) = effects.reply.take()
@@ -207,7 +211,7 @@ impl<'a, S: Source> Driver<'a, S> {
         }
 
         if let Some(snapshot) = effects.status.take() {
-            self.ports.publisher.update(|status| snapshot.apply_to(status));
+            self.channels.publisher.update(|status| snapshot.apply_to(status));
         }
     }
 
@@ -256,7 +260,7 @@ impl<'a, S: Source> Driver<'a, S> {
             let awaits_barrier = self.core.awaits_barrier();
             tokio::select! {
                 Some(batch) = self.batches.recv() => self.step(Input::FinalBatch(batch)),
-                Some(answer) = async { self.store.as_mut()?.answer().await }, if awaits_barrier => {
+                Some(answer) = async { self.store.as_mut()?.next_answer().await }, if awaits_barrier => {
                     if let StoreAnswer::Durable(_) = answer {
                         self.step(Input::Store(answer));
                     }

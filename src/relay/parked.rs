@@ -11,7 +11,7 @@ pub use self::rerouting::{Assignment, Rerouter};
 use crate::outbox::{OutboxEvent, Place, Shape, Transaction};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::routing::{DeadLetterCause, UNMATCHED};
+use crate::routing::{DeadLetterCause, UNMATCHED_CODE};
 
 /// The history of an event's failed deliveries.
 #[derive(Clone, Debug)]
@@ -20,16 +20,16 @@ pub struct Refusal {
     pub failure: Failure,
     /// The number of delivery attempts.
     pub attempts: u32,
-    pub first_at: Timestamp,
-    pub last_at: Timestamp,
+    pub first_failed_at: Timestamp,
+    pub last_failed_at: Timestamp,
     /// This is set if the event has become a dead letter that is not delivered yet. The other fields then describe the
     /// failures of the dead-letter destination.
-    pub letter: Option<Box<PendingLetter>>,
+    pub letter: Option<Box<PendingDeadLetter>>,
 }
 
 /// A dead letter that has yet to reach its dead-letter destination.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PendingLetter {
+pub struct PendingDeadLetter {
     #[serde(flatten)]
     pub cause: DeadLetterCause,
     /// The name of the dead-letter destination, as it was configured when the event was rejected.
@@ -38,7 +38,7 @@ pub struct PendingLetter {
 
 impl Refusal {
     /// Returns why the event became a dead letter, if it waits as one.
-    pub fn letter(&self) -> Option<&DeadLetterCause> {
+    pub fn dead_letter_cause(&self) -> Option<&DeadLetterCause> {
         self.letter.as_ref().map(|it| &it.cause)
     }
 }
@@ -46,7 +46,7 @@ impl Refusal {
 /// The state of an event in the parking table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Fate {
+pub enum ParkedState {
     /// The event is retried until it is delivered, and the later events of its ordering key wait behind it.
     Parked,
     /// The event's route has `refused: halt`, and the stored row is only a copy. The event itself stays unsettled, and
@@ -58,7 +58,7 @@ pub enum Fate {
     Skipped,
 }
 
-impl Fate {
+impl ParkedState {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Parked => "parked",
@@ -87,19 +87,19 @@ pub struct ParkedEvent {
     pub key: Option<Vec<Option<Bytes>>>,
     /// This is `None` for an event that has not failed, and only waits behind an earlier one of its key.
     pub refusal: Option<Refusal>,
-    pub fate: Fate,
+    pub state: ParkedState,
 }
 
 impl ParkedEvent {
     /// Returns why the event became a dead letter, if it waits as one.
-    pub fn letter(&self) -> Option<&DeadLetterCause> {
-        self.refusal.as_ref()?.letter()
+    pub fn dead_letter_cause(&self) -> Option<&DeadLetterCause> {
+        self.refusal.as_ref()?.dead_letter_cause()
     }
 }
 
 /// A summary of one queue. An event without an ordering key is a queue of its own.
 #[derive(Clone, Debug)]
-pub struct ParkedUnit {
+pub struct ParkedQueueSummary {
     /// The sink's name, or `None` for events without a route.
     pub sink: Option<String>,
     pub schema: String,
@@ -156,7 +156,7 @@ pub struct ParkedFilter {
 
 impl ParkedFilter {
     /// Whether `ids` and `table` select this event.
-    pub fn names(&self, id: &str, shape: &Shape) -> bool {
+    pub fn selects_by_id(&self, id: &str, shape: &Shape) -> bool {
         self.ids.iter().any(|it| it == id) && self.includes_table(&shape.schema, &shape.table)
     }
 
@@ -180,5 +180,5 @@ pub fn qualified_name(schema: &str, table: &str) -> String {
 
 /// Whether a fix may suggest skipping the event: only if the event itself is at fault, or no route matches it.
 pub fn may_skip(failure: &Failure) -> bool {
-    failure.is_of_event() || failure.peer_code() == Some(UNMATCHED)
+    failure.is_caused_by_event() || failure.error_code() == Some(UNMATCHED_CODE)
 }

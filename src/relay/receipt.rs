@@ -14,7 +14,7 @@ use crate::primitives::timestamp::Timestamp;
 use crate::sink::{ClusterIdentity, RecordOffset};
 
 /// The most events in one batch, which bounds the size of a stored row.
-const BATCH_EVENTS: usize = 4096;
+const MAX_BATCH_EVENTS: usize = 4096;
 /// The multiplier of Fibonacci hashing, 2^64 divided by the golden ratio. It mixes a number into the top bits.
 const FIBONACCI_MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
 /// The digest of an unknown creation time. No known time has this digest.
@@ -26,7 +26,7 @@ pub struct ReceiptKey {
     /// A digest of the event's ID.
     pub id: u64,
     /// A digest of the creation time, which tells reused IDs apart.
-    version: u16,
+    time_digest: u16,
 }
 
 /// The parts of an event that its receipt needs.
@@ -134,21 +134,21 @@ impl ReceiptKey {
         };
         Self {
             id: SipHasher13::new().hash(id.get(..length).unwrap_or(id)),
-            version: created.map_or(UNKNOWN_TIME_DIGEST, time_digest),
+            time_digest: created.map_or(UNKNOWN_TIME_DIGEST, time_digest),
         }
     }
 
     /// Whether both can be the same event. A stream or a table may lack the creation time.
     pub fn matches(self, other: Self) -> bool {
         let is_time_unknown =
-            self.version == UNKNOWN_TIME_DIGEST || other.version == UNKNOWN_TIME_DIGEST;
-        self.id == other.id && (self.version == other.version || is_time_unknown)
+            self.time_digest == UNKNOWN_TIME_DIGEST || other.time_digest == UNKNOWN_TIME_DIGEST;
+        self.id == other.id && (self.time_digest == other.time_digest || is_time_unknown)
     }
 
     /// Returns the stored form: the ID's digest and then the time's, both big-endian.
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let [a, b, c, d, e, f, g, h] = self.id.to_be_bytes();
-        let [i, j] = self.version.to_be_bytes();
+        let [i, j] = self.time_digest.to_be_bytes();
         [a, b, c, d, e, f, g, h, i, j]
     }
 
@@ -157,7 +157,7 @@ impl ReceiptKey {
         let (keys, _remainder) = bytes.as_chunks();
         keys.iter().map(|&[id @ .., high, low]: &[u8; Self::BYTES]| Self {
             id: u64::from_be_bytes(id),
-            version: u16::from_be_bytes([high, low]),
+            time_digest: u16::from_be_bytes([high, low]),
         })
     }
 }
@@ -173,15 +173,15 @@ impl ReceiptBatch {
     pub fn receipts(&self) -> impl Iterator<Item = Receipt> {
         let mut details = self.details.iter().copied();
         ReceiptKey::unpack(&self.keys).map_while(move |key| {
-            let index = usize::try_from(read_number(&mut details)?).ok()?;
-            let millis = i64::try_from(read_number(&mut details)?).ok()?;
+            let index = usize::try_from(read_leb128(&mut details)?).ok()?;
+            let millis = i64::try_from(read_leb128(&mut details)?).ok()?;
             let micros = millis.checked_mul(1000)?;
-            let partition_plus_one = read_number(&mut details)?;
+            let partition_plus_one = read_leb128(&mut details)?;
             let record = match partition_plus_one.checked_sub(1) {
                 None => None,
                 Some(partition) => Some(RecordOffset {
                     partition: partition.try_into().ok()?,
-                    offset: read_number(&mut details)?,
+                    offset: read_leb128(&mut details)?,
                 }),
             };
             let at = Timestamp::from_micros(self.settled_from.as_micros().checked_add(micros)?);
@@ -190,7 +190,7 @@ impl ReceiptBatch {
     }
 
     fn is_full(&self) -> bool {
-        self.keys.len() >= BATCH_EVENTS * ReceiptKey::BYTES
+        self.keys.len() >= MAX_BATCH_EVENTS * ReceiptKey::BYTES
     }
 }
 
@@ -291,18 +291,18 @@ impl Receipts {
 
         batch.keys.extend_from_slice(&key.to_bytes());
         let micros = settled_at.as_micros().saturating_sub(batch.settled_from.as_micros());
-        write_number(&mut batch.details, index as u64);
-        write_number(&mut batch.details, u64::try_from(micros / 1000).unwrap_or(0));
-        write_number(&mut batch.details, record.map_or(0, |it| u64::from(it.partition) + 1));
+        write_leb128(&mut batch.details, index as u64);
+        write_leb128(&mut batch.details, u64::try_from(micros / 1000).unwrap_or(0));
+        write_leb128(&mut batch.details, record.map_or(0, |it| u64::from(it.partition) + 1));
         if let Some(record) = record {
-            write_number(&mut batch.details, record.offset);
+            write_leb128(&mut batch.details, record.offset);
         }
         self.count += 1;
     }
 }
 
 /// Appends a number in groups of 7 bits, lowest first. The top bit of a byte is set if another byte follows.
-fn write_number(bytes: &mut Vec<u8>, mut number: u64) {
+fn write_leb128(bytes: &mut Vec<u8>, mut number: u64) {
     loop {
         let [low, ..] = number.to_le_bytes();
         number >>= 7;
@@ -315,7 +315,7 @@ fn write_number(bytes: &mut Vec<u8>, mut number: u64) {
 }
 
 /// Reads one number, or returns `None` if it is truncated or too long.
-fn read_number(bytes: &mut impl Iterator<Item = u8>) -> Option<u64> {
+fn read_leb128(bytes: &mut impl Iterator<Item = u8>) -> Option<u64> {
     let mut number = 0;
     for shift in (0..u64::BITS).step_by(7) {
         let byte = bytes.next()?;

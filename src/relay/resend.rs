@@ -17,12 +17,12 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::warn;
 
-pub use self::attempts::{Attempts, FEW_FAILURES};
+pub use self::attempts::{Attempts, MAX_ISOLATED_FAILING_KEYS};
 use crate::outbox::{OutboxEvent, Transaction};
 use crate::primitives::failure::Failure;
 use crate::routing::ResendTarget;
 
-const ORDERS: usize = 4;
+const ORDER_QUEUE_CAPACITY: usize = 4;
 
 /// The capacity of a report queue, which allocates on demand. A watched key or an event in flight causes at most 17
 /// reports before the next order (one answer and 16 live acknowledgements), so the queue never fills.
@@ -56,7 +56,7 @@ pub struct WatchRequest {
 #[derive(Debug)]
 pub struct WatchedKeys {
     /// The IDs of recently streamed transactions, whose events were sent although a query may not see their rows yet.
-    pub recent: Vec<u32>,
+    pub recent_xids: Vec<u32>,
     /// The watched keys that have held or parked events, unless those only wait for an outage or the backlog after it.
     pub parked: HashSet<u64>,
 }
@@ -64,9 +64,9 @@ pub struct WatchedKeys {
 #[derive(Debug, Default)]
 pub struct ResendPage {
     /// The time at which the operator requested the resend. Each event carries it in a header.
-    pub asked_at: String,
+    pub requested_at: String,
     /// The destination that replaces the one from each event's route, if the operator named one.
-    pub to: Option<ResendTarget>,
+    pub redirect_to: Option<ResendTarget>,
     /// Keys to unpause before the events are sent.
     pub resumed: Vec<u64>,
     pub events: Vec<ResentEvent>,
@@ -147,11 +147,11 @@ pub struct FailedAttempt {
 /// Logs that an event is not resent, and returns the line for the operator.
 pub fn log_not_sent(event: &str, reason: &Failure) -> String {
     warn!(event, %reason, "cannot resend an event");
-    format!("`{event}`: {}", with_fix(reason))
+    format!("`{event}`: {}", message_with_fix(reason))
 }
 
 /// Returns the failure's message, followed by its fix if it has one.
-pub fn with_fix(failure: &Failure) -> String {
+pub fn message_with_fix(failure: &Failure) -> String {
     failure.known_fix().map_or_else(|| failure.to_string(), |fix| format!("{failure}; {fix}"))
 }
 
@@ -176,7 +176,7 @@ impl Resender {
 
     /// Creates a handle and the sender for its orders without a task, for a resender that runs within another task.
     pub fn channel() -> (Self, mpsc::Sender<ResendOrder>) {
-        let (sender, orders) = mpsc::channel(ORDERS);
+        let (sender, orders) = mpsc::channel(ORDER_QUEUE_CAPACITY);
         (Self { orders, wake: Arc::default(), worker: JoinSet::new() }, sender)
     }
 
@@ -186,7 +186,7 @@ impl Resender {
     }
 
     /// Waits for the next order. Safe to cancel.
-    pub async fn order(&mut self) -> Option<ResendOrder> {
+    pub async fn next_order(&mut self) -> Option<ResendOrder> {
         self.orders.recv().await
     }
 }

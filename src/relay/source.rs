@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::outbox::{OutboxEvent, Position, Transaction};
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
-use crate::primitives::window::Share;
+use crate::primitives::window::WindowReservation;
 
 /// One item of a source's stream. Items arrive in commit order.
 #[derive(Debug)]
@@ -46,14 +46,14 @@ pub struct Batch {
     pub changes: Vec<Change>,
     /// The window space that the changes' buffer occupies. The relay drops it, which frees the space, once every event of
     /// the batch is settled.
-    pub share: Share,
+    pub share: WindowReservation,
 }
 
 /// What a source reports about itself. The driver passes it to the core on each tick.
 #[derive(Clone, Debug, Default)]
 pub struct Health {
     /// The newest position that the server has reported.
-    pub heard: Position,
+    pub server_position: Position,
     /// Why the stream may miss events that are written now, for example because the publication omits a table.
     pub gap: Option<Failure>,
     /// A recurring error or a long wait that delays reading. The source keeps retrying.
@@ -61,7 +61,7 @@ pub struct Health {
     /// A lasting failure to read or write the stored state. The source keeps reading unless `stall` is set too.
     pub state_error: Option<Failure>,
     /// The loop count of the source's reader, for the liveness check. It rises several times a second, even when idle.
-    pub turns: u64,
+    pub reader_iterations: u64,
     /// Whether the source needs a new session, because a backfill starts or ends, or the stored state was migrated.
     pub needs_reopen: bool,
     /// Whether the source reads nothing more until all its events are settled, as at the end of a backfill.
@@ -94,7 +94,7 @@ pub trait Source {
 
     /// Waits until the server has been shutting down for `grace`. The relay must then disconnect, because the shutdown
     /// waits for it. Safe to cancel.
-    async fn server_stops(&self, grace: Duration) -> Failure;
+    async fn wait_for_server_shutdown(&self, grace: Duration) -> Failure;
 
     /// Waits until the stream has failed, and returns the reason, which only one call receives. Safe to cancel.
     async fn ended(&mut self) -> Failure;

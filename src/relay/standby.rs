@@ -16,7 +16,7 @@ use crate::primitives::failure::Failure;
 use crate::sink::start;
 
 /// How long to wait before a failed broker test is repeated.
-const RETEST: Duration = Duration::from_secs(5);
+const RETEST_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Tracks whether a standby could deliver events if it took over.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ impl Readiness {
 
     /// Publishes each state that the backend reports while it opens the stream. A standby's state is replaced by
     /// `Starting` until its brokers are tested, and by `Blocked` while the test fails. Runs until it is cancelled.
-    pub(super) async fn report(
+    pub(super) async fn publish_states(
         &mut self,
         config: &Config,
         mut backend_states: watch::Receiver<State>,
@@ -49,7 +49,7 @@ impl Readiness {
                 }
                 result = &mut test, if is_waiting && !matches!(self.last_test, Some(Ok(()))) => {
                     self.last_test = Some(result);
-                    test.set(test_brokers(config, RETEST));
+                    test.set(test_brokers(config, RETEST_INTERVAL));
                 }
                 else => return std::future::pending().await,
             }
@@ -70,7 +70,7 @@ impl Readiness {
 /// Waits for `delay`, and then probes every sink. Returns the first failure.
 async fn test_brokers(config: &Config, delay: Duration) -> Result<(), Failure> {
     sleep(delay).await;
-    for probe in start::try_sinks(config).await? {
+    for probe in start::probe_sinks(config).await? {
         probe.outcome?;
     }
     Ok(())

@@ -4,9 +4,9 @@ use tokio::sync::watch;
 
 /// The receiving end of a stop request. It is cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Stop(watch::Receiver<bool>);
+pub struct StopSignal(watch::Receiver<bool>);
 
-impl Stop {
+impl StopSignal {
     /// Creates a signal and its sender. Sending `true` requests the stop.
     pub fn new() -> (watch::Sender<bool>, Self) {
         let (sender, receiver) = watch::channel(false);

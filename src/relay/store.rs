@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::control::ParkedRequest;
-use super::parked::{ParkedEvent, ParkedPage, ParkedTotals, ParkedUnit, Refusal};
+use super::parked::{ParkedEvent, ParkedPage, ParkedQueueSummary, ParkedTotals, Refusal};
 use super::receipt::ReceiptBatch;
 use crate::outbox::{Place, Position};
 use crate::primitives::failure::Failure;
@@ -26,7 +26,7 @@ use crate::sink::Recoveries;
 
 /// The capacity of the job queue and the answer queue. It is ample, because the core awaits at most one job of each
 /// kind, or two writes of receipts.
-const JOBS: usize = 64;
+const QUEUE_CAPACITY: usize = 64;
 
 #[derive(Debug)]
 pub enum StoreJob {
@@ -39,9 +39,9 @@ pub enum StoreJob {
     /// dead-letter destination.
     Remove(Vec<Place>, Vec<(Place, Refusal)>),
     /// Records another rejection of a stored event. Best effort.
-    Refuse(Place, Refusal),
+    RecordRejection(Place, Refusal),
     /// Applies an operator's request.
-    Ask(ParkedRequest),
+    ApplyRequest(ParkedRequest),
     /// Stores receipts. The core submits this only if [`StoreContent::takes_receipts`] is set.
     Record(Arc<[ReceiptBatch]>),
 }
@@ -49,7 +49,7 @@ pub enum StoreJob {
 #[derive(Debug)]
 pub enum StoreAnswer {
     /// Answers [`StoreJob::Park`]. After an error, nothing was written.
-    Parked(Result<ParkReceipt, Failure>),
+    Parked(Result<ParkOutcome, Failure>),
     Loaded(Result<Vec<ParkedPage>, Failure>),
     Removed {
         events: usize,
@@ -57,7 +57,7 @@ pub enum StoreAnswer {
     },
     /// Answers [`StoreJob::ApplyRequest`] with the places of the affected events, and the store's content afterwards.
     /// After an error, the request may or may not have been applied.
-    Asked(Result<(Vec<Place>, StoreContent), Failure>),
+    RequestApplied(Result<(Vec<Place>, StoreContent), Failure>),
     /// Answers [`StoreJob::Record`]. The receipts are stored, or else their events are exempt from the audit.
     Recorded,
     /// Every write with a barrier up to this position is durable, even if its answer comes later. This answers no job,
@@ -68,7 +68,7 @@ pub enum StoreAnswer {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct ParkReceipt {
+pub struct ParkOutcome {
     /// Events that the store could not take. They remain unsettled.
     pub missing: Vec<Place>,
     pub barrier: Option<Position>,
@@ -77,7 +77,7 @@ pub struct ParkReceipt {
 /// A summary of what is stored.
 #[derive(Clone, Debug, Default)]
 pub struct StoreContent {
-    pub units: Vec<ParkedUnit>,
+    pub queues: Vec<ParkedQueueSummary>,
     /// The number and size of the parked and dead events.
     pub totals: ParkedTotals,
     /// Place and ID of the stored events that the source may redeliver.
@@ -111,7 +111,7 @@ impl StoreContent {
     /// Returns the number of dead letters, which count in the totals but belong to no queue.
     pub fn dead_events(&self) -> u64 {
         // The totals are read later than the queues, and an operator may delete rows in between.
-        self.totals.events.saturating_sub(self.units.iter().map(|it| it.events).sum())
+        self.totals.events.saturating_sub(self.queues.iter().map(|it| it.events).sum())
     }
 }
 
@@ -130,8 +130,8 @@ impl Store {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let (jobs, pending) = mpsc::channel(JOBS);
-        let (answered, answers) = mpsc::channel(JOBS);
+        let (jobs, pending) = mpsc::channel(QUEUE_CAPACITY);
+        let (answered, answers) = mpsc::channel(QUEUE_CAPACITY);
         let mut task = JoinSet::new();
         task.spawn(worker(pending, answered));
         Self { jobs, answers, _worker: task }
@@ -140,7 +140,9 @@ impl Store {
     /// Queues a job without waiting. Fails only if the worker is gone or stuck.
     pub fn submit(&self, job: StoreJob) -> Result<(), Failure> {
         // A best-effort job is dropped once the queue is half full, to leave room for the jobs that the core waits for.
-        if matches!(job, StoreJob::Refuse(..)) && self.jobs.capacity() <= JOBS / 2 {
+        if matches!(job, StoreJob::RecordRejection(..))
+            && self.jobs.capacity() <= QUEUE_CAPACITY / 2
+        {
             return Ok(());
         }
         self.jobs
@@ -149,7 +151,7 @@ impl Store {
     }
 
     /// Waits for the next answer. Safe to cancel.
-    pub async fn answer(&mut self) -> Option<StoreAnswer> {
+    pub async fn next_answer(&mut self) -> Option<StoreAnswer> {
         self.answers.recv().await
     }
 }

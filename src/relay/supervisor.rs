@@ -19,31 +19,33 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, warn};
 
 use super::backend::{Backend, OpenContext, Opened, Stream};
-use super::control::{Asks, Desk};
+use super::control::{RequestReceiver, RequestSender};
 use super::core::Pipeline;
-use super::driver::{Driver, Ports, SessionEnd};
+use super::driver::{Driver, RelayChannels, SessionOutcome};
 use super::report::journal::Journal;
 use super::report::liveness::Liveness;
 use super::report::publisher::Publisher;
 use super::report::state::{RelayStatus, State};
 use super::standby::Readiness;
-use super::stop::Stop;
+use super::stop::StopSignal;
 use crate::config::{Config, OnHalt};
 use crate::net::registry::LoadedSchemas;
-use crate::primitives::backoff::Pauses;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::backoff::BackoffPolicy;
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::metrics::{Metrics, SinkMetrics};
 use crate::primitives::span::SpanQueue;
 use crate::sink::{Mailbox, Sink};
 
 /// Backoff after a transient failure and in standby. Short, because it delays recovery from a failover.
-const RETRY: Pauses = Pauses { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
+const RETRY_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
 /// Backoff while an operator has to act.
-const HALTED: Pauses = Pauses { first: Duration::from_secs(2), longest: Duration::from_secs(30) };
+const HALTED_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_secs(2), longest: Duration::from_secs(30) };
 /// A session that lasted this long resets the backoff.
-const STABLE: Duration = Duration::from_secs(10);
+const STABLE_SESSION_DURATION: Duration = Duration::from_secs(10);
 /// Timeout for closing a sink's connections.
-const CLOSE_GRACE: Duration = Duration::from_secs(2);
+const SINK_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the status is updated between sessions.
 const IDLE_STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -86,20 +88,21 @@ pub struct Relay<B> {
     /// Whether this instance has shown that it can deliver, which it must do before it reports `standby`.
     readiness: Readiness,
     /// The sending end of `requests`.
-    desk: Desk,
+    request_sender: RequestSender,
     /// Operators' requests, such as to retry or skip parked events.
-    requests: Asks,
+    requests: RequestReceiver,
 }
 
 impl<B: Backend> Relay<B> {
     /// Creates a relay without connecting to the database or a broker.
     pub fn new(config: Config, backend: B, options: Options) -> Result<Self, Failure> {
         let names = config.sinks.iter().map(|(name, _)| name.as_str());
-        let metrics = Metrics::of_shard(&config.name, config.source.sharding().own.label(), names)
-            .map_err(|error| {
-                Failure::configuration("cannot register the sinks' metrics").cause(error)
-            })?;
-        let (request_sender, requests) = Desk::new();
+        let metrics =
+            Metrics::with_shard(&config.name, config.source.sharding().own_shard.label(), names)
+                .map_err(|error| {
+                    Failure::configuration("cannot register the sinks' metrics").cause(error)
+                })?;
+        let (request_sender, requests) = RequestSender::new();
         Ok(Self {
             publisher: Publisher::new(
                 backend.cursor_name(),
@@ -120,7 +123,7 @@ impl<B: Backend> Relay<B> {
             has_streamed: options.is_reload,
             schemas: Arc::default(),
             readiness: Readiness::default(),
-            desk: request_sender,
+            request_sender,
             requests,
         })
     }
@@ -130,8 +133,8 @@ impl<B: Backend> Relay<B> {
     }
 
     /// The handle for operator requests.
-    pub fn desk(&self) -> Desk {
-        self.desk.clone()
+    pub fn request_sender(&self) -> RequestSender {
+        self.request_sender.clone()
     }
 
     /// Runs until `stop` is requested.
@@ -139,30 +142,30 @@ impl<B: Backend> Relay<B> {
     /// # Errors
     ///
     /// Returns the failure that prevented the start or, with `on_halt: exit`, that halted the relay.
-    pub async fn run(mut self, mut stop: Stop) -> Result<(), Failure> {
+    pub async fn run(mut self, mut stop: StopSignal) -> Result<(), Failure> {
         let mut attempts = 0;
         let liveness = self.liveness.clone();
         let mut pipeline = loop {
             let started = tokio::select! {
                 () = stop.requested() => return Ok(()),
-                started = liveness.while_waiting(self.start_pipeline()) => started,
+                started = liveness.beat_while(self.start_pipeline()) => started,
             };
             match started {
                 Ok(pipeline) => break pipeline,
                 Err(failure) => {
                     let stays_halted = false;
-                    let backoff = self.report(failure, stays_halted)?;
+                    let backoff = self.handle_failure(failure, stays_halted)?;
                     self.back_off(backoff, &mut attempts, &mut stop).await;
                 }
             }
         };
 
-        let _schema_refresh_task = self.refresh_schemas();
+        let _schema_refresh_task = self.spawn_schema_refresh();
         let result = Box::pin(self.run_sessions(&mut pipeline, stop)).await;
 
         for sink in pipeline.dispatch.into_sinks() {
             // The session has waited for acknowledgements; this only closes the connections.
-            sink.stop(CLOSE_GRACE).await;
+            sink.stop(SINK_CLOSE_TIMEOUT).await;
         }
         result
     }
@@ -171,14 +174,14 @@ impl<B: Backend> Relay<B> {
     async fn run_sessions(
         &mut self,
         pipeline: &mut Pipeline,
-        mut stop: Stop,
+        mut stop: StopSignal,
     ) -> Result<(), Failure> {
         let mut attempts = 0;
         let liveness = self.liveness.clone();
         loop {
             let opened = tokio::select! {
                 () = stop.requested() => return Ok(()),
-                opened = liveness.while_waiting(self.open(pipeline)) => opened,
+                opened = liveness.beat_while(self.open(pipeline)) => opened,
             };
 
             let opened_at = Instant::now();
@@ -187,35 +190,39 @@ impl<B: Backend> Relay<B> {
                     let end = self.run_session(pipeline, *stream, &mut stop).await;
                     self.publisher.update(|status| status.can_deliver = false);
                     match end {
-                        SessionEnd::Stopped => return Ok(()),
-                        SessionEnd::Exit(failure) => return Err(failure),
-                        SessionEnd::Reopen => {
+                        SessionOutcome::Stopped => return Ok(()),
+                        SessionOutcome::Exit(failure) => return Err(failure),
+                        SessionOutcome::Reopen => {
                             // Keys may move to other lanes now, as after a change of a topic's partition count. The next
                             // stream starts at the stored position, so each new lane gets all its events in order.
-                            pipeline.dispatch.take_new_lanes();
+                            pipeline.dispatch.apply_new_lanes();
                             continue;
                         }
-                        SessionEnd::SourceLost { source, failure, settled } => {
-                            if opened_at.elapsed() >= STABLE {
+                        SessionOutcome::SourceLost { source, failure, settled } => {
+                            if opened_at.elapsed() >= STABLE_SESSION_DURATION {
                                 attempts = 0;
                             }
                             self.metrics.reconnects.with_label_values(&["source"]).inc();
                             self.publisher.update(|status| status.reconnects += 1);
 
                             // The backend explains the failure. An earlier setback stays unless it finds a new one.
-                            let closed =
-                                self.backend.closed(&self.config, source, failure, settled);
-                            let (failure, setback) = liveness.while_waiting(closed).await;
+                            let closed = self.backend.close_failed_source(
+                                &self.config,
+                                source,
+                                failure,
+                                settled,
+                            );
+                            let (failure, setback) = liveness.beat_while(closed).await;
                             pipeline.setback = setback.or(pipeline.setback.take());
-                            self.report(failure, pipeline.setback.is_some())?
+                            self.handle_failure(failure, pipeline.setback.is_some())?
                         }
                     }
                 }
                 Ok(Opened::Standby(state)) => {
-                    self.publisher.state(state);
-                    RETRY
+                    self.publisher.set_state(state);
+                    RETRY_BACKOFF
                 }
-                Err(failure) => self.report(failure, pipeline.setback.is_some())?,
+                Err(failure) => self.handle_failure(failure, pipeline.setback.is_some())?,
             };
 
             tokio::select! {
@@ -235,8 +242,14 @@ impl<B: Backend> Relay<B> {
         let (waiting, states) = watch::channel(State::default());
         let window = pipeline.window();
         let has_setback = pipeline.setback.is_some();
-        let context =
-            OpenContext { config, window, metrics, journal, has_setback, waiting: &waiting };
+        let context = OpenContext {
+            config,
+            window,
+            metrics,
+            journal,
+            has_recurring_failure: has_setback,
+            waiting_state: &waiting,
+        };
         let publish = |state: State| {
             publisher.update(|status| {
                 status.state = state;
@@ -246,7 +259,7 @@ impl<B: Backend> Relay<B> {
 
         tokio::select! {
             opened = backend.open(context) => opened,
-            never = readiness.report(config, states, publish) => match never {},
+            never = readiness.publish_states(config, states, publish) => match never {},
             never = refresh_idle_status(publisher, pipeline) => match never {},
         }
     }
@@ -255,41 +268,49 @@ impl<B: Backend> Relay<B> {
         &mut self,
         pipeline: &mut Pipeline,
         stream: Stream<B::Source>,
-        stop: &mut Stop,
-    ) -> SessionEnd<B::Source> {
+        stop: &mut StopSignal,
+    ) -> SessionOutcome<B::Source> {
         self.has_streamed = true;
         let Self { sink_reports, requests, publisher, liveness, .. } = self;
-        Driver::new(pipeline, Ports { sink_reports, requests, stop, publisher, liveness }, stream)
-            .run()
-            .await
+        Driver::new(
+            pipeline,
+            RelayChannels { sink_reports, requests, stop, publisher, liveness },
+            stream,
+        )
+        .run()
+        .await
     }
 
     /// Logs and publishes a failure. Returns the backoff before the next attempt, or the failure if the relay must exit.
     /// With `stays_halted`, a transient failure does not replace the published state.
-    fn report(&self, failure: Failure, stays_halted: bool) -> Result<Pauses, Failure> {
-        if failure.class() == Class::Transient {
+    fn handle_failure(
+        &self,
+        failure: Failure,
+        stays_halted: bool,
+    ) -> Result<BackoffPolicy, Failure> {
+        if failure.class() == FailureClass::Transient {
             warn!(%failure, "cannot stream; retrying");
             if !stays_halted {
                 let fix =
                     failure.known_fix().map(|fix| format!("; fix: {fix}")).unwrap_or_default();
-                self.publisher.state(State::Starting { reason: format!("{failure}{fix}") });
+                self.publisher.set_state(State::Starting { reason: format!("{failure}{fix}") });
             }
-            return Ok(RETRY);
+            return Ok(RETRY_BACKOFF);
         }
 
         if !self.has_streamed || self.config.on_halt == OnHalt::Exit {
             return Err(failure);
         }
         error!(%failure, fix = failure.known_fix().unwrap_or(""), "halted");
-        self.publisher.state(State::halted(&failure));
-        Ok(HALTED)
+        self.publisher.set_state(State::halted(&failure));
+        Ok(HALTED_BACKOFF)
     }
 
     /// Waits before the next attempt, or until a stop is requested.
-    async fn back_off(&self, backoff: Pauses, attempts: &mut u32, stop: &mut Stop) {
-        let pause = timeout(backoff.after(*attempts), stop.requested());
+    async fn back_off(&self, backoff: BackoffPolicy, attempts: &mut u32, stop: &mut StopSignal) {
+        let pause = timeout(backoff.jittered_delay(*attempts), stop.requested());
         *attempts += 1;
-        drop(self.liveness.while_waiting(pause).await);
+        drop(self.liveness.beat_while(pause).await);
     }
 }
 

@@ -35,7 +35,7 @@ pub struct HeldBack {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HoldReason {
     /// A relay has not processed the rows yet.
-    Unpublished,
+    Unprocessed,
     /// Parked events still need the values in these rows.
     Parked,
     /// A resend has started on their table, and may need the rows to complete its keys.
@@ -43,9 +43,9 @@ pub enum HoldReason {
     /// The rows' status column has, or had, a value that is neither the configured `unsent` nor the `sent` value.
     OtherStatus,
     /// The rows count as processed, but have no receipt.
-    Unaccounted,
+    MissingReceipt,
     /// The rows cannot be compared with their receipts while an older transaction is open.
-    Transaction,
+    OpenTransaction,
     /// The database has rejected the deletion of the rows.
     Rejected,
 }

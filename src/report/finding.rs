@@ -6,7 +6,7 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::primitives::advice::Advice;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::terminal::{escape, escape_lines};
 
 /// The column at which a finding's fix starts: after the severity's 8 columns, a space and `fix: `.
@@ -36,7 +36,7 @@ pub struct Finding {
     pub remedy: Option<Remedy>,
     /// For an error, the class of the failure that it becomes, which determines whether the relay retries, halts or exits.
     #[serde(skip)]
-    pub class: Class,
+    pub class: FailureClass,
 }
 
 /// A fix as data. The backend turns it into instructions for one server.
@@ -86,7 +86,7 @@ impl Finding {
 
     /// Creates an error from a failure whose message begins with its subject, as in "slot `orders` is gone". The subject is
     /// the text up to and including the second backtick.
-    pub fn of(failure: &Failure) -> Self {
+    pub fn from_failure_with_leading_subject(failure: &Failure) -> Self {
         let message = failure.to_string();
         let kind_and_name: Vec<_> = message.split('`').take(2).collect();
         let subject = kind_and_name.join("`") + "`";
@@ -104,7 +104,7 @@ impl Finding {
     fn new(severity: Level, subject: impl Into<String>, message: impl Into<String>) -> Self {
         let subject = subject.into();
         let message = message.into();
-        Self { severity, subject, message, fix: None, remedy: None, class: Class::Fixable }
+        Self { severity, subject, message, fix: None, remedy: None, class: FailureClass::Fixable }
     }
 
     #[must_use]
@@ -115,7 +115,7 @@ impl Finding {
 
     /// Sets the failure class of an error. The default is [`FailureClass::Fixable`].
     #[must_use]
-    pub fn class(mut self, class: Class) -> Self {
+    pub fn class(mut self, class: FailureClass) -> Self {
         self.class = class;
         self
     }
@@ -133,7 +133,7 @@ impl Finding {
         format!("{subject}{separator} {message}")
     }
 
-    pub fn failure(&self) -> Failure {
+    pub fn to_failure(&self) -> Failure {
         let failure = Failure::new(self.class, self.sentence());
         match &self.fix {
             Some(fix) => failure.fix(fix.clone()),
@@ -146,13 +146,13 @@ impl Finding {
 ///
 /// A new line starts after each SQL statement within backticks, and after a comma that follows a closing backtick. It is
 /// indented by `indent` columns.
-pub fn command_by_line(fix: &str, indent: usize) -> String {
+pub fn format_fix_lines(fix: &str, indent: usize) -> String {
     let line_break = format!("\n{:indent$}", "");
     let fix = escape_lines(fix);
     let mut text = String::new();
     let mut rest = &*fix;
     while let Some((prose, code, after)) = next_code_span(rest) {
-        text.extend([prose, "`", &statement_by_line(code, &line_break), "`"]);
+        text.extend([prose, "`", &break_after_statements(code, &line_break), "`"]);
         rest = after;
         if let Some(next) = after.strip_prefix(", ") {
             text.extend([",", &line_break]);
@@ -193,7 +193,7 @@ fn ends_in_quotes(code: &str) -> bool {
 }
 
 /// Replaces the space after each unquoted semicolon in `code` with `line_break`.
-fn statement_by_line(code: &str, line_break: &str) -> String {
+fn break_after_statements(code: &str, line_break: &str) -> String {
     let mut text = String::new();
     for statement in code.split_inclusive("; ") {
         text.push_str(statement);
@@ -220,7 +220,7 @@ impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:8} {}", self.severity, escape(&self.sentence()))?;
         match &self.fix {
-            Some(fix) => write!(f, "\n{:8} fix: {}", "", command_by_line(fix, FIX_INDENT_COLUMNS)),
+            Some(fix) => write!(f, "\n{:8} fix: {}", "", format_fix_lines(fix, FIX_INDENT_COLUMNS)),
             None => Ok(()),
         }
     }
@@ -235,13 +235,13 @@ mod tests {
         let failure = Failure::definite("slot `orders` is gone").fix("begin afresh");
         let finding = Finding::from_failure("slot `orders`", &failure);
         assert_eq!(finding.message, "is gone");
-        assert_eq!(finding.failure().to_string(), "slot `orders` is gone");
-        assert_eq!(finding.failure().class(), Class::Definite);
+        assert_eq!(finding.to_failure().to_string(), "slot `orders` is gone");
+        assert_eq!(finding.to_failure().class(), FailureClass::Definite);
     }
 
     #[test]
-    fn commands_stand_on_lines_of_their_own() {
-        let fix = command_by_line("the relay's; `A; B '; '; C`, then `D`", 1);
+    fn each_command_and_statement_gets_its_own_line() {
+        let fix = format_fix_lines("the relay's; `A; B '; '; C`, then `D`", 1);
         assert_eq!(fix, "the relay's; `A;\n B '; ';\n C`,\n then `D`");
     }
 
@@ -252,12 +252,12 @@ mod tests {
                 "`{}`",
                 crate::primitives::shell::command(["pgoutbox", "parked", "show", id])
             );
-            assert_eq!(command_by_line(&fix, 1), fix);
+            assert_eq!(format_fix_lines(&fix, 1), fix);
         }
     }
 
     #[test]
-    fn a_line_begins_with_how_bad_it_is() {
+    fn a_displayed_finding_starts_with_its_severity() {
         let finding = Finding::error("slot `orders`", "is of plugin `wal2json`").fix("drop it");
         assert_eq!(
             finding.to_string(),
@@ -272,7 +272,7 @@ mod tests {
     #[test]
     fn a_quoted_name_is_not_split_across_lines() {
         let fix = "`GRANT SELECT ON \"a`, b; c\" TO relay`";
-        assert_eq!(command_by_line(fix, 1), fix);
+        assert_eq!(format_fix_lines(fix, 1), fix);
     }
 
     #[test]

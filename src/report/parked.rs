@@ -4,17 +4,17 @@
 use serde::{Deserialize, Serialize};
 
 use crate::outbox::Place;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::parked::{Fate, may_skip};
+use crate::relay::parked::{ParkedState, may_skip};
 
 /// The summary of one stored event, without its column values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ParkedLine {
+pub struct ParkedEventSummary {
     pub id: String,
     /// Whether the event is parked, halts the relay, is a dead letter, or was skipped.
-    pub fate: Fate,
+    pub fate: ParkedState,
     /// The sink's name, or `None` if the event has no route.
     pub sink: Option<String>,
     pub destination: String,
@@ -47,11 +47,11 @@ pub struct ParkedLine {
     pub is_poison: bool,
 }
 
-impl ParkedLine {
+impl ParkedEventSummary {
     /// Returns whether to suggest skipping the event. That helps only if the event itself is the problem, rather than its
     /// destination or an earlier event.
     pub fn may_be_skipped(&self) -> bool {
-        let class = if self.is_poison { Class::Poison } else { Class::Fixable };
+        let class = if self.is_poison { FailureClass::Poison } else { FailureClass::Fixable };
         // The decision depends only on the failure's class and code, so the message can be empty.
         let mut failure = Failure::new(class, "");
         if let Some(code) = &self.code {
@@ -71,7 +71,7 @@ impl ParkedLine {
 pub struct ParkedRow {
     /// The event's summary, as in one line of `parked list`.
     #[serde(flatten)]
-    pub line: ParkedLine,
+    pub line: ParkedEventSummary,
     pub columns: Vec<ParkedColumn>,
 }
 

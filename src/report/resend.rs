@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::primitives::timestamp::Timestamp;
 
 /// The maximum number of undeliverable events that one relay lists in [`ResendProgress::refused`].
-pub const MAX_REASONS: usize = 10;
+pub const MAX_LISTED_REASONS: usize = 10;
 
 /// The latest resend, summed over all shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ impl ResendProgress {
     /// Counts an event that could not be resent, and lists its `description` if there is room.
     pub fn add_not_sent(&mut self, description: String) {
         self.not_sent += 1;
-        if self.refused.len() < MAX_REASONS {
+        if self.refused.len() < MAX_LISTED_REASONS {
             self.refused.push(description);
         }
     }

@@ -12,7 +12,7 @@ pub enum DropStep {
     /// Drops a replication slot, which needs the REPLICATION privilege.
     DropSlot(String, String),
     /// Terminates the connection that holds the slot.
-    End(String, String),
+    TerminateConnection(String, String),
     /// Leaves an object in place. The second field is the reason.
     Keep(String, String),
 }

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use smallvec::SmallVec;
 
-use super::event::{CONTENT_TYPE, Content, Headers};
-use super::json::{Form, Json, utf8, write_text};
-use super::obstacle::Obstacle;
+use super::error::RoutingError;
+use super::event::{CONTENT_TYPE, ContentKind, Headers};
+use super::json::{JsonEncoding, JsonTemplate, require_utf8, write_json_string};
 use super::row::{Row, ValueSource};
 use super::template::Template;
 use crate::config::{AttributeConfig, CloudEventsConfig, CloudEventsMode};
@@ -22,10 +22,10 @@ use crate::primitives::timestamp::Timestamp;
 
 /// The ASCII characters that a header value must percent-encode (HTTP binding, section 3.1.3.2). All non-ASCII
 /// characters are encoded too.
-const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
+const PERCENT_ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 
 /// The content type of a message in structured mode.
-const STRUCTURED: &[u8] = b"application/cloudevents+json; charset=UTF-8";
+const STRUCTURED_CONTENT_TYPE: &[u8] = b"application/cloudevents+json; charset=UTF-8";
 
 /// A route's CloudEvents settings, with their columns resolved for one shape.
 #[derive(Debug)]
@@ -48,11 +48,11 @@ struct Attribute {
 }
 
 /// The source of the `data` member in structured mode.
-pub(super) enum Data<'a> {
+pub(super) enum EventData<'a> {
     /// The row's payload, and whether it is JSON, text or binary.
-    Payload(&'a ValueSource, Content),
+    Payload(&'a ValueSource, ContentKind),
     /// The JSON that the route's `value` setting builds from the row.
-    Made(&'a Json),
+    ConfiguredValue(&'a JsonTemplate),
 }
 
 impl CloudEvents {
@@ -94,24 +94,26 @@ impl CloudEvents {
         &self,
         row: &Row<'_>,
         time_micros: i64,
-        content: Content,
+        content: ContentKind,
         headers: &mut Headers,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), RoutingError> {
         let CloudEventsMode::Headers(binding) = self.mode else {
-            headers.values.push((self.first_header, Some(Bytes::from_static(STRUCTURED))));
+            headers
+                .values
+                .push((self.first_header, Some(Bytes::from_static(STRUCTURED_CONTENT_TYPE))));
             return Ok(());
         };
 
         let encode = |value: Bytes| -> Bytes {
             if binding.is_percent_encoded {
-                percent_encode(&value, ENCODED).to_string().into()
+                percent_encode(&value, PERCENT_ENCODED).to_string().into()
             } else {
                 value
             }
         };
         headers.values.push((self.first_header, Some(self.content_type(row, content)?)));
         let first_attribute = self.first_header.saturating_add(1);
-        let attributes = self.attributes(row, time_micros)?.into_iter();
+        let attributes = self.attribute_values(row, time_micros)?.into_iter();
         let attribute_headers =
             attributes.map(|(index, value)| (first_attribute + index, Some(encode(value))));
         headers.values.extend(attribute_headers);
@@ -123,34 +125,34 @@ impl CloudEvents {
     }
 
     /// Builds the JSON object that is the message value in structured mode. `time_micros` is the attribute `time`.
-    pub(super) fn value(
+    pub(super) fn structured_value(
         &self,
         row: &Row<'_>,
         time_micros: i64,
-        data: &Data<'_>,
-    ) -> Result<Vec<u8>, Obstacle> {
+        data: &EventData<'_>,
+    ) -> Result<Vec<u8>, RoutingError> {
         let mut json = vec![b'{'];
-        for (index, value) in self.attributes(row, time_micros)? {
+        for (index, value) in self.attribute_values(row, time_micros)? {
             // The index after the configured attributes stands for `time`.
             let name = self.attributes.get(usize::from(index)).map_or("time", |it| &it.name);
-            write_text(name, &mut json);
+            write_json_string(name, &mut json);
             json.push(b':');
-            write_text(utf8(&value)?, &mut json);
+            write_json_string(require_utf8(&value)?, &mut json);
             json.push(b',');
         }
 
         let content_type = self.content_type(row, data.content())?;
         json.extend_from_slice(b"\"datacontenttype\":");
-        write_text(utf8(&content_type)?, &mut json);
+        write_json_string(require_utf8(&content_type)?, &mut json);
         data.write(row, &content_type, &mut json)?;
         json.push(b'}');
         Ok(json)
     }
 
     /// Returns the attribute `datacontenttype`. If the configured one is absent or empty, it is the media type of `content`.
-    fn content_type(&self, row: &Row<'_>, content: Content) -> Result<Bytes, Obstacle> {
+    fn content_type(&self, row: &Row<'_>, content: ContentKind) -> Result<Bytes, RoutingError> {
         let configured = match &self.content_type {
-            Some(template) => template.share(row)?.filter(|it| !it.is_empty()),
+            Some(template) => template.evaluate(row)?.filter(|it| !it.is_empty()),
             None => None,
         };
         Ok(configured.unwrap_or_else(|| content.media_type().into()))
@@ -158,17 +160,17 @@ impl CloudEvents {
 
     /// Returns the index and value of each attribute that is neither NULL nor empty. The last entry is `time`, with the index
     /// `self.attributes.len()`. Fails if a required attribute has no value.
-    fn attributes(
+    fn attribute_values(
         &self,
         row: &Row<'_>,
         time_micros: i64,
-    ) -> Result<SmallVec<[(u8, Bytes); 8]>, Obstacle> {
+    ) -> Result<SmallVec<[(u8, Bytes); 8]>, RoutingError> {
         let mut values = SmallVec::new();
         let mut index = 0;
         for Attribute { name, value, is_required } in &self.attributes {
-            match value.share(row)?.filter(|value| !value.is_empty()) {
+            match value.evaluate(row)?.filter(|value| !value.is_empty()) {
                 Some(value) => values.push((index, value)),
-                None if *is_required => return Err(Obstacle::NoAttribute(name.clone())),
+                None if *is_required => return Err(RoutingError::MissingAttribute(name.clone())),
                 None => {}
             }
             index += 1;
@@ -178,11 +180,11 @@ impl CloudEvents {
     }
 }
 
-impl Data<'_> {
-    fn content(&self) -> Content {
+impl EventData<'_> {
+    fn content(&self) -> ContentKind {
         match self {
             Self::Payload(_, content) => *content,
-            Self::Made(_) => Content::Json,
+            Self::ConfiguredValue(_) => ContentKind::Json,
         }
     }
 
@@ -193,19 +195,19 @@ impl Data<'_> {
         row: &Row<'_>,
         content_type: &[u8],
         json: &mut Vec<u8>,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), RoutingError> {
         let (payload, content) = match self {
             Self::Payload(payload, content) => (payload, content),
-            Self::Made(value) => {
+            Self::ConfiguredValue(value) => {
                 json.extend_from_slice(b",\"data\":");
                 return value.write(row, json);
             }
         };
-        let (name, form): (&[u8], Form) = match content {
-            Content::Binary => (b",\"data_base64\":", Form::Binary),
-            _ if !is_json(content_type) => (b",\"data\":", Form::Text),
-            Content::Json => (b",\"data\":", Form::Json),
-            Content::Text => (b",\"data\":", Form::JsonText),
+        let (name, form): (&[u8], JsonEncoding) = match content {
+            ContentKind::Binary => (b",\"data_base64\":", JsonEncoding::Binary),
+            _ if !is_json(content_type) => (b",\"data\":", JsonEncoding::Text),
+            ContentKind::Json => (b",\"data\":", JsonEncoding::Json),
+            ContentKind::Text => (b",\"data\":", JsonEncoding::UnvalidatedJson),
         };
 
         let member_start = json.len();
@@ -230,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_is_known_by_its_subtype() {
+    fn json_media_types_are_recognized_by_their_subtype() {
         for json in ["application/json", "text/JSON; charset=utf-8", "application/a.b+json ;v=1"] {
             assert!(is_json(json.as_bytes()), "{json}");
         }

@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use super::event::{Headers, RouteIndex, RoutedEvent};
 use super::row::Row;
-use super::target::{Names, Target};
+use super::target::{NameCache, Target};
 use crate::config::{ConvertersConfig, TargetConfig};
 use crate::primitives::failure::Failure;
 
 /// The header of a dead letter that names the event's original destination.
-pub const TARGET: &str = "pgoutbox-target";
+pub const ORIGINAL_TARGET_HEADER: &str = "pgoutbox-target";
 
 /// The permanent rejection that a dead letter reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +28,11 @@ pub struct DeadLetterCause {
 
 impl DeadLetterCause {
     pub fn new(failure: &Failure, attempts: u32) -> Self {
-        Self { reason: failure.to_string(), code: failure.peer_code().map(str::to_owned), attempts }
+        Self {
+            reason: failure.to_string(),
+            code: failure.error_code().map(str::to_owned),
+            attempts,
+        }
     }
 }
 
@@ -39,7 +43,7 @@ impl DeadLetterCause {
 pub(super) fn dead_letter(
     event: &RoutedEvent,
     config: &TargetConfig,
-    name_cache: &mut Names,
+    name_cache: &mut NameCache,
     cause: &DeadLetterCause,
 ) -> Option<RoutedEvent> {
     let row = Row::new(&event.event, &event.transaction);
@@ -49,13 +53,13 @@ pub(super) fn dead_letter(
     let cause_headers = [
         ("pgoutbox-reason", Some(cause.reason.clone())),
         ("pgoutbox-code", cause.code.clone()),
-        (TARGET, Some(event.destination.name().into_owned())),
+        (ORIGINAL_TARGET_HEADER, Some(event.destination.name().into_owned())),
         ("pgoutbox-lsn", Some(event.transaction.commit_lsn.to_string())),
         ("pgoutbox-attempts", Some(cause.attempts.to_string())),
     ];
     Some(RoutedEvent {
         destination,
-        headers: with(&event.headers, &cause_headers),
+        headers: override_headers(&event.headers, &cause_headers),
         // The dead-letter topic may have fewer partitions than the original one.
         partition: None,
         // The later events of its key no longer wait for it.
@@ -66,7 +70,7 @@ pub(super) fn dead_letter(
 }
 
 /// Returns a copy of `headers` in which each name in `overrides` has the given value. `None` removes the header.
-pub(super) fn with(headers: &Headers, overrides: &[(&str, Option<String>)]) -> Headers {
+pub(super) fn override_headers(headers: &Headers, overrides: &[(&str, Option<String>)]) -> Headers {
     // Each value refers to its name by an index into `names`.
     let mut names = headers.names.to_vec();
     let mut values = headers.values.clone();

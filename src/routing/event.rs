@@ -56,7 +56,7 @@ impl Destination {
 
 /// The format of a message value. It follows from the payload column's type, unless the route encodes the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Content {
+pub enum ContentKind {
     /// JSON, as from a `json` or `jsonb` column.
     Json,
     /// Raw bytes, as from a `bytea` column.
@@ -65,7 +65,7 @@ pub enum Content {
     Text,
 }
 
-impl Content {
+impl ContentKind {
     pub fn media_type(self) -> &'static str {
         match self {
             Self::Json => "application/json",
@@ -115,7 +115,7 @@ pub struct RoutedEvent {
     pub key: Option<Bytes>,
     /// The message value; `None` is a null value.
     pub value: Option<Bytes>,
-    pub content: Content,
+    pub content: ContentKind,
     pub headers: Headers,
     /// The message timestamp, counted from the Unix epoch. With `None`, the broker assigns it.
     pub timestamp_micros: Option<i64>,

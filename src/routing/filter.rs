@@ -24,12 +24,12 @@ pub(super) fn apply(filter: Filter, buffer: &mut Vec<u8>, start: usize) -> Optio
         }
         Filter::Lower => std::str::from_utf8(text).ok()?.to_lowercase(),
         Filter::Upper => std::str::from_utf8(text).ok()?.to_uppercase(),
-        Filter::EpochMs => micros(text)?.div_euclid(1000).to_string(),
-        Filter::EpochUs => micros(text)?.to_string(),
+        Filter::EpochMs => parse_epoch_micros(text)?.div_euclid(1000).to_string(),
+        Filter::EpochUs => parse_epoch_micros(text)?.to_string(),
         // These two do not change the text. They select whether a JSON value embeds it as a string or as JSON.
         Filter::Text => return Some(()),
         Filter::Json => return is_json(text).then_some(()),
-        Filter::Traceparent => traceparent(text).unwrap_or_default().to_owned(),
+        Filter::Traceparent => extract_traceparent(text).unwrap_or_default().to_owned(),
     };
     buffer.truncate(start);
     buffer.extend_from_slice(replacement.as_bytes());
@@ -37,7 +37,7 @@ pub(super) fn apply(filter: Filter, buffer: &mut Vec<u8>, start: usize) -> Optio
 }
 
 /// Parses a UTC timestamp, in PostgreSQL's format or in ISO 8601, into microseconds since the Unix epoch.
-fn micros(text: &[u8]) -> Option<i64> {
+fn parse_epoch_micros(text: &[u8]) -> Option<i64> {
     time_micros(text.strip_suffix(b"Z").unwrap_or(text))
 }
 
@@ -48,7 +48,7 @@ pub(super) fn is_json(text: &[u8]) -> bool {
 
 /// Extracts a W3C `traceparent` from `text`, which is either the bare value, or `java.util.Properties` with a line
 /// `traceparent=VALUE`. Only the value's length and characters are checked.
-fn traceparent(text: &[u8]) -> Option<&str> {
+fn extract_traceparent(text: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(text).ok()?;
     let property = text.lines().find_map(|line| {
         let value = line.trim_start().strip_prefix("traceparent")?.trim_start();
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_becomes_a_number() {
+    fn epoch_filters_convert_a_timestamp_to_unix_time() {
         for time in ["2026-11-30 09:05:00.000250", "2026-11-30T09:05:00.00025Z"] {
             assert_eq!(filtered(Filter::EpochMs, time).unwrap(), "1796029500000");
             assert_eq!(filtered(Filter::EpochUs, time).unwrap(), "1796029500000250");
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trace_context_is_found_in_both_forms() {
+    fn a_traceparent_is_extracted_from_a_bare_value_or_java_properties() {
         let context = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         let properties =
             format!("#Mon Nov 30 09:05:00 UTC 2026\ntracestate=a\ntraceparent={context}\n");
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn json_stays_as_it_is_however_large_and_deep() {
+    fn the_json_filter_passes_any_valid_json_unchanged() {
         let deep = format!("{}1e400{}", "[".repeat(10_000), "]".repeat(10_000));
         for json in
             ["{\"n\" : 18446744073709551623, \"n\":1.10}", "\"\\ud800\\u0000\"", " null", &deep]

@@ -9,19 +9,19 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
+use super::error::RoutingError;
 use super::event::Headers;
-use super::obstacle::Obstacle;
 use super::row::{Row, ValueSource};
 
 /// Adds a header for each member of the JSON object in `column`, sorted by name. Existing headers are not overwritten, and
 /// a NULL column adds nothing.
-pub(super) fn add(
+pub(super) fn add_json_members(
     row: &Row<'_>,
     column: &ValueSource,
     headers: &mut Headers,
-) -> Result<(), Obstacle> {
+) -> Result<(), RoutingError> {
     let Some(text) = row.text(column)? else { return Ok(()) };
-    let invalid_headers = || Obstacle::NotHeaders(row.name(column));
+    let invalid_headers = || RoutingError::InvalidHeaders(row.source_name(column));
     let members: Option<BTreeMap<String, &RawValue>> =
         serde_json::from_slice(&text).map_err(|_| invalid_headers())?;
     let mut members = members.unwrap_or_default();
@@ -30,7 +30,7 @@ pub(super) fn add(
     let mut names = headers.names.to_vec();
     for (name, value) in members {
         let index = next_header_index(&names, &name).ok_or_else(invalid_headers)?;
-        let value = value_of(value.get()).ok_or_else(invalid_headers)?;
+        let value = header_value(value.get()).ok_or_else(invalid_headers)?;
         headers.values.push((index, value));
         names.push(name.into());
     }
@@ -45,7 +45,7 @@ pub(super) fn add_pairs(
     column: usize,
     replaceable: &[u8],
     headers: &mut Headers,
-) -> Result<(), Obstacle> {
+) -> Result<(), RoutingError> {
     let mut pairs = row.pairs(column)?;
     if pairs.is_empty() {
         return Ok(());
@@ -61,11 +61,14 @@ pub(super) fn add_pairs(
     pairs.retain(|(name, _)| headers.iter().all(|(existing_name, _)| existing_name != *name));
 
     // The error needs only the column's name, so the type OID is irrelevant.
-    let invalid_headers =
-        || Obstacle::NotHeaders(row.name(&ValueSource::Column { index: column, type_oid: 0 }));
+    let invalid_headers = || {
+        RoutingError::InvalidHeaders(
+            row.source_name(&ValueSource::Column { index: column, type_oid: 0 }),
+        )
+    };
     for (name, value) in pairs {
         let index = next_header_index(&names, name).ok_or_else(invalid_headers)?;
-        headers.values.push((index, value.map(|it| row.share_part(it))));
+        headers.values.push((index, value.map(|it| row.slice_ref(it))));
         names.push(name.into());
     }
     headers.names = names.into();
@@ -83,7 +86,7 @@ fn next_header_index(names: &[Box<str>], name: &str) -> Option<u8> {
 
 /// Converts a JSON value into a header value. A string is unescaped, `null` gives `Some(None)`, and any other value keeps
 /// its JSON text. Returns `None` for a string that is not valid Unicode, such as a lone surrogate.
-fn value_of(json: &str) -> Option<Option<Bytes>> {
+fn header_value(json: &str) -> Option<Option<Bytes>> {
     match json {
         "null" => Some(None),
         _ if json.starts_with('"') => {

@@ -7,8 +7,8 @@ use std::io::Write as _;
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 
+use super::error::RoutingError;
 use super::filter::is_json;
-use super::obstacle::Obstacle;
 use super::row::{Row, ValueSource};
 use super::template::Template;
 use crate::config::{Filter, JsonConfig, TemplatePart};
@@ -16,18 +16,18 @@ use crate::outbox::{Shape, types};
 
 /// The template of a JSON value, with its columns resolved for one shape.
 #[derive(Debug)]
-pub(super) enum Json {
+pub(super) enum JsonTemplate {
     /// A single placeholder, whose JSON type follows from its column or its last filter.
-    Value(ValueSource, Form),
+    Value(ValueSource, JsonEncoding),
     /// Any other template, which gives a JSON string, or `null` if one of its placeholders is NULL.
     Text(Template),
     /// An object with its members. Each name is already serialized as `"name":`.
-    Object(Vec<(Vec<u8>, Json)>),
+    Object(Vec<(Vec<u8>, JsonTemplate)>),
 }
 
 /// How a value's text is written in JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum JsonEncoding {
     /// The text is written as a JSON string.
     Text,
     /// The bytes are written as a Base64 string.
@@ -37,10 +37,10 @@ pub(super) enum Form {
     /// The text is known to be JSON, and is embedded unchanged.
     Json,
     /// The text is validated, and then embedded unchanged. It is an error if it is not JSON.
-    JsonText,
+    UnvalidatedJson,
 }
 
-impl Json {
+impl JsonTemplate {
     /// Resolves the columns that `config` refers to in `shape`.
     pub(super) fn bind(config: &JsonConfig, shape: &Shape) -> Self {
         let template = match config {
@@ -48,7 +48,7 @@ impl Json {
             JsonConfig::Object(members) => {
                 let bind_member = |(name, value): &(String, JsonConfig)| {
                     let mut quoted = Vec::new();
-                    write_text(name, &mut quoted);
+                    write_json_string(name, &mut quoted);
                     quoted.push(b':');
                     (quoted, Self::bind(value, shape))
                 };
@@ -61,8 +61,8 @@ impl Json {
         };
 
         if let [part @ TemplatePart::Placeholder(..)] = &*template.parts {
-            let source = ValueSource::of_part(part, shape);
-            let encoding = Form::of(&source);
+            let source = ValueSource::from_template_part(part, shape);
+            let encoding = JsonEncoding::for_source(&source);
             return Self::Value(source, encoding);
         }
         Self::Text(Template::bind(template, shape))
@@ -78,7 +78,7 @@ impl Json {
     }
 
     /// Appends the value for `row`.
-    pub(super) fn write(&self, row: &Row<'_>, into: &mut Vec<u8>) -> Result<(), Obstacle> {
+    pub(super) fn write(&self, row: &Row<'_>, into: &mut Vec<u8>) -> Result<(), RoutingError> {
         match self {
             Self::Value(source, encoding) => {
                 let has_value = encoding.write(row, source, into)?;
@@ -86,8 +86,8 @@ impl Json {
                     into.extend_from_slice(b"null");
                 }
             }
-            Self::Text(template) => match template.share(row)? {
-                Some(text) => write_text(utf8(&text)?, into),
+            Self::Text(template) => match template.evaluate(row)? {
+                Some(text) => write_json_string(require_utf8(&text)?, into),
                 None => into.extend_from_slice(b"null"),
             },
             Self::Object(members) => {
@@ -106,9 +106,9 @@ impl Json {
     }
 }
 
-impl Form {
+impl JsonEncoding {
     /// Chooses the encoding by the last filter of `source`, or by its column's type if it has no filter.
-    fn of(source: &ValueSource) -> Self {
+    fn for_source(source: &ValueSource) -> Self {
         let type_oid = match source {
             ValueSource::Column { type_oid, .. } => *type_oid,
             ValueSource::Filtered(_, filters) => {
@@ -136,22 +136,22 @@ impl Form {
         row: &Row<'_>,
         source: &ValueSource,
         into: &mut Vec<u8>,
-    ) -> Result<bool, Obstacle> {
-        let Some(value) = row.content(source)? else { return Ok(false) };
+    ) -> Result<bool, RoutingError> {
+        let Some(value) = row.message_bytes(source)? else { return Ok(false) };
         match self {
-            Self::Text => write_text(utf8(&value)?, into),
+            Self::Text => write_json_string(require_utf8(&value)?, into),
             Self::Binary => {
                 // Writing to memory cannot fail.
                 write!(into, "\"{}\"", Base64Display::new(&value, &STANDARD)).ok();
             }
             // JSON has no numbers for PostgreSQL's `NaN` and `Infinity`, so they become strings.
             Self::Number if !value.last().is_some_and(u8::is_ascii_digit) => {
-                write_text(utf8(&value)?, into);
+                write_json_string(require_utf8(&value)?, into);
             }
-            Self::JsonText if !is_json(&value) => {
-                return Err(Obstacle::NotJson(row.name(source)));
+            Self::UnvalidatedJson if !is_json(&value) => {
+                return Err(RoutingError::NotJson(row.source_name(source)));
             }
-            Self::Boolean | Self::Number | Self::Json | Self::JsonText => {
+            Self::Boolean | Self::Number | Self::Json | Self::UnvalidatedJson => {
                 into.extend_from_slice(&value);
             }
         }
@@ -160,12 +160,12 @@ impl Form {
 }
 
 /// Appends a JSON string.
-pub(super) fn write_text(text: &str, into: &mut Vec<u8>) {
+pub(super) fn write_json_string(text: &str, into: &mut Vec<u8>) {
     // Writing to memory cannot fail.
     serde_json::to_writer(into, text).ok();
 }
 
 /// Converts `text` to a string. If it is not UTF-8, the error says so of the event's value.
-pub(super) fn utf8(text: &[u8]) -> Result<&str, Obstacle> {
-    std::str::from_utf8(text).map_err(|_| Obstacle::NotText("value"))
+pub(super) fn require_utf8(text: &[u8]) -> Result<&str, RoutingError> {
+    std::str::from_utf8(text).map_err(|_| RoutingError::NotUtf8("value"))
 }

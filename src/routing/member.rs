@@ -9,7 +9,10 @@ use serde_json::value::RawValue;
 /// missing member or `null` gives `None`. Fails if `json` is not valid JSON.
 ///
 /// For objects, the result must agree with PostgreSQL's operator `#>>`, because a resend extracts the same members in SQL.
-pub(super) fn at<'j>(json: &'j [u8], path: &[String]) -> serde_json::Result<Option<Cow<'j, [u8]>>> {
+pub(super) fn extract<'j>(
+    json: &'j [u8],
+    path: &[String],
+) -> serde_json::Result<Option<Cow<'j, [u8]>>> {
     let mut value: &RawValue = serde_json::from_slice(json)?;
     for name in path {
         if !value.get().starts_with('{') {
@@ -38,11 +41,11 @@ mod tests {
         let json = br#" {"a": {"s": "x\"y", "n": 1.10, "o": {"k": [1, 2]}, "z": null}}"#;
         let get = |path: &str| {
             let path: Vec<String> = path.split('.').map(str::to_owned).collect();
-            at(json, &path).unwrap().map(|it| String::from_utf8(it.into_owned()).unwrap())
+            extract(json, &path).unwrap().map(|it| String::from_utf8(it.into_owned()).unwrap())
         };
         let found = ["a.s", "a.n", "a.o"].map(|path| get(path).unwrap());
         assert_eq!(found, ["x\"y", "1.10", r#"{"k": [1, 2]}"#]);
         assert_eq!(["a.z", "a.absent", "a.s.deeper"].map(get), [None, None, None]);
-        assert!(at(b"plain text", &["a".to_owned()]).is_err());
+        assert!(extract(b"plain text", &["a".to_owned()]).is_err());
     }
 }

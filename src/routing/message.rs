@@ -10,86 +10,89 @@
 
 use bytes::Bytes;
 
-use super::cloudevents::{CloudEvents, Data};
+use super::cloudevents::{CloudEvents, EventData};
 use super::connect::Encoder;
-use super::event::{Content, Headers};
-use super::json::Json;
-use super::obstacle::Obstacle;
+use super::error::RoutingError;
+use super::event::{ContentKind, Headers};
+use super::json::JsonTemplate;
 use super::row::{Row, ValueSource};
-use super::time::Time;
+use super::time::TimestampSource;
 use crate::config::{Converter, Filter, JsonConfig, MessageConfig, TemplateText};
 use crate::outbox::{Role, Shape, Transaction, types};
 use crate::schema::RecordPart;
 
 /// A route's message settings, with their columns resolved for one shape.
 #[derive(Debug)]
-pub(super) struct MessageParts {
+pub(super) struct MessageBuilder {
     pub(super) payload: ValueSource,
     /// Whether the payload itself is JSON, text or binary.
-    content: Content,
+    payload_kind: ContentKind,
     /// Whether the `value` setting or a converter makes the value JSON. This overrides `payload_kind`.
     is_json: bool,
     /// Whether the value is sent as Avro or raw bytes. This overrides `is_json` and `payload_kind`.
     pub(super) is_binary: bool,
     /// The route's `value` setting, which builds JSON to send in place of the payload.
-    value: Option<Json>,
+    value: Option<JsonTemplate>,
     /// The Kafka Connect converter for the value, if any. It has its own copy of the `value` setting or payload template.
-    converted: Option<Encoder>,
+    value_encoder: Option<Encoder>,
     /// Whether a blank payload gives a null value.
     makes_tombstones: bool,
-    time: Time,
+    time: TimestampSource,
     /// The column with the partition number, if the route names one.
     partition: Option<ValueSource>,
     pub(super) cloudevents: Option<CloudEvents>,
 }
 
 /// The parts of one row's message that [`MessageBuilder`] provides.
-pub(super) struct Made {
+pub(super) struct BuiltMessage {
     /// The message value, or `None` for null.
     pub(super) value: Option<Bytes>,
-    pub(super) content: Content,
+    pub(super) content: ContentKind,
     /// With `None`, the broker assigns the timestamp.
     pub(super) timestamp_micros: Option<i64>,
     /// With `None`, the sink chooses the partition by the key.
     pub(super) partition: Option<u32>,
 }
 
-impl MessageParts {
+impl MessageBuilder {
     /// Resolves the columns that `config` refers to in `shape`. `header_count` is the number of the route's own headers, after
     /// which the CloudEvents headers are numbered.
     pub(super) fn bind(config: &MessageConfig, shape: &Shape, header_count: u8) -> Self {
         // The payload and the partition are each configured as a template with a single placeholder.
         let default_template = || TemplateText::placeholder(Role::Payload.name());
         let template = config.payload.clone().unwrap_or_else(default_template);
-        let payload = template.parts.first().map(|part| ValueSource::of_part(part, shape));
+        let payload =
+            template.parts.first().map(|part| ValueSource::from_template_part(part, shape));
         let payload = payload.unwrap_or(ValueSource::Null(Role::Payload));
         let value = config.value.clone().unwrap_or(JsonConfig::Value(template));
         let content = match &payload {
             ValueSource::Filtered(_, filters) if filters.last() == Some(&Filter::Json) => {
-                Content::Json
+                ContentKind::Json
             }
-            ValueSource::Column { type_oid: types::JSON | types::JSONB, .. } => Content::Json,
-            ValueSource::Column { type_oid: types::BYTEA | types::BYTES, .. } => Content::Binary,
-            _ => Content::Text,
+            ValueSource::Column { type_oid: types::JSON | types::JSONB, .. } => ContentKind::Json,
+            ValueSource::Column { type_oid: types::BYTEA | types::BYTES, .. } => {
+                ContentKind::Binary
+            }
+            _ => ContentKind::Text,
         };
 
         let partition = config.partition.as_ref().and_then(|column| column.parts.first());
-        let partition = partition.map(|part| ValueSource::of_part(part, shape));
+        let partition = partition.map(|part| ValueSource::from_template_part(part, shape));
         let cloudevents = config.cloudevents.as_ref();
         let bytes_bypass_converter = config.converters.raw_bytes.contains(&RecordPart::Value);
         Self {
-            payload: payload.into_payload(),
-            content,
+            payload: payload.into_opaque(),
+            payload_kind: content,
             is_json: config.value.is_some()
                 || config.converters.value.is_some_and(Converter::is_json),
             is_binary: bytes_bypass_converter
-                && content == Content::Binary
+                && content == ContentKind::Binary
                 && config.value.is_none(),
-            converted: Encoder::bind_value(&value, &config.converters, shape)
+            value_encoder: Encoder::bind_value(&value, &config.converters, shape)
                 .map(|it| it.with_raw_bytes(bytes_bypass_converter)),
-            value: config.value.as_ref().map(|value| Json::bind(value, shape)),
+            value: config.value.as_ref().map(|value| JsonTemplate::bind(value, shape)),
             makes_tombstones: config.makes_tombstones,
-            time: Time::bind(&config.timestamp, shape),
+            time: TimestampSource::bind(&config.timestamp, shape),
             // If the row was written before the partition column was added, the key determines the partition.
             partition: partition.filter(|source| !source.is_missing()),
             cloudevents: cloudevents.map(|config| CloudEvents::bind(config, shape, header_count)),
@@ -97,78 +100,85 @@ impl MessageParts {
     }
 
     /// Builds the message for `row`. If the route sends CloudEvents, their headers are added to `headers`.
-    pub(super) fn make(
+    pub(super) fn build(
         &self,
         row: &Row<'_>,
         transaction: &Transaction,
         headers: &mut Headers,
-    ) -> Result<Made, Obstacle> {
-        let timestamp_micros = self.time.micros(row, transaction)?;
+    ) -> Result<BuiltMessage, RoutingError> {
+        let timestamp_micros = self.time.timestamp_micros(row, transaction)?;
         let cloudevent_time_micros = timestamp_micros.unwrap_or(transaction.commit_time_micros);
 
         let data_kind = if self.is_binary {
-            Content::Binary
+            ContentKind::Binary
         } else if self.is_json {
-            Content::Json
+            ContentKind::Json
         } else {
-            self.content
+            self.payload_kind
         };
         if let Some(cloudevents) = &self.cloudevents {
             cloudevents.add_headers(row, cloudevent_time_micros, data_kind, headers)?;
         }
         let is_structured = self.cloudevents.as_ref().is_some_and(CloudEvents::is_structured);
-        let content = if is_structured { Content::Json } else { data_kind };
+        let content = if is_structured { ContentKind::Json } else { data_kind };
 
         let partition = self.partition(row)?;
         // The source discards values of an oversized row, so no message value can be built. The router reports such an event
         // as undeliverable, and the later events of its key must not overtake it.
-        let is_oversized = row.omitted().is_some();
-        let value = if is_oversized { None } else { self.value(row, cloudevent_time_micros)? };
-        Ok(Made { value, content, timestamp_micros, partition })
+        let is_oversized = row.size_error().is_some();
+        let value =
+            if is_oversized { None } else { self.build_value(row, cloudevent_time_micros)? };
+        Ok(BuiltMessage { value, content, timestamp_micros, partition })
     }
 
     /// Builds the message value, by the precedence in the module's comment. `None` is a null value.
-    fn value(&self, row: &Row<'_>, cloudevent_time_micros: i64) -> Result<Option<Bytes>, Obstacle> {
+    fn build_value(
+        &self,
+        row: &Row<'_>,
+        cloudevent_time_micros: i64,
+    ) -> Result<Option<Bytes>, RoutingError> {
         if self.makes_tombstones && self.has_blank_payload(row)? {
             return Ok(None);
         }
-        if let Some(encoder) = &self.converted {
+        if let Some(encoder) = &self.value_encoder {
             return encoder.encode(row);
         }
         let json = match (&self.cloudevents, &self.value) {
             (Some(cloudevents), value) if cloudevents.is_structured() => {
-                let payload = Data::Payload(&self.payload, self.content);
-                let data = value.as_ref().map_or(payload, Data::Made);
-                cloudevents.value(row, cloudevent_time_micros, &data)?
+                let payload = EventData::Payload(&self.payload, self.payload_kind);
+                let data = value.as_ref().map_or(payload, EventData::ConfiguredValue);
+                cloudevents.structured_value(row, cloudevent_time_micros, &data)?
             }
             (_, Some(value)) => {
                 let mut json = Vec::new();
                 value.write(row, &mut json)?;
                 json
             }
-            (_, None) => return row.share(&self.payload),
+            (_, None) => return row.shared_bytes(&self.payload),
         };
         Ok(Some(json.into()))
     }
 
     /// Returns the partition number in `row`, or `None` if there is no partition column or it is NULL.
-    pub(super) fn partition(&self, row: &Row<'_>) -> Result<Option<u32>, Obstacle> {
+    pub(super) fn partition(&self, row: &Row<'_>) -> Result<Option<u32>, RoutingError> {
         let Some(source) = &self.partition else { return Ok(None) };
         let Some(text) = row.text(source)? else { return Ok(None) };
         // A Kafka partition number is an `i32` that is not negative.
         let number = std::str::from_utf8(&text).ok().and_then(|text| text.parse::<i32>().ok());
         match number.and_then(|number| u32::try_from(number).ok()) {
             Some(partition) => Ok(Some(partition)),
-            None => Err(Obstacle::NoPartition(row.name(source))),
+            None => Err(RoutingError::InvalidPartition(row.source_name(source))),
         }
     }
 
     /// Returns whether the payload is NULL, or text that Java's `String.trim` would leave empty. A binary payload is blank only
     /// if it is NULL.
-    fn has_blank_payload(&self, row: &Row<'_>) -> Result<bool, Obstacle> {
+    fn has_blank_payload(&self, row: &Row<'_>) -> Result<bool, RoutingError> {
         Ok(match row.text(&self.payload)? {
             None => true,
-            Some(text) => self.content != Content::Binary && text.iter().all(|byte| *byte <= b' '),
+            Some(text) => {
+                self.payload_kind != ContentKind::Binary && text.iter().all(|byte| *byte <= b' ')
+            }
         })
     }
 }

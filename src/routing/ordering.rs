@@ -10,7 +10,7 @@ use std::hash::{BuildHasher, Hasher};
 use bytes::Bytes;
 use foldhash::quality::FixedState;
 
-use super::obstacle::Obstacle;
+use super::error::RoutingError;
 use super::row::{Row, ValueSource};
 use crate::outbox::{OutboxEvent, Role, Shape, Transaction};
 
@@ -19,9 +19,9 @@ const SEED: u64 = 0x7067_6f75_7462_6f78;
 
 /// Extracts the ordering key from the rows of one shape.
 #[derive(Debug)]
-pub struct Ordering {
+pub struct KeyExtractor {
     hasher: FixedState,
-    table: u64,
+    table_hash: u64,
     parts: Vec<PartSource>,
 }
 
@@ -34,16 +34,16 @@ struct PartSource {
     is_sufficient: bool,
 }
 
-impl Ordering {
+impl KeyExtractor {
     /// Creates an extractor for the columns `order_by`, or for the aggregate type and ID if that list is empty. In the second
     /// case, the type is optional, but a row without an aggregate ID has no ordering key.
     pub fn new(shape: &Shape, order_by: &[String]) -> Self {
-        let role_source = |role: Role| match ValueSource::of(role.name(), shape) {
+        let role_source = |role: Role| match ValueSource::resolve(role.name(), shape) {
             ValueSource::Missing(_) | ValueSource::Null(_) => None,
             source => Some(source),
         };
         let column_part = |name: &String| PartSource {
-            source: Some(ValueSource::of(name, shape)),
+            source: Some(ValueSource::resolve(name, shape)),
             is_sufficient: true,
         };
         let parts = match order_by {
@@ -55,18 +55,18 @@ impl Ordering {
         };
 
         let hasher = FixedState::with_seed(SEED);
-        let table_hash = table(&hasher, &shape.schema, &shape.table);
-        Self { hasher, table: table_hash, parts }
+        let table_hash = hash_table_name(&hasher, &shape.schema, &shape.table);
+        Self { hasher, table_hash, parts }
     }
 
     /// Returns the hash of the row's ordering key, or `None` if it has none. Fails if a part cannot be read.
-    pub(super) fn of(&self, row: &Row<'_>) -> Result<Option<u64>, Obstacle> {
+    pub(super) fn key_hash(&self, row: &Row<'_>) -> Result<Option<u64>, RoutingError> {
         let mut hasher = self.hasher.build_hasher();
-        hasher.write_u64(self.table);
+        hasher.write_u64(self.table_hash);
         let mut has_key = false;
         for PartSource { source, is_sufficient } in &self.parts {
-            let value = part(row, source)?;
-            write(&mut hasher, value.as_deref());
+            let value = read_part(row, source)?;
+            hash_part(&mut hasher, value.as_deref());
             if *is_sufficient && value.is_some() {
                 has_key = true;
             }
@@ -75,9 +75,9 @@ impl Ordering {
     }
 
     /// Returns the hash of the event's ordering key, or `None` if it has none or a part cannot be read.
-    pub fn of_event(&self, event: &OutboxEvent) -> Option<u64> {
+    pub fn event_key_hash(&self, event: &OutboxEvent) -> Option<u64> {
         // A key never depends on the transaction.
-        self.of(&Row::new(event, &Transaction::default())).unwrap_or_default()
+        self.key_hash(&Row::new(event, &Transaction::default())).unwrap_or_default()
     }
 
     /// Describes the key in terms of columns, for code that has to compute it in SQL. Constant parts are left out.
@@ -106,15 +106,18 @@ impl Ordering {
             }
             parts.push(part);
         }
-        KeyColumns { parts, needed: sufficient_parts }
+        KeyColumns { parts, sufficient_parts }
     }
 
     /// Returns the values of the key's parts in order, with `None` for a NULL. Returns `Ok(None)` if the row has no key.
-    pub(super) fn parts(&self, row: &Row<'_>) -> Result<Option<Vec<Option<Bytes>>>, Obstacle> {
+    pub(super) fn part_values(
+        &self,
+        row: &Row<'_>,
+    ) -> Result<Option<Vec<Option<Bytes>>>, RoutingError> {
         let mut parts = Vec::new();
         let mut has_key = false;
         for PartSource { source, is_sufficient } in &self.parts {
-            let value = part(row, source)?;
+            let value = read_part(row, source)?;
             if *is_sufficient && value.is_some() {
                 has_key = true;
             }
@@ -129,7 +132,7 @@ impl Ordering {
 pub struct KeyColumns {
     pub parts: Vec<KeyPart>,
     /// A row has an ordering key if at least one of these parts is not NULL. `None` means that every row has one.
-    pub needed: Option<Vec<KeyPart>>,
+    pub sufficient_parts: Option<Vec<KeyPart>>,
 }
 
 /// A column, or a member of the JSON object in a column.
@@ -146,7 +149,7 @@ impl KeyColumns {
     ///
     /// If the key uses JSON members of the column, the result is an object with only those members. Returns `None`, for NULL,
     /// if the key does not use the column.
-    pub fn value(&self, index: usize, values: &[Option<String>]) -> Option<String> {
+    pub fn reconstruct_column(&self, index: usize, values: &[Option<String>]) -> Option<String> {
         let parts = self.parts.iter().zip(values).filter(|(part, _)| part.column == index);
         let mut object = serde_json::Value::Null;
         for (part, value) in parts {
@@ -174,27 +177,27 @@ impl KeyColumns {
 pub fn ordering_hash(schema: &str, table: &str, parts: &[Option<Bytes>]) -> u64 {
     let state = FixedState::with_seed(SEED);
     let mut hasher = state.build_hasher();
-    hasher.write_u64(self::table(&state, schema, table));
+    hasher.write_u64(self::hash_table_name(&state, schema, table));
     for part in parts {
-        write(&mut hasher, part.as_deref());
+        hash_part(&mut hasher, part.as_deref());
     }
     hasher.finish()
 }
 
-fn table(state: &FixedState, schema: &str, table: &str) -> u64 {
+fn hash_table_name(state: &FixedState, schema: &str, table: &str) -> u64 {
     state.hash_one((schema, table))
 }
 
 /// Returns the value of one key part in `row`, or `None` if it is NULL or has no source.
-fn part<'r>(
+fn read_part<'r>(
     row: &'r Row<'_>,
     source: &'r Option<ValueSource>,
-) -> Result<Option<Cow<'r, [u8]>>, Obstacle> {
+) -> Result<Option<Cow<'r, [u8]>>, RoutingError> {
     source.as_ref().map_or(Ok(None), |source| row.text(source))
 }
 
 /// Feeds one key part to `hasher`, after a tag that is 0 for NULL and 1 for a value.
-fn write(hasher: &mut impl Hasher, value: Option<&[u8]>) {
+fn hash_part(hasher: &mut impl Hasher, value: Option<&[u8]>) {
     let Some(value) = value else {
         hasher.write_u8(0);
         return;

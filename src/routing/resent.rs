@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::dead_letter::with;
+use super::dead_letter::override_headers;
 use super::event::{Destination, RoutedEvent};
 use crate::config::{RouteConfig, TargetConfig};
 
 /// The header that distinguishes a resent message from the original. Its value is the time at which the resend was
 /// requested, and not the time of sending, so that a redelivery of the resent message is identical to it.
-pub const RESENT: &str = "pgoutbox-resent";
+pub const RESENT_HEADER: &str = "pgoutbox-resent";
 
 /// The destination that a resend uses in place of each event's routed destination.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ impl ResendTarget {
 
     /// Returns the destination for an event that is normally routed to `original`. Returns `None` if one of the two is a topic
     /// and the other an exchange.
-    pub fn instead_of(&self, original: &Destination) -> Option<Destination> {
+    pub fn redirect(&self, original: &Destination) -> Option<Destination> {
         match (self, original) {
             (Self::Topic(topic), Destination::Topic(_)) => {
                 Some(Destination::Topic(topic.as_str().into()))
@@ -59,11 +59,12 @@ impl ResendTarget {
 impl RoutedEvent {
     /// Adds the resend header with the time `requested_at`, and redirects the event to `target` if that is given. Returns `None`
     /// if `target` is the wrong kind of destination for the event's sink.
-    pub fn again(self, requested_at: &str, target: Option<&ResendTarget>) -> Option<Self> {
-        let headers = with(&self.headers, &[(RESENT, Some(requested_at.to_owned()))]);
+    pub fn into_resent(self, requested_at: &str, target: Option<&ResendTarget>) -> Option<Self> {
+        let headers =
+            override_headers(&self.headers, &[(RESENT_HEADER, Some(requested_at.to_owned()))]);
         let Some(target) = target else { return Some(Self { headers, ..self }) };
         Some(Self {
-            destination: target.instead_of(&self.destination)?,
+            destination: target.redirect(&self.destination)?,
             headers,
             // The other topic may have fewer partitions.
             partition: None,

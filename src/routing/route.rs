@@ -13,14 +13,14 @@ use smallvec::SmallVec;
 use super::Destination;
 use super::cloudevents::CloudEvents;
 use super::connect::Encoder;
-use super::message::MessageParts;
-use super::obstacle::Obstacle;
+use super::error::RoutingError;
+use super::message::MessageBuilder;
 use super::row::{Row, ValueSource};
 use super::schemas::RouteSchemas;
 use super::target::Target;
 use super::template::Template;
 use super::trace_context::TraceContext;
-use super::{Content, Headers, RouteIndex, SinkIndex, headers_from};
+use super::{ContentKind, Headers, RouteIndex, SinkIndex, headers_from};
 use crate::config::{Filter, Location, MatchConfig, RouteConfig, TemplateText};
 use crate::outbox::{Role, Shape, types};
 use crate::schema::RecordPart;
@@ -39,16 +39,16 @@ pub(super) struct Route {
     header_names: Arc<[Box<str>]>,
     headers: Vec<Header>,
     /// Encodes the event ID as it appears in the ID header, by which `verify` recognizes the event's record.
-    pub(super) header_id: Encoder,
+    pub(super) id_header_encoder: Encoder,
     /// The column with additional headers, as a JSON object or as pairs.
     headers_from: Option<ValueSource>,
     /// The indexes of the default headers, such as `id`. A pair of the same name in `headers_from` replaces them.
-    defaults: Vec<u8>,
+    default_header_indexes: Vec<u8>,
     /// The index of the column of pairs that the source adds to every message, if the shape has one.
     source_headers: Option<usize>,
-    pub(super) message: MessageParts,
+    pub(super) message: MessageBuilder,
     /// The bytes with the schema ID that precede each value. It is empty unless the route has the setting `schema`.
-    prefix: Bytes,
+    schema_id_prefix: Bytes,
     pub(super) schemas: RouteSchemas,
     trace_context: Option<TraceContext>,
 }
@@ -60,16 +60,16 @@ struct Header {
     value: Encoder,
     /// The header's template, if it ends with the filter `traceparent`. The header is omitted if that gives no text, because
     /// tracing libraries treat an empty header as a broken context.
-    trace: Option<Template>,
+    traceparent: Option<Template>,
 }
 
 impl Route {
     /// Binds `config` to `shape`. The caller must have checked the conditions on `@table`. They are left out here, so that
     /// tables with the same columns can share the result.
     pub(super) fn bind(index: RouteIndex, config: &RouteConfig, shape: &Shape) -> Self {
-        let conditions = config.matches.iter().filter(|condition| !condition.is_for_table());
+        let conditions = config.matches.iter().filter(|condition| !condition.tests_table_name());
         let conditions = conditions.map(|condition| {
-            let source = ValueSource::of(&condition.column, shape);
+            let source = ValueSource::resolve(&condition.column, shape);
             match source {
                 // A condition can spell a boolean in several ways, which are normalized to `true` and `false`.
                 ValueSource::Column { type_oid: types::BOOL, .. } => {
@@ -89,11 +89,11 @@ impl Route {
             let traceparent =
                 (template.last_filter() == Some(Filter::Traceparent)).then_some(template);
             let value = Encoder::bind(text, converters.headers, converters, shape);
-            Some(Header { index, value, trace: traceparent })
+            Some(Header { index, value, traceparent })
         });
         // A setting that names a column is a template with a single placeholder.
         let headers_from = config.headers_from.as_ref().and_then(|column| column.parts.first());
-        let headers_from = headers_from.map(|part| ValueSource::of_part(part, shape));
+        let headers_from = headers_from.map(|part| ValueSource::from_template_part(part, shape));
 
         let id = TemplateText::placeholder(Role::Id.name());
         // The CloudEvents header `ce_id` is always plain text.
@@ -110,7 +110,7 @@ impl Route {
             expansion.keeps_nulls = true;
             expansion.keeps_empty_arrays = true;
         }
-        let mut message = MessageParts::bind(&message_config, shape, header_count);
+        let mut message = MessageBuilder::bind(&message_config, shape, header_count);
 
         let names = config.headers.iter().map(|(name, _)| name.as_str().into());
         let cloudevents_names = message.cloudevents.iter().flat_map(CloudEvents::header_names);
@@ -124,7 +124,7 @@ impl Route {
 
         let trace_context = config.trace_context.as_ref().and_then(|column| column.parts.first());
         let trace_context = trace_context
-            .map(|part| ValueSource::of_part(part, shape))
+            .map(|part| ValueSource::from_template_part(part, shape))
             .filter(|it| !it.is_missing());
         Self {
             index,
@@ -136,9 +136,9 @@ impl Route {
             schemas,
             header_names: header_names.into(),
             headers: headers.collect(),
-            header_id: Encoder::bind(&id, id_converter, converters, shape),
+            id_header_encoder: Encoder::bind(&id, id_converter, converters, shape),
             headers_from: headers_from.filter(|column| !column.is_missing()),
-            defaults: (0..=u8::MAX)
+            default_header_indexes: (0..=u8::MAX)
                 .zip(&config.headers)
                 .filter_map(|(index, (_, text))| {
                     // Only a default header has no location in the configuration file.
@@ -148,7 +148,11 @@ impl Route {
                 .collect(),
             source_headers: shape.column_of_type(types::SOURCE_HEADERS),
             message,
-            prefix: config.schema.as_ref().map(|schema| schema.prefix.clone()).unwrap_or_default(),
+            schema_id_prefix: config
+                .schema
+                .as_ref()
+                .map(|schema| schema.prefix.clone())
+                .unwrap_or_default(),
         }
     }
 
@@ -156,14 +160,14 @@ impl Route {
     /// `checked_column` are skipped, because the caller knows that they hold.
     ///
     /// A value that cannot be read is an error only if all readable values meet their conditions.
-    pub(super) fn takes(
+    pub(super) fn matches(
         &self,
         row: &Row<'_>,
         checked_column: Option<usize>,
-    ) -> Result<bool, Obstacle> {
+    ) -> Result<bool, RoutingError> {
         let mut first_error = None;
         for (source, condition) in &self.conditions {
-            if checked_column.is_some() && source.column() == checked_column {
+            if checked_column.is_some() && source.column_index() == checked_column {
                 continue;
             }
             match row.text(source) {
@@ -186,20 +190,20 @@ impl Route {
         destination: &Destination,
         [key, value]: [&mut Option<Bytes>; 2],
         headers: &mut Headers,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), RoutingError> {
         if value.is_some()
             && let Some(subjects) = &self.schemas.json
         {
-            let payload = row.content(&self.message.payload)?;
+            let payload = row.message_bytes(&self.message.payload)?;
             let payload = payload.as_deref().unwrap_or(b"null");
             // `select` tries the versions of a topic's schema until one accepts the payload. A JSON Schema is the same for
             // all topics, so none is named.
-            let validation = subjects.select("", |version| match version.json() {
+            let validation = subjects.try_versions("", |version| match version.json() {
                 Some(schema) => schema.validate(payload),
                 None => Ok(()),
             });
             validation.map_err(|rejection| {
-                Obstacle::Schema("payload", "JSON Schema", rejection.into())
+                RoutingError::Schema("payload", "JSON Schema", rejection.into())
             })?;
         }
 
@@ -213,25 +217,25 @@ impl Route {
 
     /// Prepends the route's schema ID to `value`, which makes it binary, and returns the new value and content kind. Both are
     /// unchanged if the value is null, or if the route has no schema ID.
-    pub(super) fn framed(
+    pub(super) fn prepend_schema_id(
         &self,
         value: Option<Bytes>,
-        content: Content,
-    ) -> (Option<Bytes>, Content) {
+        content: ContentKind,
+    ) -> (Option<Bytes>, ContentKind) {
         match value {
-            Some(value) if !self.prefix.is_empty() => {
-                (Some([&*self.prefix, &value].concat().into()), Content::Binary)
+            Some(value) if !self.schema_id_prefix.is_empty() => {
+                (Some([&*self.schema_id_prefix, &value].concat().into()), ContentKind::Binary)
             }
             value => (value, content),
         }
     }
 
     /// Builds the headers of `row`: the configured ones, the trace context, the source's, and those of `headers_from`.
-    pub(super) fn headers(&self, row: &Row<'_>) -> Result<Headers, Obstacle> {
+    pub(super) fn headers(&self, row: &Row<'_>) -> Result<Headers, RoutingError> {
         let mut values = SmallVec::new();
-        for Header { index, value, trace: traceparent } in &self.headers {
+        for Header { index, value, traceparent } in &self.headers {
             if let Some(traceparent) = traceparent
-                && traceparent.share(row)?.as_ref().is_none_or(Bytes::is_empty)
+                && traceparent.evaluate(row)?.as_ref().is_none_or(Bytes::is_empty)
             {
                 continue;
             }
@@ -248,9 +252,9 @@ impl Route {
         }
         match &self.headers_from {
             Some(ValueSource::Column { index, type_oid: types::PAIRS }) => {
-                headers_from::add_pairs(row, *index, &self.defaults, &mut headers)?;
+                headers_from::add_pairs(row, *index, &self.default_header_indexes, &mut headers)?;
             }
-            Some(column) => headers_from::add(row, column, &mut headers)?,
+            Some(column) => headers_from::add_json_members(row, column, &mut headers)?,
             None => {}
         }
         Ok(headers)

@@ -4,7 +4,7 @@
 //! router caches a *plan*: the routes and the ordering key, with their column names resolved to indexes.
 
 mod plans;
-mod placed;
+mod locate;
 mod schema_updates;
 
 use std::path::PathBuf;
@@ -12,23 +12,23 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use self::placed::{EventPlace, Placed};
-use self::plans::{Plan, Plans};
+pub use self::locate::{Located, MessageLocation};
+use self::plans::{Plan, PlanCache};
 use super::dead_letter::{DeadLetterCause, dead_letter};
+use super::error::{RoutingError, UNMATCHED_CODE};
 use super::event::{Destination, RouteIndex, RoutedEvent, SinkIndex};
-use super::message::Made;
-use super::obstacle::{Obstacle, UNMATCHED};
+use super::message::BuiltMessage;
 use super::ordering::KeyColumns;
 use super::route::Route;
-use super::row::{Row, ValueSource, subject, table_name};
-use super::target::Names;
+use super::row::{Row, ValueSource, describe_origin, table_name};
+use super::target::NameCache;
 use super::time;
 use crate::config::{
-    ColumnConfig, Config, ConfigError, Location, OnUnmatched, Refused, RouteConfig, SourceConfig,
-    TableConfig, TimestampConfig, did_you_mean, nearest,
+    ColumnConfig, Config, ConfigError, Location, OnUnmatched, RejectionPolicy, RouteConfig,
+    SourceConfig, TableConfig, TimestampConfig, did_you_mean, most_similar,
 };
 use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::sabotage::{self, Fault};
 use crate::schema::ProvisionalVerdict;
 
@@ -59,7 +59,7 @@ pub struct Undeliverable {
     /// The failure to show to the operator. A routing error's message includes the table's name.
     pub reason: Failure,
     /// The error code. It comes from a bounded set, so it can label metrics.
-    pub word: &'static str,
+    pub code: &'static str,
     pub event: OutboxEvent,
     /// The matching route. It is `None` if no route matches, or if a condition needs a value that cannot be read.
     pub route: Option<RouteIndex>,
@@ -71,7 +71,7 @@ pub struct Undeliverable {
     pub ordering_key: Option<u64>,
     /// Whether this is a logical message whose content cannot be read. Its ordering key is unknown, so it could be that of
     /// any other message with the same prefix.
-    pub is_unread: bool,
+    pub is_unreadable_message: bool,
     /// Is set if a newer schema version could make the event deliverable. The core uses it to request a schema refresh.
     pub provisional: Option<ProvisionalVerdict>,
 }
@@ -85,12 +85,12 @@ pub struct Router {
     routes: Vec<RouteConfig>,
     source: SourceConfig,
     /// The path of the configuration file, for error messages.
-    file: Option<PathBuf>,
+    config_file: Option<PathBuf>,
     on_unmatched: OnUnmatched,
     /// The policy for undeliverable events that have no route.
-    unmatched: Refused,
-    plans: Plans,
-    names: Names,
+    unmatched_policy: RejectionPolicy,
+    plans: PlanCache,
+    name_cache: NameCache,
 }
 
 impl Router {
@@ -98,28 +98,28 @@ impl Router {
         Self {
             routes: config.routes.clone(),
             source: config.source.clone().into(),
-            file: config.file.clone(),
+            config_file: config.file.clone(),
             on_unmatched: config.on_unmatched,
-            unmatched: match config.on_unmatched {
-                OnUnmatched::Halt => Refused::Halt,
+            unmatched_policy: match config.on_unmatched {
+                OnUnmatched::Halt => RejectionPolicy::Halt,
                 // With `drop`, this policy applies only to events that could not be read. A route might match them, so they are
                 // parked.
-                OnUnmatched::Park | OnUnmatched::Drop => Refused::Park,
+                OnUnmatched::Park | OnUnmatched::Drop => RejectionPolicy::Park,
             },
-            plans: Plans::default(),
-            names: Names::default(),
+            plans: PlanCache::default(),
+            name_cache: NameCache::default(),
         }
     }
 
     /// Finds the first route that matches `event`, and builds its message.
     pub fn route(&mut self, event: OutboxEvent, transaction: &Transaction) -> Routed {
-        let mut plan = self.plans.of(&event.shape, &self.routes, &self.source);
-        let name_cache = &mut self.names;
+        let mut plan = self.plans.get_or_bind(&event.shape, &self.routes, &self.source);
+        let name_cache = &mut self.name_cache;
         let max_size = self.source.limits().max_event_size;
         let row = Row::new(&event, transaction);
 
-        let outcome = make(&mut plan, &row, self.on_unmatched, name_cache);
-        let size_error = row.omitted();
+        let outcome = route_row(&mut plan, &row, self.on_unmatched, name_cache);
+        let size_error = row.size_error();
         let error = match (outcome, size_error) {
             (Ok(RowOutcome::Deliver(into_routed_event)), None) => {
                 drop(row);
@@ -128,24 +128,24 @@ impl Router {
             (Ok(RowOutcome::Dropped(route)), _) => return Routed::Dropped(event.clone(), route),
             (Ok(RowOutcome::Unmatched), _) => return Routed::Unmatched(event.clone()),
             // An oversized row is never delivered. `size_error` names its largest value, and so explains the cause best.
-            (Ok(RowOutcome::Deliver(_)) | Err(Obstacle::TooLarge { .. }), Some(size_error)) => {
+            (Ok(RowOutcome::Deliver(_)) | Err(RoutingError::TooLarge { .. }), Some(size_error)) => {
                 size_error
             }
             (Err(error), _) => error,
         };
-        refuse(&mut plan, &row, &error, max_size, name_cache)
+        undeliverable(&mut plan, &row, &error, max_size, name_cache)
     }
 
     /// Returns the policy for the rejected events of `route`, or with `None`, for events that have no route.
-    pub fn refused(&self, route: Option<RouteIndex>) -> &Refused {
+    pub fn rejection_policy(&self, route: Option<RouteIndex>) -> &RejectionPolicy {
         match route {
             // A dead letter that is rejected in turn has no further destination, and is kept in the store.
-            Some(RouteIndex::DEAD_LETTER) => &Refused::DeadLetter(None),
+            Some(RouteIndex::DEAD_LETTER) => &RejectionPolicy::DeadLetter(None),
             Some(route) => {
                 let route = self.routes.get(usize::from(route.0));
-                route.map_or(&self.unmatched, |route| &route.refused)
+                route.map_or(&self.unmatched_policy, |route| &route.refused)
             }
-            None => &self.unmatched,
+            None => &self.unmatched_policy,
         }
     }
 
@@ -163,7 +163,7 @@ impl Router {
         cause: &DeadLetterCause,
     ) -> Option<RoutedEvent> {
         let target = self.routes.get(usize::from(event.route.0))?.dead_letter()?;
-        dead_letter(event, target, &mut self.names, cause)
+        dead_letter(event, target, &mut self.name_cache, cause)
     }
 
     /// Routes a held or parked event again.
@@ -201,14 +201,14 @@ impl Router {
         let message = format!("{}; no route delivers its dead letter", cause.reason);
         Routed::Undeliverable(Undeliverable {
             id,
-            reason: Failure::new(Class::Poison, message),
-            word: UNMATCHED,
+            reason: Failure::new(FailureClass::Poison, message),
+            code: UNMATCHED_CODE,
             event,
             route: Some(RouteIndex::DEAD_LETTER),
             sink,
             destination,
             ordering_key: None,
-            is_unread: false,
+            is_unreadable_message: false,
             provisional: None,
         })
     }
@@ -221,54 +221,58 @@ impl Router {
         event: &OutboxEvent,
         transaction: &Transaction,
     ) -> Option<Vec<Option<Bytes>>> {
-        let plan = self.plans.of(&event.shape, &self.routes, &self.source);
-        let parts = plan.ordering.parts(&Row::new(event, transaction)).unwrap_or_default();
-        if parts.is_none() && is_unread(&event.shape) { Some(Vec::new()) } else { parts }
+        let plan = self.plans.get_or_bind(&event.shape, &self.routes, &self.source);
+        let parts = plan.ordering.part_values(&Row::new(event, transaction)).unwrap_or_default();
+        if parts.is_none() && is_unreadable_message(&event.shape) {
+            Some(Vec::new())
+        } else {
+            parts
+        }
     }
 
     /// Returns the hash of the event's ordering key without routing the event, or `None` if it has no readable key.
     pub fn ordering_key(&mut self, event: &OutboxEvent) -> Option<u64> {
-        let plan = self.plans.of(&event.shape, &self.routes, &self.source);
-        plan.ordering.of_event(event)
+        let plan = self.plans.get_or_bind(&event.shape, &self.routes, &self.source);
+        plan.ordering.event_key_hash(event)
     }
 
     /// Returns the columns that form the ordering key in rows of this shape.
     pub fn key_columns(&mut self, shape: &Arc<Shape>) -> KeyColumns {
-        self.plans.of(shape, &self.routes, &self.source).ordering.columns()
+        self.plans.get_or_bind(shape, &self.routes, &self.source).ordering.columns()
     }
 
     /// Returns the columns that the roles, routes and ordering key of this table use. A publication must include them.
     pub fn columns_needed(&self, shape: &Shape) -> Vec<String> {
         let roles = Role::ALL.map(Role::name).into_iter();
-        columns(shape, roles.chain(self.needed_names(shape).map(|(name, _)| name)))
+        resolve_column_names(shape, roles.chain(self.needed_names(shape).map(|(name, _)| name)))
     }
 
     /// Returns the columns that determine an event's route and destination. Those that the shape lacks are left out.
-    pub fn deciding_columns(&self, shape: &Shape) -> Vec<String> {
-        let references = self.routes_of(shape).flat_map(RouteConfig::names);
+    pub fn destination_columns(&self, shape: &Shape) -> Vec<String> {
+        let references = self.routes_for_table(shape).flat_map(RouteConfig::required_columns);
         let relevant =
             references.filter(|(_name, _location, affects_destination)| *affects_destination);
-        columns(shape, relevant.map(|(name, ..)| name))
+        resolve_column_names(shape, relevant.map(|(name, ..)| name))
     }
 
     /// Checks that the table has every column that the configuration refers to, and that the columns for message timestamps
     /// have suitable types. Returns the first error.
     pub fn check_columns(&self, shape: &Shape) -> Result<(), ConfigError> {
-        let roles = self.table(shape).into_iter().flat_map(|table| table.columns.values());
+        let roles = self.table_config(shape).into_iter().flat_map(|table| table.columns.values());
         let role_columns = roles.filter_map(|column| match column {
             ColumnConfig::Name(name) => Some((name.as_str(), Location::default())),
             ColumnConfig::Value(_) | ColumnConfig::Null => None,
         });
-        let missing_for_roles = role_columns.filter(|(name, _)| shape.column(name).is_none());
+        let missing_for_roles = role_columns.filter(|(name, _)| shape.column_index(name).is_none());
         let is_missing =
-            |name: &str| matches!(ValueSource::of(name, shape), ValueSource::Missing(_));
+            |name: &str| matches!(ValueSource::resolve(name, shape), ValueSource::Missing(_));
         let missing_for_routing = self.needed_names(shape).filter(|(name, _)| is_missing(name));
         let Some((column, location)) = missing_for_roles.chain(missing_for_routing).next() else {
-            return self.check_times(shape);
+            return self.check_timestamp_columns(shape);
         };
 
         let known = shape.columns.iter().map(|column| column.name.as_str());
-        let suggestion = did_you_mean(nearest(column, known));
+        let suggestion = did_you_mean(most_similar(column, known));
         // A reference without a location in the file comes from a default, such as the default key or topic.
         let is_implicit = location == Location::default();
         let fix = match (column, is_implicit) {
@@ -282,23 +286,25 @@ impl Router {
             }
             _ => "",
         };
-        let message = format!("{} has no column `{column}`{fix}{suggestion}", subject(shape));
-        Err(ConfigError::invalid(location, message).in_file(self.file.as_deref()))
+        let message =
+            format!("{} has no column `{column}`{fix}{suggestion}", describe_origin(shape));
+        Err(ConfigError::invalid(location, message).in_file(self.config_file.as_deref()))
     }
 
     /// Checks that each column that a route uses as the message timestamp has a suitable type.
-    fn check_times(&self, shape: &Shape) -> Result<(), ConfigError> {
-        for route in self.routes_of(shape) {
+    fn check_timestamp_columns(&self, shape: &Shape) -> Result<(), ConfigError> {
+        for route in self.routes_for_table(shape) {
             let TimestampConfig::Column { column, unit } = &route.message.timestamp else {
                 continue;
             };
-            let source = column.parts.first().map(|part| ValueSource::of_part(part, shape));
+            let source =
+                column.parts.first().map(|part| ValueSource::from_template_part(part, shape));
             let Some(ValueSource::Column { index, type_oid }) = source else { continue };
-            if let Err(problem) = time::check(type_oid, *unit) {
+            if let Err(problem) = time::check_column_type(type_oid, *unit) {
                 let name = shape.columns.get(index).map_or("", |column| &column.name);
                 let message = format!("column `{name}` of table `{}` {problem}", table_name(shape));
                 let error = ConfigError::invalid(column.location, message);
-                return Err(error.in_file(self.file.as_deref()));
+                return Err(error.in_file(self.config_file.as_deref()));
             }
         }
         Ok(())
@@ -307,50 +313,50 @@ impl Router {
     /// Returns the role and column names that the table's routes and `order_by` require, each with the location of the
     /// reference in the configuration file. The default location means that it is unknown.
     fn needed_names<'a>(&'a self, shape: &'a Shape) -> impl Iterator<Item = (&'a str, Location)> {
-        let ordering = self.table(shape).into_iter().flat_map(|table| &table.order_by);
+        let ordering = self.table_config(shape).into_iter().flat_map(|table| &table.order_by);
         let ordering = ordering.map(|name| (name.as_str(), Location::default()));
-        let names = self.routes_of(shape).flat_map(RouteConfig::names);
+        let names = self.routes_for_table(shape).flat_map(RouteConfig::required_columns);
         names.map(|(name, location, _)| (name, location)).chain(ordering)
     }
 
     /// Returns the routes whose conditions on the table name, if any, accept the shape's table.
-    fn routes_of(&self, shape: &Shape) -> impl Iterator<Item = &RouteConfig> {
+    fn routes_for_table(&self, shape: &Shape) -> impl Iterator<Item = &RouteConfig> {
         let table = table_name(shape);
-        self.routes.iter().filter(move |route| route.takes_table(&table))
+        self.routes.iter().filter(move |route| route.matches_table(&table))
     }
 
     /// Returns the configuration of the shape's table or logical message prefix.
-    fn table(&self, shape: &Shape) -> Option<&TableConfig> {
-        self.source.kind(&shape.schema, &shape.table)
+    fn table_config(&self, shape: &Shape) -> Option<&TableConfig> {
+        self.source.table_config(&shape.schema, &shape.table)
     }
 }
 
 /// Finds the route of `row`, and builds its message. The caller adds the event afterwards, because `row` still borrows it.
-fn make(
+fn route_row(
     plan: &mut Plan<'_>,
     row: &Row<'_>,
     on_unmatched: OnUnmatched,
-    name_cache: &mut Names,
-) -> Result<RowOutcome<impl FnOnce(OutboxEvent) -> RoutedEvent + use<>>, Obstacle> {
+    name_cache: &mut NameCache,
+) -> Result<RowOutcome<impl FnOnce(OutboxEvent) -> RoutedEvent + use<>>, RoutingError> {
     // A row that the source has found malformed fails first. Otherwise it could be dropped merely because a value that a
     // condition needs is unreadable.
-    if let Some(defect_column) = plan.defect {
+    if let Some(defect_column) = plan.defect_column {
         row.check_defect(defect_column)?;
     }
 
     // An event that is dropped needs no ID or payload. For any other event, their absence takes precedence over an error in
     // matching, so that error is returned only further down.
-    let matched_route = match plan.routes.first(row) {
+    let matched_route = match plan.routes.first_match(row) {
         Ok(Some(Route { target: None, index, .. })) => return Ok(RowOutcome::Dropped(*index)),
         Ok(None) if on_unmatched == OnUnmatched::Drop => return Ok(RowOutcome::Unmatched),
-        Ok(route) => route.ok_or(Obstacle::NoRoute),
+        Ok(route) => route.ok_or(RoutingError::NoRoute),
         Err(error) => Err(error),
     };
 
     // The ID or payload may be absent because the row was too large, in which case the size is reported.
-    let Some(id) = row.id() else { return Err(row.omitted().unwrap_or(Obstacle::NoId)) };
+    let Some(id) = row.id() else { return Err(row.size_error().unwrap_or(RoutingError::NoId)) };
     if *row.event.shape.role(Role::Payload) == RoleSource::Missing {
-        return Err(row.omitted().unwrap_or(Obstacle::NoPayload));
+        return Err(row.size_error().unwrap_or(RoutingError::NoPayload));
     }
     let route = matched_route?;
     let Some(target) = &route.target else { return Ok(RowOutcome::Dropped(route.index)) };
@@ -361,11 +367,11 @@ fn make(
     let destination = target.destination(row, name_cache)?;
     let mut key = target.key(row)?;
     let mut headers = route.headers(row)?;
-    let Made { mut value, content, timestamp_micros, partition } =
-        route.message.make(row, &transaction, &mut headers)?;
+    let BuiltMessage { mut value, content, timestamp_micros, partition } =
+        route.message.build(row, &transaction, &mut headers)?;
     route.apply_schemas(row, &destination, [&mut key, &mut value], &mut headers)?;
-    let (value, content) = route.framed(value, content);
-    let ordering_key = plan.ordering.of(row)?;
+    let (value, content) = route.prepend_schema_id(value, content);
+    let ordering_key = plan.ordering.key_hash(row)?;
 
     Ok(RowOutcome::Deliver(move |event| RoutedEvent {
         id,
@@ -386,45 +392,45 @@ fn make(
 
 /// Reports `row` as undeliverable because of `error`, with its route, destination and ordering key as far as they can
 /// still be determined.
-fn refuse(
+fn undeliverable(
     plan: &mut Plan<'_>,
     row: &Row<'_>,
-    error: &Obstacle,
+    error: &RoutingError,
     max_event_size: usize,
-    name_cache: &mut Names,
+    name_cache: &mut NameCache,
 ) -> Routed {
     let event = row.event.clone();
     let shape = &event.shape;
-    let (code, reason) = error.explain(shape, max_event_size);
-    let ordering_key = plan.ordering.of(row).unwrap_or_default();
-    let route = plan.routes.first(row).ok().flatten();
+    let (code, reason) = error.to_code_and_failure(shape, max_event_size);
+    let ordering_key = plan.ordering.key_hash(row).unwrap_or_default();
+    let route = plan.routes.first_match(row).ok().flatten();
     let target = route.and_then(|route| route.target.as_ref());
     let destination = target.and_then(|it| it.destination(row, name_cache).ok());
     Routed::Undeliverable(Undeliverable {
         id: String::from_utf8_lossy(&row.id().unwrap_or_default()).into_owned(),
         reason,
-        word: code,
+        code,
         route: route.map(|route| route.index),
         sink: route.map(|route| route.sink),
         destination: destination.as_ref().map(Destination::name).unwrap_or_default().into(),
         ordering_key,
-        is_unread: ordering_key.is_none() && is_unread(shape),
-        provisional: error.provisional(),
+        is_unreadable_message: ordering_key.is_none() && is_unreadable_message(shape),
+        provisional: error.provisional_verdict(),
         event,
     })
 }
 
 /// Returns whether the shape is that of logical messages with unreadable content. Only those can lack a payload column.
-fn is_unread(shape: &Shape) -> bool {
+fn is_unreadable_message(shape: &Shape) -> bool {
     *shape.role(Role::Payload) == RoleSource::Missing
 }
 
 /// Resolves the names of roles, columns and JSON members to the names of their columns, without duplicates. A name that
 /// has no column in `shape` is skipped.
-fn columns<'a>(shape: &Shape, names: impl Iterator<Item = &'a str>) -> Vec<String> {
+fn resolve_column_names<'a>(shape: &Shape, names: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for name in names {
-        let Some(index) = ValueSource::of(name, shape).base_column() else { continue };
+        let Some(index) = ValueSource::resolve(name, shape).base_column() else { continue };
         if let Some(column) = shape.columns.get(index)
             && !found.contains(&column.name)
         {

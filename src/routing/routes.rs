@@ -6,19 +6,19 @@
 
 use foldhash::HashMap;
 
-use super::obstacle::Obstacle;
+use super::error::RoutingError;
 use super::route::Route;
 use super::row::{Row, ValueSource};
 use crate::config::MatchConfig;
 
 /// A column is indexed only if it has this many conditions. Testing fewer is cheaper than a lookup.
-const MIN_CONDITIONS: usize = 4;
+const MIN_CONDITIONS_TO_INDEX: usize = 4;
 
 /// With regular expressions, the index caches the values that occur in rows. It is cleared when it has this many.
-const MAX_VALUES: usize = 4096;
+const MAX_CACHED_VALUES: usize = 4096;
 
 /// A longer value is not cached, and is tested against all routes.
-const MAX_LENGTH: usize = 256;
+const MAX_CACHED_VALUE_BYTES: usize = 256;
 
 /// The routes for the rows of one shape.
 #[derive(Debug)]
@@ -26,37 +26,37 @@ pub(super) struct Routes {
     /// The routes in the order of the configuration.
     all: Vec<Route>,
     /// `None` if no column has enough conditions to be worth indexing.
-    index: Option<Index>,
+    index: Option<CandidateIndex>,
 }
 
 impl Routes {
     pub(super) fn new(all: Vec<Route>) -> Self {
-        Self { index: Index::new(&all), all }
+        Self { index: CandidateIndex::new(&all), all }
     }
 
     /// Returns the first route that matches `row`. Fails if that depends on a value that cannot be read.
-    pub(super) fn first(&mut self, row: &Row<'_>) -> Result<Option<&Route>, Obstacle> {
+    pub(super) fn first_match(&mut self, row: &Row<'_>) -> Result<Option<&Route>, RoutingError> {
         let Self { all, index } = self;
         if let Some(index) = index {
             let column = index.column;
-            if let Some(positions) = index.left(all, row) {
+            if let Some(positions) = index.candidates_for_row(all, row) {
                 let candidates = positions.iter().filter_map(|position| all.get(*position));
-                return first(candidates, row, Some(column));
+                return find_first_match(candidates, row, Some(column));
             }
         }
-        first(all.iter(), row, None)
+        find_first_match(all.iter(), row, None)
     }
 }
 
 /// Returns the first of `routes` that matches `row`. The conditions on `checked_column`, if it is given, are known to hold
 /// and are skipped.
-fn first<'r>(
+fn find_first_match<'r>(
     routes: impl Iterator<Item = &'r Route>,
     row: &Row<'_>,
     checked_column: Option<usize>,
-) -> Result<Option<&'r Route>, Obstacle> {
+) -> Result<Option<&'r Route>, RoutingError> {
     for route in routes {
-        if route.takes(row, checked_column)? {
+        if route.matches(row, checked_column)? {
             return Ok(Some(route));
         }
     }
@@ -65,28 +65,28 @@ fn first<'r>(
 
 /// Maps the values of one column to their candidates, which are ascending positions in `Routes::all`.
 #[derive(Debug)]
-struct Index {
+struct CandidateIndex {
     /// The position of the indexed column in the shape.
     column: usize,
     /// Reads that column from a row.
     source: ValueSource,
     by_value: HashMap<Box<[u8]>, Box<[usize]>>,
     /// The routes without a condition on the column. They are the candidates for NULL, and for a value that no route accepts.
-    others: Box<[usize]>,
+    unconditional_routes: Box<[usize]>,
     /// Whether a condition on the column is a regular expression. If so, the accepted values cannot be listed in advance, and
     /// each value is added to `by_value` when it first occurs.
     has_regex: bool,
 }
 
-impl Index {
+impl CandidateIndex {
     /// Indexes the column that has the most conditions. Returns `None` if even that column has too few.
     fn new(routes: &[Route]) -> Option<Self> {
         let conditions = || routes.iter().flat_map(|route| &route.conditions);
         let conditions_on =
-            |column| conditions().filter(move |(source, _)| source.column() == Some(column));
-        let columns = conditions().filter_map(|(source, _)| source.column());
+            |column| conditions().filter(move |(source, _)| source.column_index() == Some(column));
+        let columns = conditions().filter_map(|(source, _)| source.column_index());
         let column = columns.max_by_key(|column| conditions_on(*column).count())?;
-        if conditions_on(column).count() < MIN_CONDITIONS {
+        if conditions_on(column).count() < MIN_CONDITIONS_TO_INDEX {
             return None;
         }
 
@@ -98,48 +98,46 @@ impl Index {
                 MatchConfig::Texts(texts) => {
                     for text in texts {
                         let value = text.as_bytes();
-                        by_value.insert(value.into(), left(routes, column, Some(value)));
+                        by_value.insert(
+                            value.into(),
+                            candidates_for_value(routes, column, Some(value)),
+                        );
                     }
                 }
                 MatchConfig::Regex(_) => has_regex = true,
             }
         }
 
-        let unconditional_routes = left(routes, column, None);
-        Some(Self {
-            column,
-            source: source.clone(),
-            by_value,
-            others: unconditional_routes,
-            has_regex,
-        })
+        let unconditional_routes = candidates_for_value(routes, column, None);
+        Some(Self { column, source: source.clone(), by_value, unconditional_routes, has_regex })
     }
 
     /// Returns the candidates for `row`. Returns `None` if the index cannot tell, so that all routes must be tested.
-    fn left(&mut self, routes: &[Route], row: &Row<'_>) -> Option<&[usize]> {
+    fn candidates_for_row(&mut self, routes: &[Route], row: &Row<'_>) -> Option<&[usize]> {
         // An unreadable value is an error only if a route needs it, which testing all routes will show.
         let nullable_value = row.text(&self.source).ok()?;
-        let Some(value) = nullable_value else { return Some(&self.others) };
+        let Some(value) = nullable_value else { return Some(&self.unconditional_routes) };
 
         if self.has_regex && !self.by_value.contains_key(&*value) {
-            if value.len() > MAX_LENGTH {
+            if value.len() > MAX_CACHED_VALUE_BYTES {
                 return None;
             }
-            if self.by_value.len() >= MAX_VALUES {
+            if self.by_value.len() >= MAX_CACHED_VALUES {
                 self.by_value.clear();
             }
-            self.by_value.insert((*value).into(), left(routes, self.column, Some(&value)));
+            self.by_value
+                .insert((*value).into(), candidates_for_value(routes, self.column, Some(&value)));
         }
-        Some(self.by_value.get(&*value).unwrap_or(&self.others))
+        Some(self.by_value.get(&*value).unwrap_or(&self.unconditional_routes))
     }
 }
 
 /// Returns the positions of the routes whose conditions on `column` all accept `value`. `None` is NULL, which no condition
 /// accepts.
-fn left(routes: &[Route], column: usize, value: Option<&[u8]>) -> Box<[usize]> {
+fn candidates_for_value(routes: &[Route], column: usize, value: Option<&[u8]>) -> Box<[usize]> {
     let is_candidate = |route: &Route| {
         let mut conditions =
-            route.conditions.iter().filter(|(source, _)| source.column() == Some(column));
+            route.conditions.iter().filter(|(source, _)| source.column_index() == Some(column));
         conditions.all(|(_, condition)| value.is_some_and(|value| condition.accepts(value)))
     };
     routes

@@ -16,7 +16,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::obstacle::Obstacle;
+use super::error::RoutingError;
 use super::{filter, member};
 use crate::config::{Filter, TemplatePart};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction, Value, pairs, types};
@@ -32,7 +32,7 @@ pub(super) enum ValueSource {
     /// The column at this index. Its type determines how its text is converted.
     Column { index: usize, type_oid: u32 },
     /// One value in a column of pairs, given by the column's index and the pair's name.
-    Member(usize, String),
+    PairValue(usize, String),
     /// A member of a JSON column, given by the column's index and the names that lead to the member.
     JsonMember(usize, Vec<String>),
     /// The literal text in a template, or a role's fixed value from the configuration.
@@ -55,10 +55,10 @@ pub(super) enum ValueSource {
 
 impl ValueSource {
     /// Resolves one part of a template: literal text, or a placeholder with its filters.
-    pub(super) fn of_part(part: &TemplatePart, shape: &Shape) -> Self {
+    pub(super) fn from_template_part(part: &TemplatePart, shape: &Shape) -> Self {
         match part {
             TemplatePart::Literal(text) => Self::Constant(Bytes::copy_from_slice(text.as_bytes())),
-            TemplatePart::Placeholder(name, filters) => match Self::of_placeholder(name, shape) {
+            TemplatePart::Placeholder(name, filters) => match Self::from_placeholder(name, shape) {
                 source if filters.is_empty() => source,
                 source => Self::Filtered(Box::new(source), filters.clone()),
             },
@@ -66,40 +66,41 @@ impl ValueSource {
     }
 
     /// Resolves the name in `${name}`, which may also be metadata such as `@lsn`.
-    pub(super) fn of_placeholder(name: &str, shape: &Shape) -> Self {
+    pub(super) fn from_placeholder(name: &str, shape: &Shape) -> Self {
         match name {
             "@lsn" => Self::Lsn,
             "@commit_time" => Self::CommitTime,
             "@xid" => Self::Xid,
             "@table" => Self::Table,
-            _ => Self::of(name, shape),
+            _ => Self::resolve(name, shape),
         }
     }
 
     /// Resolves `name` as a role, or else as a column's exact name, or else as `column.member`. A name in double quotes is
     /// never a role.
-    pub(super) fn of(name: &str, shape: &Shape) -> Self {
+    pub(super) fn resolve(name: &str, shape: &Shape) -> Self {
         let role = Role::ALL.into_iter().find(|role| role.name() == name);
-        let quoted_column = || shape.column(name.strip_prefix('"')?.strip_suffix('"')?);
+        let quoted_column = || shape.column_index(name.strip_prefix('"')?.strip_suffix('"')?);
         match role.map(|role| (role, shape.role(role))) {
-            Some((_, RoleSource::Column(index))) => Self::at(*index, shape),
+            Some((_, RoleSource::Column(index))) => Self::from_column_index(*index, shape),
             Some((_, RoleSource::Literal(value))) => Self::Constant(value.clone()),
             Some((role, RoleSource::Null)) => Self::Null(role),
             Some((_, RoleSource::Missing)) | None => {
-                match shape.column(name).or_else(quoted_column) {
-                    Some(index) => Self::at(index, shape),
-                    None => Self::member(name, shape).unwrap_or_else(|| Self::Missing(name.into())),
+                match shape.column_index(name).or_else(quoted_column) {
+                    Some(index) => Self::from_column_index(index, shape),
+                    None => Self::resolve_member(name, shape)
+                        .unwrap_or_else(|| Self::Missing(name.into())),
                 }
             }
         }
     }
 
     /// Resolves a `path` of the form `column.member`. Returns `None` unless the column exists and can hold pairs or JSON.
-    fn member(path: &str, shape: &Shape) -> Option<Self> {
+    fn resolve_member(path: &str, shape: &Shape) -> Option<Self> {
         let (column, name) = path.split_once('.')?;
-        match Self::of(column, shape) {
+        match Self::resolve(column, shape) {
             Self::Column { index, type_oid: types::PAIRS } => {
-                Some(Self::Member(index, name.into()))
+                Some(Self::PairValue(index, name.into()))
             }
             Self::Column {
                 index,
@@ -109,7 +110,7 @@ impl ValueSource {
         }
     }
 
-    fn at(index: usize, shape: &Shape) -> Self {
+    fn from_column_index(index: usize, shape: &Shape) -> Self {
         let type_oid = shape.columns.get(index).map_or(OPAQUE_TYPE, |column| column.type_oid);
         Self::Column { index, type_oid }
     }
@@ -124,18 +125,18 @@ impl ValueSource {
     }
 
     /// Returns the column's index, if this is a whole column without filters.
-    pub(super) fn column(&self) -> Option<usize> {
+    pub(super) fn column_index(&self) -> Option<usize> {
         if let Self::Column { index, .. } = self { Some(*index) } else { None }
     }
 
     /// Returns the column's index, if this is a whole column or one of its JSON members.
     pub(super) fn base_column(&self) -> Option<usize> {
-        if let Self::JsonMember(index, _) = self { Some(*index) } else { self.column() }
+        if let Self::JsonMember(index, _) = self { Some(*index) } else { self.column_index() }
     }
 
     /// Disables the conversions that depend on the column's type, because a payload is sent unchanged. Only a `bytea` is
     /// still decoded.
-    pub(super) fn into_payload(self) -> Self {
+    pub(super) fn into_opaque(self) -> Self {
         match self {
             Self::Column { index, type_oid } if type_oid != types::BYTEA => {
                 Self::Column { index, type_oid: OPAQUE_TYPE }
@@ -159,80 +160,84 @@ impl<'e> Row<'e> {
 
     /// Returns a `TooLarge` error if the source has discarded any value because of `max_event_size`. The error names the
     /// largest such value, because smaller ones may have been discarded along with it.
-    pub(super) fn omitted(&self) -> Option<Obstacle> {
+    pub(super) fn size_error(&self) -> Option<RoutingError> {
         let sizes = self.values.iter().enumerate().filter_map(|(index, value)| match value {
             Value::Omitted(size) => Some((*size, index)),
             _ => None,
         });
         let (_, index) = sizes.max()?;
         // Reading a discarded value produces the error.
-        self.column(index).err()
+        self.raw_column(index).err()
     }
 
     /// Returns the value of `source` as text, which is borrowed where possible.
     pub(super) fn text<'s>(
         &'s self,
         source: &'s ValueSource,
-    ) -> Result<Option<Cow<'s, [u8]>>, Obstacle> {
+    ) -> Result<Option<Cow<'s, [u8]>>, RoutingError> {
         let formatted = match source {
             // The trailing spaces of a `char(n)` are only padding.
             ValueSource::Column { index, type_oid: types::BPCHAR } => {
-                return Ok(self.column(*index)?.map(unpadded).map(Cow::Borrowed));
+                return Ok(self.raw_column(*index)?.map(unpadded).map(Cow::Borrowed));
             }
             // PostgreSQL prints `t` and `f`, but conditions and consumers expect `true` and `false`.
-            ValueSource::Column { index, type_oid: types::BOOL } => match self.column(*index)? {
-                Some(b"t") => "true".to_owned(),
-                Some(_) => "false".to_owned(),
-                None => return Ok(None),
-            },
-            ValueSource::Column { index, type_oid: types::PAIRS } => match self.column(*index)? {
-                Some(bytes) => pairs::to_json(bytes),
-                None => return Ok(None),
-            },
-            ValueSource::Member(index, name) => {
+            ValueSource::Column { index, type_oid: types::BOOL } => {
+                match self.raw_column(*index)? {
+                    Some(b"t") => "true".to_owned(),
+                    Some(_) => "false".to_owned(),
+                    None => return Ok(None),
+                }
+            }
+            ValueSource::Column { index, type_oid: types::PAIRS } => {
+                match self.raw_column(*index)? {
+                    Some(bytes) => pairs::to_json(bytes),
+                    None => return Ok(None),
+                }
+            }
+            ValueSource::PairValue(index, name) => {
                 let found =
                     self.pairs(*index)?.into_iter().find(|(pair_name, _)| pair_name == name);
                 return Ok(found.and_then(|(_, value)| value).map(Cow::Borrowed));
             }
             ValueSource::JsonMember(index, path) => {
-                let Some(json) = self.column(*index)? else { return Ok(None) };
-                let not_json = |_| Obstacle::NotJson(self.column_name(*index));
-                return member::at(json, path).map_err(not_json);
+                let Some(json) = self.raw_column(*index)? else { return Ok(None) };
+                let not_json = |_| RoutingError::NotJson(self.column_name(*index));
+                return member::extract(json, path).map_err(not_json);
             }
             ValueSource::Null(_) => return Ok(None),
             ValueSource::Table => table_name(&self.event.shape),
             ValueSource::Column { index, .. } => {
-                return Ok(self.column(*index)?.map(Cow::Borrowed));
+                return Ok(self.raw_column(*index)?.map(Cow::Borrowed));
             }
             ValueSource::Constant(value) => return Ok(Some(Cow::Borrowed(value))),
-            ValueSource::Missing(name) => return Err(Obstacle::Missing(name.clone())),
+            ValueSource::Missing(name) => return Err(RoutingError::MissingColumn(name.clone())),
             ValueSource::Lsn => self.transaction.commit_lsn.to_string(),
             ValueSource::CommitTime => {
                 Timestamp::from_micros(self.transaction.commit_time_micros).to_string()
             }
             ValueSource::Xid => self.transaction.xid.to_string(),
-            ValueSource::Filtered(..) => return self.content(source),
+            ValueSource::Filtered(..) => return self.message_bytes(source),
         };
         Ok(Some(Cow::Owned(formatted.into_bytes())))
     }
 
     /// Returns the value of `source` as it is sent to a broker. Unlike [`Row::text`], it decodes a `bytea`, and writes a
     /// `timestamptz` in ISO 8601.
-    pub(super) fn content<'s>(
+    pub(super) fn message_bytes<'s>(
         &'s self,
         source: &'s ValueSource,
-    ) -> Result<Option<Cow<'s, [u8]>>, Obstacle> {
+    ) -> Result<Option<Cow<'s, [u8]>>, RoutingError> {
         match source {
             ValueSource::Column { index, type_oid: types::BYTEA } => {
-                let Some(text) = self.column(*index)? else { return Ok(None) };
-                Ok(Some(Cow::Owned(self.unhex(*index, text)?)))
+                let Some(text) = self.raw_column(*index)? else { return Ok(None) };
+                Ok(Some(Cow::Owned(self.decode_bytea(*index, text)?)))
             }
             ValueSource::Column { index, type_oid: types::TIMESTAMPTZ } => {
-                Ok(self.column(*index)?.map(|text| Cow::Owned(iso_8601(text))))
+                Ok(self.raw_column(*index)?.map(|text| Cow::Owned(iso_8601(text))))
             }
             ValueSource::Filtered(..) => {
                 let mut text = Vec::new();
-                let has_value = self.write(source, &mut text)?;
+                let has_value = self.append_unless_null(source, &mut text)?;
                 Ok(has_value.then_some(Cow::Owned(text)))
             }
             _ => self.text(source),
@@ -240,29 +245,36 @@ impl<'e> Row<'e> {
     }
 
     /// Appends [`Row::message_bytes`] with any filters applied, and returns `true`. For a NULL, it returns `false`.
-    pub(super) fn write(&self, source: &ValueSource, into: &mut Vec<u8>) -> Result<bool, Obstacle> {
+    pub(super) fn append_unless_null(
+        &self,
+        source: &ValueSource,
+        into: &mut Vec<u8>,
+    ) -> Result<bool, RoutingError> {
         let (source, filters) = match source {
             ValueSource::Filtered(source, filters) => (&**source, &**filters),
             _ => (source, &[][..]),
         };
-        let Some(text) = self.content(source)? else { return Ok(false) };
+        let Some(text) = self.message_bytes(source)? else { return Ok(false) };
         let start = into.len();
         into.extend_from_slice(&text);
         for filter in filters {
             if filter::apply(*filter, into, start).is_none() {
-                return Err(Obstacle::Unfiltered(self.name(source), filter.name()));
+                return Err(RoutingError::InvalidFilterInput(
+                    self.source_name(source),
+                    filter.name(),
+                ));
             }
         }
         Ok(true)
     }
 
     /// Returns [`Row::message_bytes`] as `Bytes`, which share the row's buffer if the value needs no conversion.
-    pub(super) fn share(&self, source: &ValueSource) -> Result<Option<Bytes>, Obstacle> {
+    pub(super) fn shared_bytes(&self, source: &ValueSource) -> Result<Option<Bytes>, RoutingError> {
         if let ValueSource::Constant(value) = source {
             return Ok(Some(value.clone()));
         }
-        Ok(self.content(source)?.map(|content| match content {
-            Cow::Borrowed(text) => self.event.tuple.share(text),
+        Ok(self.message_bytes(source)?.map(|content| match content {
+            Cow::Borrowed(text) => self.event.tuple.slice_ref(text),
             Cow::Owned(converted) => Bytes::from(converted),
         }))
     }
@@ -271,7 +283,7 @@ impl<'e> Row<'e> {
     pub(super) fn id(&self) -> Option<Bytes> {
         match self.event.shape.role(Role::Id) {
             RoleSource::Column(index) => {
-                self.column(*index).ok()?.map(|text| self.event.tuple.share(text))
+                self.raw_column(*index).ok()?.map(|text| self.event.tuple.slice_ref(text))
             }
             RoleSource::Literal(value) => Some(value.clone()),
             RoleSource::Null | RoleSource::Missing => None,
@@ -279,48 +291,50 @@ impl<'e> Row<'e> {
     }
 
     /// Returns the name of the column, member or role that `source` reads, for error messages.
-    pub(super) fn name(&self, source: &ValueSource) -> String {
+    pub(super) fn source_name(&self, source: &ValueSource) -> String {
         match source {
             ValueSource::Column { index, .. } => self.column_name(*index),
-            ValueSource::Member(index, name) => format!("{}.{name}", self.column_name(*index)),
+            ValueSource::PairValue(index, name) => format!("{}.{name}", self.column_name(*index)),
             ValueSource::JsonMember(index, path) => {
                 format!("{}.{}", self.column_name(*index), path.join("."))
             }
             ValueSource::Null(role) => role.name().to_owned(),
-            ValueSource::Filtered(source, _) => self.name(source),
+            ValueSource::Filtered(source, _) => self.source_name(source),
             // Constants and metadata are never NULL, and a missing column has its own error, which includes the name.
             _ => String::new(),
         }
     }
 
     /// Decodes the column of pairs at `index`. A NULL gives an empty list.
-    pub(super) fn pairs(&self, index: usize) -> Result<Vec<pairs::Pair<'e>>, Obstacle> {
-        let Some(bytes) = self.column(index)? else { return Ok(Vec::new()) };
-        pairs::parse(bytes).ok_or_else(|| Obstacle::NotHeaders(self.column_name(index)))
+    pub(super) fn pairs(&self, index: usize) -> Result<Vec<pairs::Pair<'e>>, RoutingError> {
+        let Some(bytes) = self.raw_column(index)? else { return Ok(Vec::new()) };
+        pairs::parse(bytes).ok_or_else(|| RoutingError::InvalidHeaders(self.column_name(index)))
     }
 
     /// Returns `part`, which must be a slice of one of the row's values, as `Bytes` that share the row's buffer.
-    pub(super) fn share_part(&self, part: &[u8]) -> Bytes {
-        self.event.tuple.share(part)
+    pub(super) fn slice_ref(&self, part: &[u8]) -> Bytes {
+        self.event.tuple.slice_ref(part)
     }
 
     /// Fails if the source has found the row malformed. `index` is the column in which the source explains the defect.
-    pub(super) fn check_defect(&self, index: usize) -> Result<(), Obstacle> {
-        match self.column(index)? {
-            Some(defect) => Err(Obstacle::Malformed(String::from_utf8_lossy(defect).into_owned())),
+    pub(super) fn check_defect(&self, index: usize) -> Result<(), RoutingError> {
+        match self.raw_column(index)? {
+            Some(defect) => {
+                Err(RoutingError::Malformed(String::from_utf8_lossy(defect).into_owned()))
+            }
             None => Ok(()),
         }
     }
 
     /// Returns the column at `index` exactly as the source sent it. Fails if the value was discarded or not sent.
-    pub(super) fn column(&self, index: usize) -> Result<Option<&'e [u8]>, Obstacle> {
+    pub(super) fn raw_column(&self, index: usize) -> Result<Option<&'e [u8]>, RoutingError> {
         match self.values.get(index) {
             Some(Value::Text(text)) => Ok(Some(text)),
             Some(Value::Null) => Ok(None),
             Some(Value::Omitted(size)) => {
-                Err(Obstacle::TooLarge { column: self.column_name(index), size: *size })
+                Err(RoutingError::TooLarge { column: self.column_name(index), size: *size })
             }
-            Some(Value::Unchanged) | None => Err(Obstacle::NotSent(self.column_name(index))),
+            Some(Value::Unchanged) | None => Err(RoutingError::NotSent(self.column_name(index))),
         }
     }
 
@@ -331,7 +345,7 @@ impl<'e> Row<'e> {
 
     /// Decodes `text`, the value of the `bytea` column at `index`, from `\x` followed by two hexadecimal digits per byte. The
     /// relay's SQL sessions set `bytea_output`, so no other format occurs.
-    fn unhex(&self, index: usize, text: &[u8]) -> Result<Vec<u8>, Obstacle> {
+    fn decode_bytea(&self, index: usize, text: &[u8]) -> Result<Vec<u8>, RoutingError> {
         let decode = || {
             let (digit_pairs, rest) = text.strip_prefix(b"\\x")?.as_chunks::<2>();
             if rest.is_empty() {
@@ -340,7 +354,7 @@ impl<'e> Row<'e> {
                 None
             }
         };
-        decode().ok_or_else(|| Obstacle::NotHex(self.column_name(index)))
+        decode().ok_or_else(|| RoutingError::NotHex(self.column_name(index)))
     }
 }
 
@@ -379,7 +393,7 @@ pub(super) fn table_name(shape: &Shape) -> String {
 }
 
 /// Names the table or logical message prefix that an event comes from, for error messages.
-pub(super) fn subject(shape: &Shape) -> String {
+pub(super) fn describe_origin(shape: &Shape) -> String {
     let kind = if shape.schema.is_empty() { "logical message" } else { "table" };
     format!("{kind} `{}`", table_name(shape))
 }
@@ -389,7 +403,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_iso_8601_where_there_is_such_a_form() {
+    fn ordinary_timestamps_become_iso_8601_and_others_are_unchanged() {
         let iso = |text: &str| String::from_utf8(iso_8601(text.as_bytes())).unwrap();
         assert_eq!(iso("2026-01-02 01:04:05.678901+00"), "2026-01-02T01:04:05.678901Z");
         assert_eq!(iso("2026-01-02 01:04:05+00"), "2026-01-02T01:04:05.000000Z");

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::error::RoutingError;
 use super::event::{Destination, Headers, RoutedEvent};
-use super::obstacle::Obstacle;
 use crate::config::{AvroConfig, Converter, RouteConfig};
 use crate::schema::{Framing, OptionalMembers, RecordPart, Subjects};
 
@@ -20,19 +20,19 @@ use crate::schema::{Framing, OptionalMembers, RecordPart, Subjects};
 pub(super) struct RouteSchemas {
     /// The versions of the JSON Schema that validates the payload.
     pub(super) json: Option<Arc<Subjects>>,
-    pub(super) key: Option<AvroPart>,
-    pub(super) value: Option<AvroPart>,
+    pub(super) key: Option<AvroPartEncoder>,
+    pub(super) value: Option<AvroPartEncoder>,
 }
 
 /// Encodes either the key or the value of a route's messages in Avro.
 #[derive(Debug)]
-pub(super) struct AvroPart {
+pub(super) struct AvroPartEncoder {
     config: AvroConfig,
     /// Whether the input is JSON from a Kafka Connect converter. Otherwise it is plain text.
     is_json: bool,
     /// Whether JSON members that are null or empty arrays may be dropped if the schema has no field for them. Without Avro,
     /// the route's `expand_payload` setting would have removed them.
-    optional: OptionalMembers,
+    optional_members: OptionalMembers,
     /// The index of the framing's first header in the route's list of header names, if the framing uses headers.
     first_header: u8,
 }
@@ -54,10 +54,10 @@ impl RouteSchemas {
                 },
                 _ => OptionalMembers::default(),
             };
-            Some(AvroPart {
-                optional: optional_members,
+            Some(AvroPartEncoder {
+                optional_members,
                 config,
-                is_json: route.message.converters.of(part).is_some_and(Converter::is_json),
+                is_json: route.message.converters.for_part(part).is_some_and(Converter::is_json),
                 first_header,
             })
         });
@@ -65,7 +65,7 @@ impl RouteSchemas {
     }
 }
 
-impl AvroPart {
+impl AvroPartEncoder {
     /// Replaces `bytes` with their Avro encoding. A null stays null, and needs no schema. If the framing uses headers, they are
     /// added to `headers`, unless the caller passes `None`.
     pub(super) fn encode(
@@ -73,7 +73,7 @@ impl AvroPart {
         bytes: &mut Option<Bytes>,
         destination: &Destination,
         headers: Option<&mut Headers>,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), RoutingError> {
         // A converter writes a null as the JSON text `null`.
         if self.is_json && bytes.as_ref().is_some_and(|json| **json == *b"null") {
             *bytes = None;
@@ -82,10 +82,10 @@ impl AvroPart {
         let Some(subjects) = &self.config.subjects else { return Ok(()) };
 
         // Try the topic's schema versions until one can encode the input.
-        let selected = subjects.select(topic(destination), |version| {
+        let selected = subjects.try_versions(topic_name(destination), |version| {
             let encoded = version.avro().map(|schema| {
                 if self.is_json {
-                    schema.encode_json(&version.prefix, bytes, self.optional)
+                    schema.encode_json(&version.prefix, bytes, self.optional_members)
                 } else {
                     schema.encode_text(&version.prefix, bytes)
                 }
@@ -93,7 +93,7 @@ impl AvroPart {
             Ok((encoded.transpose()?, version.headers.clone()))
         });
         let (encoded, id_headers) = selected.map_err(|rejection| {
-            Obstacle::Schema(self.config.part.name(), "Avro schema", rejection.into())
+            RoutingError::Schema(self.config.part.name(), "Avro schema", rejection.into())
         })?;
 
         *bytes = encoded.unwrap_or_default().into();
@@ -110,7 +110,7 @@ impl AvroPart {
 impl RoutedEvent {
     /// Decodes the message's key or value from Avro into JSON, for display. `routes` are all configured routes. Returns `None`
     /// if the event's route does not encode that part in Avro, or if the part is null or cannot be decoded.
-    pub fn decoded(&self, routes: &[RouteConfig], part: RecordPart) -> Option<String> {
+    pub fn avro_as_json(&self, routes: &[RouteConfig], part: RecordPart) -> Option<String> {
         let config = routes.get(usize::from(self.route.0))?.avro(part)?;
         let bytes = if part == RecordPart::Key { &self.key } else { &self.value };
 
@@ -121,11 +121,11 @@ impl RoutedEvent {
             _ => None,
         };
         let (schema_id, data) = config.framing.split(bytes.as_ref()?, id_header_value)?;
-        config.decode(topic(&self.destination), schema_id, data)
+        config.decode(topic_name(&self.destination), schema_id, data)
     }
 }
 
 /// Returns the topic by which a schema is looked up. A RabbitMQ exchange has none, and gives an empty string.
-fn topic(destination: &Destination) -> &str {
+fn topic_name(destination: &Destination) -> &str {
     if let Destination::Topic(topic) = destination { topic } else { "" }
 }

@@ -10,23 +10,23 @@ use bytes::Bytes;
 
 use super::Destination;
 use super::connect::Encoder;
-use super::obstacle::Obstacle;
+use super::error::RoutingError;
 use super::row::Row;
 use super::template::Template;
 use crate::config::{
-    ConvertersConfig, MAX_AMQP_NAME, NameRules, Rename, TargetConfig, TemplateText,
+    ConvertersConfig, MAX_AMQP_NAME_BYTES, NameRules, Rename, TargetConfig, TemplateText,
 };
 use crate::outbox::Shape;
 use crate::schema::RecordPart;
 
 /// The name cache is cleared when it reaches this size. A route that keeps producing new names gains nothing from a cache.
-const MAX_CACHED: usize = 4096;
+const MAX_CACHED_NAMES: usize = 4096;
 
 /// A route's target, with its columns resolved for one shape. A topic without a `key` gets messages with a null key.
 #[derive(Debug)]
 pub(super) enum Target {
-    Topic { topic: Name, key: Option<Encoder> },
-    Exchange { exchange: Name, routing_key: Name },
+    Topic { topic: NameTemplate, key: Option<Encoder> },
+    Exchange { exchange: NameTemplate, routing_key: NameTemplate },
 }
 
 impl Target {
@@ -38,7 +38,7 @@ impl Target {
     ) -> Option<Self> {
         match config {
             TargetConfig::Topic { topic, key, rules } => Some(Self::Topic {
-                topic: Name::bind(NameOf::Topic(rules), topic, shape),
+                topic: NameTemplate::bind(NameKind::Topic(rules), topic, shape),
                 key: key.as_ref().map(|key| {
                     let bytes_bypass_converter = converters.raw_bytes.contains(&RecordPart::Key);
                     Encoder::bind(key, converters.key, converters, shape)
@@ -46,8 +46,8 @@ impl Target {
                 }),
             }),
             TargetConfig::Exchange { exchange, routing_key } => Some(Self::Exchange {
-                exchange: Name::bind(NameOf::Exchange, exchange, shape),
-                routing_key: Name::bind(NameOf::RoutingKey, routing_key, shape),
+                exchange: NameTemplate::bind(NameKind::Exchange, exchange, shape),
+                routing_key: NameTemplate::bind(NameKind::RoutingKey, routing_key, shape),
             }),
             TargetConfig::Nowhere => None,
         }
@@ -57,19 +57,19 @@ impl Target {
     pub(super) fn destination(
         &self,
         row: &Row<'_>,
-        name_cache: &mut Names,
-    ) -> Result<Destination, Obstacle> {
+        name_cache: &mut NameCache,
+    ) -> Result<Destination, RoutingError> {
         match self {
-            Self::Topic { topic, .. } => Ok(Destination::Topic(name_cache.of(topic, row)?)),
+            Self::Topic { topic, .. } => Ok(Destination::Topic(name_cache.resolve(topic, row)?)),
             Self::Exchange { exchange, routing_key } => Ok(Destination::Exchange {
-                exchange: name_cache.of(exchange, row)?,
-                routing_key: name_cache.of(routing_key, row)?,
+                exchange: name_cache.resolve(exchange, row)?,
+                routing_key: name_cache.resolve(routing_key, row)?,
             }),
         }
     }
 
     /// Returns the message key of `row`, or `None` for a null key. A message for an exchange never has a key.
-    pub(super) fn key(&self, row: &Row<'_>) -> Result<Option<Bytes>, Obstacle> {
+    pub(super) fn key(&self, row: &Row<'_>) -> Result<Option<Bytes>, RoutingError> {
         match self {
             Self::Topic { key: Some(key), .. } => key.encode(row),
             Self::Topic { key: None, .. } | Self::Exchange { .. } => Ok(None),
@@ -79,15 +79,15 @@ impl Target {
 
 /// What a name is used for, which determines the rules that it must follow.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum NameOf {
+pub(super) enum NameKind {
     Topic(&'static NameRules),
     Exchange,
     RoutingKey,
 }
 
-impl NameOf {
+impl NameKind {
     /// Returns the noun for this kind of name in error messages.
-    fn word(self) -> &'static str {
+    fn noun(self) -> &'static str {
         match self {
             Self::Topic(rules) => rules.word,
             Self::Exchange => "exchange",
@@ -97,7 +97,11 @@ impl NameOf {
 
     /// Applies the regular expression replacement `rename` to `text`, if there is one. Returns the result if it is a valid name
     /// of this kind.
-    fn check(self, text: &[u8], rename: Option<&Rename>) -> Result<Arc<str>, Obstacle> {
+    fn rename_and_validate(
+        self,
+        text: &[u8],
+        rename: Option<&Rename>,
+    ) -> Result<Arc<str>, RoutingError> {
         let name = std::str::from_utf8(text);
         let name = name.map(|name| match rename {
             Some(rename) => rename.apply(name),
@@ -107,32 +111,32 @@ impl NameOf {
             (Self::Topic(rules), Ok(name)) if (rules.is_valid)(&name) => Ok(name.into()),
             (Self::Topic(rules), name) => {
                 let name = name.unwrap_or_else(|_| String::from_utf8_lossy(text));
-                Err(Obstacle::illegal_name(rules, &name))
+                Err(RoutingError::illegal_name(rules, &name))
             }
-            (_, Ok(name)) if name.len() > MAX_AMQP_NAME => {
-                Err(Obstacle::TooLong(self.word(), name.len()))
+            (_, Ok(name)) if name.len() > MAX_AMQP_NAME_BYTES => {
+                Err(RoutingError::NameTooLong(self.noun(), name.len()))
             }
             (_, Ok(name)) => Ok(name.into()),
-            (_, Err(_)) => Err(Obstacle::NotText(self.word())),
+            (_, Err(_)) => Err(RoutingError::NotUtf8(self.noun())),
         }
     }
 }
 
 /// Provides the name of a topic or an exchange, or a routing key.
 #[derive(Debug)]
-pub(super) enum Name {
+pub(super) enum NameTemplate {
     /// The name has no placeholders, and was validated with the configuration.
     Fixed(Arc<str>),
     /// The name is rendered from each row, and then optionally rewritten by the regular expression in `rename`.
-    Made { of: NameOf, template: Template, rename: Option<Arc<Rename>> },
+    Dynamic { kind: NameKind, template: Template, rename: Option<Arc<Rename>> },
 }
 
-impl Name {
-    fn bind(kind: NameOf, text: &TemplateText, shape: &Shape) -> Self {
+impl NameTemplate {
+    fn bind(kind: NameKind, text: &TemplateText, shape: &Shape) -> Self {
         match text.literal() {
             Some(name) => Self::Fixed(name.into()),
-            None => Self::Made {
-                of: kind,
+            None => Self::Dynamic {
+                kind,
                 template: Template::bind(text, shape),
                 rename: text.rename.clone(),
             },
@@ -142,57 +146,57 @@ impl Name {
 
 /// Caches the valid names that were rendered so far, so that each is validated and allocated only once.
 #[derive(Debug, Default)]
-pub(super) struct Names {
+pub(super) struct NameCache {
     /// The final names. A key is an ID of the rules that were applied, followed by the rendered template.
-    known: foldhash::HashMap<Box<[u8]>, Arc<str>>,
+    entries: foldhash::HashMap<Box<[u8]>, Arc<str>>,
     /// The reused buffer in which the key of each lookup is built.
-    from: Vec<u8>,
+    key_buffer: Vec<u8>,
 }
 
-impl Names {
+impl NameCache {
     /// Renders `name` for `row`, and returns the valid name from the cache, to which it is added if it is new.
-    fn of(&mut self, name: &Name, row: &Row<'_>) -> Result<Arc<str>, Obstacle> {
+    fn resolve(&mut self, name: &NameTemplate, row: &Row<'_>) -> Result<Arc<str>, RoutingError> {
         let (kind, template, rename) = match name {
-            Name::Fixed(name) => return Ok(Arc::clone(name)),
-            Name::Made { of: kind, template, rename } => (*kind, template, rename.as_ref()),
+            NameTemplate::Fixed(name) => return Ok(Arc::clone(name)),
+            NameTemplate::Dynamic { kind, template, rename } => (*kind, template, rename.as_ref()),
         };
 
         // The same text can give different names under different replacements, and may be valid for only some brokers. The
         // key therefore starts with the address of the replacement or the rules, which never move. AMQP's rules have the ID 0.
-        let rules = if let NameOf::Topic(rules) = kind { Some(rules) } else { None };
+        let rules = if let NameKind::Topic(rules) = kind { Some(rules) } else { None };
         let rules_id = match (rename, rules) {
             (Some(rename), _) => Arc::as_ptr(rename).addr(),
             (None, Some(rules)) => std::ptr::from_ref(rules).addr(),
             (None, None) => 0,
         };
         let key_prefix = rules_id.to_ne_bytes();
-        self.from.clear();
-        self.from.extend_from_slice(&key_prefix);
+        self.key_buffer.clear();
+        self.key_buffer.extend_from_slice(&key_prefix);
         if let Some(rules) = rules
             && let Some(escape) = rules.escape
         {
-            template.render_escaped(row, rules, escape, &mut self.from)?;
+            template.render_escaped(row, rules, escape, &mut self.key_buffer)?;
         } else {
-            template.render(row, kind.word(), &mut self.from)?;
+            template.render(row, kind.noun(), &mut self.key_buffer)?;
         }
 
-        if let Some(name) = self.known.get(&*self.from) {
+        if let Some(name) = self.entries.get(&*self.key_buffer) {
             return Ok(Arc::clone(name));
         }
 
-        let text = self.from.get(key_prefix.len()..).unwrap_or_default();
-        let name = match kind.check(text, rename.map(|rename| &**rename)) {
+        let text = self.key_buffer.get(key_prefix.len()..).unwrap_or_default();
+        let name = match kind.rename_and_validate(text, rename.map(|rename| &**rename)) {
             Ok(name) => name,
             Err(error) => {
                 // Free the buffer, because an invalid name may have made it very large.
-                self.from = Vec::new();
+                self.key_buffer = Vec::new();
                 return Err(error);
             }
         };
-        if self.known.len() >= MAX_CACHED {
-            self.known.clear();
+        if self.entries.len() >= MAX_CACHED_NAMES {
+            self.entries.clear();
         }
-        self.known.insert(self.from.as_slice().into(), Arc::clone(&name));
+        self.entries.insert(self.key_buffer.as_slice().into(), Arc::clone(&name));
         Ok(name)
     }
 }

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::obstacle::Obstacle;
+use super::error::RoutingError;
 use super::row::{Row, ValueSource};
 use crate::config::{Escape, Filter, NameRules, TemplatePart, TemplateText};
 use crate::outbox::Shape;
@@ -21,7 +21,11 @@ impl Template {
     /// Resolves the placeholders of `text` to the columns of `shape`.
     pub(super) fn bind(text: &TemplateText, shape: &Shape) -> Self {
         Self {
-            sources: text.parts.iter().map(|part| ValueSource::of_part(part, shape)).collect(),
+            sources: text
+                .parts
+                .iter()
+                .map(|part| ValueSource::from_template_part(part, shape))
+                .collect(),
             is_literal: text
                 .parts
                 .iter()
@@ -32,15 +36,15 @@ impl Template {
 
     /// Returns the text for `row`. As in an SQL concatenation, the result is NULL (`None`) if any part is NULL. A template
     /// with a single placeholder shares the row's buffer where possible.
-    pub(super) fn share(&self, row: &Row<'_>) -> Result<Option<Bytes>, Obstacle> {
+    pub(super) fn evaluate(&self, row: &Row<'_>) -> Result<Option<Bytes>, RoutingError> {
         if let [source] = &*self.sources {
-            return row.share(source);
+            return row.shared_bytes(source);
         }
         let mut text = Vec::new();
         // The error for a NULL is discarded, so it need not say what needed the value.
         match self.render(row, "", &mut text) {
             Ok(()) => Ok(Some(Bytes::from(text))),
-            Err(Obstacle::Null { .. }) => Ok(None),
+            Err(RoutingError::NullColumn { .. }) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -52,10 +56,13 @@ impl Template {
         row: &Row<'_>,
         needed_by: &'static str,
         into: &mut Vec<u8>,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), RoutingError> {
         for source in &self.sources {
-            if !row.write(source, into)? {
-                return Err(Obstacle::Null { column: row.name(source), wants: needed_by });
+            if !row.append_unless_null(source, into)? {
+                return Err(RoutingError::NullColumn {
+                    column: row.source_name(source),
+                    needed_by,
+                });
             }
         }
         Ok(())
@@ -71,18 +78,21 @@ impl Template {
         rules: &'static NameRules,
         escape: Escape,
         into: &mut Vec<u8>,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), RoutingError> {
         let mut name = Vec::new();
         for (source, is_literal) in self.sources.iter().zip(&self.is_literal) {
             let start = name.len();
-            if !row.write(source, &mut name)? {
+            if !row.append_unless_null(source, &mut name)? {
                 let destination_kind = rules.word;
-                return Err(Obstacle::Null { column: row.name(source), wants: destination_kind });
+                return Err(RoutingError::NullColumn {
+                    column: row.source_name(source),
+                    needed_by: destination_kind,
+                });
             }
             if !is_literal {
                 let (before, value) = name.split_at(start);
                 let escaped = escape(before, value).ok_or_else(|| {
-                    Obstacle::illegal_name(rules, &String::from_utf8_lossy(&name))
+                    RoutingError::illegal_name(rules, &String::from_utf8_lossy(&name))
                 })?;
                 name.splice(start.., escaped.bytes());
             }
@@ -92,13 +102,13 @@ impl Template {
     }
 
     /// Returns the source of the template's part, if it has exactly one part.
-    pub(super) fn only(&self) -> Option<&ValueSource> {
+    pub(super) fn single_source(&self) -> Option<&ValueSource> {
         if let [source] = &*self.sources { Some(source) } else { None }
     }
 
     /// Returns the last filter, if the template is a single placeholder with filters.
     pub(super) fn last_filter(&self) -> Option<Filter> {
-        let Some(ValueSource::Filtered(_, filters)) = self.only() else { return None };
+        let Some(ValueSource::Filtered(_, filters)) = self.single_source() else { return None };
         filters.last().copied()
     }
 

@@ -6,7 +6,7 @@
 
 mod messages;
 mod names;
-mod refused;
+mod undelivered;
 mod routes;
 
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::*;
 use crate::config::{Config, ConfigError, TableConfig};
 use crate::outbox::types::{self, BYTEA, TEXT};
 use crate::outbox::{Column, OutboxEvent, Shape, Transaction, Tuple, Value};
-use crate::primitives::failure::Class;
+use crate::primitives::failure::FailureClass;
 use crate::primitives::lsn::Lsn;
 
 // The indexes of the columns in the standard shape.
@@ -29,13 +29,13 @@ const PAYLOAD: usize = 4;
 const TENANT: usize = 5;
 
 /// Parses a configuration for the table `public.outbox`, in which the YAML `routes` starts on line 2.
-fn parse(routes: &str) -> Result<Config, ConfigError> {
+fn parse_config(routes: &str) -> Result<Config, ConfigError> {
     let text = format!("source: {{postgres: {{url: x}}}}\n{routes}");
     Config::parse(&text, Some("pgoutbox.yaml".into()), &|_| None)
 }
 
 fn router(routes: &str) -> Router {
-    Router::new(&parse(routes).unwrap())
+    Router::new(&parse_config(routes).unwrap())
 }
 
 /// Returns a shape of `public.outbox` with these column names and type OIDs.
@@ -46,7 +46,7 @@ fn shape(columns: &[(&str, u32)]) -> Arc<Shape> {
 }
 
 /// Returns the shape that most tests use, which has a text column for each role, and the column `tenant`.
-fn usual() -> Arc<Shape> {
+fn standard_shape() -> Arc<Shape> {
     let names = ["id", "aggregate_type", "aggregate_id", "event_type", "payload", "tenant"];
     shape(&names.map(|name| (name, TEXT)))
 }
@@ -58,11 +58,11 @@ fn event<const N: usize>(shape: &Arc<Shape>, values: [Option<&str>; N]) -> Outbo
 }
 
 /// Returns a sample event of the standard shape, after `change` has modified its values.
-fn order<'v>(change: impl FnOnce(&mut [Option<&'v str>; 6])) -> OutboxEvent {
+fn order_event<'v>(change: impl FnOnce(&mut [Option<&'v str>; 6])) -> OutboxEvent {
     let mut values =
         [Some("e1"), Some("order"), Some("o-7"), Some("created"), Some("{}"), Some("t1")];
     change(&mut values);
-    event(&usual(), values)
+    event(&standard_shape(), values)
 }
 
 /// Returns the transaction of all sample events, which committed at 2026-11-30T09:05:00.000250Z.
@@ -74,69 +74,69 @@ fn transaction() -> Transaction {
     }
 }
 
-fn deliver(router: &mut Router, event: OutboxEvent) -> RoutedEvent {
+fn expect_routed(router: &mut Router, event: OutboxEvent) -> RoutedEvent {
     match router.route(event, &transaction()) {
         Routed::Deliver(routed) => routed,
         other => panic!("{other:?}"),
     }
 }
 
-fn undeliverable(router: &mut Router, event: OutboxEvent) -> Undeliverable {
+fn expect_undeliverable(router: &mut Router, event: OutboxEvent) -> Undeliverable {
     match router.route(event, &transaction()) {
         Routed::Undeliverable(event) => event,
         other => panic!("{other:?}"),
     }
 }
 
-fn poison(router: &mut Router, event: OutboxEvent) -> Undeliverable {
-    let event = undeliverable(router, event);
-    assert_eq!(event.reason.class(), Class::Poison);
+fn expect_poison(router: &mut Router, event: OutboxEvent) -> Undeliverable {
+    let event = expect_undeliverable(router, event);
+    assert_eq!(event.reason.class(), FailureClass::Poison);
     event
 }
 
-fn text(bytes: Option<&bytes::Bytes>) -> Option<&str> {
+fn as_utf8(bytes: Option<&bytes::Bytes>) -> Option<&str> {
     bytes.map(|bytes| std::str::from_utf8(bytes).unwrap())
 }
 
 fn headers(routed: &RoutedEvent) -> Vec<(&str, Option<&str>)> {
-    routed.headers.iter().map(|(name, value)| (name, text(value))).collect()
+    routed.headers.iter().map(|(name, value)| (name, as_utf8(value))).collect()
 }
 
 #[test]
-fn without_routes_events_go_where_event_router_sends_them() {
-    let routed = deliver(&mut router(""), order(|_| {}));
+fn the_default_route_matches_debeziums_event_router() {
+    let routed = expect_routed(&mut router(""), order_event(|_| {}));
     assert_eq!(routed.id, "e1");
     assert_eq!(routed.sink, SinkIndex(0));
     assert_eq!(routed.destination.name(), "outbox.event.order");
-    assert_eq!(text(routed.key.as_ref()), Some("o-7"));
-    assert_eq!(text(routed.value.as_ref()), Some("{}"));
+    assert_eq!(as_utf8(routed.key.as_ref()), Some("o-7"));
+    assert_eq!(as_utf8(routed.value.as_ref()), Some("{}"));
     assert_eq!(headers(&routed), [("id", Some("e1")), ("eventType", Some("created"))]);
     assert_eq!(routed.timestamp_micros, Some(1_796_029_500_000_250));
 }
 
 #[test]
-fn null_and_empty_are_two_things() {
+fn null_and_empty_keys_and_payloads_stay_distinct() {
     let mut router = router("");
-    let null = deliver(
+    let null = expect_routed(
         &mut router,
-        order(|values| {
+        order_event(|values| {
             values[AGGREGATE_ID] = None;
             values[PAYLOAD] = None;
         }),
     );
     assert_eq!((null.key, null.value, null.ordering_key), (None, None, None));
-    let empty = order(|values| {
+    let empty = order_event(|values| {
         values[AGGREGATE_ID] = Some("");
         values[PAYLOAD] = Some("");
     });
-    let empty = deliver(&mut router, empty);
-    assert_eq!((text(empty.key.as_ref()), text(empty.value.as_ref())), (Some(""), Some("")));
+    let empty = expect_routed(&mut router, empty);
+    assert_eq!((as_utf8(empty.key.as_ref()), as_utf8(empty.value.as_ref())), (Some(""), Some("")));
     assert!(empty.ordering_key.is_some());
 }
 
 #[test]
 fn an_event_type_that_is_null_is_a_header_without_value() {
-    let routed = deliver(&mut router(""), order(|values| values[EVENT_TYPE] = None));
+    let routed = expect_routed(&mut router(""), order_event(|values| values[EVENT_TYPE] = None));
     assert_eq!(headers(&routed), [("id", Some("e1")), ("eventType", None)]);
 }
 
@@ -144,27 +144,30 @@ fn an_event_type_that_is_null_is_a_header_without_value() {
 fn a_table_without_event_type_has_no_such_header() {
     let names = ["id", "aggregatetype", "aggregateid", "payload"].map(|name| (name, TEXT));
     let row = event(&shape(&names), [Some("e1"), Some("order"), Some("o-7"), Some("{}")]);
-    let routed = deliver(&mut router(""), row);
+    let routed = expect_routed(&mut router(""), row);
     assert_eq!(headers(&routed), [("id", Some("e1"))]);
-    assert_eq!(text(routed.key.as_ref()), Some("o-7"));
+    assert_eq!(as_utf8(routed.key.as_ref()), Some("o-7"));
 }
 
 #[test]
 fn a_null_in_the_topic_is_poison_that_names_the_column() {
-    let poison = poison(&mut router(""), order(|values| values[AGGREGATE_TYPE] = None));
+    let poison =
+        expect_poison(&mut router(""), order_event(|values| values[AGGREGATE_TYPE] = None));
     assert_eq!(poison.id, "e1");
     insta::assert_snapshot!(poison.reason, @"table `public.outbox`: `aggregate_type` is NULL, and the topic needs it");
     insta::assert_snapshot!(poison.reason.known_fix().unwrap(), @"route events without `aggregate_type` to another topic");
 }
 
 #[test]
-fn a_topic_name_that_no_broker_takes_is_poison() {
+fn an_invalid_topic_name_is_poison() {
     let mut router = router("");
     // With the prefix `outbox.event.`, this exceeds Kafka's limit of 249 characters.
     let long = "x".repeat(240);
     for aggregate_type in ["Dont care", "order/line", "Größe", "a\nb", &long] {
-        let poison =
-            poison(&mut router, order(|values| values[AGGREGATE_TYPE] = Some(aggregate_type)));
+        let poison = expect_poison(
+            &mut router,
+            order_event(|values| values[AGGREGATE_TYPE] = Some(aggregate_type)),
+        );
         let reason = poison.reason.to_string();
         assert!(reason.starts_with("table `public.outbox`: "), "{reason}");
         assert!(
@@ -173,7 +176,10 @@ fn a_topic_name_that_no_broker_takes_is_poison() {
     }
     let mut without_prefix = self::router("routes: [{topic: '${aggregate_type}'}]");
     for aggregate_type in ["", ".", ".."] {
-        poison(&mut without_prefix, order(|values| values[AGGREGATE_TYPE] = Some(aggregate_type)));
+        expect_poison(
+            &mut without_prefix,
+            order_event(|values| values[AGGREGATE_TYPE] = Some(aggregate_type)),
+        );
     }
 }
 
@@ -181,35 +187,37 @@ fn a_topic_name_that_no_broker_takes_is_poison() {
 fn the_case_of_a_topic_is_kept() {
     let mut router = router("");
     for aggregate_type in ["Order", "order", "a.b", "a_b", "..."] {
-        let routed =
-            deliver(&mut router, order(|values| values[AGGREGATE_TYPE] = Some(aggregate_type)));
+        let routed = expect_routed(
+            &mut router,
+            order_event(|values| values[AGGREGATE_TYPE] = Some(aggregate_type)),
+        );
         assert_eq!(routed.destination.name(), format!("outbox.event.{aggregate_type}"));
     }
 }
 
 #[test]
-fn a_bytea_is_its_bytes_everywhere() {
+fn a_bytea_is_decoded_in_the_key_the_value_and_headers() {
     let texts = ["id", "aggregate_type"].map(|name| (name, TEXT));
     let byteas = ["aggregate_id", "payload", "trace"].map(|name| (name, BYTEA));
     let shape = shape(&[&texts[..], &byteas[..]].concat());
     let mut router = router("routes: [{headers: {trace: '${trace}', both: '<${trace}>'}}]");
     let row =
         event(&shape, [Some("e1"), Some("order"), Some("\\x6f37"), Some("\\x00fF41"), Some("\\x")]);
-    let routed = deliver(&mut router, row);
+    let routed = expect_routed(&mut router, row);
     assert_eq!(routed.value.as_deref(), Some(&[0, 0xff, 0x41][..]));
     assert_eq!(routed.key.as_deref(), Some(&b"o7"[..]));
     assert_eq!(headers(&routed), [("id", Some("e1")), ("trace", Some("")), ("both", Some("<>"))]);
 
     for broken in ["00ff", "\\x0", "\\xgg"] {
         let row = event(&shape, [Some("e1"), Some("order"), None, Some(broken), None]);
-        let reason = poison(&mut router, row).reason.to_string();
+        let reason = expect_poison(&mut router, row).reason.to_string();
         assert!(reason.ends_with("`payload` is a bytea that is not in hex form"), "{reason}");
     }
 }
 
 #[test]
 fn a_value_that_was_too_large_to_read_is_poison_with_its_size() {
-    let shape = usual();
+    let shape = standard_shape();
     let text = |text: &'static str| Value::Text(text.as_bytes());
     let values = [
         text("e1"),
@@ -225,8 +233,8 @@ fn a_value_that_was_too_large_to_read_is_poison_with_its_size() {
     let two_omitted =
         OutboxEvent { shape: Arc::clone(&shape), tuple: Tuple::from_values(two_omitted) };
     let row = OutboxEvent { shape, tuple: Tuple::from_values(values) };
-    let without_type = poison(&mut router(""), two_omitted);
-    let poison = poison(&mut router(""), row.clone());
+    let without_type = expect_poison(&mut router(""), two_omitted);
+    let poison = expect_poison(&mut router(""), row.clone());
     assert_eq!(without_type.reason.to_string(), poison.reason.to_string());
     assert_eq!(poison.id, "e1");
     insta::assert_snapshot!(poison.reason, @"table `public.outbox`: `payload` is 100000000 bytes, which puts the event over `max_event_size` (16777216)");
@@ -238,22 +246,23 @@ fn a_value_that_was_too_large_to_read_is_poison_with_its_size() {
 }
 
 #[test]
-fn what_has_no_destination_still_has_its_ordering_key() {
+fn an_event_with_an_invalid_destination_keeps_its_ordering_key() {
     let mut router = router("routes: [{topic: '${event_type}'}]");
-    let illegal = poison(&mut router, order(|values| values[EVENT_TYPE] = Some("not legal")));
-    let next = deliver(&mut router, order(|_| {}));
+    let illegal =
+        expect_poison(&mut router, order_event(|values| values[EVENT_TYPE] = Some("not legal")));
+    let next = expect_routed(&mut router, order_event(|_| {}));
     assert!(illegal.destination.is_empty() && illegal.ordering_key.is_some());
     assert_eq!(illegal.ordering_key, next.ordering_key);
 }
 
 #[test]
 fn an_event_without_id_is_poison() {
-    let poison = poison(&mut router(""), order(|values| values[ID] = None));
+    let poison = expect_poison(&mut router(""), order_event(|values| values[ID] = None));
     assert_eq!(poison.id, "");
     insta::assert_snapshot!(poison.reason, @"table `public.outbox`: its id is NULL");
 }
 
-const MATCHES: &str = r#"
+const CONDITIONAL_ROUTES: &str = r#"
 routes:
   - match: {aggregate_type: payment, tenant: {regex: "t[0-9]"}}
     topic: both
@@ -265,13 +274,13 @@ routes:
 
 #[test]
 fn the_first_route_whose_columns_all_match_wins() {
-    let mut router = router(MATCHES);
+    let mut router = router(CONDITIONAL_ROUTES);
     let mut topic = |aggregate_type, tenant| {
-        let row = order(|values| {
+        let row = order_event(|values| {
             values[AGGREGATE_TYPE] = Some(aggregate_type);
             values[TENANT] = Some(tenant);
         });
-        deliver(&mut router, row).destination.name().into_owned()
+        expect_routed(&mut router, row).destination.name().into_owned()
     };
     assert_eq!(topic("payment", "t1"), "both");
     assert_eq!(topic("payment", "t10"), "list", "a regular expression matches the whole value");
@@ -280,17 +289,17 @@ fn the_first_route_whose_columns_all_match_wins() {
 }
 
 #[test]
-fn what_no_route_matches_halts_or_is_dropped() {
+fn an_unmatched_event_is_poison_unless_on_unmatched_drops_it() {
     let unmatched = || {
-        order(|values| {
+        order_event(|values| {
             values[AGGREGATE_TYPE] = Some("order");
             values[TENANT] = None;
         })
     };
-    let poison = poison(&mut router(MATCHES), unmatched());
+    let poison = expect_poison(&mut router(CONDITIONAL_ROUTES), unmatched());
     insta::assert_snapshot!(poison.reason, @"table `public.outbox`: no route matches it");
     insta::assert_snapshot!(poison.reason.known_fix().unwrap(), @"add a route for it or set `on_unmatched: drop`");
-    let mut dropping_router = router(&format!("{MATCHES}on_unmatched: drop\n"));
+    let mut dropping_router = router(&format!("{CONDITIONAL_ROUTES}on_unmatched: drop\n"));
     assert!(matches!(dropping_router.route(unmatched(), &transaction()), Routed::Unmatched(_)));
 }
 
@@ -298,7 +307,7 @@ fn what_no_route_matches_halts_or_is_dropped() {
 fn null_matches_nothing_and_empty_matches_empty() {
     let mut router = router("routes: [{match: {tenant: ''}, topic: empty}, {topic: other}]");
     let mut topic = |tenant| {
-        deliver(&mut router, order(|values| values[TENANT] = tenant))
+        expect_routed(&mut router, order_event(|values| values[TENANT] = tenant))
             .destination
             .name()
             .into_owned()
@@ -308,10 +317,10 @@ fn null_matches_nothing_and_empty_matches_empty() {
 }
 
 #[test]
-fn a_route_can_ask_for_the_table() {
+fn a_route_can_use_the_table_name_in_conditions_and_templates() {
     // The first route is for another table, so it does not matter that its column `nothing` is missing.
     let routes = "routes: [{match: {'@table': other.outbox, nothing: x}}, {topic: '${@table}'}]";
-    let routed = deliver(&mut router(routes), order(|_| {}));
+    let routed = expect_routed(&mut router(routes), order_event(|_| {}));
     assert_eq!(routed.destination.name(), "public.outbox");
 }
 
@@ -330,9 +339,9 @@ routes:
       missing: ${tenant}${not_there}
 "#,
     );
-    let routed = deliver(&mut router, order(|_| {}));
+    let routed = expect_routed(&mut router, order_event(|_| {}));
     assert_eq!(routed.destination.name(), "t1.created.741");
-    assert_eq!(text(routed.key.as_ref()), Some("t1/o-7"));
+    assert_eq!(as_utf8(routed.key.as_ref()), Some("t1/o-7"));
     assert_eq!(
         headers(&routed),
         [
@@ -351,38 +360,38 @@ routes:
 #[test]
 fn a_null_makes_a_key_or_header_null_as_in_sql() {
     let routes = "routes: [{key: '${tenant}/${aggregate_id}', headers: {t: 'x${tenant}'}}]";
-    let routed = deliver(&mut router(routes), order(|values| values[TENANT] = None));
+    let routed = expect_routed(&mut router(routes), order_event(|values| values[TENANT] = None));
     assert_eq!(routed.key, None);
     assert_eq!(headers(&routed).last(), Some(&("t", None)));
 }
 
 #[test]
-fn a_missing_column_is_a_fault_until_it_is_there() {
+fn a_missing_column_is_fixable_by_adding_it() {
     let mut router = router("routes: [{topic: 'a.${region}'}]");
-    let reason = undeliverable(&mut router, order(|_| {})).reason;
-    assert_eq!(reason.class(), Class::Fixable);
+    let reason = expect_undeliverable(&mut router, order_event(|_| {})).reason;
+    assert_eq!(reason.class(), FailureClass::Fixable);
     insta::assert_snapshot!(reason, @"table `public.outbox` has no column `region`");
 
     let names = ["id", "aggregate_id", "payload", "region"].map(|name| (name, TEXT));
     let row = event(&shape(&names), [Some("e2"), Some("o-7"), Some("{}"), Some("eu")]);
-    assert_eq!(deliver(&mut router, row).destination.name(), "a.eu");
+    assert_eq!(expect_routed(&mut router, row).destination.name(), "a.eu");
 }
 
 #[test]
-fn without_an_aggregate_id_the_route_must_say_what_the_key_is() {
+fn a_table_without_an_aggregate_id_needs_an_explicit_key() {
     let row = || {
         let names = ["id", "payload"].map(|name| (name, TEXT));
         event(&shape(&names), [Some("e1"), Some("{}")])
     };
     // Falling back to a null key would silently give up the order of events, so the default key fails.
-    let with_default_key = undeliverable(&mut router("routes: [{topic: a}]"), row());
+    let with_default_key = expect_undeliverable(&mut router("routes: [{topic: a}]"), row());
     assert_eq!(
         with_default_key.reason.class(),
-        Class::Fixable,
+        FailureClass::Fixable,
         "no order would be kept, unnoticed"
     );
-    let routed = deliver(&mut router("routes: [{topic: a, key: '${id}'}]"), row());
-    assert_eq!((text(routed.key.as_ref()), routed.ordering_key), (Some("e1"), None));
+    let routed = expect_routed(&mut router("routes: [{topic: a, key: '${id}'}]"), row());
+    assert_eq!((as_utf8(routed.key.as_ref()), routed.ordering_key), (Some("e1"), None));
 }
 
 #[test]
@@ -394,21 +403,21 @@ fn a_value_from_the_configuration_stands_in_for_a_column() {
     let shape =
         Arc::new(Shape::resolve(&config.source.postgres().unwrap().tables[0], columns).unwrap());
     let row = event(&shape, [Some("e1"), Some("o-7"), Some("{}")]);
-    let routed = deliver(&mut Router::new(&config), row);
+    let routed = expect_routed(&mut Router::new(&config), row);
     assert_eq!(routed.destination.name(), "outbox.event.order");
     assert!(routed.ordering_key.is_some());
 }
 
 #[test]
-fn the_ordering_key_is_table_type_and_id() {
+fn the_default_ordering_key_depends_on_the_aggregate_type_and_id() {
     let mut router = router("routes: [{topic: a}]");
     let mut key = |aggregate_type, id, payload| {
-        let row = order(|values| {
+        let row = order_event(|values| {
             values[AGGREGATE_TYPE] = Some(aggregate_type);
             values[AGGREGATE_ID] = Some(id);
             values[PAYLOAD] = Some(payload);
         });
-        deliver(&mut router, row).ordering_key
+        expect_routed(&mut router, row).ordering_key
     };
     let first = key("order", "7", "a");
     assert_eq!(first, key("order", "7", "b"));
@@ -417,37 +426,37 @@ fn the_ordering_key_is_table_type_and_id() {
     assert_ne!(key("a", "bc", ""), key("ab", "c", ""));
 
     // Another router computes the same hash, as one in another process would.
-    let again = order(|values| {
+    let again = order_event(|values| {
         values[AGGREGATE_TYPE] = Some("order");
         values[AGGREGATE_ID] = Some("7");
     });
-    assert_eq!(first, deliver(&mut self::router(""), again).ordering_key, "in every process");
+    assert_eq!(first, expect_routed(&mut self::router(""), again).ordering_key, "in every process");
 }
 
 #[test]
 fn two_tables_have_no_ordering_key_in_common() {
     let key = |table: &str| {
         let config = TableConfig { table: table.to_owned(), ..TableConfig::default() };
-        let columns = usual().columns.clone();
+        let columns = standard_shape().columns.clone();
         let shape = Arc::new(Shape::resolve(&config, columns).unwrap());
-        let row = OutboxEvent { shape, tuple: order(|_| {}).tuple };
-        deliver(&mut router(""), row).ordering_key
+        let row = OutboxEvent { shape, tuple: order_event(|_| {}).tuple };
+        expect_routed(&mut router(""), row).ordering_key
     };
     assert_ne!(key("orders"), key("payments"));
 }
 
 #[test]
-fn order_by_makes_the_ordering_key() {
+fn order_by_replaces_the_default_ordering_key() {
     let text = "source: {postgres: {url: x, tables: [{table: public.outbox, order_by: [tenant, event_type]}]}}";
     let config = Config::parse(text, None, &|_| None).unwrap();
     let mut router = Router::new(&config);
     let mut key = |tenant, event_type, id| {
-        let row = order(|values| {
+        let row = order_event(|values| {
             values[TENANT] = tenant;
             values[EVENT_TYPE] = event_type;
             values[AGGREGATE_ID] = Some(id);
         });
-        deliver(&mut router, row).ordering_key
+        expect_routed(&mut router, row).ordering_key
     };
     assert_eq!(key(Some("t1"), Some("x"), "1"), key(Some("t1"), Some("x"), "2"));
     assert_ne!(key(Some("t1"), Some("x"), "1"), key(Some("t2"), Some("x"), "1"));
@@ -456,14 +465,14 @@ fn order_by_makes_the_ordering_key() {
 }
 
 #[test]
-fn nothing_of_the_row_is_copied_and_no_topic_allocated_twice() {
+fn the_payload_is_not_copied_and_the_topic_name_is_cached() {
     let mut router = router("");
-    let row = order(|_| {});
+    let row = order_event(|_| {});
     let Some(Value::Text(payload)) = row.tuple.value(PAYLOAD) else { panic!("a payload") };
     let payload = payload.as_ptr();
-    let first = deliver(&mut router, row);
+    let first = expect_routed(&mut router, row);
     assert_eq!(first.value.as_ref().unwrap().as_ptr(), payload);
-    let second = deliver(&mut router, order(|_| {}));
+    let second = expect_routed(&mut router, order_event(|_| {}));
     let (Destination::Topic(first), Destination::Topic(second)) =
         (&first.destination, &second.destination)
     else {
@@ -473,19 +482,19 @@ fn nothing_of_the_row_is_copied_and_no_topic_allocated_twice() {
 }
 
 #[test]
-fn more_topics_and_shapes_than_are_kept_are_no_harm() {
+fn routing_stays_correct_when_the_name_and_plan_caches_overflow() {
     let mut router = router("");
     // Each event has a new topic and a newly allocated shape, and neither cache keeps 10,000 of them.
     for number in 0..10_000 {
         let aggregate_type = number.to_string();
-        let row = order(|values| values[AGGREGATE_TYPE] = Some(&aggregate_type));
-        let routed = deliver(&mut router, row);
+        let row = order_event(|values| values[AGGREGATE_TYPE] = Some(&aggregate_type));
+        let routed = expect_routed(&mut router, row);
         assert_eq!(routed.destination.name(), format!("outbox.event.{aggregate_type}"));
     }
 }
 
 #[test]
-fn a_template_that_cannot_work_is_an_error_with_its_place() {
+fn an_invalid_template_is_reported_with_its_line_and_column() {
     let cases = [
         ("topic: 'a b'", "2:18: a topic name cannot contain ' '"),
         ("topic: 'a/${id}'", "2:18: a topic name cannot contain '/'"),
@@ -507,19 +516,20 @@ fn a_template_that_cannot_work_is_an_error_with_its_place() {
         ("match: {'@tabel': x}", "2:19: unknown column `@tabel`, did you mean `@table`?"),
     ];
     for (route, expected) in cases {
-        let error = parse(&format!("routes: [{{{route}}}]")).unwrap_err();
+        let error = parse_config(&format!("routes: [{{{route}}}]")).unwrap_err();
         assert_eq!(error.to_string(), format!("pgoutbox.yaml:{expected}"));
     }
 }
 
 /// Returns a shape of `public.outbox` with text columns of these names.
-fn named(names: &[&str]) -> Arc<Shape> {
+fn shape_of_text_columns(names: &[&str]) -> Arc<Shape> {
     shape(&names.iter().map(|name| (*name, TEXT)).collect::<Vec<_>>())
 }
 
 #[test]
-fn a_column_that_the_table_lacks_is_named_with_its_place_and_the_nearest() {
-    let shape = named(&["id", "aggregate_type", "aggregate_id", "payload", "tenant"]);
+fn an_unknown_column_is_reported_with_its_location_and_a_suggestion() {
+    let shape =
+        shape_of_text_columns(&["id", "aggregate_type", "aggregate_id", "payload", "tenant"]);
     let check =
         |routes: &str| router(routes).check_columns(&shape).map_err(|error| error.to_string());
     let error = check("routes: [{key: '${tenantt}'}]").unwrap_err();
@@ -535,17 +545,28 @@ fn a_column_that_the_table_lacks_is_named_with_its_place_and_the_nearest() {
 
 #[test]
 fn a_role_that_the_defaults_need_must_have_its_column() {
-    let error = router("").check_columns(&named(&["id", "payload", "aggregate_id"])).unwrap_err();
+    let error = router("")
+        .check_columns(&shape_of_text_columns(&["id", "payload", "aggregate_id"]))
+        .unwrap_err();
     insta::assert_snapshot!(error, @"pgoutbox.yaml: table `public.outbox` has no column `aggregate_type`: map its column with `columns: {aggregate_type: NAME}`, or name the destination in a route");
-    let error = router("").check_columns(&named(&["id", "payload", "aggregate_type"])).unwrap_err();
+    let error = router("")
+        .check_columns(&shape_of_text_columns(&["id", "payload", "aggregate_type"]))
+        .unwrap_err();
     insta::assert_snapshot!(error, @"pgoutbox.yaml: table `public.outbox` has no column `aggregate_id`: map the key's column with `columns: {aggregate_id: NAME}`, or send events without a key with `columns: {aggregate_id: null}`");
 }
 
 #[test]
-fn a_publication_must_have_what_events_are_made_from() {
+fn the_needed_columns_are_those_of_the_roles_and_routes() {
     let router = router("routes: [{topic: a, headers: {tenant: '${tenant}'}}]");
-    let shape =
-        named(&["created_at", "id", "aggregatetype", "aggregateid", "type", "payload", "tenant"]);
+    let shape = shape_of_text_columns(&[
+        "created_at",
+        "id",
+        "aggregatetype",
+        "aggregateid",
+        "type",
+        "payload",
+        "tenant",
+    ]);
     let needed = router.columns_needed(&shape);
     assert_eq!(needed, ["id", "aggregatetype", "aggregateid", "type", "payload", "tenant"]);
 }
@@ -594,7 +615,7 @@ routes:
 }
 
 /// Returns a router for one RabbitMQ sink named `tasks`, and one route with the YAML settings `route`.
-fn to_exchange(route: &str) -> Result<Router, ConfigError> {
+fn rabbitmq_router(route: &str) -> Result<Router, ConfigError> {
     let text = format!(
         "source: {{postgres: {{url: x, slot: x}}}}\nsinks: {{tasks: {{rabbitmq: {{url: amqp://h}}}}}}\n\
          routes: [{{{route}}}]"
@@ -602,7 +623,7 @@ fn to_exchange(route: &str) -> Result<Router, ConfigError> {
     Config::parse(&text, Some("pgoutbox.yaml".into()), &|_| None).map(|it| Router::new(&it))
 }
 
-fn exchange(routed: &RoutedEvent) -> (&Arc<str>, &Arc<str>) {
+fn exchange_and_routing_key(routed: &RoutedEvent) -> (&Arc<str>, &Arc<str>) {
     match &routed.destination {
         Destination::Exchange { exchange, routing_key } => (exchange, routing_key),
         Destination::Topic(_) => panic!("a topic"),
@@ -612,10 +633,10 @@ fn exchange(routed: &RoutedEvent) -> (&Arc<str>, &Arc<str>) {
 #[test]
 fn an_exchange_and_its_routing_key_come_from_the_row() {
     let mut router =
-        to_exchange(r#"exchange: "${tenant}.events", routing_key: "${event_type}.${@xid}""#)
+        rabbitmq_router(r#"exchange: "${tenant}.events", routing_key: "${event_type}.${@xid}""#)
             .unwrap();
-    let routed = deliver(&mut router, order(|_| {}));
-    let (exchange, routing_key) = exchange(&routed);
+    let routed = expect_routed(&mut router, order_event(|_| {}));
+    let (exchange, routing_key) = exchange_and_routing_key(&routed);
     assert_eq!((&**exchange, &**routing_key), ("t1.events", "created.741"));
     assert_eq!(routed.destination.name(), "exchange t1.events, routing key created.741");
     // AMQP has no counterpart of Kafka's message key.
@@ -624,98 +645,100 @@ fn an_exchange_and_its_routing_key_come_from_the_row() {
 }
 
 #[test]
-fn a_rabbitmq_route_without_a_word_is_debezium_servers() {
-    let mut router = to_exchange("sink: tasks").unwrap();
-    let routed = deliver(&mut router, order(|_| {}));
-    let (exchange, routing_key) = exchange(&routed);
+fn the_default_rabbitmq_route_matches_debezium_server() {
+    let mut router = rabbitmq_router("sink: tasks").unwrap();
+    let routed = expect_routed(&mut router, order_event(|_| {}));
+    let (exchange, routing_key) = exchange_and_routing_key(&routed);
     assert_eq!((&**exchange, &**routing_key), ("outbox.event.order", ""));
 }
 
 #[test]
 fn a_known_exchange_and_routing_key_are_not_allocated_again() {
     let mut router =
-        to_exchange(r#"exchange: "${aggregate_type}", routing_key: "${event_type}""#).unwrap();
-    let first = deliver(&mut router, order(|_| {}));
-    let second = deliver(&mut router, order(|_| {}));
-    let (exchange_one, key_one) = exchange(&first);
-    let (exchange_two, key_two) = exchange(&second);
+        rabbitmq_router(r#"exchange: "${aggregate_type}", routing_key: "${event_type}""#).unwrap();
+    let first = expect_routed(&mut router, order_event(|_| {}));
+    let second = expect_routed(&mut router, order_event(|_| {}));
+    let (exchange_one, key_one) = exchange_and_routing_key(&first);
+    let (exchange_two, key_two) = exchange_and_routing_key(&second);
     assert!(Arc::ptr_eq(exchange_one, exchange_two) && Arc::ptr_eq(key_one, key_two));
 }
 
 #[test]
 fn a_name_that_amqp_cannot_carry_is_poison() {
-    let mut router = to_exchange(r#"exchange: x, routing_key: "${tenant}.${event_type}""#).unwrap();
+    let mut router =
+        rabbitmq_router(r#"exchange: x, routing_key: "${tenant}.${event_type}""#).unwrap();
     let long = "a".repeat(300);
-    let long = poison(&mut router, order(|values| values[TENANT] = Some(&long)));
-    assert_eq!(long.word, "too_long");
+    let long = expect_poison(&mut router, order_event(|values| values[TENANT] = Some(&long)));
+    assert_eq!(long.code, "too_long");
     insta::assert_snapshot!(long.reason, @"table `public.outbox`: its routing key is 308 bytes long; the AMQP limit is 255");
-    let null = poison(&mut router, order(|values| values[TENANT] = None));
+    let null = expect_poison(&mut router, order_event(|values| values[TENANT] = None));
     insta::assert_snapshot!(null.reason, @"table `public.outbox`: `tenant` is NULL, and the routing key needs it");
 
     // With the 8 bytes of `.created`, the routing key has exactly the 255 bytes that AMQP allows.
     let longest_tenant = "a".repeat(247);
-    deliver(&mut router, order(|values| values[TENANT] = Some(&longest_tenant)));
+    expect_routed(&mut router, order_event(|values| values[TENANT] = Some(&longest_tenant)));
 
     // A routing key may contain characters that a Kafka topic may not.
-    let routed = deliver(&mut router, order(|values| values[TENANT] = Some("a/b c:d")));
-    assert_eq!(&**exchange(&routed).1, "a/b c:d.created");
+    let routed = expect_routed(&mut router, order_event(|values| values[TENANT] = Some("a/b c:d")));
+    assert_eq!(&**exchange_and_routing_key(&routed).1, "a/b c:d.created");
 }
 
 #[test]
-fn bytes_that_are_no_text_make_no_routing_key() {
-    let mut router = to_exchange("exchange: x, routing_key: \"${tenant}\"").unwrap();
+fn a_routing_key_that_is_not_utf8_is_poison() {
+    let mut router = rabbitmq_router("exchange: x, routing_key: \"${tenant}\"").unwrap();
     let shape = shape(&[("id", TEXT), ("payload", TEXT), ("tenant", BYTEA)]);
     let row = event(&shape, [Some("e1"), Some("{}"), Some("\\xff")]);
-    let poison = poison(&mut router, row);
+    let poison = expect_poison(&mut router, row);
     insta::assert_snapshot!(poison.reason, @"table `public.outbox`: its routing key is not UTF-8");
 }
 
 #[test]
 fn an_exchange_that_is_too_long_is_a_configuration_error() {
-    let error = to_exchange(&format!("exchange: {}", "x".repeat(256))).unwrap_err();
+    let error = rabbitmq_router(&format!("exchange: {}", "x".repeat(256))).unwrap_err();
     insta::assert_snapshot!(error, @"pgoutbox.yaml:3:21: this exchange is 256 bytes long; the AMQP limit is 255");
 }
 
 #[test]
 fn a_column_that_only_a_routing_key_names_is_needed() {
-    let router = to_exchange("exchange: x, routing_key: \"${tenant}\"").unwrap();
-    let shape = named(&["id", "payload", "tenant", "other"]);
+    let router = rabbitmq_router("exchange: x, routing_key: \"${tenant}\"").unwrap();
+    let shape = shape_of_text_columns(&["id", "payload", "tenant", "other"]);
     assert_eq!(router.columns_needed(&shape), ["id", "payload", "tenant"]);
-    let error = router.check_columns(&named(&["id", "payload"])).unwrap_err();
+    let error = router.check_columns(&shape_of_text_columns(&["id", "payload"])).unwrap_err();
     insta::assert_snapshot!(error, @"pgoutbox.yaml:3:37: table `public.outbox` has no column `tenant`");
 }
 
 #[test]
-fn a_destination_is_decided_by_few_columns() {
-    let router = to_exchange(
+fn destination_columns_exclude_header_columns_and_missing_columns() {
+    let router = rabbitmq_router(
         r#"match: {event_type: paid}, exchange: "${aggregate_type}", routing_key: "${region}.${gone}",
            headers: {x: "${tenant}"}"#,
     );
-    let shape = named(&["id", "aggregate_type", "type", "payload", "tenant", "region"]);
-    let columns = router.unwrap().deciding_columns(&shape);
+    let shape =
+        shape_of_text_columns(&["id", "aggregate_type", "type", "payload", "tenant", "region"]);
+    let columns = router.unwrap().destination_columns(&shape);
     assert_eq!(columns, ["type", "aggregate_type", "region"]);
 }
 
 #[test]
-fn the_payloads_column_tells_what_it_is() {
-    let mut router = to_exchange("exchange: x").unwrap();
+fn the_content_kind_follows_from_the_payload_column_type() {
+    let mut router = rabbitmq_router("exchange: x").unwrap();
     let content = |router: &mut Router, oid, text| {
         let shape = shape(&[("id", TEXT), ("payload", oid)]);
-        deliver(router, event(&shape, [Some("e1"), Some(text)])).content
+        expect_routed(router, event(&shape, [Some("e1"), Some(text)])).content
     };
     for json in [types::JSON, types::JSONB] {
-        assert_eq!(content(&mut router, json, "{}"), Content::Json);
+        assert_eq!(content(&mut router, json, "{}"), ContentKind::Json);
     }
-    assert_eq!(content(&mut router, BYTEA, "\\x00"), Content::Binary);
-    assert_eq!(content(&mut router, TEXT, "{}"), Content::Text);
+    assert_eq!(content(&mut router, BYTEA, "\\x00"), ContentKind::Binary);
+    assert_eq!(content(&mut router, TEXT, "{}"), ContentKind::Text);
 }
 
 #[test]
-fn the_event_type_is_the_rows_whatever_its_header_says() {
-    let mut router = to_exchange("exchange: x, headers: {eventType: other}").unwrap();
-    let routed = deliver(&mut router, order(|_| {}));
+fn overriding_the_event_type_header_does_not_change_the_event_type() {
+    let mut router = rabbitmq_router("exchange: x, headers: {eventType: other}").unwrap();
+    let routed = expect_routed(&mut router, order_event(|_| {}));
     assert_eq!(routed.event_type(), Some(&b"created"[..]));
     assert_eq!(headers(&routed)[1], ("eventType", Some("other")));
-    let routed = deliver(&mut router, order(|values| values[EVENT_TYPE] = None));
+    let routed = expect_routed(&mut router, order_event(|values| values[EVENT_TYPE] = None));
     assert_eq!(routed.event_type(), None);
 }

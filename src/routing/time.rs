@@ -1,7 +1,7 @@
 //! Implements a route's `timestamp` setting, which takes a message's timestamp from the commit or from a column, or leaves
 //! it to the broker.
 
-use super::obstacle::Obstacle;
+use super::error::RoutingError;
 use super::row::{Row, ValueSource};
 use crate::config::{TimeUnit, TimestampConfig};
 use crate::outbox::{Shape, Transaction, time_micros, types};
@@ -12,7 +12,7 @@ const MIN_TIMESTAMP_MICROS: i64 = 1000;
 
 /// Where the message timestamp comes from, for the rows of one shape.
 #[derive(Debug)]
-pub(super) enum Time {
+pub(super) enum TimestampSource {
     Commit,
     /// The relay sets no timestamp, and the broker assigns one.
     Broker,
@@ -20,7 +20,7 @@ pub(super) enum Time {
     Column(ValueSource, Option<TimeUnit>),
 }
 
-impl Time {
+impl TimestampSource {
     /// Resolves the column that `config` names, if any, in `shape`.
     pub(super) fn bind(config: &TimestampConfig, shape: &Shape) -> Self {
         match config {
@@ -28,7 +28,8 @@ impl Time {
             TimestampConfig::Broker => Self::Broker,
             TimestampConfig::Column { column, unit } => {
                 // The column is configured as a template with a single placeholder.
-                let source = column.parts.first().map(|part| ValueSource::of_part(part, shape));
+                let source =
+                    column.parts.first().map(|part| ValueSource::from_template_part(part, shape));
                 match source {
                     Some(source @ ValueSource::Column { .. }) => Self::Column(source, *unit),
                     // The row was written before the column was added.
@@ -41,18 +42,18 @@ impl Time {
     /// Returns the timestamp in microseconds since the Unix epoch, or `None` to leave it to the broker.
     ///
     /// The commit time replaces a column value that is NULL, too early, or cannot be parsed, such as `infinity`.
-    pub(super) fn micros(
+    pub(super) fn timestamp_micros(
         &self,
         row: &Row<'_>,
         transaction: &Transaction,
-    ) -> Result<Option<i64>, Obstacle> {
+    ) -> Result<Option<i64>, RoutingError> {
         let column_micros = match self {
             Self::Broker => return Ok(None),
             Self::Commit => None,
             Self::Column(source, unit) => row.text(source)?.and_then(|text| match unit {
                 Some(unit) => {
                     let unix_time = std::str::from_utf8(&text).ok()?.parse().ok()?;
-                    micros(unix_time, *unit)
+                    to_micros(unix_time, *unit)
                 }
                 None => time_micros(&text),
             }),
@@ -63,7 +64,7 @@ impl Time {
 }
 
 /// Converts `number` from `unit` to microseconds. Returns `None` on overflow.
-fn micros(number: i64, unit: TimeUnit) -> Option<i64> {
+fn to_micros(number: i64, unit: TimeUnit) -> Option<i64> {
     match unit {
         TimeUnit::Seconds => number.checked_mul(1_000_000),
         TimeUnit::Millis => number.checked_mul(1000),
@@ -74,7 +75,7 @@ fn micros(number: i64, unit: TimeUnit) -> Option<i64> {
 
 /// Checks that a column of this type can provide timestamps with the configured `unit`. The error is the rest of a sentence
 /// that begins with the column's name. A user-defined type always passes, because it may be a domain over a suitable type.
-pub(super) fn check(type_oid: u32, unit: Option<TimeUnit>) -> Result<(), &'static str> {
+pub(super) fn check_column_type(type_oid: u32, unit: Option<TimeUnit>) -> Result<(), &'static str> {
     const FIRST_USER_DEFINED_OID: u32 = 16_384;
     match (type_oid, unit) {
         (types::TIMESTAMP | types::TIMESTAMPTZ, None) | (FIRST_USER_DEFINED_OID.., _) => Ok(()),

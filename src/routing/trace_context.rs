@@ -13,11 +13,11 @@ use crate::primitives::span::TraceParent;
 
 /// Each header's name and maximum length in bytes. The limits cover what the W3C specifications require a system to propagate.
 const HEADERS: [(&str, usize); 3] =
-    [("traceparent", 512), ("tracestate", MAX_STATE), ("baggage", 8192)];
-const MAX_STATE: usize = 512;
-const MAX_STATE_ENTRIES: usize = 32;
+    [("traceparent", 512), ("tracestate", MAX_TRACESTATE_BYTES), ("baggage", 8192)];
+const MAX_TRACESTATE_BYTES: usize = 512;
+const MAX_TRACESTATE_ENTRIES: usize = 32;
 /// When a `tracestate` must be shortened, the entries above this length are removed first.
-const LONG_ENTRY: usize = 128;
+const LONG_ENTRY_BYTES: usize = 128;
 
 /// A route's `trace_context` setting, for the rows of one shape.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(super) struct TraceContext {
 }
 
 /// The value of each of [`HEADERS`], in that order, or `None` if it is absent.
-type Carrier<'a> = [Option<Cow<'a, str>>; 3];
+type TraceHeaderValues<'a> = [Option<Cow<'a, str>>; 3];
 
 impl TraceContext {
     /// Creates the setting for the column `source`, and appends the trace headers to the route's header `names`.
@@ -49,7 +49,7 @@ impl TraceContext {
 
     /// Adds the valid trace headers of `row` to `headers`.
     pub(super) fn add_headers(&self, row: &Row<'_>, headers: &mut Headers) {
-        let Ok(Some(stored)) = row.share(&self.source) else { return };
+        let Ok(Some(stored)) = row.shared_bytes(&self.source) else { return };
         let Ok(text) = str::from_utf8(&stored) else { return };
         for (index, value) in self.indexes.into_iter().zip(parse(text)) {
             let value = value.map(|value| match value {
@@ -67,21 +67,22 @@ impl TraceContext {
 
 /// Extracts the valid header values from `text`. It can be a JSON object of headers, a `traceparent` as a JSON string, a bare
 /// `traceparent`, or the lines of a `java.util.Properties`.
-fn parse(text: &str) -> Carrier<'_> {
+fn parse(text: &str) -> TraceHeaderValues<'_> {
     let text = text.trim();
     let [traceparent, tracestate, baggage] = match text.as_bytes() {
-        [b'{', ..] => members(text),
+        [b'{', ..] => parse_json_object(text),
         [b'"', ..] => [serde_json::from_str(text).ok(), None, None],
         [b'0'..=b'9', ..] => [Some(text.into()), None, None],
         _ => {
             let pairs = text.lines().filter_map(|line| line.split_once(['=', ':']));
-            carrier(pairs.map(|(name, value)| (name.trim(), unescape(value.trim()))))
+            select_trace_headers(pairs.map(|(name, value)| (name.trim(), unescape(value.trim()))))
         }
     };
 
     let traceparent = traceparent.filter(|it| TraceParent::parse(it.as_bytes()).is_some());
     // A `tracestate` has no meaning without a valid `traceparent`.
-    let tracestate = if traceparent.is_some() { tracestate.and_then(valid_state) } else { None };
+    let tracestate =
+        if traceparent.is_some() { tracestate.and_then(normalize_tracestate) } else { None };
 
     let mut values = [traceparent, tracestate, baggage];
     let is_printable_ascii = |text: &str| text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
@@ -96,15 +97,19 @@ fn parse(text: &str) -> Carrier<'_> {
 }
 
 /// Extracts the header values from a JSON object. Only members that are strings give a value.
-fn members(json: &str) -> Carrier<'_> {
+fn parse_json_object(json: &str) -> TraceHeaderValues<'_> {
     let members: IndexMap<String, &RawValue> = serde_json::from_str(json).unwrap_or_default();
-    carrier(members.iter().map(|(name, value)| (&**name, serde_json::from_str(value.get()).ok())))
+    select_trace_headers(
+        members.iter().map(|(name, value)| (&**name, serde_json::from_str(value.get()).ok())),
+    )
 }
 
 /// Selects the trace headers from `pairs` of names and values. Names are case-insensitive, but if a header occurs in several
 /// spellings, the lowercase one wins.
-fn carrier<'n, 'a>(pairs: impl Iterator<Item = (&'n str, Option<Cow<'a, str>>)>) -> Carrier<'a> {
-    let mut selected = Carrier::default();
+fn select_trace_headers<'n, 'a>(
+    pairs: impl Iterator<Item = (&'n str, Option<Cow<'a, str>>)>,
+) -> TraceHeaderValues<'a> {
+    let mut selected = TraceHeaderValues::default();
     for (name, value) in pairs {
         for (selected_value, (header_name, _)) in selected.iter_mut().zip(HEADERS) {
             if name == header_name
@@ -122,7 +127,7 @@ fn carrier<'n, 'a>(pairs: impl Iterator<Item = (&'n str, Option<Cow<'a, str>>)>)
 ///
 /// Tabs around the entries are removed. A list that is too long loses whole entries from the end, first the long ones, as
 /// the specification requires.
-fn valid_state(state: Cow<'_, str>) -> Option<Cow<'_, str>> {
+fn normalize_tracestate(state: Cow<'_, str>) -> Option<Cow<'_, str>> {
     let is_key_byte =
         |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-' | b'*' | b'/' | b'@');
     let is_valid_entry = |entry: &&str| {
@@ -139,14 +144,14 @@ fn valid_state(state: Cow<'_, str>) -> Option<Cow<'_, str>> {
     if !entries.iter().all(is_valid_entry) {
         return None;
     }
-    if state.len() <= MAX_STATE && !state.contains('\t') {
+    if state.len() <= MAX_TRACESTATE_BYTES && !state.contains('\t') {
         return Some(state);
     }
 
-    entries.truncate(MAX_STATE_ENTRIES);
+    entries.truncate(MAX_TRACESTATE_ENTRIES);
     // The sum counts a comma after every entry, which is one more than the joined list has.
-    while entries.iter().map(|entry| entry.len() + 1).sum::<usize>() > MAX_STATE + 1 {
-        let last_long_entry = entries.iter().rposition(|entry| entry.len() > LONG_ENTRY);
+    while entries.iter().map(|entry| entry.len() + 1).sum::<usize>() > MAX_TRACESTATE_BYTES + 1 {
+        let last_long_entry = entries.iter().rposition(|entry| entry.len() > LONG_ENTRY_BYTES);
         entries.remove(last_long_entry.unwrap_or(entries.len() - 1));
     }
     Some(entries.join(",").into())

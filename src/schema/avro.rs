@@ -35,7 +35,7 @@ pub struct AvroSchema {
 #[derive(Debug)]
 struct TypeNames {
     /// The type's name, followed by its aliases, all without namespaces. An unnamed type has the empty name.
-    own: Vec<String>,
+    name_and_aliases: Vec<String>,
     /// For a record, the aliases of each field, in the order of the fields.
     field_aliases: Vec<Vec<String>>,
     /// For an enum, whether it has a default, which a reader substitutes for unknown symbols.
@@ -59,7 +59,7 @@ enum AvroType {
 #[derive(Debug, PartialEq, Eq)]
 struct RecordField {
     name: String,
-    kind: TypeIndex,
+    type_index: TypeIndex,
     /// The field's default as JSON text, in the notation that Avro specifies for defaults.
     default: Option<String>,
 }
@@ -89,7 +89,7 @@ impl AvroSchema {
             json =
                 serde_json::from_str::<&RawValue>(json).map_err(|_| Violation::not_json())?.get();
         }
-        let mut out = buffer(prefix, json.len());
+        let mut out = output_buffer(prefix, json.len());
         encode::Encoder::new(self, optional).write(self.root, json, &mut out)?;
         Ok(out)
     }
@@ -98,7 +98,7 @@ impl AvroSchema {
     /// be nullable, the text is the value itself. Otherwise it is read as JSON.
     pub fn encode_text(&self, prefix: &[u8], text: &[u8]) -> Result<Vec<u8>, Violation> {
         let branch = match &self[self.root] {
-            AvroType::Union(branches) => self.optional_branch(branches),
+            AvroType::Union(branches) => self.sole_non_null_branch(branches),
             _ => None,
         };
         let value_type = branch.map_or(self.root, |(_, branch_type)| branch_type);
@@ -106,7 +106,7 @@ impl AvroSchema {
             return self.encode_json(prefix, text, OptionalMembers::default());
         };
 
-        let mut out = buffer(prefix, text.len());
+        let mut out = output_buffer(prefix, text.len());
         if let Some((position, _)) = branch {
             binary::write_count(position, &mut out);
         }
@@ -122,7 +122,7 @@ impl AvroSchema {
     }
 
     /// Returns the position and type of a union's branch, if it is the only one other than `null`.
-    fn optional_branch(&self, branches: &[(String, TypeIndex)]) -> Option<(usize, TypeIndex)> {
+    fn sole_non_null_branch(&self, branches: &[(String, TypeIndex)]) -> Option<(usize, TypeIndex)> {
         let types = branches.iter().map(|(_, branch_type)| *branch_type).enumerate();
         let mut non_null = types.filter(|(_, branch_type)| {
             !matches!(self[*branch_type], AvroType::Scalar(Scalar::Null))
@@ -150,7 +150,7 @@ impl Index<TypeIndex> for AvroSchema {
 
 /// Returns an output buffer that begins with `prefix`. It has room for as many bytes as the input has, and 8 more for
 /// a length and a union's branch index.
-fn buffer(prefix: &[u8], input_bytes: usize) -> Vec<u8> {
+fn output_buffer(prefix: &[u8], input_bytes: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(prefix.len() + input_bytes + 8);
     out.extend_from_slice(prefix);
     out

@@ -87,12 +87,12 @@ impl RecordPart {
     }
 
     /// Returns the registry subject for this part of a topic's records: `TOPIC-key` or `TOPIC-value`.
-    pub fn subject(self, topic: &str) -> String {
+    pub fn subject_of_topic(self, topic: &str) -> String {
         format!("{topic}-{}", self.name())
     }
 
     /// Returns the topic that `subject` belongs to, or `None` if the subject lacks this part's suffix.
-    pub fn topic(self, subject: &str) -> Option<&str> {
+    pub fn topic_of_subject(self, subject: &str) -> Option<&str> {
         subject.strip_suffix(self.name())?.strip_suffix('-')
     }
 

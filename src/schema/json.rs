@@ -57,12 +57,12 @@ impl JsonSchema {
         let steps = |limit: StepLimit| limit.base + limit.per_payload_byte * json.len();
         // The backtracking for a member's name cannot be measured, so each name is charged for the worst case.
         let steps_per_name_byte = if self.backtracks_in_names {
-            compile::NAME_BACKTRACKS / pattern::BYTES_PER_STEP
+            compile::MAX_BACKTRACKS_PER_NAME / pattern::BYTES_PER_STEP
         } else {
             0
         };
         let budget = StepBudget::new(steps(VERDICT_STEPS), steps_per_name_byte);
-        let is_valid = self.validator.is_valid(budget.view(&value));
+        let is_valid = self.validator.is_valid(budget.meter(&value));
         if budget.is_exceeded() {
             return Err(Violation::inconclusive(steps(VERDICT_STEPS)));
         } else if is_valid {
@@ -71,9 +71,9 @@ impl JsonSchema {
 
         // The second pass charges at most one step per byte of a name, or names alone would use up its smaller budget.
         let budget = StepBudget::new(steps(PATH_STEPS), steps_per_name_byte.min(1));
-        Err(match self.validator.validate(budget.view(&value)) {
+        Err(match self.validator.validate(budget.meter(&value)) {
             Err(error) if !budget.is_exceeded() && !pattern::is_backtrack_limit(&error) => {
-                violation(&error)
+                to_violation(&error)
             }
             // The first pass also fails if matching a name reaches the backtrack limit. Without an error that shows a
             // real mismatch, the payload may therefore be valid.
@@ -108,11 +108,11 @@ fn depth(value: &Value) -> usize {
 }
 
 /// Converts the validator's error to a violation, which names the failed rule and the path, but no value.
-fn violation(error: &ValidationError<'_>) -> Violation {
+fn to_violation(error: &ValidationError<'_>) -> Violation {
     let found = match error.kind() {
         Kind::AnyOf { context } | Kind::OneOfNotValid { context } => {
-            match only_branch(error, context) {
-                Some(cause) => return violation(cause),
+            match error_of_sole_matching_branch(error, context) {
+                Some(cause) => return to_violation(cause),
                 None => failed_rule(error),
             }
         }
@@ -132,7 +132,7 @@ fn violation(error: &ValidationError<'_>) -> Violation {
 
 /// If exactly one branch of a failed `anyOf` or `oneOf` accepts the value's JSON type, returns that branch's first
 /// error, which is more precise than the error of the whole `union`. `branches` holds the errors of each branch.
-fn only_branch<'e>(
+fn error_of_sole_matching_branch<'e>(
     union: &ValidationError<'_>,
     branches: &'e [Vec<ValidationError<'static>>],
 ) -> Option<&'e ValidationError<'static>> {
@@ -156,5 +156,5 @@ fn failed_rule(error: &ValidationError<'_>) -> Violation {
         "falseSchema" => ("false", &*location),
         rule => (rule, location.strip_suffix(&format!("/{rule}")).unwrap_or(&location)),
     };
-    Violation::new(format!("fails `{rule}` of `{}`", compile::display(subschema)))
+    Violation::new(format!("fails `{rule}` of `{}`", compile::readable_location(subschema)))
 }

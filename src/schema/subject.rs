@@ -21,23 +21,23 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Violation;
-use super::version::{SchemaVersion, SchemaVersions, newest_index, with_added};
-use crate::primitives::failure::{Class, Failure};
+use super::version::{SchemaVersion, SchemaVersions, merge_versions, newest_index};
+use crate::primitives::failure::{Failure, FailureClass};
 
 /// The time between routine refreshes of a subject in use.
-const INTERVAL: Duration = Duration::from_secs(30);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// The time between refreshes while events wait, or while the registry does not answer.
-const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const URGENT_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// A refresh that has had no response for this long may hang, so another one starts beside it.
 const HEDGE_DELAY: Duration = Duration::from_secs(2);
 /// After this long without a response, events stop waiting, and their rejection by the loaded versions stands.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub struct Subject {
     pub name: String,
     /// Whether newly registered versions are loaded. If not, the subject is refreshed only until it has a version.
-    gains_versions: bool,
+    follows_new_versions: bool,
     /// The sequence number of the subject's last use, for least-recently-used eviction. It is 0 until the first use.
     pub(super) last_use: AtomicU64,
     state: Mutex<SubjectState>,
@@ -127,12 +127,7 @@ impl Subject {
         let versions = loaded.clone().unwrap_or_default();
         let failure = loaded.err();
         let state = SubjectState { versions, failure, ..SubjectState::default() }.into();
-        Arc::new(Self {
-            name,
-            gains_versions: follows_new_versions,
-            last_use: AtomicU64::new(0),
-            state,
-        })
+        Arc::new(Self { name, follows_new_versions, last_use: AtomicU64::new(0), state })
     }
 
     pub fn versions(&self) -> SchemaVersions {
@@ -140,7 +135,7 @@ impl Subject {
     }
 
     /// Calls `apply`, which encodes or validates an event, with each version in order, and returns its first success.
-    pub(super) fn select<T>(
+    pub(super) fn try_versions<T>(
         self: &Arc<Self>,
         mut apply: impl FnMut(&SchemaVersion) -> Result<T, Violation>,
     ) -> Result<T, Rejection> {
@@ -165,17 +160,17 @@ impl Subject {
 
         let (cause, is_provisional) = match reported {
             Some(violation) => {
-                let is_provisional = self.gains_versions && !violation.is_inconclusive;
+                let is_provisional = self.follows_new_versions && !violation.is_inconclusive;
                 (RejectionCause::Violation(violation), is_provisional)
             }
-            None => (RejectionCause::NoVersion(self.why_empty()), true),
+            None => (RejectionCause::NoVersion(self.no_version_failure()), true),
         };
         let verdict =
             || ProvisionalVerdict { subject: Arc::clone(self), checked_at, has_timed_out };
         Err(Rejection { cause, provisional: is_provisional.then(verdict) })
     }
 
-    fn why_empty(&self) -> Failure {
+    fn no_version_failure(&self) -> Failure {
         let failure = self.state.lock().failure.clone();
         failure.unwrap_or_else(|| {
             Failure::fixable(format!("subject `{}` is not loaded", self.name))
@@ -187,7 +182,7 @@ impl Subject {
     ///
     /// The key is whether the refresh is only routine, and when the previous one started, if any. In ascending order,
     /// subjects with waiting events thus come first, and then those that have gone longest without a refresh.
-    pub fn refresh_rank(
+    pub fn refresh_rank_if_due(
         &self,
         loaded_at: Instant,
         now: Instant,
@@ -200,12 +195,12 @@ impl Subject {
         let state = self.state.lock();
         let is_requested = state.is_refresh_requested();
         let due_at = if is_requested || state.unanswered_since.is_some() {
-            state.started_at.map_or(now, |started_at| started_at + MIN_INTERVAL)
+            state.started_at.map_or(now, |started_at| started_at + URGENT_REFRESH_INTERVAL)
         } else {
-            state.started_at.unwrap_or(loaded_at) + INTERVAL
+            state.started_at.unwrap_or(loaded_at) + REFRESH_INTERVAL
         };
 
-        let may_change = self.gains_versions || state.versions.is_empty();
+        let may_change = self.follows_new_versions || state.versions.is_empty();
         let is_recent = |time: Instant| now < time + HEDGE_DELAY;
         let has_live_refresh = state.is_refreshing
             && (state.started_at.is_some_and(is_recent)
@@ -242,14 +237,15 @@ impl Subject {
             return false;
         }
 
-        let is_answer = !added.as_ref().is_err_and(|failure| failure.class() == Class::Transient);
+        let is_answer =
+            !added.as_ref().is_err_and(|failure| failure.class() == FailureClass::Transient);
         let has_later_refresh = state.started_at.is_some_and(|latest| latest > started_at);
         if !has_later_refresh {
             state.is_refreshing = false;
         }
         state.progress_at = None;
         state.failure = added.as_ref().err().cloned();
-        state.versions = with_added(&state.versions, added.unwrap_or_default());
+        state.versions = merge_versions(&state.versions, added.unwrap_or_default());
         if is_answer {
             state.checked_at = Some(started_at);
             state.unanswered_since = None;
@@ -259,10 +255,10 @@ impl Subject {
     }
 
     /// Updates whether the registry has timed out. Returns `true` only if it has newly timed out with this call.
-    pub(super) fn time_out(&self, now: Instant) -> bool {
+    pub(super) fn update_timeout(&self, now: Instant) -> bool {
         let mut state = self.state.lock();
         let had_timed_out = state.has_timed_out;
-        let is_overdue = |since: Instant| now >= since + TIMEOUT;
+        let is_overdue = |since: Instant| now >= since + REGISTRY_TIMEOUT;
         state.has_timed_out = state.unanswered_since.is_some_and(is_overdue)
             && state.progress_at.is_none_or(is_overdue);
         state.has_timed_out && !had_timed_out
@@ -280,6 +276,6 @@ impl Subject {
         if state.versions.is_empty() {
             return None;
         }
-        failure.filter(|failure| failure.class() != Class::Transient)
+        failure.filter(|failure| failure.class() != FailureClass::Transient)
     }
 }

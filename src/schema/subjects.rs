@@ -21,16 +21,16 @@ use super::{RecordPart, Violation};
 use crate::primitives::failure::Failure;
 
 /// How many subjects are kept besides the preloaded ones.
-const MAX_ADDED: usize = 4000;
+const MAX_ON_DEMAND_SUBJECTS: usize = 4000;
 
 #[derive(Debug)]
 pub struct Subjects {
     kind: SubjectsKind,
     /// The number of lookups so far. Each subject stores the number of its last one, for least-recently-used eviction.
-    uses: AtomicU64,
+    lookup_count: AtomicU64,
     changes: Mutex<SchemaChanges>,
     /// How often a fallback version, one older than the latest at startup, has accepted an event.
-    fallbacks: AtomicU64,
+    fallback_count: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -45,21 +45,21 @@ struct TopicSubjects {
     /// Whether the subjects describe the records' keys or their values.
     part: RecordPart,
     /// Whether a subject that has a version also loads those that are registered later.
-    gains_versions: bool,
+    follows_new_versions: bool,
     /// The initial versions for a topic that was not preloaded. With the setting `shared`, they are the versions that
     /// the other topics have in common. Otherwise the list is empty.
     shared: SchemaVersions,
     /// The number of subjects at which some are evicted.
-    limit: usize,
+    max_subjects: usize,
 }
 
 /// What has changed since the last call of [`Subjects::take_changes`].
 #[derive(Debug, Default)]
 pub struct SchemaChanges {
     /// A refresh was answered or has timed out, so the events that wait for one should be routed again.
-    pub ends_wait: bool,
+    pub should_retry_waiting: bool,
     /// The topics that have gained a version. `None` stands for all topics of the route.
-    pub extended: Vec<Option<String>>,
+    pub topics_with_new_versions: Vec<Option<String>>,
 }
 
 impl Subjects {
@@ -80,27 +80,27 @@ impl Subjects {
         shared: SchemaVersions,
         follows_new_versions: bool,
     ) -> Self {
-        let limit = preloaded.len() + MAX_ADDED;
+        let limit = preloaded.len() + MAX_ON_DEMAND_SUBJECTS;
         let subject = |(topic, loaded): (String, _)| {
-            let subject = Subject::new(part.subject(&topic), follows_new_versions, loaded);
+            let subject = Subject::new(part.subject_of_topic(&topic), follows_new_versions, loaded);
             (topic, subject)
         };
         let by_topic = Mutex::new(preloaded.into_iter().map(subject).collect());
         Self::new(SubjectsKind::ByTopic(TopicSubjects {
             by_topic,
             part,
-            gains_versions: follows_new_versions,
+            follows_new_versions,
             shared,
-            limit,
+            max_subjects: limit,
         }))
     }
 
     fn new(kind: SubjectsKind) -> Self {
         Self {
             kind,
-            uses: AtomicU64::new(0),
+            lookup_count: AtomicU64::new(0),
             changes: Mutex::default(),
-            fallbacks: AtomicU64::new(0),
+            fallback_count: AtomicU64::new(0),
         }
     }
 
@@ -111,22 +111,22 @@ impl Subjects {
             SubjectsKind::ByTopic(topics) => topics.get_or_add(topic),
         };
         // The numbers begin at 1, because a `last_use` of 0 means that a subject is unused.
-        let lookup_number = self.uses.fetch_add(1, Ordering::Relaxed) + 1;
+        let lookup_number = self.lookup_count.fetch_add(1, Ordering::Relaxed) + 1;
         subject.last_use.store(lookup_number, Ordering::Relaxed);
         subject
     }
 
     /// Calls `apply`, which encodes or validates an event, with each version of the topic's subject in order, and
     /// returns its first success.
-    pub fn select<T>(
+    pub fn try_versions<T>(
         &self,
         topic: &str,
         mut apply: impl FnMut(&SchemaVersion) -> Result<T, Violation>,
     ) -> Result<T, Rejection> {
-        self.of_topic(topic).select(|version| {
+        self.of_topic(topic).try_versions(|version| {
             let result = apply(version);
             if result.is_ok() && version.is_fallback {
-                self.fallbacks.fetch_add(1, Ordering::Relaxed);
+                self.fallback_count.fetch_add(1, Ordering::Relaxed);
             }
             result
         })
@@ -156,22 +156,24 @@ impl Subjects {
         let registry_has_answered = subject.end_refresh(started_at, added);
         let topic = match &self.kind {
             SubjectsKind::Single(_) => None,
-            SubjectsKind::ByTopic(topics) => topics.part.topic(&subject.name).map(str::to_owned),
+            SubjectsKind::ByTopic(topics) => {
+                topics.part.topic_of_subject(&subject.name).map(str::to_owned)
+            }
         };
         let mut changes = self.changes.lock();
         if registry_has_answered {
-            changes.ends_wait = true;
+            changes.should_retry_waiting = true;
         }
-        if has_new_versions && !changes.extended.contains(&topic) {
-            changes.extended.push(topic);
+        if has_new_versions && !changes.topics_with_new_versions.contains(&topic) {
+            changes.topics_with_new_versions.push(topic);
         }
     }
 
     /// Releases the events that wait for a refresh of `subject`, if the registry has not answered in time.
     pub fn check_timeout(&self, subject: &Subject, now: Instant) {
-        let has_just_timed_out = subject.time_out(now);
+        let has_just_timed_out = subject.update_timeout(now);
         if has_just_timed_out {
-            self.changes.lock().ends_wait = true;
+            self.changes.lock().should_retry_waiting = true;
         }
     }
 
@@ -180,8 +182,8 @@ impl Subjects {
     }
 
     /// Returns how often a fallback version was used since the last call.
-    pub fn take_fallbacks(&self) -> u64 {
-        self.fallbacks.swap(0, Ordering::Relaxed)
+    pub fn take_fallback_count(&self) -> u64 {
+        self.fallback_count.swap(0, Ordering::Relaxed)
     }
 }
 
@@ -191,12 +193,12 @@ impl TopicSubjects {
         if let Some(known) = by_topic.get(topic) {
             return Arc::clone(known);
         }
-        if by_topic.len() >= self.limit {
+        if by_topic.len() >= self.max_subjects {
             evict(&mut by_topic);
         }
         let subject = Subject::new(
-            self.part.subject(topic),
-            self.gains_versions,
+            self.part.subject_of_topic(topic),
+            self.follows_new_versions,
             Ok(Arc::clone(&self.shared)),
         );
         by_topic.insert(topic.to_owned(), Arc::clone(&subject));

@@ -66,7 +66,7 @@ impl SchemaVersion {
 
 /// Inserts `added`, which must be newest first, after the primary version. It skips IDs that are already known, and
 /// drops the oldest versions beyond the limit.
-pub(super) fn with_added(known: &[SchemaVersion], added: Vec<SchemaVersion>) -> SchemaVersions {
+pub(super) fn merge_versions(known: &[SchemaVersion], added: Vec<SchemaVersion>) -> SchemaVersions {
     let primary = known.first().cloned();
     let others = known.iter().skip(1).cloned();
     let added = added.into_iter().filter(|new| known.iter().all(|old| old.id != new.id));

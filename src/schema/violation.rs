@@ -17,7 +17,7 @@ pub struct Violation {
 #[cfg(feature = "schemas")]
 impl Violation {
     /// Member names come from the payload, so they are truncated to this length in a path.
-    const MAX_NAME: usize = 64;
+    const MAX_NAME_CHARS: usize = 64;
 
     /// Creates a violation with an empty path. `rule` is the rest of the message, such as "must be a string".
     pub(super) fn new(rule: impl Into<String>) -> Self {
@@ -39,7 +39,7 @@ impl Violation {
 
     /// Prepends the name of an object's member to the path.
     pub(super) fn in_member(mut self, name: &str) -> Self {
-        let name: String = name.chars().take(Self::MAX_NAME).collect();
+        let name: String = name.chars().take(Self::MAX_NAME_CHARS).collect();
         let is_plain = !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || c == '_');
         let segment = if is_plain { format!(".{name}") } else { format!("[{name:?}]") };
         self.path.insert_str(0, &segment);

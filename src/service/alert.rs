@@ -28,15 +28,15 @@ use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::journal::{Journal, Tone};
-use receiver::{Latest, has_new_fix};
+use receiver::{LatestAlerts, has_new_fix};
 use rule::{Alert, RuleState};
 
-const INTERVAL: Duration = Duration::from_secs(1);
+const EVALUATION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The tasks that evaluate and send one relay's alerts. Dropping this value stops them.
 #[derive(Debug)]
 pub struct Alerts {
-    latest: watch::Receiver<Latest>,
+    latest: watch::Receiver<LatestAlerts>,
     _tasks: JoinSet<()>,
 }
 
@@ -48,9 +48,10 @@ impl Alerts {
     pub fn start(config: &Config, status: Status, previous: Option<&Self>) -> Self {
         let metrics = Arc::clone(&status.metrics);
         let mut rules = RuleState::all(config);
-        let mut latest = previous.map_or_else(Latest::new, |alerts| alerts.latest.borrow().clone());
+        let mut latest =
+            previous.map_or_else(LatestAlerts::new, |alerts| alerts.latest.borrow().clone());
         latest.retain(|_, alert| alert.ends_at.is_none());
-        rule::take_over(&mut rules, latest.values_mut(), Moment::now());
+        rule::inherit_firing_alerts(&mut rules, latest.values_mut(), Moment::now());
         for alert in latest.values() {
             set_gauge(alert, &metrics);
         }
@@ -61,29 +62,29 @@ impl Alerts {
         for receiver in config.alerts.receivers.clone() {
             let config = Arc::clone(&config);
             let metrics = Arc::clone(&metrics);
-            tasks.spawn(receiver::serve(config, receiver, latest.clone(), metrics));
+            tasks.spawn(receiver::run_delivery_loop(config, receiver, latest.clone(), metrics));
         }
-        tasks.spawn(evaluate(rules, status, metrics, sender));
+        tasks.spawn(run_evaluation_loop(rules, status, metrics, sender));
         Self { latest, _tasks: tasks }
     }
 }
 
 /// Lists every rule of `config` with the state `unknown`, for when no running relay can report the real states.
-pub fn rules(config: &Config) -> Vec<AlertStatus> {
+pub fn configured_rules(config: &Config) -> Vec<AlertStatus> {
     let statuses = RuleState::all(config).into_iter().map(|rule| rule.status());
     statuses.map(|status| AlertStatus { state: "unknown".into(), ..status }).collect()
 }
 
 /// Evaluates the rules at every interval, and reports the results to the log, the status, the metrics and `latest`.
-async fn evaluate(
+async fn run_evaluation_loop(
     mut rules: Vec<RuleState>,
     status: Status,
     metrics: Arc<Metrics>,
-    latest: watch::Sender<Latest>,
+    latest: watch::Sender<LatestAlerts>,
 ) {
     // The history keeps earlier samples, from which rates and durations are computed.
     let mut history = History::default();
-    let mut ticks = interval(INTERVAL);
+    let mut ticks = interval(EVALUATION_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
@@ -91,19 +92,25 @@ async fn evaluate(
         let is_active = metrics.active.get() == 1;
         let readings = Readings {
             missing_partitions: metrics.cleaning.missing_partitions.get(),
-            ..history.read(status.relay(), status.slots(), is_active, metrics.failures(), now)
+            ..history.take_readings(
+                status.relay(),
+                status.monitor_report(),
+                is_active,
+                metrics.failures(),
+                now,
+            )
         };
         // This reading is computed for the rules, but is also exported as a metric.
-        metrics.seconds_since_confirm.set(readings.since_confirm);
+        metrics.seconds_since_confirm.set(readings.seconds_since_confirm);
 
         let changed: Vec<Alert> =
             rules.iter_mut().filter_map(|rule| rule.evaluate(&readings, now)).collect();
         for alert in &changed {
-            log(alert);
-            note(alert, &status.journal);
+            log_transition(alert);
+            record_in_journal(alert, &status.journal);
             set_gauge(alert, &metrics);
         }
-        status.show_alerts(rules.iter().map(RuleState::status).collect());
+        status.set_alerts(rules.iter().map(RuleState::status).collect());
 
         latest.send_if_modified(|latest| {
             // The values of firing alerts change every second, and are stored without waking the receivers' tasks.
@@ -125,7 +132,7 @@ fn set_gauge(alert: &Alert, metrics: &Metrics) {
     metrics.alerts.firing.with_label_values(&labels).set(i64::from(alert.ends_at.is_none()));
 }
 
-fn log(Alert { name, severity, annotations, ends_at, .. }: &Alert) {
+fn log_transition(Alert { name, severity, annotations, ends_at, .. }: &Alert) {
     let text = |annotation| annotations.get(annotation).map_or("", String::as_str);
     let description = text("description");
     let fix = text("fix");
@@ -148,12 +155,17 @@ fn log(Alert { name, severity, annotations, ends_at, .. }: &Alert) {
 }
 
 /// Adds the alert's firing or resolution to the journal, the relay's list of recent activity for operators.
-fn note(Alert { name, severity, annotations, ends_at, .. }: &Alert, journal: &Journal) {
+fn record_in_journal(
+    Alert { name, severity, annotations, ends_at, .. }: &Alert,
+    journal: &Journal,
+) {
     let summary = annotations.get("summary").map_or("", String::as_str);
     match severity {
-        _ if ends_at.is_some() => journal.note(Tone::Good, format!("alert {name} resolved")),
-        Severity::Critical => journal.note(Tone::Bad, format!("alert {name}: {summary}")),
-        _ => journal.note(Tone::Warning, format!("alert {name}: {summary}")),
+        _ if ends_at.is_some() => {
+            journal.log_activity(Tone::Good, format!("alert {name} resolved"))
+        }
+        Severity::Critical => journal.log_activity(Tone::Bad, format!("alert {name}: {summary}")),
+        _ => journal.log_activity(Tone::Warning, format!("alert {name}: {summary}")),
     }
 }
 
@@ -183,7 +195,7 @@ fn test_alert(config: &Config) -> Alert {
         // An alert must name a metric. For the test alert, the choice is arbitrary.
         metric: AlertMetric::Halted.name(),
         value: 0.0,
-        labels: rule::labels(config, name, severity),
+        labels: rule::common_labels(config, name, severity),
         annotations: BTreeMap::from([("summary", summary), ("description", description)]),
         starts_at: Timestamp::now(),
         ends_at: None,
@@ -199,7 +211,9 @@ mod tests {
         let text = "source: {postgres: {url: postgres://localhost/shop}}";
         let config = Config::parse(text, None, &|_| None).unwrap();
         let page = include_str!("../../docs/alerts.md");
-        for AlertStatus { name, metric, rule, severity, runbook_url, .. } in rules(&config) {
+        for AlertStatus { name, metric, rule, severity, runbook_url, .. } in
+            configured_rules(&config)
+        {
             let url = runbook_url.unwrap();
             let runbook = url.strip_prefix("docs/").unwrap();
             let line = format!("| [`{name}`]({runbook}) | `{metric}` | {rule} | {severity} |");

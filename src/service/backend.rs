@@ -20,7 +20,9 @@ use crate::postgres::jobs::schedule::start_mover;
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
-use crate::relay::backend::{Backend, Notice, OpenContext, Opened, Setback, Settled};
+use crate::relay::backend::{
+    Backend, Notice, OpenContext, Opened, RecurringFailure, SettledProgress,
+};
 use crate::relay::report::state::{RelayStatus, State};
 use crate::relay::source::{Health, Source};
 
@@ -63,7 +65,7 @@ impl AnyBackend {
 
     /// Starts the background jobs: retention and, for PostgreSQL, the audit and the task that moves due rows from the
     /// schedule tables to their outbox. They run until the returned guard is dropped.
-    pub fn start_tasks(
+    pub fn start_background_jobs(
         &self,
         config: &Config,
         metrics: Arc<Metrics>,
@@ -115,20 +117,20 @@ impl Backend for AnyBackend {
         })
     }
 
-    async fn closed(
+    async fn close_failed_source(
         &mut self,
         config: &Config,
         source: AnySource,
         failure: Failure,
-        settled: Settled,
-    ) -> (Failure, Option<Setback>) {
+        settled: SettledProgress,
+    ) -> (Failure, Option<RecurringFailure>) {
         match (self, source) {
             (Self::Postgres(backend), AnySource::Postgres(source)) => {
-                Box::pin(backend.closed(config, *source, failure, settled)).await
+                Box::pin(backend.close_failed_source(config, *source, failure, settled)).await
             }
             #[cfg(feature = "cassandra")]
             (Self::Cassandra(backend), AnySource::Cassandra(source)) => {
-                backend.closed(config, source, failure, settled).await
+                backend.close_failed_source(config, source, failure, settled).await
             }
             // This cannot happen, because a backend only opens sources of its own kind.
             #[cfg(feature = "cassandra")]
@@ -150,8 +152,8 @@ impl Source for AnySource {
         either!(self, source => source.owned_until())
     }
 
-    async fn server_stops(&self, grace: Duration) -> Failure {
-        either!(self, source => source.server_stops(grace).await)
+    async fn wait_for_server_shutdown(&self, grace: Duration) -> Failure {
+        either!(self, source => source.wait_for_server_shutdown(grace).await)
     }
 
     async fn ended(&mut self) -> Failure {

@@ -18,7 +18,7 @@
 
 mod operator;
 mod checks;
-mod memory;
+mod sampler;
 mod page;
 mod parked_event;
 mod trace;
@@ -45,9 +45,9 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::either::Either;
 
-use self::checks::Checks;
-use self::operator::Ends;
-use super::status::{Status, StatusAnswer};
+use self::checks::CheckRunner;
+use self::operator::ConnectionAddresses;
+use super::status::{Status, StatusSnapshot};
 use crate::primitives::failure::Failure;
 use crate::primitives::terminal::escape;
 use crate::relay::report::state::State;
@@ -59,10 +59,10 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_CONNECTIONS: usize = 64;
 
 /// The size limit of the request line and the headers together.
-const MAX_HEAD: usize = 16 * 1024;
+const MAX_HEADER_BYTES: usize = 16 * 1024;
 
 /// How long to wait after `accept` has failed, which usually means that the process has no file descriptor left.
-const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// How many consecutive ports [`bind_free_port`] tries.
 const MAX_PORTS_TO_TRY: usize = 10;
@@ -72,7 +72,7 @@ const JSON: &str = "application/json";
 
 /// Every response has these headers. They forbid a browser to load resources from other origins, to embed a response
 /// in another site, and to cache it.
-const GUARDS: [(HeaderName, &str); 5] = [
+const SECURITY_HEADERS: [(HeaderName, &str); 5] = [
     (
         CONTENT_SECURITY_POLICY,
         "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
@@ -86,23 +86,23 @@ const GUARDS: [(HeaderName, &str); 5] = [
 
 /// The state that all request handlers share.
 #[derive(Debug)]
-struct Served {
+struct EndpointState {
     /// The status of the current relay. A reload replaces it.
     status: watch::Receiver<Status>,
     /// Earlier statuses, from which the web UI's rates are computed.
     samples: Mutex<StatusSamples>,
     /// Runs `pgoutbox check` for the web UI, and keeps its findings.
-    checks: Checks,
+    checks: CheckRunner,
     /// Makes `/trace` and `/parked/event` run one at a time, because each request opens a database connection.
-    tracing: tokio::sync::Mutex<()>,
+    lookup_lock: tokio::sync::Mutex<()>,
 }
 
 /// The last two statuses that [`sampler`] has recorded, once a second. Each is `None` until it has been recorded.
 #[derive(Debug, Default)]
 struct StatusSamples {
     /// This sample is one to two seconds old.
-    previous: Option<StatusAnswer>,
-    latest: Option<StatusAnswer>,
+    previous: Option<StatusSnapshot>,
+    latest: Option<StatusSnapshot>,
 }
 
 /// A running endpoint, which stops when it is dropped.
@@ -126,7 +126,7 @@ pub async fn bind(listen: SocketAddr) -> Result<TcpListener, Failure> {
 }
 
 /// Binds `first` or the next free port, since other relays may run on this host. Returns `None` if every attempt fails.
-pub async fn bind_free(first: SocketAddr) -> Option<TcpListener> {
+pub async fn bind_free_port(first: SocketAddr) -> Option<TcpListener> {
     let ports = (first.port()..=u16::MAX).take(MAX_PORTS_TO_TRY);
     let addresses: Vec<_> = ports.map(|port| SocketAddr::new(first.ip(), port)).collect();
     TcpListener::bind(&*addresses).await.ok()
@@ -139,20 +139,23 @@ impl HttpServer {
             tracing::info!(%address, "http endpoint listening");
         }
         let (status, status_receiver) = watch::channel(status);
-        let endpoint = Arc::new(Served {
+        let endpoint = Arc::new(EndpointState {
             status: status_receiver,
             samples: Mutex::default(),
-            checks: Checks::default(),
-            tracing: tokio::sync::Mutex::default(),
+            checks: CheckRunner::default(),
+            lookup_lock: tokio::sync::Mutex::default(),
         });
         let task = tokio::spawn(async move {
-            tokio::join!(accept(listener, &endpoint), memory::remember(&endpoint));
+            tokio::join!(
+                accept_connections(listener, &endpoint),
+                sampler::sample_forever(&endpoint)
+            );
         });
         Self { status, task }
     }
 
     /// Switches the endpoint to the status of the relay that has taken over at a reload.
-    pub fn show(&self, status: Status) {
+    pub fn replace_status(&self, status: Status) {
         self.status.send_replace(status);
     }
 
@@ -169,7 +172,7 @@ impl Drop for HttpServer {
     }
 }
 
-async fn accept(listener: TcpListener, endpoint: &Arc<Served>) {
+async fn accept_connections(listener: TcpListener, endpoint: &Arc<EndpointState>) {
     let mut connections = JoinSet::new();
     loop {
         // Remove the finished connections, so that only open ones count towards the limit.
@@ -179,19 +182,19 @@ async fn accept(listener: TcpListener, endpoint: &Arc<Served>) {
         }
         match listener.accept().await {
             Ok((stream, peer)) => {
-                connections.spawn(serve(stream, peer, Arc::clone(endpoint)));
+                connections.spawn(serve_connection(stream, peer, Arc::clone(endpoint)));
             }
             Err(error) => {
                 tracing::warn!(%error, "http endpoint cannot accept a connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
-async fn serve(stream: TcpStream, peer: SocketAddr, endpoint: Arc<Served>) {
+async fn serve_connection(stream: TcpStream, peer: SocketAddr, endpoint: Arc<EndpointState>) {
     let local_ip = stream.local_addr().map_or(peer.ip(), |address| address.ip());
-    let addresses = Ends { peer: peer.ip(), here: local_ip };
+    let addresses = ConnectionAddresses { peer: peer.ip(), local: local_ip };
     let certificate = endpoint.status.borrow().certificate.clone();
 
     let connection = async {
@@ -205,7 +208,7 @@ async fn serve(stream: TcpStream, peer: SocketAddr, endpoint: Arc<Served>) {
         let service = service_fn(|request| Box::pin(respond(request, addresses, &endpoint)));
         let connection = http1::Builder::new()
             .keep_alive(false)
-            .max_buf_size(MAX_HEAD)
+            .max_buf_size(MAX_HEADER_BYTES)
             .serve_connection(TokioIo::new(stream), service);
         connection.await.map_err(std::io::Error::other)
     };
@@ -220,28 +223,32 @@ async fn serve(stream: TcpStream, peer: SocketAddr, endpoint: Arc<Served>) {
 /// Routes a request to its handler, and adds the security headers to the response.
 async fn respond(
     request: Request<Incoming>,
-    addresses: Ends,
-    endpoint: &Served,
+    addresses: ConnectionAddresses,
+    endpoint: &EndpointState,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let is_get = request.method() == Method::GET;
     let path = request.uri().path();
-    let mut response = if operator::is_asked(path) {
+    let mut response = if operator::handles_path(path) {
         operator::respond(request, addresses, endpoint).await
     } else if is_get && path == trace::PATH {
         trace::respond(&request.into_parts().0, endpoint).await
     } else if is_get && path == parked_event::PATH {
         parked_event::respond(&request.into_parts().0, endpoint).await
     } else {
-        show(&request, endpoint)
+        respond_from_memory(&request, endpoint)
     };
 
-    let security_headers = GUARDS.map(|(name, value)| (name, HeaderValue::from_static(value)));
+    let security_headers =
+        SECURITY_HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value)));
     response.headers_mut().extend(security_headers);
     Ok(response)
 }
 
 /// Serves the read-only paths that need no database query.
-fn show(request: &Request<Incoming>, endpoint: &Served) -> Response<Full<Bytes>> {
+fn respond_from_memory(
+    request: &Request<Incoming>,
+    endpoint: &EndpointState,
+) -> Response<Full<Bytes>> {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         let mut not_allowed = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "");
         not_allowed.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
@@ -250,23 +257,25 @@ fn show(request: &Request<Incoming>, endpoint: &Served) -> Response<Full<Bytes>>
 
     let status = endpoint.status.borrow();
     match request.uri().path() {
-        "/page.json" => page::data(request.uri(), request.headers(), endpoint),
-        "/metrics" => document(prometheus::TEXT_FORMAT, status.metrics()),
+        "/page.json" => page::respond_with_data(request.uri(), request.headers(), endpoint),
+        "/metrics" => ok_or_internal_error(prometheus::TEXT_FORMAT, status.metrics()),
         "/livez" if status.is_alive() => response(StatusCode::OK, TEXT, "alive\n"),
         "/livez" => {
             response(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the relay's main loop is stalled\n")
         }
         "/readyz" => {
             let is_verbose = request.uri().query() == Some("verbose");
-            readiness(&status.answer(), is_verbose)
+            readiness(&status.snapshot(), is_verbose)
         }
-        "/status" => document(JSON, status.json().map(|text| text + "\n")),
-        "/alerts" => document(JSON, status.alerts().map(|text| text + "\n")),
-        path => page::file(path).unwrap_or_else(|| response(StatusCode::NOT_FOUND, TEXT, "")),
+        "/status" => ok_or_internal_error(JSON, status.json().map(|text| text + "\n")),
+        "/alerts" => ok_or_internal_error(JSON, status.alerts_json().map(|text| text + "\n")),
+        path => {
+            page::static_file(path).unwrap_or_else(|| response(StatusCode::NOT_FOUND, TEXT, ""))
+        }
     }
 }
 
-fn document(
+fn ok_or_internal_error(
     content_type: &'static str,
     text: Result<String, impl Display>,
 ) -> Response<Full<Bytes>> {
@@ -278,7 +287,7 @@ fn document(
 
 /// Builds the response of `/readyz`: the state's name, its reason after a colon, and any fix on a line of its own.
 /// The current problems follow. A ready relay lists them only if `is_verbose`, because probes may compare the whole body.
-fn readiness(status: &StatusAnswer, is_verbose: bool) -> Response<Full<Bytes>> {
+fn readiness(status: &StatusSnapshot, is_verbose: bool) -> Response<Full<Bytes>> {
     let relay = &status.relay;
     let state = &relay.state;
     let code = if state.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };

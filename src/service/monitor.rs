@@ -10,10 +10,10 @@ use crate::relay::Relay;
 /// A running monitor, which stops when it is dropped.
 #[derive(Debug)]
 pub enum Monitor {
-    Slot(SlotMonitor),
+    Postgres(SlotMonitor),
     /// Monitors a consumer group. There is no slot, so its reports have only the field `lag`.
     #[cfg(feature = "cassandra")]
-    Group {
+    Cassandra {
         reports: watch::Receiver<SlotReport>,
         _task: tokio::task::JoinSet<()>,
     },
@@ -22,7 +22,7 @@ pub enum Monitor {
 impl Monitor {
     pub fn start(relay: &Relay<AnyBackend>) -> Self {
         match &relay.backend {
-            AnyBackend::Postgres(postgres) => Self::Slot(SlotMonitor::start(
+            AnyBackend::Postgres(postgres) => Self::Postgres(SlotMonitor::start(
                 &relay.config.for_postgres(&postgres.source),
                 &postgres.settings,
                 relay.status(),
@@ -37,16 +37,16 @@ impl Monitor {
                     relay.config.monitor.interval,
                     publish,
                 ));
-                Self::Group { reports, _task: task }
+                Self::Cassandra { reports, _task: task }
             }
         }
     }
 
     /// Switches to the relay of a reloaded configuration. A PostgreSQL monitor keeps running, and any other is replaced.
-    pub fn turn_to(&mut self, relay: &Relay<AnyBackend>) {
+    pub fn switch_to(&mut self, relay: &Relay<AnyBackend>) {
         match (&self, &relay.backend) {
-            (Self::Slot(monitor), AnyBackend::Postgres(postgres)) => {
-                monitor.turn_to(
+            (Self::Postgres(monitor), AnyBackend::Postgres(postgres)) => {
+                monitor.switch_to(
                     &relay.config.for_postgres(&postgres.source),
                     &postgres.settings,
                     relay.status(),
@@ -59,9 +59,9 @@ impl Monitor {
 
     pub fn reports(&self) -> watch::Receiver<SlotReport> {
         match self {
-            Self::Slot(monitor) => monitor.reports.clone(),
+            Self::Postgres(monitor) => monitor.reports.clone(),
             #[cfg(feature = "cassandra")]
-            Self::Group { reports, .. } => reports.clone(),
+            Self::Cassandra { reports, .. } => reports.clone(),
         }
     }
 }

@@ -20,22 +20,22 @@ use super::backend::AnyBackend;
 use super::certificate::ServerCertificate;
 use super::http::{self, HttpServer};
 use super::monitor::Monitor;
-use super::signals::{Asked, SignalAsk};
+use super::signals::{ControlReceiver, ControlRequest};
 use super::standby_schemas;
 use super::status::{ProblemTracker, Status};
 use crate::admin::validate;
-use crate::config::{Config, InputFile};
+use crate::config::{Config, WatchedFile};
 use crate::net::otlp::SpanExport;
 use crate::primitives::failure::Failure;
 use crate::relay::report::journal::Tone;
-use crate::relay::{Options, Relay, Stop};
+use crate::relay::{Options, Relay, StopSignal};
 
 /// How often to check the files that the configuration references, such as secrets, for changes.
-const LOOK: Duration = Duration::from_secs(5);
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long to wait before the next check if a changed file has led to a failed reload. The new content may work later,
 /// as with a password that is rotated in the file before it is in the database.
-const LOOK_AGAIN: Duration = Duration::from_secs(30);
+const RELOAD_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The parts of the process that report on the relay, and continue across reloads.
 pub struct Service {
@@ -64,8 +64,8 @@ impl Service {
         let certificate = ServerCertificate::load(config.http_tls.as_ref())?;
         let monitor = Monitor::start(relay);
         let previous_alerts = None;
-        let (status, alerts) = observe(relay, &monitor, certificate, previous_alerts);
-        let server = serve(listener, config.http_listen, status).await?;
+        let (status, alerts) = start_reporting(relay, &monitor, certificate, previous_alerts);
+        let server = start_endpoint(listener, config.http_listen, status).await?;
         Ok(Self { monitor, alerts, server })
     }
 
@@ -74,7 +74,7 @@ impl Service {
     pub async fn run(
         mut self,
         mut relay: Relay<AnyBackend>,
-        mut control_requests: Asked,
+        mut control_requests: ControlReceiver,
     ) -> Result<(), Failure> {
         loop {
             let previous_metrics = Arc::clone(&relay.metrics);
@@ -82,12 +82,17 @@ impl Service {
             let current_address = if self.server.is_some() { config.http_listen } else { None };
             let previous_status = relay.status();
             let export = export_spans(&mut relay);
-            let successor =
-                Box::pin(run_one(relay, &config, current_address, &mut control_requests)).await?;
+            let successor = Box::pin(run_until_stop_or_reload(
+                relay,
+                &config,
+                current_address,
+                &mut control_requests,
+            ))
+            .await?;
             let Some(PreparedRelay { relay: next, listener, certificate }) = successor else {
                 // Spans are flushed only at the exit. At a reload, a hanging collector would delay the next relay.
                 if let Some(export) = export {
-                    export.flushed().await;
+                    export.wait_for_flush().await;
                 }
                 return Ok(());
             };
@@ -105,18 +110,21 @@ impl Service {
             }
 
             let config = &relay.config;
-            self.monitor.turn_to(&relay);
-            let (status, alerts) = observe(&relay, &self.monitor, certificate, Some(&self.alerts));
+            self.monitor.switch_to(&relay);
+            let (status, alerts) =
+                start_reporting(&relay, &self.monitor, certificate, Some(&self.alerts));
             self.alerts = alerts;
             info!("configuration reloaded");
 
             match &self.server {
-                Some(server) if config.http_listen == current_address => server.show(status),
+                Some(server) if config.http_listen == current_address => {
+                    server.replace_status(status)
+                }
                 _ => {
                     if let Some(server) = self.server.take() {
                         server.stop().await;
                     }
-                    let started = serve(listener, config.http_listen, status).await;
+                    let started = start_endpoint(listener, config.http_listen, status).await;
                     self.server = started.unwrap_or_else(|failure| {
                         error!(%failure, "continuing without the HTTP endpoint");
                         None
@@ -145,7 +153,7 @@ fn export_spans(relay: &mut Relay<AnyBackend>) -> Option<SpanExport> {
 
 /// Logs the configuration's warnings, assembles the status of `relay`, and starts its alerts. After a reload, those
 /// continue from the state of `previous_alerts`.
-fn observe(
+fn start_reporting(
     relay: &Relay<AnyBackend>,
     monitor: &Monitor,
     certificate: Option<Arc<ServerCertificate>>,
@@ -156,15 +164,15 @@ fn observe(
         warn!(fix = finding.fix, "{}: {}", finding.subject, finding.message);
     }
 
-    relay.journal.allow_payloads(relay.config.http_payloads);
+    relay.journal.allow_payloads(relay.config.http_shows_payloads);
     let status = Status {
         config: Arc::new(relay.config.clone()),
         relay: relay.status(),
-        slots: monitor.reports(),
+        monitor: monitor.reports(),
         metrics: Arc::clone(&relay.metrics),
         liveness: relay.liveness.clone(),
         alerts: Arc::default(),
-        desk: relay.desk(),
+        requests: relay.request_sender(),
         journal: relay.journal.clone(),
         problems: ProblemTracker::default(),
         certificate,
@@ -174,7 +182,7 @@ fn observe(
 }
 
 /// Starts the HTTP endpoint on `listener`, or else binds the address `listen`. Returns `None` if there is neither.
-async fn serve(
+async fn start_endpoint(
     listener: Option<TcpListener>,
     listen: Option<SocketAddr>,
     status: Status,
@@ -189,25 +197,26 @@ async fn serve(
 
 /// Runs one relay, which was created from `config`, until it ends. Returns its successor if it was drained for a reload.
 /// `current_address` is where the HTTP endpoint listens, if there is one.
-async fn run_one(
+async fn run_until_stop_or_reload(
     relay: Relay<AnyBackend>,
     config: &Config,
     current_address: Option<SocketAddr>,
-    control_requests: &mut Asked,
+    control_requests: &mut ControlReceiver,
 ) -> Result<Option<PreparedRelay>, Failure> {
     let metrics = Arc::clone(&relay.metrics);
     let journal = relay.journal.clone();
     let options = Options { is_reload: true, journal: journal.clone(), skip: relay.skip.clone() };
-    let _tasks = relay.backend.start_tasks(config, Arc::clone(&metrics), relay.status());
-    let start_reload = || tokio::spawn(prepare(config.clone(), current_address, options.clone()));
+    let _tasks = relay.backend.start_background_jobs(config, Arc::clone(&metrics), relay.status());
+    let start_reload =
+        || tokio::spawn(prepare_reload(config.clone(), current_address, options.clone()));
 
     let status = relay.status();
     let schemas = Arc::clone(&relay.schemas);
-    let (stop_requested, stop) = Stop::new();
+    let (stop_requested, stop) = StopSignal::new();
     let mut relay = pin!(relay.run(stop));
     let mut pending_reload = None;
     let mut successor = None;
-    let mut file_check_delay = LOOK;
+    let mut file_check_delay = FILE_CHECK_INTERVAL;
 
     loop {
         let may_reload = pending_reload.is_none() && !*stop_requested.borrow();
@@ -215,28 +224,28 @@ async fn run_one(
             biased;
             ended = &mut relay => return ended.map(|()| successor),
             Some(request) = control_requests.recv() => match request {
-                SignalAsk::Stop => {
+                ControlRequest::Stop => {
                     pending_reload = None;
                     successor = None;
                     stop_requested.send_replace(true);
                 }
-                SignalAsk::Reload if *stop_requested.borrow() => {}
-                SignalAsk::Reload => pending_reload = Some(start_reload()),
+                ControlRequest::Reload if *stop_requested.borrow() => {}
+                ControlRequest::Reload => pending_reload = Some(start_reload()),
             },
-            () = changed(&config.inputs, file_check_delay), if may_reload && !config.inputs.is_empty() => {
-                file_check_delay = LOOK_AGAIN;
+            () = wait_for_file_change(&config.watched_files, file_check_delay), if may_reload && !config.watched_files.is_empty() => {
+                file_check_delay = RELOAD_RETRY_INTERVAL;
                 pending_reload = Some(start_reload());
             }
-            () = standby_schemas::outdated(config, &status, &schemas), if may_reload => {
+            () = standby_schemas::wait_until_outdated(config, &status, &schemas), if may_reload => {
                 pending_reload = Some(start_reload());
             }
-            outcome = prepared(&mut pending_reload) => {
+            outcome = wait_until_prepared(&mut pending_reload) => {
                 pending_reload = None;
                 match outcome {
                     Ok(ready) => {
                         info!("new configuration validated; draining in-flight events before \
                              applying it");
-                        journal.note(Tone::Plain, "new configuration validated");
+                        journal.log_activity(Tone::Plain, "new configuration validated");
                         successor = Some(ready);
                         stop_requested.send_replace(true);
                     }
@@ -245,7 +254,7 @@ async fn run_one(
                         let fix = failure.known_fix().unwrap_or("");
                         warn!(%failure, fix, "the configuration was not reloaded; keeping the current one");
                         let text = format!("the configuration was not reloaded: {failure}");
-                        journal.note(Tone::Warning, text);
+                        journal.log_activity(Tone::Warning, text);
                     }
                 }
             }
@@ -255,7 +264,7 @@ async fn run_one(
 
 /// Reads the configuration file again, creates its relay, and runs the startup checks. It also binds the new HTTP
 /// address, unless that overlaps `current_address`. `running` is the configuration of the current relay.
-async fn prepare(
+async fn prepare_reload(
     running: Config,
     current_address: Option<SocketAddr>,
     options: Options,
@@ -274,10 +283,10 @@ async fn prepare(
     let certificate = ServerCertificate::load(config.http_tls.as_ref())?;
     let backend = AnyBackend::new(&config)?;
     let mut next = Relay::new(config, backend, options)?;
-    next.try_start(&running).await?;
+    next.check_reload(&running).await?;
 
     let listener = match next.config.http_listen {
-        Some(new) if current_address.is_none_or(|current| !overlap(new, current)) => {
+        Some(new) if current_address.is_none_or(|current| !addresses_overlap(new, current)) => {
             Some(http::bind(new).await?)
         }
         _ => None,
@@ -288,13 +297,13 @@ async fn prepare(
 }
 
 /// Whether two addresses conflict, so that one can be bound only after the other is released.
-fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+fn addresses_overlap(one: SocketAddr, other: SocketAddr) -> bool {
     let has_wildcard = one.ip().is_unspecified() || other.ip().is_unspecified();
     one.port() == other.port() && (one.ip() == other.ip() || has_wildcard)
 }
 
 /// Waits for the result of [`prepare_reload`], or forever if no reload is pending.
-async fn prepared(
+async fn wait_until_prepared(
     pending_reload: &mut Option<JoinHandle<Result<PreparedRelay, Failure>>>,
 ) -> Result<PreparedRelay, Failure> {
     match pending_reload {
@@ -306,17 +315,17 @@ async fn prepared(
 }
 
 /// Waits for `delay`, and then until one of `files` differs from what it was when the configuration was read.
-async fn changed(files: &[InputFile], mut delay: Duration) {
+async fn wait_for_file_change(files: &[WatchedFile], mut delay: Duration) {
     loop {
         sleep(delay).await;
         let files = files.to_vec();
         // The check runs on a blocking thread, because a file may be on a network file system that hangs.
-        let find = move || files.into_iter().find(InputFile::has_changed);
+        let find = move || files.into_iter().find(WatchedFile::has_changed);
         if let Ok(Some(file)) = spawn_blocking(find).await {
             let file = file.path().display();
             info!(%file, "a file referenced by the configuration has changed");
             return;
         }
-        delay = LOOK;
+        delay = FILE_CHECK_INTERVAL;
     }
 }

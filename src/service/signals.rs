@@ -8,10 +8,10 @@ use tracing::{info, warn};
 use crate::primitives::failure::Failure;
 
 /// The capacity of the request channel. Further reload requests are dropped, because they would add nothing.
-const WAITING: usize = 4;
+const MAX_QUEUED_REQUESTS: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SignalAsk {
+pub enum ControlRequest {
     /// SIGTERM or SIGINT asks the relay to settle its in-flight events, confirm them and stop.
     Stop,
     /// SIGHUP asks the relay to read its configuration again.
@@ -19,11 +19,11 @@ pub enum SignalAsk {
 }
 
 /// Receives the requests in the order of their signals.
-pub type Asked = mpsc::Receiver<SignalAsk>;
+pub type ControlReceiver = mpsc::Receiver<ControlRequest>;
 
 /// Starts a task that listens for signals. Without a configuration file there is nothing to reload, so SIGHUP has its
 /// traditional meaning, a closed terminal, and stops the relay.
-pub fn listen(has_config_file: bool) -> Result<Asked, Failure> {
+pub fn listen(has_config_file: bool) -> Result<ControlReceiver, Failure> {
     let subscribe = |kind| {
         signal(kind).map_err(|error| Failure::transient("cannot listen for signals").cause(error))
     };
@@ -31,25 +31,25 @@ pub fn listen(has_config_file: bool) -> Result<Asked, Failure> {
     let mut interrupt = subscribe(SignalKind::interrupt())?;
     let mut hangup = subscribe(SignalKind::hangup())?;
 
-    let (sender, receiver) = mpsc::channel(WAITING);
+    let (sender, receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
     tokio::spawn(async move {
         let mut is_stopping = false;
         loop {
             let request = tokio::select! {
-                _ = terminate.recv() => SignalAsk::Stop,
-                _ = interrupt.recv() => SignalAsk::Stop,
-                _ = hangup.recv() => if has_config_file { SignalAsk::Reload } else { SignalAsk::Stop },
+                _ = terminate.recv() => ControlRequest::Stop,
+                _ = interrupt.recv() => ControlRequest::Stop,
+                _ = hangup.recv() => if has_config_file { ControlRequest::Reload } else { ControlRequest::Stop },
             };
-            if request == SignalAsk::Stop && is_stopping {
+            if request == ControlRequest::Stop && is_stopping {
                 warn!("forced shutdown; unconfirmed events will be redelivered at the next start");
                 std::process::exit(1);
             }
-            if request == SignalAsk::Stop {
+            if request == ControlRequest::Stop {
                 info!("shutting down; send the signal again to exit immediately");
                 is_stopping = true;
             }
             // A full channel already holds a reload or a stop, so another reload can be dropped. A stop waits for room.
-            if sender.try_send(request).is_err() && request == SignalAsk::Stop {
+            if sender.try_send(request).is_err() && request == ControlRequest::Stop {
                 sender.send(request).await.ok();
             }
         }

@@ -13,7 +13,7 @@ use crate::net::registry::{self, LoadedSchemas};
 use crate::primitives::sabotage;
 use crate::relay::report::state::{RelayStatus, State};
 
-const INTERVAL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Each wait is extended by this multiple of the last poll's duration, so that many subjects or a slow registry make
 /// polls less frequent.
@@ -21,7 +21,7 @@ const LOAD_TIME_MULTIPLIER: u32 = 4;
 
 /// Returns when the registry has a version that is missing from `loaded`, which the relay sets at its start. It polls
 /// while the relay is a standby, and once more after a takeover. If no route depends on new versions, it never returns.
-pub(super) async fn outdated(
+pub(super) async fn wait_until_outdated(
     config: &Config,
     status: &Receiver<RelayStatus>,
     loaded: &OnceLock<LoadedSchemas>,
@@ -38,7 +38,7 @@ pub(super) async fn outdated(
             was_standby = true;
         }
         // Tests can shorten the interval through `sabotage::max_wait`.
-        sleep(INTERVAL.min(sabotage::max_wait()) + load_time * LOAD_TIME_MULTIPLIER).await;
+        sleep(POLL_INTERVAL.min(sabotage::max_wait()) + load_time * LOAD_TIME_MULTIPLIER).await;
 
         let began = Instant::now();
         let is_standby_now = is_standby();

@@ -26,7 +26,7 @@ use crate::postgres::monitor::SlotReport;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::control::Desk;
+use crate::relay::control::RequestSender;
 use crate::relay::report::journal::Journal;
 use crate::relay::report::liveness::Liveness;
 use crate::relay::report::state::{RelayStatus, State};
@@ -35,9 +35,9 @@ pub use crate::relay::report::journal::Tone;
 pub use alert_status::AlertStatus;
 pub use explanation::Explanation;
 pub use gaps::{GapSummary, RankedGaps};
-pub use headline::{Headline, WalRoom};
+pub use headline::{Headline, WalUsage};
 pub use line::StatusLine;
-pub use lines::{lines, set_lines, slot_summary};
+pub use lines::{shard_set_lines, slot_summary, status_lines};
 pub use problem::{Problem, ProblemKind, ProblemTracker};
 pub use readings::{History, Moment, Readings};
 pub use source::SourceIdentity;
@@ -47,7 +47,7 @@ const POSTGRES_FIELDS: [&str; 5] =
     ["slot", "confirmed", "received", "confirmed_lag_bytes", "publication_gap"];
 
 /// The only fields that `monitor` has in the `/status` of a Cassandra relay.
-const GROUP_MONITOR_FIELDS: [&str; 4] = ["unread", "looked_at", "failure", "lag_seconds"];
+const CASSANDRA_MONITOR_FIELDS: [&str; 4] = ["unread", "looked_at", "failure", "lag_seconds"];
 
 /// The shared handles through which the current status of one relay is read.
 #[derive(Clone, Debug)]
@@ -56,13 +56,13 @@ pub struct Status {
     pub config: Arc<Config>,
     pub relay: watch::Receiver<RelayStatus>,
     /// The monitor's latest report.
-    pub slots: watch::Receiver<SlotReport>,
+    pub monitor: watch::Receiver<SlotReport>,
     pub metrics: Arc<Metrics>,
     pub liveness: Liveness,
     /// The current state of every alert rule.
     pub alerts: Arc<watch::Sender<Vec<AlertStatus>>>,
     /// Sends an operator's requests to the relay.
-    pub desk: Desk,
+    pub requests: RequestSender,
     /// The relay's recent history, which the web UI shows.
     pub journal: Journal,
     pub problems: ProblemTracker,
@@ -80,19 +80,19 @@ impl Status {
         self.relay.borrow().clone()
     }
 
-    pub fn slots(&self) -> SlotReport {
-        self.slots.borrow().clone()
+    pub fn monitor_report(&self) -> SlotReport {
+        self.monitor.borrow().clone()
     }
 
     /// Stores the current states of the alert rules.
-    pub fn show_alerts(&self, alerts: Vec<AlertStatus>) {
+    pub fn set_alerts(&self, alerts: Vec<AlertStatus>) {
         self.alerts.send_replace(alerts);
     }
 
     /// Returns the body of `/alerts`: the alert rules with their states.
-    pub fn alerts(&self) -> serde_json::Result<String> {
+    pub fn alerts_json(&self) -> serde_json::Result<String> {
         let alerts = self.alerts.borrow().clone();
-        serde_json::to_string_pretty(&AlertsAnswer { relay: self.config.name.clone(), alerts })
+        serde_json::to_string_pretty(&AlertsResponse { relay: self.config.name.clone(), alerts })
     }
 
     /// Returns the metrics in Prometheus' text format.
@@ -102,8 +102,12 @@ impl Status {
 
     fn metrics_at(&self, now: Timestamp) -> Result<String, prometheus::Error> {
         // The remaining readings need a comparison with earlier samples. Only alerts use them, so they keep their defaults.
-        let readings =
-            Readings { relay: self.relay(), slot: self.slots(), time: now, ..Readings::default() };
+        let readings = Readings {
+            relay: self.relay(),
+            monitor: self.monitor_report(),
+            time: now,
+            ..Readings::default()
+        };
         self.metrics.render(gauges::gauges(&readings)?)
     }
 
@@ -118,7 +122,7 @@ impl Status {
 
     /// Returns the body of `/status`.
     pub fn json(&self) -> serde_json::Result<String> {
-        let snapshot = self.answer();
+        let snapshot = self.snapshot();
         let is_postgres = snapshot.relay.group.is_none();
         if is_postgres {
             let source = SourceIdentity::of(&self.config);
@@ -130,19 +134,19 @@ impl Status {
             fields.retain(|name, _| !POSTGRES_FIELDS.contains(&name.as_str()));
         }
         if let Some(fields) = json.get_mut("monitor").and_then(serde_json::Value::as_object_mut) {
-            fields.retain(|name, _| GROUP_MONITOR_FIELDS.contains(&name.as_str()));
+            fields.retain(|name, _| CASSANDRA_MONITOR_FIELDS.contains(&name.as_str()));
         }
         serde_json::to_string_pretty(&json)
     }
 
     /// Returns the status at this moment, with its ranked problems.
-    pub fn answer(&self) -> StatusAnswer {
+    pub fn snapshot(&self) -> StatusSnapshot {
         let relay = self.relay();
-        let monitor = self.slots();
+        let monitor = self.monitor_report();
         let now = Timestamp::now();
         let is_cassandra = relay.group.is_some();
         let alerts = self.alerts.borrow();
-        let snapshot = StatusAnswer {
+        let snapshot = StatusSnapshot {
             problems: Vec::new(),
             name: self.config.name.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -152,7 +156,7 @@ impl Status {
             pgoutput: self.pgoutput(),
             overdue_rows: self.metrics.cleaning.overdue_rows.get().unsigned_abs(),
             confirmed_lag_bytes: confirmed_lag(&relay, &monitor),
-            oldest_unacknowledged_seconds: oldest_age(&relay, now),
+            oldest_unacknowledged_seconds: oldest_unsettled_seconds(&relay, now),
             monitor_age_seconds: monitor.lag.looked_at.map(|at| now.seconds_since(at)),
             alerts: alerts.iter().filter(|alert| alert.state == "firing").cloned().collect(),
             hint: match &relay.state {
@@ -162,7 +166,7 @@ impl Status {
             relay,
             monitor,
         };
-        StatusAnswer { problems: self.problems.update(&snapshot), ..snapshot }
+        StatusSnapshot { problems: self.problems.update(&snapshot), ..snapshot }
     }
 }
 
@@ -170,7 +174,7 @@ impl Status {
 /// field gets its default.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-pub struct StatusAnswer {
+pub struct StatusSnapshot {
     pub name: String,
     pub version: String,
     #[serde(flatten)]
@@ -206,7 +210,7 @@ pub struct StatusAnswer {
 #[derive(Serialize)]
 struct PostgresStatus {
     #[serde(flatten)]
-    answer: StatusAnswer,
+    answer: StatusSnapshot,
     source: Option<SourceIdentity>,
 }
 
@@ -220,7 +224,7 @@ pub struct PgoutputStatus {
 
 /// The body of `/alerts`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub struct AlertsAnswer {
+pub struct AlertsResponse {
     /// The relay's name.
     pub relay: String,
     /// Every rule with its state.
@@ -235,15 +239,15 @@ impl Status {
         // The configuration has neither a file nor environment variables.
         let config = Config::parse(config, None, &|_| None);
         let config = config.map_err(|error| prometheus::Error::Msg(error.to_string()))?;
-        let (request_sender, _) = Desk::new();
+        let (request_sender, _) = RequestSender::new();
         Ok(Self {
             config: Arc::new(config),
             relay,
-            slots: watch::Sender::new(SlotReport::default()).subscribe(),
+            monitor: watch::Sender::new(SlotReport::default()).subscribe(),
             metrics: Arc::new(Metrics::new("orders", ["events"])?),
             liveness: Liveness::new(),
             alerts: Arc::default(),
-            desk: request_sender,
+            requests: request_sender,
             journal: Journal::default(),
             problems: ProblemTracker::default(),
             certificate: None,
@@ -283,19 +287,19 @@ pub(crate) fn confirmed_lag(relay: &RelayStatus, monitor: &SlotReport) -> Option
 }
 
 /// Returns the seconds since the commit of the oldest unsettled event, if there is one.
-fn oldest_age(relay: &RelayStatus, now: Timestamp) -> Option<f64> {
+fn oldest_unsettled_seconds(relay: &RelayStatus, now: Timestamp) -> Option<f64> {
     relay.oldest_unacknowledged.map(|commit| now.seconds_since(commit))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::postgres::monitor::SlotFigures;
+    use crate::postgres::monitor::SlotStatistics;
     use crate::primitives::lsn::Lsn;
     use crate::relay::report::state::{BlockedDestination, SinkStatus, State};
     use crate::report::lag::LagReport;
 
-    fn blocked() -> RelayStatus {
+    fn blocked_relay() -> RelayStatus {
         RelayStatus {
             state: State::Blocked { reason: "topic `a` has no leader".to_owned() },
             confirmed: Lsn::new(1000).into(),
@@ -323,8 +327,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn gauges_follow_the_status_as_it_is_now() {
-        let (sender, status) = status(blocked());
+    async fn gauges_reflect_the_current_status() {
+        let (sender, status) = status(blocked_relay());
         let text = status.metrics_at(Timestamp::from_micros(12_500_000)).unwrap();
         for line in [
             r#"pgoutbox_state{state="blocked",relay="orders"} 1"#,
@@ -346,10 +350,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_lag_is_of_whoever_heard_from_the_server_last() {
+    async fn the_confirmed_lag_comes_from_the_newer_view_of_the_server() {
         let monitor = |position, lag| SlotReport {
             wal_position: Lsn::new(position),
-            slot: Some(SlotFigures { confirmed_lag_bytes: Some(lag), ..SlotFigures::default() }),
+            slot: Some(SlotStatistics {
+                confirmed_lag_bytes: Some(lag),
+                ..SlotStatistics::default()
+            }),
             ..SlotReport::default()
         };
         for (confirmed, received, report, expected_lag) in [
@@ -376,16 +383,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_age_of_the_oldest_event_grows_while_nothing_is_published() {
-        let (_sender, status) = status(blocked());
+    async fn the_age_of_the_oldest_event_grows_without_a_status_update() {
+        let (_sender, status) = status(blocked_relay());
         let relay = status.relay.borrow().clone();
-        let age = |micros| oldest_age(&relay, Timestamp::from_micros(micros)).unwrap();
+        let age =
+            |micros| oldest_unsettled_seconds(&relay, Timestamp::from_micros(micros)).unwrap();
         assert!(age(30_000_000) > age(20_000_000));
     }
 
     #[tokio::test]
     async fn the_status_names_relay_version_and_sinks() {
-        let (_sender, status) = status(blocked());
+        let (_sender, status) = status(blocked_relay());
         let json: serde_json::Value = serde_json::from_str(&status.json().unwrap()).unwrap();
         assert_eq!(json["name"], "orders");
         assert_eq!(json["version"], env!("CARGO_PKG_VERSION"));
@@ -395,8 +403,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_age_of_the_monitors_look_is_of_this_moment() {
-        let (_sender, mut status) = status(blocked());
+    async fn the_age_of_the_monitors_sample_is_computed_for_each_request() {
+        let (_sender, mut status) = status(blocked_relay());
         let age = |status: &Status| {
             let json: serde_json::Value = serde_json::from_str(&status.json().unwrap()).unwrap();
             json["monitor_age_seconds"].as_f64()
@@ -408,7 +416,7 @@ mod tests {
             lag: LagReport { looked_at: Some(a_minute_ago), ..LagReport::default() },
             ..SlotReport::default()
         };
-        status.slots = watch::Sender::new(report).subscribe();
+        status.monitor = watch::Sender::new(report).subscribe();
         let age = age(&status).unwrap();
         assert!((60.0..90.0).contains(&age), "{age}");
     }

@@ -2,7 +2,7 @@
 
 use super::{Mailbox, Report};
 use crate::config::SinkConfig;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 
 /// The failure of a *probe*, which starts one sink only to test it.
 #[derive(Debug)]
@@ -29,12 +29,12 @@ impl<'a> SinkFault<'a> {
     pub fn is_same_as(&self, other: &Self) -> bool {
         let class = self.failure.class();
         // This is the broker's error code, if it sent one.
-        let code = self.failure.peer_code();
+        let code = self.failure.error_code();
         // An error without a code comes from the client, so it is the same error only with the same client settings.
         let compare_client_settings = code.is_none();
         let same_brokers = self.sink.has_same_servers(other.sink, compare_client_settings);
         // One outage yields different codes from one attempt to the next.
-        let same_code = class == Class::Transient || code == other.failure.peer_code();
+        let same_code = class == FailureClass::Transient || code == other.failure.error_code();
         same_brokers
             && same_code
             && class == other.failure.class()

@@ -18,14 +18,14 @@ use tokio::time::timeout;
 use self::pool::RenewedPool;
 use super::request::{Connection, Reply, RequestSink, SinkContext};
 use crate::config::HttpSinkConfig;
-use crate::net::http_client::reason;
+use crate::net::http_client::root_cause_message;
 use crate::net::tls;
 use crate::primitives::failure::{Failure, FailureScope};
 use crate::routing::RoutedEvent;
 
 /// The most of a response body that is read. A body is read only so that the connection can be reused, and a larger
 /// one closes the connection.
-const MAX_BODY: usize = 64 << 10;
+const MAX_RESPONSE_BODY_BYTES: usize = 64 << 10;
 /// How long to wait for a response body before the connection is closed instead.
 const BODY_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -45,7 +45,7 @@ impl Connection for HttpConnection {
     async fn send(&self, event: &RoutedEvent, deduplication_id: &str) -> Reply {
         let reply = self.post(event, deduplication_id).await;
         // Unless the event itself is at fault, new connections may reach a healthy server.
-        if matches!(&reply, Reply::Failed(failure) if !failure.is_of_event()) {
+        if matches!(&reply, Reply::Failed(failure) if !failure.is_caused_by_event()) {
             self.pool.on_failure();
         }
         reply
@@ -73,8 +73,8 @@ impl HttpConnection {
             let error = match timeout(*limit, request.send()).await {
                 Ok(Ok(response)) => {
                     let response = Response::<Body>::from(response);
-                    let reply = status::reply(address, &response);
-                    let body = Limited::new(response.into_body(), MAX_BODY);
+                    let reply = status::classify_response(address, &response);
+                    let body = Limited::new(response.into_body(), MAX_RESPONSE_BODY_BYTES);
                     timeout(BODY_TIMEOUT, body.collect()).await.ok();
                     return reply;
                 }
@@ -91,12 +91,16 @@ impl HttpConnection {
             };
 
             if is_retry {
-                let message = format!("no valid response from `{address}`: {}", reason(&error));
+                let message =
+                    format!("no valid response from `{address}`: {}", root_cause_message(&error));
                 return Reply::unconfirmed(
                     Failure::transient(message).with_scope(FailureScope::Unknown),
                 );
             } else if error.is_connect() || tls::rustls_error(&error).is_some() {
-                return Reply::Unreachable(connect::unreachable(address, &reason(&error)));
+                return Reply::Unreachable(connect::cannot_connect(
+                    address,
+                    &root_cause_message(&error),
+                ));
             }
             // A server may close an idle connection just as it is reused, so the request gets a second attempt.
             is_retry = true;

@@ -77,16 +77,16 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use self::driver::ActivePool;
-use self::failures::Failed;
+use self::failures::FailedDelivery;
 pub use self::identity::ClusterIdentity;
 use self::pool::Command;
 use self::producer::Producer;
 use self::shared::Shared;
-use self::size::Fit;
-pub use self::start::Start;
+use self::size::SizeVerdict;
+pub use self::start::KafkaStartOptions;
 use self::submission::RecordToSend;
 use self::topic::{Topic, TopicState, Topics};
-use super::{DeliveryId, Lane, Lanes, Outcome, Report, SinkClient};
+use super::{DeliveryId, Lane, LaneLimit, Outcome, Report, SinkClient};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, RoutedEvent};
@@ -128,29 +128,33 @@ impl KafkaSink {
         let mut state = topic.lock();
         let partitions = state.partition_counters.len();
         if event.partition.is_some() && partition as usize >= partitions {
-            return Some(error_context.partition(&topic.name, partition, partitions));
+            return Some(error_context.missing_partition(&topic.name, partition, partitions));
         }
 
         let now = Instant::now();
         // The limit is known only after the topic has rejected a timestamp.
-        if let (Some(limit), Some(time)) = (&state.timestamp_limit, millis(event))
-            && limit.excludes(time, Timestamp::now().as_micros().div_euclid(1000), now)
+        if let (Some(limit), Some(time)) = (&state.timestamp_limit, timestamp_millis(event))
+            && limit.would_reject(time, Timestamp::now().as_micros().div_euclid(1000), now)
         {
-            return Some(error_context.topic(&topic.name, Code::InvalidTimestamp));
+            return Some(error_context.topic_failure(&topic.name, Code::InvalidTimestamp));
         }
 
-        match state.limit.judge(size, self.shared.is_compressed, now) {
-            Fit::Fits => None,
-            Fit::TooLarge => Some(error_context.too_large(
+        match state.size_limit.check_event(size, self.shared.is_compressed, now) {
+            SizeVerdict::Fits => None,
+            SizeVerdict::TooLarge => Some(error_context.too_large(
                 &topic.name,
                 size,
-                &state.limit,
+                &state.size_limit,
                 self.shared.max_event_size,
             )),
             // The topic has just rejected an event that was no larger, but this one may compress better.
-            Fit::Unsure => Some(error_context.unsure(&topic.name, size)),
+            SizeVerdict::PossiblyTooLarge => {
+                Some(error_context.possibly_too_large(&topic.name, size))
+            }
             // The brokers recently did not answer a request with a similarly large event.
-            Fit::Unanswered => Some(error_context.unanswered(&topic.name, size)),
+            SizeVerdict::MayStall => {
+                Some(error_context.large_request_unanswered(&topic.name, size))
+            }
         }
     }
 
@@ -184,7 +188,7 @@ impl KafkaSink {
         let mut state = topic.lock();
         self.record_use(topic, &mut state);
         // Until the relay has taken the announcement of a new partition count, `lane` may be based on the old one.
-        let is_announced = state.announced_count(self.shared.mailbox.taken()).is_some();
+        let is_announced = state.announced_count(self.shared.mailbox.reports_taken()).is_some();
         let must_wait = state.awaits_lookup() || !is_announced;
         drop(state);
 
@@ -210,8 +214,8 @@ impl KafkaSink {
 }
 
 impl SinkClient for KafkaSink {
-    fn lanes(&self) -> Lanes {
-        Lanes::SlowStart
+    fn lane_limit(&self) -> LaneLimit {
+        LaneLimit::SlowStart
     }
 
     /// Returns the event's lane, and whether that lane is open. The lane is its partition, or the topic's waiting lane while the
@@ -220,7 +224,7 @@ impl SinkClient for KafkaSink {
         let topic = self.topic(event);
         let mut state = topic.lock();
         self.record_use(&topic, &mut state);
-        let Some(partitions) = state.announced_count(self.shared.mailbox.taken()) else {
+        let Some(partitions) = state.announced_count(self.shared.mailbox.reports_taken()) else {
             return (partition::waiting_lane(topic.index), false);
         };
         // The partition depends only on the event, so that a retry goes to the same one.
@@ -257,7 +261,7 @@ impl SinkClient for KafkaSink {
         self.shared.cluster.get()
     }
 
-    fn take_new_lanes(&mut self) {
+    fn adopt_new_lanes(&mut self) {
         for topic in &self.topics.list {
             topic.lock().adopt_pending_count();
         }
@@ -267,11 +271,11 @@ impl SinkClient for KafkaSink {
     /// if earlier events of its lane are still in flight.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
         // Later events of its key must not overtake one that the relay does not know to be rejected.
-        if self.shared.mailbox.taken() < self.rejection_report {
+        if self.shared.mailbox.reports_taken() < self.rejection_report {
             return false;
         }
-        let (topic_index, partition) = partition::parts(lane);
-        let Some(topic) = self.topics.at(topic_index) else { return false };
+        let (topic_index, partition) = partition::topic_and_partition(lane);
+        let Some(topic) = self.topics.by_index(topic_index) else { return false };
         if self.defer_if_retired(topic, lane) {
             return false;
         }
@@ -289,7 +293,7 @@ impl SinkClient for KafkaSink {
         if producers.deliveries.has_failed() {
             return false;
         }
-        let reports_taken = self.shared.mailbox.taken();
+        let reports_taken = self.shared.mailbox.reports_taken();
         let Some(producer_index) = pool.admit(lane, leader, reports_taken) else { return false };
 
         let record = RecordToSend { id, lane, topic: &topic.name, producer_index, event, size };
@@ -313,7 +317,7 @@ impl SinkClient for KafkaSink {
                 true
             }
             Err(code) => {
-                producers.deliveries.fail(Failed {
+                producers.deliveries.fail(FailedDelivery {
                     id,
                     lane,
                     code,
@@ -328,14 +332,14 @@ impl SinkClient for KafkaSink {
     }
 
     /// Wakes the driver if it can now send events that [`pipelining`] has held back.
-    fn seal(&mut self) {
+    fn end_batch(&mut self) {
         if self.active.lock().producers.as_ref().is_some_and(|it| it.can_release()) {
             self.driver.unpark();
         }
     }
 
     /// Looks up closed topics immediately, and lets the broker decide on the next event that a cached limit would reject.
-    fn hurry(&mut self) {
+    fn cancel_backoff(&mut self) {
         let now = Instant::now();
         for topic in &self.topics.list {
             topic.lock().on_retry_request(now);
@@ -359,7 +363,7 @@ impl SinkClient for KafkaSink {
     }
 
     /// Purges the producers. Nothing is accepted until a broker answers.
-    fn give_back(&mut self) {
+    fn withdraw_all(&mut self) {
         let must_wake_driver = self.active.lock().pool.submit(Command::Withdraw);
         if must_wake_driver {
             self.driver.unpark();
@@ -403,7 +407,7 @@ fn send(
         partition: Some(i32::try_from(partition).unwrap_or(i32::MAX)),
         payload: event.value.as_deref(),
         key: event.key.as_deref(),
-        timestamp: millis(event),
+        timestamp: timestamp_millis(event),
         headers: headers(event),
         #[expect(clippy::cast_possible_truncation, reason = "ids count up from 0")]
         delivery_opaque: id.0 as usize,
@@ -412,7 +416,7 @@ fn send(
 }
 
 /// Returns the event's timestamp in milliseconds since the Unix epoch.
-fn millis(event: &RoutedEvent) -> Option<i64> {
+fn timestamp_millis(event: &RoutedEvent) -> Option<i64> {
     event.timestamp_micros.map(|micros| micros.div_euclid(1000))
 }
 

@@ -27,7 +27,7 @@ struct Contents {
     /// How many reports the relay has taken. It is written only while `reports` is locked.
     taken: AtomicU64,
     /// Wakes the relay when the queue stops being empty.
-    bell: Arc<Notify>,
+    notify: Arc<Notify>,
     /// Whether the sink is connected to its broker.
     is_connected: AtomicBool,
 }
@@ -35,7 +35,7 @@ struct Contents {
 impl Mailbox {
     /// Creates a mailbox that wakes the relay through `notify`, which several mailboxes may share.
     pub fn new(notify: Arc<Notify>) -> Self {
-        Self { contents: Arc::new(Contents { bell: notify, ..Contents::default() }) }
+        Self { contents: Arc::new(Contents { notify, ..Contents::default() }) }
     }
 
     pub fn put(&self, report: Report) {
@@ -43,7 +43,7 @@ impl Mailbox {
     }
 
     /// Reports how a delivery has ended.
-    pub fn outcome(&self, id: DeliveryId, outcome: Outcome) {
+    pub fn put_outcome(&self, id: DeliveryId, outcome: Outcome) {
         self.put(Report::Outcome(id, outcome));
     }
 
@@ -63,12 +63,12 @@ impl Mailbox {
             let mut waiting = self.contents.reports.lock();
             let was_empty = waiting.is_empty();
             waiting.extend(reports);
-            on_numbered(self.taken() + waiting.len() as u64);
+            on_numbered(self.reports_taken() + waiting.len() as u64);
             was_empty && !waiting.is_empty()
         };
         // The relay always takes all reports, so only the first one needs to wake it.
         if must_wake_relay {
-            self.contents.bell.notify_one();
+            self.contents.notify.notify_one();
         }
     }
 
@@ -86,16 +86,16 @@ impl Mailbox {
     }
 
     /// Returns how many reports the relay has taken, which is also the sequence number of the last of them.
-    pub fn taken(&self) -> u64 {
+    pub fn reports_taken(&self) -> u64 {
         self.contents.taken.load(Ordering::Acquire)
     }
 
     /// Waits until the mailbox has a report. This is cancel safe. The mailbox must not share its `Notify` with another, whose
     /// waiter could consume the wake-up.
     #[cfg(any(test, feature = "internals"))]
-    pub async fn arrived(&self) {
+    pub async fn wait_for_report(&self) {
         while self.contents.reports.lock().is_empty() {
-            self.contents.bell.notified().await;
+            self.contents.notify.notified().await;
         }
     }
 
@@ -117,9 +117,9 @@ mod tests {
     async fn reports_come_out_in_the_order_they_went_in() {
         let mailbox = Mailbox::default();
         for id in 0..3 {
-            mailbox.outcome(DeliveryId(id), Outcome::Acknowledged);
+            mailbox.put_outcome(DeliveryId(id), Outcome::Acknowledged);
         }
-        mailbox.arrived().await;
+        mailbox.wait_for_report().await;
         let mut reports = Vec::new();
         mailbox.take(&mut reports);
         let ids: Vec<u64> = reports
@@ -133,26 +133,26 @@ mod tests {
     }
 
     #[test]
-    fn a_report_counts_as_taken_only_once_it_is() {
+    fn the_taken_count_reaches_a_sequence_number_only_when_that_report_is_taken() {
         let mailbox = Mailbox::default();
         let mut number = 0;
         mailbox.put(Report::Room);
         mailbox.take(&mut Vec::new());
         mailbox.put(Report::Room);
         mailbox.put_all_numbered([Report::Room, Report::Room], |given| number = given);
-        assert!(mailbox.taken() < number);
+        assert!(mailbox.reports_taken() < number);
         mailbox.take(&mut Vec::new());
-        assert_eq!(mailbox.taken(), number);
+        assert_eq!(mailbox.reports_taken(), number);
     }
 
     #[tokio::test]
-    async fn a_report_after_taking_wakes_again() {
+    async fn a_new_report_wakes_the_relay_after_the_mailbox_was_emptied() {
         let mailbox = Mailbox::default();
         mailbox.put(Report::Room);
-        mailbox.arrived().await;
+        mailbox.wait_for_report().await;
         mailbox.take(&mut Vec::new());
         let other = mailbox.clone();
-        let waiter = tokio::spawn(async move { other.arrived().await });
+        let waiter = tokio::spawn(async move { other.wait_for_report().await });
         tokio::task::yield_now().await;
         mailbox.put(Report::Room);
         waiter.await.unwrap();

@@ -17,15 +17,15 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use self::connect::{NatsConnector, ServerEvents};
-use super::TrialDetails;
+use super::ProbeDetails;
 use super::request::{Connection, Reply, RequestSink, SinkContext};
 use crate::config::{NatsConfig, TargetConfig};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::routing::RoutedEvent;
 
 /// How often a waiting request checks whether it was denied or has timed out. The server reports a missing permission out
 /// of band, and never replies to the request.
-const DENIAL_CHECK: Duration = Duration::from_millis(100);
+const DENIAL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts a NATS sink. `targets` are the destinations of the routes that use it, whose streams `pgoutbox check` inspects.
 pub(super) async fn start(
@@ -36,8 +36,8 @@ pub(super) async fn start(
     let connector = NatsConnector {
         config: config.clone(),
         client_name: format!("pgoutbox:{}", context.relay),
-        filters: targets.into_iter().filter_map(check::subject_filter).collect(),
-        is_trial: context.is_trial,
+        subject_filters: targets.into_iter().filter_map(check::subject_filter).collect(),
+        is_dry_run: context.is_probe,
     };
     RequestSink::start(connector, context).await
 }
@@ -47,16 +47,16 @@ struct NatsConnection {
     /// The connector that opened this connection, which holds the sink's configuration.
     settings: NatsConnector,
     /// The disconnections and permission errors that the client reports outside any request.
-    events: Arc<ServerEvents>,
+    server_events: Arc<ServerEvents>,
     /// Lets only one failed event at a time check for a missing stream, which limits the load on the JetStream API.
-    diagnosing: Mutex<()>,
+    diagnosis_lock: Mutex<()>,
 }
 
 impl Connection for NatsConnection {
     async fn send(&self, event: &RoutedEvent, deduplication_id: &str) -> Reply {
         let subject = event.destination.name();
         let sent_at = Instant::now();
-        let request = match message::request(event, deduplication_id) {
+        let request = match message::publish_request(event, deduplication_id) {
             // Disable the client's timeout, because the loop below enforces the configured one.
             Ok(request) => request.timeout(None),
             Err(failure) => return Reply::Failed(failure),
@@ -64,11 +64,11 @@ impl Connection for NatsConnection {
 
         let mut response = pin!(self.client.send_request(subject.to_string(), request));
         let error = loop {
-            match timeout(DENIAL_CHECK, &mut response).await {
-                Ok(Ok(response)) => return message::reply(&subject, &response.payload),
+            match timeout(DENIAL_CHECK_INTERVAL, &mut response).await {
+                Ok(Ok(response)) => return message::parse_reply(&subject, &response.payload),
                 Ok(Err(error)) => break error.kind(),
                 // In the remaining arms, the interval has passed without a response.
-                Err(_) if self.events.was_denied(&subject, sent_at) => {
+                Err(_) if self.server_events.was_denied(&subject, sent_at) => {
                     let failure =
                         Failure::fixable(format!("the NATS user may not publish to `{subject}`"));
                     return Reply::Failed(
@@ -84,36 +84,36 @@ impl Connection for NatsConnection {
             }
         };
         // Boxing keeps the large future of this rare path out of every `send` future.
-        Box::pin(self.explain(&subject, error)).await
+        Box::pin(self.diagnose_failed_publish(&subject, error)).await
     }
 
     async fn closed(&self) {
-        self.events.disconnected.notified().await;
+        self.server_events.disconnected.notified().await;
     }
 
     /// Reports missing streams, and stream settings that can lose events, for `pgoutbox check`.
-    async fn inspect(&self) -> TrialDetails {
+    async fn inspect(&self) -> ProbeDetails {
         check::inspect(self).await
     }
 }
 
 impl NatsConnection {
     /// Finds out why a publish to `subject` got no acknowledgement, and returns the failure with its fix.
-    async fn explain(&self, subject: &str, error: RequestErrorKind) -> Reply {
+    async fn diagnose_failed_publish(&self, subject: &str, error: RequestErrorKind) -> Reply {
         if error == RequestErrorKind::MaxPayloadExceeded {
             let message = format!(
                 "the event exceeds the server's limit of {} bytes",
                 self.client.max_payload()
             );
             return Reply::Failed(
-                Failure::new(Class::Poison, message)
+                Failure::new(FailureClass::Poison, message)
                     .code("max_payload")
                     .fix("raise the server's `max_payload`, or skip the event"),
             );
         }
 
         // "No responders" does not prove that the stream is missing, because it may be electing a leader. Query the API.
-        if let Some(failure) = self.missing_stream(subject).await {
+        if let Some(failure) = self.diagnose_missing_stream(subject).await {
             return Reply::Failed(failure);
         }
         let failure = Failure::transient(format!("no stream acknowledged the event for `{subject}`"))

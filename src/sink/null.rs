@@ -6,15 +6,15 @@
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::{io, mem, thread};
 
-use super::{DeliveryId, Lane, Lanes, Mailbox, Outcome, Report, SinkClient};
+use super::{DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Report, SinkClient};
 use crate::routing::RoutedEvent;
 
 /// How many deliveries are acknowledged at once, about what a Kafka batch of small events holds.
-const BATCH: usize = 512;
+const EVENTS_PER_BATCH: usize = 512;
 
 #[derive(Debug)]
 pub struct NullSink {
-    gathered: Vec<DeliveryId>,
+    pending_batch: Vec<DeliveryId>,
     /// Sends each batch to the thread that acknowledges it.
     batches: Sender<Vec<DeliveryId>>,
 }
@@ -31,14 +31,14 @@ impl NullSink {
         thread::Builder::new()
             .name("null-sink".to_owned())
             .spawn(move || acknowledge(&receiver, &mailbox))?;
-        Ok(Self { gathered: Vec::new(), batches })
+        Ok(Self { pending_batch: Vec::new(), batches })
     }
 
     /// Adds a delivery to the pending batch, and sends the batch if it is full. Returns whether it was accepted, which it always is.
     fn push(&mut self, id: DeliveryId) -> bool {
-        self.gathered.push(id);
-        if self.gathered.len() >= BATCH {
-            self.seal();
+        self.pending_batch.push(id);
+        if self.pending_batch.len() >= EVENTS_PER_BATCH {
+            self.end_batch();
         }
         true
     }
@@ -50,8 +50,8 @@ impl SinkClient for NullSink {
         (Lane(event.ordering_key.unwrap_or(0)), accepts_events)
     }
 
-    fn lanes(&self) -> Lanes {
-        Lanes::Unlimited
+    fn lane_limit(&self) -> LaneLimit {
+        LaneLimit::Unlimited
     }
 
     fn enqueue(&mut self, id: DeliveryId, _: Lane, _: &RoutedEvent) -> bool {
@@ -59,9 +59,9 @@ impl SinkClient for NullSink {
     }
 
     /// Sends the pending batch to be acknowledged, even if it is not full.
-    fn seal(&mut self) {
+    fn end_batch(&mut self) {
         // This cannot fail, because the thread runs until the sender is dropped.
-        self.batches.send(mem::take(&mut self.gathered)).ok();
+        self.batches.send(mem::take(&mut self.pending_batch)).ok();
     }
 }
 
@@ -81,7 +81,7 @@ mod tests {
     async fn acknowledged(mailbox: &Mailbox, count: usize) -> Vec<u64> {
         let mut ids = Vec::new();
         while ids.len() < count {
-            mailbox.arrived().await;
+            mailbox.wait_for_report().await;
             let mut reports = Vec::new();
             mailbox.take(&mut reports);
             ids.extend(reports.into_iter().filter_map(|report| match report {
@@ -99,7 +99,7 @@ mod tests {
         for id in 0..2000 {
             assert!(sink.push(DeliveryId(id)));
         }
-        sink.seal();
+        sink.end_batch();
         let mut ids = acknowledged(&mailbox, 2000).await;
         assert!(!ids.is_sorted());
         ids.sort_unstable();
@@ -107,13 +107,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_batch_does_not_wait_for_the_seal() {
+    async fn a_full_batch_is_acknowledged_without_a_flush() {
         let mailbox = Mailbox::default();
         let mut sink = NullSink::start(mailbox.clone()).unwrap();
         // These fill one batch, and a part of the next.
         for id in 0..600 {
             sink.push(DeliveryId(id));
         }
-        assert_eq!(acknowledged(&mailbox, BATCH).await.len(), BATCH);
+        assert_eq!(acknowledged(&mailbox, EVENTS_PER_BATCH).await.len(), EVENTS_PER_BATCH);
     }
 }

@@ -30,7 +30,7 @@ done"#;
 /// Runs the commands in the failure's fix, and returns the name and arguments of each tool that they call. Panics if a
 /// command fails or creates a file.
 #[track_caller]
-pub(super) fn paste(failure: &Failure) -> Vec<Vec<String>> {
+pub(super) fn run_fix_commands(failure: &Failure) -> Vec<Vec<String>> {
     let fix = failure.known_fix().unwrap();
     // Every second piece lies between backticks. As in the web UI, such a code span is a command if it contains a space.
     let code_spans = fix.split('`').skip(1).step_by(2);

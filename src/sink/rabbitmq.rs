@@ -36,20 +36,20 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use self::connect::{Connector, FRAME_MAX};
+use self::connect::{Connector, MAX_FRAME_BYTES};
 use self::destinations::Destinations;
 use self::driver::{Driver, StateHandle};
 use self::message::{AmqpMessage, MessageLimits};
 use self::protocol::{BrokerEvent, Command};
-use self::state::{PublishSettings, PublishState, WINDOW};
-use super::{DeliveryId, Lane, Lanes, Mailbox, Outcome, Report, SinkClient, TrialDetails};
+use self::state::{MAX_MESSAGES_IN_FLIGHT, PublishSettings, PublishState};
+use super::{DeliveryId, Lane, LaneLimit, Mailbox, Outcome, ProbeDetails, Report, SinkClient};
 use crate::config::RabbitMqConfig;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::metrics::SinkMetrics;
 use crate::routing::{Destination, RoutedEvent};
 
 /// The most messages that are collected before they are passed to the driver, which saves it a wake-up for each.
-const BATCH: usize = 64;
+const MAX_BATCH_MESSAGES: usize = 64;
 
 /// How long after the grace period of a stop the driver's task is aborted.
 const STOP_MARGIN: Duration = Duration::from_secs(2);
@@ -64,7 +64,7 @@ pub struct RabbitMqSink {
     /// The state machine and the mailbox, which the driver shares.
     handle: Arc<StateHandle>,
     /// The messages that were accepted, but not yet passed to the driver.
-    gathered: Vec<AmqpMessage>,
+    pending_batch: Vec<AmqpMessage>,
     max_unsettled_per_key: usize,
     /// The driver's task. It is `None` once the sink is stopping.
     driver: Option<JoinHandle<()>>,
@@ -74,7 +74,7 @@ pub struct RabbitMqSink {
 
 /// The arguments of [`RabbitMqSink::start`].
 #[derive(Debug)]
-pub struct Start<'a> {
+pub struct RabbitMqStartOptions<'a> {
     pub config: &'a RabbitMqConfig,
     /// The sink's name in the configuration.
     pub name: &'a str,
@@ -85,7 +85,7 @@ pub struct Start<'a> {
     /// The queues that routes to the default exchange name without placeholders.
     pub queues: &'a [String],
     /// Whether the sink is only being checked. A dry run creates nothing, and fails if a destination is unusable.
-    pub is_trial: bool,
+    pub is_dry_run: bool,
     /// Whether the start fails if no server answers. Otherwise the sink keeps connecting, so that other sinks need not wait.
     pub needs_broker: bool,
     pub mailbox: Mailbox,
@@ -103,8 +103,8 @@ impl RabbitMqSink {
     /// | `Fixable` | With `needs_broker`, the login, the virtual host or the TLS handshake was refused |
     /// | `Fixable` | In a dry run, a named exchange is missing, or the user may not create it |
     /// | `Transient` | With `needs_broker`, no server has answered |
-    pub async fn start(options: Start<'_>) -> Result<Self, Failure> {
-        let Start { config, name, mailbox, metrics, .. } = options;
+    pub async fn start(options: RabbitMqStartOptions<'_>) -> Result<Self, Failure> {
+        let RabbitMqStartOptions { config, name, mailbox, metrics, .. } = options;
         let mut connector = Connector::new(config, options.connection_name);
         // A link is a connection together with the channel on which it publishes.
         let link = match connector.connect().await {
@@ -118,13 +118,15 @@ impl RabbitMqSink {
                 Some(create) => {
                     let exchanges = options.exchanges;
                     let queues = options.queues;
-                    link.broker.create_all(create, exchanges, queues, options.is_trial).await
+                    link.broker.create_all(create, exchanges, queues, options.is_dry_run).await
                 }
-                None => link.broker.find_exchanges(options.exchanges).await.map(|()| Vec::new()),
+                None => {
+                    link.broker.verify_exchanges_exist(options.exchanges).await.map(|()| Vec::new())
+                }
             };
             match checked {
                 Ok(missing_objects) => missing = missing_objects,
-                Err((destination, failure)) if options.is_trial => {
+                Err((destination, failure)) if options.is_dry_run => {
                     mailbox.put(Report::Blocked { destination, failure: failure.clone() });
                     return Err(failure);
                 }
@@ -140,11 +142,11 @@ impl RabbitMqSink {
             Ok(link) => link.broker.limits,
             Err(_) => {
                 let server_properties = None;
-                MessageLimits::new(FRAME_MAX, server_properties, config.max_message_size)
+                MessageLimits::new(MAX_FRAME_BYTES, server_properties, config.max_message_size)
             }
         };
         let settings = PublishSettings {
-            window: WINDOW,
+            max_in_flight: MAX_MESSAGES_IN_FLIGHT,
             confirm_timeout: config.confirm_timeout,
             is_pipelined: config.max_unsettled_per_key > 1,
         };
@@ -168,7 +170,7 @@ impl RabbitMqSink {
         Ok(Self {
             name: name.to_owned(),
             handle,
-            gathered: Vec::with_capacity(BATCH),
+            pending_batch: Vec::with_capacity(MAX_BATCH_MESSAGES),
             max_unsettled_per_key: config.max_unsettled_per_key,
             driver: Some(tokio::spawn(driver.run(link))),
             missing,
@@ -177,16 +179,16 @@ impl RabbitMqSink {
 }
 
 impl SinkClient for RabbitMqSink {
-    fn lanes(&self) -> Lanes {
-        Lanes::Fixed(self.max_unsettled_per_key)
+    fn lane_limit(&self) -> LaneLimit {
+        LaneLimit::Fixed(self.max_unsettled_per_key)
     }
 
     /// Returns, for `pgoutbox check`, what the sink would create and the largest message body that the broker accepts.
-    fn trial_details(&self) -> TrialDetails {
-        TrialDetails {
+    fn probe_details(&self) -> ProbeDetails {
+        ProbeDetails {
             missing: self.missing.clone(),
-            largest: Some(self.handle.state.lock().limits().body),
-            ..TrialDetails::default()
+            max_body_bytes: Some(self.handle.state.lock().limits().max_body_bytes),
+            ..ProbeDetails::default()
         }
     }
 
@@ -194,17 +196,17 @@ impl SinkClient for RabbitMqSink {
     /// is accepted, and immediately reported as rejected.
     fn enqueue(&mut self, id: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {
         // After a channel has closed, nothing is admitted until the relay has taken the report that makes it send again in order.
-        let pending_messages = self.gathered.len();
-        let reports_taken = self.handle.mailbox.taken();
+        let pending_messages = self.pending_batch.len();
+        let reports_taken = self.handle.mailbox.reports_taken();
         let Some(limits) = self.handle.state.lock().admit(pending_messages, reports_taken) else {
             return false;
         };
 
         match AmqpMessage::new(id, event, &limits) {
             Ok(message) => {
-                self.gathered.push(message);
-                if self.gathered.len() >= BATCH {
-                    self.seal();
+                self.pending_batch.push(message);
+                if self.pending_batch.len() >= MAX_BATCH_MESSAGES {
+                    self.end_batch();
                 }
             }
             Err(reason) => {
@@ -213,37 +215,40 @@ impl SinkClient for RabbitMqSink {
                 let id_text = String::from_utf8_lossy(&event.id);
                 let message =
                     format!("event `{id_text}` cannot be published to `{destination}`: {reason}");
-                let failure = Failure::new(Class::Poison, message).code("limit");
-                self.handle.mailbox.outcome(id, Outcome::Rejected(failure));
+                let failure = Failure::new(FailureClass::Poison, message).code("limit");
+                self.handle.mailbox.put_outcome(id, Outcome::Rejected(failure));
             }
         }
         true
     }
 
     /// Passes the pending batch to the state machine, and wakes the driver to publish it.
-    fn seal(&mut self) {
-        if !self.gathered.is_empty() {
-            self.handle.state.lock().accept(&mut self.gathered, self.handle.mailbox.taken());
+    fn end_batch(&mut self) {
+        if !self.pending_batch.is_empty() {
+            self.handle
+                .state
+                .lock()
+                .accept(&mut self.pending_batch, self.handle.mailbox.reports_taken());
             self.handle.changed.notify_one();
         }
     }
 
     /// Ends the backoff of every failing destination, so that its next message is tried immediately.
-    fn hurry(&mut self) {
+    fn cancel_backoff(&mut self) {
         self.handle.submit(Command::RetryNow);
     }
 
     /// Returns all unconfirmed events to the relay. The sink then accepts no events until the broker has answered for those
     /// that were already published, or a new connection is open.
-    fn give_back(&mut self) {
-        self.gathered.clear();
+    fn withdraw_all(&mut self) {
+        self.pending_batch.clear();
         self.handle.submit(Command::Withdraw);
     }
 
     /// Waits up to `grace` for the confirms of the accepted events, and closes the connection.
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            self.seal();
+            self.end_batch();
             self.handle.submit(Command::Stop(Instant::now() + grace));
             let Some(mut driver) = self.driver.take() else { return };
             // The driver exits by its deadline, but an overloaded runtime may delay it.

@@ -19,8 +19,8 @@ use tokio::time::timeout;
 
 use self::driver::RequestDriver;
 use self::inbox::RequestInbox;
-use super::{DeliveryId, Lane, Lanes, Mailbox, Outcome, Recoveries, SinkClient, TrialDetails};
-use crate::primitives::failure::{Class, Failure, FailureScope};
+use super::{DeliveryId, Lane, LaneLimit, Mailbox, Outcome, ProbeDetails, Recoveries, SinkClient};
+use crate::primitives::failure::{Failure, FailureClass, FailureScope};
 use crate::primitives::metrics::SinkMetrics;
 use crate::routing::RoutedEvent;
 
@@ -31,7 +31,7 @@ pub(super) struct SinkContext<'a> {
     /// Whether the source polls its tables.
     pub is_polling: bool,
     /// Whether the sink is started only to test its settings, as by `check`. It then creates and sends nothing.
-    pub is_trial: bool,
+    pub is_probe: bool,
     /// Whether the start fails without a connection.
     pub needs_broker: bool,
     pub mailbox: &'a Mailbox,
@@ -44,7 +44,7 @@ pub(super) trait Connector: Send + Sync + 'static {
 
     /// Whether events get new deduplication IDs when `pgoutbox recover` sends processed rows again. A broker that remembers
     /// only recent IDs would otherwise store the old events of a key, and discard the newest.
-    const RENEWS_IDS: bool = false;
+    const RECOVERY_CHANGES_DEDUPLICATION_IDS: bool = false;
 
     /// The most requests in flight.
     fn concurrency(&self) -> usize;
@@ -66,8 +66,8 @@ pub(super) trait Connection: Send + Sync + 'static {
     }
 
     /// Collects the broker's limits, missing objects and warnings. It is called only if [`SinkContext::is_probe`] is set.
-    fn inspect(&self) -> impl Future<Output = TrialDetails> + Send {
-        async { TrialDetails::default() }
+    fn inspect(&self) -> impl Future<Output = ProbeDetails> + Send {
+        async { ProbeDetails::default() }
     }
 }
 
@@ -83,13 +83,15 @@ pub(super) enum Reply {
 impl Reply {
     /// Builds the reply for a request that the receiver may or may not have accepted, as after a timeout.
     pub(super) fn unconfirmed(failure: Failure) -> Self {
-        Self::Failed(failure.unconfirmed())
+        Self::Failed(failure.unacknowledged())
     }
 
     fn into_outcome(self) -> Outcome {
         match self {
             Self::Accepted => Outcome::Acknowledged,
-            Self::Failed(failure) if failure.class() == Class::Poison => Outcome::Rejected(failure),
+            Self::Failed(failure) if failure.class() == FailureClass::Poison => {
+                Outcome::Rejected(failure)
+            }
             Self::Failed(failure) => Outcome::Returned(failure),
             Self::Unreachable(failure) => Outcome::Returned(failure.with_scope(FailureScope::Sink)),
         }
@@ -102,9 +104,12 @@ const MAX_QUOTED_NAME_CHARS: usize = 100;
 /// Builds the failure for a header that cannot be sent. It omits the header's value, which may be a secret.
 pub(super) fn invalid_header(name: &str) -> Failure {
     let name: String = name.escape_default().take(MAX_QUOTED_NAME_CHARS).collect();
-    Failure::new(Class::Poison, format!("header `{name}` is reserved or has invalid characters"))
-        .code("invalid_header")
-        .fix("change the route's `headers` or `headers_from`, or skip the event")
+    Failure::new(
+        FailureClass::Poison,
+        format!("header `{name}` is reserved or has invalid characters"),
+    )
+    .code("invalid_header")
+    .fix("change the route's `headers` or `headers_from`, or skip the event")
 }
 
 /// The relay's handle to a running sink. It queues events in the inbox, from which the driver task sends them.
@@ -113,7 +118,7 @@ pub(super) struct RequestSink {
     inbox: Arc<RequestInbox>,
     driver: JoinHandle<()>,
     /// The result of [`Connection::inspect`], or the default if that was not called.
-    details: TrialDetails,
+    details: ProbeDetails,
 }
 
 impl RequestSink {
@@ -124,8 +129,8 @@ impl RequestSink {
         let connection = Box::pin(connector.connect()).await;
         let details = match &connection {
             Err(failure) if context.needs_broker => return Err(failure.clone()),
-            Ok(connection) if context.is_trial => connection.inspect().await,
-            _ => TrialDetails::default(),
+            Ok(connection) if context.is_probe => connection.inspect().await,
+            _ => ProbeDetails::default(),
         };
         context.mailbox.set_connected(connection.is_ok());
 
@@ -133,7 +138,7 @@ impl RequestSink {
         let driver = RequestDriver {
             connector,
             inbox: Arc::clone(&inbox),
-            relay: context.relay.to_owned(),
+            relay_name: context.relay.to_owned(),
             is_polling: context.is_polling,
             metrics: context.metrics.clone(),
             throttled: Default::default(),
@@ -144,8 +149,8 @@ impl RequestSink {
 
 // This sink holds no deliveries while it is blocked, so the relay never has to withdraw any from it.
 impl SinkClient for RequestSink {
-    fn lanes(&self) -> Lanes {
-        Lanes::Fixed(1)
+    fn lane_limit(&self) -> LaneLimit {
+        LaneLimit::Fixed(1)
     }
 
     fn concurrency(&self) -> Option<usize> {
@@ -164,15 +169,15 @@ impl SinkClient for RequestSink {
         self.inbox.recoveries.lock().clone_from(recoveries);
     }
 
-    fn seal(&mut self) {
-        self.inbox.filled.notify_one();
+    fn end_batch(&mut self) {
+        self.inbox.work_available.notify_one();
     }
 
-    fn hurry(&mut self) {
-        self.inbox.hurried.notify_waiters();
+    fn cancel_backoff(&mut self) {
+        self.inbox.retry_requested.notify_waiters();
     }
 
-    fn trial_details(&self) -> TrialDetails {
+    fn probe_details(&self) -> ProbeDetails {
         self.details.clone()
     }
 

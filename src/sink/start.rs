@@ -13,19 +13,19 @@ use crate::sink::kafka::{self, KafkaSink};
 use crate::sink::null::NullSink;
 use crate::sink::rabbitmq::{self, RabbitMqSink};
 use crate::sink::request::SinkContext;
-use crate::sink::{Mailbox, Sink, SinkClient, TrialDetails, http, stdout};
+use crate::sink::{Mailbox, ProbeDetails, Sink, SinkClient, http, stdout};
 
 /// How long a probed sink may take to stop. This is short, because nothing was sent.
-const TRIAL_GRACE: Duration = Duration::from_secs(1);
+const PROBE_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartMode {
     /// The sink needs its broker, but creates nothing. A destination that fails is reported to the mailbox as blocked.
-    Trial,
+    Probe,
     /// The start fails unless the broker is reachable.
-    WithBroker,
+    RequireBroker,
     /// The start succeeds even if the broker is unavailable, and the sink keeps connecting in the background.
-    Regardless,
+    ConnectInBackground,
 }
 
 /// Starts the sink at `index` of the configuration.
@@ -39,17 +39,11 @@ pub async fn start(
     let Some((name, sink)) = config.sinks.get(index) else {
         return Err(Failure::configuration("there is no such sink"));
     };
-    let is_probe = mode == StartMode::Trial;
-    let needs_broker = mode != StartMode::Regardless;
+    let is_probe = mode == StartMode::Probe;
+    let needs_broker = mode != StartMode::ConnectInBackground;
     let is_polling = config.source.postgres().is_some_and(|it| it.mode == SourceMode::Table);
-    let context = SinkContext {
-        relay: &config.name,
-        is_polling,
-        is_trial: is_probe,
-        needs_broker,
-        mailbox,
-        metrics,
-    };
+    let context =
+        SinkContext { relay: &config.name, is_polling, is_probe, needs_broker, mailbox, metrics };
     let mailbox = mailbox.clone();
     let metrics = metrics.clone();
 
@@ -60,14 +54,14 @@ pub async fn start(
                 let millis = config.client_linger().as_secs_f64() * 1000.0;
                 kafka.properties.insert("linger.ms".to_owned(), Secret::new(millis.to_string()));
             }
-            let start = kafka::Start {
+            let start = kafka::KafkaStartOptions {
                 config: &kafka,
                 name,
                 client_id: &format!("pgoutbox-{}", config.name),
                 window_bytes: config.source.limits().window_bytes,
                 max_event_size: config.source.limits().max_event_size,
                 topics: &literal_destinations(config, index),
-                is_trial: is_probe,
+                is_dry_run: is_probe,
                 needs_broker,
                 mailbox,
                 metrics,
@@ -75,13 +69,13 @@ pub async fn start(
             return KafkaSink::start(start).await.map(boxed);
         }
         SinkConfig::RabbitMq(rabbitmq) => {
-            let start = rabbitmq::Start {
+            let start = rabbitmq::RabbitMqStartOptions {
                 config: rabbitmq,
                 name,
                 connection_name: &format!("pgoutbox:{}", config.name),
                 exchanges: &literal_destinations(config, index),
                 queues: &literal_queues(config, index),
-                is_trial: is_probe,
+                is_dry_run: is_probe,
                 needs_broker,
                 mailbox,
                 metrics,
@@ -119,7 +113,7 @@ fn boxed(sink: impl SinkClient + 'static) -> Sink {
 
 /// The result of probing one sink.
 #[derive(Debug)]
-pub struct Trial {
+pub struct SinkProbe {
     /// The sink's name.
     pub sink: String,
     pub outcome: Result<FixedDestinations, Failure>,
@@ -132,7 +126,7 @@ pub struct FixedDestinations {
     pub kind: &'static str,
     pub names: Vec<String>,
     /// The broker's limits, missing objects and warnings that the probe has found.
-    pub details: TrialDetails,
+    pub details: ProbeDetails,
 }
 
 /// Starts every sink as `run` would, but creating nothing, and stops it again.
@@ -140,13 +134,13 @@ pub struct FixedDestinations {
 /// # Errors
 ///
 /// Fails if two sinks have the same name. The failure of a sink itself is part of its result.
-pub async fn try_sinks(config: &Config) -> Result<Vec<Trial>, Failure> {
-    Ok(trials(config).await?.into_iter().map(|(probe, _)| probe).collect())
+pub async fn probe_sinks(config: &Config) -> Result<Vec<SinkProbe>, Failure> {
+    Ok(probe_with_mailboxes(config).await?.into_iter().map(|(probe, _)| probe).collect())
 }
 
 /// Probes the sinks, and returns their failures in a form that a reload can compare with those of the running configuration.
-pub async fn faults(config: &Config) -> Result<Vec<SinkFault<'_>>, Failure> {
-    let probes = trials(config).await?;
+pub async fn probe_for_faults(config: &Config) -> Result<Vec<SinkFault<'_>>, Failure> {
+    let probes = probe_with_mailboxes(config).await?;
     let mut faults = Vec::new();
     for ((probe, mailbox), (_, sink)) in probes.into_iter().zip(&config.sinks) {
         if let Err(failure) = probe.outcome {
@@ -157,7 +151,7 @@ pub async fn faults(config: &Config) -> Result<Vec<SinkFault<'_>>, Failure> {
 }
 
 /// Probes the sinks in their configured order. Each result comes with the mailbox that holds the sink's reports.
-async fn trials(config: &Config) -> Result<Vec<(Trial, Mailbox)>, Failure> {
+async fn probe_with_mailboxes(config: &Config) -> Result<Vec<(SinkProbe, Mailbox)>, Failure> {
     let names = config.sinks.iter().map(|(name, _)| name.as_str());
     let metrics = Metrics::new(&config.name, names).map_err(|error| {
         Failure::configuration("cannot register the sinks' metrics").cause(error)
@@ -167,16 +161,16 @@ async fn trials(config: &Config) -> Result<Vec<(Trial, Mailbox)>, Failure> {
     for (index, (name, settings)) in config.sinks.iter().enumerate() {
         let Some(metrics) = metrics.sink(name) else { continue };
         let mailbox = Mailbox::default();
-        let outcome = match start(config, index, &mailbox, metrics, StartMode::Trial).await {
+        let outcome = match start(config, index, &mailbox, metrics, StartMode::Probe).await {
             Ok(sink) => {
-                let details = sink.trial_details();
-                sink.stop(TRIAL_GRACE).await;
+                let details = sink.probe_details();
+                sink.stop(PROBE_STOP_TIMEOUT).await;
                 let names = literal_destinations(config, index);
                 Ok(FixedDestinations { kind: settings.destination_word(), names, details })
             }
             Err(failure) => Err(failure),
         };
-        probes.push((Trial { sink: name.clone(), outcome }, mailbox));
+        probes.push((SinkProbe { sink: name.clone(), outcome }, mailbox));
     }
     Ok(probes)
 }

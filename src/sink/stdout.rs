@@ -4,7 +4,7 @@
 //! acknowledged once its line has been written and flushed. After the pipe is closed, nothing is acknowledged.
 
 mod line;
-mod glance;
+mod summary;
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::Arc;
@@ -16,36 +16,36 @@ use std::{mem, thread};
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
-use self::glance::glance;
-pub use self::line::Line;
-use super::{DeliveryId, Lane, Lanes, Mailbox, Outcome, Report, SinkClient};
-use crate::primitives::failure::{Class, Failure};
+pub use self::line::JsonLine;
+use self::summary::summary_line;
+use super::{DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Report, SinkClient};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::terminal::terminal_size;
 use crate::routing::RoutedEvent;
 
 /// How much output may wait for the writer thread. The last accepted event may exceed this limit.
-const MAX_WAITING: usize = 1 << 20;
+const MAX_WAITING_BYTES: usize = 1 << 20;
 
 #[derive(Debug)]
 pub struct StdoutSink {
     is_terminal: bool,
     /// The lines that have not been passed to the writer thread yet.
-    gathered: Lines,
-    lines: Sender<Lines>,
+    batch: LineBatch,
+    to_writer: Sender<LineBatch>,
     /// The size of the batches that are in the channel `to_writer`.
-    waiting: Arc<AtomicUsize>,
+    waiting_bytes: Arc<AtomicUsize>,
     /// Completes when the writer thread exits.
-    writer: oneshot::Receiver<()>,
+    writer_exited: oneshot::Receiver<()>,
     mailbox: Mailbox,
 }
 
 /// A batch of output lines, with the deliveries to acknowledge once they are written.
 #[derive(Debug, Default)]
-struct Lines {
+struct LineBatch {
     text: Vec<u8>,
     deliveries: Vec<DeliveryId>,
     /// Whether an event was refused after these lines, so that the relay waits for a [`Report::Room`].
-    refused: bool,
+    must_report_room: bool,
 }
 
 /// Starts the sink on standard output. It writes summaries if that is a terminal, and JSON otherwise.
@@ -74,15 +74,8 @@ impl StdoutSink {
             drop(exit_guard);
         })?;
 
-        let batch = Lines::default();
-        Ok(Self {
-            is_terminal: false,
-            gathered: batch,
-            lines: to_writer,
-            waiting: waiting_bytes,
-            writer: writer_exited,
-            mailbox,
-        })
+        let batch = LineBatch::default();
+        Ok(Self { is_terminal: false, batch, to_writer, waiting_bytes, writer_exited, mailbox })
     }
 }
 
@@ -93,56 +86,55 @@ impl SinkClient for StdoutSink {
         (Lane(0), is_open)
     }
 
-    fn lanes(&self) -> Lanes {
-        Lanes::Unlimited
+    fn lane_limit(&self) -> LaneLimit {
+        LaneLimit::Unlimited
     }
 
     /// Takes one event, unless too much is waiting for the writer already.
     fn enqueue(&mut self, id: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {
-        if self.waiting.load(Ordering::Relaxed) + self.gathered.text.len() >= MAX_WAITING {
-            self.gathered.refused = true;
-            self.seal();
+        if self.waiting_bytes.load(Ordering::Relaxed) + self.batch.text.len() >= MAX_WAITING_BYTES {
+            self.batch.must_report_room = true;
+            self.end_batch();
             return false;
         }
         if self.is_terminal {
             let columns = terminal_size().0;
-            self.gathered.text.extend_from_slice(glance(event, columns).as_bytes());
-            self.gathered.deliveries.push(id);
-        } else if let Err(failure) = self.gathered.push(id, event) {
-            self.mailbox.outcome(id, Outcome::Rejected(failure));
+            self.batch.text.extend_from_slice(summary_line(event, columns).as_bytes());
+            self.batch.deliveries.push(id);
+        } else if let Err(failure) = self.batch.push_json(id, event) {
+            self.mailbox.put_outcome(id, Outcome::Rejected(failure));
         }
         true
     }
 
     /// Passes the current batch to the writer thread.
-    fn seal(&mut self) {
-        let lines = mem::take(&mut self.gathered);
-        self.waiting.fetch_add(lines.text.len(), Ordering::Relaxed);
+    fn end_batch(&mut self) {
+        let lines = mem::take(&mut self.batch);
+        self.waiting_bytes.fetch_add(lines.text.len(), Ordering::Relaxed);
         // Sending fails only if the writer has exited, and it has reported the reason itself.
-        self.lines.send(lines).ok();
+        self.to_writer.send(lines).ok();
     }
 
     /// Waits for at most `grace` until the accepted events are written. If nobody reads the pipe, the writer thread stays
     /// blocked until the process exits.
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            self.seal();
-            drop(self.lines);
-            if tokio::time::timeout(grace, self.writer).await.is_err() {
+            self.end_batch();
+            drop(self.to_writer);
+            if tokio::time::timeout(grace, self.writer_exited).await.is_err() {
                 tracing::warn!("standard output was not flushed within the grace period");
             }
         })
     }
 }
 
-impl Lines {
-    fn push(&mut self, id: DeliveryId, event: &RoutedEvent) -> Result<(), Failure> {
+impl LineBatch {
+    fn push_json(&mut self, id: DeliveryId, event: &RoutedEvent) -> Result<(), Failure> {
         let before = self.text.len();
-        if let Err(error) = serde_json::to_writer(&mut self.text, &Line(event)) {
+        if let Err(error) = serde_json::to_writer(&mut self.text, &JsonLine(event)) {
             self.text.truncate(before);
-            return Err(
-                Failure::new(Class::Poison, "cannot serialize the event as JSON").cause(error)
-            );
+            return Err(Failure::new(FailureClass::Poison, "cannot serialize the event as JSON")
+                .cause(error));
         }
         self.text.push(b'\n');
         self.deliveries.push(id);
@@ -152,15 +144,15 @@ impl Lines {
     fn append(&mut self, mut later: Self) {
         self.text.append(&mut later.text);
         self.deliveries.append(&mut later.deliveries);
-        if later.refused {
-            self.refused = true;
+        if later.must_report_room {
+            self.must_report_room = true;
         }
     }
 }
 
 /// Runs the writer thread: writes and acknowledges batches until the sink is dropped or `output` fails.
 fn write_lines(
-    batches: &Receiver<Lines>,
+    batches: &Receiver<LineBatch>,
     waiting_bytes: &AtomicUsize,
     mut output: impl Write,
     mailbox: &Mailbox,
@@ -171,12 +163,12 @@ fn write_lines(
             batch.append(later);
         }
         waiting_bytes.fetch_sub(batch.text.len(), Ordering::Relaxed);
-        if batch.refused {
+        if batch.must_report_room {
             mailbox.put(Report::Room);
         }
 
         if let Err(error) = output.write_all(&batch.text).and_then(|()| output.flush()) {
-            mailbox.put(Report::Blocked { destination: None, failure: refusal(error) });
+            mailbox.put(Report::Blocked { destination: None, failure: write_failure(error) });
             return;
         }
         let written = batch.deliveries.into_iter();
@@ -184,7 +176,7 @@ fn write_lines(
     }
 }
 
-fn refusal(error: io::Error) -> Failure {
+fn write_failure(error: io::Error) -> Failure {
     if error.kind() == io::ErrorKind::BrokenPipe {
         return Failure::definite("stdout closed")
             .fix("restart pgoutbox with a process reading its output");

@@ -27,7 +27,7 @@ use crate::walk::Walk;
 use crate::{Result, leaks};
 
 /// Performs an action on the relay with the given index, and returns whether the action was possible.
-type Run = fn(&mut Walk, usize) -> Result<bool>;
+type ActionFn = fn(&mut Walk, usize) -> Result<bool>;
 
 pub struct Action {
     /// The module that defines the action. `CHAOS_FAULTS` selects actions by group or by name.
@@ -35,7 +35,7 @@ pub struct Action {
     pub name: &'static str,
     /// How often the action is drawn, relative to the others.
     pub weight: u32,
-    pub run: Run,
+    pub run: ActionFn,
 }
 
 impl Action {

@@ -19,16 +19,16 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::Result;
-use crate::common::blocking::{RUNTIME, pause, wait};
+use crate::common::blocking::{RUNTIME, pause_ms, wait};
 use crate::common::nats::{NatsServer, Streams};
 use crate::common::proxy::Proxy;
-use crate::common::received::Received;
+use crate::common::received::ReceivedMessage;
 use crate::common::webhook_server::{SIGNING_SECRET, WebhookServer};
-use crate::options::variable;
+use crate::options::required_env;
 
-const PARTITIONS: i32 = 4;
+const KAFKA_PARTITIONS: i32 = 4;
 const WEBHOOK_PATH: &str = "/events";
-const TIMEOUT: Duration = Duration::from_secs(60);
+const KAFKA_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug)]
 pub enum Broker {
@@ -44,8 +44,8 @@ pub struct Record {
     pub payload: Vec<u8>,
 }
 
-impl From<Received> for Record {
-    fn from(Received { headers, body, .. }: Received) -> Self {
+impl From<ReceivedMessage> for Record {
+    fn from(ReceivedMessage { headers, body, .. }: ReceivedMessage) -> Self {
         Self { headers, payload: body }
     }
 }
@@ -86,24 +86,25 @@ impl Destination {
     pub fn create(broker: Broker) -> Result<Self> {
         let name = format!("chaos-{}", uuid::Uuid::new_v4().simple());
         match broker {
-            Broker::Kafka => Self::topic(name),
-            Broker::RabbitMq => Self::queue(name),
-            Broker::Http => Ok(Self::webhook(name)),
-            Broker::Nats => Ok(Self::stream(name)),
+            Broker::Kafka => Self::create_kafka_topic(name),
+            Broker::RabbitMq => Self::create_rabbitmq_queue(name),
+            Broker::Http => Ok(Self::start_webhook(name)),
+            Broker::Nats => Ok(Self::create_nats_stream(name)),
         }
     }
 
-    fn topic(name: String) -> Result<Self> {
-        let (proxy, address) = proxied(&variable("KAFKA_BROKERS")?)?;
-        let topic = NewTopic::new(&name, PARTITIONS, TopicReplication::Fixed(1));
-        let created = wait(admin()?.create_topics([&topic], &AdminOptions::new()))?.remove(0);
+    fn create_kafka_topic(name: String) -> Result<Self> {
+        let (proxy, address) = start_proxy_for(&required_env("KAFKA_BROKERS")?)?;
+        let topic = NewTopic::new(&name, KAFKA_PARTITIONS, TopicReplication::Fixed(1));
+        let created =
+            wait(kafka_admin_client()?.create_topics([&topic], &AdminOptions::new()))?.remove(0);
         created.map_err(|error| format!("creating a topic: {error:?}"))?;
 
-        let consumer: BaseConsumer = kafka()?.set("group.id", &name).create()?;
+        let consumer: BaseConsumer = kafka_client_config()?.set("group.id", &name).create()?;
         // This waits until every partition has a leader.
-        end_offset(&consumer, &name)?;
+        sum_of_end_offsets(&consumer, &name)?;
         let mut partitions = TopicPartitionList::new();
-        partitions.add_partition_range(&name, 0, PARTITIONS - 1);
+        partitions.add_partition_range(&name, 0, KAFKA_PARTITIONS - 1);
         partitions.set_all_offsets(Offset::Offset(0))?;
         consumer.assign(&partitions)?;
 
@@ -112,9 +113,9 @@ impl Destination {
         Ok(Self { proxy, sink, route, name, reader: Reader::Kafka { consumer, next: 0 } })
     }
 
-    fn queue(name: String) -> Result<Self> {
-        let url = variable("AMQP_URL")?;
-        let (proxy, address) = proxied(&url)?;
+    fn create_rabbitmq_queue(name: String) -> Result<Self> {
+        let url = required_env("AMQP_URL")?;
+        let (proxy, address) = start_proxy_for(&url)?;
         let connection =
             Box::new(wait(Connection::connect(&url, ConnectionProperties::default()))?);
         let channel = Box::new(wait(connection.create_channel())?);
@@ -126,7 +127,7 @@ impl Destination {
         Ok(Self { proxy, sink, route, name, reader: Reader::RabbitMq { connection, channel } })
     }
 
-    fn webhook(name: String) -> Self {
+    fn start_webhook(name: String) -> Self {
         let server = RUNTIME.block_on(WebhookServer::start("client_max_body_size 0;"));
         let proxy = RUNTIME.block_on(Proxy::start(server.nginx.port));
         let url = format!("http://127.0.0.1:{}", proxy.port());
@@ -140,7 +141,7 @@ impl Destination {
         }
     }
 
-    fn stream(name: String) -> Self {
+    fn create_nats_stream(name: String) -> Self {
         let server = NatsServer::start("max_payload: 8MB");
         let (proxy, streams) =
             RUNTIME.block_on(async { (Proxy::start(server.port).await, server.streams().await) });
@@ -174,10 +175,10 @@ impl Destination {
         let mut records = Vec::new();
         match &mut self.reader {
             Reader::Kafka { consumer, next } => {
-                let end = if to_end { end_offset(consumer, &self.name)? } else { 0 };
+                let end = if to_end { sum_of_end_offsets(consumer, &self.name)? } else { 0 };
                 // Block until the end is reached. After that, take only what the client has already fetched.
                 while let Some(message) =
-                    consumer.poll(if *next < end { TIMEOUT } else { Duration::ZERO })
+                    consumer.poll(if *next < end { KAFKA_READ_TIMEOUT } else { Duration::ZERO })
                 {
                     let message = message?;
                     *next += 1;
@@ -222,7 +223,10 @@ impl Destination {
             Reader::RabbitMq { connection, channel } => (connection, channel),
             Reader::Http { .. } | Reader::Nats { .. } => return Ok(()),
             Reader::Kafka { .. } => {
-                return wait(admin()?.delete_topics(&[&self.name], &AdminOptions::new())).map(drop);
+                return wait(
+                    kafka_admin_client()?.delete_topics(&[&self.name], &AdminOptions::new()),
+                )
+                .map(drop);
             }
         };
         wait(channel.queue_delete(self.name.as_str().into(), QueueDeleteOptions::default()))?;
@@ -240,7 +244,7 @@ impl Drop for Destination {
 }
 
 /// Starts a proxy for a loopback address or URL, and returns the address that goes through it.
-fn proxied(address: &str) -> Result<(Proxy, String)> {
+fn start_proxy_for(address: &str) -> Result<(Proxy, String)> {
     let (before, after) = address.split_once("127.0.0.1:").ok_or("brokers must be on 127.0.0.1")?;
     let (port, path) = after.split_at(after.find('/').unwrap_or(after.len()));
     let proxy = RUNTIME.block_on(Proxy::start_for_broker(port.parse()?));
@@ -248,27 +252,29 @@ fn proxied(address: &str) -> Result<(Proxy, String)> {
     Ok((proxy, address))
 }
 
-fn kafka() -> Result<ClientConfig> {
+fn kafka_client_config() -> Result<ClientConfig> {
     let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", variable("KAFKA_BROKERS")?).set("enable.auto.commit", "false");
+    config
+        .set("bootstrap.servers", required_env("KAFKA_BROKERS")?)
+        .set("enable.auto.commit", "false");
     Ok(config)
 }
 
-fn admin() -> Result<AdminClient<DefaultClientContext>> {
-    Ok(kafka()?.create()?)
+fn kafka_admin_client() -> Result<AdminClient<DefaultClientContext>> {
+    Ok(kafka_client_config()?.create()?)
 }
 
 /// Returns the sum of the partitions' high watermarks. It retries, because a new topic has no leader at first.
-fn end_offset(consumer: &BaseConsumer, topic: &str) -> Result<i64> {
+fn sum_of_end_offsets(consumer: &BaseConsumer, topic: &str) -> Result<i64> {
     let started = Instant::now();
     loop {
-        let total: KafkaResult<i64> = (0..PARTITIONS)
+        let total: KafkaResult<i64> = (0..KAFKA_PARTITIONS)
             .map(|partition| {
-                consumer.fetch_watermarks(topic, partition, TIMEOUT).map(|(_, end)| end)
+                consumer.fetch_watermarks(topic, partition, KAFKA_READ_TIMEOUT).map(|(_, end)| end)
             })
             .sum();
         match total {
-            Err(_) if started.elapsed() < TIMEOUT => pause(100),
+            Err(_) if started.elapsed() < KAFKA_READ_TIMEOUT => pause_ms(100),
             result => return Ok(result?),
         }
     }

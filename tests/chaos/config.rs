@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 
 use crate::actions::schemas::SUBJECT;
 use crate::brokers::Broker;
-use crate::ledger::size_limit;
+use crate::ledger::max_event_bytes;
 use crate::relay::Relay;
-use crate::table::Mark;
+use crate::table::StatusColumn;
 use crate::walk::Walk;
 
 impl Walk<'_> {
@@ -23,7 +23,7 @@ impl Walk<'_> {
         // A relay that has or had a slot needs a replication connection, which cannot go through the pooler.
         let port = match &self.pooler {
             Some(pooler) if polls && has_only_polled => pooler.port,
-            _ => self.proxy.port(),
+            _ => self.postgres_proxy.port(),
         };
         self.config_with_port(index, port)
     }
@@ -34,7 +34,7 @@ impl Walk<'_> {
             "url": format!("postgres://relay@127.0.0.1:{postgres_port}/postgres?sslmode=disable"),
             "slot": format!("r{index}"),
             "publication": format!("r{index}"),
-            "max_event_size": size_limit(self.generation),
+            "max_event_size": max_event_bytes(self.generation),
             "tables": self.table_configs(index),
         });
         if relay.shards > 1 {
@@ -43,7 +43,7 @@ impl Walk<'_> {
         if let Some(events) = relay.window {
             source["window"] = json!({"events": events});
         }
-        if relay.streams && self.options.old_binary.is_none() {
+        if relay.streams_large_transactions && self.options.old_binary.is_none() {
             source["large_transactions"] = json!("stream");
         }
         if self.options.old_binary.is_none() {
@@ -95,7 +95,7 @@ impl Walk<'_> {
             "alerts": {"rules": alert_rules},
             "source": {"postgres": source},
             "sinks": sinks,
-            "routes": self.with_schema_route(route),
+            "routes": self.with_schema_routes(route),
             "grace_period": "1s",
             "monitor": {"interval": "1s"},
         });
@@ -107,13 +107,13 @@ impl Walk<'_> {
 
     /// Returns a list of `route` and two variants of it: one validates events against a JSON Schema, and one encodes
     /// them with the registry's Avro schema.
-    fn with_schema_route(&self, route: Value) -> Value {
+    fn with_schema_routes(&self, route: Value) -> Value {
         if self.options.old_binary.is_some() {
             return json!([route]);
         }
 
         let mut checked = route.clone();
-        let file = self.logs.join(format!("schema-{}.json", self.generation));
+        let file = self.log_dir.join(format!("schema-{}.json", self.generation));
         if !file.exists() {
             // The payload is an array that begins with the event's generation, so only earlier generations are valid.
             let schema = json!({"prefixItems": [{"exclusiveMaximum": self.generation}]});
@@ -126,7 +126,8 @@ impl Walk<'_> {
 
         let mut versioned = route.clone();
         versioned["match"] = json!({"event_type": {"regex": "versioned-[0-9]+"}});
-        versioned["avro"] = json!({"registry": self.registry.url, "value": {"subject": SUBJECT}});
+        versioned["avro"] =
+            json!({"registry": self.schema_registry.url, "value": {"subject": SUBJECT}});
         json!([route, checked, versioned])
     }
 
@@ -138,9 +139,9 @@ impl Walk<'_> {
             let mut config = json!({"table": name});
             let column = format!("mark_{relay}");
             match table.shape.mark {
-                Mark::None => {}
-                Mark::Timestamp => config["mark"] = json!(column),
-                Mark::Status => {
+                StatusColumn::None => {}
+                StatusColumn::Timestamp => config["mark"] = json!(column),
+                StatusColumn::Status => {
                     config["mark"] = json!({"column": column, "unsent": "new", "sent": "done"});
                 }
             }

@@ -126,7 +126,7 @@ impl Delays {
     }
 
     /// Returns whether any fault ended more than [`MAX_LATENESS`] ago.
-    pub fn has_expired(&self, now: Instant) -> bool {
+    pub fn has_expired_fault(&self, now: Instant) -> bool {
         self.0.iter().any(|delay| delay.has_expired(now))
     }
 

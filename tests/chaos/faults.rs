@@ -12,7 +12,7 @@ use crate::Result;
 use crate::common::proxy::Proxy;
 use crate::delays::{DelayCause, FaultEnd};
 use crate::incomplete::Disturbance;
-use crate::postgres::Session;
+use crate::postgres::SqlSession;
 use crate::walk::Walk;
 
 pub const POSTGRES_LINK: usize = 2;
@@ -23,9 +23,9 @@ const MAX_REPAIR_ATTEMPTS: usize = 200;
 /// An active fault, with what is needed to end it.
 pub enum Fault {
     /// An open transaction has written `events`. It ends with COMMIT if `commits` is set, and otherwise with ROLLBACK.
-    Transaction { session: Session, events: Vec<usize>, commits: bool },
+    Transaction { session: SqlSession, events: Vec<usize>, commits: bool },
     /// An SQL session holds an exclusive lock on an outbox table.
-    TableLock { session: Session, table: usize },
+    TableLock { session: SqlSession, table: usize },
     /// The payload column has another name, so relays cannot read the table.
     RenamedColumn { table: usize },
     /// The process with this number is suspended.
@@ -63,13 +63,13 @@ impl Fault {
 
 impl Walk<'_> {
     /// Records a fault that the caller injects, and schedules its end for one to four steps from now.
-    pub fn hold(&mut self, fault: Fault) {
+    pub fn keep_fault_active(&mut self, fault: Fault) {
         if let Some(cause) = fault.delay_cause() {
             self.delays.begin(cause);
         }
         if fault.fails_requests() {
             // Failed requests can justify that a running resend leaves keys incomplete.
-            self.note_disturbance(&Disturbance::SinkFailure);
+            self.record_resend_disturbance(&Disturbance::SinkFailure);
         }
         let end_step = self.step + self.rng.random_range(1..=4);
         self.faults.push((end_step, fault));
@@ -79,26 +79,26 @@ impl Walk<'_> {
         self.faults.iter().any(|(_, fault)| matches(fault))
     }
 
-    pub fn is_key_held(&self, key: &str) -> bool {
+    pub fn is_key_in_open_transaction(&self, key: &str) -> bool {
         self.has_fault(|fault| {
             let Fault::Transaction { events, .. } = fault else { return false };
             events.iter().any(|&number| self.events[number].key == key)
         })
     }
 
-    pub fn is_unavailable(&self, index: usize) -> bool {
+    pub fn is_table_unavailable(&self, index: usize) -> bool {
         self.has_fault(|fault| {
             matches!(fault, Fault::TableLock { table, .. } | Fault::RenamedColumn { table } if *table == index)
         })
     }
 
     /// Returns the proxy of a link.
-    pub fn link(&self, link: usize) -> &Proxy {
-        self.destinations.get(link).map_or(&self.proxy, |destination| &destination.proxy)
+    pub fn link_proxy(&self, link: usize) -> &Proxy {
+        self.destinations.get(link).map_or(&self.postgres_proxy, |destination| &destination.proxy)
     }
 
     /// Ends the faults that are due by `step`. A fault stays active if its repair runs into a lock timeout.
-    pub fn end_faults(&mut self, step: u64) -> Result {
+    pub fn end_faults_due_by(&mut self, step: u64) -> Result {
         for (until, fault) in std::mem::take(&mut self.faults) {
             if until > step || !self.end_fault(&fault)? {
                 self.faults.push((until, fault));
@@ -109,7 +109,7 @@ impl Walk<'_> {
 
     pub fn end_all_faults(&mut self) -> Result {
         for _ in 0..MAX_REPAIR_ATTEMPTS {
-            self.end_faults(u64::MAX)?;
+            self.end_faults_due_by(u64::MAX)?;
         }
         if self.faults.is_empty() {
             Ok(())
@@ -124,7 +124,7 @@ impl Walk<'_> {
             let end = FaultEnd {
                 time: Instant::now(),
                 events: self.events.len(),
-                last_process: self.processes,
+                last_process: self.processes_started,
             };
             self.delays.end(cause, end);
         }
@@ -133,39 +133,43 @@ impl Walk<'_> {
             Fault::Transaction { session, events, commits } => {
                 let end = if *commits { "COMMIT" } else { "ROLLBACK" };
                 session.execute(end)?;
-                self.note(format!("{end} of {events:?}"));
+                self.log_detail(format!("{end} of {events:?}"));
                 if *commits {
                     self.record_commit(events);
                 }
             }
             Fault::TableLock { session, table } => {
                 session.execute("COMMIT")?;
-                self.note(format!("unlock t{table}"));
+                self.log_detail(format!("unlock t{table}"));
             }
             Fault::RenamedColumn { table } => {
                 let name = &self.tables[*table].name;
-                return self.alter(&format!("ALTER TABLE {name} RENAME migrating TO payload"));
+                return self.execute_unless_locked(&format!(
+                    "ALTER TABLE {name} RENAME migrating TO payload"
+                ));
             }
             Fault::Frozen { relay, .. } => {
                 for instance in &mut self.relays[*relay].instances {
-                    instance.process.send(Signal::CONT);
+                    instance.process.try_signal(Signal::CONT);
                     instance.frozen = false;
                 }
-                self.note(format!("thaw r{relay}"));
+                self.log_detail(format!("thaw r{relay}"));
             }
             Fault::Down { .. } => {}
             Fault::Stalled { link } => {
-                self.link(*link).resume();
-                self.note(format!("resume link {link}"));
+                self.link_proxy(*link).resume();
+                self.log_detail(format!("resume link {link}"));
             }
             Fault::Degraded { sink } => {
                 if let Some(server) = self.destinations[*sink].webhook_server() {
                     server.respond_with(|_| 204);
                 }
-                self.note(format!("repair sink {sink}"));
+                self.log_detail(format!("repair sink {sink}"));
             }
             // An error means that a fix or a command has already repaired or dropped the publication.
-            Fault::Publication { repair } => return Ok(self.alter(repair).unwrap_or(true)),
+            Fault::Publication { repair } => {
+                return Ok(self.execute_unless_locked(repair).unwrap_or(true));
+            }
         }
         Ok(true)
     }

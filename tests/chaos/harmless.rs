@@ -6,39 +6,39 @@
 use tokio::time::Instant;
 
 use crate::Result;
-use crate::common::blocking::pause;
+use crate::common::blocking::pause_ms;
 use crate::ledger::Kind;
-use crate::oracle::Owed;
+use crate::oracle::RelayAndEvent;
 use crate::relay::Instance;
 use crate::walk::Walk;
 
 /// How many rows are written before the action, so that the table has something that could be redelivered.
-const HISTORY: usize = 12;
+const HISTORY_ROWS: usize = 12;
 
 /// Fewer duplicates than this are never a mass redelivery.
-const FEW: usize = 5;
+const MIN_MASS_REDELIVERY_EVENTS: usize = 5;
 
 /// How long the relays are observed after an action, at least. This exceeds `monitor.interval`, so that each relay has
 /// checked the catalog and stored its progress.
-const WATCH_MILLISECONDS: u128 = 1200;
+const MIN_OBSERVATION_MS: u128 = 1200;
 
 impl Walk<'_> {
     /// Runs `action` from a settle point, so that no fault can explain what follows. The relays must then deliver new
     /// events without any fix or restart, and must not redeliver most of `table`.
     /// Like `action`, this returns whether the action was possible.
-    pub fn harmless(
+    pub fn run_harmless_action(
         &mut self,
         table: usize,
         action: impl FnOnce(&mut Self) -> Result<bool>,
     ) -> Result<bool> {
         let name = self.action;
         self.end_all_faults()?;
-        self.write_to(Some(table), Kind::Plain, HISTORY)?;
-        self.settle()?;
+        self.write_to(Some(table), Kind::Plain, HISTORY_ROWS)?;
+        self.run_settle_point()?;
         self.await_stored_progress()?;
 
-        self.begin_step(&format!("{name} t{table}"));
-        let present = self.present(table)?;
+        self.log_step(&format!("{name} t{table}"));
+        let present = self.events_in_table(table)?;
         let deliveries_before = self.delivery_counts(present);
         if !action(self)? {
             return Ok(false);
@@ -47,13 +47,16 @@ impl Walk<'_> {
         for source in self.sources() {
             self.write_to(source, Kind::Plain, 1)?;
         }
-        self.await_unattended(name)?;
-        self.reject_mass_redelivery(name, &deliveries_before)?;
+        self.await_delivery_without_operator(name)?;
+        self.check_no_mass_redelivery(name, &deliveries_before)?;
         Ok(true)
     }
 
     /// Returns the number of deliveries so far, without resends, for each of these events and each live relay.
-    pub fn delivery_counts(&self, events: impl IntoIterator<Item = usize>) -> Vec<(Owed, usize)> {
+    pub fn delivery_counts(
+        &self,
+        events: impl IntoIterator<Item = usize>,
+    ) -> Vec<(RelayAndEvent, usize)> {
         let relays = self.live_relays();
         let mut counts = Vec::new();
         for number in events {
@@ -67,7 +70,11 @@ impl Walk<'_> {
     }
 
     /// Fails if a relay has exceeded the `allowed` deliveries for more than half of its events.
-    pub fn reject_mass_redelivery(&self, action: &str, allowed: &[(Owed, usize)]) -> Result {
+    pub fn check_no_mass_redelivery(
+        &self,
+        action: &str,
+        allowed: &[(RelayAndEvent, usize)],
+    ) -> Result {
         for relay in self.live_relays() {
             let of_relay = allowed.iter().filter(|((owner, _), _)| *owner == relay);
             let total = of_relay.clone().count();
@@ -78,8 +85,8 @@ impl Walk<'_> {
                 }
             }
 
-            if redelivered.len() >= FEW && 2 * redelivered.len() > total {
-                self.reject(
+            if redelivered.len() >= MIN_MASS_REDELIVERY_EVENTS && 2 * redelivered.len() > total {
+                self.fail_if_any(
                     &format!("redelivered: most of {total} events after `{action}`"),
                     &redelivered,
                 )?;
@@ -89,9 +96,9 @@ impl Walk<'_> {
     }
 
     /// Counts the deliveries without resends. Returns `None` if the relay never had to deliver the event.
-    fn delivery_count(&self, (relay, number): Owed) -> Option<usize> {
-        let obligation = self.events[number].duties.get(&relay)?;
-        Some(obligation.deliveries.len() - obligation.resends)
+    fn delivery_count(&self, (relay, number): RelayAndEvent) -> Option<usize> {
+        let obligation = self.events[number].obligations.get(&relay)?;
+        Some(obligation.delivered_to_sinks.len() - obligation.resends)
     }
 
     /// Waits up to 3 s until the relays have stored that the existing rows are processed. Until then they may redeliver them.
@@ -111,7 +118,7 @@ impl Walk<'_> {
             if round % 10 == 0 {
                 self.write()?;
             }
-            pause(75);
+            pause_ms(75);
             if self.sql.rows(&lagging_slots_sql)?.is_empty() {
                 break;
             }
@@ -120,11 +127,11 @@ impl Walk<'_> {
     }
 
     /// Waits until all events are delivered, without applying fixes. Fails if an instance halts or exits.
-    fn await_unattended(&mut self, action: &str) -> Result {
+    fn await_delivery_without_operator(&mut self, action: &str) -> Result {
         let started = Instant::now();
         loop {
-            pause(150);
-            self.check()?;
+            pause_ms(150);
+            self.check_invariants()?;
             for relay in self.live_relays() {
                 let is_halted = |instance: &mut Instance| {
                     !instance.process.is_running()
@@ -132,8 +139,8 @@ impl Walk<'_> {
                 };
                 if self.relays[relay].instances.iter_mut().any(is_halted) {
                     // This also collects the last output of an instance that has exited.
-                    self.supervise(relay)?;
-                    let complaints = self.complaints(relay);
+                    self.start_missing_instances(relay)?;
+                    let complaints = self.reported_problems(relay);
                     return Err(format!(
                         "halted: r{relay} after `{action}`: {}",
                         complaints.trim()
@@ -142,16 +149,16 @@ impl Walk<'_> {
                 }
             }
 
-            let pending = self.pending();
-            if pending.is_empty() && started.elapsed().as_millis() > WATCH_MILLISECONDS {
+            let pending = self.pending_deliveries();
+            if pending.is_empty() && started.elapsed().as_millis() > MIN_OBSERVATION_MS {
                 return self.read_all_deliveries();
             }
             if let Some(&(relay, _)) = pending.first()
                 && started.elapsed() > self.options.timeout
             {
-                let complaints = self.complaints(relay);
+                let complaints = self.reported_problems(relay);
                 let what = format!("lost or stuck: after `{action}`: {}", complaints.trim());
-                return self.reject(&what, &pending);
+                return self.fail_if_any(&what, &pending);
             }
         }
     }

@@ -69,7 +69,7 @@ pub struct IncompleteList {
     /// The disturbances that may have been in effect at some time since the previous call of `sample`.
     recent: BTreeSet<Disturbance>,
     /// The latest time at which each disturbance may have been in effect.
-    latest: BTreeMap<Disturbance, OffsetDateTime>,
+    last_in_effect: BTreeMap<Disturbance, OffsetDateTime>,
 }
 
 impl Subject {
@@ -103,14 +103,14 @@ impl Entry {
 
 impl IncompleteList {
     /// Records a momentary disturbance. It gets the time of the next call of `sample`.
-    pub fn note(&mut self, disturbance: Disturbance) {
+    pub fn record_disturbance(&mut self, disturbance: Disturbance) {
         self.recent.insert(disturbance);
     }
 
     /// Records the disturbances that are in effect now. They count as lasting until the next sample.
     pub fn sample(&mut self, current: BTreeSet<Disturbance>, now: OffsetDateTime) {
         for disturbance in self.recent.union(&current) {
-            self.latest.insert(disturbance.clone(), now);
+            self.last_in_effect.insert(disturbance.clone(), now);
         }
         self.recent = current;
     }
@@ -146,14 +146,18 @@ impl IncompleteList {
 
     fn is_justified(&self, entry: &Entry) -> bool {
         let has_affected_resend = |reason: &Disturbance| {
-            self.latest.get(reason).is_some_and(|&time| time >= entry.asked_at)
+            self.last_in_effect.get(reason).is_some_and(|&time| time >= entry.asked_at)
         };
         entry.possible_reasons().iter().any(has_affected_resend)
     }
 
     /// Returns the subject of an entry that excuses this record. It must be among those in `status`, which the relay
     /// shows to operators. An entry for a whole table excuses only the resends that have listed that table.
-    pub fn excuse(&self, record: &ResentRecord, status: &[Subject]) -> Option<&Subject> {
+    pub fn find_excusing_subject(
+        &self,
+        record: &ResentRecord,
+        status: &[Subject],
+    ) -> Option<&Subject> {
         let is_abandoned = self.abandoned_tables.contains(&(record.asked_at, record.table));
         self.entries.iter().map(|entry| &entry.subject).find(|subject| {
             subject.includes(record)

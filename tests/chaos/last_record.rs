@@ -11,14 +11,14 @@ use tokio::time::Instant;
 
 use crate::Result;
 use crate::brokers::Broker;
-use crate::common::blocking::pause;
+use crate::common::blocking::pause_ms;
 use crate::delays::DelayCause;
 use crate::incomplete::ResentRecord;
 use crate::ledger::{Event, Outcome};
 use crate::walk::Walk;
 
 /// The section of the final report that counts the keys that were allowed to end on an old event.
-const EXEMPTIONS: &str = "exempt from the last-record check";
+const EXEMPTIONS_SECTION: &str = "exempt from the last-record check";
 
 /// A relay's index, a sink's index and an ordering key.
 pub type KeyAtSink = (usize, usize, String);
@@ -57,17 +57,17 @@ impl Walk<'_> {
             };
             if Instant::now() > deadline {
                 let events = [(stale.relay, stale.last), (stale.relay, stale.newest)];
-                return self.reject("rewound: a key ends on an old event", &events);
+                return self.fail_if_any("rewound: a key ends on an old event", &events);
             }
             self.repair_relay(stale.relay)?;
-            pause(500);
+            pause_ms(500);
             self.read_all_deliveries()?;
         };
 
         self.totals.add("walks", "last records checked", self.last_records.len());
-        self.totals.add(EXEMPTIONS, "total", exempt_keys.len());
+        self.totals.add(EXEMPTIONS_SECTION, "total", exempt_keys.len());
         for reason in exempt_keys.iter().filter_map(|key| key.exemption) {
-            self.totals.add(EXEMPTIONS, reason, 1);
+            self.totals.add(EXEMPTIONS_SECTION, reason, 1);
         }
         self.last_records.clear();
         Ok(())
@@ -76,7 +76,7 @@ impl Walk<'_> {
     fn stale_keys(&self) -> Result<Vec<StaleKey>> {
         let mut stale_keys = Vec::new();
         for (key, record) in &self.last_records {
-            let newest = self.newest[key];
+            let newest = self.newest_delivered[key];
             if record.event != newest {
                 let exemption = self.exemption(key, record, &self.events[newest])?;
                 let &(relay, _, _) = key;
@@ -107,12 +107,12 @@ impl Walk<'_> {
         // An event without a table is a logical message, which only the slot can repeat.
         let Some(table) = newest.source else {
             let streams_without_gap =
-                self.relays[relay].exposed.is_none() && !self.relays[relay].polls;
+                self.relays[relay].exposure_of_all_sources.is_none() && !self.relays[relay].polls;
             return Ok(
                 (!streams_without_gap).then_some("logical message in a gap or while polling")
             );
         };
-        if !self.present(table)?.contains(&newest.number) {
+        if !self.events_in_table(table)?.contains(&newest.number) {
             return Ok(Some("the newest row was deleted"));
         }
 
@@ -120,7 +120,9 @@ impl Walk<'_> {
         let Some(asked_at) = record.resent_at else { return Ok(None) };
         let destination = &self.destinations[sink].name_in_status();
         let resent = ResentRecord { table, key: &last.key, destination, asked_at };
-        let subject = self.relays[relay].incomplete.excuse(&resent, &self.reported_subjects(relay));
+        let subject = self.relays[relay]
+            .incomplete
+            .find_excusing_subject(&resent, &self.incomplete_subjects_in_status(relay));
         Ok(subject.map(|subject| match subject.key {
             Some(_) => "the key is listed as incomplete",
             None => "its resend listed the table as incomplete",
@@ -148,7 +150,8 @@ impl Walk<'_> {
         let deduplicates = matches!(self.scenario.sinks[sink], Broker::Http | Broker::Nats);
         let last = &self.events[record.event];
         let predates_rename = last.number < self.tables[last.source?].events_before_rename;
-        let deliveries = last.duties.get(&relay)?.deliveries.iter().filter(|&&other| other == sink);
+        let deliveries =
+            last.obligations.get(&relay)?.delivered_to_sinks.iter().filter(|&&other| other == sink);
         let is_unrequested_repeat = record.resent_at.is_none() && deliveries.count() > 1;
         (deduplicates && predates_rename && is_unrequested_repeat)
             .then_some("a rename changed the deduplication ID of a repeated event")
@@ -162,16 +165,16 @@ impl Walk<'_> {
         last: &Event,
         newest: &Event,
     ) -> Option<&'static str> {
-        let newest_obligation = newest.duties.get(&relay)?;
-        if newest_obligation.deliveries.iter().any(|&other| other != sink) {
+        let newest_obligation = newest.obligations.get(&relay)?;
+        if newest_obligation.delivered_to_sinks.iter().any(|&other| other != sink) {
             return Some("the rest of the key went to another sink");
         }
 
         // A receiver that deduplicates accepts only the repeats that first went to the other sink.
         let deduplicates = matches!(self.scenario.sinks[sink], Broker::Http | Broker::Nats);
-        let last_obligation = last.duties.get(&relay)?;
-        let first_went_to_other_sink =
-            last_obligation.resends == 0 && last_obligation.deliveries.first() != Some(&sink);
+        let last_obligation = last.obligations.get(&relay)?;
+        let first_went_to_other_sink = last_obligation.resends == 0
+            && last_obligation.delivered_to_sinks.first() != Some(&sink);
         (deduplicates && first_went_to_other_sink)
             .then_some("a route moved to a receiver that deduplicates")
     }
@@ -182,11 +185,11 @@ fn exemption_of_events(relay: usize, last: &Event, newest: &Event) -> Option<&'s
     if last.outcome != Outcome::Committed || newest.outcome != Outcome::Committed {
         return Some("a failover undid a commit");
     }
-    if !newest.duties.contains_key(&relay) {
+    if !newest.obligations.contains_key(&relay) {
         return Some("the newest row was deleted before `init` added its table");
     }
-    if let Some(obligation) = last.duties.get(&relay)
-        && let Some(reason) = obligation.may_be_late.or(obligation.may_be_lost)
+    if let Some(obligation) = last.obligations.get(&relay)
+        && let Some(reason) = obligation.order_exemption.or(obligation.loss_exemption)
     {
         return Some(reason);
     }

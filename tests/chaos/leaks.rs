@@ -6,12 +6,12 @@
 use std::fs;
 
 use crate::Result;
-use crate::actions::scheduling::SCHEDULE;
-use crate::common::blocking::pause;
-use crate::ledger::{Kind, MARKER};
+use crate::actions::scheduling::SCHEDULE_TABLE;
+use crate::common::blocking::pause_ms;
+use crate::ledger::{Kind, PAYLOAD_MARKER};
 use crate::walk::Walk;
 
-const OPEN_ENDPOINTS: [&str; 4] = ["/status", "/alerts", "/readyz?verbose", "/metrics"];
+const UNAUTHENTICATED_ENDPOINTS: [&str; 4] = ["/status", "/alerts", "/readyz?verbose", "/metrics"];
 
 /// The SQLSTATEs that the test's trigger raises. A trigger can raise any, also one whose usual message has no row data.
 /// These are `raise_exception`, `check_violation`, `insufficient_privilege`, `lock_not_available` and `serialization_failure`.
@@ -22,24 +22,24 @@ impl Walk<'_> {
         // Each output is a pair of its origin and its content.
         let mut outputs = Vec::new();
         for instance in self.relays.iter().flat_map(|it| &it.instances) {
-            for path in OPEN_ENDPOINTS {
-                if let Some(body) = instance.get(path) {
+            for path in UNAUTHENTICATED_ENDPOINTS {
+                if let Some(body) = instance.http_get(path) {
                     outputs.push((path.to_owned(), body.into_bytes()));
                 }
             }
         }
-        for path in fs::read_dir(&self.logs)?.flatten().map(|it| it.path()) {
+        for path in fs::read_dir(&self.log_dir)?.flatten().map(|it| it.path()) {
             if path.to_string_lossy().ends_with("-run.log") {
                 outputs.push((path.display().to_string(), fs::read(path)?));
             }
         }
-        let spans = std::mem::take(&mut *self.collector.requests.lock());
+        let spans = std::mem::take(&mut *self.span_collector.requests.lock());
         self.totals.add("walks", "span exports", spans.len());
         outputs.extend(spans.iter().map(|it| ("a span".to_owned(), it.body().to_vec())));
 
         for (name, output) in outputs {
             if let Some(line) =
-                String::from_utf8_lossy(&output).lines().find(|it| it.contains(MARKER))
+                String::from_utf8_lossy(&output).lines().find(|it| it.contains(PAYLOAD_MARKER))
             {
                 return Err(format!("leaked: a payload is in {name}: {line}").into());
             }
@@ -75,23 +75,23 @@ pub fn quote_rows(walk: &mut Walk, _: usize) -> Result<bool> {
         "DROP FUNCTION quoting CASCADE".to_owned(),
     );
     let (add, remove) = walk.pick(&[&constraint, &trigger]).ok_or("no choice")?;
-    if !walk.alter(add)? {
+    if !walk.execute_unless_locked(add)? {
         return Ok(false);
     }
 
     walk.write_to(Some(0), Kind::Plain, 2)?;
     let ignored_relay = 0;
     super::actions::scheduling::schedule(walk, ignored_relay)?;
-    walk.release_scheduled()?;
+    walk.make_scheduled_events_due()?;
     for _ in 0..4 {
-        pause(500);
+        pause_ms(500);
         walk.check_leaks()?;
     }
 
     // Remove the fault, and release the scheduled rows that failed permanently. Lock timeouts are retried.
-    while !walk.alter(remove)? {}
+    while !walk.execute_unless_locked(remove)? {}
     let clear_errors =
-        format!("UPDATE {SCHEDULE} SET error = NULL WHERE schedule_retry_at IS NULL");
-    while !walk.alter(&clear_errors)? {}
+        format!("UPDATE {SCHEDULE_TABLE} SET error = NULL WHERE schedule_retry_at IS NULL");
+    while !walk.execute_unless_locked(&clear_errors)? {}
     Ok(true)
 }

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 /// Every payload contains this text, so that a leak into a log can be found.
-pub const MARKER: &str = "confidential";
+pub const PAYLOAD_MARKER: &str = "confidential";
 
 /// An index into the walk's tables, or `None` for logical messages.
 pub type Source = Option<usize>;
@@ -59,16 +59,16 @@ pub struct Event {
     /// What has happened to the event, for the report of a failure.
     pub history: Vec<String>,
     /// The obligations to deliver this event, by relay index.
-    pub duties: BTreeMap<usize, Duty>,
+    pub obligations: BTreeMap<usize, Obligation>,
 }
 
 /// One relay's obligation to deliver one event.
 #[derive(Debug, Default)]
-pub struct Duty {
+pub struct Obligation {
     /// Why the event need not arrive, if it is exempt from delivery.
-    pub may_be_lost: Option<&'static str>,
+    pub loss_exemption: Option<&'static str>,
     /// Why later events of its key may overtake it, if it is exempt from order.
-    pub may_be_late: Option<&'static str>,
+    pub order_exemption: Option<&'static str>,
     /// Whether the walk has run `parked skip`, which may have failed.
     pub skip_requested: bool,
     /// Whether the parked table has shown that the requested skip took effect.
@@ -78,7 +78,7 @@ pub struct Duty {
     pub was_late: bool,
     pub is_dead_letter: bool,
     /// The sink's index for each delivery.
-    pub deliveries: Vec<usize>,
+    pub delivered_to_sinks: Vec<usize>,
     /// How many of the deliveries came from a resend.
     pub resends: usize,
 }
@@ -96,13 +96,13 @@ pub enum Exposure {
 }
 
 /// Returns the `max_event_size` of a generation. It is above 8 KiB, because smaller values never make an event undeliverable.
-pub fn size_limit(generation: usize) -> usize {
+pub fn max_event_bytes(generation: usize) -> usize {
     (10 + generation) * 1024
 }
 
-impl Duty {
+impl Obligation {
     pub fn is_pending(&self) -> bool {
-        self.deliveries.is_empty() && !self.skipped && self.may_be_lost.is_none()
+        self.delivered_to_sinks.is_empty() && !self.skipped && self.loss_exemption.is_none()
     }
 }
 
@@ -118,7 +118,7 @@ impl Event {
         }
     }
 
-    pub fn number_in(event_type: &str) -> Option<usize> {
+    pub fn number_from_event_type(event_type: &str) -> Option<usize> {
         event_type.split_once('-')?.1.parse().ok()
     }
 
@@ -126,16 +126,24 @@ impl Event {
         match self.kind {
             Kind::NullPayload => String::new(),
             Kind::Oversized(generation) => {
-                format!("{MARKER}{}{}", self.number, "x".repeat(size_limit(generation) + 100))
+                format!(
+                    "{PAYLOAD_MARKER}{}{}",
+                    self.number,
+                    "x".repeat(max_event_bytes(generation) + 100)
+                )
             }
-            Kind::Invalid(generation) => format!(r#"[{generation},{},"{MARKER}"]"#, self.number),
-            Kind::Versioned(version) => format!(r#"{{"f{version}": "{MARKER}{}"}}"#, self.number),
-            _ => format!("{MARKER} {}", self.number),
+            Kind::Invalid(generation) => {
+                format!(r#"[{generation},{},"{PAYLOAD_MARKER}"]"#, self.number)
+            }
+            Kind::Versioned(version) => {
+                format!(r#"{{"f{version}": "{PAYLOAD_MARKER}{}"}}"#, self.number)
+            }
+            _ => format!("{PAYLOAD_MARKER} {}", self.number),
         }
     }
 
     /// Returns the bytes that a sink must receive for this event.
-    pub fn value(&self) -> Vec<u8> {
+    pub fn expected_value(&self) -> Vec<u8> {
         // Avro encodes a string's length as a zigzag varint, which is one byte for these short strings.
         let avro_string = |text: String| [&[text.len() as u8 * 2][..], text.as_bytes()].concat();
         match self.kind {
@@ -143,7 +151,7 @@ impl Event {
                 // Confluent's framing is a zero byte and the schema ID, which equals the version here.
                 let mut value = vec![0];
                 value.extend(schema_id.to_be_bytes());
-                value.extend(avro_string(format!("{MARKER}{}", self.number)));
+                value.extend(avro_string(format!("{PAYLOAD_MARKER}{}", self.number)));
                 value
             }
             Kind::Invalid(_) => avro_string(self.payload()),
@@ -160,29 +168,30 @@ impl Event {
     }
 
     pub fn is_pending(&self, relay: usize) -> bool {
-        self.outcome == Outcome::Committed && self.duties.get(&relay).is_some_and(Duty::is_pending)
+        self.outcome == Outcome::Committed
+            && self.obligations.get(&relay).is_some_and(Obligation::is_pending)
     }
 
     /// Grants a pending event the exemptions that the documentation allows under `exposure`. An event that has a row is
     /// never exempt from delivery.
-    pub fn expose(&mut self, relay: usize, exposure: Exposure) {
+    pub fn grant_exemptions(&mut self, relay: usize, exposure: Exposure) {
         let has_row = self.has_row();
         let Some(obligation) =
-            self.duties.get_mut(&relay).filter(|obligation| obligation.is_pending())
+            self.obligations.get_mut(&relay).filter(|obligation| obligation.is_pending())
         else {
             return;
         };
         if !has_row && exposure >= Exposure::Gap {
-            obligation.may_be_lost = Some("deleted row or message in a gap or while polling");
+            obligation.loss_exemption = Some("deleted row or message in a gap or while polling");
         }
         if self.kind == Kind::Deleted {
-            obligation.may_be_late = Some("deleted row overtaken by a table read");
+            obligation.order_exemption = Some("deleted row overtaken by a table read");
         } else if has_row && !self.has_sequence {
-            obligation.may_be_late = Some("table read without a sequence");
+            obligation.order_exemption = Some("table read without a sequence");
         } else if has_row && self.has_cached_sequence {
-            obligation.may_be_late = Some("table read with a sequence cache");
+            obligation.order_exemption = Some("table read with a sequence cache");
         } else if exposure == Exposure::ChildGap {
-            obligation.may_be_late = Some("table with an unpublished inheritance child");
+            obligation.order_exemption = Some("table with an unpublished inheritance child");
         }
     }
 

@@ -40,7 +40,7 @@ use tokio::time::Instant;
 
 use common::Result;
 use options::Options;
-use postgres::Templates;
+use postgres::ClusterTemplates;
 use report::Totals;
 
 fn main() -> Result<ExitCode> {
@@ -48,7 +48,7 @@ fn main() -> Result<ExitCode> {
     self_check::run();
     let options = Options::from_env()?;
     // Each walk copies one of these PostgreSQL clusters.
-    let templates = Templates::create()?;
+    let templates = ClusterTemplates::create()?;
 
     let started = Instant::now();
     let seeds = Mutex::new(options.seeds.iter());

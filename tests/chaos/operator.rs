@@ -13,13 +13,13 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::Result;
-use crate::common::blocking::pause;
-use crate::ledger::{Duty, Exposure, Kind, Outcome};
+use crate::common::blocking::pause_ms;
+use crate::ledger::{Exposure, Kind, Obligation, Outcome};
 use crate::relay::Instance;
 use crate::walk::Walk;
 
 /// This timeout lets any command finish that no fault obstructs.
-pub const UNINTERRUPTED: u64 = 60_000;
+pub const LONG_TIMEOUT_MS: u64 = 60_000;
 
 /// While the operator waits for a relay, it runs `pgoutbox check` once in this many rounds of repairs.
 const ROUNDS_PER_CHECK: u64 = 5;
@@ -51,72 +51,81 @@ impl Walk<'_> {
     pub fn init(&mut self, relay: usize, flags: &[&str]) -> Result {
         let args = [&["init"], flags].concat();
         // Step 0 is the walk's setup.
-        let timeout_ms = if self.step == 0 { UNINTERRUPTED } else { self.command_limit() };
-        let mut output = self.cli(relay, &args, timeout_ms)?;
+        let timeout_ms =
+            if self.step == 0 { LONG_TIMEOUT_MS } else { self.random_command_timeout_ms() };
+        let mut output = self.run_command(relay, &args, timeout_ms)?;
         for attempt in 0..5 {
             if output.code == Some(0) {
                 // An interrupted `init` can also leave the slot to `run`, which polls until then.
                 if output.text.contains("deferred slot") {
-                    self.expose(relay, None, Exposure::Gap);
+                    self.record_exposure(relay, None, Exposure::Gap);
                 }
                 return Ok(());
             }
 
             self.end_all_faults()?;
             if output.code.is_some() && output.text.contains("pgoutbox recover") {
-                self.recover(relay, UNINTERRUPTED)?;
+                self.recover(relay, LONG_TIMEOUT_MS)?;
             }
-            pause(500 * attempt);
-            output = self.cli(relay, &args, UNINTERRUPTED)?;
+            pause_ms(500 * attempt);
+            output = self.run_command(relay, &args, LONG_TIMEOUT_MS)?;
         }
         Err(format!("stuck: init keeps failing (r{relay})\n{}", output.text).into())
     }
 
     /// Runs `init` for tables that are new to a relay, and records which existing rows it must deliver.
-    pub fn register(&mut self, relay: usize, tables: &[usize], sends_existing: bool) -> Result {
+    pub fn init_new_tables(
+        &mut self,
+        relay: usize,
+        tables: &[usize],
+        sends_existing: bool,
+    ) -> Result {
         let existing = self.events.iter().filter(|it| it.outcome == Outcome::Committed);
         let existing: Vec<_> = existing.map(|event| event.number).collect();
         self.init(relay, &["--existing", if sends_existing { "send" } else { "skip" }])?;
 
         for &table in tables {
-            let present = self.present(table)?;
+            let present = self.events_in_table(table)?;
             for &number in &existing {
                 let event = &mut self.events[number];
                 // Only the events whose rows still exist can be delivered.
                 if event.source == Some(table) {
-                    event.duties.remove(&relay);
+                    event.obligations.remove(&relay);
                 }
                 if present.contains(&number) {
                     let may_be_lost =
                         (!sends_existing).then_some("row existed at `init --existing skip`");
-                    event.duties.insert(relay, Duty { may_be_lost, ..Duty::default() });
+                    event.obligations.insert(
+                        relay,
+                        Obligation { loss_exemption: may_be_lost, ..Obligation::default() },
+                    );
                 }
             }
             // A backfill may precede the slot, and an instance with the previous configuration ignores a new table.
             if sends_existing || !self.relays[relay].instances.is_empty() {
-                self.expose(relay, Some(table), Exposure::Gap);
+                self.record_exposure(relay, Some(table), Exposure::Gap);
             }
         }
 
         // The old binary creates its slot only after the backfill.
         if sends_existing && self.runs_old_binary {
-            self.expose(relay, None, Exposure::Gap);
+            self.record_exposure(relay, None, Exposure::Gap);
         }
         Ok(())
     }
 
     /// Returns a timeout that interrupts some commands, and any that a fault blocks.
-    pub fn command_limit(&mut self) -> u64 {
+    pub fn random_command_timeout_ms(&mut self) -> u64 {
         if self.rng.random_bool(0.3) { self.rng.random_range(20..250) } else { 3000 }
     }
 
     pub fn recover(&mut self, relay: usize, timeout_ms: u64) -> Result {
-        self.expose(relay, None, Exposure::TableRead);
-        self.cli(relay, &["recover"], timeout_ms).map(drop)
+        self.record_exposure(relay, None, Exposure::TableRead);
+        self.run_command(relay, &["recover"], timeout_ms).map(drop)
     }
 
     /// Returns the problems and fixes that a relay reported when it exited, and a line for each one in its status.
-    pub fn complaints(&self, relay: usize) -> String {
+    pub fn reported_problems(&self, relay: usize) -> String {
         let mut text = self.relays[relay].exit_message.clone();
         for status in self.relays[relay].instances.iter().filter_map(Instance::status) {
             for report in gaps(&status).into_iter().chain([&status]) {
@@ -131,34 +140,34 @@ impl Walk<'_> {
 
     /// Applies the fixes that a relay reports, and those in the text `additional_fixes`.
     pub fn apply_fixes(&mut self, relay: usize, additional_fixes: &str) -> Result {
-        let text = format!("{}\n{additional_fixes}", self.complaints(relay));
+        let text = format!("{}\n{additional_fixes}", self.reported_problems(relay));
         self.relays[relay].exit_message.clear();
-        let timeout_ms = if self.faults.is_empty() { UNINTERRUPTED } else { 2000 };
+        let timeout_ms = if self.faults.is_empty() { LONG_TIMEOUT_MS } else { 2000 };
         let is_halted = text.contains("\nhalted");
 
         for statements in publication_fixes(&text) {
             // The fix may be a repeat or out of date. If it is needed, it is reported again.
-            self.alter(statements).ok();
+            self.execute_unless_locked(statements).ok();
         }
         if self.relays[relay].polls && text.contains("with its previous configuration") {
-            self.note(format!("r{relay} returns to WAL mode to drain its slot"));
+            self.log_detail(format!("r{relay} returns to WAL mode to drain its slot"));
             self.relays[relay].polls = false;
-            self.expose(relay, None, Exposure::Gap);
+            self.record_exposure(relay, None, Exposure::Gap);
             return self.restart(relay);
         }
         if text.contains("pgoutbox recover") {
             self.recover(relay, timeout_ms)?;
         }
         if text.contains("pgoutbox init") {
-            self.cli(relay, &["init"], timeout_ms)?;
+            self.run_command(relay, &["init"], timeout_ms)?;
         }
         // A halted relay may take a minute to retry.
         if is_halted { self.restart(relay) } else { Ok(()) }
     }
 
     /// Runs `pgoutbox check`, and returns the fixes of its findings, separated by newlines.
-    fn findings(&mut self, relay: usize) -> Result<String> {
-        let output = self.cli(relay, &["check", "--json"], UNINTERRUPTED)?;
+    fn fixes_from_check(&mut self, relay: usize) -> Result<String> {
+        let output = self.run_command(relay, &["check", "--json"], LONG_TIMEOUT_MS)?;
         let findings: Vec<Value> =
             output.text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         Ok(findings.iter().filter_map(|it| it["fix"].as_str()).collect::<Vec<_>>().join("\n"))
@@ -166,8 +175,10 @@ impl Walk<'_> {
 
     /// Returns whether every shard is streaming, has an active slot unless it polls, and is known to have no gap.
     fn is_healthy(&self, relay: usize) -> Result<bool> {
-        for shard in self.relays[relay].set() {
-            let Some((_, status)) = self.relays[relay].streaming(shard) else { return Ok(false) };
+        for shard in self.relays[relay].all_shards() {
+            let Some((_, status)) = self.relays[relay].streaming_port_and_status(shard) else {
+                return Ok(false);
+            };
             let active_slot_sql = format!(
                 "SELECT 1 FROM pg_replication_slots \
                  WHERE slot_name = '{}' AND active AND confirmed_flush_lsn IS NOT NULL",
@@ -183,7 +194,7 @@ impl Walk<'_> {
     }
 
     /// Ends all faults, and deploys a configuration that can deliver every event.
-    pub fn clear_obstacles(&mut self) -> Result {
+    pub fn end_faults_and_update_relays(&mut self) -> Result {
         self.end_all_faults()?;
         let use_old = false;
         self.deploy_binary(use_old)?;
@@ -194,12 +205,13 @@ impl Walk<'_> {
         for relay in self.live_relays() {
             let config = self.config(relay);
             let shard_count = self.relays[relay].shards;
-            let is_outdated =
-                |instance: &Instance| instance.shard.of == shard_count && instance.config != config;
+            let is_outdated = |instance: &Instance| {
+                instance.shard.count == shard_count && instance.config != config
+            };
             if self.relays[relay].instances.iter().any(is_outdated) {
                 self.stop(relay);
             }
-            self.supervise(relay)?;
+            self.start_missing_instances(relay)?;
         }
         Ok(())
     }
@@ -207,35 +219,36 @@ impl Walk<'_> {
     /// Starts missing instances, applies fixes and retries parked events.
     pub fn repair_relay(&mut self, relay: usize) -> Result {
         let first_round = 1;
-        self.attend(relay, first_round)
+        self.run_repair_round(relay, first_round)
     }
 
     /// Does the work of [`Self::repair_relay`] in a loop whose rounds count from 1. Some rounds also apply the fixes
     /// of `pgoutbox check`.
-    pub fn attend(&mut self, relay: usize, round: u64) -> Result {
-        self.supervise(relay)?;
+    pub fn run_repair_round(&mut self, relay: usize, round: u64) -> Result {
+        self.start_missing_instances(relay)?;
         let check_fixes = if round.is_multiple_of(ROUNDS_PER_CHECK) {
-            self.findings(relay)?
+            self.fixes_from_check(relay)?
         } else {
             String::new()
         };
         self.apply_fixes(relay, &check_fixes)?;
 
-        let has_parked = self.parked().unwrap_or_default().into_keys().any(|(owner, number)| {
-            let obligation = self.events[number].duties.get(&relay);
-            owner == relay && !obligation.is_some_and(|obligation| obligation.skipped)
-        });
+        let has_parked =
+            self.read_parked_events().unwrap_or_default().into_keys().any(|(owner, number)| {
+                let obligation = self.events[number].obligations.get(&relay);
+                owner == relay && !obligation.is_some_and(|obligation| obligation.skipped)
+            });
         if has_parked && self.relays[relay].is_streaming() {
-            self.cli(relay, &["parked", "retry", "--all"], UNINTERRUPTED)?;
+            self.run_command(relay, &["parked", "retry", "--all"], LONG_TIMEOUT_MS)?;
         }
         Ok(())
     }
 
     /// Ends all faults, then requires every event to be delivered or skipped, and no gap to remain.
-    pub fn settle(&mut self) -> Result {
-        self.begin_step("settle");
-        self.clear_obstacles()?;
-        self.release_scheduled()?;
+    pub fn run_settle_point(&mut self) -> Result {
+        self.log_step("settle");
+        self.end_faults_and_update_relays()?;
+        self.make_scheduled_events_due()?;
         for source in self.sources() {
             self.write_to(source, Kind::Plain, 1)?;
         }
@@ -247,8 +260,8 @@ impl Walk<'_> {
         self.check_leaks()?;
 
         for relay in &mut self.relays {
-            relay.exposed = None;
-            relay.exposed_tables.clear();
+            relay.exposure_of_all_sources = None;
+            relay.table_exposures.clear();
             relay.exit_message.clear();
         }
         self.settled_at = self.step;
@@ -265,9 +278,9 @@ impl Walk<'_> {
         let mut next_repair = last_progress + Duration::from_millis(500);
         let mut round = 0;
         loop {
-            pause(150);
-            self.check()?;
-            let pending = self.pending();
+            pause_ms(150);
+            self.check_invariants()?;
+            let pending = self.pending_deliveries();
             let mut waiting = Vec::new();
             for relay in self.live_relays() {
                 if pending.iter().any(|&(owner, _)| owner == relay) || !self.is_healthy(relay)? {
@@ -280,7 +293,7 @@ impl Walk<'_> {
                 last_progress = Instant::now();
                 fewest_pending = pending.len();
             } else if last_progress.elapsed() > self.options.timeout {
-                return self.reject_unsettled(first);
+                return self.fail_as_lost_or_stuck(first);
             }
 
             if Instant::now() < next_repair {
@@ -288,21 +301,21 @@ impl Walk<'_> {
             }
             round += 1;
             for relay in waiting {
-                self.attend(relay, round)?;
+                self.run_repair_round(relay, round)?;
             }
             next_repair = Instant::now() + Duration::from_millis(500 + 500 * round);
         }
     }
 
     /// Always fails, and includes the history of the pending events if there are any.
-    fn reject_unsettled(&mut self, relay: usize) -> Result {
-        self.supervise(relay)?;
+    fn fail_as_lost_or_stuck(&mut self, relay: usize) -> Result {
+        self.start_missing_instances(relay)?;
         let what = if self.is_healthy(relay)? {
             "lost: a healthy relay never delivered events".to_owned()
         } else {
-            format!("stuck: r{relay} reports: {}", self.complaints(relay).trim())
+            format!("stuck: r{relay} reports: {}", self.reported_problems(relay).trim())
         };
-        self.reject(&what, &self.pending())?;
+        self.fail_if_any(&what, &self.pending_deliveries())?;
         Err(what.into())
     }
 }

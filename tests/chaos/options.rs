@@ -14,55 +14,55 @@ pub struct Options {
     pub seeds: Vec<u64>,
     /// How many walks run concurrently.
     pub jobs: u64,
-    pub actions: u64,
+    pub actions_per_walk: u64,
     /// The text of `CHAOS_FAULTS`, for the command that repeats a failed walk.
     pub faults: String,
-    pub enabled: Vec<&'static Action>,
+    pub enabled_actions: Vec<&'static Action>,
     /// The database settings of all walks. `None` lets each seed choose.
     pub database: Option<Database>,
     pub binary: PathBuf,
     /// An earlier release to upgrade from and roll back to.
     pub old_binary: Option<PathBuf>,
-    pub logs: PathBuf,
+    pub log_dir: PathBuf,
     /// How long a settle point waits without progress.
     pub timeout: Duration,
 }
 
 impl Options {
     pub fn from_env() -> Result<Self> {
-        let seeds = variable("CHAOS_SEED").or_else(|_| variable("CHAOS_SEEDS"));
-        let faults = text("CHAOS_FAULTS", "all");
-        let old_binary = variable("CHAOS_OLD_BIN").ok().map(absolute).transpose()?;
+        let seeds = required_env("CHAOS_SEED").or_else(|_| required_env("CHAOS_SEEDS"));
+        let faults = env_or("CHAOS_FAULTS", "all");
+        let old_binary = required_env("CHAOS_OLD_BIN").ok().map(absolute).transpose()?;
         // Released versions are known to fail with other settings.
         let database =
-            text("CHAOS_DATABASE", if old_binary.is_some() { "default" } else { "random" });
+            env_or("CHAOS_DATABASE", if old_binary.is_some() { "default" } else { "random" });
         Ok(Self {
             seeds: parse_seeds(seeds.as_deref().unwrap_or("1-8"))?,
-            jobs: positive("CHAOS_JOBS", "4")?,
-            actions: positive("CHAOS_ACTIONS", "100")?,
-            enabled: select(&faults)?,
+            jobs: positive_env_or("CHAOS_JOBS", "4")?,
+            actions_per_walk: positive_env_or("CHAOS_ACTIONS", "100")?,
+            enabled_actions: select_actions(&faults)?,
             faults,
             database: if database == "random" { None } else { Some(Database::parse(&database)?) },
-            binary: absolute(text("CHAOS_BIN", env!("CARGO_BIN_EXE_pgoutbox")))?,
+            binary: absolute(env_or("CHAOS_BIN", env!("CARGO_BIN_EXE_pgoutbox")))?,
             old_binary,
-            logs: absolute(text("CHAOS_LOGS", "target/chaos"))?,
-            timeout: Duration::from_secs(positive("CHAOS_TIMEOUT", "60")?),
+            log_dir: absolute(env_or("CHAOS_LOGS", "target/chaos"))?,
+            timeout: Duration::from_secs(positive_env_or("CHAOS_TIMEOUT", "60")?),
         })
     }
 }
 
 /// Reads an environment variable. An empty one counts as not set.
-pub fn variable(name: &str) -> Result<String> {
+pub fn required_env(name: &str) -> Result<String> {
     let value = std::env::var(name).ok().filter(|value| !value.is_empty());
     Ok(value.ok_or_else(|| format!("{name} is not set; run `make chaos`"))?)
 }
 
-fn text(name: &str, default: &str) -> String {
-    variable(name).unwrap_or_else(|_| default.to_owned())
+fn env_or(name: &str, default: &str) -> String {
+    required_env(name).unwrap_or_else(|_| default.to_owned())
 }
 
-fn positive(name: &str, default: &str) -> Result<u64> {
-    let number = text(name, default).parse().ok().filter(|&number| number > 0);
+fn positive_env_or(name: &str, default: &str) -> Result<u64> {
+    let number = env_or(name, default).parse().ok().filter(|&number| number > 0);
     Ok(number.ok_or_else(|| format!("{name} must be a positive integer"))?)
 }
 
@@ -79,7 +79,7 @@ fn parse_seeds(list: &str) -> Result<Vec<u64>> {
 }
 
 /// Selects actions by a comma-separated list of names, groups and `all`. An item that begins with `-` removes its actions.
-fn select(list: &str) -> Result<Vec<&'static Action>> {
+fn select_actions(list: &str) -> Result<Vec<&'static Action>> {
     let mut selected: Vec<&Action> = Vec::new();
     for item in list.split(',') {
         let name = item.trim_start_matches('-');

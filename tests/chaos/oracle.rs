@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 
 use crate::Result;
-use crate::actions::scheduling::SCHEDULE;
+use crate::actions::scheduling::SCHEDULE_TABLE;
 use crate::brokers::Record;
 use crate::delays::Arrival;
 use crate::faults::Fault;
@@ -26,11 +26,11 @@ use crate::walk::Walk;
 const POSTPONED_CHECKS: &str = "postponed checks";
 
 /// A relay's index and an event's number.
-pub type Owed = (usize, usize);
+pub type RelayAndEvent = (usize, usize);
 
 /// An event that first reached a sink after a later event of its key.
 struct Overtaking {
-    owed: Owed,
+    overtaken: RelayAndEvent,
     sink: usize,
     /// The number of the later event.
     by: usize,
@@ -38,7 +38,7 @@ struct Overtaking {
 
 /// Returns why a check may wait for the next step after its query has failed with `error`, which includes the SQL.
 /// `None` means that the error fails the walk.
-pub fn postponement(error: &str) -> Option<&'static str> {
+pub fn reason_to_postpone(error: &str) -> Option<&'static str> {
     if error.contains(LOCK_TIMEOUT) {
         Some("a lock timeout")
     } else if error.contains(UNDEFINED_TABLE) && error.contains("FROM pgoutbox.") {
@@ -51,7 +51,7 @@ pub fn postponement(error: &str) -> Option<&'static str> {
 
 impl Walk<'_> {
     /// Returns the committed events that each live relay has yet to deliver.
-    pub fn pending(&self) -> Vec<Owed> {
+    pub fn pending_deliveries(&self) -> Vec<RelayAndEvent> {
         let of_relay = |relay| {
             let events = self.events.iter().filter(move |event| event.is_pending(relay));
             events.map(move |event| (relay, event.number))
@@ -60,7 +60,7 @@ impl Walk<'_> {
     }
 
     /// Fails with `message` unless `events` is empty. The error has the history of up to eight events of the first relay.
-    pub fn reject(&self, message: &str, events: &[Owed]) -> Result {
+    pub fn fail_if_any(&self, message: &str, events: &[RelayAndEvent]) -> Result {
         let Some((relay, _)) = events.first() else { return Ok(()) };
         let of_relay: Vec<_> = events.iter().filter(|(owner, _)| owner == relay).collect();
         let details: String =
@@ -69,7 +69,7 @@ impl Walk<'_> {
     }
 
     /// Checks everything that must hold after each step.
-    pub fn check(&mut self) -> Result {
+    pub fn check_invariants(&mut self) -> Result {
         self.read_available_deliveries()?;
         self.check_deleted_rows()?;
         self.check_incomplete_lists()
@@ -79,7 +79,7 @@ impl Walk<'_> {
     fn check_deleted_rows(&mut self) -> Result {
         // An event moves from its table to the parked table to the broker. Reading in that order
         // cannot miss one that is in transit.
-        let pending = self.pending();
+        let pending = self.pending_deliveries();
         let mut missing = Vec::new();
         for table in 0..self.tables.len() {
             let mut needed = pending.clone();
@@ -94,23 +94,23 @@ impl Walk<'_> {
                 self.totals.add(POSTPONED_CHECKS, "deleted rows: the walk has locked the table", 1);
                 continue;
             }
-            let present = self.present(table);
+            let present = self.events_in_table(table);
             if let Some(present) = self.postpone_if_unreadable("deleted rows", present)? {
                 missing.extend(needed.into_iter().filter(|(_, number)| !present.contains(number)));
             }
         }
 
-        let parked = self.parked();
+        let parked = self.read_parked_events();
         let Some(parked) = self.postpone_if_unreadable("deleted rows", parked)? else {
             return Ok(());
         };
-        let is_parked_with_payload = |event: &Owed| parked.get(event) == Some(&true);
+        let is_parked_with_payload = |event: &RelayAndEvent| parked.get(event) == Some(&true);
         missing.retain(|event| !is_parked_with_payload(event));
         if !missing.is_empty() {
             self.read_all_deliveries()?;
         }
         missing.retain(|&(relay, number)| self.events[number].is_pending(relay));
-        self.reject("deleted: rows were removed before delivery", &missing)
+        self.fail_if_any("deleted: rows were removed before delivery", &missing)
     }
 
     /// Returns the result of a check's query, or `None` if the check is postponed.
@@ -123,7 +123,7 @@ impl Walk<'_> {
             Ok(value) => return Ok(Some(value)),
             Err(error) => error.to_string(),
         };
-        let Some(reason) = postponement(&error) else {
+        let Some(reason) = reason_to_postpone(&error) else {
             return Err(format!("unreadable: the check for {check} cannot run: {error}").into());
         };
         self.totals.add(POSTPONED_CHECKS, format!("{check}: {reason}"), 1);
@@ -133,37 +133,38 @@ impl Walk<'_> {
     /// Fails if a query of the check for deleted rows fails. At a settle point, no fault excuses that.
     pub fn require_readable_rows(&mut self) -> Result {
         for table in 0..self.tables.len() {
-            self.present(table)?;
+            self.events_in_table(table)?;
         }
-        self.parked()?;
+        self.read_parked_events()?;
         Ok(())
     }
 
     /// Returns the numbers of the events that have a row in the table, or in its schedule table.
-    pub fn present(&self, table: usize) -> Result<BTreeSet<usize>> {
+    pub fn events_in_table(&self, table: usize) -> Result<BTreeSet<usize>> {
         let mut sql = format!("SELECT event_type FROM {}", self.tables[table].name);
         // Only the first table has a schedule table, which `init` creates during step 0.
         if table == 0 && self.has_schedule() && self.step > 0 {
-            sql += &format!(" UNION ALL SELECT event_type FROM {SCHEDULE}");
+            sql += &format!(" UNION ALL SELECT event_type FROM {SCHEDULE_TABLE}");
         }
         let rows = self.sql.rows(&sql)?;
-        Ok(rows.iter().filter_map(|row| Event::number_in(&row[0])).collect())
+        Ok(rows.iter().filter_map(|row| Event::number_from_event_type(&row[0])).collect())
     }
 
     /// Records parking and skips in the ledger. Returns for each parked event whether its payload is stored with it.
-    pub fn parked(&mut self) -> Result<BTreeMap<Owed, bool>> {
+    pub fn read_parked_events(&mut self) -> Result<BTreeMap<RelayAndEvent, bool>> {
         // The first number in a slot's name is the relay's index. The values are joined, because an array's own text form
         // would escape the quotes in a payload.
         let sql = "SELECT substring(slot, '[0-9]+'), event_type, fate, \
                    array_to_string(column_values, ',') FROM pgoutbox.parked";
         let mut parked = BTreeMap::new();
-        let now = self.now();
+        let now = self.step_and_time();
         for row in self.sql.rows(sql)? {
             let slot_number = &row[0];
             let event_type = &row[1];
             let state = &row[2];
             let column_values = &row[3];
-            let (Ok(relay), Some(number)) = (slot_number.parse(), Event::number_in(event_type))
+            let (Ok(relay), Some(number)) =
+                (slot_number.parse(), Event::number_from_event_type(event_type))
             else {
                 continue;
             };
@@ -173,7 +174,7 @@ impl Walk<'_> {
                 *has_payload = true;
             }
 
-            let Some(obligation) = event.duties.get_mut(&relay) else { continue };
+            let Some(obligation) = event.obligations.get_mut(&relay) else { continue };
             let skipped = state == "skipped" && obligation.skip_requested;
             if !obligation.was_parked || (skipped && !obligation.skipped) {
                 event.history.push(format!("{state} by r{relay} {now}"));
@@ -202,7 +203,7 @@ impl Walk<'_> {
         let mut suspects = Vec::new();
         let began = Instant::now();
         // A fault excuses late records only for a while. Those that arrived in that time must be read before it is forgotten.
-        let to_end = to_end || self.delays.has_expired(began);
+        let to_end = to_end || self.delays.has_expired_fault(began);
         for sink in 0..self.destinations.len() {
             for record in self.destinations[sink].read(to_end)? {
                 suspects.extend(self.record_delivery(sink, &record)?);
@@ -214,10 +215,14 @@ impl Walk<'_> {
         if !suspects.is_empty() {
             self.read_all_deliveries()?;
         }
-        for Overtaking { owed: (relay, number), sink, by } in suspects {
+        for Overtaking { overtaken: (relay, number), sink, by } in suspects {
             // After a route moved, this may be a duplicate of a delivery to the other sink.
-            if self.events[number].duties[&relay].deliveries.iter().all(|&to| to == sink) {
-                return self.reject(
+            if self.events[number].obligations[&relay]
+                .delivered_to_sinks
+                .iter()
+                .all(|&to| to == sink)
+            {
+                return self.fail_if_any(
                     "reordered: a later event came first",
                     &[(relay, number), (relay, by)],
                 );
@@ -229,7 +234,8 @@ impl Walk<'_> {
     /// Validates a record and adds it to the ledger. Returns an [`Overtaking`] if it is out of order without an exemption.
     fn record_delivery(&mut self, sink: usize, record: &Record) -> Result<Option<Overtaking>> {
         let header = |name: &str| record.headers.get(name).map_or("", String::as_str);
-        let number = Event::number_in(header("eventtype")).filter(|&n| n < self.events.len());
+        let number =
+            Event::number_from_event_type(header("eventtype")).filter(|&n| n < self.events.len());
         let (Some(number), Ok(relay), Ok(process)) =
             (number, header("relay").parse(), header("process").parse())
         else {
@@ -243,36 +249,41 @@ impl Walk<'_> {
             .transpose()?;
         let resent = resent_at.is_some();
         let verb = if resent { "resent" } else { "delivered" };
-        let entry = format!("{verb} by r{relay} (process {process}) to sink {sink} {}", self.now());
+        let entry = format!(
+            "{verb} by r{relay} (process {process}) to sink {sink} {}",
+            self.step_and_time()
+        );
         self.events[number].history.push(entry);
 
         let event = &self.events[number];
         if event.outcome == Outcome::Uncommitted {
-            self.reject(
+            self.fail_if_any(
                 "phantom: an uncommitted, cancelled or pending event was delivered",
                 &[relay_and_event],
             )?;
         } else if event.due.is_some_and(|due| time::OffsetDateTime::now_utc() < due) {
-            self.reject(
+            self.fail_if_any(
                 "early: a scheduled event was delivered before its time",
                 &[relay_and_event],
             )?;
-        } else if record.payload != event.value() || header("id") != event.id {
-            self.reject("corrupted: the payload or ID differs", &[relay_and_event])?;
-        } else if !resent && event.duties.get(&relay).is_some_and(|obligation| obligation.skipped) {
-            self.reject("unskipped: a skipped event was delivered", &[relay_and_event])?;
+        } else if record.payload != event.expected_value() || header("id") != event.id {
+            self.fail_if_any("corrupted: the payload or ID differs", &[relay_and_event])?;
+        } else if !resent
+            && event.obligations.get(&relay).is_some_and(|obligation| obligation.skipped)
+        {
+            self.fail_if_any("unskipped: a skipped event was delivered", &[relay_and_event])?;
         } else if event.is_pending(relay)
-            && event.duties[&relay].is_dead_letter
+            && event.obligations[&relay].is_dead_letter
             && header("pgoutbox-target").is_empty()
         {
             // A dead letter has that header, so this record is the original event.
-            self.reject("rewound: a dead letter returned to its route", &[relay_and_event])?;
+            self.fail_if_any("rewound: a dead letter returned to its route", &[relay_and_event])?;
         }
 
         let event = &mut self.events[number];
         let is_first = event.is_pending(relay);
-        let Some(obligation) = event.duties.get_mut(&relay) else { return Ok(None) };
-        obligation.deliveries.push(sink);
+        let Some(obligation) = event.obligations.get_mut(&relay) else { return Ok(None) };
+        obligation.delivered_to_sinks.push(sink);
         if resent {
             obligation.resends += 1;
         }
@@ -284,7 +295,7 @@ impl Walk<'_> {
             return Ok(None);
         }
 
-        let newest = self.newest.entry((relay, sink, event.key.clone())).or_default();
+        let newest = self.newest_delivered.entry((relay, sink, event.key.clone())).or_default();
         *newest = number.max(*newest);
         let is_late = is_first && *newest > number;
         if is_late {
@@ -296,8 +307,8 @@ impl Walk<'_> {
         let last_record = LastRecord { event: number, resent_at, delayed_by };
         self.last_records.insert((relay, sink, arrival.key), last_record);
 
-        Ok((is_late && obligation.may_be_late.is_none()).then_some(Overtaking {
-            owed: relay_and_event,
+        Ok((is_late && obligation.order_exemption.is_none()).then_some(Overtaking {
+            overtaken: relay_and_event,
             sink,
             by: *newest,
         }))
@@ -305,23 +316,23 @@ impl Walk<'_> {
 
     /// Records an exposure of one table, or of all sources for `None`, until the next settle point. Existing events get
     /// only the exemptions of a table read, because those that are already in the slot must still be delivered.
-    pub fn expose(&mut self, relay: usize, table: Option<usize>, exposure: Exposure) {
+    pub fn record_exposure(&mut self, relay: usize, table: Option<usize>, exposure: Exposure) {
         let current = match table {
-            Some(table) => self.relays[relay].exposed_tables.entry(table).or_insert(exposure),
-            None => self.relays[relay].exposed.get_or_insert(exposure),
+            Some(table) => self.relays[relay].table_exposures.entry(table).or_insert(exposure),
+            None => self.relays[relay].exposure_of_all_sources.get_or_insert(exposure),
         };
         *current = exposure.max(*current);
         for event in self.events.iter_mut().filter(|it| table.is_none() || it.source == table) {
-            event.expose(relay, Exposure::TableRead);
+            event.grant_exemptions(relay, Exposure::TableRead);
         }
     }
 
     /// Records a gap for all sources, and exempts the events that existed only in the lost slot.
     pub fn record_slot_loss(&mut self, relay: usize) {
-        self.expose(relay, None, Exposure::Gap);
-        let parked = self.parked().unwrap_or_default();
+        self.record_exposure(relay, None, Exposure::Gap);
+        let parked = self.read_parked_events().unwrap_or_default();
         for event in self.events.iter_mut().filter(|it| !parked.contains_key(&(relay, it.number))) {
-            event.expose(relay, Exposure::Gap);
+            event.grant_exemptions(relay, Exposure::Gap);
         }
     }
 }

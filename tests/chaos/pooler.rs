@@ -5,10 +5,10 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use crate::Result;
-use crate::common::blocking::pause;
+use crate::common::blocking::pause_ms;
 use crate::common::port::free_port;
 use crate::common::process::Process;
-use crate::options::variable;
+use crate::options::required_env;
 use crate::postgres::Cluster;
 
 pub struct Pooler {
@@ -28,14 +28,14 @@ impl Pooler {
         );
         cluster.write("pgbouncer.ini", &settings);
 
-        let mut command = cluster.as_owner(variable("PGBOUNCER")?);
+        let mut command = cluster.as_owner(required_env("PGBOUNCER")?);
         command.arg("pgbouncer.ini");
         let mut process = Process::start(command, &log_dir.join("pgbouncer.log"));
         while TcpStream::connect(("127.0.0.1", port)).is_err() {
             if !process.is_running() {
                 return Err("PgBouncer did not start; see pgbouncer.log".into());
             }
-            pause(10);
+            pause_ms(10);
         }
         Ok(Self { port, _process: process })
     }

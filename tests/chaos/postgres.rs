@@ -11,13 +11,13 @@ use rustix::process::Signal;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 use crate::Result;
-use crate::common::blocking::{RUNTIME, pause, wait};
+use crate::common::blocking::{RUNTIME, pause_ms, wait};
 use crate::common::port::free_port;
 use crate::common::postgres::{CLEAR_COLUMN_OPTIONS, PostgresFiles};
 use crate::common::process::{Process, try_run};
-use crate::options::variable;
+use crate::options::required_env;
 
-const SETTINGS: &str = "listen_addresses = '127.0.0.1'\nunix_socket_directories = ''\nfsync = off
+const POSTGRESQL_CONF: &str = "listen_addresses = '127.0.0.1'\nunix_socket_directories = ''\nfsync = off
 wal_level = logical\nshared_buffers = 16MB\nfull_page_writes = off\njit = off\nmax_wal_senders = 40
 logical_decoding_work_mem = 64kB\nmax_replication_slots = 20\nmax_connections = 250\ndynamic_shared_memory_type = mmap\nlog_line_prefix = '%m %p %a '\n";
 
@@ -38,16 +38,16 @@ pub enum Version {
 }
 
 impl Version {
-    fn programs(self) -> Result<PathBuf> {
+    fn bin_dir(self) -> Result<PathBuf> {
         let name = if self == Self::Oldest { "POSTGRES_OLDEST_BIN" } else { "POSTGRES_BIN" };
-        Ok(variable(name)?.into())
+        Ok(required_env(name)?.into())
     }
 }
 
 /// A blocking connection as the superuser.
-pub struct Session(Client);
+pub struct SqlSession(Client);
 
-impl Session {
+impl SqlSession {
     pub fn execute(&self, sql: &str) -> Result {
         self.rows(sql).map(drop)
     }
@@ -69,7 +69,7 @@ impl Session {
     }
 
     /// Runs `sql`. Returns true on success, and false after a lock timeout or a deadlock.
-    pub fn attempt(&self, sql: &str) -> Result<bool> {
+    pub fn execute_unless_locked(&self, sql: &str) -> Result<bool> {
         match self.execute(sql) {
             Err(error)
                 if [LOCK_TIMEOUT, DEADLOCK].iter().any(|code| error.to_string().contains(code)) =>
@@ -91,8 +91,8 @@ impl Cluster {
     /// Creates a cluster with a new system identifier.
     pub fn initdb(version: Version) -> Result<Self> {
         let options = ["-A", "trust", "-k", "--wal-segsize=1"];
-        let files = PostgresFiles::initdb(version.programs()?, &options)?;
-        files.write("data/postgresql.conf", SETTINGS);
+        let files = PostgresFiles::initdb(version.bin_dir()?, &options)?;
+        files.write("data/postgresql.conf", POSTGRESQL_CONF);
         Ok(Self { files, version })
     }
 }
@@ -106,15 +106,15 @@ impl Deref for Cluster {
 }
 
 /// Holds one cluster per [`Version`], in that order, for walks to copy. Copying is much cheaper than `initdb`.
-pub struct Templates([Cluster; 2]);
+pub struct ClusterTemplates([Cluster; 2]);
 
-impl Templates {
+impl ClusterTemplates {
     pub fn create() -> Result<Self> {
         Ok(Self([Cluster::initdb(Version::Oldest)?, Cluster::initdb(Version::Newest)?]))
     }
 
     pub fn copy(&self, version: Version) -> Result<Cluster> {
-        let files = PostgresFiles::copy(version.programs()?, &self.0[version as usize].data())?;
+        let files = PostgresFiles::copy(version.bin_dir()?, &self.0[version as usize].data())?;
         Ok(Cluster { files, version })
     }
 }
@@ -141,31 +141,31 @@ impl Server {
     }
 
     /// Connects with a short lock timeout and with READ COMMITTED, whatever the database's isolation level.
-    pub fn connect(&self) -> Result<Session> {
+    pub fn connect(&self) -> Result<SqlSession> {
         self.connect_with(r"-c lock_timeout=300 -c default_transaction_isolation=read\ committed")
     }
 
     /// Connects with the database's isolation level. A relay may block the application for 1 s, and the rest of the lock
     /// timeout allows for a busy machine.
-    pub fn connect_as_application(&self) -> Result<Session> {
+    pub fn connect_as_application(&self) -> Result<SqlSession> {
         self.connect_with("-c lock_timeout=2500")
     }
 
-    fn connect_with(&self, options: &str) -> Result<Session> {
+    fn connect_with(&self, options: &str) -> Result<SqlSession> {
         let mut config: Config = self.url().parse()?;
         let (client, connection) = wait(config.options(options).connect(NoTls))?;
         RUNTIME.spawn(connection);
-        Ok(Session(client))
+        Ok(SqlSession(client))
     }
 
-    pub fn start(&mut self) -> Result<Session> {
+    pub fn start(&mut self) -> Result<SqlSession> {
         self.process = Some(self.cluster.launch(&["-p", &self.port.to_string()], &self.log));
         let pid_file = self.cluster.data().join("postmaster.pid");
         while !fs::read_to_string(&pid_file).is_ok_and(|text| text.contains("\nready")) {
             if !self.process.as_mut().is_some_and(Process::is_running) {
                 return Err("PostgreSQL did not start; see postgres.log".into());
             }
-            pause(25);
+            pause_ms(25);
         }
         self.connect()
     }
@@ -183,15 +183,15 @@ impl Server {
     /// Stops the server, and waits up to a minute. `INT` is a fast shutdown, and `QUIT` exits without a checkpoint.
     pub fn stop(&mut self, signal: Signal) {
         if let Some(mut process) = self.process.take() {
-            process.send(signal);
+            process.try_signal(signal);
             process.wait_for_exit(60_000);
         }
     }
 
     /// Creates a standby that receives no further WAL.
-    pub fn standby(&self) -> Result<Cluster> {
+    pub fn create_standby(&self) -> Result<Cluster> {
         let version = self.cluster.version;
-        let standby = Cluster { files: PostgresFiles::empty(version.programs()?), version };
+        let standby = Cluster { files: PostgresFiles::empty(version.bin_dir()?), version };
         let flags = ["-D", "data", "-c", "fast", "--no-sync", "--no-manifest", "-d", &self.url()];
         try_run(standby.tool("pg_basebackup").args(flags))?;
         standby.write("data/standby.signal", "");
@@ -199,7 +199,7 @@ impl Server {
     }
 
     /// Crashes the server, and starts `cluster` in its place.
-    pub fn replace(&mut self, cluster: Cluster) -> Result<Session> {
+    pub fn replace(&mut self, cluster: Cluster) -> Result<SqlSession> {
         self.stop(Signal::QUIT);
         self.cluster = cluster;
         self.start()

@@ -11,12 +11,12 @@ use serde_json::Value;
 
 use crate::Result;
 use crate::ledger::{Event, Outcome};
-use crate::operator::UNINTERRUPTED;
-use crate::table::Ids;
+use crate::operator::LONG_TIMEOUT_MS;
+use crate::table::IdKind;
 use crate::walk::Walk;
 
 /// How many events are traced for each relay at a settle point.
-const SAMPLES: usize = 3;
+const TRACED_EVENTS_PER_RELAY: usize = 3;
 
 impl Walk<'_> {
     /// Audits each relay, and traces a few of its events. This requires a settle point, when no event is pending.
@@ -27,17 +27,17 @@ impl Walk<'_> {
             }
 
             let is_settled = |event: &&Event| {
-                let obligation = event.duties.get(&relay);
+                let obligation = event.obligations.get(&relay);
                 event.outcome == Outcome::Committed
                     && obligation.is_some_and(|obligation| {
-                        obligation.skipped || !obligation.deliveries.is_empty()
+                        obligation.skipped || !obligation.delivered_to_sinks.is_empty()
                     })
             };
             let settled: Vec<_> =
                 self.events.iter().filter(is_settled).map(|it| it.number).collect();
             // This uses a separate generator, because the number of draws depends on timing and must not change the walk.
             let mut rng = StdRng::seed_from_u64(settled.len() as u64);
-            let sampled = settled.iter().choose_multiple(&mut rng, SAMPLES - 1);
+            let sampled = settled.iter().choose_multiple(&mut rng, TRACED_EVENTS_PER_RELAY - 1);
             // The newest event is always traced. It was written at this settle point, so no fault can have lost its receipt.
             for &number in sampled.into_iter().chain(settled.last()) {
                 let must_have_receipt =
@@ -52,7 +52,7 @@ impl Walk<'_> {
     pub fn check_audit(&mut self, relay: usize) -> Result<bool> {
         // Delivered rows with a NULL `xid` may need the poller's next search before they count as processed.
         // That search follows after 10 s plus 100 times the duration of the last one.
-        let waited = self.cli(relay, &["wait", "--timeout", "90s"], 2 * UNINTERRUPTED)?;
+        let waited = self.run_command(relay, &["wait", "--timeout", "90s"], 2 * LONG_TIMEOUT_MS)?;
         // An earlier release has no receipts.
         if waited.text.contains("unrecognized subcommand") {
             return Ok(false);
@@ -68,12 +68,15 @@ impl Walk<'_> {
         // An upgraded relay stores receipts only after `init` and its next start. Nor does `init` enable them beside another
         // publication of all tables.
         if (self.options.old_binary.is_some() || self.scenario.database.all_tables)
-            && self.cli(relay, &["audit"], UNINTERRUPTED)?.text.contains("receipts are not enabled")
+            && self
+                .run_command(relay, &["audit"], LONG_TIMEOUT_MS)?
+                .text
+                .contains("receipts are not enabled")
         {
             return Ok(false);
         }
 
-        let audit = self.json(relay, &["audit", "--json"])?;
+        let audit = self.run_json_command(relay, &["audit", "--json"])?;
         if audit["unaccounted"] != Value::Array(Vec::new()) {
             return Err(format!(
                 "false alarm: delivered rows are unaccounted for (r{relay})\n{audit}"
@@ -96,17 +99,17 @@ impl Walk<'_> {
         self.sql.execute(&format!("{update} = 'hidden' WHERE relay = 'r{relay}'"))?;
         let traced = self.trace_row(relay, number)?;
         self.sql.execute(&format!("{update} = 'r{relay}' WHERE relay = 'hidden'"))?;
-        Ok(states(&traced).contains(&"unaccounted"))
+        Ok(traced_states(&traced).contains(&"unaccounted"))
     }
 
     /// Requires `trace` to report a row as not read. The row must have been written after the relay had stopped.
-    pub fn check_unread(&mut self, relay: usize, number: usize) -> Result {
+    pub fn check_traced_as_unread(&mut self, relay: usize, number: usize) -> Result {
         let traced = self.trace_row(relay, number)?;
-        if states(&traced) == ["not_read"] {
+        if traced_states(&traced) == ["not_read"] {
             self.totals.add("receipts", "traced as not_read", 1);
             return Ok(());
         }
-        self.reject(&format!("mistraced: an unsent row is {traced}"), &[(relay, number)])
+        self.fail_if_any(&format!("mistraced: an unsent row is {traced}"), &[(relay, number)])
     }
 
     /// Requires `trace` to report the event's outcome. Unless it `must_have_receipt`, `unknown` is accepted too, because
@@ -115,21 +118,21 @@ impl Walk<'_> {
         let id = self.events[number].id.clone();
         // Serial IDs repeat across tables, so an existing row with such an ID is traced within its table.
         let is_serial_row = match self.events[number].source {
-            Some(table) if self.tables[table].shape.ids == Ids::Serial => {
-                self.present(table)?.contains(&number)
+            Some(table) if self.tables[table].shape.ids == IdKind::Serial => {
+                self.events_in_table(table)?.contains(&number)
             }
             _ => false,
         };
         let traced = if is_serial_row {
             self.trace_row(relay, number)?
         } else {
-            self.json(relay, &["trace", "--json", &id])?
+            self.run_json_command(relay, &["trace", "--json", &id])?
         };
 
-        let states = states(&traced);
-        let obligation = &self.events[number].duties[&relay];
+        let states = traced_states(&traced);
+        let obligation = &self.events[number].obligations[&relay];
         let matches_ledger = |state: &&str| match *state {
-            "delivered" => !obligation.deliveries.is_empty(),
+            "delivered" => !obligation.delivered_to_sinks.is_empty(),
             "skipped" => obligation.skipped,
             "dead_lettered" => obligation.is_dead_letter,
             _ => false,
@@ -146,7 +149,7 @@ impl Walk<'_> {
             );
             return Ok(());
         }
-        self.reject(&format!("mistraced: `trace` answers {traced}"), &[(relay, number)])
+        self.fail_if_any(&format!("mistraced: `trace` answers {traced}"), &[(relay, number)])
     }
 
     fn trace_row(&mut self, relay: usize, number: usize) -> Result<Value> {
@@ -154,12 +157,12 @@ impl Walk<'_> {
         let table = event.source.ok_or("a logical message has no row")?;
         let id = event.id.clone();
         let table = self.tables[table].name.clone();
-        self.json(relay, &["trace", "--json", &id, "--table", &table])
+        self.run_json_command(relay, &["trace", "--json", &id, "--table", &table])
     }
 
     /// Runs a command, and returns the JSON object that it prints between any log lines.
-    fn json(&mut self, relay: usize, args: &[&str]) -> Result<Value> {
-        let text = self.cli(relay, args, UNINTERRUPTED)?.text;
+    fn run_json_command(&mut self, relay: usize, args: &[&str]) -> Result<Value> {
+        let text = self.run_command(relay, args, LONG_TIMEOUT_MS)?.text;
         let start = text
             .find("{\n")
             .ok_or_else(|| format!("stuck: `{}` fails (r{relay})\n{text}", args[0]))?;
@@ -171,7 +174,7 @@ impl Walk<'_> {
 }
 
 /// Returns the state of each event in the output of `trace --json`.
-fn states(traced: &Value) -> Vec<&str> {
+fn traced_states(traced: &Value) -> Vec<&str> {
     let events = traced["events"].as_array().into_iter().flatten();
     events.filter_map(|it| it["state"].as_str()).collect()
 }

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::Result;
 use crate::common::binary::Binary;
-use crate::common::blocking::{RUNTIME, pause};
+use crate::common::blocking::{RUNTIME, pause_ms};
 use crate::common::http;
 use crate::common::port::free_ports;
 use crate::common::process::{Process, launcher};
@@ -35,13 +35,13 @@ pub const SHORT_WAIT_MILLISECONDS: u64 = 1000;
 pub struct Shard {
     pub index: u16,
     /// The number of shards in the set.
-    pub of: u16,
+    pub count: u16,
 }
 
 impl Shard {
     /// Returns the name of the shard's slot and publication.
     pub fn name(self, relay: usize) -> String {
-        let Self { index, of } = self;
+        let Self { index, count: of } = self;
         if of == 1 { format!("r{relay}") } else { format!("r{relay}_{index}of{of}") }
     }
 }
@@ -69,15 +69,15 @@ pub struct Relay {
     /// Whether new instances limit their waits to [`SHORT_WAIT_MILLISECONDS`].
     pub has_short_waits: bool,
     /// Whether the configuration has `large_transactions: stream`.
-    pub streams: bool,
+    pub streams_large_transactions: bool,
     pub has_standby: bool,
     /// Whether `pgoutbox drop` has removed the relay.
     pub dropped: bool,
     pub instances: Vec<Instance>,
     /// The exposure of all sources, including those added later.
-    pub exposed: Option<Exposure>,
+    pub exposure_of_all_sources: Option<Exposure>,
     /// The exposures of single tables, by table index.
-    pub exposed_tables: BTreeMap<usize, Exposure>,
+    pub table_exposures: BTreeMap<usize, Exposure>,
     /// The last output of an instance that exited without being stopped.
     pub exit_message: String,
     /// The keys that resends have listed as incomplete, and the faults that justify that.
@@ -89,9 +89,9 @@ pub struct Relay {
 impl Relay {
     /// Returns the strongest exposure that applies to a source. Polling counts as a gap, because it has no slot.
     pub fn exposure(&self, source: Source) -> Option<Exposure> {
-        let table = source.and_then(|table| self.exposed_tables.get(&table).copied());
+        let table = source.and_then(|table| self.table_exposures.get(&table).copied());
         let polling = self.polls.then_some(Exposure::Gap);
-        [polling, self.exposed, table].into_iter().flatten().max()
+        [polling, self.exposure_of_all_sources, table].into_iter().flatten().max()
     }
 
     /// Kills all instances, by dropping their processes.
@@ -99,8 +99,8 @@ impl Relay {
         self.instances.clear();
     }
 
-    pub fn set(&self) -> Vec<Shard> {
-        (0..self.shards).map(|index| Shard { index, of: self.shards }).collect()
+    pub fn all_shards(&self) -> Vec<Shard> {
+        (0..self.shards).map(|index| Shard { index, count: self.shards }).collect()
     }
 
     pub fn instances_of(&self, shard: Shard) -> impl Iterator<Item = &Instance> {
@@ -108,13 +108,14 @@ impl Relay {
     }
 
     /// Returns the base port and the status of the shard's instance that is streaming, if there is one.
-    pub fn streaming(&self, shard: Shard) -> Option<(u16, Value)> {
-        let mut statuses = self.instances_of(shard).filter_map(|it| Some((it.port, it.status()?)));
+    pub fn streaming_port_and_status(&self, shard: Shard) -> Option<(u16, Value)> {
+        let mut statuses =
+            self.instances_of(shard).filter_map(|it| Some((it.base_port, it.status()?)));
         statuses.find(|(_, status)| status["state"] == "streaming")
     }
 
     pub fn is_streaming(&self) -> bool {
-        self.set().into_iter().all(|shard| self.streaming(shard).is_some())
+        self.all_shards().into_iter().all(|shard| self.streaming_port_and_status(shard).is_some())
     }
 }
 
@@ -128,21 +129,21 @@ pub struct Instance {
     pub frozen: bool,
     pub shard: Shard,
     /// The HTTP port in the configuration. The instance listens on this port plus its shard index.
-    port: u16,
+    base_port: u16,
     binary: Binary,
 }
 
 impl Instance {
     pub fn status(&self) -> Option<Value> {
-        serde_json::from_str(&self.get("/status")?).ok()
+        serde_json::from_str(&self.http_get("/status")?).ok()
     }
 
     /// Returns the body of an HTTP endpoint, or `None` if the instance does not answer.
-    pub fn get(&self, path: &str) -> Option<String> {
+    pub fn http_get(&self, path: &str) -> Option<String> {
         if self.frozen {
             return None;
         }
-        let request = http::get(self.port + self.shard.index, path);
+        let request = http::get(self.base_port + self.shard.index, path);
         let answer = RUNTIME.block_on(async { timeout(Duration::from_secs(2), request).await });
         let response = answer.ok()?;
         response.map(|(_status, body)| body)
@@ -150,8 +151,8 @@ impl Instance {
 
     /// Rewrites the configuration file, and sends SIGHUP if the instance answers. Returns whether it sent the signal.
     pub fn reload(&mut self, config: &Value) -> Result<bool> {
-        configure(&self.binary, config, self.port, self.number);
-        Ok(self.status().is_some() && self.process.send(Signal::HUP))
+        write_config_file(&self.binary, config, self.base_port, self.number);
+        Ok(self.status().is_some() && self.process.try_signal(Signal::HUP))
     }
 
     pub fn log(&self) -> Result<String> {
@@ -161,8 +162,8 @@ impl Instance {
 
     /// Requests a graceful stop, also from a frozen process, and kills it after 2 s.
     pub fn terminate(mut self) {
-        self.process.send(Signal::TERM);
-        self.process.send(Signal::CONT);
+        self.process.try_signal(Signal::TERM);
+        self.process.try_signal(Signal::CONT);
         self.process.wait_for_exit(2000);
     }
 }
@@ -174,7 +175,7 @@ pub struct Output {
 }
 
 /// Writes a process's configuration file, with its HTTP port and a header that names the process.
-fn configure(binary: &Binary, config: &Value, port: u16, process: usize) {
+fn write_config_file(binary: &Binary, config: &Value, port: u16, process: usize) {
     let mut config = config.clone();
     let sinks = config["sinks"].clone();
     for route in config["routes"].as_array_mut().into_iter().flatten() {
@@ -191,27 +192,27 @@ fn configure(binary: &Binary, config: &Value, port: u16, process: usize) {
 impl Walk<'_> {
     /// Starts pgoutbox with `args`, of which the first is the subcommand.
     fn spawn(&mut self, relay: usize, args: &[&str], config: Value, port: u16) -> Result<Instance> {
-        self.processes += 1;
-        let name = format!("{:03}-r{relay}-{}", self.processes, args[0]);
+        self.processes_started += 1;
+        let name = format!("{:03}-r{relay}-{}", self.processes_started, args[0]);
         let program = match &self.options.old_binary {
             Some(old_binary) if self.runs_old_binary => old_binary.clone(),
             _ => self.options.binary.clone(),
         };
-        let binary = Binary { program, config: self.logs.join(format!("{name}.yaml")) };
-        configure(&binary, &config, port, self.processes);
+        let binary = Binary { program, config: self.log_dir.join(format!("{name}.yaml")) };
+        write_config_file(&binary, &config, port, self.processes_started);
 
-        let mut command = binary.command_in(launcher(), args);
-        command.env("PGPASSFILE", self.logs.join("pgpass"));
-        command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &self.collector.url);
+        let mut command = binary.command_with_launcher(launcher(), args);
+        command.env("PGPASSFILE", self.log_dir.join("pgpass"));
+        command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &self.span_collector.url);
         command.env("OTEL_BSP_SCHEDULE_DELAY", "200");
         if self.relays[relay].has_short_waits && args[0] == "run" {
             command.env("PGOUTBOX_MAX_WAIT_MS", SHORT_WAIT_MILLISECONDS.to_string());
         }
         // Two of three processes keep resizing their Kafka producer pool, and every other one retires idle topics eagerly.
-        if !self.processes.is_multiple_of(3) {
+        if !self.processes_started.is_multiple_of(3) {
             command.env("PGOUTBOX_RESIZE_MS", "700");
         }
-        if self.processes.is_multiple_of(2) {
+        if self.processes_started.is_multiple_of(2) {
             command.env("PGOUTBOX_RETIRE_TOPICS", "1");
         }
         // These commands connect as the superuser.
@@ -219,22 +220,30 @@ impl Walk<'_> {
             command.args(["--url", &self.server.url()]);
         }
 
-        self.note([&[name.as_str()], &args[1..]].concat().join(" "));
+        self.log_detail([&[name.as_str()], &args[1..]].concat().join(" "));
         let process = Process::start(command, &binary.config.with_extension("log"));
-        let shard = Shard { index: 0, of: self.relays[relay].shards };
-        Ok(Instance { process, number: self.processes, config, frozen: false, shard, port, binary })
+        let shard = Shard { index: 0, count: self.relays[relay].shards };
+        Ok(Instance {
+            process,
+            number: self.processes_started,
+            config,
+            frozen: false,
+            shard,
+            base_port: port,
+            binary,
+        })
     }
 
     pub fn write_password_file(&self, password: &str) -> Result {
-        let path = self.logs.join("pgpass");
+        let path = self.log_dir.join("pgpass");
         fs::write(&path, format!("*:*:*:relay:{password}\n"))?;
         Ok(fs::set_permissions(path, Permissions::from_mode(0o600))?)
     }
 
     /// Runs a pgoutbox command, and kills it after `timeout_ms`.
-    pub fn cli(&mut self, relay: usize, args: &[&str], timeout_ms: u64) -> Result<Output> {
+    pub fn run_command(&mut self, relay: usize, args: &[&str], timeout_ms: u64) -> Result<Output> {
         let child = self.start_command(relay, args)?;
-        self.end_command(child, args[0], timeout_ms)
+        self.await_or_kill_command(child, args[0], timeout_ms)
     }
 
     /// Starts a command that connects to PostgreSQL directly, and over HTTP to the streaming instance of each shard.
@@ -242,8 +251,10 @@ impl Walk<'_> {
         let unused_port = free_ports(MAX_SHARDS);
         let mut ports = Vec::new();
         let mut urls = Vec::new();
-        for shard in self.relays[relay].set() {
-            let port = self.relays[relay].streaming(shard).map_or(unused_port, |(port, _)| port);
+        for shard in self.relays[relay].all_shards() {
+            let port = self.relays[relay]
+                .streaming_port_and_status(shard)
+                .map_or(unused_port, |(port, _)| port);
             ports.push(port);
             urls.push(format!("http://127.0.0.1:{}", port + shard.index));
         }
@@ -258,7 +269,7 @@ impl Walk<'_> {
     }
 
     /// Waits for a command, kills it after `timeout_ms`, and counts its result under `name`. Fails if it has panicked.
-    pub fn end_command(
+    pub fn await_or_kill_command(
         &mut self,
         mut child: Instance,
         name: &str,
@@ -266,7 +277,7 @@ impl Walk<'_> {
     ) -> Result<Output> {
         let code = child.process.wait_for_exit(timeout_ms).and_then(|status| status.code());
         let text = child.log()?;
-        self.note(code.map_or("interrupted".to_owned(), |code| format!("exit {code}")));
+        self.log_detail(code.map_or("interrupted".to_owned(), |code| format!("exit {code}")));
         let result =
             code.map_or("interrupted", |code| if code == 0 { "succeeded" } else { "failed" });
         self.totals.add("commands", format!("{name} {result}"), 1);
@@ -278,16 +289,16 @@ impl Walk<'_> {
 
     /// Returns the names of a relay's slots, which are also those of its publications.
     pub fn slots(&self, relay: usize) -> Vec<String> {
-        self.relays[relay].set().into_iter().map(|shard| shard.name(relay)).collect()
+        self.relays[relay].all_shards().into_iter().map(|shard| shard.name(relay)).collect()
     }
 
     pub fn pick_slot(&mut self, relay: usize) -> String {
         let of = self.relays[relay].shards;
-        Shard { index: self.rng.random_range(0..of), of }.name(relay)
+        Shard { index: self.rng.random_range(0..of), count: of }.name(relay)
     }
 
     /// Starts missing instances, as a service manager would, and keeps the last six log lines of one that has exited.
-    pub fn supervise(&mut self, relay: usize) -> Result {
+    pub fn start_missing_instances(&mut self, relay: usize) -> Result {
         for mut instance in std::mem::take(&mut self.relays[relay].instances) {
             if instance.process.is_running() {
                 self.relays[relay].instances.push(instance);
@@ -299,7 +310,7 @@ impl Walk<'_> {
             }
             let lines: Vec<_> = log.lines().collect();
             self.relays[relay].exit_message = lines[lines.len().saturating_sub(6)..].join("\n");
-            self.note(format!("r{relay} exited"));
+            self.log_detail(format!("r{relay} exited"));
         }
 
         if self.has_fault(|fault| matches!(fault, Fault::Down { relay: down } if *down == relay)) {
@@ -309,7 +320,7 @@ impl Walk<'_> {
         // The first pass gives each shard one instance, and the second a standby.
         let instances_per_shard = if self.relays[relay].has_standby { 2 } else { 1 };
         for wanted in 1..=instances_per_shard {
-            let mut missing = self.relays[relay].set();
+            let mut missing = self.relays[relay].all_shards();
             missing.retain(|&shard| self.relays[relay].instances_of(shard).count() < wanted);
             if missing.is_empty() {
                 continue;
@@ -319,7 +330,7 @@ impl Walk<'_> {
             for shard in missing {
                 let index = shard.index.to_string();
                 let args: &[&str] =
-                    if shard.of == 1 { &["run"] } else { &["run", "--shard", &index] };
+                    if shard.count == 1 { &["run"] } else { &["run", "--shard", &index] };
                 let instance = self.spawn(relay, args, config.clone(), port)?;
                 self.relays[relay].instances.push(Instance { shard, ..instance });
             }
@@ -328,24 +339,24 @@ impl Walk<'_> {
     }
 
     pub fn stop(&mut self, relay: usize) {
-        self.note(format!("stop r{relay}"));
+        self.log_detail(format!("stop r{relay}"));
         self.relays[relay].instances.drain(..).for_each(Instance::terminate);
     }
 
     pub fn restart(&mut self, relay: usize) -> Result {
         self.stop(relay);
-        self.supervise(relay)
+        self.start_missing_instances(relay)
     }
 
     /// Starts new instances before stopping the old ones, and writes events while both run.
-    pub fn roll(&mut self, relay: usize) -> Result {
+    pub fn rolling_restart(&mut self, relay: usize) -> Result {
         let outgoing = std::mem::take(&mut self.relays[relay].instances);
-        self.supervise(relay)?;
+        self.start_missing_instances(relay)?;
         for _ in 0..2 {
             self.write()?;
-            pause(200);
+            pause_ms(200);
         }
-        self.note(format!("stop outgoing r{relay}"));
+        self.log_detail(format!("stop outgoing r{relay}"));
         outgoing.into_iter().for_each(Instance::terminate);
         Ok(())
     }

@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use crate::Result;
 use crate::common::process::try_run;
 use crate::ledger::{Event, Outcome};
-use crate::options::{Options, variable};
-use crate::postgres::Templates;
+use crate::options::{Options, required_env};
+use crate::postgres::ClusterTemplates;
 use crate::relay::Instance;
 use crate::walk::Walk;
 
@@ -48,15 +48,15 @@ impl Totals {
         }
 
         // Each flag below adds 1 or 0, so that the report also lists the counters that stay at zero.
-        for obligation in event.duties.values() {
-            let deliveries = obligation.deliveries.len();
+        for obligation in event.obligations.values() {
+            let deliveries = obligation.delivered_to_sinks.len();
             self.add("events per relay", "delivered", deliveries.min(1));
             self.add("events per relay", "duplicates and resends", deliveries.saturating_sub(1));
             self.add("events per relay", "parked", obligation.was_parked.into());
             self.add("events per relay", "skipped", obligation.skipped.into());
-            if let Some(reason) = obligation.may_be_lost {
+            if let Some(reason) = obligation.loss_exemption {
                 self.add("exempt and not delivered", reason, (deliveries == 0).into());
-            } else if let Some(reason) = obligation.may_be_late {
+            } else if let Some(reason) = obligation.order_exemption {
                 self.add("exempt and out of order", reason, obligation.was_late.into());
             }
         }
@@ -67,10 +67,10 @@ impl Totals {
 pub fn run_walk(
     seed: u64,
     options: &Options,
-    templates: &Templates,
+    templates: &ClusterTemplates,
     totals: &Mutex<Totals>,
 ) -> Result {
-    let logs = options.logs.join(format!("seed-{seed}-{}", std::process::id()));
+    let logs = options.log_dir.join(format!("seed-{seed}-{}", std::process::id()));
     fs::create_dir_all(&logs)?;
     let mut walk = Walk::new(seed, options, templates, logs.clone())?;
     let result = walk.run();
@@ -79,7 +79,7 @@ pub fn run_walk(
         walk.totals.add_event(event);
     }
     // List every enabled action, even if it never ran.
-    for action in &options.enabled {
+    for action in &options.enabled_actions {
         walk.totals.add("actions", action.name, 0);
     }
     for ((section, name), count) in &walk.totals.0 {
@@ -92,16 +92,16 @@ pub fn run_walk(
         return Ok(fs::remove_dir_all(logs)?);
     };
 
-    let Options { actions, faults, .. } = options;
+    let Options { actions_per_walk: actions, faults, .. } = options;
     let old_binary_variable =
         options.old_binary.as_ref().map(|path| format!(" CHAOS_OLD_BIN={}", path.display()));
     let database_variable =
-        variable("CHAOS_DATABASE").map(|list| format!(" CHAOS_DATABASE={list}"));
+        required_env("CHAOS_DATABASE").map(|list| format!(" CHAOS_DATABASE={list}"));
     let report = format!(
         "{error}\n  {:?}\n  steps:{}\n  logs: {}\n  \
          repeat: make chaos CHAOS_SEED={seed} CHAOS_ACTIONS={actions} CHAOS_FAULTS={faults}{}{}",
         walk.scenario,
-        walk.steps,
+        walk.step_log,
         logs.display(),
         database_variable.unwrap_or_default(),
         old_binary_variable.unwrap_or_default(),
@@ -113,7 +113,7 @@ pub fn run_walk(
 }
 
 fn save_evidence(walk: &Walk, report: &str) -> Result {
-    let save = |name: &str, text: String| fs::write(walk.logs.join(name), text + "\n");
+    let save = |name: &str, text: String| fs::write(walk.log_dir.join(name), text + "\n");
     save("report.txt", report.to_owned())?;
     save("events.txt", walk.events.iter().map(Event::describe).collect())?;
     let statuses = walk.relays.iter().flat_map(|it| &it.instances).filter_map(Instance::status);

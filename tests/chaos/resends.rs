@@ -14,7 +14,7 @@ use time::format_description::well_known::Rfc3339;
 use tokio::time::Instant;
 
 use crate::Result;
-use crate::common::blocking::pause;
+use crate::common::blocking::pause_ms;
 use crate::incomplete::{Disturbance, Entry, Subject};
 use crate::ledger::{Kind, Outcome};
 use crate::relay::Instance;
@@ -37,9 +37,9 @@ pub fn parse_request_time(text: &str) -> Result<OffsetDateTime> {
     Ok(OffsetDateTime::parse(text, &Rfc3339)?)
 }
 
-fn subject(table: &str, key: Option<&str>, destination: &Value) -> Subject {
+fn parse_subject(table: &str, key: Option<&str>, destination: &Value) -> Subject {
     Subject {
-        table: Table::index_in(table),
+        table: Table::index_from_name(table),
         key: key.map(|key| key.trim_start_matches(KEY_PREFIX).to_owned()),
         destination: destination.as_str().map(str::to_owned),
     }
@@ -60,7 +60,7 @@ fn parse_entry(stored: &Value) -> Result<Entry> {
         None => None,
     };
     Ok(Entry {
-        subject: subject(&table, key.as_deref(), &stored["destination"]),
+        subject: parse_subject(&table, key.as_deref(), &stored["destination"]),
         cause: text(&stored["cause"])?,
         asked_at: parse_request_time(&text(&stored["asked_at"])?)?,
     })
@@ -70,7 +70,7 @@ impl Walk<'_> {
     /// Waits until all resends have ended, and reads their records.
     pub fn await_resends(&mut self) -> Result {
         let deadline = Instant::now() + 2 * self.options.timeout;
-        while self.has_open_resend()? {
+        while self.has_unfinished_resend()? {
             if Instant::now() > deadline {
                 return Err("stalled: a resend does not end".into());
             }
@@ -79,14 +79,14 @@ impl Walk<'_> {
             }
             for relay in self.live_relays() {
                 let timeout_ms = 3000;
-                self.cli(relay, &["resend", "--no-wait"], timeout_ms)?;
+                self.run_command(relay, &["resend", "--no-wait"], timeout_ms)?;
             }
-            pause(300);
+            pause_ms(300);
         }
         self.read_all_deliveries()
     }
 
-    fn has_open_resend(&self) -> Result<bool> {
+    fn has_unfinished_resend(&self) -> Result<bool> {
         // This selects the slots with a resend that was requested and has not ended.
         let sql = "SELECT slot FROM pgoutbox.relay WHERE resend ? 'asked_at' AND resend ->> 'ended_at' IS NULL";
         let resending_slots = self.sql.rows(sql)?.concat();
@@ -95,19 +95,19 @@ impl Walk<'_> {
     }
 
     /// Records a disturbance that affects all relays.
-    pub fn note_disturbance(&mut self, disturbance: &Disturbance) {
+    pub fn record_resend_disturbance(&mut self, disturbance: &Disturbance) {
         for relay in &mut self.relays {
-            relay.incomplete.note(disturbance.clone());
+            relay.incomplete.record_disturbance(disturbance.clone());
         }
     }
 
     /// Returns the incomplete keys and tables that a relay's status names.
-    pub fn reported_subjects(&self, relay: usize) -> Vec<Subject> {
+    pub fn incomplete_subjects_in_status(&self, relay: usize) -> Vec<Subject> {
         let mut subjects = Vec::new();
         for status in self.relays[relay].instances.iter().filter_map(Instance::status) {
             for entry in status["monitor"]["incomplete_keys"].as_array().into_iter().flatten() {
                 let table = entry["table"].as_str().unwrap_or_default();
-                subjects.push(subject(table, entry["key"].as_str(), &entry["destination"]));
+                subjects.push(parse_subject(table, entry["key"].as_str(), &entry["destination"]));
             }
         }
         subjects
@@ -166,18 +166,22 @@ impl Walk<'_> {
             }
         }
 
-        let describe =
-            |table: &Table| format!("{} {:?} {}", table.name, table.shape, table.first_event);
+        let describe = |table: &Table| {
+            format!(
+                "{} {:?} {}",
+                table.name, table.shape, table.events_before_creation_or_truncation
+            )
+        };
         let setup = ResendSetup {
             routes: config["routes"].clone(),
             tables: self.tables.iter().map(describe).collect(),
         };
         let relay = &mut self.relays[relay];
         if setup.routes != relay.resend_setup.routes {
-            relay.incomplete.note(Disturbance::RouteChange);
+            relay.incomplete.record_disturbance(Disturbance::RouteChange);
         }
         if setup.tables != relay.resend_setup.tables {
-            relay.incomplete.note(Disturbance::TableChange);
+            relay.incomplete.record_disturbance(Disturbance::TableChange);
         }
         relay.resend_setup = setup;
         relay.incomplete.sample(current, OffsetDateTime::now_utc());
@@ -196,7 +200,7 @@ impl Walk<'_> {
             if event.kind == Kind::Deleted || event.outcome == Outcome::LostInFailover {
                 disturbances.insert(Disturbance::Deletion(event.key.clone()));
             }
-            if event.duties.get(&relay).is_some_and(|obligation| obligation.was_parked) {
+            if event.obligations.get(&relay).is_some_and(|obligation| obligation.was_parked) {
                 disturbances.insert(Disturbance::Parking(event.key.clone()));
             }
         }

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::delays::{Arrival, DelayCause, Delays, FaultEnd, MAX_LATENESS};
 use crate::incomplete::{Disturbance, Entry, IncompleteList, ResentRecord, Subject};
-use crate::oracle::postponement;
+use crate::oracle::reason_to_postpone;
 
 const FREEZE: DelayCause = DelayCause::Freeze { process: 1 };
 const SINK_STALL: DelayCause = DelayCause::SinkStall { sink: 0 };
@@ -39,7 +39,7 @@ fn arrival(event: usize, process: usize) -> Arrival {
 }
 
 /// Returns an active fault during which `process` has delivered the events 1 and 2.
-fn after_retry(cause: DelayCause, process: usize) -> Delays {
+fn fault_with_deliveries_by(cause: DelayCause, process: usize) -> Delays {
     let mut delays = Delays::default();
     delays.begin(cause);
     assert_eq!(delays.record(&arrival(1, process)), None);
@@ -49,37 +49,69 @@ fn after_retry(cause: DelayCause, process: usize) -> Delays {
 
 fn a_freeze_excuses_only_the_superseded_process() {
     let late = arrival(1, 1);
-    assert_eq!(after_retry(FREEZE, 2).record(&late), Some(FREEZE));
+    assert_eq!(fault_with_deliveries_by(FREEZE, 2).record(&late), Some(FREEZE));
 
-    assert_eq!(after_retry(FREEZE, 1).record(&late), None, "no other process took over");
-    assert_eq!(after_retry(FREEZE, 1).record(&arrival(1, 2)), None, "the sender was not frozen");
+    assert_eq!(
+        fault_with_deliveries_by(FREEZE, 1).record(&late),
+        None,
+        "no other process took over"
+    );
+    assert_eq!(
+        fault_with_deliveries_by(FREEZE, 1).record(&arrival(1, 2)),
+        None,
+        "the sender was not frozen"
+    );
     let of_idle_key = Arrival { key: "t0k2".to_owned(), ..late.clone() };
-    assert_eq!(after_retry(FREEZE, 2).record(&of_idle_key), None, "nothing overtook it");
+    assert_eq!(
+        fault_with_deliveries_by(FREEZE, 2).record(&of_idle_key),
+        None,
+        "nothing overtook it"
+    );
     let at_other_sink = Arrival { sink: 1, ..late };
-    assert_eq!(after_retry(FREEZE, 2).record(&at_other_sink), None, "nothing overtook it there");
+    assert_eq!(
+        fault_with_deliveries_by(FREEZE, 2).record(&at_other_sink),
+        None,
+        "nothing overtook it there"
+    );
 }
 
 fn a_database_stall_excuses_only_a_superseded_process() {
     let stall = DelayCause::DatabaseStall;
-    assert_eq!(after_retry(stall, 2).record(&arrival(1, 1)), Some(stall));
+    assert_eq!(fault_with_deliveries_by(stall, 2).record(&arrival(1, 1)), Some(stall));
 
-    assert_eq!(after_retry(stall, 1).record(&arrival(1, 1)), None, "no other process took over");
+    assert_eq!(
+        fault_with_deliveries_by(stall, 1).record(&arrival(1, 1)),
+        None,
+        "no other process took over"
+    );
     let of_other_relay = Arrival { relay: 1, ..arrival(1, 1) };
-    assert_eq!(after_retry(stall, 2).record(&of_other_relay), None, "relays are independent");
+    assert_eq!(
+        fault_with_deliveries_by(stall, 2).record(&of_other_relay),
+        None,
+        "relays are independent"
+    );
 }
 
 fn a_sink_stall_excuses_only_a_request_that_was_retried() {
-    assert_eq!(after_retry(SINK_STALL, 1).record(&arrival(1, 1)), Some(SINK_STALL));
+    assert_eq!(fault_with_deliveries_by(SINK_STALL, 1).record(&arrival(1, 1)), Some(SINK_STALL));
 
-    assert_eq!(after_retry(SINK_STALL, 1).record(&arrival(0, 1)), None, "it had no retry");
+    assert_eq!(
+        fault_with_deliveries_by(SINK_STALL, 1).record(&arrival(0, 1)),
+        None,
+        "it had no retry"
+    );
     let other_link = DelayCause::SinkStall { sink: 1 };
-    assert_eq!(after_retry(other_link, 1).record(&arrival(1, 1)), None, "its link was not stalled");
+    assert_eq!(
+        fault_with_deliveries_by(other_link, 1).record(&arrival(1, 1)),
+        None,
+        "its link was not stalled"
+    );
 }
 
 fn a_fault_excuses_nothing_that_came_after_it() {
     let time = Instant::now();
     let ended_with_event_count = |events| {
-        let mut delays = after_retry(SINK_STALL, 1);
+        let mut delays = fault_with_deliveries_by(SINK_STALL, 1);
         delays.end(SINK_STALL, FaultEnd { time, events, last_process: 1 });
         delays
     };
@@ -101,19 +133,19 @@ fn a_fault_excuses_nothing_that_came_after_it() {
     assert_eq!(delays.record(&arrival(1, 1)), None, "all requests had arrived");
 }
 
-fn second(number: u64) -> OffsetDateTime {
+fn at_second(number: u64) -> OffsetDateTime {
     OffsetDateTime::UNIX_EPOCH + Duration::from_secs(number)
 }
 
 /// Builds an entry for a key of table 0, or for the whole table, from a resend that was requested at second 10.
 fn entry(key: Option<&str>, cause: &str) -> Entry {
     let subject = Subject { table: Some(0), key: key.map(str::to_owned), destination: None };
-    Entry { subject, cause: cause.to_owned(), asked_at: second(10) }
+    Entry { subject, cause: cause.to_owned(), asked_at: at_second(10) }
 }
 
 fn disturbed_at(time: OffsetDateTime, disturbance: Disturbance) -> IncompleteList {
     let mut list = IncompleteList::default();
-    list.note(disturbance);
+    list.record_disturbance(disturbance);
     list.sample(BTreeSet::new(), time);
     list
 }
@@ -128,7 +160,7 @@ fn an_entry_needs_a_disturbance_that_matches_its_cause() {
         }
     }
 
-    let mut list = disturbed_at(second(11), Disturbance::Rejection("t0k1".to_owned()));
+    let mut list = disturbed_at(at_second(11), Disturbance::Rejection("t0k1".to_owned()));
     assert_eq!(list.update(vec![entry(Some("t0k1"), "rejected")]), Ok(1));
     assert!(list.update(vec![entry(Some("t0k2"), "rejected")]).is_err(), "another key");
     assert!(list.update(vec![entry(None, "rejected")]).is_err(), "the whole table");
@@ -136,34 +168,48 @@ fn an_entry_needs_a_disturbance_that_matches_its_cause() {
 }
 
 fn an_entry_needs_a_disturbance_during_its_resend() {
-    let mut list = disturbed_at(second(9), Disturbance::Cancellation);
-    list.sample(BTreeSet::new(), second(11));
+    let mut list = disturbed_at(at_second(9), Disturbance::Cancellation);
+    list.sample(BTreeSet::new(), at_second(11));
     assert!(list.update(vec![entry(None, "canceled")]).is_err(), "an earlier resend was canceled");
 
     let mut list = IncompleteList::default();
-    list.sample(BTreeSet::from([Disturbance::RouteChange]), second(9));
-    list.sample(BTreeSet::new(), second(11));
+    list.sample(BTreeSet::from([Disturbance::RouteChange]), at_second(9));
+    list.sample(BTreeSet::new(), at_second(11));
     assert_eq!(list.update(vec![entry(None, "rerouted")]), Ok(1), "it may have lasted until then");
 }
 
 /// Builds a record of the same resend as [`entry`].
 fn resent(key: &str) -> ResentRecord<'_> {
-    ResentRecord { table: 0, key, destination: "orders", asked_at: second(10) }
+    ResentRecord { table: 0, key, destination: "orders", asked_at: at_second(10) }
 }
 
 fn an_entry_for_a_key_excuses_only_what_it_names() {
     let mut entry = entry(Some("t0k1"), "failed");
     entry.subject.destination = Some("orders".to_owned());
     let status = [entry.subject.clone()];
-    let mut list = disturbed_at(second(11), Disturbance::SinkFailure);
+    let mut list = disturbed_at(at_second(11), Disturbance::SinkFailure);
     assert_eq!(list.update(vec![entry]), Ok(1));
-    assert!(list.excuse(&resent("t0k1"), &status).is_some());
+    assert!(list.find_excusing_subject(&resent("t0k1"), &status).is_some());
 
-    assert_eq!(list.excuse(&resent("t0k1"), &[]), None, "the status does not show it");
-    assert_eq!(list.excuse(&resent("k1"), &status), None, "only the end of the key matches");
-    assert_eq!(list.excuse(&ResentRecord { table: 1, ..resent("t0k1") }, &status), None);
     assert_eq!(
-        list.excuse(&ResentRecord { destination: "other", ..resent("t0k1") }, &status),
+        list.find_excusing_subject(&resent("t0k1"), &[]),
+        None,
+        "the status does not show it"
+    );
+    assert_eq!(
+        list.find_excusing_subject(&resent("k1"), &status),
+        None,
+        "only the end of the key matches"
+    );
+    assert_eq!(
+        list.find_excusing_subject(&ResentRecord { table: 1, ..resent("t0k1") }, &status),
+        None
+    );
+    assert_eq!(
+        list.find_excusing_subject(
+            &ResentRecord { destination: "other", ..resent("t0k1") },
+            &status
+        ),
         None
     );
 }
@@ -171,14 +217,26 @@ fn an_entry_for_a_key_excuses_only_what_it_names() {
 fn an_entry_for_a_table_excuses_only_its_own_resend() {
     let entry = entry(None, "canceled");
     let status = [entry.subject.clone()];
-    let mut list = disturbed_at(second(11), Disturbance::Cancellation);
+    let mut list = disturbed_at(at_second(11), Disturbance::Cancellation);
     assert_eq!(list.update(vec![entry]), Ok(1));
-    assert!(list.excuse(&resent("t0k1"), &status).is_some());
+    assert!(list.find_excusing_subject(&resent("t0k1"), &status).is_some());
 
-    assert_eq!(list.excuse(&ResentRecord { table: 1, ..resent("t1k1") }, &status), None);
-    assert_eq!(list.excuse(&ResentRecord { asked_at: second(5), ..resent("t0k1") }, &status), None);
     assert_eq!(
-        list.excuse(&ResentRecord { asked_at: second(20), ..resent("t0k1") }, &status),
+        list.find_excusing_subject(&ResentRecord { table: 1, ..resent("t1k1") }, &status),
+        None
+    );
+    assert_eq!(
+        list.find_excusing_subject(
+            &ResentRecord { asked_at: at_second(5), ..resent("t0k1") },
+            &status
+        ),
+        None
+    );
+    assert_eq!(
+        list.find_excusing_subject(
+            &ResentRecord { asked_at: at_second(20), ..resent("t0k1") },
+            &status
+        ),
         None
     );
 }
@@ -186,9 +244,13 @@ fn an_entry_for_a_table_excuses_only_its_own_resend() {
 fn a_broken_query_does_not_postpone_a_check() {
     // The SQLSTATEs are `lock_not_available` (55P03), `undefined_table` (42P01) and `undefined_column` (42703).
     let error = |table: &str, code: &str| format!("SELECT x FROM {table}: SqlState(E{code})");
-    assert!(postponement(&error("public.outbox_0", "55P03")).is_some());
-    assert!(postponement(&error("pgoutbox.parked", "42P01")).is_some());
+    assert!(reason_to_postpone(&error("public.outbox_0", "55P03")).is_some());
+    assert!(reason_to_postpone(&error("pgoutbox.parked", "42P01")).is_some());
 
-    assert_eq!(postponement(&error("public.outbox_0", "42P01")), None, "a missing outbox table");
-    assert_eq!(postponement(&error("pgoutbox.parked", "42703")), None, "a missing column");
+    assert_eq!(
+        reason_to_postpone(&error("public.outbox_0", "42P01")),
+        None,
+        "a missing outbox table"
+    );
+    assert_eq!(reason_to_postpone(&error("pgoutbox.parked", "42703")), None, "a missing column");
 }

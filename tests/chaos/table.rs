@@ -17,7 +17,7 @@ pub enum Layout {
 
 /// The kind of status column that a table has.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Mark {
+pub enum StatusColumn {
     None,
     /// The column is NULL until the relay stores the time.
     Timestamp,
@@ -26,7 +26,7 @@ pub enum Mark {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Ids {
+pub enum IdKind {
     Uuid,
     /// IDs are unique only within an aggregate.
     Composite,
@@ -40,8 +40,8 @@ pub struct Shape {
     pub xid: bool,
     /// Whether the table has the order column `seq`.
     pub seq: bool,
-    pub mark: Mark,
-    pub ids: Ids,
+    pub mark: StatusColumn,
+    pub ids: IdKind,
     /// The column with the insertion time. Any name but `created_at` is configured as `retention.column`.
     pub time_column: &'static str,
     /// Whether the rows that predate `init` have NULL in `xid` and `seq`.
@@ -57,18 +57,24 @@ impl Shape {
         let layouts = [Layout::Plain, Layout::Plain, Layout::Partitioned, Layout::Inherited];
         // The old binary does not get the last layout, which is inheritance.
         let layout_count: usize = if for_old_binary { 3 } else { 4 };
-        let mark = [Mark::None, Mark::None, Mark::None, Mark::Timestamp, Mark::Status]
-            [rng.random_range(0..5)];
+        let mark = [
+            StatusColumn::None,
+            StatusColumn::None,
+            StatusColumn::None,
+            StatusColumn::Timestamp,
+            StatusColumn::Status,
+        ][rng.random_range(0..5)];
         // Without a status column, polling needs both `xid` and `seq`.
-        let polls_by_snapshot = polled && mark == Mark::None;
-        let ids = [Ids::Uuid, Ids::Composite, Ids::Serial, Ids::Serial][rng.random_range(0..4)];
+        let polls_by_snapshot = polled && mark == StatusColumn::None;
+        let ids = [IdKind::Uuid, IdKind::Composite, IdKind::Serial, IdKind::Serial]
+            [rng.random_range(0..4)];
         let nulls = rng.random_bool(0.25) && !for_old_binary;
 
         Self {
             xid: rng.random_bool(0.6) || polls_by_snapshot,
             seq: rng.random_bool(0.8) || polls_by_snapshot,
             mark,
-            ids: if for_old_binary { Ids::Uuid } else { ids },
+            ids: if for_old_binary { IdKind::Uuid } else { ids },
             // Only `created_at` keeps updated rows with a NULL `xid` from being sent again.
             time_column: if rng.random() && !nulls { "inserted_at" } else { "created_at" },
             nulls,
@@ -77,11 +83,11 @@ impl Shape {
     }
 
     pub fn is_pollable(self) -> bool {
-        self.mark != Mark::None || (self.xid && self.seq)
+        self.mark != StatusColumn::None || (self.xid && self.seq)
     }
 
     fn primary_key(self) -> String {
-        let aggregate = if self.ids == Ids::Composite { "aggregate_id, " } else { "" };
+        let aggregate = if self.ids == IdKind::Composite { "aggregate_id, " } else { "" };
         let part = if self.layout == Layout::Partitioned { ", part" } else { "" };
         format!("PRIMARY KEY ({aggregate}id{part})")
     }
@@ -97,14 +103,14 @@ pub struct Table {
     /// Whether the sequence of `seq` has a `CACHE`, so that its values do not follow insertion order.
     pub has_cached_sequence: bool,
     /// How many events the walk had written when the table was created or last truncated.
-    pub first_event: usize,
+    pub events_before_creation_or_truncation: usize,
     /// How many events the walk had written when the table or its schema was last renamed, or 0.
     pub events_before_rename: usize,
 }
 
 impl Table {
     /// Returns the index of the table that has or had this name. It is the first number in all names that the walk gives.
-    pub fn index_in(name: &str) -> Option<usize> {
+    pub fn index_from_name(name: &str) -> Option<usize> {
         name.split(['_', '.']).find_map(|word| word.parse().ok())
     }
 
@@ -118,7 +124,7 @@ impl Table {
     /// `record_time` is the timestamp of the Kafka record.
     pub fn create_sql(&self, is_backdated: bool) -> String {
         let Self { name, shape, .. } = self;
-        let id = if shape.ids == Ids::Uuid { "uuid" } else { "bigint" };
+        let id = if shape.ids == IdKind::Uuid { "uuid" } else { "bigint" };
         let time = shape.time_column;
         // Retention may delete backdated rows as soon as they are processed. They precede the receipt horizon, and so need no receipt.
         let age = if is_backdated { "10 min" } else { "0" };
@@ -138,14 +144,16 @@ impl Table {
         }
         for relay in 0..MAX_RELAYS {
             match shape.mark {
-                Mark::None => {}
-                Mark::Timestamp => sql += &format!("mark_{relay} timestamptz, "),
-                Mark::Status => sql += &format!("mark_{relay} text NOT NULL DEFAULT 'new', "),
+                StatusColumn::None => {}
+                StatusColumn::Timestamp => sql += &format!("mark_{relay} timestamptz, "),
+                StatusColumn::Status => {
+                    sql += &format!("mark_{relay} text NOT NULL DEFAULT 'new', ")
+                }
             }
         }
         sql += &format!("{})", shape.primary_key());
         if shape.layout == Layout::Partitioned {
-            let default = self.child(0);
+            let default = self.child_name(0);
             sql += &format!(
                 " PARTITION BY LIST (part); CREATE TABLE {default} PARTITION OF {name} DEFAULT"
             );
@@ -156,8 +164,8 @@ impl Table {
     /// Returns SQL that makes this plain table the default partition of a new table with its name.
     pub fn conversion_sql(&self, primary_key_name: &str) -> String {
         let Self { name, index, .. } = self;
-        let old = self.converted();
-        let new = self.child(1);
+        let old = self.name_after_conversion();
+        let new = self.child_name(1);
         let new_key = Shape { layout: Layout::Partitioned, ..self.shape }.primary_key();
         format!(
             "ALTER TABLE {name} DROP CONSTRAINT {primary_key_name}, ALTER part SET NOT NULL; \
@@ -170,20 +178,20 @@ impl Table {
     }
 
     /// Returns the name that [`Self::conversion_sql`] gives the original table.
-    pub fn converted(&self) -> String {
+    pub fn name_after_conversion(&self) -> String {
         let (schema, _) = self.name.split_once('.').unwrap_or_default();
         format!("{schema}.child_{}_0", self.index)
     }
 
     /// Returns the name of a partition or an inheritance child. They count from 1, and 0 is the default partition.
-    pub fn child(&self, number: usize) -> String {
+    pub fn child_name(&self, number: usize) -> String {
         format!("public.child_{}_{number}", self.index)
     }
 
     pub fn next_child_sql(&self) -> String {
         let name = &self.name;
         let number = self.children + 1;
-        let child = self.child(number);
+        let child = self.child_name(number);
         if self.shape.layout == Layout::Partitioned {
             format!("CREATE TABLE {child} PARTITION OF {name} FOR VALUES IN ({number})")
         } else {

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::Result;
 use crate::actions::{Action, schemas};
 use crate::brokers::{Broker, Destination};
-use crate::common::blocking::{RUNTIME, pause};
+use crate::common::blocking::{RUNTIME, pause_ms};
 use crate::common::collector::MockCollector;
 use crate::common::mock_registry::MockRegistry;
 use crate::common::proxy::Proxy;
@@ -29,7 +29,7 @@ use crate::last_record::{KeyAtSink, LastRecord};
 use crate::ledger::Event;
 use crate::options::Options;
 use crate::pooler::Pooler;
-use crate::postgres::{Server, Session, Templates, Version};
+use crate::postgres::{ClusterTemplates, Server, SqlSession, Version};
 use crate::relay::Relay;
 use crate::report::Totals;
 use crate::table::{Shape, Table};
@@ -60,7 +60,7 @@ pub struct Scenario {
 
 pub struct Walk<'a> {
     pub options: &'a Options,
-    pub templates: &'a Templates,
+    pub templates: &'a ClusterTemplates,
     pub scenario: Scenario,
     pub rng: StdRng,
     pub relays: Vec<Relay>,
@@ -70,7 +70,7 @@ pub struct Walk<'a> {
     /// The numbers of the scheduled events that actions may still change.
     pub scheduled: Vec<usize>,
     /// The highest event number that has been delivered, by relay, sink and key.
-    pub newest: BTreeMap<KeyAtSink, usize>,
+    pub newest_delivered: BTreeMap<KeyAtSink, usize>,
     /// The last record of each key that has had one since the previous check of last records.
     pub last_records: BTreeMap<KeyAtSink, LastRecord>,
     /// The recent faults that can explain a late record.
@@ -81,19 +81,19 @@ pub struct Walk<'a> {
     pub faults: Vec<(u64, Fault)>,
     /// The generation of the configuration. Each one routes another event type and has a higher `max_event_size`.
     pub generation: usize,
-    pub registry: MockRegistry,
-    pub collector: MockCollector,
+    pub schema_registry: MockRegistry,
+    pub span_collector: MockCollector,
     /// How many versions of the Avro schema are registered.
     pub schema_versions: u32,
     /// Whether new processes use the earlier release in `CHAOS_OLD_BIN`.
     pub runs_old_binary: bool,
     /// The harness's own SQL session, for checks and DDL.
-    pub sql: Session,
+    pub sql: SqlSession,
     /// The SQL session that commits the events of transactions that do not stay open.
-    pub application: Session,
+    pub application: SqlSession,
     pub pooler: Option<Pooler>,
     /// Relays reach PostgreSQL through this proxy, which injects network faults.
-    pub proxy: Proxy,
+    pub postgres_proxy: Proxy,
     pub server: Server,
     pub destinations: [Destination; 2],
     /// The number of actions performed, including the current one.
@@ -103,9 +103,9 @@ pub struct Walk<'a> {
     /// The name of the current action.
     pub action: &'static str,
     /// One line for each step, for the report of a failure.
-    pub steps: String,
-    pub processes: usize,
-    pub logs: PathBuf,
+    pub step_log: String,
+    pub processes_started: usize,
+    pub log_dir: PathBuf,
     pub totals: Totals,
 }
 
@@ -113,7 +113,7 @@ impl<'a> Walk<'a> {
     pub fn new(
         seed: u64,
         options: &'a Options,
-        templates: &'a Templates,
+        templates: &'a ClusterTemplates,
         logs: PathBuf,
     ) -> Result<Self> {
         let mut rng = StdRng::seed_from_u64(seed);
@@ -154,20 +154,20 @@ impl<'a> Walk<'a> {
             tables: Vec::new(),
             events: Vec::new(),
             scheduled: Vec::new(),
-            newest: BTreeMap::new(),
+            newest_delivered: BTreeMap::new(),
             last_records: BTreeMap::new(),
             delays: Delays::default(),
             retired_keys: 0,
             faults: Vec::new(),
             generation: 0,
             schema_versions: schemas::register_version(&registry, 1),
-            registry,
-            collector: RUNTIME.block_on(MockCollector::start()),
+            schema_registry: registry,
+            span_collector: RUNTIME.block_on(MockCollector::start()),
             runs_old_binary: rng.random_bool(0.7) && options.old_binary.is_some(),
             sql: server.connect()?,
             application: server.connect_as_application()?,
             pooler: pooler.transpose()?,
-            proxy,
+            postgres_proxy: proxy,
             server,
             destinations: [
                 Destination::create(scenario.sinks[0])?,
@@ -176,9 +176,9 @@ impl<'a> Walk<'a> {
             step: 0,
             settled_at: 0,
             action: "",
-            steps: String::new(),
-            processes: 0,
-            logs,
+            step_log: String::new(),
+            processes_started: 0,
+            log_dir: logs,
             totals: Totals::default(),
             scenario,
             rng,
@@ -188,37 +188,38 @@ impl<'a> Walk<'a> {
     pub fn run(&mut self) -> Result {
         let mut seed_generator = StdRng::from_rng(&mut self.rng);
         self.set_up()?;
-        for _ in 0..self.options.actions * MAX_DRAWS_PER_ACTION {
+        for _ in 0..self.options.actions_per_walk * MAX_DRAWS_PER_ACTION {
             // Each draw has its own generator, so timing in one step does not shift later draws.
             self.rng = StdRng::from_rng(&mut seed_generator);
-            let action = *self.options.enabled.choose_weighted(&mut self.rng, |it| it.weight)?;
+            let action =
+                *self.options.enabled_actions.choose_weighted(&mut self.rng, |it| it.weight)?;
             let is_allowed = !self.runs_old_binary || action.suits_old_binary();
             let is_performed = is_allowed && self.perform(action)?;
             if !is_performed {
                 // A relay that is down can make every enabled action impossible, so sometimes end all faults.
                 if self.rng.random_bool(0.05) {
-                    self.end_faults(u64::MAX)?;
+                    self.end_faults_due_by(u64::MAX)?;
                     self.let_relays_work()?;
                 }
                 continue;
             }
 
             self.let_relays_work()?;
-            self.check()?;
+            self.check_invariants()?;
             if self.step.is_multiple_of(STEPS_PER_RETIRED_KEY) {
                 self.retired_keys += 1;
             }
-            if self.step == self.options.actions {
+            if self.step == self.options.actions_per_walk {
                 break;
             } else if self.step >= self.settled_at + ACTIONS_PER_SETTLE_POINT {
-                self.settle()?;
+                self.run_settle_point()?;
             }
         }
-        self.settle()
+        self.run_settle_point()
     }
 
     fn set_up(&mut self) -> Result {
-        self.begin_step(if self.runs_old_binary { "set up with the old binary" } else { "set up" });
+        self.log_step(if self.runs_old_binary { "set up with the old binary" } else { "set up" });
         let polls = self.scenario.polls;
         let for_old_binary = self.options.old_binary.is_some();
         let table_count = if self.scenario.tenants { 2 } else { 1 };
@@ -234,7 +235,8 @@ impl<'a> Walk<'a> {
         }
 
         // `init --existing send` is used only if the action `init` is enabled.
-        let is_init_enabled = self.options.enabled.iter().any(|action| action.name == "init");
+        let is_init_enabled =
+            self.options.enabled_actions.iter().any(|action| action.name == "init");
         let sends_existing = self.rng.random() && is_init_enabled;
         let first_sink = 0;
         self.add_relay(polls, first_sink, sends_existing)?;
@@ -252,21 +254,21 @@ impl<'a> Walk<'a> {
         let state = if relay.is_streaming() { "streaming" } else { "not streaming" };
         let shards = relay.shards.to_string();
 
-        let log_len_before = self.steps.len();
+        let log_len_before = self.step_log.len();
         self.step += 1;
         self.action = action.name;
         let started = Instant::now();
-        self.begin_step(&format!("{} r{index} ({mode})", action.name));
-        let log_len_with_heading = self.steps.len();
+        self.log_step(&format!("{} r{index} ({mode})", action.name));
+        let log_len_with_heading = self.step_log.len();
 
         // Write just before the fault, so that events are in flight.
         self.write()?;
         if !(action.run)(self, index)? {
             self.step -= 1;
-            if self.steps.len() == log_len_with_heading {
-                self.steps.truncate(log_len_before);
+            if self.step_log.len() == log_len_with_heading {
+                self.step_log.truncate(log_len_before);
             } else {
-                self.note("not counted");
+                self.log_detail("not counted");
             }
             return Ok(false);
         }
@@ -286,11 +288,11 @@ impl<'a> Walk<'a> {
         if self.rng.random() {
             self.write()?;
         }
-        self.end_faults(self.step)?;
+        self.end_faults_due_by(self.step)?;
 
         let is_operator_present = self.rng.random_bool(0.75);
         for relay in self.live_relays() {
-            self.supervise(relay)?;
+            self.start_missing_instances(relay)?;
             if is_operator_present && !self.runs_old_binary {
                 let additional_fixes = "";
                 self.apply_fixes(relay, additional_fixes)?;
@@ -299,7 +301,7 @@ impl<'a> Walk<'a> {
         if is_operator_present {
             self.await_streaming();
         }
-        pause(self.rng.random_range(0..150));
+        pause_ms(self.rng.random_range(0..150));
         Ok(())
     }
 
@@ -318,7 +320,7 @@ impl<'a> Walk<'a> {
             if !self.relays.iter_mut().any(is_starting) {
                 return;
             }
-            pause(100);
+            pause_ms(100);
         }
     }
 
@@ -337,27 +339,27 @@ impl<'a> Walk<'a> {
     }
 
     /// Runs SQL and adds it to the step log. Returns false if a lock prevented it.
-    pub fn alter(&mut self, sql: &str) -> Result<bool> {
-        let done = self.sql.attempt(sql)?;
+    pub fn execute_unless_locked(&mut self, sql: &str) -> Result<bool> {
+        let done = self.sql.execute_unless_locked(sql)?;
         if done {
-            self.note(sql);
+            self.log_detail(sql);
         }
         Ok(done)
     }
 
     /// Returns the current step and the time of day in UTC, which the processes' logs also use.
-    pub fn now(&self) -> String {
+    pub fn step_and_time(&self) -> String {
         let (hour, minute, second, milli) = OffsetDateTime::now_utc().to_hms_milli();
         format!("#{} {hour:02}:{minute:02}:{second:02}.{milli:03}", self.step)
     }
 
-    pub fn begin_step(&mut self, name: &str) {
-        self.steps += &format!("\n    {} {name}", self.now());
+    pub fn log_step(&mut self, name: &str) {
+        self.step_log += &format!("\n    {} {name}", self.step_and_time());
     }
 
     /// Appends a detail to the current line of the step log.
-    pub fn note(&mut self, detail: impl AsRef<str>) {
-        self.steps += " | ";
-        self.steps += detail.as_ref();
+    pub fn log_detail(&mut self, detail: impl AsRef<str>) {
+        self.step_log += " | ";
+        self.step_log += detail.as_ref();
     }
 }

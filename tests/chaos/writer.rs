@@ -10,11 +10,11 @@ use rand::Rng;
 use serde_json::json;
 
 use crate::Result;
-use crate::actions::scheduling::SCHEDULE;
+use crate::actions::scheduling::SCHEDULE_TABLE;
 use crate::faults::{Fault, POSTGRES_LINK};
-use crate::ledger::{Duty, Event, Kind, Outcome, Source};
+use crate::ledger::{Event, Kind, Obligation, Outcome, Source};
 use crate::postgres::LOCK_TIMEOUT;
-use crate::table::{Ids, Layout};
+use crate::table::{IdKind, Layout};
 use crate::walk::Walk;
 
 /// How many ordering keys of a source receive new events at any time.
@@ -48,18 +48,22 @@ impl Walk<'_> {
         let key = format!("{prefix}k{key_number}");
         let key =
             if kind == Kind::Scheduled { format!("{prefix}s{}", self.events.len()) } else { key };
-        if self.is_key_held(&key) || source.is_some_and(|table| self.is_unavailable(table)) {
+        if self.is_key_in_open_transaction(&key)
+            || source.is_some_and(|table| self.is_table_unavailable(table))
+        {
             return;
         }
 
         let table = source.map(|table| &self.tables[table]);
-        let has_composite_ids = table.is_some_and(|table| table.shape.ids == Ids::Composite);
+        let has_composite_ids = table.is_some_and(|table| table.shape.ids == IdKind::Composite);
         let id = if has_composite_ids {
             // Such an ID is unique only within its aggregate.
             self.events.iter().filter(|event| event.key == key).count().to_string()
-        } else if let Some(table) = table.filter(|table| table.shape.ids == Ids::Serial) {
+        } else if let Some(table) = table.filter(|table| table.shape.ids == IdKind::Serial) {
             // Serial IDs start at 1 when the table is created or truncated.
-            let earlier = self.events[table.first_event..].iter().filter(|it| it.source == source);
+            let earlier = self.events[table.events_before_creation_or_truncation..]
+                .iter()
+                .filter(|it| it.source == source);
             (earlier.count() + 1).to_string()
         } else {
             uuid::Uuid::from_u128(self.rng.random()).to_string()
@@ -80,8 +84,8 @@ impl Walk<'_> {
             has_cached_sequence: table.is_some_and(|table| table.has_cached_sequence),
             outcome: Outcome::Uncommitted,
             due: None,
-            history: vec![format!("written {}", self.now())],
-            duties: BTreeMap::new(),
+            history: vec![format!("written {}", self.step_and_time())],
+            obligations: BTreeMap::new(),
         };
         batch.sql += &self.insert_sql(&event);
         batch.events.push(event.number);
@@ -101,14 +105,14 @@ impl Walk<'_> {
         };
         if event.kind == Kind::Scheduled {
             return format!(
-                "INSERT INTO {SCHEDULE} (id, aggregate_id, event_type, payload, part, deliver_at) VALUES ('{id}', '{key}', '{event_type}', '{payload}', 0, now() + '1 day');"
+                "INSERT INTO {SCHEDULE_TABLE} (id, aggregate_id, event_type, payload, part, deliver_at) VALUES ('{id}', '{key}', '{event_type}', '{payload}', 0, now() + '1 day');"
             );
         }
 
         // The column `part` selects a partition. With inheritance, the insert must name the child, and 0 is the parent.
         let part = self.rng.random_range(0..=table.children);
         let is_child = part > 0 && table.shape.layout == Layout::Inherited;
-        let name = if is_child { table.child(part) } else { table.name.clone() };
+        let name = if is_child { table.child_name(part) } else { table.name.clone() };
         let record_time = record_time_sql(event);
         // An empty key or payload stands for NULL.
         let mut sql = format!(
@@ -179,17 +183,17 @@ impl Walk<'_> {
 
     /// Records that the events with these ledger indexes are committed, so every live relay has the duty to deliver them.
     pub fn record_commit(&mut self, events: &[usize]) {
-        let now = self.now();
+        let now = self.step_and_time();
         let relays = self.live_relays();
         for &number in events {
             let event = &mut self.events[number];
             event.outcome = Outcome::Committed;
             event.history.push(format!("committed {now}"));
             for &relay in &relays {
-                event.duties.insert(relay, Duty::default());
+                event.obligations.insert(relay, Obligation::default());
                 // A source that is not streamed normally, as during a gap, has weaker guarantees.
                 if let Some(exposure) = self.relays[relay].exposure(event.source) {
-                    event.expose(relay, exposure);
+                    event.grant_exemptions(relay, exposure);
                 }
             }
         }

@@ -17,7 +17,7 @@ use crate::Result;
 use crate::common::blocking::RUNTIME;
 
 /// How often background tasks poll. This is also the resolution of the measured times.
-pub const POLL: Duration = Duration::from_millis(25);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// A background task, aborted on drop.
 pub struct Task(JoinHandle<()>);
@@ -35,7 +35,7 @@ impl Drop for Task {
 }
 
 /// Starts a new consumer at the first message.
-pub type Reread = Box<dyn Fn() -> Result<(Deliveries, Task)>>;
+pub type ConsumerFactory = Box<dyn Fn() -> Result<(Deliveries, Task)>>;
 
 /// A sink with its route and its consumer.
 pub struct Destination {
@@ -46,7 +46,7 @@ pub struct Destination {
     pub route: Value,
     pub deliveries: Deliveries,
     /// Reads all messages again. It is `None` if the destination does not support that.
-    pub reread: Option<Reread>,
+    pub new_consumer: Option<ConsumerFactory>,
     pub consumer: Task,
 }
 
@@ -65,13 +65,13 @@ impl Destination {
                     recorder.record(event["payload"].as_str().unwrap_or_default().as_bytes());
                     line.clear();
                 } else {
-                    sleep(POLL).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             }
         });
         let sink = json!({"stdout": {}});
         let route = json!({"sink": "out"});
-        Ok(Self { name: "stdout", sink, route, deliveries, reread: None, consumer })
+        Ok(Self { name: "stdout", sink, route, deliveries, new_consumer: None, consumer })
     }
 }
 
@@ -91,7 +91,7 @@ impl Deliveries {
     }
 
     /// Returns when the first event numbered `from` or higher arrived, or an error if none has.
-    pub fn first_from(&self, from: u64) -> Result<Instant> {
+    pub fn first_arrival_from(&self, from: u64) -> Result<Instant> {
         let first = self.0.lock().iter().find(|(number, _)| *number >= from).map(|(_, at)| *at);
         Ok(first.ok_or("no new event has arrived")?)
     }

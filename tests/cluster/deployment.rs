@@ -11,16 +11,18 @@ use serde_json::{Value, json};
 
 use crate::common::process::try_run;
 use crate::deliveries::Destination;
-use crate::load::{Comparison, KEYS, Load, next_number};
+use crate::load::{Comparison, KEY_COUNT, Load, next_event_number};
 use crate::patroni::Patroni;
 use crate::relay::Relay;
-use crate::report::{ensure, expect, expect_now, fail, note, until};
+use crate::report::{
+    ensure, expect_now, expect_within, print_progress, record_failure, wait_until,
+};
 use crate::{Result, sql};
 
-pub const NOT_SYNCHRONIZED: &str = "PgoutboxSlotNotSynchronized";
+pub const SLOT_NOT_SYNCHRONIZED_ALERT: &str = "PgoutboxSlotNotSynchronized";
 
 /// This alert counts the last minute's failures, so it outlasts a phase and the health check ignores it.
-const PUBLISH_ERRORS: &str = "PgoutboxPublishErrors";
+const PUBLISH_ERRORS_ALERT: &str = "PgoutboxPublishErrors";
 
 pub struct Deployment<'a> {
     pub relays: [Relay; 2],
@@ -59,10 +61,10 @@ impl<'a> Deployment<'a> {
         relays[0].init(cluster)?;
         relays.iter_mut().try_for_each(Relay::start)?;
 
-        let first_event = next_number();
+        let first_event = next_event_number();
         let load = Load::start(cluster.primary().port);
         let deployment = Self { relays, load, destination, cluster, first_event };
-        until("a synchronized slot", 90, || deployment.cluster.has_slot_copy())?;
+        wait_until("a synchronized slot", 90, || deployment.cluster.ensure_slot_synchronized())?;
         deployment.expect_health();
         Ok(deployment)
     }
@@ -72,28 +74,28 @@ impl<'a> Deployment<'a> {
     }
 
     /// Returns the index of the streaming relay. Fails unless the other one is in standby.
-    pub fn active(&self) -> Result<usize> {
+    pub fn active_relay_index(&self) -> Result<usize> {
         let active = if self.relays[0].status()?["state"] == "streaming" { 0 } else { 1 };
-        self.relays[active].is_in(&["streaming"])?;
-        self.relays[1 - active].is_in(&["standby"])?;
+        self.relays[active].ensure_state_in(&["streaming"])?;
+        self.relays[1 - active].ensure_state_in(&["standby"])?;
         Ok(active)
     }
 
     /// Expects new events to arrive within `seconds`. `when` describes the situation in the failure message.
     pub fn expect_delivery(&self, when: &str, seconds: u64) {
         // This event is far enough ahead that every key has a new event before it.
-        let from = next_number() + 2 * KEYS;
+        let from = next_event_number() + 2 * KEY_COUNT;
         let what = format!("a delivery {when}");
-        expect(&what, seconds, || self.destination.deliveries.first_from(from));
+        expect_within(&what, seconds, || self.destination.deliveries.first_arrival_from(from));
     }
 
     pub fn expect_health(&self) {
-        expect("one relay streaming, one in standby, and no alert", 60, || {
-            self.active()?;
+        expect_within("one relay streaming, one in standby, and no alert", 60, || {
+            self.active_relay_index()?;
             for relay in &self.relays {
-                let mut alerts = relay.alerts("severity", "critical")?;
-                alerts.extend(relay.alerts("severity", "warning")?);
-                alerts.retain(|name| name != PUBLISH_ERRORS);
+                let mut alerts = relay.alerts_with("severity", "critical")?;
+                alerts.extend(relay.alerts_with("severity", "warning")?);
+                alerts.retain(|name| name != PUBLISH_ERRORS_ALERT);
                 ensure(alerts.is_empty(), format!("{} has {alerts:?}", relay.name))?;
             }
             Ok(())
@@ -101,11 +103,11 @@ impl<'a> Deployment<'a> {
     }
 
     /// Compares the events since the last comparison with the table. Returns the number of delivered events without a row.
-    pub fn compare(&mut self) -> Result<usize> {
-        let range = self.first_event..next_number();
+    pub fn compare_deliveries(&mut self) -> Result<usize> {
+        let range = self.first_event..next_event_number();
         self.first_event = range.end;
         // With one writer, every transaction in the range has ended once a later one is visible.
-        let rows = until("a commit", 60, || {
+        let rows = wait_until("a commit", 60, || {
             let query = format!("SELECT payload FROM outbox WHERE payload::int >= {}", range.start);
             let rows = sql::column(self.cluster.primary().port, &query)?;
             let mut rows: BTreeSet<u64> = rows.iter().filter_map(|row| row.parse().ok()).collect();
@@ -121,23 +123,24 @@ impl<'a> Deployment<'a> {
         };
         let destination = &mut self.destination;
         let is_complete =
-            |destination: &Destination| none("missing", &compare(destination).missing);
-        let mut result = until("every committed event", 60, || is_complete(destination));
+            |destination: &Destination| ensure_no_events("missing", &compare(destination).missing);
+        let mut result = wait_until("every committed event", 60, || is_complete(destination));
         // A consumer can stall in a broker outage. Only what the brokers store shows a loss.
-        if let (Err(error), Some(reread)) = (&result, &destination.reread) {
-            note(&format!("{error}; reading the topic again with a new consumer"));
+        if let (Err(error), Some(reread)) = (&result, &destination.new_consumer) {
+            print_progress(&format!("{error}; reading the topic again with a new consumer"));
             let (deliveries, consumer) = reread()?;
             destination.deliveries = deliveries;
             destination.consumer = consumer;
-            result = until("every committed event in the topic", 20, || is_complete(destination));
+            result =
+                wait_until("every committed event in the topic", 20, || is_complete(destination));
         }
-        result.unwrap_or_else(|error| fail(&error.to_string()));
+        result.unwrap_or_else(|error| record_failure(&error.to_string()));
 
         let Comparison { missing, reordered, rolled_back, without_row, duplicates } =
             compare(destination);
-        expect_now("commit order for each key", none("reordered", &reordered));
-        expect_now("only committed events", none("rolled back", &rolled_back));
-        note(&format!(
+        expect_now("commit order for each key", ensure_no_events("reordered", &reordered));
+        expect_now("only committed events", ensure_no_events("rolled back", &rolled_back));
+        print_progress(&format!(
             "{} events: {} missing, {} reordered, {duplicates} duplicates, {} delivered without a row",
             rows.len(),
             missing.len(),
@@ -148,17 +151,17 @@ impl<'a> Deployment<'a> {
     }
 
     /// Checks the health and the deliveries after a phase in which the database cannot have lost a transaction.
-    pub fn conclude(&mut self) -> Result {
+    pub fn check_health_and_deliveries(&mut self) -> Result {
         self.expect_health();
-        if self.compare()? > 0 {
-            fail("events without a row were delivered");
+        if self.compare_deliveries()? > 0 {
+            record_failure("events without a row were delivered");
         }
         Ok(())
     }
 }
 
 /// Fails if there are any `events`. The error calls them `what`, and lists the first ten.
-fn none(what: &str, events: &[u64]) -> Result {
+fn ensure_no_events(what: &str, events: &[u64]) -> Result {
     let first = &events[..events.len().min(10)];
     ensure(
         events.is_empty(),
@@ -181,7 +184,7 @@ fn config(binary: &Path, cluster: &Patroni, destination: &Destination) -> Result
         let probe = Relay::new("probe".to_owned(), binary, cluster, config)?;
         match try_run(&mut probe.command(&["config", "show"])) {
             Ok(_) => accepted.push(rule),
-            Err(error) => fail(&format!("an alert rule was rejected: {error}")),
+            Err(error) => record_failure(&format!("an alert rule was rejected: {error}")),
         }
     }
     Ok(json!({

@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::Result;
 use crate::patroni::Patroni;
 use crate::relay::Relay;
-use crate::report::{ensure, note};
+use crate::report::{ensure, print_progress};
 
 /// The text of a fix, in which commands are enclosed in backticks.
 pub struct Fix(pub String);
@@ -29,7 +29,7 @@ impl Fix {
         let commands: Vec<_> = quoted_spans.filter(is_command).collect();
         ensure(!commands.is_empty(), format!("the fix has no command: {}", self.0))?;
         for command in commands {
-            note(&format!("applying `{command}`"));
+            print_progress(&format!("applying `{command}`"));
             if command.starts_with("patronictl") {
                 cluster.shell(command)?;
             } else {
@@ -40,7 +40,7 @@ impl Fix {
     }
 
     /// Writes the value that the fix gives for `setting` to the primary's `patroni.yml`, and runs the fix's reload command.
-    pub fn apply_to_own_file(&self, cluster: &Patroni, setting: &str) -> Result {
+    pub fn apply_to_primary_config(&self, cluster: &Patroni, setting: &str) -> Result {
         let required_phrases = ["postgresql.parameters", "file", "`patronictl reload"];
         let has_instructions = required_phrases.iter().all(|text| self.0.contains(text));
         let captures = Regex::new(&format!("`{setting}: '([^']*)'`"))?.captures(&self.0);
@@ -53,8 +53,8 @@ impl Fix {
             }
         };
 
-        note(&format!("setting {} in the primary's file", &assignment[0]));
-        cluster.primary().write_file(Some((setting, &assignment[1])))?;
+        print_progress(&format!("setting {} in the primary's file", &assignment[0]));
+        cluster.primary().write_config(Some((setting, &assignment[1])))?;
         self.apply(cluster)
     }
 }

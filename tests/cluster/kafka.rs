@@ -14,10 +14,10 @@ use crate::Result;
 use crate::common::blocking::wait;
 use crate::common::port::free_port;
 use crate::common::process::try_run;
-use crate::deliveries::{Deliveries, Destination, POLL, Reread, Task};
-use crate::options::variable;
+use crate::deliveries::{ConsumerFactory, Deliveries, Destination, POLL_INTERVAL, Task};
+use crate::options::env_variable;
 use crate::phases::Brokers;
-use crate::report::{ensure, until};
+use crate::report::{ensure, wait_until};
 use crate::server::Server;
 
 const TOPIC: &str = "orders";
@@ -28,7 +28,7 @@ const PARTITIONS: i32 = 6;
 /// A KRaft cluster. The last broker, which the test never kills, is also the controller.
 pub struct Kafka {
     nodes: Vec<Server>,
-    addresses: String,
+    bootstrap_servers: String,
 }
 
 impl Brokers for Kafka {
@@ -47,10 +47,10 @@ impl Brokers for Kafka {
             addresses.push(address);
         }
 
-        let mut cluster = Self { nodes, addresses: addresses.join(",") };
+        let mut cluster = Self { nodes, bootstrap_servers: addresses.join(",") };
         cluster.start_first(3)?;
 
-        let admin: AdminClient<DefaultClientContext> = cluster.client().create()?;
+        let admin: AdminClient<DefaultClientContext> = cluster.client_config().create()?;
         let topic = NewTopic::new(TOPIC, PARTITIONS, TopicReplication::Fixed(3));
         let topic = topic.set("min.insync.replicas", "2");
         let created = wait(admin.create_topics([&topic], &AdminOptions::new()))?.remove(0);
@@ -60,12 +60,12 @@ impl Brokers for Kafka {
     }
 
     fn destination(&self) -> Result<Destination> {
-        let sink = json!({"kafka": {"brokers": self.addresses}});
+        let sink = json!({"kafka": {"brokers": self.bootstrap_servers}});
         let route = json!({"topic": TOPIC});
-        let client = self.client();
+        let client = self.client_config();
         let (deliveries, consumer) = consume(client.clone())?;
-        let reread: Option<Reread> = Some(Box::new(move || consume(client.clone())));
-        Ok(Destination { name: "kafka", sink, route, deliveries, reread, consumer })
+        let reread: Option<ConsumerFactory> = Some(Box::new(move || consume(client.clone())));
+        Ok(Destination { name: "kafka", sink, route, deliveries, new_consumer: reread, consumer })
     }
 
     fn kill(&mut self, count: usize) {
@@ -90,9 +90,9 @@ impl Kafka {
     }
 
     fn wait_for_replicas(&self) -> Result {
-        let client: BaseConsumer = self.client().create()?;
+        let client: BaseConsumer = self.client_config().create()?;
         let timeout_seconds = 120;
-        until("three in-sync replicas", timeout_seconds, || {
+        wait_until("three in-sync replicas", timeout_seconds, || {
             let metadata = client.fetch_metadata(Some(TOPIC), Duration::from_secs(5))?;
             let partitions =
                 metadata.topics().iter().flat_map(rdkafka::metadata::MetadataTopic::partitions);
@@ -104,9 +104,11 @@ impl Kafka {
         })
     }
 
-    fn client(&self) -> ClientConfig {
+    fn client_config(&self) -> ClientConfig {
         let mut config = ClientConfig::new();
-        config.set("bootstrap.servers", &self.addresses).set("reconnect.backoff.max.ms", "1000");
+        config
+            .set("bootstrap.servers", &self.bootstrap_servers)
+            .set("reconnect.backoff.max.ms", "1000");
         config
     }
 }
@@ -129,7 +131,7 @@ fn consume(mut config: ClientConfig) -> Result<(Deliveries, Task)> {
             while let Some(Ok(message)) = consumer.poll(Duration::ZERO) {
                 recorder.record(message.payload().unwrap_or_default());
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     });
     Ok((deliveries, task))
@@ -137,8 +139,8 @@ fn consume(mut config: ClientConfig) -> Result<(Deliveries, Task)> {
 
 /// Builds the command that runs a Kafka class. `KAFKA_ARGUMENTS` names a file with further JVM arguments.
 fn java(node: &Server, class: &str) -> Result<Command> {
-    let mut java = node.command(variable("JAVA")?);
-    java.args(["-Xmx300m", &format!("@{}", variable("KAFKA_ARGUMENTS")?), class]);
+    let mut java = node.command(env_variable("JAVA")?);
+    java.args(["-Xmx300m", &format!("@{}", env_variable("KAFKA_ARGUMENTS")?), class]);
     Ok(java)
 }
 

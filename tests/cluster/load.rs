@@ -11,28 +11,28 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::deliveries::{POLL, Task};
+use crate::deliveries::{POLL_INTERVAL, Task};
 use crate::{Result, sql};
 
-pub const KEYS: u64 = 13;
+pub const KEY_COUNT: u64 = 13;
 const EVENTS_PER_TRANSACTION: u64 = 4;
-const INTERVAL: Duration = Duration::from_millis(80);
+const WRITE_INTERVAL: Duration = Duration::from_millis(80);
 
 /// The number of the next event. Numbers are never reused, and with one writer their order is the commit order.
 /// They skip one transaction at the start, because 0 is reserved for unreadable payloads.
-static NEXT: AtomicU64 = AtomicU64::new(EVENTS_PER_TRANSACTION);
+static NEXT_EVENT_NUMBER: AtomicU64 = AtomicU64::new(EVENTS_PER_TRANSACTION);
 
 /// The writer does not pause between transactions until it has reached this number.
 static BURST_END: AtomicU64 = AtomicU64::new(0);
 
 /// The lowest number that no transaction has used yet.
-pub fn next_number() -> u64 {
-    NEXT.load(Ordering::SeqCst)
+pub fn next_event_number() -> u64 {
+    NEXT_EVENT_NUMBER.load(Ordering::SeqCst)
 }
 
 /// Makes the writer insert its next events as fast as it can, and returns their numbers.
 pub fn start_burst(events: u64) -> Range<u64> {
-    let start = next_number();
+    let start = next_event_number();
     let end = start + events;
     BURST_END.store(end, Ordering::SeqCst);
     start..end
@@ -72,7 +72,7 @@ impl Load {
             loop {
                 let port = *target.borrow_and_update();
                 tokio::select! {
-                    _ = write(port) => sleep(INTERVAL).await,
+                    _ = write(port) => sleep(WRITE_INTERVAL).await,
                     _ = target.changed() => {}
                 }
             }
@@ -81,14 +81,14 @@ impl Load {
     }
 
     /// Moves the writer to this standby as soon as it is promoted, so that only the relay's delay is measured.
-    pub fn follow(&self, standby_port: u16) -> Promotion {
+    pub fn follow_promotion(&self, standby_port: u16) -> Promotion {
         let port = self.port.clone();
         let (sender, result) = watch::channel(None);
         let watcher = Task::spawn(async move {
-            while leave_recovery(standby_port).await.is_err() {
-                sleep(POLL).await;
+            while wait_until_promoted(standby_port).await.is_err() {
+                sleep(POLL_INTERVAL).await;
             }
-            let promoted = Promoted { at: Instant::now(), first_event: next_number() };
+            let promoted = Promoted { at: Instant::now(), first_event: next_event_number() };
             port.send_replace(standby_port);
             sender.send_replace(Some(promoted));
         });
@@ -122,7 +122,7 @@ impl Comparison {
                 result.rolled_back.push(number);
             } else if !rows.contains(&number) {
                 result.without_row.push(number);
-            } else if let Some(previous) = previous_by_key.insert(number % KEYS, number)
+            } else if let Some(previous) = previous_by_key.insert(number % KEY_COUNT, number)
                 && previous > number
             {
                 result.reordered.push(number);
@@ -143,25 +143,25 @@ fn is_rolled_back(number: u64) -> bool {
 async fn write(port: u16) -> std::result::Result<(), tokio_postgres::Error> {
     let client = sql::connect(port).await?;
     loop {
-        let first = NEXT.fetch_add(EVENTS_PER_TRANSACTION, Ordering::SeqCst);
+        let first = NEXT_EVENT_NUMBER.fetch_add(EVENTS_PER_TRANSACTION, Ordering::SeqCst);
         let last = first + EVENTS_PER_TRANSACTION - 1;
         let end = if is_rolled_back(first) { "ROLLBACK" } else { "COMMIT" };
         let transaction = format!(
             "BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) \
-             SELECT 'order', n % {KEYS}, 'Placed', to_jsonb(n) \
+             SELECT 'order', n % {KEY_COUNT}, 'Placed', to_jsonb(n) \
              FROM generate_series({first}, {last}) AS n; {end}"
         );
         client.batch_execute(&transaction).await?;
-        if next_number() >= BURST_END.load(Ordering::SeqCst) {
-            sleep(INTERVAL).await;
+        if next_event_number() >= BURST_END.load(Ordering::SeqCst) {
+            sleep(WRITE_INTERVAL).await;
         }
     }
 }
 
-async fn leave_recovery(port: u16) -> std::result::Result<(), tokio_postgres::Error> {
+async fn wait_until_promoted(port: u16) -> std::result::Result<(), tokio_postgres::Error> {
     let client = sql::connect(port).await?;
     while client.query_one("SELECT pg_is_in_recovery()", &[]).await?.get(0) {
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

@@ -33,7 +33,7 @@ fn main() -> ExitCode {
         phases::run(&options)
     });
     if let Err(error) = result {
-        report::fail(&format!("the run was aborted: {error}"));
+        report::record_failure(&format!("the run was aborted: {error}"));
     }
-    report::conclude()
+    report::print_summary()
 }

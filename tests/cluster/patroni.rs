@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use crate::common::blocking::RUNTIME;
 use crate::common::port::free_port;
 use crate::common::process::{command, try_run};
-use crate::options::variable;
-use crate::report::{ensure, until};
+use crate::options::env_variable;
+use crate::report::{ensure, wait_until};
 use crate::server::Server;
 use crate::{Result, http, sql};
 
@@ -31,7 +31,7 @@ impl Patroni {
         let member = |name| Member::new(name, &address, bin_dir, parameters);
         let mut cluster = Self { members: [member("n1")?, member("n2")?], primary: 0, _etcd: etcd };
         cluster.members[0].start()?;
-        until("a primary", 120, || cluster.primary().answers("/primary"))?;
+        wait_until("a primary", 120, || cluster.primary().ensure_api_returns_ok("/primary"))?;
         cluster.sql("CREATE ROLE relay LOGIN REPLICATION IN ROLE pg_monitor")?;
         cluster.members[1].start()?;
         cluster.wait_for_standby()?;
@@ -59,7 +59,7 @@ impl Patroni {
     /// Runs a shell command in which `patronictl` is configured for this cluster, and answers "y" to its prompt.
     pub fn shell(&self, line: &str) -> Result<String> {
         let mut shell = self.primary().server.command("sh");
-        shell.env("PATH", format!("{}:/usr/bin:/bin", variable("CLUSTER_PATRONI_BIN")?));
+        shell.env("PATH", format!("{}:/usr/bin:/bin", env_variable("CLUSTER_PATRONI_BIN")?));
         shell.env("PATRONICTL_CONFIG_FILE", self.primary().server.path("patroni.yml"));
         try_run(shell.arg("-c").arg(format!("echo y | {line}"))).map_err(|error| {
             // A Python traceback ends with the cause.
@@ -70,15 +70,15 @@ impl Patroni {
     }
 
     pub fn wait_for_standby(&self) -> Result {
-        until("a streaming standby", 120, || {
-            self.standby().answers("/replica")?;
+        wait_until("a streaming standby", 120, || {
+            self.standby().ensure_api_returns_ok("/replica")?;
             let state = sql::value(self.standby().port, "SELECT status FROM pg_stat_wal_receiver")?;
             ensure(state == "streaming", format!("its WAL receiver is `{state}`"))
         })
     }
 
     /// Succeeds if the standby has a copy of the slot that would survive a promotion.
-    pub fn has_slot_copy(&self) -> Result {
+    pub fn ensure_slot_synchronized(&self) -> Result {
         // A synchronized slot stays temporary until the primary's slot has passed a running-transactions WAL record.
         // This writes one, which PostgreSQL otherwise does only every 15 s.
         self.sql("SELECT pg_log_standby_snapshot()")?;
@@ -144,13 +144,13 @@ impl Member {
             },
         });
         let member = Self { port, server, api_port, config };
-        member.write_file(None)?;
+        member.write_config(None)?;
         Ok(member)
     }
 
     /// Writes `patroni.yml` with the base configuration and, if given, the name and value of one more PostgreSQL setting.
     /// It takes effect on reload.
-    pub fn write_file(&self, setting: Option<(&str, &str)>) -> Result {
+    pub fn write_config(&self, setting: Option<(&str, &str)>) -> Result {
         let mut config = self.config.clone();
         if let Some((name, value)) = setting {
             config["postgresql"]["parameters"][name] = json!(value);
@@ -159,21 +159,21 @@ impl Member {
     }
 
     /// Calls [`Self::write_config`], reloads Patroni, and waits until the additional setting, if any, is in effect.
-    pub fn configure(&mut self, setting: Option<(&str, &str)>) -> Result {
-        self.write_file(setting)?;
+    pub fn set_extra_setting(&mut self, setting: Option<(&str, &str)>) -> Result {
+        self.write_config(setting)?;
         self.signal_patroni(Signal::HUP);
         setting.map_or(Ok(()), |(name, value)| self.wait_for_setting(name, value))
     }
 
     pub fn wait_for_setting(&self, name: &str, value: &str) -> Result {
-        until(&format!("`{name}` to be `{value}`"), 30, || {
+        wait_until(&format!("`{name}` to be `{value}`"), 30, || {
             let actual = sql::value(self.port, &format!("SHOW {name}"))?;
             ensure(actual == value, format!("it is `{actual}`"))
         })
     }
 
     pub fn start(&mut self) -> Result {
-        let patroni = Path::new(&variable("CLUSTER_PATRONI_BIN")?).join("patroni");
+        let patroni = Path::new(&env_variable("CLUSTER_PATRONI_BIN")?).join("patroni");
         let mut patroni = self.server.command(patroni);
         patroni.arg("patroni.yml");
         self.server.start(patroni);
@@ -194,14 +194,14 @@ impl Member {
         // A stopped postmaster starts no more children.
         kill_process(postmaster, Signal::STOP).ok();
         let children = try_run(command("pgrep").arg("-P").arg(postmaster.as_raw_pid().to_string()));
-        for pid in children.unwrap_or_default().lines().filter_map(pid).chain([postmaster]) {
+        for pid in children.unwrap_or_default().lines().filter_map(parse_pid).chain([postmaster]) {
             kill_process(pid, signal).ok();
         }
     }
 
     fn signal_patroni(&mut self, signal: Signal) {
         if let Some(patroni) = &mut self.server.process {
-            patroni.send(signal);
+            patroni.try_signal(signal);
         }
     }
 
@@ -211,12 +211,12 @@ impl Member {
         let data = self.server.path("data").canonicalize().ok()?;
         let file = fs::read_to_string(data.join("postmaster.pid")).ok()?;
         let number = file.lines().next()?;
-        let postmaster = pid(number)?;
+        let postmaster = parse_pid(number)?;
         let working_directory = fs::read_link(format!("/proc/{number}/cwd")).ok()?;
         (working_directory == data).then_some(postmaster)
     }
 
-    fn answers(&self, path: &str) -> Result {
+    fn ensure_api_returns_ok(&self, path: &str) -> Result {
         let answer = RUNTIME.block_on(http::get(self.api_port, path));
         ensure(matches!(answer, Some((200, _))), format!("Patroni answers {answer:?}"))
     }
@@ -234,7 +234,7 @@ fn start_etcd() -> Result<(Server, String)> {
     let port = free_port();
     let client = format!("http://127.0.0.1:{port}");
     let peer = format!("http://127.0.0.1:{}", free_port());
-    let mut etcd = server.command(variable("CLUSTER_ETCD")?);
+    let mut etcd = server.command(env_variable("CLUSTER_ETCD")?);
     etcd.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
     etcd.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
     etcd.args(["--initial-cluster", &format!("default={peer}")]);
@@ -246,6 +246,6 @@ fn start_etcd() -> Result<(Server, String)> {
     Ok((server, format!("127.0.0.1:{port}")))
 }
 
-fn pid(number: &str) -> Option<Pid> {
+fn parse_pid(number: &str) -> Option<Pid> {
     Pid::from_raw(number.parse().ok().filter(|number| *number > 0)?)
 }

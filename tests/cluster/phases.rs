@@ -14,7 +14,7 @@ use crate::Result;
 use crate::deliveries::Destination;
 use crate::deployment::Deployment;
 use crate::kafka::Kafka;
-use crate::options::{Options, variable};
+use crate::options::{Options, env_variable};
 use crate::patroni::Patroni;
 use crate::rabbit::Rabbit;
 use crate::relay::Relay;
@@ -30,14 +30,14 @@ const FAILOVERS: [(&str, Phase); 4] = [
 ];
 
 /// The names of the phases that kill one broker node, and two.
-const KAFKA: [&str; 2] = ["kafka-one", "kafka-two"];
-const RABBITMQ: [&str; 2] = ["rabbitmq-one", "rabbitmq-two"];
+const KAFKA_PHASES: [&str; 2] = ["kafka-one", "kafka-two"];
+const RABBITMQ_PHASES: [&str; 2] = ["rabbitmq-one", "rabbitmq-two"];
 
 /// The phase that fails PostgreSQL over while parked events are delivered. It uses Kafka, with relays of its own.
-const CATCH_UP: &str = "catch-up";
+const CATCH_UP_PHASE: &str = "catch-up";
 
 /// The phase that applies the fixes that `pgoutbox check` prints. It runs only if selected, on clusters of its own.
-pub const FIXES: &str = "fixes";
+pub const FIXES_PHASE: &str = "fixes";
 
 /// A broker cluster of three nodes, with one replicated topic or queue.
 pub trait Brokers: Sized {
@@ -50,27 +50,31 @@ pub trait Brokers: Sized {
     fn restart(&mut self, count: usize) -> Result;
 }
 
-pub fn names() -> impl Iterator<Item = &'static str> {
+pub fn phase_names() -> impl Iterator<Item = &'static str> {
     let failovers = FAILOVERS.into_iter().map(|(name, _)| name);
-    failovers.chain(KAFKA).chain([CATCH_UP]).chain(RABBITMQ).chain([FIXES])
+    failovers
+        .chain(KAFKA_PHASES)
+        .chain([CATCH_UP_PHASE])
+        .chain(RABBITMQ_PHASES)
+        .chain([FIXES_PHASE])
 }
 
 pub fn run(options: &Options) -> Result {
-    if names().any(|name| name != FIXES && options.selects(name)) {
+    if phase_names().any(|name| name != FIXES_PHASE && options.selects(name)) {
         let mut cluster = step("start of Patroni", start_patroni)?;
         run_failovers(options, &mut cluster)?;
-        if options.selects_any(&KAFKA) || options.selects(CATCH_UP) {
+        if options.selects_any(&KAFKA_PHASES) || options.selects(CATCH_UP_PHASE) {
             let mut kafka = step("start of Kafka", Kafka::start)?;
-            run_outages(options, &mut cluster, &mut kafka, KAFKA)?;
+            run_outages(options, &mut cluster, &mut kafka, KAFKA_PHASES)?;
             run_catch_up(options, &mut cluster, &mut kafka)?;
         }
-        if options.selects_any(&RABBITMQ) {
+        if options.selects_any(&RABBITMQ_PHASES) {
             let mut rabbit = step("start of RabbitMQ", Rabbit::start)?;
-            run_outages(options, &mut cluster, &mut rabbit, RABBITMQ)?;
+            run_outages(options, &mut cluster, &mut rabbit, RABBITMQ_PHASES)?;
         }
     }
-    if options.selects(FIXES) {
-        step(FIXES, || fixes::run(&options.binary))?;
+    if options.selects(FIXES_PHASE) {
+        step(FIXES_PHASE, || fixes::run(&options.binary))?;
     }
     Ok(())
 }
@@ -83,13 +87,13 @@ fn start_patroni() -> Result<Patroni> {
         "sync_replication_slots": "on",
         "hot_standby_feedback": "on",
     });
-    Patroni::start(&newest_postgres()?, &parameters)
+    Patroni::start(&newest_postgres_bin_dir()?, &parameters)
 }
 
-fn newest_postgres() -> Result<String> {
-    let version: u8 = variable("POSTGRES_VERSION")?.parse()?;
+fn newest_postgres_bin_dir() -> Result<String> {
+    let version: u8 = env_variable("POSTGRES_VERSION")?.parse()?;
     ensure(version >= 17, "failover slots require PostgreSQL 17")?;
-    variable("POSTGRES_BIN")
+    env_variable("POSTGRES_BIN")
 }
 
 fn run_failovers(options: &Options, cluster: &mut Patroni) -> Result {
@@ -98,7 +102,7 @@ fn run_failovers(options: &Options, cluster: &mut Patroni) -> Result {
         return Ok(());
     }
     let mut deployment = step("start of the relays", || {
-        Deployment::start(&options.binary, cluster, Destination::stdout(&Relay::output())?)
+        Deployment::start(&options.binary, cluster, Destination::stdout(&Relay::stdout_path())?)
     })?;
     for (name, phase) in phases {
         step(name, || phase(&mut deployment))?;
@@ -107,16 +111,16 @@ fn run_failovers(options: &Options, cluster: &mut Patroni) -> Result {
 }
 
 fn run_catch_up(options: &Options, cluster: &mut Patroni, kafka: &mut Kafka) -> Result {
-    if !options.selects(CATCH_UP) {
+    if !options.selects(CATCH_UP_PHASE) {
         return Ok(());
     }
     let mut destination = kafka.destination()?;
     // The relays' logs and configuration files are named after their destination.
-    destination.name = CATCH_UP;
+    destination.name = CATCH_UP_PHASE;
     let mut deployment = step("start of the relays", || {
         Deployment::start_with(&options.binary, cluster, destination, &catch_up::settings())
     })?;
-    step(CATCH_UP, || catch_up::run(&mut deployment, kafka))?;
+    step(CATCH_UP_PHASE, || catch_up::run(&mut deployment, kafka))?;
     deployment.stop()
 }
 

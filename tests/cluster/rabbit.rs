@@ -13,10 +13,10 @@ use crate::Result;
 use crate::common::blocking::wait;
 use crate::common::port::free_port;
 use crate::common::process::try_run;
-use crate::deliveries::{Deliveries, Destination, POLL, Task};
-use crate::options::variable;
+use crate::deliveries::{Deliveries, Destination, POLL_INTERVAL, Task};
+use crate::options::env_variable;
 use crate::phases::Brokers;
-use crate::report::until;
+use crate::report::wait_until;
 use crate::server::Server;
 
 const QUEUE: &str = "orders";
@@ -31,7 +31,7 @@ pub struct Rabbit {
 
 impl Brokers for Rabbit {
     fn start() -> Result<Self> {
-        let home = variable("AMQP_HOME")?;
+        let home = env_variable("AMQP_HOME")?;
         let cookie = uuid::Uuid::new_v4().simple().to_string();
         let (epmd, epmd_port) = start_epmd(&home)?;
         let mut cluster = Self { nodes: Vec::new(), urls: Vec::new(), _epmd: epmd };
@@ -66,7 +66,7 @@ impl Brokers for Rabbit {
                 try_run(node.command("./run").arg("rabbitmqctl").args(words.split(' ')))?;
             }
         }
-        wait(declare(&cluster.urls[0]))?;
+        wait(declare_quorum_queue(&cluster.urls[0]))?;
         Ok(cluster)
     }
 
@@ -78,12 +78,12 @@ impl Brokers for Rabbit {
             loop {
                 // The queue redelivers, in order, what a failed consumer did not acknowledge.
                 consume(&url, &recorder).await.ok();
-                sleep(POLL * 10).await;
+                sleep(POLL_INTERVAL * 10).await;
             }
         });
         let sink = json!({"rabbitmq": {"url": self.urls, "confirm_timeout": "5s"}});
         let route = json!({"exchange": "", "routing_key": QUEUE});
-        Ok(Destination { name: "rabbitmq", sink, route, deliveries, reread: None, consumer })
+        Ok(Destination { name: "rabbitmq", sink, route, deliveries, new_consumer: None, consumer })
     }
 
     fn kill(&mut self, count: usize) {
@@ -109,11 +109,11 @@ fn start_epmd(home: &str) -> Result<(Server, u16)> {
     epmd.args(["-c", script, home, &port.to_string()]);
     server.start(epmd);
     let timeout_seconds = 30;
-    until("epmd to listen", timeout_seconds, || Ok(TcpStream::connect(("127.0.0.1", port))?))?;
+    wait_until("epmd to listen", timeout_seconds, || Ok(TcpStream::connect(("127.0.0.1", port))?))?;
     Ok((server, port))
 }
 
-async fn declare(url: &str) -> lapin::Result<()> {
+async fn declare_quorum_queue(url: &str) -> lapin::Result<()> {
     let connection = Connection::connect(url, ConnectionProperties::default()).await?;
     let options = QueueDeclareOptions { durable: true, ..Default::default() };
     let mut arguments = FieldTable::default();

@@ -12,13 +12,13 @@ use crate::common::port::free_port;
 use crate::common::process::{Process, command, try_run};
 use crate::patroni::Patroni;
 use crate::report::ensure;
-use crate::server::{LOGS, log_of};
+use crate::server::{LOG_DIRECTORY, log_path};
 use crate::{Result, http, sql};
 
 pub struct Relay {
     pub name: String,
     binary: Binary,
-    port: u16,
+    http_port: u16,
     /// The running process, which is killed when dropped.
     process: Option<Process>,
 }
@@ -26,7 +26,7 @@ pub struct Relay {
 impl Relay {
     /// Writes a configuration file with the settings in `config`, for a relay that reads the slot `orders` in `cluster`.
     pub fn new(name: String, binary: &Path, cluster: &Patroni, mut config: Value) -> Result<Self> {
-        let file = Path::new(LOGS).join(format!("{name}.yaml"));
+        let file = Path::new(LOG_DIRECTORY).join(format!("{name}.yaml"));
         let port = free_port();
         config["name"] = json!("orders");
         config["source"]["postgres"]["url"] = json!(cluster.relay_url());
@@ -34,12 +34,12 @@ impl Relay {
         config["http"] = json!({"listen": format!("127.0.0.1:{port}")});
         let binary = Binary { program: binary.to_owned(), config: file };
         binary.configure(&format!("{config:#}"));
-        Ok(Self { name, binary, port, process: None })
+        Ok(Self { name, binary, http_port: port, process: None })
     }
 
     /// The file to which every relay appends its standard output.
-    pub fn output() -> PathBuf {
-        Path::new(LOGS).join("stdout.jsonl")
+    pub fn stdout_path() -> PathBuf {
+        Path::new(LOG_DIRECTORY).join("stdout.jsonl")
     }
 
     pub fn init(&self, cluster: &Patroni) -> Result {
@@ -50,9 +50,9 @@ impl Relay {
     pub fn start(&mut self) -> Result {
         let mut shell = command("sh");
         // The shell appends the relay's standard output to the file that it gets as `$0`.
-        shell.args(["-c", r#"exec "$@" >>"$0""#]).arg(Self::output());
-        let command = self.binary.command_in(shell, &["run"]);
-        self.process = Some(Process::start(command, &log_of(&self.name)));
+        shell.args(["-c", r#"exec "$@" >>"$0""#]).arg(Self::stdout_path());
+        let command = self.binary.command_with_launcher(shell, &["run"]);
+        self.process = Some(Process::start(command, &log_path(&self.name)));
         Ok(())
     }
 
@@ -63,7 +63,7 @@ impl Relay {
     /// Sends SIGTERM, and fails unless the relay exits successfully within 30 s.
     pub fn stop(&mut self) -> Result {
         let mut process = self.process.take().ok_or("the relay was not started")?;
-        process.send(Signal::TERM);
+        process.try_signal(Signal::TERM);
         let status = process.wait_for_exit(30_000);
         ensure(
             status.is_some_and(|it| it.success()),
@@ -75,7 +75,7 @@ impl Relay {
     pub fn command(&self, args: &[&str]) -> Command {
         let mut timeout = command("timeout");
         timeout.arg("90");
-        self.binary.command_in(timeout, args)
+        self.binary.command_with_launcher(timeout, args)
     }
 
     /// Runs `pgoutbox check`, and returns its warnings and errors.
@@ -88,16 +88,18 @@ impl Relay {
 
     /// Requests `path` from the relay's HTTP endpoint, and returns the status code and the body.
     pub fn get(&self, path: &str) -> Result<(u16, String)> {
-        let answer = RUNTIME.block_on(http::get(self.port, path));
+        let answer = RUNTIME.block_on(http::get(self.http_port, path));
         Ok(answer.ok_or_else(|| format!("{} does not answer {path}", self.name))?)
     }
 
     pub fn status(&self) -> Result<Value> {
-        Ok(RUNTIME.block_on(status(self.port)).ok_or(format!("{} has no status", self.name))?)
+        Ok(RUNTIME
+            .block_on(status(self.http_port))
+            .ok_or(format!("{} has no status", self.name))?)
     }
 
     /// Succeeds if the relay is in one of `states`, and `/readyz` agrees.
-    pub fn is_in(&self, states: &[&str]) -> Result {
+    pub fn ensure_state_in(&self, states: &[&str]) -> Result {
         let status = self.status()?;
         let (code, _) = self.get("/readyz")?;
         let state = status["state"].as_str().unwrap_or_default();
@@ -108,14 +110,14 @@ impl Relay {
     }
 
     /// Returns the names of the firing alerts whose `field` has this value.
-    pub fn alerts(&self, field: &str, value: &str) -> Result<Vec<String>> {
+    pub fn alerts_with(&self, field: &str, value: &str) -> Result<Vec<String>> {
         let status = self.status()?;
         let alerts = status["alerts"].as_array().into_iter().flatten();
         let alerts = alerts.filter(|alert| alert[field] == value);
         Ok(alerts.filter_map(|alert| alert["name"].as_str().map(str::to_owned)).collect())
     }
 
-    pub fn fires(&self, alert: &str) -> Result {
-        ensure(!self.alerts("name", alert)?.is_empty(), format!("{} lacks {alert}", self.name))
+    pub fn ensure_alert_firing(&self, alert: &str) -> Result {
+        ensure(!self.alerts_with("name", alert)?.is_empty(), format!("{} lacks {alert}", self.name))
     }
 }

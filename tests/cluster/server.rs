@@ -11,10 +11,10 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use crate::Result;
-use crate::common::process::{Process, give_away, server_command, server_directory};
-use crate::report::{ensure, until};
+use crate::common::process::{Process, chown_to_server_account, server_command, server_directory};
+use crate::report::{ensure, wait_until};
 
-pub const LOGS: &str = "target/cluster";
+pub const LOG_DIRECTORY: &str = "target/cluster";
 
 pub struct Server {
     pub name: String,
@@ -41,7 +41,7 @@ impl Server {
         let path = self.path(file);
         fs::write(&path, text)?;
         fs::set_permissions(&path, Permissions::from_mode(mode))?;
-        give_away(&path);
+        chown_to_server_account(&path);
         Ok(())
     }
 
@@ -55,7 +55,7 @@ impl Server {
     }
 
     pub fn start(&mut self, command: Command) {
-        self.process = Some(Process::start(command, &log_of(&self.name)));
+        self.process = Some(Process::start(command, &log_path(&self.name)));
     }
 
     pub fn kill(&mut self) {
@@ -64,20 +64,20 @@ impl Server {
 
     /// Waits up to 180 s for `text`, which announces that the server has started, to appear in its log.
     pub fn wait_for_log(&self, text: &str) -> Result {
-        until(&format!("{} to start", self.name), 180, || {
+        wait_until(&format!("{} to start", self.name), 180, || {
             let (_, log) = self.process.as_ref().ok_or("it was not started")?.output();
             ensure(log.contains(text), format!("its log lacks `{text}`"))
         })
     }
 }
 
-pub fn log_of(name: &str) -> PathBuf {
-    Path::new(LOGS).join(format!("{name}.log"))
+pub fn log_path(name: &str) -> PathBuf {
+    Path::new(LOG_DIRECTORY).join(format!("{name}.log"))
 }
 
 pub fn clear_logs() -> Result {
-    if Path::new(LOGS).exists() {
-        fs::remove_dir_all(LOGS)?;
+    if Path::new(LOG_DIRECTORY).exists() {
+        fs::remove_dir_all(LOG_DIRECTORY)?;
     }
-    Ok(fs::create_dir_all(LOGS)?)
+    Ok(fs::create_dir_all(LOG_DIRECTORY)?)
 }

@@ -27,7 +27,11 @@ impl Binary {
     }
 
     /// Appends `pgoutbox ARGUMENTS… -c FILE` to `launcher`, a wrapper command such as `timeout 90`.
-    pub(crate) fn command_in(&self, mut launcher: Command, arguments: &[&str]) -> Command {
+    pub(crate) fn command_with_launcher(
+        &self,
+        mut launcher: Command,
+        arguments: &[&str],
+    ) -> Command {
         launcher.arg(&self.program);
         self.with_arguments(launcher, arguments)
     }

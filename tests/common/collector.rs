@@ -22,11 +22,11 @@ pub(crate) struct MockCollector {
 impl MockCollector {
     /// Starts a collector that answers with 200 and an empty body.
     pub(crate) async fn start() -> Self {
-        Self::answering("").await
+        Self::start_with_response("").await
     }
 
     /// Starts a collector that answers with 200 and `response` as the body.
-    pub(crate) async fn answering(response: &'static str) -> Self {
+    pub(crate) async fn start_with_response(response: &'static str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let requests = Arc::new(Mutex::new(Vec::new()));

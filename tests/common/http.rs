@@ -7,16 +7,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends `GET path`, with a timeout.
 pub(crate) async fn get(port: u16, path: &str) -> Option<(u16, String)> {
-    timeout(PATIENCE, exchange(port, "GET", path, "")).await.ok()?
+    timeout(REQUEST_TIMEOUT, exchange(port, "GET", path, "")).await.ok()?
 }
 
 /// Sends `POST path` with a JSON body, with a timeout.
 pub(crate) async fn post(port: u16, path: &str, json: &str) -> Option<(u16, String)> {
-    timeout(PATIENCE, exchange(port, "POST", path, json)).await.ok()?
+    timeout(REQUEST_TIMEOUT, exchange(port, "POST", path, json)).await.ok()?
 }
 
 /// Sends a request with any method, without a timeout. `json` is its body, and may be empty.

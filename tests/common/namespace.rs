@@ -11,9 +11,9 @@ pub(crate) struct Namespace {
     /// The name of the namespace, and of the veth device outside it.
     pub(crate) name: String,
     /// The IP address inside the namespace. Both addresses are from the range for benchmarks (RFC 2544).
-    pub(crate) inner: String,
+    pub(crate) inner_address: String,
     /// The IP address of the host's end of the link.
-    pub(crate) outer: String,
+    pub(crate) outer_address: String,
 }
 
 impl Namespace {
@@ -23,11 +23,11 @@ impl Namespace {
         let address = |host| format!("198.18.{}.{host}", process::id() % 256);
         let this = Self {
             name: format!("pgoutbox{}", process::id()),
-            outer: address(1),
-            inner: address(2),
+            outer_address: address(1),
+            inner_address: address(2),
         };
 
-        let Self { name, inner, outer } = &this;
+        let Self { name, inner_address: inner, outer_address: outer } = &this;
         for arguments in [
             format!("netns add {name}"),
             format!("link add name {name} up type veth peer name eth0 netns {name}"),

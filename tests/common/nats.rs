@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use super::port::free_port;
 use super::process::{Process, command, server_directory};
-use super::received::Received;
+use super::received::ReceivedMessage;
 
 const MAX_API_ATTEMPTS: usize = 200;
 const API_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -84,7 +84,7 @@ impl Streams {
     }
 
     /// Returns the messages of `stream`, except for the first `skipped` ones.
-    pub(crate) async fn read(&self, stream: &str, skipped: usize) -> Vec<Received> {
+    pub(crate) async fn read(&self, stream: &str, skipped: usize) -> Vec<ReceivedMessage> {
         let info = self.api(&format!("INFO.{stream}"), json!({})).await;
         let last_seq = info["state"]["last_seq"].as_u64().unwrap();
         let first_seq = skipped as u64 + 1;
@@ -99,7 +99,7 @@ impl Streams {
                 .lines()
                 .filter_map(|it| it.split_once(": "))
                 .map(|(name, value)| (name.to_lowercase(), value.to_owned()));
-            messages.push(Received {
+            messages.push(ReceivedMessage {
                 destination: field("subject").to_owned(),
                 headers: headers.collect(),
                 body: STANDARD.decode(field("data")).unwrap(),

@@ -12,7 +12,8 @@ use tempfile::TempDir;
 use super::Result;
 use super::namespace::Namespace;
 use super::process::{
-    Process, give_away, server_command, server_command_in, server_directory, try_run,
+    Process, chown_to_server_account, server_command, server_command_in_namespace,
+    server_directory, try_run,
 };
 
 /// The password of the superuser `postgres`.
@@ -28,7 +29,7 @@ pub(crate) const CLEAR_COLUMN_OPTIONS: &str =
 pub(crate) struct PostgresFiles {
     directory: TempDir,
     /// The `bin` directory of the server's PostgreSQL version.
-    programs: PathBuf,
+    bin_directory: PathBuf,
     /// The network namespace in which the server runs, or `None` if it listens on loopback.
     pub(crate) namespace: Option<Namespace>,
 }
@@ -36,7 +37,7 @@ pub(crate) struct PostgresFiles {
 impl PostgresFiles {
     /// Creates the temporary directory, without a data directory.
     pub(crate) fn empty(bin_directory: PathBuf) -> Self {
-        Self { directory: server_directory(), programs: bin_directory, namespace: None }
+        Self { directory: server_directory(), bin_directory, namespace: None }
     }
 
     /// Creates a cluster with a new system identifier. `options` are further arguments of `initdb`.
@@ -57,7 +58,7 @@ impl PostgresFiles {
     }
 
     pub(crate) fn host(&self) -> &str {
-        self.namespace.as_ref().map_or("127.0.0.1", |it| &it.inner)
+        self.namespace.as_ref().map_or("127.0.0.1", |it| &it.inner_address)
     }
 
     pub(crate) fn directory(&self) -> &Path {
@@ -72,7 +73,7 @@ impl PostgresFiles {
     pub(crate) fn write(&self, file: &str, text: &str) {
         let path = self.directory().join(file);
         fs::write(&path, text).unwrap();
-        give_away(&path);
+        chown_to_server_account(&path);
     }
 
     /// Returns a command that runs `program` as the server account, in the temporary directory.
@@ -84,13 +85,15 @@ impl PostgresFiles {
 
     /// Returns a command like [`Self::as_owner`] for a program of this PostgreSQL version, such as `pg_ctl`.
     pub(crate) fn tool(&self, name: &str) -> Command {
-        self.as_owner(self.programs.join(name))
+        self.as_owner(self.bin_directory.join(name))
     }
 
     /// Starts the server, without waiting until it is ready.
     pub(crate) fn launch(&self, arguments: &[&str], log: &Path) -> Process {
         let mut command = match &self.namespace {
-            Some(namespace) => server_command_in(&namespace.name, self.programs.join("postgres")),
+            Some(namespace) => {
+                server_command_in_namespace(&namespace.name, self.bin_directory.join("postgres"))
+            }
             None => self.tool("postgres"),
         };
         command.arg("-D").arg(self.data()).args(arguments);
@@ -100,8 +103,8 @@ impl PostgresFiles {
     /// Runs `pg_upgrade` from a stopped server into this new cluster.
     pub(crate) fn upgrade_from(&self, old: &Self) -> Result {
         let mut upgrade = self.tool("pg_upgrade");
-        upgrade.arg("-b").arg(&old.programs).arg("-d").arg(old.data());
-        upgrade.arg("-B").arg(&self.programs).arg("-D").arg(self.data());
+        upgrade.arg("-b").arg(&old.bin_directory).arg("-d").arg(old.data());
+        upgrade.arg("-B").arg(&self.bin_directory).arg("-D").arg(self.data());
         upgrade.args(["-U", "postgres", "--no-sync"]).env("PGPASSWORD", PASSWORD);
         try_run(&mut upgrade).map(drop).map_err(|error| {
             // Quote the errors from pg_upgrade's logs, which will be deleted with the temporary directory.

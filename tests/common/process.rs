@@ -21,11 +21,11 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use super::blocking::pause;
+use super::blocking::pause_ms;
 use super::{Result, log};
 
 /// The unit of the CPU times in `/proc/PID/stat` (`USER_HZ`).
-const TICKS: u64 = 100;
+const CLOCK_TICKS_PER_SECOND: u64 = 100;
 
 const POLL_INTERVAL_MS: u64 = 10;
 
@@ -71,7 +71,7 @@ impl Process {
     }
 
     /// Sends a signal, and returns whether the process was still running to receive it.
-    pub(crate) fn send(&mut self, signal: Signal) -> bool {
+    pub(crate) fn try_signal(&mut self, signal: Signal) -> bool {
         self.is_running() && kill_process(Pid::from_child(&self.child), signal).is_ok()
     }
 
@@ -84,7 +84,7 @@ impl Process {
     }
 
     pub(crate) fn is_running(&mut self) -> bool {
-        self.ended().is_none()
+        self.exit_status().is_none()
     }
 
     /// Returns the state letter that `ps` shows, such as `R`, `S` or `T`, or `None` if the process is gone.
@@ -95,7 +95,7 @@ impl Process {
     }
 
     /// Returns the exit status, or `None` while the process is running.
-    pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().unwrap()
     }
 
@@ -103,9 +103,9 @@ impl Process {
     pub(crate) fn wait_for_exit(&mut self, milliseconds: u64) -> Option<ExitStatus> {
         let deadline = Instant::now() + Duration::from_millis(milliseconds);
         while self.is_running() && Instant::now() < deadline {
-            pause(POLL_INTERVAL_MS);
+            pause_ms(POLL_INTERVAL_MS);
         }
-        self.ended()
+        self.exit_status()
     }
 
     /// Returns the path of the log, and what the process has written there since it started.
@@ -121,18 +121,18 @@ impl Process {
 
     /// Returns the whole seconds of CPU time that the process has used. Tests take an increase as a sign of progress,
     /// because an idle process needs a long time to add a second.
-    pub(crate) fn work(&self) -> u64 {
+    pub(crate) fn cpu_seconds(&self) -> u64 {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap_or_default();
         // The program's name in parentheses may contain anything. User and system time are the 12th and 13th field after it.
         let after_name = stat.rsplit(") ").next().unwrap_or_default();
         let fields = after_name.split(' ').skip(11).take(2);
-        fields.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() / TICKS
+        fields.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() / CLOCK_TICKS_PER_SECOND
     }
 
     /// Sends SIGKILL to the process and its children, and waits for the process. PostgreSQL's children would otherwise
     /// hold its shared memory for a moment longer.
     pub(crate) fn kill(&mut self) {
-        if self.ended().is_some() {
+        if self.exit_status().is_some() {
             return;
         }
         let children = children_of(self.pid());
@@ -206,12 +206,12 @@ pub(crate) fn children_of(pid: u32) -> Vec<u32> {
 pub(crate) fn server_directory() -> TempDir {
     let dir = tempfile::Builder::new().prefix("pgoutbox.").tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
-    give_away(dir.path());
+    chown_to_server_account(dir.path());
     dir
 }
 
 /// Makes the server account the owner of `path`.
-pub(crate) fn give_away(path: &Path) {
+pub(crate) fn chown_to_server_account(path: &Path) {
     if let Some((uid, gid)) = server_account() {
         chown(path, Some(uid), Some(gid)).unwrap();
     }
@@ -250,7 +250,7 @@ pub(crate) fn server_command(program: impl AsRef<OsStr>) -> Command {
 
 /// Returns a [`command`] that runs as the server account in a network namespace. Only root may enter one, so `nsenter`
 /// changes the account afterwards.
-pub(crate) fn server_command_in(namespace: &str, program: impl AsRef<OsStr>) -> Command {
+pub(crate) fn server_command_in_namespace(namespace: &str, program: impl AsRef<OsStr>) -> Command {
     let inner = command(program);
     let (uid, gid) = server_account().unwrap();
     let mut command = Command::new("nsenter");

@@ -19,7 +19,7 @@ enum Mode {
     /// Connections stay open and nothing passes, as in a network that drops packets.
     Freeze,
     /// Connections that were made up to this time are frozen, as by a firewall that has forgotten them.
-    Forget(Instant),
+    FreezeOlderThan(Instant),
     /// Each read is delayed by this long, which also limits the bandwidth.
     Slow(Duration),
     /// Nothing is forwarded, and new connections are closed immediately.
@@ -50,7 +50,7 @@ pub(crate) struct Proxy {
 
 #[derive(Clone, Copy)]
 struct Ports {
-    own: u16,
+    listen: u16,
     upstream: u16,
     /// Whether a Kafka broker's advertised port is replaced in its metadata. Otherwise, its clients would bypass the proxy.
     replaces_advertised: bool,
@@ -64,12 +64,12 @@ impl Proxy {
 
     /// Starts a proxy on the port `listen`, which forwards to `127.0.0.1:upstream`.
     pub(crate) async fn start_at(listen: u16, upstream: u16) -> Self {
-        Self::new(Ports { own: listen, upstream, replaces_advertised: false }).await
+        Self::new(Ports { listen, upstream, replaces_advertised: false }).await
     }
 
     /// Starts a proxy for a Kafka broker. It rewrites the broker's advertised port, so that clients keep using the proxy.
     pub(crate) async fn start_for_broker(upstream: u16) -> Self {
-        Self::new(Ports { own: free_port(), upstream, replaces_advertised: true }).await
+        Self::new(Ports { listen: free_port(), upstream, replaces_advertised: true }).await
     }
 
     async fn new(ports: Ports) -> Self {
@@ -81,7 +81,7 @@ impl Proxy {
     }
 
     pub(crate) fn port(&self) -> u16 {
-        self.ports.own
+        self.ports.listen
     }
 
     /// Stops all traffic without closing any connection. Returns `false` if the proxy was already frozen.
@@ -90,8 +90,8 @@ impl Proxy {
     }
 
     /// Stops the traffic of the existing connections without closing them. New connections work.
-    pub(crate) fn forget(&self) {
-        self.mode.send_replace(Mode::Forget(Instant::now()));
+    pub(crate) fn freeze_existing(&self) {
+        self.mode.send_replace(Mode::FreezeOlderThan(Instant::now()));
     }
 
     pub(crate) fn slow_down(&self, delay: Duration) {
@@ -128,7 +128,7 @@ impl Proxy {
 
     /// Binds the proxy's port, and starts to accept connections.
     pub(crate) async fn listen(&mut self) {
-        let listener = TcpListener::bind(("127.0.0.1", self.ports.own)).await.unwrap();
+        let listener = TcpListener::bind(("127.0.0.1", self.ports.listen)).await.unwrap();
         let ports = self.ports;
         let mode = self.mode.subscribe();
         let mut resets = self.resets.subscribe();
@@ -140,7 +140,7 @@ impl Proxy {
                     Ok(()) = resets.changed() => connections.shutdown().await,
                     Some(_) = connections.join_next() => {}
                     Ok((client, _)) = listener.accept() => if mode.borrow().accepts(connections.len()) {
-                        let link = Link { ports, mode: mode.clone(), made: Instant::now() };
+                        let link = ProxiedConnection { ports, mode: mode.clone(), accepted_at: Instant::now() };
                         connections.spawn(link.serve(client));
                     },
                     else => break,
@@ -159,17 +159,17 @@ impl Drop for Proxy {
 }
 
 #[derive(Clone)]
-struct Link {
+struct ProxiedConnection {
     ports: Ports,
     mode: watch::Receiver<Mode>,
-    made: Instant,
+    accepted_at: Instant,
 }
 
-impl Link {
+impl ProxiedConnection {
     /// Connects to the server, and forwards both directions until they end. The result only serves for early returns.
     async fn serve(mut self, mut client: TcpStream) -> Option<()> {
         // Do not connect during a freeze: PostgreSQL's shutdown waits for connections that have sent no startup packet.
-        self.until_open().await?;
+        self.wait_until_forwarding().await?;
         let mut server = TcpStream::connect(("127.0.0.1", self.ports.upstream)).await.ok()?;
         client.set_nodelay(true).and(server.set_nodelay(true)).ok()?;
 
@@ -186,7 +186,7 @@ impl Link {
         let mut buffer = vec![0; 64 * 1024];
         loop {
             let length = from.read(&mut buffer).await.unwrap_or(0);
-            self.until_open().await?;
+            self.wait_until_forwarding().await?;
             self.replace_advertised(&mut buffer[..length]);
             if length == 0 || to.write_all(&buffer[..length]).await.is_err() {
                 return to.shutdown().await.ok();
@@ -196,17 +196,17 @@ impl Link {
 
     fn replace_advertised(&self, bytes: &mut [u8]) {
         if self.ports.replaces_advertised {
-            replace_advertised_port(bytes, self.ports.upstream, self.ports.own);
+            replace_advertised_port(bytes, self.ports.upstream, self.ports.listen);
         }
     }
 
     /// Waits until the connection is not frozen, and then for any configured delay. Returns `None` if the proxy is cut
     /// or dropped.
-    async fn until_open(&mut self) -> Option<()> {
-        let accepted_at = self.made;
+    async fn wait_until_forwarding(&mut self) -> Option<()> {
+        let accepted_at = self.accepted_at;
         let is_frozen = |mode: &Mode| match mode {
             Mode::Freeze => true,
-            Mode::Forget(since) => accepted_at <= *since,
+            Mode::FreezeOlderThan(since) => accepted_at <= *since,
             Mode::Pass | Mode::Slow(_) | Mode::Cut | Mode::Limit(_) => false,
         };
         let mode = *self.mode.wait_for(|mode| !is_frozen(mode)).await.ok()?;

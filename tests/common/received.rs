@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedMessage {
     /// The NATS subject, or the path and query of the HTTP request.
     pub destination: String,
     /// The header values, keyed by their names in lowercase.

@@ -9,7 +9,7 @@ use std::sync::{LazyLock, Mutex, PoisonError};
 
 /// Servers are started on demand only if this environment variable is set, as `dev/test` does. In any other run,
 /// nothing would stop them afterwards.
-const ON_DEMAND: &str = "PGOUTBOX_SERVICES_ON_DEMAND";
+const ON_DEMAND_VARIABLE: &str = "PGOUTBOX_SERVICES_ON_DEMAND";
 
 /// The servers that this process has started, and the variables that `dev/services env` printed afterwards.
 #[derive(Default)]
@@ -22,7 +22,7 @@ struct Started {
 pub(crate) fn address(service: &'static str, variable: &str) -> String {
     static STARTED: LazyLock<Mutex<Started>> = LazyLock::new(Mutex::default);
 
-    if env::var_os(ON_DEMAND).is_none() {
+    if env::var_os(ON_DEMAND_VARIABLE).is_none() {
         return env::var(variable).unwrap_or_else(|_| {
             panic!("{variable} is not set: run `make test`, or eval \"$(dev/services env)\"")
         });

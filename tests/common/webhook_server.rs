@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::nginx::Nginx;
-use super::received::Received;
+use super::received::ReceivedMessage;
 
 pub(crate) const SIGNING_SECRET: &str = "whsec_dGhlIHNpZ25pbmcgc2VjcmV0IG9mIHRoZSB0ZXN0cw==";
 
@@ -26,16 +26,16 @@ pub(crate) const HANG: u16 = 0;
 
 pub(crate) struct WebhookServer {
     pub nginx: Nginx,
-    store: Arc<Mutex<Store>>,
+    state: Arc<Mutex<ReceiverState>>,
     task: JoinHandle<()>,
 }
 
-struct Store {
+struct ReceiverState {
     /// Chooses the status code for a correctly signed request.
-    status: Box<dyn FnMut(&Received) -> u16 + Send>,
-    requests: usize,
-    ids: HashSet<String>,
-    accepted: Vec<Received>,
+    choose_status: Box<dyn FnMut(&ReceivedMessage) -> u16 + Send>,
+    request_count: usize,
+    accepted_ids: HashSet<String>,
+    accepted: Vec<ReceivedMessage>,
 }
 
 impl WebhookServer {
@@ -46,10 +46,10 @@ impl WebhookServer {
             "{nginx_directives} location / {{ proxy_pass http://{}; }}",
             listener.local_addr().unwrap()
         ));
-        let state = Arc::new(Mutex::new(Store {
-            status: Box::new(|_| 204),
-            requests: 0,
-            ids: HashSet::new(),
+        let state = Arc::new(Mutex::new(ReceiverState {
+            choose_status: Box::new(|_| 204),
+            request_count: 0,
+            accepted_ids: HashSet::new(),
             accepted: Vec::new(),
         }));
 
@@ -61,13 +61,16 @@ impl WebhookServer {
                 tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(socket), service));
             }
         });
-        Self { nginx, store: state, task }
+        Self { nginx, state, task }
     }
 
     /// Sets the function that chooses each status code. Only 204 records a request as accepted, and 429 is sent with a
     /// `Retry-After` of one minute.
-    pub(crate) fn respond_with(&self, status: impl FnMut(&Received) -> u16 + Send + 'static) {
-        self.store.lock().status = Box::new(status);
+    pub(crate) fn respond_with(
+        &self,
+        status: impl FnMut(&ReceivedMessage) -> u16 + Send + 'static,
+    ) {
+        self.state.lock().choose_status = Box::new(status);
     }
 
     /// Accepts at most `per_second` evenly spaced requests, and answers the rest with 503, as nginx's `limit_req` does
@@ -85,17 +88,17 @@ impl WebhookServer {
 
     /// Returns the number of requests so far, including rejected ones and duplicates.
     pub(crate) fn requests(&self) -> usize {
-        self.store.lock().requests
+        self.state.lock().request_count
     }
 
     /// Returns the accepted requests, except for the first `skipped` ones.
-    pub(crate) fn read(&self, skipped: usize) -> Vec<Received> {
-        self.store.lock().accepted[skipped..].to_vec()
+    pub(crate) fn read(&self, skipped: usize) -> Vec<ReceivedMessage> {
+        self.state.lock().accepted[skipped..].to_vec()
     }
 }
 
 async fn respond(
-    state: Arc<Mutex<Store>>,
+    state: Arc<Mutex<ReceiverState>>,
     request: Request<Incoming>,
 ) -> hyper::Result<Response<String>> {
     let (head, body) = request.into_parts();
@@ -108,13 +111,14 @@ async fn respond(
         .headers
         .iter()
         .map(|(name, value)| (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into()));
-    let received = Received { destination: head.uri.to_string(), headers: headers.collect(), body };
+    let received =
+        ReceivedMessage { destination: head.uri.to_string(), headers: headers.collect(), body };
 
     let status = {
         let mut state = state.lock();
-        state.requests += 1;
-        let status = if is_signed { (state.status)(&received) } else { 401 };
-        if status == 204 && state.ids.insert(received.headers["webhook-id"].clone()) {
+        state.request_count += 1;
+        let status = if is_signed { (state.choose_status)(&received) } else { 401 };
+        if status == 204 && state.accepted_ids.insert(received.headers["webhook-id"].clone()) {
             state.accepted.push(received);
         }
         status

@@ -1,13 +1,13 @@
 //! Tests the Cassandra backend (`source.cassandra`) against real nodes.
 
-mod scene;
+mod fixture;
 mod delivery;
 mod groups;
 mod parking;
 mod resend;
 mod retention;
-mod history;
+mod existing_data;
 mod audit;
 mod commands;
 mod clusters;
-mod walk;
+mod random_faults;

@@ -19,9 +19,12 @@ mod kafka;
 mod rabbit;
 
 pub(crate) use history::{Event, History};
-pub(crate) use judge::{Content, Delivery, Expected, Report, judge};
-pub(crate) use kafka::{in_topic, judge_topics, read_all, record_deliveries};
-pub(crate) use rabbit::{
-    by_key, in_queue, judge_queues, message_deliveries, read_queues, read_queues_of,
+pub(crate) use judge::{Content, Delivery, ExpectedMessage, Report, judge};
+pub(crate) use kafka::{
+    deliveries_from_records, expected_in_topic, judge_topics, read_all_committed,
 };
-pub(crate) use workload::{Load, Workload};
+pub(crate) use rabbit::{
+    deliveries_from_messages, expected_in_queue, expected_with_routing_key, judge_queues,
+    read_expected_messages, read_queues,
+};
+pub(crate) use workload::{RunningWorkload, Workload};

@@ -15,12 +15,12 @@ use crate::checker::Workload;
 use crate::support::{Database, PrivatePostgres, Proxy, Reader, Server, Topics, kafka_brokers};
 
 on_postgres!(
-    the_history_of_a_workload_is_what_is_in_the_table,
-    the_witness_knows_where_transactions_end,
-    a_private_postgres_stops_dies_and_is_replaced_by_its_standby,
+    the_history_of_a_workload_matches_the_table,
+    the_witness_slot_reports_the_end_lsn_of_each_commit,
+    a_private_postgres_can_be_restarted_killed_and_failed_over,
 );
 
-async fn the_history_of_a_workload_is_what_is_in_the_table(server: Server) {
+async fn the_history_of_a_workload_matches_the_table(server: Server) {
     let database = Database::create(server, "history").await;
     database.create_outbox().await;
     // Run two workloads with different seeds. `big` gives each writer one transaction of 500 rows per aggregate.
@@ -42,35 +42,35 @@ async fn the_history_of_a_workload_is_what_is_in_the_table(server: Server) {
             (&aggregate_type, &aggregate_id, &event_type)
         );
     }
-    assert!(history.rolled_back() > 0);
+    assert!(history.rolled_back_count() > 0);
     // Each aggregate's counter holds its last sequence number. Rolled-back numbers are reused, so there are no gaps.
     let counters = "SELECT sum(n) FROM checker_counter";
     assert_eq!(database.sql().value(counters).await.unwrap(), history.len().to_string());
 }
 
 /// The witness is a second logical slot, from which tests read LSNs independently of the relay.
-async fn the_witness_knows_where_transactions_end(server: Server) {
+async fn the_witness_slot_reports_the_end_lsn_of_each_commit(server: Server) {
     let database = Database::create(server, "witness").await;
     database.create_outbox().await;
-    database.create_witness().await;
+    database.create_witness_slot().await;
     let before = database.wal_end().await;
     database.insert("order", "a", 1).await;
     let between = database.wal_end().await;
     database.insert("order", "a", 2).await;
-    let ends = database.commit_ends().await;
+    let ends = database.commit_end_lsns().await;
     assert_eq!(ends.len(), 2);
     assert!(before < ends[0] && ends[0] <= between && between < ends[1], "{ends:?}");
     assert!(ends[1] <= database.wal_end().await);
 }
 
-async fn a_private_postgres_stops_dies_and_is_replaced_by_its_standby(server: Server) {
+async fn a_private_postgres_can_be_restarted_killed_and_failed_over(server: Server) {
     let mut primary = PrivatePostgres::start(server, &[("wal_sender_timeout", "2s")]).await;
     let mut database = Database::create_on(&primary.cluster(), "private").await;
     database.create_outbox().await;
     let timeout = database.sql().value("SHOW wal_sender_timeout").await;
     assert_eq!(timeout.as_deref(), Some("2s"));
 
-    assert!(primary.stop("fast").done);
+    assert!(primary.stop("fast").has_stopped);
     primary.start_again().await;
     database.reconnect().await;
     database.insert("order", "a", 1).await;
@@ -89,7 +89,7 @@ async fn a_private_postgres_stops_dies_and_is_replaced_by_its_standby(server: Se
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_reader_tells_null_from_empty() {
+async fn the_kafka_reader_distinguishes_null_from_empty() {
     let topics = Topics::new(&kafka_brokers(), "reader");
     topics.create("order", 2, 1, &[]).await;
     let mut reader = Reader::new(&topics);
@@ -133,9 +133,9 @@ async fn a_frozen_proxy_holds_bytes_and_a_cut_one_closes() {
 }
 
 /// The key and value of a record. `None` is null.
-type Pair<'a> = (Option<&'a str>, Option<&'a str>);
+type KeyAndValue<'a> = (Option<&'a str>, Option<&'a str>);
 
-fn produce(topics: &Topics, topic_suffix: &str, partition: i32, pairs: &[Pair<'_>]) {
+fn produce(topics: &Topics, topic_suffix: &str, partition: i32, pairs: &[KeyAndValue<'_>]) {
     let producer: BaseProducer =
         ClientConfig::new().set("bootstrap.servers", topics.brokers()).create().unwrap();
     let topic = topics.name(topic_suffix);

@@ -4,7 +4,7 @@ pub(crate) mod kafka_sink;
 mod kafka_pool;
 pub(crate) mod rabbitmq_sink;
 pub(crate) mod mixed;
-pub(crate) mod created;
+pub(crate) mod auto_creation;
 pub(crate) mod subscribers;
 mod conformance;
 mod degraded;

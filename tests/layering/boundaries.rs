@@ -3,11 +3,11 @@
 //! A *rule* is a function that takes a tokenized source file and returns a message for each violation. Module paths are
 //! written with `/` instead of `::`. A *pattern* is a sequence of tokens, separated by spaces.
 
-use super::assert_none;
-use super::source::{ALL, PRODUCTION, Source, is_within};
+use super::assert_no_violations;
+use super::source::{ALL_SOURCES, PRODUCTION_SOURCES, Source, is_within};
 
 /// Crates, and the only modules that may use them.
-const OWNERS: [(&str, &[&str]); 17] = [
+const CRATE_OWNERS: [(&str, &[&str]); 17] = [
     ("apache_avro", &["schema/avro"]),
     ("jsonschema", &["schema/json", "config/json_schema"]),
     ("opentelemetry", &["net/otlp"]),
@@ -36,7 +36,7 @@ const OWNERS: [(&str, &[&str]); 17] = [
     ("aws_smithy_types", &["net/aws"]),
 ];
 
-const CONSOLE: [&str; 9] = [
+const CONSOLE_PATTERNS: [&str; 9] = [
     "print !",
     "println !",
     "eprint !",
@@ -54,17 +54,17 @@ const SQL_COMMANDS: [&str; 14] = [
 ];
 
 /// Reports each token for whose index `is_banned` returns true.
-fn tokens(source: &Source, is_banned: impl Fn(usize) -> bool) -> Vec<String> {
+fn find_tokens(source: &Source, is_banned: impl Fn(usize) -> bool) -> Vec<String> {
     let banned = (0..source.tokens.len()).filter(|index| is_banned(*index));
-    banned.map(|index| source.violation(index, source.text(index))).collect()
+    banned.map(|index| source.violation(index, source.token_text(index))).collect()
 }
 
-fn patterns(source: &Source, banned: &[&str]) -> Vec<String> {
-    tokens(source, |index| banned.iter().any(|pattern| source.matches(index, pattern)))
+fn find_patterns(source: &Source, banned: &[&str]) -> Vec<String> {
+    find_tokens(source, |index| banned.iter().any(|pattern| source.matches(index, pattern)))
 }
 
 /// Reports each path that lies within a `banned` module, unless it also lies within an `allowed` one.
-fn paths(source: &Source, banned: &[&str], allowed: &[&str]) -> Vec<String> {
+fn find_paths(source: &Source, banned: &[&str], allowed: &[&str]) -> Vec<String> {
     let is_in = |path: &str, list: &[&str]| list.iter().any(|module| is_within(path, module));
     let mut found = source.paths();
     found.retain(|(_, path)| is_in(path, banned) && !is_in(path, allowed));
@@ -74,8 +74,8 @@ fn paths(source: &Source, banned: &[&str], allowed: &[&str]) -> Vec<String> {
 /// Reports identifiers that are specific to PostgreSQL. String literals are exempt, because log field names and
 /// messages are public interfaces.
 fn postgres_names(source: &Source) -> Vec<String> {
-    tokens(source, |index| {
-        let name = source.text(index);
+    find_tokens(source, |index| {
+        let name = source.token_text(index);
         let has_word = name.split('_').any(|it| ["lsn", "LSN", "postgres"].contains(&it));
         !name.contains('"') && (has_word || name.contains("Lsn") || name == "SqlSession")
     })
@@ -86,13 +86,16 @@ fn nondeterminism(source: &Source) -> Vec<String> {
     let io = ["std/io", "std/fs", "std/net", "std/thread", "std/process", "std/env", "crate/net"];
     let seeded = ["rand/Rng", "rand/SeedableRng", "rand/rngs/SmallRng"];
     [
-        patterns(source, &["async", "await", ":: now", "Now :: read", ". elapsed (", ":: elapsed"]),
+        find_patterns(
+            source,
+            &["async", "await", ":: now", "Now :: read", ". elapsed (", ":: elapsed"],
+        ),
         // The last pattern is the method of `BackoffPolicy` that takes its jitter from the thread's unseeded generator.
-        patterns(source, &["from_os_rng", "try_from_os_rng", ". after ("]),
-        patterns(source, &CONSOLE),
-        paths(source, &io, &[]),
-        paths(source, &["tokio"], &["tokio/time/Instant"]),
-        paths(source, &["rand"], &seeded),
+        find_patterns(source, &["from_os_rng", "try_from_os_rng", ". jittered_delay ("]),
+        find_patterns(source, &CONSOLE_PATTERNS),
+        find_paths(source, &io, &[]),
+        find_paths(source, &["tokio"], &["tokio/time/Instant"]),
+        find_paths(source, &["rand"], &seeded),
     ]
     .concat()
 }
@@ -101,14 +104,14 @@ fn nondeterminism(source: &Source) -> Vec<String> {
 /// `.sql` file, so that a message may quote a statement.
 fn database_access(source: &Source) -> Vec<String> {
     let is_sql = |index| {
-        let Some((_, text)) = source.text(index).split_once('"') else { return false };
+        let Some((_, text)) = source.token_text(index).split_once('"') else { return false };
         let first = text.split(|it: char| !it.is_alphabetic()).find(|word| !word.is_empty());
         first.is_some_and(|word| SQL_COMMANDS.contains(&word)) || text.ends_with(".sql\"")
     };
     [
-        tokens(source, is_sql),
-        patterns(source, &["SqlSession"]),
-        paths(
+        find_tokens(source, is_sql),
+        find_patterns(source, &["SqlSession"]),
+        find_paths(
             source,
             &["crate/postgres/client"],
             &["crate/postgres/client/Settings", "crate/postgres/client/CANNOT_CONNECT_NOW"],
@@ -118,18 +121,18 @@ fn database_access(source: &Source) -> Vec<String> {
 }
 
 fn shared_memory(source: &Source) -> Vec<String> {
-    paths(source, &["std/sync", "std/cell", "parking_lot"], &["std/sync/Arc"])
+    find_paths(source, &["std/sync", "std/cell", "parking_lot"], &["std/sync/Arc"])
 }
 
 fn console_access(source: &Source) -> Vec<String> {
-    patterns(source, &CONSOLE)
+    find_patterns(source, &CONSOLE_PATTERNS)
 }
 
 /// Reports uses of crates that [`CRATE_OWNERS`] reserves for other modules.
 fn foreign_crates(source: &Source) -> Vec<String> {
     let is_owner = |owners: &[&str]| owners.iter().any(|owner| is_within(&source.path, owner));
-    let foreign = OWNERS.iter().filter(|(_, owners)| !is_owner(owners));
-    paths(source, &foreign.map(|(name, _)| *name).collect::<Vec<_>>(), &[])
+    let foreign = CRATE_OWNERS.iter().filter(|(_, owners)| !is_owner(owners));
+    find_paths(source, &foreign.map(|(name, _)| *name).collect::<Vec<_>>(), &[])
 }
 
 /// Asserts that `rule` rejects each of the `examples` and accepts the production code of `module`.
@@ -138,9 +141,10 @@ fn enforce(module: &str, rule: fn(&Source) -> Vec<String>, examples: &[&str]) {
     for text in examples {
         assert!(!rule(&Source::new(module, text)).is_empty(), "not detected: {text}");
     }
-    let sources: Vec<_> = PRODUCTION.iter().filter(|it| is_within(&it.path, module)).collect();
+    let sources: Vec<_> =
+        PRODUCTION_SOURCES.iter().filter(|it| is_within(&it.path, module)).collect();
     assert!(!sources.is_empty(), "`{module}` does not exist");
-    assert_none(&sources.into_iter().flat_map(rule).collect::<Vec<_>>());
+    assert_no_violations(&sources.into_iter().flat_map(rule).collect::<Vec<_>>());
 }
 
 /// The client derives its deadline from `Limits`, and would not know of a timeout in SQL text.
@@ -158,10 +162,10 @@ fn only_the_client_writes_timeouts_into_sql() {
             return Vec::new();
         }
         let settings = ["statement_timeout", "lock_timeout", "session_timeout"];
-        tokens(source, |index| {
+        find_tokens(source, |index| {
             // Look at the text after each mention of a setting, to see whether it is an assignment.
             let mut suffixes =
-                settings.iter().flat_map(|name| source.text(index).split(*name).skip(1));
+                settings.iter().flat_map(|name| source.token_text(index).split(*name).skip(1));
             suffixes
                 .any(|suffix| suffix.trim_start().starts_with('=') || suffix.starts_with(" TO "))
         })
@@ -184,9 +188,10 @@ fn the_relay_is_independent_of_postgresql() {
 #[test]
 fn cassandra_and_the_checks_of_sinks_use_nothing_of_postgresql() {
     let rule = |source: &Source| {
-        [paths(source, &["crate/postgres"], &[]), patterns(source, &["PostgresConfig"])].concat()
+        [find_paths(source, &["crate/postgres"], &[]), find_patterns(source, &["PostgresConfig"])]
+            .concat()
     };
-    let checks = ["sinks", "kafka", "rabbitmq", "scatter", "cloudevents", "surveyed"]
+    let checks = ["sinks", "kafka", "rabbitmq", "key_order", "cloudevents", "checked_sink"]
         .map(|name| format!("admin/check/{name}"));
     for module in checks.iter().map(String::as_str).chain(["cassandra", "admin/cassandra"]) {
         enforce(
@@ -199,7 +204,7 @@ fn cassandra_and_the_checks_of_sinks_use_nothing_of_postgresql() {
 
 #[test]
 fn no_background_job_uses_a_source() {
-    let rule = |source: &Source| paths(source, &["crate/postgres/source"], &[]);
+    let rule = |source: &Source| find_paths(source, &["crate/postgres/source"], &[]);
     enforce("postgres/jobs", rule, &["use crate::postgres::source::poll;"]);
 }
 
@@ -216,7 +221,7 @@ fn the_core_is_synchronous_and_deterministic() {
         "use tokio::time::{Instant, sleep};",
         "rand::rng()",
         "SmallRng::from_os_rng()",
-        "RETRY.after(3)",
+        "RETRY.jittered_delay(3)",
     ];
     enforce("relay/core", nondeterminism, &examples);
 }
@@ -241,7 +246,7 @@ fn the_tracker_has_no_clock_no_shared_memory_and_no_sql() {
 fn the_kafka_monitor_has_no_clock_and_no_lock() {
     enforce("sink/kafka/monitor", nondeterminism, &["Instant::now()", "use std::thread;"]);
     enforce("sink/kafka/monitor", shared_memory, &["parking_lot::Mutex"]);
-    enforce("sink/kafka/monitor", |source| patterns(source, &[". lock ("]), &["topic.lock()"]);
+    enforce("sink/kafka/monitor", |source| find_patterns(source, &[". lock ("]), &["topic.lock()"]);
 }
 
 #[test]
@@ -271,6 +276,6 @@ fn admin_neither_prints_nor_prompts() {
 fn a_crate_is_used_only_by_its_owners() {
     let example = |path| foreign_crates(&Source::new(path, "use rdkafka::Client;"));
     assert_eq!(example("sink/kafka_two"), ["sink/kafka_two.rs:1: rdkafka::Client"]);
-    assert_none(&example("sink/kafka/send"));
-    assert_none(&ALL.iter().flat_map(foreign_crates).collect::<Vec<_>>());
+    assert_no_violations(&example("sink/kafka/send"));
+    assert_no_violations(&ALL_SOURCES.iter().flat_map(foreign_crates).collect::<Vec<_>>());
 }

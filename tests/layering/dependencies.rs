@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::assert_none;
-use super::source::{ALL, PRODUCTION, Source, is_within};
+use super::assert_no_violations;
+use super::source::{ALL_SOURCES, PRODUCTION_SOURCES, Source, is_within};
 
 /// The top-level modules, from the lowest layer to the highest.
 const FOLDERS: [&str; 14] = [
@@ -54,7 +54,7 @@ const ACYCLIC: [(&str, &[&str]); 6] = [
 
 /// Returns the modules that the file at `path` declares, in order.
 fn modules_of(path: &str) -> Vec<&'static str> {
-    ALL.iter().find(|source| source.path == path).unwrap().modules()
+    ALL_SOURCES.iter().find(|source| source.path == path).unwrap().modules()
 }
 
 /// Returns the first segment of `path` after `prefix`.
@@ -126,35 +126,41 @@ fn cycles(folder: &str, files: &[&str], sources: &[Source]) -> Vec<String> {
 #[test]
 fn each_folder_uses_only_earlier_ones() {
     assert_eq!(modules_of("lib"), FOLDERS);
-    assert_none(&order_violations("", &FOLDERS, &ALL));
+    assert_no_violations(&order_violations("", &FOLDERS, &ALL_SOURCES));
 }
 
 #[test]
 fn a_postgres_folder_uses_only_earlier_ones() {
     let modules = modules_of("postgres");
     assert_eq!(modules, [&POSTGRES_FOLDERS[..], &["fuzz"]].concat());
-    assert_none(&order_violations("postgres/", &modules, &ALL));
+    assert_no_violations(&order_violations("postgres/", &modules, &ALL_SOURCES));
 }
 
 #[test]
 fn a_source_or_a_job_uses_only_earlier_ones() {
     for folder in ["postgres/source", "postgres/jobs"] {
-        assert_none(&order_violations(&format!("{folder}/"), &modules_of(folder), &ALL));
+        assert_no_violations(&order_violations(
+            &format!("{folder}/"),
+            &modules_of(folder),
+            &ALL_SOURCES,
+        ));
     }
 }
 
 #[test]
 fn a_cassandra_module_uses_only_earlier_ones() {
-    assert_none(&order_violations("cassandra/", &modules_of("cassandra"), &ALL));
+    assert_no_violations(&order_violations("cassandra/", &modules_of("cassandra"), &ALL_SOURCES));
 }
 
 #[test]
 fn the_listed_files_are_in_no_cycle() {
-    assert_none(&ACYCLIC.map(|(folder, files)| cycles(folder, files, &PRODUCTION)).concat());
+    assert_no_violations(
+        &ACYCLIC.map(|(folder, files)| cycles(folder, files, &PRODUCTION_SOURCES)).concat(),
+    );
 }
 
 /// Returns the violations of one made-up file, if the layers under `prefix` are `low`, `middle` and `high`.
-fn example(prefix: &str, path: &str, text: &str) -> Vec<String> {
+fn violations_in(prefix: &str, path: &str, text: &str) -> Vec<String> {
     order_violations(prefix, &["low", "middle", "high"], &[Source::new(path, text)])
 }
 
@@ -167,23 +173,37 @@ fn a_use_of_a_later_module_is_detected() {
         "use crate::{low::{A as B, C}, high::D,\n};",
         "mod tests {} use super::high;",
     ] {
-        assert_eq!(example("", "middle", text), ["middle.rs:1: `middle` uses `high`"], "{text}");
+        assert_eq!(
+            violations_in("", "middle", text),
+            ["middle.rs:1: `middle` uses `high`"],
+            "{text}"
+        );
     }
     for text in ["\nuse crate::db::high;", "\nuse super::super::{low, high};"] {
-        assert_eq!(example("db/", "db/low/file", text), ["db/low/file.rs:2: `low` uses `high`"]);
+        assert_eq!(
+            violations_in("db/", "db/low/file", text),
+            ["db/low/file.rs:2: `low` uses `high`"]
+        );
     }
 }
 
 #[test]
 fn an_unlisted_module_is_detected() {
-    assert_eq!(example("", "extra/file", ""), ["extra/file.rs: `extra` is not a layer"]);
-    assert_eq!(example("", "low", "use crate::extra::Thing;"), ["low.rs:1: `low` uses `extra`"]);
+    assert_eq!(violations_in("", "extra/file", ""), ["extra/file.rs: `extra` is not a layer"]);
+    assert_eq!(
+        violations_in("", "low", "use crate::extra::Thing;"),
+        ["low.rs:1: `low` uses `extra`"]
+    );
 }
 
 #[test]
 fn a_module_may_use_itself_and_earlier_ones() {
-    assert_none(&example("", "middle", "use crate::{low::high, middle::part};"));
-    assert_none(&example("", "low", "/// [`crate::high`]\npub(crate) mod tests { use super::*; }"));
+    assert_no_violations(&violations_in("", "middle", "use crate::{low::high, middle::part};"));
+    assert_no_violations(&violations_in(
+        "",
+        "low",
+        "/// [`crate::high`]\npub(crate) mod tests { use super::*; }",
+    ));
 }
 
 #[test]

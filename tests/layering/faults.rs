@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::assert_none;
+use super::assert_no_violations;
 
 /// Returns the concatenated text of the Rust files at or under `path`.
 fn rust_text(path: &Path) -> String {
@@ -17,7 +17,7 @@ fn rust_text(path: &Path) -> String {
 }
 
 /// Returns the variants of the enum `Fault` in `definition` that `tests` names neither as a path nor as a snake-case string.
-fn unused(definition: &str, tests: &str) -> Vec<String> {
+fn unused_faults(definition: &str, tests: &str) -> Vec<String> {
     let (_, after_header) = definition.split_once("pub enum Fault {").unwrap();
     let (body, _) = after_header.split_once("\n}").unwrap();
     // A variant is a single word with a comma. Comments and attributes do not have that form.
@@ -38,8 +38,11 @@ fn unused(definition: &str, tests: &str) -> Vec<String> {
 #[test]
 fn every_fault_is_injected_by_a_test() {
     // First prove on an example that an unused variant is detected.
-    assert_eq!(unused("pub enum Fault {\nAb,\nCdEf,\nGh,\n}", "Fault::Ab \"cd_ef\""), ["Gh"]);
+    assert_eq!(
+        unused_faults("pub enum Fault {\nAb,\nCdEf,\nGh,\n}", "Fault::Ab \"cd_ef\""),
+        ["Gh"]
+    );
 
     let text = |path: &str| rust_text(&Path::new(env!("CARGO_MANIFEST_DIR")).join(path));
-    assert_none(&unused(&text("src/primitives/sabotage.rs"), &text("tests")));
+    assert_no_violations(&unused_faults(&text("src/primitives/sabotage.rs"), &text("tests")));
 }

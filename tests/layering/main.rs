@@ -12,6 +12,6 @@ mod names;
 mod faults;
 
 #[track_caller]
-fn assert_none(violations: &[String]) {
+fn assert_no_violations(violations: &[String]) {
     assert!(violations.is_empty(), "\n{}\n", violations.join("\n"));
 }

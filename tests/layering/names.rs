@@ -2,19 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::assert_none;
-use super::source::{ALL, PRODUCTION, Source};
+use super::assert_no_violations;
+use super::source::{ALL_SOURCES, PRODUCTION_SOURCES, Source};
 
 /// Returns the names of the types that a file defines at its top level.
 fn types(source: &Source) -> Vec<&str> {
     let mut found = Vec::new();
     let mut depth = 0;
     for index in 0..source.tokens.len() {
-        match source.text(index) {
+        match source.token_text(index) {
             "{" => depth += 1,
             "}" => depth -= 1,
             "struct" | "enum" | "trait" | "type" if depth == 0 => {
-                found.push(source.text(index + 1))
+                found.push(source.token_text(index + 1))
             }
             _ => {}
         }
@@ -59,11 +59,11 @@ fn type_names_are_unique_within_a_top_level_folder() {
         Source::new("sink/two", "struct Driver;"),
     ];
     assert_eq!(duplicates(&example), ["`Same`: low, low/part"]);
-    assert_none(&duplicates(&PRODUCTION));
+    assert_no_violations(&duplicates(&PRODUCTION_SOURCES));
 }
 
 #[test]
 fn no_file_is_named_mod_rs() {
     assert_eq!(mod_files(&[Source::new("low/mod", "")]), ["low/mod.rs"]);
-    assert_none(&mod_files(&ALL));
+    assert_no_violations(&mod_files(&ALL_SOURCES));
 }

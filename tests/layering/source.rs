@@ -7,10 +7,11 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 /// Every file under `src`, sorted by path.
-pub static ALL: LazyLock<Vec<Source>> = LazyLock::new(read_all);
+pub static ALL_SOURCES: LazyLock<Vec<Source>> = LazyLock::new(read_all);
 
 /// The files under `src` without their unit tests and test-only modules.
-pub static PRODUCTION: LazyLock<Vec<Source>> = LazyLock::new(|| without_tests(&ALL));
+pub static PRODUCTION_SOURCES: LazyLock<Vec<Source>> =
+    LazyLock::new(|| without_tests(&ALL_SOURCES));
 
 /// An identifier, a literal, `::` or one punctuation character.
 #[derive(Clone)]
@@ -42,13 +43,13 @@ impl Source {
     }
 
     /// Returns the text of the token at `index`, or an empty string past the end.
-    pub fn text(&self, index: usize) -> &str {
+    pub fn token_text(&self, index: usize) -> &str {
         self.tokens.get(index).map_or("", |token| &token.text)
     }
 
     /// Whether the space-separated tokens of `pattern` start at this index.
     pub fn matches(&self, index: usize, pattern: &str) -> bool {
-        pattern.split(' ').zip(index..).all(|(text, index)| self.text(index) == text)
+        pattern.split(' ').zip(index..).all(|(text, index)| self.token_text(index) == text)
     }
 
     /// Formats a message about the token at `index`, with its file and line.
@@ -63,7 +64,8 @@ impl Source {
 
     /// Returns the module's name if a declaration `mod name;` starts at `index`.
     fn module_at(&self, index: usize) -> Option<&str> {
-        (self.text(index) == "mod" && self.text(index + 2) == ";").then(|| self.text(index + 1))
+        (self.token_text(index) == "mod" && self.token_text(index + 2) == ";")
+            .then(|| self.token_text(index + 1))
     }
 
     /// Returns every path, such as `std/io` or `crate/sink/Lane`, with its token index. Groups, `self` and `super` are resolved.
@@ -74,13 +76,13 @@ impl Source {
         let mut inline_modules = Vec::new();
         while index < self.tokens.len() {
             inline_modules.retain(|(_, end)| index < *end);
-            if self.text(index) == "mod" && self.text(index + 2) == "{" {
-                inline_modules.push((self.text(index + 1), self.item_end(index)));
+            if self.token_text(index) == "mod" && self.token_text(index + 2) == "{" {
+                inline_modules.push((self.token_text(index + 1), self.item_end(index)));
             }
 
-            let starts_path = self.text(index + 1) == "::"
-                && self.text(index) != "use"
-                && self.text(index).starts_with(is_word);
+            let starts_path = self.token_text(index + 1) == "::"
+                && self.token_text(index) != "use"
+                && self.token_text(index).starts_with(is_identifier_char);
             if !starts_path {
                 index += 1;
                 continue;
@@ -88,33 +90,33 @@ impl Source {
 
             // A relative path starts at the current module.
             let mut base = Vec::new();
-            if ["self", "super"].contains(&self.text(index)) {
+            if ["self", "super"].contains(&self.token_text(index)) {
                 base.push("crate");
                 base.extend(
                     self.path.split('/').chain(inline_modules.iter().map(|(name, _)| *name)),
                 );
             }
-            index = self.expand(index, base, &mut paths);
+            index = self.expand_use_tree(index, base, &mut paths);
         }
         paths
     }
 
     /// Appends the paths of the use tree at this index, and returns the index after it.
-    fn expand<'a>(
+    fn expand_use_tree<'a>(
         &'a self,
         mut index: usize,
         mut prefix: Vec<&'a str>,
         paths: &mut Vec<(usize, String)>,
     ) -> usize {
-        match self.text(index) {
+        match self.token_text(index) {
             "{" => {
                 index += 1;
                 loop {
-                    index = match self.text(index) {
+                    index = match self.token_text(index) {
                         "}" | "" => return index + 1,
                         "," => index + 1,
                         "as" => index + 2,
-                        _ => self.expand(index, prefix.clone(), paths),
+                        _ => self.expand_use_tree(index, prefix.clone(), paths),
                     };
                 }
             }
@@ -124,8 +126,8 @@ impl Source {
             }
             name => prefix.push(name),
         }
-        if self.text(index + 1) == "::" {
-            return self.expand(index + 2, prefix, paths);
+        if self.token_text(index + 1) == "::" {
+            return self.expand_use_tree(index + 2, prefix, paths);
         }
         paths.push((index, prefix.join("/")));
         index + 1
@@ -135,13 +137,13 @@ impl Source {
     fn item_end(&self, start: usize) -> usize {
         let mut depth = 0;
         for index in start..self.tokens.len() {
-            match self.text(index) {
+            match self.token_text(index) {
                 "{" | "(" | "[" => depth += 1,
                 "}" | ")" | "]" if depth == 0 => return index,
                 "}" | ")" | "]" => depth -= 1,
                 _ => {}
             }
-            if depth == 0 && ["}", ";", ","].contains(&self.text(index)) {
+            if depth == 0 && ["}", ";", ","].contains(&self.token_text(index)) {
                 return index + 1;
             }
         }
@@ -181,7 +183,7 @@ fn without_tests(sources: &[Source]) -> Vec<Source> {
     kept
 }
 
-fn is_word(character: char) -> bool {
+fn is_identifier_char(character: char) -> bool {
     character.is_alphanumeric() || character == '_'
 }
 
@@ -215,7 +217,9 @@ fn token_length(text: &str) -> usize {
             }
             offset + 1
         }
-        (first, ..) if is_word(first) => text.find(|it| !is_word(it)).unwrap_or(text.len()),
+        (first, ..) if is_identifier_char(first) => {
+            text.find(|it| !is_identifier_char(it)).unwrap_or(text.len())
+        }
         (first, ..) => first.len_utf8(),
     }
 }

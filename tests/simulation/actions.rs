@@ -83,13 +83,13 @@ pub enum Broker {
 
 /// Initially, topics 0 and 1 belong to Kafka; 2 and 3 stand for RabbitMQ exchanges.
 pub type Topic = usize;
-pub const TOPICS: usize = 4;
+pub const TOPIC_COUNT: usize = 4;
 
 impl Broker {
     pub const ALL: [Self; 2] = [Self::Kafka, Self::RabbitMq];
 
     /// Returns the broker to which the topic is routed initially.
-    pub fn of(topic: Topic) -> Self {
+    pub fn of_topic(topic: Topic) -> Self {
         Self::ALL[topic / 2]
     }
 }
@@ -228,7 +228,7 @@ pub enum Action {
     /// The process freezes and another takes over. The first resumes when the second exits.
     Takeover,
     /// Restarts the process with a changed configuration, unless another process is frozen.
-    Reconfigure(Edit),
+    Reconfigure(ConfigEdit),
     /// Starts a session that reads up to this many unconfirmed events from their table instead of the WAL.
     ReadTable(usize),
     /// Ends all faults.
@@ -263,7 +263,7 @@ impl Action {
 
 /// A change of the configuration. Repeating it undoes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Edit {
+pub enum ConfigEdit {
     RenameSinks,
     /// Routes the topic to the other broker.
     MoveRoute(Topic),

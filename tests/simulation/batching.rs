@@ -12,7 +12,7 @@ use crate::actions::Kind::Valid;
 use crate::regressions::replay;
 
 /// Returns actions that deliver one event, which must be sent immediately, and read another after `pause_ms`.
-fn second_event(broker: Broker, pause_ms: u64) -> Vec<Action> {
+fn deliver_one_and_read_next(broker: Broker, pause_ms: u64) -> Vec<Action> {
     // Each broker has two topics, and this is its first.
     let topic = broker as usize * 2;
     let insert = Insert(0, topic, Valid);
@@ -23,27 +23,38 @@ fn second_event(broker: Broker, pause_ms: u64) -> Vec<Action> {
 }
 
 #[test]
-fn a_live_event_within_the_request_budget_is_sent_immediately() {
-    replay(&[], &[second_event(Kafka, 0), vec![ExpectInFlight(Kafka, 1)]].concat());
+fn a_live_event_is_sent_immediately_at_a_low_request_rate() {
+    replay(&[], &[deliver_one_and_read_next(Kafka, 0), vec![ExpectInFlight(Kafka, 1)]].concat());
 }
 
 #[test]
 fn a_backlog_is_sent_by_the_timer_within_max_delay() {
     // The event waits for its batch to fill, but must be sent within 35 ms.
     let lingers_then_sent = vec![ExpectInFlight(Kafka, 0), Wait(35), ExpectInFlight(Kafka, 1)];
-    replay(&[], &[vec![Wait(1000)], second_event(Kafka, 10), lingers_then_sent].concat());
+    replay(
+        &[],
+        &[vec![Wait(1000)], deliver_one_and_read_next(Kafka, 10), lingers_then_sent].concat(),
+    );
 }
 
 #[test]
-fn a_stop_sends_what_is_held() {
+fn a_stop_sends_the_events_that_wait_for_a_batch() {
     let lingers_then_sent = vec![ExpectInFlight(Kafka, 0), Stop, ExpectInFlight(Kafka, 1)];
-    replay(&[], &[vec![Wait(1000)], second_event(Kafka, 0), lingers_then_sent].concat());
+    replay(
+        &[],
+        &[vec![Wait(1000)], deliver_one_and_read_next(Kafka, 0), lingers_then_sent].concat(),
+    );
 }
 
 #[test]
 fn rabbitmq_is_not_batched() {
     replay(
         &[],
-        &[vec![Wait(1000)], second_event(RabbitMq, 0), vec![ExpectInFlight(RabbitMq, 1)]].concat(),
+        &[
+            vec![Wait(1000)],
+            deliver_one_and_read_next(RabbitMq, 0),
+            vec![ExpectInFlight(RabbitMq, 1)],
+        ]
+        .concat(),
     );
 }

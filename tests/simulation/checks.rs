@@ -10,7 +10,7 @@ use std::fmt;
 use std::ops::Range;
 
 use pgoutbox::internals::outbox::Position;
-use pgoutbox::internals::parked::Fate;
+use pgoutbox::internals::parked::ParkedState;
 use pgoutbox::internals::relay::{FinalOutcome, ParkedRequest, ReceiptBatch, StoreJob};
 
 use crate::actions::{Broker, Kind, NO_KEY, Setting};
@@ -94,7 +94,7 @@ pub(crate) use ensure;
 
 /// What has happened to one event.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Facts {
+pub struct EventFacts {
     /// A broker has stored the event in its own topic. A resend or a dead letter does not count.
     pub is_written: bool,
     /// Its key may continue without it.
@@ -116,7 +116,7 @@ pub struct Facts {
     pub was_stored: bool,
 }
 
-impl Facts {
+impl EventFacts {
     pub fn is_settled(&self) -> bool {
         self.is_written || self.is_disposed || self.stored_at.is_some()
     }
@@ -136,16 +136,21 @@ impl World<'_> {
                 Kind::Filtered => true,
             };
             let is_disposed = event.kind == Kind::Filtered
-                || (event.kind == Kind::Oversized && self.has(Setting::Refused("drop")));
+                || (event.kind == Kind::Oversized && self.has_setting(Setting::Refused("drop")));
             let was_rejected = event.kind == Kind::Oversized;
-            self.facts.push(Facts { is_abandoned, is_disposed, was_rejected, ..Facts::default() });
+            self.facts.push(EventFacts {
+                is_abandoned,
+                is_disposed,
+                was_rejected,
+                ..EventFacts::default()
+            });
         }
         self.observe_routes(first);
     }
 
     /// Records which events from the ID `first` on have no route.
     pub fn observe_routes(&mut self, first: usize) {
-        let drops = self.has(Setting::OnUnmatched("drop"));
+        let drops = self.has_setting(Setting::OnUnmatched("drop"));
         for (event, facts) in self.wal.events.iter().zip(&mut self.facts).skip(first) {
             if self.routing.is_unmatched(event) {
                 facts.was_rejected = true;
@@ -166,14 +171,14 @@ impl World<'_> {
             Setting::AttemptLimit,
         ]
         .into_iter()
-        .any(|it| self.has(it))
+        .any(|it| self.has_setting(it))
     }
 
     /// Records what a simulated sink has done, and checks each message that a broker has stored.
     pub fn observe_sink(&mut self, observation: Observation) -> Checked {
         self.observe_resend_failure(&observation);
         match observation {
-            Observation::Reached(situation) => self.coverage.mark(situation),
+            Observation::Reached(situation) => self.coverage.record(situation),
             Observation::Abandoned(id) => {
                 // The relay will never learn the outcome of this attempt.
                 if let Some(facts) = self.facts.get_mut(id) {
@@ -183,10 +188,10 @@ impl World<'_> {
             Observation::RejectedAsPoison(message) => {
                 self.trace(("rejected", message.event));
                 let abandons = self.abandons_poison();
-                let drops = self.has(Setting::Refused("drop"));
+                let drops = self.has_setting(Setting::Refused("drop"));
                 let discards = drops
-                    || self.has(Setting::Refused("dead_letter"))
-                    || self.has(Setting::DeadLetterTopic);
+                    || self.has_setting(Setting::Refused("dead_letter"))
+                    || self.has_setting(Setting::DeadLetterTopic);
                 if let Some(facts) = self.facts.get_mut(message.event) {
                     if discards {
                         facts.is_discarded = true;
@@ -199,14 +204,14 @@ impl World<'_> {
                         if drops {
                             facts.is_disposed = true;
                         }
-                        self.coverage.mark_if(Reached::Discarded, drops);
+                        self.coverage.record_if(Reached::Discarded, drops);
                     }
                 }
             }
             Observation::Written(message) => {
                 self.trace(&message);
                 self.check_message(&message)?;
-                if self.is_processed(&message)? {
+                if self.check_and_deduplicate(&message)? {
                     self.messages.push(message);
                 }
             }
@@ -216,7 +221,7 @@ impl World<'_> {
 
     /// Records what a job has done to the store.
     pub fn observe_job(&mut self, job: &StoreJob) {
-        if let StoreJob::Ask(ParkedRequest::Skip { filter, .. }) = job {
+        if let StoreJob::ApplyRequest(ParkedRequest::Skip { filter, .. }) = job {
             for id in &filter.ids {
                 let facts = &mut self.facts[id.parse::<usize>().unwrap()];
                 facts.is_abandoned = true;
@@ -226,13 +231,17 @@ impl World<'_> {
         self.observe_store();
 
         // For coverage, look for a key that has parked events both with and without a route.
-        let parked =
-            || self.store.rows.values().filter(|row| row.fate == Fate::Parked && row.key.is_some());
+        let parked = || {
+            self.store
+                .rows
+                .values()
+                .filter(|row| row.state == ParkedState::Parked && row.key.is_some())
+        };
         let is_mixed = parked().any(|row| {
             row.sink.is_none() && parked().any(|other| other.sink.is_some() && other.key == row.key)
         });
-        self.coverage.mark_if(Reached::UnroutedAndRouted, is_mixed);
-        self.coverage.mark_if(
+        self.coverage.record_if(Reached::UnroutedAndRouted, is_mixed);
+        self.coverage.record_if(
             Reached::TableReadParked,
             self.wal.table_read.is_some() && matches!(job, StoreJob::Park(_)),
         );
@@ -242,12 +251,12 @@ impl World<'_> {
     pub fn observe_store(&mut self) {
         let barrier = self.wal.barrier().unwrap_or_default();
         for (event, facts) in self.wal.events.iter().zip(&mut self.facts) {
-            let fate = self.store.rows.get(&event.place).map(|row| row.fate);
-            if fate != Some(Fate::Skipped) {
+            let fate = self.store.rows.get(&event.place).map(|row| row.state);
+            if fate != Some(ParkedState::Skipped) {
                 facts.is_retracted = false;
             }
             // The row of a halted event is only a copy for the operator to inspect, and does not settle it.
-            let is_stored = fate.is_some_and(|fate| fate != Fate::Halted);
+            let is_stored = fate.is_some_and(|fate| fate != ParkedState::Halted);
             if is_stored {
                 facts.was_stored = true;
                 facts.stored_at.get_or_insert(barrier);
@@ -255,13 +264,15 @@ impl World<'_> {
                 facts.stored_at = None;
             }
 
-            self.coverage.mark(match fate {
+            self.coverage.record(match fate {
                 None => continue,
-                Some(Fate::Parked) if event.kind == Kind::Unmatched => Reached::ParkedUnroutable,
-                Some(Fate::Parked) => Reached::Parked,
-                Some(Fate::Halted) => Reached::HaltedCopy,
-                Some(Fate::Dead) => Reached::DeadLetterStored,
-                Some(Fate::Skipped) => Reached::Skipped,
+                Some(ParkedState::Parked) if event.kind == Kind::Unmatched => {
+                    Reached::ParkedUnroutable
+                }
+                Some(ParkedState::Parked) => Reached::Parked,
+                Some(ParkedState::Halted) => Reached::HaltedCopy,
+                Some(ParkedState::Dead) => Reached::DeadLetterStored,
+                Some(ParkedState::Skipped) => Reached::Skipped,
             });
         }
     }
@@ -285,7 +296,7 @@ impl World<'_> {
                 "event {id} was dead-lettered without a rejection"
             );
             self.facts[id].is_disposed = true;
-            self.coverage.mark(Reached::DeadLetterSent);
+            self.coverage.record(Reached::DeadLetterSent);
         } else if message.is_resent {
             self.check_backlog(message)?;
         } else {
@@ -300,21 +311,24 @@ impl World<'_> {
                 self.coverage.exempt(Exemption::InFlightAtTakeover, 1);
             } else {
                 self.check_new_partition(message)?;
-                self.check_wanted(id)?;
+                self.check_delivery_allowed(id)?;
             }
             self.facts[id].is_written = true;
-            self.coverage.mark_if(Reached::Duplicate, facts.is_written);
-            self.coverage.mark_if(Reached::DeliveredFromStore, facts.stored_at.is_some());
+            self.coverage.record_if(Reached::Duplicate, facts.is_written);
+            self.coverage.record_if(Reached::DeliveredFromStore, facts.stored_at.is_some());
         }
         Ok(())
     }
 
     /// Checks that the event was not skipped or dead-lettered, and that this session repeats it only for a reason.
-    fn check_wanted(&self, id: usize) -> Checked {
+    fn check_delivery_allowed(&self, id: usize) -> Checked {
         let facts = self.facts[id];
         ensure!(Skip, !facts.is_retracted, "event {id} arrived after it was skipped");
-        let is_dead_letter =
-            self.store.rows.get(&self.wal.events[id].place).is_some_and(|it| it.letter().is_some());
+        let is_dead_letter = self
+            .store
+            .rows
+            .get(&self.wal.events[id].place)
+            .is_some_and(|it| it.dead_letter_cause().is_some());
         ensure!(
             DeadLetter,
             !is_dead_letter || facts.may_repeat,
@@ -331,7 +345,7 @@ impl World<'_> {
     /// Checks the relay's reply to a request that skipped the events `ids`. The reply warns that `in_doubt` of them may have
     /// been delivered, which must cover those that were. `in_flight` lists the events that the sinks' clients still have.
     pub fn check_skip(&mut self, ids: &[usize], in_flight: &[usize], in_doubt: u64) -> Checked {
-        self.coverage.mark_if(Reached::SkippedInDoubt, in_doubt > 0);
+        self.coverage.record_if(Reached::SkippedInDoubt, in_doubt > 0);
         let written: Vec<_> =
             ids.iter().copied().filter(|id| self.is_written_in_session(*id)).collect();
         ensure!(
@@ -351,7 +365,7 @@ impl World<'_> {
     }
 
     fn is_written_in_session(&self, id: usize) -> bool {
-        let messages = &self.messages[self.earlier_messages..];
+        let messages = &self.messages[self.message_count_at_session_start..];
         messages.iter().any(|it| it.event == id && it.topic.is_some() && !it.is_resent)
     }
 
@@ -382,7 +396,7 @@ impl World<'_> {
         let id = message.event;
         if message.key == NO_KEY
             || !self.precedes_its_resend(message)
-            || self.has(Setting::ResendDuringBacklog)
+            || self.has_setting(Setting::ResendDuringBacklog)
         {
             return Ok(());
         }
@@ -465,7 +479,7 @@ impl World<'_> {
     fn check_accounted(&self, id: usize) -> Checked {
         ensure!(
             Receipt,
-            !self.has(Setting::Receipts)
+            !self.has_setting(Setting::Receipts)
                 || self.facts[id].stored_at.is_some()
                 || self.store.has_receipt(id),
             "event {id} is confirmed, but has neither a receipt nor a parked row"
@@ -502,7 +516,7 @@ impl World<'_> {
                 self.check_accounted(id)?;
             }
             let is_dead =
-                self.store.rows.get(&event.place).is_some_and(|row| row.fate == Fate::Dead);
+                self.store.rows.get(&event.place).is_some_and(|row| row.state == ParkedState::Dead);
             ensure!(
                 Delivery,
                 !is_dead || facts.is_abandoned,

@@ -9,13 +9,15 @@ mod cassandra;
 mod subjects;
 
 use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::parked::{Fate, ParkedEvent, ParkedPage, PendingLetter, Place, Refusal};
+use pgoutbox::internals::parked::{
+    ParkedEvent, ParkedPage, ParkedState, PendingDeadLetter, Place, Refusal,
+};
 use pgoutbox::internals::relay::{ParkedRequest, StoreAnswer, StoreContent, StoreJob};
 use pgoutbox::internals::routing::DeadLetterCause;
 use pgoutbox::internals::timestamp::Timestamp;
 use pgoutbox::lsn::Lsn;
 
-use self::subjects::Subject;
+use self::subjects::StoreUnderTest;
 use crate::actions::{Key, Kind, NO_KEY};
 use crate::fixtures::{key_parts, row, transaction};
 use crate::store::{retry, retry_all, skip};
@@ -55,44 +57,46 @@ cases! {
     a_superseded_session_cannot_write,
 }
 
-async fn an_event_is_loaded_as_it_was_parked(store: &mut impl Subject) {
+async fn an_event_is_loaded_as_it_was_parked(store: &mut impl StoreUnderTest) {
     let before = store.open(0).await.barrier;
-    let event = rejected(1, 3);
+    let event = rejected_event(1, 3);
     let answer = store.call(StoreJob::Park(vec![event.clone()])).await;
     let StoreAnswer::Parked(Ok(outcome)) = answer else { panic!("{answer:?}") };
-    assert!(outcome.missing.is_empty() && store.is_later(outcome.barrier, before));
+    assert!(outcome.missing.is_empty() && store.is_valid_barrier(outcome.barrier, before));
     let loaded = load(store, &[1], 1).await;
     assert_eq!(format!("{:?}", loaded[0].events), format!("{:?}", [event]));
 }
 
-async fn a_repeated_write_keeps_the_row_and_takes_the_newer_refusal(store: &mut impl Subject) {
-    let attempts = |content: StoreContent| content.units[0].refusal.as_ref().unwrap().attempts;
+async fn a_repeated_write_keeps_the_row_and_takes_the_newer_refusal(
+    store: &mut impl StoreUnderTest,
+) {
+    let attempts = |content: StoreContent| content.queues[0].refusal.as_ref().unwrap().attempts;
     // Writing the event again must neither change its sink nor turn it back into a halted event.
     let moved = ParkedEvent { sink: None, ..event(1, 0) };
     for event in [
-        with_fate(1, Fate::Halted),
-        rejected(1, 1),
-        rejected(1, 2),
+        event_in_state(1, ParkedState::Halted),
+        rejected_event(1, 1),
+        rejected_event(1, 2),
         moved,
-        with_fate(1, Fate::Halted),
+        event_in_state(1, ParkedState::Halted),
     ] {
         park(store, [event]).await;
     }
     let stored = content(store).await;
-    assert_eq!((queues(&stored), stored.units[0].sink.as_deref()), (vec![(1, 1)], Some("kafka")));
+    assert_eq!((queues(&stored), stored.queues[0].sink.as_deref()), (vec![(1, 1)], Some("kafka")));
     assert_eq!(attempts(stored), 2);
 
-    store.submit(StoreJob::Refuse(place(1), refusal(5)));
+    store.submit(StoreJob::RecordRejection(place(1), refusal(5)));
     assert_eq!(attempts(content(store).await), 5);
 
     // Once the event is dead, parking it again does not return it to its queue.
-    for state in [Fate::Dead, Fate::Parked] {
-        park(store, [with_fate(1, state)]).await;
+    for state in [ParkedState::Dead, ParkedState::Parked] {
+        park(store, [event_in_state(1, state)]).await;
         assert_eq!(queues(&content(store).await), []);
     }
 }
 
-async fn queues_are_loaded_in_order_and_in_pages(store: &mut impl Subject) {
+async fn queues_are_loaded_in_order_and_in_pages(store: &mut impl StoreUnderTest) {
     let unrouted = ParkedEvent { sink: None, ..event(5, 0) };
     park(
         store,
@@ -116,7 +120,7 @@ async fn queues_are_loaded_in_order_and_in_pages(store: &mut impl Subject) {
     assert_eq!(pages(store, &[3], 2).await, [(vec![3, 4], None)]);
 }
 
-async fn removal_is_idempotent_and_keeps_dead_letters(store: &mut impl Subject) {
+async fn removal_is_idempotent_and_keeps_dead_letters(store: &mut impl StoreUnderTest) {
     park(store, [1, 2, 3].map(|id| event(id, 0))).await;
     let before = content(store).await.barrier;
     // Event 1 is delivered, and event 2 becomes a dead letter.
@@ -125,36 +129,36 @@ async fn removal_is_idempotent_and_keeps_dead_letters(store: &mut impl Subject) 
             .call(StoreJob::Remove(vec![place(1), place(2)], vec![(place(2), refusal(1))]))
             .await;
         assert!(
-            matches!(answer, StoreAnswer::Removed { events: 1, barrier } if store.is_later(barrier, before)),
+            matches!(answer, StoreAnswer::Removed { events: 1, barrier } if store.is_valid_barrier(barrier, before)),
             "{answer:?}"
         );
         let left = content(store).await;
         assert_eq!(queues(&left), vec![(3, 1)]);
-        assert_eq!(kept(&left), vec![2, 3]);
+        assert_eq!(redeliverable_ids(&left), vec![2, 3]);
         assert_eq!(left.totals.events, 2);
     }
 
     assert_eq!(pages(store, &[1], 9).await, [(vec![], None)]);
     assert_eq!(pages(store, &[2], 9).await, [(vec![3], None)]);
-    let (_, after_retry) = ask(store, retry(&[2])).await;
+    let (_, after_retry) = apply_request(store, retry(&[2])).await;
     assert_eq!(queues(&after_retry), [(2, 2)]);
 }
 
-async fn a_dead_letter_leaves_the_queue_of_its_key(store: &mut impl Subject) {
+async fn a_dead_letter_leaves_the_queue_of_its_key(store: &mut impl StoreUnderTest) {
     park(store, [event(1, 0), event(2, 0)]).await;
     let cause = DeadLetterCause {
         reason: "a \\ \"b\"\n é".to_owned(),
         code: Some("422".to_owned()),
         attempts: 2,
     };
-    let letter = Some(Box::new(PendingLetter { cause, destination: "dead".to_owned() }));
+    let letter = Some(Box::new(PendingDeadLetter { cause, destination: "dead".to_owned() }));
     // The job is repeated to show that it is idempotent.
     for _ in 0..2 {
         let refusal = Refusal { letter: letter.clone(), ..refusal(0) };
         store.call(StoreJob::Remove(vec![place(1)], vec![(place(1), refusal)])).await;
         let left = content(store).await;
         assert_eq!(queues(&left), [(1, 1), (2, 1)]);
-        let queue = left.units.iter().find(|it| it.first == place(1)).unwrap();
+        let queue = left.queues.iter().find(|it| it.first == place(1)).unwrap();
         assert_eq!(
             (&*queue.destination, &queue.refusal.as_ref().unwrap().letter),
             ("dead", &letter)
@@ -163,50 +167,65 @@ async fn a_dead_letter_leaves_the_queue_of_its_key(store: &mut impl Subject) {
     assert_eq!(pages(store, &[1], 9).await, [(vec![1], None)]);
 }
 
-async fn a_skipped_event_returns_only_when_retried_by_id(store: &mut impl Subject) {
-    park(store, [event(1, 0), event(2, 0), event(3, 1), with_fate(4, Fate::Halted)]).await;
+async fn a_skipped_event_returns_only_when_retried_by_id(store: &mut impl StoreUnderTest) {
+    park(store, [event(1, 0), event(2, 0), event(3, 1), event_in_state(4, ParkedState::Halted)])
+        .await;
     // There is no event 9. Skipped events stay stored, but do not count in the totals.
-    let (skipped, left) = ask(store, skip(&[1, 4, 9])).await;
-    assert_eq!((skipped, kept(&left), left.totals.events), (vec![1, 4], vec![1, 2, 3, 4], 2));
-    assert!(ask(store, skip(&[1])).await.0.is_empty());
+    let (skipped, left) = apply_request(store, skip(&[1, 4, 9])).await;
+    assert_eq!(
+        (skipped, redeliverable_ids(&left), left.totals.events),
+        (vec![1, 4], vec![1, 2, 3, 4], 2)
+    );
+    assert!(apply_request(store, skip(&[1])).await.0.is_empty());
 
     // Neither parking, removal nor a retry of all events revives it.
     park(store, [event(1, 0)]).await;
     store.call(StoreJob::Remove(vec![place(1)], Vec::new())).await;
-    assert_eq!(ask(store, retry_all()).await.0, [2, 3]);
+    assert_eq!(apply_request(store, retry_all()).await.0, [2, 3]);
 
-    let (queue_heads, left) = ask(store, retry(&[1])).await;
+    let (queue_heads, left) = apply_request(store, retry(&[1])).await;
     assert_eq!((queue_heads, queues(&left)), (vec![1], vec![(1, 2), (3, 1)]));
 }
 
 /// The row of a halted event is only a copy for operators, because the source will deliver that event again.
-async fn reopening_keeps_everything_but_halted_copies(store: &mut impl Subject) {
-    park(store, [event(1, 0), event(2, 0), with_fate(3, Fate::Dead), with_fate(4, Fate::Halted)])
-        .await;
-    assert_eq!(kept(&content(store).await), [1, 2, 3]);
+async fn reopening_keeps_everything_but_halted_copies(store: &mut impl StoreUnderTest) {
+    park(
+        store,
+        [
+            event(1, 0),
+            event(2, 0),
+            event_in_state(3, ParkedState::Dead),
+            event_in_state(4, ParkedState::Halted),
+        ],
+    )
+    .await;
+    assert_eq!(redeliverable_ids(&content(store).await), [1, 2, 3]);
     // A stream that starts at LSN 2 cannot redeliver event 1.
     let found = store.open(2).await;
-    assert_eq!((queues(&found), kept(&found), found.totals.events), (vec![(1, 2)], vec![2, 3], 3));
-    assert!(ask(store, skip(&[4])).await.0.is_empty());
+    assert_eq!(
+        (queues(&found), redeliverable_ids(&found), found.totals.events),
+        (vec![(1, 2)], vec![2, 3], 3)
+    );
+    assert!(apply_request(store, skip(&[4])).await.0.is_empty());
 }
 
-async fn a_superseded_session_cannot_write(store: &mut impl Subject) {
-    park(store, [event(1, 0), with_fate(2, Fate::Dead)]).await;
+async fn a_superseded_session_cannot_write(store: &mut impl StoreUnderTest) {
+    park(store, [event(1, 0), event_in_state(2, ParkedState::Dead)]).await;
     store.supersede().await;
-    store.submit(StoreJob::Refuse(place(1), refusal(1)));
+    store.submit(StoreJob::RecordRejection(place(1), refusal(1)));
     for job in [
         StoreJob::Park(vec![event(3, 0)]),
         StoreJob::Remove(vec![place(1)], Vec::new()),
         StoreJob::Remove(vec![place(1)], vec![(place(1), refusal(1))]),
-        StoreJob::Ask(skip(&[1])),
-        StoreJob::Ask(retry(&[2])),
+        StoreJob::ApplyRequest(skip(&[1])),
+        StoreJob::ApplyRequest(retry(&[2])),
     ] {
         let answer = store.call(job).await;
         assert!(matches!(answer, StoreAnswer::Fenced(_)), "{answer:?}");
     }
     let found = store.open(0).await;
     assert_eq!(queues(&found), [(1, 1)]);
-    assert!(found.units[0].refusal.is_none());
+    assert!(found.queues[0].refusal.is_none());
 }
 
 /// Returns the place of the event with this ID, which is also the LSN of its commit.
@@ -228,15 +247,15 @@ fn event(id: u64, key: Key) -> ParkedEvent {
         destination: "t0".to_owned(),
         key: key_parts(key),
         refusal: None,
-        fate: Fate::Parked,
+        state: ParkedState::Parked,
     }
 }
 
-fn with_fate(id: u64, state: Fate) -> ParkedEvent {
-    ParkedEvent { fate: state, ..event(id, 0) }
+fn event_in_state(id: u64, state: ParkedState) -> ParkedEvent {
+    ParkedEvent { state, ..event(id, 0) }
 }
 
-fn rejected(id: u64, attempts: u32) -> ParkedEvent {
+fn rejected_event(id: u64, attempts: u32) -> ParkedEvent {
     ParkedEvent { refusal: Some(refusal(attempts)), ..event(id, 0) }
 }
 
@@ -245,13 +264,13 @@ fn refusal(attempts: u32) -> Refusal {
     Refusal {
         failure: Failure::fixable("not authorized").code("denied"),
         attempts,
-        first_at,
-        last_at,
+        first_failed_at: first_at,
+        last_failed_at: last_at,
         letter: None,
     }
 }
 
-async fn park(store: &mut impl Subject, events: impl Into<Vec<ParkedEvent>>) {
+async fn park(store: &mut impl StoreUnderTest, events: impl Into<Vec<ParkedEvent>>) {
     let answer = store.call(StoreJob::Park(events.into())).await;
     assert!(
         matches!(&answer, StoreAnswer::Parked(Ok(outcome)) if outcome.missing.is_empty()),
@@ -260,7 +279,11 @@ async fn park(store: &mut impl Subject, events: impl Into<Vec<ParkedEvent>>) {
 }
 
 /// Loads up to `limit` events from each queue that starts at one of these event IDs.
-async fn load(store: &mut impl Subject, queue_heads: &[u64], limit: usize) -> Vec<ParkedPage> {
+async fn load(
+    store: &mut impl StoreUnderTest,
+    queue_heads: &[u64],
+    limit: usize,
+) -> Vec<ParkedPage> {
     match store.call(StoreJob::Load(queue_heads.iter().copied().map(place).collect(), limit)).await
     {
         StoreAnswer::Loaded(Ok(pages)) => pages,
@@ -270,7 +293,7 @@ async fn load(store: &mut impl Subject, queue_heads: &[u64], limit: usize) -> Ve
 
 /// Calls [`load`], and returns the event IDs of each page, and the ID at which its queue continues, if it does.
 async fn pages(
-    store: &mut impl Subject,
+    store: &mut impl StoreUnderTest,
     queue_heads: &[u64],
     limit: usize,
 ) -> Vec<(Vec<u64>, Option<u64>)> {
@@ -280,26 +303,29 @@ async fn pages(
 }
 
 /// Applies an operator's request. Returns the IDs of the affected events, and the store's content afterwards.
-async fn ask(store: &mut impl Subject, request: ParkedRequest) -> (Vec<u64>, StoreContent) {
-    match store.call(StoreJob::Ask(request)).await {
-        StoreAnswer::Asked(Ok((places, content))) => {
+async fn apply_request(
+    store: &mut impl StoreUnderTest,
+    request: ParkedRequest,
+) -> (Vec<u64>, StoreContent) {
+    match store.call(StoreJob::ApplyRequest(request)).await {
+        StoreAnswer::RequestApplied(Ok((places, content))) => {
             (places.into_iter().map(id).collect(), content)
         }
         other => panic!("{other:?}"),
     }
 }
 
-async fn content(store: &mut impl Subject) -> StoreContent {
-    ask(store, ParkedRequest::Refresh).await.1
+async fn content(store: &mut impl StoreUnderTest) -> StoreContent {
+    apply_request(store, ParkedRequest::Refresh).await.1
 }
 
 /// Returns the ID of the first event and the length of each queue.
 fn queues(content: &StoreContent) -> Vec<(u64, u64)> {
-    content.units.iter().map(|unit| (id(unit.first), unit.events)).collect()
+    content.queues.iter().map(|unit| (id(unit.first), unit.events)).collect()
 }
 
 /// Returns the IDs of the stored events that the source may deliver again.
-fn kept(content: &StoreContent) -> Vec<u64> {
+fn redeliverable_ids(content: &StoreContent) -> Vec<u64> {
     let mut ids: Vec<u64> = content.kept.iter().map(|(place, _)| id(*place)).collect();
     ids.sort_unstable();
     ids

@@ -117,11 +117,11 @@ impl<S: Situation> Default for Coverage<S> {
 
 impl<S: Situation> Coverage<S> {
     /// Records that this history has reached the situation. Repeated calls count once.
-    pub fn mark(&mut self, situation: S) {
-        self.mark_if(situation, true);
+    pub fn record(&mut self, situation: S) {
+        self.record_if(situation, true);
     }
 
-    pub fn mark_if(&mut self, situation: S, is_reached: bool) {
+    pub fn record_if(&mut self, situation: S, is_reached: bool) {
         if is_reached {
             self.histories[situation.index()] = 1;
         }

@@ -11,20 +11,20 @@ use pgoutbox::internals::metrics::Metrics;
 use pgoutbox::internals::outbox::{Column, OutboxEvent, Shape, Transaction, Tuple, Value};
 use pgoutbox::lsn::Lsn;
 
-use crate::actions::{Broker, Key, Kind, NO_KEY, Setting, TOPICS, Topic};
+use crate::actions::{Broker, Key, Kind, NO_KEY, Setting, TOPIC_COUNT, Topic};
 use crate::routing::Routing;
 
 /// The two sinks have the first two names, or the last two after a simulated rename.
-pub const SINKS: [&str; 3] = ["kafka", "rabbitmq", "renamed"];
-pub const TOPIC_NAMES: [&str; TOPICS] = ["t0", "t1", "t2", "t3"];
+pub const SINK_NAMES: [&str; 3] = ["kafka", "rabbitmq", "renamed"];
+pub const TOPIC_NAMES: [&str; TOPIC_COUNT] = ["t0", "t1", "t2", "t3"];
 
 const TEXT_TYPE_OID: u32 = 25;
 
-type Variant = (Vec<Setting>, Routing);
+type ConfigCacheKey = (Vec<Setting>, Routing);
 
 thread_local! {
-    pub static METRICS: Arc<Metrics> = Arc::new(Metrics::new("simulation", SINKS.into_iter()).unwrap());
-    static CONFIGS: RefCell<HashMap<Variant, Rc<Config>>> = RefCell::default();
+    pub static METRICS: Arc<Metrics> = Arc::new(Metrics::new("simulation", SINK_NAMES.into_iter()).unwrap());
+    static CONFIGS: RefCell<HashMap<ConfigCacheKey, Rc<Config>>> = RefCell::default();
     /// A configuration whose only purpose is its compiled JSON Schema, which all others share. It accepts only strings.
     static SCHEMA_CONFIG: Config = {
         let text = "source: {postgres: {url: unused}}\nroutes: [{json_schema: {file: tests/schemas/string.json}}]";
@@ -33,26 +33,26 @@ thread_local! {
     static SHAPE: Arc<Shape> = {
         let names = ["id", "aggregate_type", "aggregate_id", "type", "payload"];
         let columns = names.map(|name| Column { name: name.to_owned(), type_oid: TEXT_TYPE_OID });
-        Arc::new(Shape::of(&config(&[]).source.postgres().unwrap().table("public", "outbox").unwrap(), columns.into()))
+        Arc::new(Shape::resolve_lenient(&config(&[]).source.postgres().unwrap().table("public", "outbox").unwrap(), columns.into()))
     };
 }
 
 /// Returns the configuration with these settings and the initial routes.
 pub fn config(settings: &[Setting]) -> Rc<Config> {
-    routed_config(settings, Routing::default())
+    config_with_routing(settings, Routing::default())
 }
 
-pub fn routed_config(settings: &[Setting], routing: Routing) -> Rc<Config> {
+pub fn config_with_routing(settings: &[Setting], routing: Routing) -> Rc<Config> {
     CONFIGS.with_borrow_mut(|cache| {
         Rc::clone(
             cache
                 .entry((settings.to_vec(), routing))
-                .or_insert_with(|| parse(settings, routing).into()),
+                .or_insert_with(|| build_config(settings, routing).into()),
         )
     })
 }
 
-fn parse(settings: &[Setting], routing: Routing) -> Config {
+fn build_config(settings: &[Setting], routing: Routing) -> Config {
     let mut policy = "refused: park".to_owned();
     let mut top_level_yaml = String::new();
     let mut window_events = 64;
@@ -89,7 +89,7 @@ fn parse(settings: &[Setting], routing: Routing) -> Config {
             "  - {{match: {{event_type: {name}}}, sink: {sink}, topic: {name}, {policy}}}\n"
         ))
     };
-    let routes: String = (0..TOPICS).filter_map(route).collect();
+    let routes: String = (0..TOPIC_COUNT).filter_map(route).collect();
 
     let [first, second] = Broker::ALL.map(|broker| routing.sink_name(broker));
     // Both sinks can be configured as Kafka, because the core learns a sink's behavior from its simulated client.
@@ -160,7 +160,7 @@ pub fn transaction(lsn: u64) -> Transaction {
 }
 
 /// Returns the candidate at the index `nth` modulo their number, or `None` if there are none.
-pub fn select<T>(mut candidates: impl Iterator<Item = T> + Clone, nth: usize) -> Option<T> {
+pub fn nth_wrapping<T>(mut candidates: impl Iterator<Item = T> + Clone, nth: usize) -> Option<T> {
     let nth = nth.checked_rem(candidates.clone().count())?;
     candidates.nth(nth)
 }

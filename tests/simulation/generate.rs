@@ -8,8 +8,8 @@ use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use crate::actions::{
-    Action, BatchError, Broker, Degradation, Edit, Execution, History, Kind, NO_KEY, Setting,
-    TOPICS,
+    Action, BatchError, Broker, ConfigEdit, Degradation, Execution, History, Kind, NO_KEY, Setting,
+    TOPIC_COUNT,
 };
 use crate::source::{MAX_BATCH, WAL_BUDGET};
 
@@ -34,10 +34,10 @@ const CHOICES: &[Choice] = &[
     (6, 1.0, |_| Action::RunSource),
     (8, 1.0, |it| Action::RunSink(it.broker())),
     (6, 0.8, |_| Action::RunStore),
-    (5, 0.7, |it| Action::Write(it.broker(), it.nth())),
-    (4, 0.7, |it| Action::Ack(it.broker(), it.nth())),
-    (4, 0.5, |it| Action::AckOnly(it.broker(), it.nth())),
-    (3, 0.4, |it| Action::Nack(it.nth())),
+    (5, 0.7, |it| Action::Write(it.broker(), it.candidate_index())),
+    (4, 0.7, |it| Action::Ack(it.broker(), it.candidate_index())),
+    (4, 0.5, |it| Action::AckOnly(it.broker(), it.candidate_index())),
+    (3, 0.4, |it| Action::Nack(it.candidate_index())),
     (4, 0.7, |_| Action::Reports),
     (2, 0.4, |it| Action::ResetConnection(it.broker())),
     (2, 0.3, |it| Action::BrokerDown(it.broker())),
@@ -58,19 +58,19 @@ const CHOICES: &[Choice] = &[
     (3, 0.5, |_| Action::ReportDurable),
     (2, 0.3, |_| Action::Refresh),
     (2, 0.3, |_| Action::RetryAll),
-    (2, 0.3, |it| Action::Retry(it.nth())),
-    (2, 0.4, |it| Action::Skip(it.nth())),
+    (2, 0.3, |it| Action::Retry(it.candidate_index())),
+    (2, 0.4, |it| Action::Skip(it.candidate_index())),
     (10, 0.35, |it| Action::Resend(pick(&mut it.rng, &it.keys))),
     (1, 0.4, |_| Action::CancelResend),
     (1, 0.2, |_| Action::FailResendQuery),
-    (1, 0.2, |it| Action::DeleteRow(it.nth())),
+    (1, 0.2, |it| Action::DeleteRow(it.candidate_index())),
     (1, 0.25, |_| Action::LoseSource),
     (1, 0.25, |_| Action::Disconnect),
     (1, 0.25, |_| Action::Stop),
     (2, 0.4, |_| Action::Crash),
     (1, 0.3, |_| Action::Takeover),
     (2, 0.4, |it| Action::Reconfigure(it.edit())),
-    (2, 0.25, |it| Action::ReadTable(1 + it.nth())),
+    (2, 0.25, |it| Action::ReadTable(1 + it.candidate_index())),
 ];
 
 /// Generates the history of a seed. One in five concentrates on schema changes, and another on resends.
@@ -95,7 +95,7 @@ pub fn history(seed: u64) -> History {
         (0.25, Kind::Unmatched),
         (0.1, Kind::Filtered),
     ];
-    let mut settings = subset(&mut rng, &settings);
+    let mut settings = random_subset(&mut rng, &settings);
 
     let weights = CHOICES
         .iter()
@@ -104,8 +104,8 @@ pub fn history(seed: u64) -> History {
     let length = rng.random_range(40..200);
     let mut generator = Generator {
         keys: (0..rng.random_range(1..=5)).map(|_| rng.random_range(0..=NO_KEY)).collect(),
-        topics: (0..rng.random_range(1..=4)).map(|_| rng.random_range(0..TOPICS)).collect(),
-        kinds: [subset(&mut rng, &kinds), vec![Kind::Valid; 4]].concat(),
+        topics: (0..rng.random_range(1..=4)).map(|_| rng.random_range(0..TOPIC_COUNT)).collect(),
+        kinds: [random_subset(&mut rng, &kinds), vec![Kind::Valid; 4]].concat(),
         rng,
     };
 
@@ -258,10 +258,13 @@ impl Generator {
         pick(&mut self.rng, &[Hangs, Hangs, Slow, Throttles, FailsKeys(key)])
     }
 
-    fn edit(&mut self) -> Edit {
-        let moved = Edit::MoveRoute(self.topic());
-        let removed = Edit::RemoveRoute(self.topic());
-        pick(&mut self.rng, &[Edit::RenameSinks, Edit::ChangeKey, moved, removed, removed])
+    fn edit(&mut self) -> ConfigEdit {
+        let moved = ConfigEdit::MoveRoute(self.topic());
+        let removed = ConfigEdit::RemoveRoute(self.topic());
+        pick(
+            &mut self.rng,
+            &[ConfigEdit::RenameSinks, ConfigEdit::ChangeKey, moved, removed, removed],
+        )
     }
 
     fn topic(&mut self) -> usize {
@@ -269,11 +272,11 @@ impl Generator {
     }
 
     fn broker(&mut self) -> Broker {
-        Broker::of(self.topic())
+        Broker::of_topic(self.topic())
     }
 
     /// Returns a small index, with which an action selects among its candidates, such as the messages in flight.
-    fn nth(&mut self) -> usize {
+    fn candidate_index(&mut self) -> usize {
         self.rng.random_range(0..6)
     }
 }
@@ -289,7 +292,7 @@ pub fn pick<T: Copy>(rng: &mut SmallRng, items: &[T]) -> T {
 }
 
 /// Selects each item with the probability that precedes it.
-pub fn subset<T: Copy>(rng: &mut SmallRng, items: &[(f64, T)]) -> Vec<T> {
+pub fn random_subset<T: Copy>(rng: &mut SmallRng, items: &[(f64, T)]) -> Vec<T> {
     items
         .iter()
         .filter(|(probability, _)| rng.random_bool(*probability))

@@ -11,7 +11,7 @@ use pgoutbox::internals::resend::{
     IncompleteCause, IncompleteEdit, IncompleteEntry, ResendJob, ResendRow,
 };
 
-use crate::actions::{Broker, Key, Kind, TOPICS, Topic};
+use crate::actions::{Broker, Key, Kind, TOPIC_COUNT, Topic};
 use crate::checks::{Checked, ensure};
 use crate::coverage::{Exemption, Reached};
 use crate::fixtures::TOPIC_NAMES;
@@ -24,7 +24,7 @@ use crate::world::World;
 pub struct ResendFacts {
     pub was_reconfigured: bool,
     /// The events whose rows the resend has read.
-    read: BTreeSet<usize>,
+    read_events: BTreeSet<usize>,
     /// The keys that the resend has begun and its stored cursor has not passed, each with the number that the cursor uses for it.
     open_keys: BTreeMap<Key, i64>,
     /// How many events were visible to queries when the resend was requested.
@@ -54,7 +54,7 @@ pub struct AbandonedKey {
 impl World<'_> {
     pub fn observe_resend_read(&mut self, row: &ResendRow) {
         let id: usize = row.id.parse().unwrap();
-        self.resend_facts.read.insert(id);
+        self.resend_facts.read_events.insert(id);
         let event = &self.wal.events[id];
         self.resend_facts.open_keys.insert(event.key, row.key);
         // The router can reject these events.
@@ -74,7 +74,7 @@ impl World<'_> {
                 self.resend_facts.waiting_events.insert(message.event);
             }
             Observation::Reached(Reached::Nack) => {
-                let topics = (0..TOPICS)
+                let topics = (0..TOPIC_COUNT)
                     .filter(|topic| self.routing.broker(*topic) == Some(Broker::RabbitMq));
                 self.resend_facts.failing_topics.extend(topics);
             }
@@ -87,10 +87,10 @@ impl World<'_> {
         if !self.resend.is_open() {
             return;
         }
-        for topic in 0..TOPICS {
+        for topic in 0..TOPIC_COUNT {
             let broker = self.routing.broker(topic);
             if broker.is_some_and(|broker| self.conditions.is_down[broker as usize])
-                || self.conditions.refuses(topic)
+                || self.conditions.rejects_writes_to(topic)
                 || self.conditions.degraded[topic].is_some()
             {
                 self.resend_facts.failing_topics.insert(topic);
@@ -107,7 +107,7 @@ impl World<'_> {
     /// Whether this message belongs to the latest resend, and its row was visible when that was requested.
     pub fn precedes_its_resend(&self, message: &Message) -> bool {
         let asked_at = self.resend.job.as_ref().map(|job| Bytes::from(job.asked_at.to_string()));
-        message.asked_at == asked_at && message.event < self.resend_facts.earlier_events
+        message.resend_header == asked_at && message.event < self.resend_facts.earlier_events
     }
 
     /// Checks the entries that are about to be stored with `job`.
@@ -178,9 +178,9 @@ impl World<'_> {
         let asked_at = Some(Bytes::from(entry.asked_at.to_string()));
         let mut keys: Vec<Key> =
             std::mem::take(&mut self.resend_facts.open_keys).into_keys().collect();
-        for &id in &self.resend_facts.read {
+        for &id in &self.resend_facts.read_events {
             let has_arrived = self.messages.iter().any(|message| {
-                message.event == id && message.topic.is_some() && message.asked_at == asked_at
+                message.event == id && message.topic.is_some() && message.resend_header == asked_at
             });
             if !has_arrived {
                 keys.push(self.wal.events[id].key);
@@ -193,7 +193,7 @@ impl World<'_> {
 
     /// Returns whether an entry for the whole table covers the key of this resent message.
     pub fn is_listed_as_table(&self, message: &Message) -> bool {
-        let key = AbandonedKey { key: message.key, asked_at: message.asked_at.clone() };
+        let key = AbandonedKey { key: message.key, asked_at: message.resend_header.clone() };
         self.abandoned_keys.contains(&key)
             && self.resend.incomplete.iter().any(|it| it.key.is_none())
     }

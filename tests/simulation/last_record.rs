@@ -15,7 +15,7 @@ use crate::world::World;
 impl World<'_> {
     /// Checks the order of a resent message, and returns whether its receiver keeps it. Brokers keep every message, but the
     /// webhook discards an event that the same resend has already delivered.
-    pub fn is_processed(&mut self, message: &Message) -> Checked<bool> {
+    pub fn check_and_deduplicate(&mut self, message: &Message) -> Checked<bool> {
         let id = message.event;
         let key = self.wal.events[message.event].key;
         if !message.is_resent || key == NO_KEY {
@@ -25,14 +25,14 @@ impl World<'_> {
         // These are the messages of the same resend, destination and key.
         let earlier = || {
             self.messages.iter().filter(|other| {
-                other.asked_at == message.asked_at
+                other.resend_header == message.resend_header
                     && other.topic == message.topic
                     && other.broker == message.broker
                     && self.wal.events[other.event].key == key
             })
         };
         // The simulated webhook takes RabbitMQ's place.
-        let deduplicates = self.has(Setting::Webhook) && message.broker == Broker::RabbitMq;
+        let deduplicates = self.has_setting(Setting::Webhook) && message.broker == Broker::RabbitMq;
         if earlier().any(|it| it.event == id) {
             return Ok(!deduplicates);
         }
@@ -55,8 +55,12 @@ impl World<'_> {
         let is_required = |id: usize| {
             !self.facts[id].is_abandoned
                 && !self.facts[id].is_discarded
-                && !self.resend.unlisted.contains(&id)
-                && !self.resend.deleted.intersection(&self.resend.continued).any(|it| *it == id)
+                && !self.resend.deleted_before_listing.contains(&id)
+                && !self
+                    .resend
+                    .deleted
+                    .intersection(&self.resend.rows_of_continued_keys)
+                    .any(|it| *it == id)
         };
 
         let mut by_key_and_topic = BTreeMap::<_, Vec<&Message>>::new();
@@ -77,7 +81,7 @@ impl World<'_> {
                     || newest.is_none_or(|newest| message.event > newest)
             };
             let Some(last) = messages.into_iter().rfind(can_be_last) else { continue };
-            self.coverage.mark_if(Reached::ResendChecked, last.is_resent);
+            self.coverage.record_if(Reached::ResendChecked, last.is_resent);
 
             if key == NO_KEY || newest.is_none_or(|newest| last.event >= newest) {
                 continue;
@@ -90,7 +94,7 @@ impl World<'_> {
                 let detail = format!("key {key} ends on an old event: {ids:?}");
                 return Err(Violation { check: Check::LastRecord, detail });
             };
-            self.coverage.mark(Reached::KeyIncomplete);
+            self.coverage.record(Reached::KeyIncomplete);
             self.coverage.exempt(excuse, 1);
         }
         Ok(())

@@ -48,13 +48,13 @@ const SEEDS_PER_KAFKA_HISTORY: u64 = 6;
 /// A thread stops after this many failed histories.
 const MAX_FAILURES: usize = 10;
 
-fn setting(name: &str) -> Option<u64> {
+fn number_from_env(name: &str) -> Option<u64> {
     env::var(name).ok().map(|text| text.parse().expect(name))
 }
 
 #[test]
 fn generated_histories_keep_the_guarantees() {
-    explore(|seed, is_verbose| {
+    run_seeds(|seed, is_verbose| {
         let mut coverage = run_and_shrink(generate::history(seed), is_verbose)?;
         if seed.is_multiple_of(SEEDS_PER_KAFKA_HISTORY) {
             coverage.add(&run_and_shrink(generate::kafka_history(seed), is_verbose)?);
@@ -94,10 +94,10 @@ fn a_resend_without_faults_leaves_nothing_incomplete() {
 
 /// Runs the configured seeds on all CPU cores, and asserts that none fails and that they reach every situation.
 /// `run` takes a seed and whether to print a trace. Its error describes the failure.
-fn explore<S: Situation>(run: impl Fn(u64, bool) -> Result<Coverage<S>, String> + Sync) {
-    let first_seed = setting("SIMULATION_SEED");
+fn run_seeds<S: Situation>(run: impl Fn(u64, bool) -> Result<Coverage<S>, String> + Sync) {
+    let first_seed = number_from_env("SIMULATION_SEED");
     let default_count = if first_seed.is_some() { 1 } else { DEFAULT_HISTORIES };
-    let count = setting("SIMULATION_HISTORIES").unwrap_or(default_count);
+    let count = number_from_env("SIMULATION_HISTORIES").unwrap_or(default_count);
     let seeds = (first_seed.unwrap_or(0)..).take(count as usize);
     let threads = thread::available_parallelism().map_or(1, usize::from);
 

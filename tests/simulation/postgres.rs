@@ -32,8 +32,8 @@ const QUIET: bool = false;
 const VERBOSE: bool = true;
 
 #[test]
-fn generated_histories_publish_only_settled_rows() {
-    crate::explore(|seed, is_verbose| {
+fn generated_histories_record_only_settled_rows_as_processed() {
+    crate::run_seeds(|seed, is_verbose| {
         let history = generate::history(seed);
         world::run(&history, QUIET).map(|summary| summary.coverage).map_err(|violation| {
             let (history, violation) = shrink(history, violation);

@@ -51,7 +51,7 @@ impl LoadedSchema {
         if let Some(started_at) = self.refreshing_since.take() {
             let added = VERSIONS.with(|versions| versions[subject.versions().len()..].to_vec());
             self.subjects.end_refresh(&subject, started_at, Ok(added));
-        } else if subject.refresh_rank(self.loaded_at, now).is_some() {
+        } else if subject.refresh_rank_if_due(self.loaded_at, now).is_some() {
             // A subject has a rank only while its refresh is due.
             subject.begin_refresh(now);
             self.refreshing_since = Some(now);

@@ -28,7 +28,7 @@
 use crate::actions::{
     Action::{self, *},
     Broker::*,
-    Edit::*,
+    ConfigEdit::*,
     Execution::*,
     History,
     Kind::*,
@@ -251,7 +251,7 @@ fn a_resend_omits_events_whose_route_was_removed() {
 
 #[test]
 #[rustfmt::skip]
-fn a_resume_position_is_durable_in_the_stream_that_reached_it() {
+fn parked_events_are_durable_before_a_session_resumes_past_them() {
     replay(&[Refused("dead_letter"), Receipts], &[
         Insert(0, 1, Poison), Insert(3, 2, Poison), Commit, Write(Kafka, 3), Insert(3, 2, Valid),
         Read(4), RunSink(RabbitMq), RunStore, RunSource, RunSink(Kafka), Refresh, Execute(Partial),
@@ -292,7 +292,7 @@ fn a_request_does_not_repeat_a_retry_in_flight() {
 
 #[test]
 #[rustfmt::skip]
-fn stored_queues_do_not_take_the_retries_of_a_halted_table_read() {
+fn parked_queues_do_not_starve_the_retries_of_a_halted_table_read() {
     replay(&[Refused("halt")], &[
         Unavailable(2), Insert(0, 2, Valid), Insert(4, 2, Valid), Insert(4, 2, Valid), RunSource,
         Insert(4, 2, Valid), Insert(4, 2, Valid), RunSink(RabbitMq), RunSource, RetryAll,
@@ -362,7 +362,7 @@ fn a_second_skip_repeats_the_warning_of_the_first() {
 
 #[test]
 #[rustfmt::skip]
-fn an_acknowledgement_after_a_reset_leaves_the_queue_for_request_slots() {
+fn an_acknowledgement_after_a_reset_ends_the_wait_for_an_http_request_slot() {
     replay(&[SmallWindow, Webhook], &[
         Insert(1, 2, Poison), BrokerDown(RabbitMq), Insert(4, 2, Poison), Insert(1, 2, Valid), Run,
         Wait(60000),
@@ -389,7 +389,7 @@ fn a_key_is_incomplete_if_a_route_is_removed_during_its_resend() {
 
 #[test]
 #[rustfmt::skip]
-fn a_redelivered_live_event_does_not_revive_its_rejected_copy() {
+fn a_redelivered_live_event_does_not_revive_its_rejected_resend() {
     replay(&[ResendDuringBacklog, DeadLetterTopic, SmallWindow, Webhook], &[
         Insert(1, 0, Valid), Insert(1, 3, Valid), Run, Insert(1, 3, Unsendable), Insert(1, 3, Valid), Run,
         Insert(1, 3, Valid), Insert(1, 0, Valid), Resend(1), Resend(1), RunSink(Kafka), RunSink(RabbitMq),
@@ -426,7 +426,7 @@ fn the_copy_of_a_halted_event_is_removed_although_it_waited_for_its_schema() {
 /// The second event is copied to the store because it waits behind a halted one. Its own route then
 /// applies `policy` to it.
 #[rustfmt::skip]
-fn give_up_a_copied_event(policy: Setting) {
+fn reject_a_copied_event(policy: Setting) {
     replay(&[policy, HaltingRoute(2)], &[
         Insert(1, 2, Unsendable), Insert(1, 3, Unsendable), Run, RetryAll, RunStore, RunStore, Run,
         Skip(0), RunStore, RunStore, AcceptPoison(true), Run, Run,
@@ -435,12 +435,12 @@ fn give_up_a_copied_event(policy: Setting) {
 
 #[test]
 fn the_copy_of_a_dropped_event_is_removed() {
-    give_up_a_copied_event(Refused("drop"));
+    reject_a_copied_event(Refused("drop"));
 }
 
 #[test]
 fn the_copy_of_a_dead_lettered_event_is_removed() {
-    give_up_a_copied_event(DeadLetterTopic);
+    reject_a_copied_event(DeadLetterTopic);
 }
 
 /// Every write omits the first event, so both stay in memory until their retry delivers them.

@@ -29,11 +29,11 @@ use crate::session::Session;
 use crate::world::World;
 
 // Pages and batches are small, so that even a short resend has several.
-const PAGE: usize = 3;
-const BATCH_KEYS: usize = 3;
+const MAX_PAGE_ROWS: usize = 3;
+const MAX_BATCH_KEYS: usize = 3;
 const BATCH_ROWS: usize = 9;
 /// A resender that takes more steps without waiting is in a loop.
-pub const MAX_STEPS: usize = 2000;
+pub const MAX_RESEND_STEPS: usize = 2000;
 
 /// The state of resends that outlives a session: what PostgreSQL stores, and what the checks need to know about deletions.
 #[derive(Default)]
@@ -43,16 +43,16 @@ pub struct StoredResend {
     /// The events whose rows the application has deleted.
     pub deleted: BTreeSet<usize>,
     /// The deleted events whose rows were already gone when a resend listed their key. A key need not end on one of these.
-    pub unlisted: BTreeSet<usize>,
+    pub deleted_before_listing: BTreeSet<usize>,
     /// The events in the middle of a key that continues from an earlier batch. The new batch has forgotten the key's earlier
     /// destinations, so the key need not end on one of these if it is deleted.
-    pub continued: BTreeSet<usize>,
+    pub rows_of_continued_keys: BTreeSet<usize>,
 }
 
 /// The resend worker of one session.
 pub struct Resender {
     machine: ResendMachine,
-    sender: mpsc::Sender<ResendReport>,
+    report_sender: mpsc::Sender<ResendReport>,
     reports: mpsc::Receiver<ResendReport>,
     /// A page of events or a watch request that has not reached the core yet.
     order: Option<ResendOrder>,
@@ -87,7 +87,7 @@ impl Resender {
         };
         Self {
             machine,
-            sender,
+            report_sender: sender,
             reports,
             order: Some(ResendOrder::Watch(watch)),
             pending: None,
@@ -130,7 +130,7 @@ impl Session<'_, '_> {
     /// Lets the resender take up to `steps` steps, or fewer if it has to wait.
     pub fn run_resender(&mut self, steps: usize) -> Checked {
         for step in 1..=steps {
-            ensure!(Drain, step < MAX_STEPS, "the resender never waits");
+            ensure!(Drain, step < MAX_RESEND_STEPS, "the resender never waits");
             if let Some(order) = self.resender.order.take() {
                 self.step(Input::Resend(order))?;
             } else if !self.is_running() || !self.step_resender()? {
@@ -146,7 +146,7 @@ impl Session<'_, '_> {
             return self.continue_wait(pending);
         }
         while let Ok(report) = self.resender.reports.try_recv() {
-            self.world.coverage.mark_if(
+            self.world.coverage.record_if(
                 Reached::ResendCaughtUp,
                 matches!(&report, ResendReport::Noted(_, Some(events)) if !events.is_empty()),
             );
@@ -167,8 +167,9 @@ impl Session<'_, '_> {
         let is_owner = self.is_owner();
         let world = &mut *self.world;
         let now = world.now.instant;
-        let Resender { machine, sender, order, fails_next_query, cursor_key, .. } =
-            &mut self.resender;
+        let Resender {
+            machine, report_sender: sender, order, fails_next_query, cursor_key, ..
+        } = &mut self.resender;
 
         match step {
             ResendStep::Wait(_) => return Ok(false),
@@ -194,7 +195,7 @@ impl Session<'_, '_> {
                 machine.on_loaded(world.resend.job.clone(), world.resend.incomplete.clone(), now);
             }
             ResendStep::Describe(job) => {
-                world.coverage.mark_if(Reached::ResendRestarted, job.has_open_range());
+                world.coverage.record_if(Reached::ResendRestarted, job.may_have_partial_keys());
                 let name = TableName { schema: "public".to_owned(), table: "outbox".to_owned() };
                 let layout = TableLayout {
                     oid: 1,
@@ -219,13 +220,13 @@ impl Session<'_, '_> {
                 {
                     keys.entry(row.key).or_insert_with(|| world.resend_key(&row));
                 }
-                let keys: Vec<_> = keys.into_values().take(BATCH_KEYS).collect();
+                let keys: Vec<_> = keys.into_values().take(MAX_BATCH_KEYS).collect();
                 let awaits_backlog = awaits_backlog && !keys.is_empty();
                 return self.finish_listing(Listing::Keys(keys), awaits_backlog);
             }
             ResendStep::ListRows { keys, awaits_backlog, .. } => {
                 let mut rows = world.select_rows(|row| {
-                    keys.iter().any(|key| key.key == row.key && key.first <= row.place)
+                    keys.iter().any(|key| key.key == row.key && key.first_place <= row.place)
                 });
                 // A full batch also includes the rows that share the place of its last row.
                 let last = rows.get(BATCH_ROWS - 1).map(|row| (row.key, row.place));
@@ -234,18 +235,20 @@ impl Session<'_, '_> {
                     let row = &pair[0];
                     let next = &pair[1];
                     if row.key == next.key && Some(row.key) == *cursor_key {
-                        world.resend.continued.insert(row.id.parse().unwrap());
+                        world.resend.rows_of_continued_keys.insert(row.id.parse().unwrap());
                     }
                 }
                 let result = Listing::Rows { rows, is_all: last.is_none() };
                 return self.finish_listing(result, awaits_backlog);
             }
             ResendStep::Read { rows, .. } => {
-                for row in rows.iter().take(PAGE) {
+                for row in rows.iter().take(MAX_PAGE_ROWS) {
                     world.observe_resend_read(row);
                 }
-                let rows =
-                    rows.iter().take(PAGE).map(|row| world.read_row(row.id.parse().unwrap()));
+                let rows = rows
+                    .iter()
+                    .take(MAX_PAGE_ROWS)
+                    .map(|row| world.read_row(row.id.parse().unwrap()));
                 *order = Some(ResendOrder::Send(machine.on_read(rows.collect(), now)));
             }
             ResendStep::Save(job, edits) => {
@@ -255,7 +258,7 @@ impl Session<'_, '_> {
                 for edit in &edits {
                     edit.apply(&mut stored.incomplete);
                 }
-                world.coverage.mark_if(Reached::KeyRepaired, stored.incomplete.len() < before);
+                world.coverage.record_if(Reached::KeyRepaired, stored.incomplete.len() < before);
 
                 // Saving the job must not undo a cancellation that the machine has not seen yet.
                 let is_canceled = stored.job.as_ref().is_some_and(|it| it.is_canceled);
@@ -292,7 +295,7 @@ impl World<'_> {
         });
         let (deleted, present): (Vec<_>, Vec<_>) =
             ids.partition(|id| self.resend.deleted.contains(id));
-        self.resend.unlisted.extend(deleted);
+        self.resend.deleted_before_listing.extend(deleted);
         let mut rows: Vec<_> = present.into_iter().map(|id| self.row(id)).collect();
         rows.sort_by_key(|it| it.key);
         rows
@@ -311,7 +314,7 @@ impl World<'_> {
                 .flatten()
                 .map(|part| String::from_utf8(part.as_ref()?.to_vec()).ok())
                 .collect(),
-            first: row.place,
+            first_place: row.place,
         }
     }
 
@@ -324,7 +327,7 @@ impl World<'_> {
             event: event.row.clone(),
             xid: 0,
             place: self.row(id).place,
-            is_stored: self.store.rows.contains_key(&event.place),
+            is_in_parking_table: self.store.rows.contains_key(&event.place),
         })
     }
 }

@@ -2,37 +2,37 @@
 //!
 //! There are two brokers, and each topic has one route to one of them.
 
-use crate::actions::{Broker, Edit, Kind, TOPICS, Topic};
-use crate::fixtures::SINKS;
+use crate::actions::{Broker, ConfigEdit, Kind, TOPIC_COUNT, Topic};
+use crate::fixtures::SINK_NAMES;
 use crate::source::Event;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Routing {
     /// The ordering key is the aggregate ID without the aggregate type.
     pub has_short_key: bool,
-    is_renamed: bool,
+    are_sinks_renamed: bool,
     /// For each topic, whether its route leads to the other broker than at first.
-    is_moved: [bool; TOPICS],
+    is_moved: [bool; TOPIC_COUNT],
     /// For each topic, whether its route has been removed.
-    is_removed: [bool; TOPICS],
+    is_removed: [bool; TOPIC_COUNT],
 }
 
 impl Routing {
     /// Returns a distinct number for each route's topic and broker, by which a resend notices changed routes.
     pub fn route_hashes(&self) -> Vec<u32> {
-        (0..TOPICS)
+        (0..TOPIC_COUNT)
             .filter(|topic| !self.is_removed[*topic])
             .map(|topic| 2 * topic as u32 + u32::from(self.is_moved[topic]))
             .collect()
     }
 
     /// Applies a change of the configuration, or undoes it if it is in effect.
-    pub fn apply(&mut self, edit: Edit) {
+    pub fn apply(&mut self, edit: ConfigEdit) {
         let flag = match edit {
-            Edit::RenameSinks => &mut self.is_renamed,
-            Edit::MoveRoute(topic) => &mut self.is_moved[topic],
-            Edit::RemoveRoute(topic) => &mut self.is_removed[topic],
-            Edit::ChangeKey => &mut self.has_short_key,
+            ConfigEdit::RenameSinks => &mut self.are_sinks_renamed,
+            ConfigEdit::MoveRoute(topic) => &mut self.is_moved[topic],
+            ConfigEdit::RemoveRoute(topic) => &mut self.is_removed[topic],
+            ConfigEdit::ChangeKey => &mut self.has_short_key,
         };
         *flag = !*flag;
     }
@@ -41,7 +41,7 @@ impl Routing {
     /// becomes unknown and the other belongs to a different sink.
     pub fn sink_name(self, broker: Broker) -> &'static str {
         let index = broker as usize;
-        if self.is_renamed { SINKS[index + 1] } else { SINKS[index] }
+        if self.are_sinks_renamed { SINK_NAMES[index + 1] } else { SINK_NAMES[index] }
     }
 
     /// Returns the broker to which the topic is routed, or `None` if its route has been removed.
@@ -49,7 +49,7 @@ impl Routing {
         if self.is_removed[topic] {
             return None;
         }
-        let initial = Broker::of(topic);
+        let initial = Broker::of_topic(topic);
         let other = match initial {
             Broker::Kafka => Broker::RabbitMq,
             Broker::RabbitMq => Broker::Kafka,

@@ -15,7 +15,7 @@
 
 use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
 
-use crate::actions::{Action, Broker, Degradation, Edit, History, Kind, Setting};
+use crate::actions::{Action, Broker, ConfigEdit, Degradation, History, Kind, Setting};
 use crate::checks::Check;
 use crate::{DEFAULT_HISTORIES, generate, producer_expiry, shrink, world};
 
@@ -54,14 +54,14 @@ fn every_sabotage_of_the_core_is_caught() {
 }
 
 #[test]
-fn timeliness_needs_each_mechanism() {
+fn isolating_a_degraded_destination_needs_breakers_adaptive_concurrency_and_backoff_per_key() {
     for (fault, degradation) in [
         (Fault::NeverOpenBreaker, Degradation::Hangs),
         (Fault::FixedConcurrency, Degradation::Hangs),
         (Fault::FixedConcurrency, Degradation::Throttles),
         (Fault::ShareBackoff, Degradation::FailsKeys(0)),
     ] {
-        is_caught(
+        assert_caught(
             fault,
             Check::Timeliness,
             Setting::Webhook,
@@ -73,7 +73,7 @@ fn timeliness_needs_each_mechanism() {
 #[test]
 fn a_superseded_relay_starts_no_request() {
     use Action::*;
-    is_caught(
+    assert_caught(
         Fault::SendWithoutLease,
         Check::LastRecord,
         Setting::Webhook,
@@ -93,7 +93,7 @@ fn a_takeover_excuses_only_the_duplicates_that_were_in_flight() {
     let takeover = [Insert(0, 2, Kind::Valid), Insert(0, 2, Kind::Valid), RunSource, Takeover];
     let successor = [Run, Run, Run, SavePosition, Crash];
     let superseded = [Run, Run, Crash];
-    is_caught(
+    assert_caught(
         Fault::SendWithoutLease,
         Check::Duplicate,
         Setting::Webhook,
@@ -108,7 +108,7 @@ fn a_parked_dead_letter_does_not_return_to_its_route() {
     let retry = [Wait(60_000), Run, Run];
     // A takeover that does not involve the dead letter is no excuse.
     for start in [&[][..], &[Takeover]] {
-        is_caught(
+        assert_caught(
             Fault::RerouteLetter,
             Check::DeadLetter,
             Setting::DeadLetterTopic,
@@ -123,7 +123,7 @@ fn a_resend_stores_a_key_as_started_before_it_sends() {
     let events = [Insert(2, 2, Kind::Valid); 3];
     let delivered = [Run; 4];
     let resend = [SavePosition, Resend(2), Resend(2), Run, CancelResend, Crash];
-    is_caught(
+    assert_caught(
         Fault::SendUnreserved,
         Check::LastRecord,
         Setting::Webhook,
@@ -144,7 +144,7 @@ fn a_resumed_resend_omits_the_rows_that_a_webhook_has_rejected() {
         SavePosition,
     ];
     let resend = [AcceptPoison(false), Resend(2), Resend(2), Run, Resend(2), Run, Crash];
-    is_caught(Fault::RetryRejected, Check::Resend, Setting::Webhook, &[&events, &resend]);
+    assert_caught(Fault::RetryRejected, Check::Resend, Setting::Webhook, &[&events, &resend]);
 }
 
 #[test]
@@ -153,7 +153,12 @@ fn a_resend_needs_a_reason_to_list_a_table() {
     let resend = [Insert(2, 2, Kind::Valid), Run, Run, Resend(2)];
     // A crash is a fault, but it does not justify an entry for the whole table.
     for start in [&[][..], &[Crash]] {
-        is_caught(Fault::InventIncomplete, Check::Incomplete, Setting::Webhook, &[start, &resend]);
+        assert_caught(
+            Fault::InventIncomplete,
+            Check::Incomplete,
+            Setting::Webhook,
+            &[start, &resend],
+        );
     }
 }
 
@@ -161,9 +166,10 @@ fn a_resend_needs_a_reason_to_list_a_table() {
 fn a_listed_table_excuses_only_the_keys_that_were_unfinished() {
     use Action::*;
     let events = [Insert(0, 2, Kind::Valid), Insert(2, 2, Kind::Valid), Run, Run, SavePosition];
-    let abandon_key_2 = [Resend(2), Resend(2), Reconfigure(Edit::ChangeKey), Heal, Run, Run, Heal];
+    let abandon_key_2 =
+        [Resend(2), Resend(2), Reconfigure(ConfigEdit::ChangeKey), Heal, Run, Run, Heal];
     let overtake_key_0 = [Resend(0), Insert(0, 2, Kind::Valid), Run, Run];
-    is_caught(
+    assert_caught(
         Fault::EndStale,
         Check::LastRecord,
         Setting::Webhook,
@@ -177,7 +183,7 @@ fn an_earlier_fault_is_no_reason_to_list_a_key() {
     let resend = [Insert(2, 2, Kind::Valid), Run, Run, Resend(2)];
     // The last of these faults continues during the resend, but at a topic that the key does not use.
     for start in [&[][..], &[Crash], &[Deny(2), Allow(2)], &[Deny(3)]] {
-        is_caught(
+        assert_caught(
             Fault::InventIncompleteKey,
             Check::Incomplete,
             Setting::Webhook,
@@ -193,7 +199,7 @@ fn a_listed_key_excuses_only_the_destination_that_it_names() {
     let delivered = [Run, Run, Run, SavePosition];
     let resend = [AcceptPoison(false), Resend(2), Resend(2), Run, Resend(2), Run, Resend(2)];
     for start in [&[][..], &[Takeover]] {
-        is_caught(
+        assert_caught(
             Fault::MisnameDestination,
             Check::LastRecord,
             Setting::Webhook,
@@ -211,7 +217,7 @@ fn a_new_partition_is_used_only_after_the_position_is_stored() {
     // After a takeover, the first crash only resumes the superseded relay.
     let restart = [Crash, Crash];
     for start in [&[][..], &[Takeover]] {
-        is_caught(
+        assert_caught(
             Fault::SwitchLanesEarly,
             Check::Order,
             Setting::Receipts,
@@ -221,13 +227,13 @@ fn a_new_partition_is_used_only_after_the_position_is_stored() {
 }
 
 #[test]
-fn a_resend_lists_rows_only_once_the_streamed_ones_are_visible() {
+fn a_resend_queries_rows_only_once_the_streamed_ones_are_visible() {
     use Action::*;
     let visible_event = [Insert(2, 2, Kind::Valid), Run, Run];
     let invisible_event = [LoseStandby, Insert(2, 2, Kind::Valid), Run, Run];
     // A timeout must not let the query run either.
     let resend = [Resend(2), Resend(2), Wait(11_000), Resend(2), Run];
-    is_caught(
+    assert_caught(
         Fault::ListBeforeVisible,
         Check::LastRecord,
         Setting::Webhook,
@@ -242,7 +248,7 @@ fn a_resend_repeats_a_live_event_only_once_it_is_visible() {
     let invisible_event = [LoseStandby, Insert(2, 2, Kind::Valid), Run];
     let continue_resend = [Resend(2), Run, Resend(2), Run, Resend(2)];
     // The row that the resend cannot see looks deleted.
-    is_caught(
+    assert_caught(
         Fault::ReadBeforeVisible,
         Check::Incomplete,
         Setting::Webhook,
@@ -257,7 +263,7 @@ fn a_resend_does_not_wait_for_the_transaction_of_a_backfilled_row() {
     let backfill = [Insert(2, 2, Kind::Valid), Commit, ReadTable(1), RunSource];
     // Only a canceled resend queries its rows before the backfill has ended.
     let continue_resend = [CancelResend, Resend(2), Resend(2)];
-    is_caught(
+    assert_caught(
         Fault::AwaitPolledXids,
         Check::Drain,
         Setting::Webhook,
@@ -271,14 +277,14 @@ fn a_resend_does_not_overtake_the_backlog() {
     let backlog = [Insert(2, 2, Kind::Valid), Insert(2, 2, Kind::Valid), Commit];
     // Without its row, only the stream can deliver the first event.
     let resend = [Resend(2), DeleteRow(1), Resend(2), Resend(2), RunSink(Broker::RabbitMq)];
-    is_caught(Fault::IgnoreBacklog, Check::Order, Setting::Webhook, &[&backlog, &resend]);
+    assert_caught(Fault::IgnoreBacklog, Check::Order, Setting::Webhook, &[&backlog, &resend]);
 }
 
 /// Kafka forgets a producer whose records have old timestamps, and then no longer keeps its batches in order.
 #[test]
 fn old_records_need_a_single_batch_in_flight() {
     for parts in [producer_expiry::OLD_RECORDS, producer_expiry::LONG_OUTAGE] {
-        is_caught(Fault::PipelineOldRecords, Check::Order, Setting::KafkaBatches, parts);
+        assert_caught(Fault::PipelineOldRecords, Check::Order, Setting::KafkaBatches, parts);
     }
 }
 
@@ -295,7 +301,7 @@ fn generated_histories_catch_pipelined_old_records() {
 
 #[test]
 fn a_report_without_an_offset_proves_no_delivery() {
-    is_caught(
+    assert_caught(
         Fault::TrustMissingOffset,
         Check::Confirmation,
         Setting::KafkaBatches,
@@ -305,7 +311,7 @@ fn a_report_without_an_offset_proves_no_delivery() {
 
 /// Asserts that the concatenated `parts` pass without `fault`, and violate `check` with it.
 #[track_caller]
-fn is_caught(fault: Fault, check: Check, setting: Setting, parts: &[&[Action]]) {
+fn assert_caught(fault: Fault, check: Check, setting: Setting, parts: &[&[Action]]) {
     let history = History { settings: vec![setting], actions: parts.concat() };
     world::run(&history).unwrap();
     THREAD_FAULT.set(Some(fault));

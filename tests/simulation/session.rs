@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::outbox::Position;
-use pgoutbox::internals::parked::{Fate, Place};
+use pgoutbox::internals::parked::{ParkedState, Place};
 use pgoutbox::internals::relay::{
-    Batch, BudgetState, Core, Effects, End, Health, Input, ParkedRequest, Pipeline, ResendOrder,
-    RetainedLog, Storage, StoreAnswer, StoreJob, TICK,
+    Batch, BudgetState, Core, Effects, Health, Input, ParkedRequest, Pipeline, ResendOrder,
+    RetainedLog, SessionEnd, Storage, StoreAnswer, StoreJob, TICK_INTERVAL,
 };
 use pgoutbox::internals::replication::Window;
 use pgoutbox::internals::sink::Pace;
@@ -25,9 +25,9 @@ use pgoutbox::internals::sink::Pace;
 use crate::actions::{Action, Broker, Execution, Kind, Setting};
 use crate::checks::{Check, Checked, Violation, ensure};
 use crate::coverage::{Exemption, Reached};
-use crate::fixtures::select;
+use crate::fixtures::nth_wrapping;
 use crate::registry::LoadedSchema;
-use crate::resender::{MAX_STEPS, Resender};
+use crate::resender::{MAX_RESEND_STEPS, Resender};
 use crate::sinks::{Client, Conditions, MAX_PARTITIONS, SharedClient};
 use crate::source::{MAX_BATCH, Stream, WAL_BUDGET};
 use crate::store;
@@ -60,11 +60,11 @@ pub struct Session<'a, 'h> {
     schema: &'a mut LoadedSchema,
     window: Window,
     stream: Stream,
-    worker: Worker,
+    store_worker: Worker,
     /// An upper bound on the events in the core that came from the store, a resend or the lookahead.
     extra_events: usize,
     /// The ID after the last event that the core has read, not counting those of the lookahead.
-    taken_until: usize,
+    read_until: usize,
     /// Whether the operator's last request was a skip.
     is_skipping: bool,
     /// An action that ends the session without the core's decision, such as a crash, sets this.
@@ -80,19 +80,19 @@ impl<'a, 'h> Session<'a, 'h> {
         start: Position,
     ) -> Self {
         let (lease, mut content) = world.store.open(start, &mut world.wal);
-        content.takes_receipts = world.has(Setting::Receipts);
+        content.takes_receipts = world.has_setting(Setting::Receipts);
         Self {
             window: pipeline.window().clone(),
             core: Core::new(pipeline, start, Storage::Ready(content), world.now),
             effects: Effects { confirm: start, ..Effects::default() },
             stream: world.wal.stream(start),
-            worker: Worker::new(lease),
+            store_worker: Worker::new(lease),
             resender: Resender::new(world),
             world,
             clients,
             schema,
             extra_events: 0,
-            taken_until: 0,
+            read_until: 0,
             is_skipping: false,
             exit: None,
         }
@@ -109,19 +109,19 @@ impl<'a, 'h> Session<'a, 'h> {
                 return Ok(exit);
             } else if let Some(end) = self.effects.end.take() {
                 return self.finish(&end);
-            } else if self.has_read_table() {
+            } else if self.has_finished_table_read() {
                 self.world.wal.end_table_read();
                 return Ok(Exit::Reopen);
-            } else if self.world.is_healed() && self.undrained().is_none() {
-                ensure!(Memory, self.window.held() == 0, "an idle core holds a buffer");
-                self.run_resender(MAX_STEPS)?;
+            } else if self.world.is_healed() && self.unfinished_work().is_none() {
+                ensure!(Memory, self.window.reserved_bytes() == 0, "an idle core holds a buffer");
+                self.run_resender(MAX_RESEND_STEPS)?;
                 self.world.check_last_records()?;
                 return Ok(Exit::Drained);
             }
         }
         Err(Violation {
             check: Check::Drain,
-            detail: self.undrained().unwrap_or("sessions keep ending").to_owned(),
+            detail: self.unfinished_work().unwrap_or("sessions keep ending").to_owned(),
         })
     }
 
@@ -158,21 +158,22 @@ impl<'a, 'h> Session<'a, 'h> {
 
         let held = self.core.unsettled();
         self.extra_events = self.extra_events.min(held);
-        self.world
-            .coverage
-            .mark_if(Reached::WindowFull, held >= self.world.config.source.limits().window_events);
+        self.world.coverage.record_if(
+            Reached::WindowFull,
+            held >= self.world.config.source.limits().window_events,
+        );
         if self.core.is_looking_ahead() {
-            self.world.coverage.mark(Reached::Lookahead);
+            self.world.coverage.record(Reached::Lookahead);
         } else if !is_final {
-            self.taken_until = self.stream.events.end;
+            self.read_until = self.stream.events.end;
         }
-        self.world.check_memory(self.stream.events.start..self.taken_until, held, self.extra_events)
+        self.world.check_memory(self.stream.events.start..self.read_until, held, self.extra_events)
     }
 
     fn apply(&mut self, action: Action) -> Checked {
         let lost = || Failure::transient("connection lost");
         match action {
-            Action::Insert(_, _, Kind::Evolved) if !self.world.has(Setting::Registry) => {}
+            Action::Insert(_, _, Kind::Evolved) if !self.world.has_setting(Setting::Registry) => {}
             Action::Insert(key, topic, kind) => self.world.wal.uncommitted.push((key, topic, kind)),
             Action::Commit => self.world.commit(),
             Action::Read(limit) => _ = self.read(limit)?,
@@ -205,33 +206,43 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::FailBatch(nth, error) => {
                 self.with_client(Broker::Kafka, |it| it.fail_batch(nth, error))?;
             }
-            Action::Backdate(minutes) => self.change(|it| it.record_age_minutes = minutes),
+            Action::Backdate(minutes) => {
+                self.change_conditions(|it| it.record_age_minutes = minutes)
+            }
             Action::EvictProducer => self.with_client(Broker::Kafka, Client::evict_producer)?,
             Action::Reports => self.take_reports()?,
             Action::ResetConnection(broker) => {
                 self.with_client(broker, |it| it.reset(Pace::SlowStart))?;
             }
-            Action::BrokerDown(broker) => self.change(|it| it.is_down[broker as usize] = true),
-            Action::BrokerUp(broker) => self.change(|it| it.is_down[broker as usize] = false),
-            Action::Deny(topic) => self.change(|it| it.is_denied[topic] = true),
-            Action::Unavailable(topic) => self.change(|it| it.is_unavailable[topic] = true),
+            Action::BrokerDown(broker) => {
+                self.change_conditions(|it| it.is_down[broker as usize] = true)
+            }
+            Action::BrokerUp(broker) => {
+                self.change_conditions(|it| it.is_down[broker as usize] = false)
+            }
+            Action::Deny(topic) => self.change_conditions(|it| it.is_denied[topic] = true),
+            Action::Unavailable(topic) => {
+                self.change_conditions(|it| it.is_unavailable[topic] = true)
+            }
             Action::Allow(topic) => {
-                self.change(|conditions| {
+                self.change_conditions(|conditions| {
                     conditions.is_denied[topic] = false;
                     conditions.is_unavailable[topic] = false;
                 });
-                self.change(|it| it.degraded[topic] = None);
+                self.change_conditions(|it| it.degraded[topic] = None);
             }
-            Action::Degrade(topic, how) => self.change(|it| it.degraded[topic] = Some(how)),
-            Action::Isolate(topic, how) => self.isolate(topic, how)?,
+            Action::Degrade(topic, how) => {
+                self.change_conditions(|it| it.degraded[topic] = Some(how))
+            }
+            Action::Isolate(topic, how) => self.check_isolation(topic, how)?,
             Action::Outage(broker, events) => {
                 let is_down = false;
-                self.outage(broker, events, is_down)?;
+                self.run_outage(broker, events, is_down)?;
             }
             Action::LongOutage(broker, events, is_down) => {
-                self.long_outage(broker, events, is_down)?;
+                self.run_long_outage(broker, events, is_down)?;
             }
-            Action::OtherWal(bytes) => self.world.wal.write_other(bytes),
+            Action::OtherWal(bytes) => self.world.wal.write_unrelated(bytes),
             Action::ExpectConfirmed => self.expect_confirmed()?,
             Action::ExpectSteadyCatchUp => self.expect_steady_catch_up()?,
             Action::ExpectStored(count) => {
@@ -242,24 +253,26 @@ impl<'a, 'h> Session<'a, 'h> {
                 let in_flight = self.clients[broker as usize].0.lock().in_flight();
                 ensure!(Delivery, in_flight == count, "{in_flight} in flight instead of {count}");
             }
-            Action::AcceptPoison(accepts) => self.change(|it| it.accepts_poison = accepts),
+            Action::AcceptPoison(accepts) => {
+                self.change_conditions(|it| it.accepts_poison = accepts)
+            }
             Action::AddPartition => {
-                self.change(|it| it.partitions = MAX_PARTITIONS.min(it.partitions + 1));
+                self.change_conditions(|it| it.partitions = MAX_PARTITIONS.min(it.partitions + 1));
             }
             Action::RefreshSchema => self.schema.refresh(self.world.now.instant),
-            Action::Execute(execution) => self.execute(execution)?,
-            Action::Answer => self.answer()?,
+            Action::Execute(execution) => self.execute_store_job(execution)?,
+            Action::Answer => self.pass_store_answer()?,
             Action::ReportDurable => {
                 let position = self.world.wal.durable_position();
-                self.worker.answers.extend(position.map(StoreAnswer::Durable));
+                self.store_worker.answers.extend(position.map(StoreAnswer::Durable));
             }
             Action::Refresh => self.request(Some(ParkedRequest::Refresh))?,
             Action::RetryAll => self.request(Some(store::retry_all()))?,
             Action::Retry(nth) => {
-                self.request(self.troubled_event(nth).map(|id| store::retry(&[id])))?;
+                self.request(self.nth_rejected_or_stored_event(nth).map(|id| store::retry(&[id])))?;
             }
             Action::Skip(nth) => {
-                self.request(self.troubled_event(nth).map(|id| store::skip(&[id])))?;
+                self.request(self.nth_rejected_or_stored_event(nth).map(|id| store::skip(&[id])))?;
             }
             Action::SkipUndeliverable => self.request(self.skip_undeliverable())?,
             Action::Resend(key) if !self.world.resend.is_open() => {
@@ -289,7 +302,7 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::Crash => {
                 self.world
                     .coverage
-                    .mark_if(Reached::CrashWithPendingJob, !self.worker.jobs.is_empty());
+                    .record_if(Reached::CrashWithPendingJob, !self.store_worker.jobs.is_empty());
                 self.exit = Some(Exit::Process);
             }
             Action::Takeover => {
@@ -310,7 +323,7 @@ impl<'a, 'h> Session<'a, 'h> {
                 self.exit = (successor_exit == Exit::Drained).then_some(Exit::Drained);
                 self.world.frozen_processes -= 1;
                 // The empty change gives this process's clients the conditions that have changed meanwhile.
-                self.change(|_| {});
+                self.change_conditions(|_| {});
             }
             // The frozen process would resume with its old routes, but the checks know only one configuration.
             Action::Reconfigure(_) if self.world.frozen_processes > 0 => {}
@@ -335,29 +348,33 @@ impl<'a, 'h> Session<'a, 'h> {
         for _ in 0..3 {
             self.schema.refresh(self.world.now.instant);
         }
-        self.change(|conditions| {
+        self.change_conditions(|conditions| {
             *conditions = Conditions {
                 accepts_poison: true,
                 has_kafka_batches: conditions.has_kafka_batches,
                 producer_expiry_minutes: conditions.producer_expiry_minutes,
                 record_age_minutes: conditions.record_age_minutes,
-                is_leaky: conditions.is_leaky,
+                sends_withdrawn_messages: conditions.sends_withdrawn_messages,
                 is_webhook: conditions.is_webhook,
                 partitions: conditions.partitions,
                 ..Conditions::default()
             }
         });
-        if self.is_owner() { self.run_resender(MAX_STEPS) } else { self.apply(Action::LoseSource) }
+        if self.is_owner() {
+            self.run_resender(MAX_RESEND_STEPS)
+        } else {
+            self.apply(Action::LoseSource)
+        }
     }
 
     /// Returns why the drain is not complete, or `None` if it is.
-    fn undrained(&self) -> Option<&'static str> {
+    fn unfinished_work(&self) -> Option<&'static str> {
         let reasons = [
             (self.core.unsettled() > 0, "events remain in memory"),
             (self.world.store.rows.values().any(store::is_waiting), "events remain parked"),
             (self.effects.confirm < self.world.wal.end(), "the position does not advance"),
             (!self.core.accepts_request(), "a request is unanswered"),
-            (!self.worker.jobs.is_empty(), "the store is never idle"),
+            (!self.store_worker.jobs.is_empty(), "the store is never idle"),
             (self.world.resend.is_open(), "a resend is unfinished"),
             (!self.core.is_running(), "the session does not end"),
         ];
@@ -365,11 +382,11 @@ impl<'a, 'h> Session<'a, 'h> {
     }
 
     /// Ends the session as the core has decided, and confirms the final position if the source is still connected.
-    fn finish(&mut self, end: &End) -> Checked<Exit> {
+    fn finish(&mut self, end: &SessionEnd) -> Checked<Exit> {
         let (settled, unrecorded) = self.core.resume_point();
-        if matches!(end, End::SourceLost(_)) {
-            self.world.coverage.mark_if(Reached::CarriedReceipts, !unrecorded.is_empty());
-            self.world.store.record(&unrecorded);
+        if matches!(end, SessionEnd::SourceLost(_)) {
+            self.world.coverage.record_if(Reached::CarriedReceipts, !unrecorded.is_empty());
+            self.world.store.record_receipts(&unrecorded);
             // The next session starts there, so this stream must justify the position.
             if self.is_owner() && settled != self.effects.confirm {
                 self.world.check_confirmation(&self.stream, self.effects.confirm, settled)?;
@@ -378,12 +395,12 @@ impl<'a, 'h> Session<'a, 'h> {
 
         let resume = if self.is_owner() { settled } else { self.world.wal.slot };
         let (situation, exit) = match end {
-            End::SourceLost(_) => (Reached::Reconnect, Exit::Reconnect(resume)),
-            End::Stopped => (Reached::CleanStop, Exit::Process),
-            End::Reopen => (Reached::NewPartition, Exit::Reopen),
-            End::Exit(failure) => panic!("exited without `on_halt: exit`: {failure}"),
+            SessionEnd::SourceLost(_) => (Reached::Reconnect, Exit::Reconnect(resume)),
+            SessionEnd::Stopped => (Reached::CleanStop, Exit::Process),
+            SessionEnd::Reopen => (Reached::NewPartition, Exit::Reopen),
+            SessionEnd::Exit(failure) => panic!("exited without `on_halt: exit`: {failure}"),
         };
-        self.world.coverage.mark(situation);
+        self.world.coverage.record(situation);
 
         if self.core.is_connected() {
             while (self.core.is_idle() || self.core.awaits_barrier())
@@ -396,7 +413,7 @@ impl<'a, 'h> Session<'a, 'h> {
         Ok(exit)
     }
 
-    fn has_read_table(&self) -> bool {
+    fn has_finished_table_read(&self) -> bool {
         let wal = &self.world.wal;
         wal.table_read.is_some() && self.is_owner() && self.effects.confirm == wal.source_end()
     }
@@ -407,7 +424,7 @@ impl<'a, 'h> Session<'a, 'h> {
 
     /// Returns whether this session still owns the stream, and so is not superseded.
     pub fn is_owner(&self) -> bool {
-        self.world.store.is_held_by(self.worker.lease)
+        self.world.store.is_held_by(self.store_worker.lease)
     }
 
     fn save_position(&mut self) {
@@ -422,7 +439,7 @@ impl<'a, 'h> Session<'a, 'h> {
             return None;
         }
         Some(Batch {
-            share: self.window.try_take(1)?,
+            share: self.window.try_reserve(1)?,
             changes: self.stream.read(&self.world.wal, limit),
         })
     }
@@ -448,7 +465,7 @@ impl<'a, 'h> Session<'a, 'h> {
         if self.effects.wake_at.is_some_and(|at| at <= self.world.now.instant) {
             self.step(Input::Wake)?;
         }
-        if duration >= TICK {
+        if duration >= TICK_INTERVAL {
             let wal = &self.world.wal;
             let is_exhausted =
                 wal.table_read.is_some() && self.stream.received() == wal.source_end();
@@ -460,21 +477,21 @@ impl<'a, 'h> Session<'a, 'h> {
 
             self.world
                 .coverage
-                .mark_if(Reached::WalPressure, self.budget_state() == BudgetState::Parking);
+                .record_if(Reached::WalPressure, self.budget_state() == BudgetState::Parking);
             self.world
                 .coverage
-                .mark_if(Reached::ParkingCapped, self.budget_state() == BudgetState::Capped);
+                .record_if(Reached::ParkingCapped, self.budget_state() == BudgetState::Capped);
             let mut sinks = self.effects.status.iter().flat_map(|it| &it.sinks);
             let is_open = sinks.any(|sink| {
                 sink.open_breakers.iter().any(|breaker| breaker.reason.contains("no response"))
             });
-            self.world.coverage.mark_if(Reached::BreakerOpen, is_open);
+            self.world.coverage.record_if(Reached::BreakerOpen, is_open);
         }
         Ok(())
     }
 
     /// Changes how the brokers behave, and updates the clients.
-    fn change(&mut self, change: impl FnOnce(&mut Conditions)) {
+    fn change_conditions(&mut self, change: impl FnOnce(&mut Conditions)) {
         change(&mut self.world.conditions);
         for client in self.clients {
             client.0.lock().update(self.world.conditions);
@@ -516,21 +533,21 @@ impl<'a, 'h> Session<'a, 'h> {
             }
         }
         let is_stale = self.world.messages.len() > before && !self.is_owner();
-        self.world.coverage.mark_if(Reached::WriteAfterTakeover, is_stale);
+        self.world.coverage.record_if(Reached::WriteAfterTakeover, is_stale);
         Ok(())
     }
 
     /// Queues a store job, and checks that the core limits its pending jobs of that kind.
     fn submit(&mut self, job: StoreJob) -> Checked {
-        let id = |place: &Place| self.id(place);
+        let id = |place: &Place| self.event_id_at(place);
         let (name, ids): (_, Vec<usize>) = match &job {
             StoreJob::Park(events) => {
                 ("park", events.iter().map(|event| id(&event.place)).collect())
             }
             StoreJob::Load(places, _) => ("load", places.iter().map(id).collect()),
             StoreJob::Remove(places, _) => ("remove", places.iter().map(id).collect()),
-            StoreJob::Refuse(place, _) => ("refuse", vec![id(place)]),
-            StoreJob::Ask(_) => ("ask", Vec::new()),
+            StoreJob::RecordRejection(place, _) => ("refuse", vec![id(place)]),
+            StoreJob::ApplyRequest(_) => ("ask", Vec::new()),
             StoreJob::Record(batches) => {
                 self.world.check_receipts(batches)?;
                 ("record", Vec::new())
@@ -538,44 +555,50 @@ impl<'a, 'h> Session<'a, 'h> {
         };
         self.world.trace((name, ids));
 
-        let pending =
-            self.worker.jobs.iter().filter(|other| discriminant(*other) == discriminant(&job));
+        let pending = self
+            .store_worker
+            .jobs
+            .iter()
+            .filter(|other| discriminant(*other) == discriminant(&job));
         // Two writes of receipts may be pending, because the one before a removal does not wait for an earlier one.
         let max_pending = if matches!(job, StoreJob::Record(_)) { 2 } else { 1 };
         let is_within_limit = pending.count() < max_pending;
         ensure!(
             Memory,
-            is_within_limit || matches!(job, StoreJob::Refuse(..)),
+            is_within_limit || matches!(job, StoreJob::RecordRejection(..)),
             "two `{name}` jobs are pending"
         );
 
-        self.world
-            .coverage
-            .mark_if(Reached::Retried, matches!(job, StoreJob::Ask(ParkedRequest::Retry(_))));
-        self.worker.jobs.push_back(job);
+        self.world.coverage.record_if(
+            Reached::Retried,
+            matches!(job, StoreJob::ApplyRequest(ParkedRequest::Retry(_))),
+        );
+        self.store_worker.jobs.push_back(job);
         Ok(())
     }
 
-    fn execute(&mut self, execution: Execution) -> Checked {
-        if self.worker.jobs.is_empty() {
+    fn execute_store_job(&mut self, execution: Execution) -> Checked {
+        if self.store_worker.jobs.is_empty() {
             return Ok(());
         }
-        self.worker.execute(execution, self.world);
+        self.store_worker.execute(execution, self.world);
         self.world.check_store()
     }
 
     /// Gives the core the store's next answer. If that completes a skip, checks the reply to the operator.
-    fn answer(&mut self) -> Checked {
-        let Some(answer) = self.worker.answers.pop_front() else { return Ok(()) };
-        self.world.coverage.mark_if(Reached::Fenced, matches!(answer, StoreAnswer::Fenced(_)));
+    fn pass_store_answer(&mut self) -> Checked {
+        let Some(answer) = self.store_worker.answers.pop_front() else { return Ok(()) };
+        self.world.coverage.record_if(Reached::Fenced, matches!(answer, StoreAnswer::Fenced(_)));
         if let StoreAnswer::Durable(position) = answer {
             self.stream.reported_durable = position;
             let is_ahead = self.core.awaits_barrier() && position > self.stream.received();
-            self.world.coverage.mark_if(Reached::DurableAheadOfStream, is_ahead);
+            self.world.coverage.record_if(Reached::DurableAheadOfStream, is_ahead);
         }
 
         let affected = match &answer {
-            StoreAnswer::Asked(Ok((places, _))) => places.iter().map(|it| self.id(it)).collect(),
+            StoreAnswer::RequestApplied(Ok((places, _))) => {
+                places.iter().map(|it| self.event_id_at(it)).collect()
+            }
             _ => Vec::new(),
         };
         let in_flight: Vec<_> =
@@ -596,13 +619,14 @@ impl<'a, 'h> Session<'a, 'h> {
         }
     }
 
-    fn id(&self, place: &Place) -> usize {
+    fn event_id_at(&self, place: &Place) -> usize {
         self.world.wal.events.partition_point(|event| event.place < *place)
     }
 
     fn run_store(&mut self) -> Checked {
-        (0..self.worker.jobs.len()).try_for_each(|_| self.execute(Execution::Complete))?;
-        (0..self.worker.answers.len()).try_for_each(|_| self.answer())
+        (0..self.store_worker.jobs.len())
+            .try_for_each(|_| self.execute_store_job(Execution::Complete))?;
+        (0..self.store_worker.answers.len()).try_for_each(|_| self.pass_store_answer())
     }
 
     /// Passes an operator's request to the core, if there is one and the core accepts requests.
@@ -616,13 +640,13 @@ impl<'a, 'h> Session<'a, 'h> {
     }
 
     /// Returns the ID of one of the events that an operator can know from the log or from `parked list`.
-    fn troubled_event(&self, nth: usize) -> Option<usize> {
+    fn nth_rejected_or_stored_event(&self, nth: usize) -> Option<usize> {
         let World { wal, store, facts, .. } = &*self.world;
         let is_rejected_or_stored = |id: &usize| {
             facts[*id].was_rejected && !facts[*id].is_settled()
                 || store.rows.contains_key(&wal.events[*id].place)
         };
-        select((0..self.stream.events.end).filter(is_rejected_or_stored), nth)
+        nth_wrapping((0..self.stream.events.end).filter(is_rejected_or_stored), nth)
     }
 
     /// Builds a request to skip the unroutable events, and dead letters that fill a small store. Returns `None` if there are
@@ -633,11 +657,11 @@ impl<'a, 'h> Session<'a, 'h> {
             let event = &wal.events[*id];
             let is_unroutable =
                 event.kind == Kind::Oversized || self.world.routing.is_unmatched(event);
-            match store.rows.get(&event.place).map(|row| row.fate) {
-                Some(Fate::Skipped) => false,
-                Some(Fate::Dead) => self.world.has(Setting::SmallStore),
-                Some(Fate::Parked | Fate::Halted) => is_unroutable,
-                None => is_unroutable && event.place >= self.effects.confirm.next_row(),
+            match store.rows.get(&event.place).map(|row| row.state) {
+                Some(ParkedState::Skipped) => false,
+                Some(ParkedState::Dead) => self.world.has_setting(Setting::SmallStore),
+                Some(ParkedState::Parked | ParkedState::Halted) => is_unroutable,
+                None => is_unroutable && event.place >= self.effects.confirm.next_row_place(),
             }
         };
         let ids: Vec<usize> = (0..wal.events.len()).filter(needs_skip).collect();

@@ -19,21 +19,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use pgoutbox::internals::failure::{Class, Failure};
+use pgoutbox::internals::failure::{Failure, FailureClass};
 use pgoutbox::internals::outbox::Role;
 use pgoutbox::internals::routing::RoutedEvent;
 use pgoutbox::internals::sink::{
-    DeliveryId, Lane, Lanes, Mailbox, Outcome, Pace, Report, SinkClient,
+    DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Pace, Report, SinkClient,
 };
 
 use self::batches::Producer;
-pub use self::degraded::TIMEOUT;
-use crate::actions::{Broker, Degradation, Key, Kind, NO_KEY, TOPICS, Topic};
+pub use self::degraded::RESPONSE_TIMEOUT;
+use crate::actions::{Broker, Degradation, Key, Kind, NO_KEY, TOPIC_COUNT, Topic};
 use crate::coverage::Reached;
-use crate::fixtures::{TOPIC_NAMES, payload, select};
+use crate::fixtures::{TOPIC_NAMES, nth_wrapping, payload};
 
 /// How many messages one client can have in flight.
-const CAPACITY: usize = 5;
+const MAX_MESSAGES_IN_FLIGHT: usize = 5;
 pub const MAX_PARTITIONS: u64 = 4;
 /// The lane in which Kafka's events wait until the partition count is known.
 const WAITING_LANE: Lane = Lane(u64::MAX);
@@ -44,15 +44,15 @@ pub struct Conditions {
     /// Whether each broker is down, indexed by [`Broker`].
     pub is_down: [bool; 2],
     /// Whether the relay lacks the permission to write to each topic.
-    pub is_denied: [bool; TOPICS],
+    pub is_denied: [bool; TOPIC_COUNT],
     /// Whether each topic has lost its replicas or its quorum.
-    pub is_unavailable: [bool; TOPICS],
+    pub is_unavailable: [bool; TOPIC_COUNT],
     /// Whether the sinks now accept the events that they would otherwise reject as poison.
     pub accepts_poison: bool,
     /// The partition count of every Kafka topic.
     pub partitions: u64,
     /// Whether Kafka's client has a deliberate bug: it reports messages as withdrawn, and sends them anyway.
-    pub is_leaky: bool,
+    pub sends_withdrawn_messages: bool,
     /// Whether the client of `Broker::RabbitMq` behaves like the HTTP sink instead.
     pub is_webhook: bool,
     /// Whether Kafka is modeled in detail, with record batches and sequence numbers.
@@ -62,11 +62,11 @@ pub struct Conditions {
     /// How old a record is when Kafka's client gets it.
     pub record_age_minutes: u32,
     /// How each topic misbehaves while its broker is up, or `None` if it does not.
-    pub degraded: [Option<Degradation>; TOPICS],
+    pub degraded: [Option<Degradation>; TOPIC_COUNT],
 }
 
 impl Conditions {
-    pub fn refuses(&self, topic: Topic) -> bool {
+    pub fn rejects_writes_to(&self, topic: Topic) -> bool {
         self.is_denied[topic] || self.is_unavailable[topic]
     }
 }
@@ -85,7 +85,7 @@ pub struct Message {
     pub broker: Broker,
     pub is_resent: bool,
     /// The value of the header `pgoutbox-resent`, which identifies the resend that the message belongs to.
-    pub asked_at: Option<Bytes>,
+    pub resend_header: Option<Bytes>,
     pub key: Key,
     /// Whether the message was in flight when another relay took over.
     pub is_superseded: bool,
@@ -124,28 +124,28 @@ pub struct Client {
     /// How many messages the client has accepted for sending, including retries.
     pub requests: usize,
     /// The time since a degraded destination last accepted a message, by which a throttling one limits its rate.
-    rested: Duration,
+    time_since_last_accepted: Duration,
     broker: Broker,
     conditions: Conditions,
     in_flight: Vec<InFlight>,
     /// How many reports the client has put into the mailbox, which is also the number of the last one.
-    reported: u64,
+    report_count: u64,
     /// The client accepts no message until the core has taken the report with this number.
-    gate: u64,
+    paused_until_report: u64,
     /// The number of the report that announced Kafka's partitions, or `None` while they are unknown.
     metadata_report: Option<u64>,
     /// The partition count that assigns events to lanes. It follows the broker's only when the relay adopts new lanes.
     partitions: u64,
     /// Whether each Kafka topic was reported as blocked, so that its lanes accept no events.
-    is_closed: [bool; TOPICS],
+    is_topic_blocked: [bool; TOPIC_COUNT],
     /// The partitions that the current producer has written to, and that therefore check its sequence numbers.
-    sequenced: Vec<Lane>,
+    written_partitions: Vec<Lane>,
     /// Kafka's batches and sequence numbers. It stays empty unless [`Conditions::has_kafka_batches`] is set.
     producer: Producer,
     /// Whether the relay has taken back the messages in flight. No new ones are accepted until none is left.
-    is_given_back: bool,
+    is_withdrawing: bool,
     /// Whether the client has declined a message because it was full, and must report when it has room again.
-    owes_room: bool,
+    must_report_room: bool,
 }
 
 /// A handle by which the core and the simulation share one client.
@@ -158,19 +158,19 @@ impl SharedClient {
             mailbox: Mailbox::default(),
             observations: Vec::new(),
             requests: 0,
-            rested: Duration::ZERO,
+            time_since_last_accepted: Duration::ZERO,
             broker,
             conditions: Conditions::default(),
             in_flight: Vec::new(),
-            reported: 0,
-            gate: 0,
+            report_count: 0,
+            paused_until_report: 0,
             metadata_report: None,
             partitions: conditions.partitions,
-            is_closed: [false; TOPICS],
-            sequenced: Vec::new(),
+            is_topic_blocked: [false; TOPIC_COUNT],
+            written_partitions: Vec::new(),
             producer: Producer::default(),
-            is_given_back: false,
-            owes_room: false,
+            is_withdrawing: false,
+            must_report_room: false,
         };
         client.update(conditions);
         Self(Arc::new(Mutex::new(client)))
@@ -187,15 +187,15 @@ impl SinkClient for SharedClient {
         }
 
         let core_knows_partitions =
-            client.metadata_report.is_some_and(|report| client.mailbox.taken() >= report);
+            client.metadata_report.is_some_and(|report| client.mailbox.reports_taken() >= report);
         if !core_knows_partitions {
             return (WAITING_LANE, false);
         }
 
-        let topic = topic(event);
+        let topic = topic_of(event);
         // The dead-letter topic takes the number after the last ordinary topic.
-        let lane = partition(topic.unwrap_or(TOPICS), hash % client.partitions);
-        (lane, !client.has_closed(topic))
+        let lane = partition_lane(topic.unwrap_or(TOPIC_COUNT), hash % client.partitions);
+        (lane, !client.has_blocked_topic(topic))
     }
 
     fn has_new_lanes(&self) -> bool {
@@ -203,21 +203,21 @@ impl SinkClient for SharedClient {
         client.broker == Broker::Kafka && client.partitions != client.conditions.partitions
     }
 
-    fn take_new_lanes(&mut self) {
+    fn adopt_new_lanes(&mut self) {
         let mut client = self.0.lock();
         client.partitions = client.conditions.partitions;
     }
 
-    fn lanes(&self) -> Lanes {
+    fn lane_limit(&self) -> LaneLimit {
         match self.0.lock().broker {
-            Broker::Kafka => Lanes::SlowStart,
-            Broker::RabbitMq => Lanes::Fixed(1),
+            Broker::Kafka => LaneLimit::SlowStart,
+            Broker::RabbitMq => LaneLimit::Fixed(1),
         }
     }
 
     /// Returns the webhook's limit on concurrent requests, which is reached before the client is full.
     fn concurrency(&self) -> Option<usize> {
-        self.0.lock().is_webhook().then_some(CAPACITY - 1)
+        self.0.lock().is_webhook().then_some(MAX_MESSAGES_IN_FLIGHT - 1)
     }
 
     fn deduplicates(&self) -> bool {
@@ -225,7 +225,7 @@ impl SinkClient for SharedClient {
     }
 
     fn withdraw_stalled(&mut self) {
-        self.0.lock().replace_hanging_producer(TIMEOUT);
+        self.0.lock().replace_hanging_producer(RESPONSE_TIMEOUT);
     }
 
     /// Returns `false` if the client cannot accept the event now.
@@ -233,13 +233,13 @@ impl SinkClient for SharedClient {
         let resend_header = event.headers.iter().find(|(name, _)| *name == "pgoutbox-resent");
         let message = Message {
             event: event_id(event),
-            topic: topic(event),
+            topic: topic_of(event),
             lane,
             value: event.value.clone().unwrap_or_default(),
             timestamp: event.timestamp_micros,
             broker: self.0.lock().broker,
             is_resent: resend_header.is_some(),
-            asked_at: resend_header.and_then(|(_, value)| value.cloned()),
+            resend_header: resend_header.and_then(|(_, value)| value.cloned()),
             // A simulated aggregate ID is one decimal digit.
             key: event.event.text(Role::AggregateId).map_or(NO_KEY, |it| it[0] - b'0'),
             is_superseded: false,
@@ -249,22 +249,22 @@ impl SinkClient for SharedClient {
     }
 
     /// Sends the records that Kafka's pipelining has held back, as far as it now allows.
-    fn seal(&mut self) {
+    fn end_batch(&mut self) {
         self.0.lock().producer.release_held();
     }
 
     /// Hands all messages in flight back to the relay, unless that is already in progress.
-    fn give_back(&mut self) {
+    fn withdraw_all(&mut self) {
         let mut client = self.0.lock();
-        if client.is_given_back {
+        if client.is_withdrawing {
             return;
         }
-        client.is_given_back = true;
+        client.is_withdrawing = true;
 
         match client.broker {
             Broker::Kafka => client.purge(),
             // Messages that were sent to RabbitMQ can still be written and acknowledged.
-            Broker::RabbitMq => client.abandon(),
+            Broker::RabbitMq => client.abandon_in_flight(),
         }
         client.report(Report::Reset(Pace::SlowStart));
     }
@@ -273,11 +273,11 @@ impl SinkClient for SharedClient {
 impl Client {
     /// Returns whether the mailbox has reports that the core has not taken.
     pub fn has_reports(&self) -> bool {
-        self.mailbox.taken() < self.reported
+        self.mailbox.reports_taken() < self.report_count
     }
 
     pub fn is_idle(&self) -> bool {
-        self.in_flight.is_empty() && !self.has_reports() && !self.is_given_back
+        self.in_flight.is_empty() && !self.has_reports() && !self.is_withdrawing
     }
 
     pub fn in_flight(&self) -> usize {
@@ -308,10 +308,10 @@ impl Client {
         }
 
         for (topic, name) in TOPIC_NAMES.into_iter().enumerate() {
-            if !conditions.refuses(topic) && self.is_closed[topic] {
-                self.is_closed[topic] = false;
+            if !conditions.rejects_writes_to(topic) && self.is_topic_blocked[topic] {
+                self.is_topic_blocked[topic] = false;
                 self.report(Report::Unblocked { destination: Some(name.to_owned()) });
-                self.relane(topic);
+                self.report_lane_changes(topic);
             }
         }
     }
@@ -324,48 +324,48 @@ impl Client {
         if self.broker == Broker::Kafka && self.metadata_report.is_none() {
             // This makes the core assign the waiting events to their partitions.
             self.report(Report::Relane(WAITING_LANE));
-            self.metadata_report = Some(self.reported);
+            self.metadata_report = Some(self.report_count);
         }
-        if self.in_flight.is_empty() && self.is_given_back {
-            self.is_given_back = false;
+        if self.in_flight.is_empty() && self.is_withdrawing {
+            self.is_withdrawing = false;
             self.report(Report::Room);
-            self.gate = self.reported;
+            self.paused_until_report = self.report_count;
         }
-        if self.has_room() && self.owes_room {
-            self.owes_room = false;
+        if self.has_room() && self.must_report_room {
+            self.must_report_room = false;
             self.report(Report::Room);
         }
     }
 
     /// Lets an unwritten message reach the broker, which stores it or answers with an error.
     pub fn write(&mut self, nth: usize) {
-        if self.has_batches() {
+        if self.models_kafka_batches() {
             self.write_batch(nth);
             return;
         }
         let Some(index) = self.select_unwritten(nth) else { return };
         let message = self.in_flight[index].message.clone();
         if let Some(topic) = message.topic
-            && self.conditions.refuses(topic)
+            && self.conditions.rejects_writes_to(topic)
         {
-            self.deny(index, topic);
-        } else if let Some(failure) = self.partial_failure(&message) {
+            self.fail_write_to_topic(index, topic);
+        } else if let Some(failure) = self.failure_from_degradation(&message) {
             self.complete(index, Outcome::Returned(failure));
         } else if self.is_poison(&message) {
             let id = self.in_flight.remove(index).id;
             let lane = message.lane;
-            self.reject(id, message);
+            self.reject_as_poison(id, message);
             if self.broker == Broker::Kafka {
                 self.fail_producer(lane);
             }
         } else {
-            self.store(index);
+            self.store_at_broker(index);
         }
     }
 
     /// Lets the acknowledgement of a written message reach the client.
     pub fn ack(&mut self, nth: usize) {
-        if self.has_batches() {
+        if self.models_kafka_batches() {
             self.read_response(nth);
             return;
         }
@@ -373,7 +373,7 @@ impl Client {
         if index > 0 {
             self.observations.push(Observation::Reached(Reached::ReorderedAck));
         }
-        if self.is_given_back {
+        if self.is_withdrawing {
             self.observations.push(Observation::Reached(Reached::AckAfterGiveBack));
         }
         self.complete(index, Outcome::Acknowledged);
@@ -395,16 +395,16 @@ impl Client {
         if !self.in_flight.is_empty() {
             self.observations.push(Observation::Reached(Reached::ResetInFlight));
         }
-        self.abandon();
+        self.abandon_in_flight();
         self.in_flight.clear();
-        self.sequenced.clear();
+        self.written_partitions.clear();
         self.producer = self.producer.successor();
         self.report(Report::Reset(pace));
-        self.gate = self.reported;
+        self.paused_until_report = self.report_count;
     }
 
     /// Notes that the relay no longer waits for the messages in flight.
-    pub fn abandon(&mut self) {
+    pub fn abandon_in_flight(&mut self) {
         let events = self.in_flight.iter().map(|it| it.message.event);
         self.observations.extend(events.map(Observation::Abandoned));
     }
@@ -416,37 +416,38 @@ impl Client {
             self.observations.push(Observation::Reached(Reached::Withdrawn));
         }
         self.report(Report::Withdrawn(unwritten.iter().map(|it| it.id).collect()));
-        self.abandon();
-        self.sequenced.clear();
+        self.abandon_in_flight();
+        self.written_partitions.clear();
         self.producer = self.producer.successor();
-        self.in_flight = if self.conditions.is_leaky { unwritten } else { Vec::new() };
+        self.in_flight =
+            if self.conditions.sends_withdrawn_messages { unwritten } else { Vec::new() };
     }
 
     /// Returns `false` if the client cannot accept the message now. An unsendable message is accepted and then rejected.
     fn enqueue(&mut self, id: DeliveryId, message: Message) -> bool {
-        if self.is_given_back || self.mailbox.taken() < self.gate {
+        if self.is_withdrawing || self.mailbox.reports_taken() < self.paused_until_report {
             return false;
         }
         assert!(
-            message.lane != WAITING_LANE && !self.has_closed(message.topic),
+            message.lane != WAITING_LANE && !self.has_blocked_topic(message.topic),
             "enqueued in a closed lane"
         );
 
         if !self.has_room() {
             self.observations.push(Observation::Reached(Reached::SinkFull));
-            self.owes_room = true;
+            self.must_report_room = true;
             return false;
         }
 
         if message.value == payload(Kind::Unsendable) && self.is_poison(&message) {
-            self.reject(id, message);
+            self.reject_as_poison(id, message);
             if self.broker == Broker::Kafka {
                 self.report(Report::Room);
-                self.gate = self.reported;
+                self.paused_until_report = self.report_count;
             }
         } else {
             self.requests += 1;
-            if self.has_batches() {
+            if self.models_kafka_batches() {
                 self.submit(id, message.lane);
             }
             self.in_flight.push(InFlight { id, message, is_written: false, age: Duration::ZERO });
@@ -456,17 +457,17 @@ impl Client {
 
     fn select_unwritten(&self, nth: usize) -> Option<usize> {
         let is_written = false;
-        self.lane_head(nth, is_written)
+        self.select_lane_head(nth, is_written)
     }
 
     fn select_written(&self, nth: usize) -> Option<usize> {
         let is_written = true;
-        self.lane_head(nth, is_written)
+        self.select_lane_head(nth, is_written)
     }
 
     /// Selects a lane, and returns the index in `in_flight` of its oldest message with this value of `is_written`. Lanes thus
     /// progress independently of each other, each in order. Returns `None` if the broker is down or that message is delayed.
-    fn lane_head(&self, nth: usize, is_written: bool) -> Option<usize> {
+    fn select_lane_head(&self, nth: usize, is_written: bool) -> Option<usize> {
         if self.is_down() {
             return None;
         }
@@ -474,7 +475,7 @@ impl Client {
             .in_flight
             .iter()
             .filter(|entry| entry.is_written == is_written && !self.is_delayed(entry));
-        let lane = select(candidates, nth)?.message.lane;
+        let lane = nth_wrapping(candidates, nth)?.message.lane;
         let index = self
             .in_flight
             .iter()
@@ -482,31 +483,31 @@ impl Client {
         if self.is_delayed(&self.in_flight[index]) { None } else { Some(index) }
     }
 
-    fn store(&mut self, index: usize) {
+    fn store_at_broker(&mut self, index: usize) {
         let InFlight { message, is_written, .. } = &mut self.in_flight[index];
         *is_written = true;
-        self.sequenced.push(message.lane);
+        self.written_partitions.push(message.lane);
         self.observations.push(Observation::Written(message.clone()));
     }
 
     /// Fails the message at `index`, whose topic is unavailable or denied. RabbitMQ returns only that message. Kafka blocks
     /// the whole topic and replaces its producer.
-    fn deny(&mut self, index: usize, topic: Topic) {
+    fn fail_write_to_topic(&mut self, index: usize, topic: Topic) {
         let failure = if self.conditions.is_unavailable[topic] {
-            Failure::transient("no quorum").unconfirmed()
+            Failure::transient("no quorum").unacknowledged()
         } else {
             self.observations.push(Observation::Reached(Reached::DeniedTopic));
             Failure::fixable("not authorized").code("denied")
         };
         if self.broker == Broker::RabbitMq {
-            self.complete(index, Outcome::Returned(self.scoped(failure)));
+            self.complete(index, Outcome::Returned(self.with_sink_scope(failure)));
             return;
         }
 
-        self.is_closed[topic] = true;
+        self.is_topic_blocked[topic] = true;
         self.report(Report::Blocked { destination: Some(TOPIC_NAMES[topic].to_owned()), failure });
         self.reset(Pace::SlowStart);
-        self.relane(topic);
+        self.report_lane_changes(topic);
     }
 
     /// Replaces Kafka's producer after the broker has rejected a poison event in `lane`.
@@ -518,18 +519,18 @@ impl Client {
             .iter()
             .position(|entry| entry.message.lane == lane && !self.is_poison(&entry.message));
         if let Some(next) = next
-            && !self.sequenced.contains(&lane)
+            && !self.written_partitions.contains(&lane)
         {
-            self.store(next);
+            self.store_at_broker(next);
         }
         self.reset(if next.is_some() { Pace::OneByOne } else { Pace::SlowStart });
     }
 
-    fn reject(&mut self, id: DeliveryId, message: Message) {
+    fn reject_as_poison(&mut self, id: DeliveryId, message: Message) {
         self.observations.push(Observation::RejectedAsPoison(message));
         self.report(Report::Outcome(
             id,
-            Outcome::Rejected(Failure::new(Class::Poison, "invalid").code("invalid")),
+            Outcome::Rejected(Failure::new(FailureClass::Poison, "invalid").code("invalid")),
         ));
     }
 
@@ -540,15 +541,15 @@ impl Client {
     }
 
     /// Tells the core to look up the lane again for every event that waits for a partition of `topic`.
-    fn relane(&mut self, topic: Topic) {
+    fn report_lane_changes(&mut self, topic: Topic) {
         for number in 0..self.partitions {
-            self.report(Report::Relane(partition(topic, number)));
+            self.report(Report::Relane(partition_lane(topic, number)));
         }
     }
 
     fn report(&mut self, report: Report) {
         self.mailbox.put(report);
-        self.reported += 1;
+        self.report_count += 1;
     }
 
     /// Returns whether the message will be rejected. The client rejects `Kind::Unsendable` for every topic. The broker
@@ -564,17 +565,17 @@ impl Client {
     }
 
     /// Returns whether `topic` was reported as blocked. The dead-letter topic, `None`, never is.
-    fn has_closed(&self, topic: Option<Topic>) -> bool {
-        topic.is_some_and(|topic| self.is_closed[topic])
+    fn has_blocked_topic(&self, topic: Option<Topic>) -> bool {
+        topic.is_some_and(|topic| self.is_topic_blocked[topic])
     }
 }
 
-fn partition(topic: Topic, number: u64) -> Lane {
+fn partition_lane(topic: Topic, number: u64) -> Lane {
     Lane(topic as u64 * MAX_PARTITIONS + number)
 }
 
 /// Returns the event's topic, or `None` for the dead-letter topic.
-fn topic(event: &RoutedEvent) -> Option<Topic> {
+fn topic_of(event: &RoutedEvent) -> Option<Topic> {
     let name = event.destination.name();
     TOPIC_NAMES.iter().position(|known| *known == name)
 }

@@ -29,7 +29,7 @@ pub const FOREIGN_XID: u32 = u32::MAX;
 
 /// How far one transaction advances the log. From the previous end, its commit is at +1 and its own end at +3, which
 /// leaves +2 for the rows of a table read.
-const RECORD: u64 = 3;
+const TRANSACTION_BYTES: u64 = 3;
 
 /// A committed event.
 pub struct Event {
@@ -61,7 +61,7 @@ pub struct Wal {
     /// The IDs of the events of an unfinished table read.
     pub table_read: Option<Range<usize>>,
     /// How many rows all table reads so far have taken, which is the ordinal of the next such row.
-    rows_read: u32,
+    next_table_read_ordinal: u32,
     /// The LSN after which queries see no commits, or `None` while the synchronous standby is present.
     visible_until: Option<u64>,
     /// The messages that the slot streams, each with the commit LSN of its transaction.
@@ -73,7 +73,7 @@ pub struct Wal {
 /// One replication connection.
 pub struct Stream {
     /// The index in `Wal::entries` of the next message to send.
-    next: usize,
+    next_entry: usize,
     /// The start position, and every commit and keepalive position sent since.
     pub positions: Vec<Position>,
     /// The IDs of the events sent.
@@ -89,13 +89,13 @@ impl Wal {
 
     /// Appends a commit record, and returns the position after it.
     pub fn advance(&mut self) -> Position {
-        self.end += RECORD;
+        self.end += TRANSACTION_BYTES;
         self.end()
     }
 
     /// Appends at least `bytes` of WAL that contains no events.
-    pub fn write_other(&mut self, bytes: u64) {
-        self.end += bytes.next_multiple_of(RECORD);
+    pub fn write_unrelated(&mut self, bytes: u64) {
+        self.end += bytes.next_multiple_of(TRANSACTION_BYTES);
     }
 
     /// Commits the application's open transaction, unless it is empty.
@@ -159,12 +159,13 @@ impl Wal {
     /// Removes the events `ids` from the stream, so that they are read from the table, and sets the cursor before them.
     pub fn begin_table_read(&mut self, ids: Range<usize>) {
         let lsn = self.slot.lsn().as_u64() - 1;
-        self.slot = Position::new(lsn, self.rows_read.into());
+        self.slot = Position::new(lsn, self.next_table_read_ordinal.into());
         for event in &mut self.events[ids.clone()] {
-            event.place = Place { commit_lsn: Lsn::new(lsn), ordinal: self.rows_read };
+            event.place =
+                Place { commit_lsn: Lsn::new(lsn), ordinal: self.next_table_read_ordinal };
             event.transaction.commit_lsn = Lsn::new(lsn);
             event.transaction.xid = FOREIGN_XID;
-            self.rows_read += 1;
+            self.next_table_read_ordinal += 1;
         }
         self.entries.retain(|(_, entry)| !matches!(entry, Entry::Event(id) if ids.contains(id)));
         self.table_read = Some(ids);
@@ -179,21 +180,26 @@ impl Wal {
     /// Returns the last position that the table read, or else the stream, can send.
     pub fn source_end(&self) -> Position {
         match &self.table_read {
-            Some(ids) => after_row(self.events[ids.end - 1].place),
+            Some(ids) => position_after_row(self.events[ids.end - 1].place),
             None => self.end(),
         }
     }
 
     /// Returns the number of events before `position`, which is also the ID of the next one.
     pub fn events_before(&self, position: Position) -> usize {
-        self.events.partition_point(|event| event.place < position.next_row())
+        self.events.partition_point(|event| event.place < position.next_row_place())
     }
 
     /// Opens a connection that reads from `start`.
     pub fn stream(&self, start: Position) -> Stream {
         let next = self.entries.partition_point(|(lsn, _)| Lsn::new(*lsn) < start.lsn());
         let first = self.events_before(start);
-        Stream { next, positions: vec![start], events: first..first, reported_durable: start }
+        Stream {
+            next_entry: next,
+            positions: vec![start],
+            events: first..first,
+            reported_durable: start,
+        }
     }
 }
 
@@ -219,7 +225,7 @@ impl Stream {
         if wal.table_read.is_some() {
             let Event { place, transaction, row, .. } = &wal.events[self.events.end];
             self.events.end += 1;
-            self.positions.push(after_row(*place));
+            self.positions.push(position_after_row(*place));
             return vec![
                 Change::Begin(*transaction, place.ordinal, ReadFrom::Table),
                 Change::Event(row.clone()),
@@ -227,13 +233,13 @@ impl Stream {
             ];
         }
 
-        if self.next == wal.entries.len() {
+        if self.next_entry == wal.entries.len() {
             self.positions.push(wal.end());
             return vec![Change::Progress(wal.end())];
         }
 
-        let entries = wal.entries[self.next..].iter().take(limit);
-        self.next += entries.len();
+        let entries = wal.entries[self.next_entry..].iter().take(limit);
+        self.next_entry += entries.len();
         let mut changes = Vec::new();
         for (lsn, entry) in entries {
             let change = match entry {
@@ -249,7 +255,7 @@ impl Stream {
                 }
                 Entry::Commit => {
                     // The commit LSN is one byte past the transaction's start.
-                    let transaction_end = lsn + RECORD - 1;
+                    let transaction_end = lsn + TRANSACTION_BYTES - 1;
                     self.positions.push(Position::new(transaction_end, 0));
                     Change::Commit(self.received())
                 }
@@ -261,6 +267,6 @@ impl Stream {
 }
 
 /// Returns the cursor of a table read that has just read the row at `place`.
-fn after_row(place: Place) -> Position {
+fn position_after_row(place: Place) -> Position {
     Position::new(place.commit_lsn.as_u64(), u64::from(place.ordinal) + 1)
 }

@@ -17,10 +17,11 @@ use pgoutbox::internals::config::Config;
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::outbox::Position;
 use pgoutbox::internals::parked::{
-    Assignment, Fate, ParkedEvent, ParkedFilter, ParkedPage, ParkedUnit, Place, Refusal, Rerouter,
+    Assignment, ParkedEvent, ParkedFilter, ParkedPage, ParkedQueueSummary, ParkedState, Place,
+    Refusal, Rerouter,
 };
 use pgoutbox::internals::relay::{
-    ParkReceipt, ParkedRequest, ReceiptBatch, ReceiptKey, StoreAnswer, StoreContent, StoreJob,
+    ParkOutcome, ParkedRequest, ReceiptBatch, ReceiptKey, StoreAnswer, StoreContent, StoreJob,
 };
 
 /// The WAL of the server that has the store.
@@ -51,7 +52,7 @@ impl MemoryStore {
     /// Opens the store for a session that reads from `start`, and fences all earlier sessions.
     pub fn open(&mut self, start: Position, wal: &mut impl Log) -> (Lease, StoreContent) {
         self.epoch += 1;
-        self.rows.retain(|_, row| row.fate != Fate::Halted);
+        self.rows.retain(|_, row| row.state != ParkedState::Halted);
         wal.append();
         (Lease { epoch: self.epoch, start }, self.content(start, wal.barrier()))
     }
@@ -65,21 +66,21 @@ impl MemoryStore {
             if assignment != Assignment::of(row) {
                 has_changed = true;
             }
-            assign(row, assignment);
+            set_route(row, assignment);
         }
         has_changed
     }
 
     /// Removes the rows that a backfill parked from its `cursor` on, because it will read them again. Skipped rows stay.
     /// All rows of one backfill have the same commit LSN.
-    pub fn forget_from(&mut self, cursor: Place) {
+    pub fn remove_backfilled_from(&mut self, cursor: Place) {
         self.rows.retain(|place, row| {
             let is_read_again = place.commit_lsn == cursor.commit_lsn && *place >= cursor;
-            !is_read_again || row.fate == Fate::Skipped
+            !is_read_again || row.state == ParkedState::Skipped
         });
     }
 
-    pub fn record(&mut self, batches: &[ReceiptBatch]) {
+    pub fn record_receipts(&mut self, batches: &[ReceiptBatch]) {
         self.receipts.extend(batches.iter().flat_map(|it| ReceiptKey::unpack(&it.keys)));
     }
 
@@ -101,7 +102,7 @@ impl MemoryStore {
         // Receipts are exempt from fencing, because an outcome is true whichever relay records it.
         let needs_lease = is_write(job) && !matches!(job, StoreJob::Record(_));
         if needs_lease && !self.is_held_by(lease) {
-            if matches!(job, StoreJob::Refuse(..)) {
+            if matches!(job, StoreJob::RecordRejection(..)) {
                 return None;
             }
             let fenced = StoreAnswer::Fenced(Failure::definite("another relay holds the slot"));
@@ -118,16 +119,16 @@ impl MemoryStore {
                 for event in events {
                     self.park(event);
                 }
-                StoreAnswer::Parked(Ok(ParkReceipt { missing: Vec::new(), barrier }))
+                StoreAnswer::Parked(Ok(ParkOutcome { missing: Vec::new(), barrier }))
             }
             StoreJob::Load(queue_heads, limit) => {
-                let pages = queue_heads.iter().map(|head| self.page(*head, *limit));
+                let pages = queue_heads.iter().map(|head| self.load_page(*head, *limit));
                 StoreAnswer::Loaded(Ok(pages.collect()))
             }
             StoreJob::Remove(places, dead) => {
                 // All `places` leave their queues. Those in `dead` were permanently rejected, and the others were delivered.
                 for (place, rejection) in dead {
-                    self.bury(*place, rejection);
+                    self.make_dead_letter(*place, rejection);
                 }
                 let is_delivered = |place: &Place| {
                     places.contains(place) && dead.iter().all(|(dead_place, _)| dead_place != place)
@@ -135,15 +136,15 @@ impl MemoryStore {
                 self.rows.retain(|place, row| !(is_waiting(row) && is_delivered(place)));
                 StoreAnswer::Removed { events: places.len().saturating_sub(dead.len()), barrier }
             }
-            StoreJob::Refuse(place, rejection) => {
-                self.refuse(*place, rejection);
+            StoreJob::RecordRejection(place, rejection) => {
+                self.record_rejection(*place, rejection);
                 return None;
             }
             StoreJob::Record(batches) => {
-                self.record(batches);
+                self.record_receipts(batches);
                 StoreAnswer::Recorded
             }
-            StoreJob::Ask(request) => {
+            StoreJob::ApplyRequest(request) => {
                 let affected_places = match request {
                     ParkedRequest::Refresh | ParkedRequest::Resend | ParkedRequest::Locate(_) => {
                         Vec::new()
@@ -151,7 +152,10 @@ impl MemoryStore {
                     ParkedRequest::Retry(filter) => self.retry(filter),
                     ParkedRequest::Skip { filter, .. } => self.skip(filter),
                 };
-                StoreAnswer::Asked(Ok((affected_places, self.content(lease.start, barrier))))
+                StoreAnswer::RequestApplied(Ok((
+                    affected_places,
+                    self.content(lease.start, barrier),
+                )))
             }
         })
     }
@@ -160,12 +164,14 @@ impl MemoryStore {
     /// become dead or skipped. A row keeps its last rejection unless the event has one.
     fn park(&mut self, event: &ParkedEvent) {
         let row = self.rows.entry(event.place).or_insert_with(|| event.clone());
-        match (row.fate, event.fate) {
-            (Fate::Halted, _) => {
-                assign(row, Assignment::of(event));
-                row.fate = event.fate;
+        match (row.state, event.state) {
+            (ParkedState::Halted, _) => {
+                set_route(row, Assignment::of(event));
+                row.state = event.state;
             }
-            (Fate::Parked, Fate::Dead | Fate::Skipped) => row.fate = event.fate,
+            (ParkedState::Parked, ParkedState::Dead | ParkedState::Skipped) => {
+                row.state = event.state
+            }
             _ => {}
         }
         if let Some(rejection) = &event.refusal {
@@ -174,7 +180,7 @@ impl MemoryStore {
     }
 
     /// Records a rejection in the row at `place`, and returns that row. Returns `None` if no event waits there.
-    fn refuse(&mut self, place: Place, rejection: &Refusal) -> Option<&mut ParkedEvent> {
+    fn record_rejection(&mut self, place: Place, rejection: &Refusal) -> Option<&mut ParkedEvent> {
         let row = self.rows.get_mut(&place).filter(|row| is_waiting(row))?;
         row.refusal = Some(rejection.clone());
         Some(row)
@@ -182,23 +188,23 @@ impl MemoryStore {
 
     /// Takes a permanently rejected event out of its queue. If it has yet to reach a dead-letter destination, it stays
     /// parked for that destination, without a key.
-    fn bury(&mut self, place: Place, rejection: &Refusal) {
-        let Some(row) = self.refuse(place, rejection) else { return };
+    fn make_dead_letter(&mut self, place: Place, rejection: &Refusal) {
+        let Some(row) = self.record_rejection(place, rejection) else { return };
         match &rejection.letter {
             Some(letter) => {
                 row.key = None;
                 row.destination = letter.destination.clone();
             }
-            None => row.fate = Fate::Dead,
+            None => row.state = ParkedState::Dead,
         }
     }
 
     /// Returns up to `limit` parked events of the queue that starts at `first`.
-    fn page(&self, first: Place, limit: usize) -> ParkedPage {
+    fn load_page(&self, first: Place, limit: usize) -> ParkedPage {
         let head = self.rows.get(&first);
         let rows = self.rows.range(first..).map(|(_, row)| row);
         let mut rows = rows.filter(|row| {
-            row.fate == Fate::Parked && head.is_some_and(|head| same_queue(head, row))
+            row.state == ParkedState::Parked && head.is_some_and(|head| same_queue(head, row))
         });
         let events = rows.by_ref().take(limit).cloned().collect();
         ParkedPage { first, events, next: rows.next().map(|row| row.place) }
@@ -208,8 +214,8 @@ impl MemoryStore {
     fn skip(&mut self, filter: &ParkedFilter) -> Vec<Place> {
         let mut skipped_places = Vec::new();
         for row in self.rows.values_mut() {
-            if row.fate != Fate::Skipped && selects(filter, row) {
-                row.fate = Fate::Skipped;
+            if row.state != ParkedState::Skipped && matches_filter(filter, row) {
+                row.state = ParkedState::Skipped;
                 skipped_places.push(row.place);
             }
         }
@@ -222,12 +228,12 @@ impl MemoryStore {
         for row in
             self.rows.values_mut().filter(|row| !is_waiting(row) && filter.ids.contains(&row.id))
         {
-            row.fate = Fate::Parked;
+            row.state = ParkedState::Parked;
         }
 
         let queues = self.queues(is_waiting).into_iter();
         queues
-            .filter(|rows| rows.iter().any(|row| selects(filter, row)))
+            .filter(|rows| rows.iter().any(|row| matches_filter(filter, row)))
             .map(|rows| rows[0].place)
             .collect()
     }
@@ -247,13 +253,13 @@ impl MemoryStore {
     /// Summarizes the store for a session that reads from `start`: its queues, its totals, and the events it may see again.
     fn content(&self, start: Position, barrier: Option<Position>) -> StoreContent {
         let mut content = StoreContent { barrier, ..StoreContent::default() };
-        for rows in self.queues(|row| row.fate == Fate::Parked) {
+        for rows in self.queues(|row| row.state == ParkedState::Parked) {
             let ParkedEvent { place: first, event, id, sink, destination, key, refusal, .. } =
                 rows[0].clone();
             let schema = event.shape.schema.clone();
             let table = event.shape.table.clone();
             let events = rows.len() as u64;
-            content.units.push(ParkedUnit {
+            content.queues.push(ParkedQueueSummary {
                 sink,
                 schema,
                 table,
@@ -266,8 +272,8 @@ impl MemoryStore {
             });
         }
 
-        for row in self.rows.values().filter(|row| row.fate != Fate::Halted) {
-            if row.fate != Fate::Skipped {
+        for row in self.rows.values().filter(|row| row.state != ParkedState::Halted) {
+            if row.state != ParkedState::Skipped {
                 content.totals.events += 1;
                 content.totals.bytes += row.event.tuple.size() as u64;
             }
@@ -287,18 +293,19 @@ pub fn receipt_key(id: usize) -> ReceiptKey {
 /// Returns whether `job` commits a write. A retry does only if it names IDs, whose rows it may have to park again.
 pub fn is_write(job: &StoreJob) -> bool {
     match job {
-        StoreJob::Load(..) | StoreJob::Ask(ParkedRequest::Refresh | ParkedRequest::Resend) => false,
-        StoreJob::Ask(ParkedRequest::Retry(filter)) => !filter.ids.is_empty(),
+        StoreJob::Load(..)
+        | StoreJob::ApplyRequest(ParkedRequest::Refresh | ParkedRequest::Resend) => false,
+        StoreJob::ApplyRequest(ParkedRequest::Retry(filter)) => !filter.ids.is_empty(),
         _ => true,
     }
 }
 
 /// Returns whether the event still waits to be delivered.
 pub fn is_waiting(row: &ParkedEvent) -> bool {
-    matches!(row.fate, Fate::Parked | Fate::Halted)
+    matches!(row.state, ParkedState::Parked | ParkedState::Halted)
 }
 
-fn assign(row: &mut ParkedEvent, Assignment { sink, destination, key }: Assignment) {
+fn set_route(row: &mut ParkedEvent, Assignment { sink, destination, key }: Assignment) {
     row.sink = sink;
     row.destination = destination;
     row.key = key;
@@ -313,17 +320,17 @@ fn same_queue(a: &ParkedEvent, b: &ParkedEvent) -> bool {
 
 /// Returns whether `row` matches `filter`. Only `all` and `ids` are implemented. The core passes the other conditions
 /// to the store unread, so simulating them would test nothing.
-fn selects(filter: &ParkedFilter, row: &ParkedEvent) -> bool {
+fn matches_filter(filter: &ParkedFilter, row: &ParkedEvent) -> bool {
     filter.all || filter.ids.contains(&row.id)
 }
 
-fn by_ids(ids: &[usize]) -> ParkedFilter {
+fn filter_by_ids(ids: &[usize]) -> ParkedFilter {
     ParkedFilter { ids: ids.iter().map(usize::to_string).collect(), ..ParkedFilter::default() }
 }
 
 /// Builds an operator's request to retry the events `ids`.
 pub fn retry(ids: &[usize]) -> ParkedRequest {
-    ParkedRequest::Retry(by_ids(ids))
+    ParkedRequest::Retry(filter_by_ids(ids))
 }
 
 pub fn retry_all() -> ParkedRequest {
@@ -333,7 +340,7 @@ pub fn retry_all() -> ParkedRequest {
 /// Builds an operator's request to skip the events `ids`.
 pub fn skip(ids: &[usize]) -> ParkedRequest {
     ParkedRequest::Skip {
-        filter: by_ids(ids),
+        filter: filter_by_ids(ids),
         reason: "test".to_owned(),
         by: "operator".to_owned(),
     }

@@ -15,7 +15,7 @@ use crate::world;
 
 /// Kafka goes down with events in its client, and they are parked because the window is half full.
 #[rustfmt::skip]
-const PARKED: &[Action] = &[
+const PARK_WHILE_KAFKA_IS_DOWN: &[Action] = &[
     Insert(0, 0, Valid), Run, Run, Run, BrokerDown(Kafka), Insert(0, 0, Valid), Insert(0, 0, Valid), RunSource,
     ExpectInFlight(Kafka, 2), Reports, Wait(250), Reports, Wait(250), RunStore, RunStore,
 ];
@@ -28,7 +28,7 @@ fn a_client_that_keeps_withdrawn_events_is_caught() {
     {
         // The checks tolerate duplicates of events in flight at a takeover, but an earlier takeover must not hide the bug.
         for prefix in [&[][..], &[Takeover]] {
-            let actions = [prefix, PARKED, suffix].concat();
+            let actions = [prefix, PARK_WHILE_KAFKA_IS_DOWN, suffix].concat();
             // The same actions pass with a correct client.
             replay(&[SmallWindow], &actions);
             let history = History { settings: vec![SmallWindow, LeakyClient], actions };

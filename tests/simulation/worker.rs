@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::outbox::Value;
-use pgoutbox::internals::parked::{Fate, ParkedEvent};
+use pgoutbox::internals::parked::{ParkedEvent, ParkedState};
 use pgoutbox::internals::relay::{ParkedRequest, StoreAnswer, StoreJob};
 
 use crate::actions::Execution;
@@ -28,19 +28,19 @@ pub struct Worker {
     pub answers: VecDeque<StoreAnswer>,
     /// Whether the first job is being retried, because it may have been applied or must not be lost. The retry always
     /// succeeds.
-    is_repeating: bool,
+    is_retrying: bool,
 }
 
 impl Worker {
     pub fn new(lease: Lease) -> Self {
-        Self { lease, jobs: VecDeque::new(), answers: VecDeque::new(), is_repeating: false }
+        Self { lease, jobs: VecDeque::new(), answers: VecDeque::new(), is_retrying: false }
     }
 
     /// Runs the oldest job, if there is one. Then it queues the answer, or puts the job back for a retry.
     pub fn execute(&mut self, execution: Execution, world: &mut World<'_>) {
         let Some(mut job) = self.jobs.pop_front() else { return };
-        let execution = if self.is_repeating { Execution::Complete } else { execution };
-        self.is_repeating = false;
+        let execution = if self.is_retrying { Execution::Complete } else { execution };
+        self.is_retrying = false;
 
         // Reduce the job to the part that succeeds, and collect the places of the events that will not be stored.
         let mut missing_places = Vec::new();
@@ -51,7 +51,7 @@ impl Worker {
             }
             (Execution::Partial, StoreJob::Park(events)) => {
                 missing_places.extend(
-                    events.extract_if(.., |event| needs_row(event)).map(|event| event.place),
+                    events.extract_if(.., |event| needs_outbox_row(event)).map(|event| event.place),
                 );
             }
             (Execution::OmitsFirst, StoreJob::Park(events)) => {
@@ -68,17 +68,18 @@ impl Worker {
             }
         }
         if let Some(StoreAnswer::Parked(Ok(receipt))) = &mut answer {
-            world.coverage.mark_if(Reached::MissingRow, !missing_places.is_empty());
+            world.coverage.record_if(Reached::MissingRow, !missing_places.is_empty());
             receipt.missing = missing_places;
         }
-        world.coverage.mark_if(Reached::FailedJob, execution == Execution::Failed);
-        world
-            .coverage
-            .mark_if(Reached::UncertainWrite, execution == Execution::Uncertain && is_write(&job));
+        world.coverage.record_if(Reached::FailedJob, execution == Execution::Failed);
+        world.coverage.record_if(
+            Reached::UncertainWrite,
+            execution == Execution::Uncertain && is_write(&job),
+        );
 
         // The lost answer of a skip would have warned the operator that a broker may have the events. The operator may retry
         // them, so the checks must tolerate duplicates.
-        if let (Execution::Uncertain, StoreJob::Ask(ParkedRequest::Skip { filter, .. })) =
+        if let (Execution::Uncertain, StoreJob::ApplyRequest(ParkedRequest::Skip { filter, .. })) =
             (execution, &job)
         {
             for id in &filter.ids {
@@ -91,12 +92,12 @@ impl Worker {
         let answer_for_core = match (execution, &job) {
             // Recording a rejection is best effort, so its failure is neither reported nor retried.
             (Execution::Complete | Execution::Partial | Execution::OmitsFirst, _)
-            | (_, StoreJob::Refuse(..)) => answer,
+            | (_, StoreJob::RecordRejection(..)) => answer,
             (Execution::Failed, StoreJob::Park(_)) => Some(StoreAnswer::Parked(Err(failure()))),
             (_, StoreJob::Load(..)) => Some(StoreAnswer::Loaded(Err(failure()))),
-            (_, StoreJob::Ask(_)) => Some(StoreAnswer::Asked(Err(failure()))),
+            (_, StoreJob::ApplyRequest(_)) => Some(StoreAnswer::RequestApplied(Err(failure()))),
             (_, StoreJob::Park(_) | StoreJob::Remove(..) | StoreJob::Record(_)) => {
-                self.is_repeating = true;
+                self.is_retrying = true;
                 self.jobs.push_front(job);
                 None
             }
@@ -108,7 +109,7 @@ impl Worker {
 }
 
 /// Returns whether parking `event` must read its outbox row, because a value was too large to be kept in memory.
-fn needs_row(event: &ParkedEvent) -> bool {
-    event.fate == Fate::Parked
+fn needs_outbox_row(event: &ParkedEvent) -> bool {
+    event.state == ParkedState::Parked
         && event.event.tuple.values().any(|value| matches!(value, Value::Omitted(_)))
 }

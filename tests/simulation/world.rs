@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use pgoutbox::internals::config::Config;
 use pgoutbox::internals::relay::{Dispatch, Journal, Now, Pipeline};
-use pgoutbox::internals::sink::{Lanes, Sink};
+use pgoutbox::internals::sink::{LaneLimit, Sink};
 use pgoutbox::internals::timestamp::Timestamp;
 use tokio::time::Instant;
 
-use crate::actions::{Action, Broker, Edit, History, Setting};
-use crate::checks::{Check, Checked, Facts, Violation};
+use crate::actions::{Action, Broker, ConfigEdit, History, Setting};
+use crate::checks::{Check, Checked, EventFacts, Violation};
 use crate::coverage::{Coverage, Reached};
 use crate::fixtures::{self, METRICS};
 use crate::incomplete::{AbandonedKey, ResendFacts};
@@ -41,7 +41,7 @@ const DRAIN_ROUND: [Action; 7] = [
     Action::SkipUndeliverable,
 ];
 /// The limit on the rounds of a drain. It is high because a round delivers only one event under a rate limit.
-const DRAIN_ROUNDS: usize = 500;
+const MAX_DRAIN_ROUNDS: usize = 500;
 
 /// The simulated clock, database and brokers, and what the checks have recorded about them.
 pub struct World<'h> {
@@ -60,9 +60,9 @@ pub struct World<'h> {
     /// What the brokers have stored, in order.
     pub messages: Vec<Message>,
     /// The length of `messages` when the last session began.
-    pub earlier_messages: usize,
+    pub message_count_at_session_start: usize,
     /// What the checks know about each committed event, indexed by its ID.
-    pub facts: Vec<Facts>,
+    pub facts: Vec<EventFacts>,
     /// The number of events that precede the confirmed position.
     pub confirmed_events: usize,
     /// The number of relay processes that were frozen by a takeover, and will resume when their successor exits.
@@ -130,12 +130,12 @@ impl<'h> World<'h> {
                         _ => None,
                     },
                 ),
-                is_leaky: history.settings.contains(&Setting::LeakyClient),
+                sends_withdrawn_messages: history.settings.contains(&Setting::LeakyClient),
                 ..Conditions::default()
             },
             routing: Routing::default(),
             messages: Vec::new(),
-            earlier_messages: 0,
+            message_count_at_session_start: 0,
             facts: Vec::new(),
             confirmed_events: 0,
             frozen_processes: 0,
@@ -158,7 +158,7 @@ impl<'h> World<'h> {
         for (name, client) in sink_names.into_iter().zip(&clients) {
             let sink: Sink = Box::new(client.clone());
             let mailbox = client.0.lock().mailbox.clone();
-            let is_kafka = sink.lanes() == Lanes::SlowStart;
+            let is_kafka = sink.lane_limit() == LaneLimit::SlowStart;
             dispatch.add_sink(
                 name.to_owned(),
                 sink,
@@ -172,7 +172,7 @@ impl<'h> World<'h> {
         }
 
         let mut schema = LoadedSchema::new(self.now.instant);
-        let config = match self.has(Setting::Registry) {
+        let config = match self.has_setting(Setting::Registry) {
             true => schema.attach(&self.config).into(),
             false => Rc::clone(&self.config),
         };
@@ -185,10 +185,10 @@ impl<'h> World<'h> {
             // visible now.
             self.wal.reveal_commits();
             self.prepare_store();
-            self.earlier_messages = self.messages.len();
+            self.message_count_at_session_start = self.messages.len();
             // The new session will not learn the outcome of the messages that are still in flight.
             for client in &clients {
-                client.0.lock().abandon();
+                client.0.lock().abandon_in_flight();
             }
 
             start = match Session::open(self, &mut pipeline, &clients, &mut schema, start).run()? {
@@ -196,7 +196,7 @@ impl<'h> World<'h> {
                 Exit::Reconnect(_) if self.wal.table_read.is_some() => self.wal.slot,
                 Exit::Reconnect(position) => position,
                 Exit::Reopen => {
-                    pipeline.dispatch.take_new_lanes();
+                    pipeline.dispatch.apply_new_lanes();
                     self.wal.slot
                 }
                 exit @ (Exit::Process | Exit::Drained) => return Ok(exit),
@@ -205,14 +205,14 @@ impl<'h> World<'h> {
     }
 
     /// Changes the configuration for the next process.
-    pub fn reconfigure(&mut self, edit: Edit) {
+    pub fn reconfigure(&mut self, edit: ConfigEdit) {
         let mut earlier_actions = self.history.actions.iter().take(self.actions_taken);
         let follows_takeover = earlier_actions.any(|action| *action == Action::Takeover);
-        self.coverage.mark_if(Reached::ReconfiguredAfterTakeover, follows_takeover);
+        self.coverage.record_if(Reached::ReconfiguredAfterTakeover, follows_takeover);
 
         self.routing.apply(edit);
         self.resend_facts.was_reconfigured = true;
-        self.config = fixtures::routed_config(&self.history.settings, self.routing);
+        self.config = fixtures::config_with_routing(&self.history.settings, self.routing);
         // Any event, however old, may have lost its route.
         let first_event_id = 0;
         self.observe_routes(first_event_id);
@@ -225,9 +225,9 @@ impl<'h> World<'h> {
         let events = self.wal.events[first_id..].iter().take(limit);
         let count = events.take_while(|it| !self.store.rows.contains_key(&it.place)).count();
         if count > 0 && self.wal.table_read.is_none() {
-            let mut later_stored_rows = self.store.rows.range(self.wal.slot.next_row()..);
+            let mut later_stored_rows = self.store.rows.range(self.wal.slot.next_row_place()..);
             self.coverage
-                .mark_if(Reached::TableReadBeforeParked, later_stored_rows.next().is_some());
+                .record_if(Reached::TableReadBeforeParked, later_stored_rows.next().is_some());
             self.wal.begin_table_read(first_id..first_id + count);
         }
     }
@@ -236,15 +236,15 @@ impl<'h> World<'h> {
     /// the current routes to the others.
     fn prepare_store(&mut self) {
         if self.wal.table_read.is_some() {
-            self.store.forget_from(self.wal.slot.next_row());
+            self.store.remove_backfilled_from(self.wal.slot.next_row_place());
             self.confirmed_events = self.wal.events_before(self.wal.slot);
             self.observe_store();
         }
         let has_rerouted = self.store.reroute(&self.config);
-        self.coverage.mark_if(Reached::Rerouted, has_rerouted);
+        self.coverage.record_if(Reached::Rerouted, has_rerouted);
     }
 
-    pub fn has(&self, setting: Setting) -> bool {
+    pub fn has_setting(&self, setting: Setting) -> bool {
         self.history.settings.contains(&setting)
     }
 
@@ -260,7 +260,7 @@ impl<'h> World<'h> {
             self.history.actions[self.actions_taken]
         } else {
             let drain_step = self.actions_taken - history_length;
-            if drain_step >= DRAIN_ROUNDS * DRAIN_ROUND.len() {
+            if drain_step >= MAX_DRAIN_ROUNDS * DRAIN_ROUND.len() {
                 return None;
             }
             DRAIN_ROUND[drain_step % DRAIN_ROUND.len()]

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use super::contender::{Contender, Running};
 use super::producer;
-use super::results::{Figures, Results};
-use super::stage::{Broker, LOCAL, REMOTE, Stage, WIDE_REMOTE};
+use super::results::{Measurements, Results};
+use super::stage::{Fixture, KafkaSetup, LOCAL_KAFKA, REMOTE_KAFKA, REMOTE_KAFKA_60_PARTITIONS};
 use crate::drain::{self, Socket};
-use crate::load::{PAYLOAD, Workload, create_slot, create_table, insert_with};
+use crate::load::{
+    PAYLOAD_SQL, Workload, create_publication_and_slot, create_table_sql, insert_rows_sql,
+};
 use crate::report::Report;
-use crate::run::{new_slot, reached};
-use crate::usage::{self, Meter};
+use crate::run::{unique_name, wait_for_metric};
+use crate::usage::{self, CpuMeter};
 
 /// The SQL for a payload of 4,000 hexadecimal digits, which vary with the row number `n`. PostgreSQL stores it out of line.
 const LARGE_PAYLOAD: &str = "jsonb_build_object('n', n, 'text', substr(
@@ -20,11 +22,11 @@ const LARGE_PAYLOAD: &str = "jsonb_build_object('n', n, 'text', substr(
 struct Scenario {
     name: &'static str,
     title: &'static str,
-    size: u32,
-    is_large: bool,
-    broker: Broker,
+    rows_per_transaction: u32,
+    has_large_payload: bool,
+    broker: KafkaSetup,
     /// The round-trip time that a proxy adds to the database connection, or `None` for a direct connection.
-    latency: Option<Duration>,
+    database_latency: Option<Duration>,
 }
 
 /// Returns a scenario with ordinary payloads and no added latency.
@@ -32,10 +34,10 @@ const fn scenario(name: &'static str, title: &'static str, rows_per_transaction:
     Scenario {
         name,
         title,
-        size: rows_per_transaction,
-        is_large: false,
-        broker: LOCAL,
-        latency: None,
+        rows_per_transaction,
+        has_large_payload: false,
+        broker: LOCAL_KAFKA,
+        database_latency: None,
     }
 }
 
@@ -43,32 +45,35 @@ const SCENARIOS: [Scenario; 8] = [
     scenario("backlog/1row", "Backlog, 1 row per transaction", 1),
     scenario("backlog/10rows", "Backlog, 10 rows per transaction", 10),
     scenario("backlog/1000rows", "Backlog, 1,000 rows per transaction", 1000),
-    Scenario { is_large: true, ..scenario("backlog/4kB", "Backlog, 4 KB events", 10) },
-    Scenario { broker: REMOTE, ..scenario("backlog/remote", "Backlog, broker 20 ms away", 10) },
+    Scenario { has_large_payload: true, ..scenario("backlog/4kB", "Backlog, 4 KB events", 10) },
     Scenario {
-        broker: WIDE_REMOTE,
+        broker: REMOTE_KAFKA,
+        ..scenario("backlog/remote", "Backlog, broker 20 ms away", 10)
+    },
+    Scenario {
+        broker: REMOTE_KAFKA_60_PARTITIONS,
         ..scenario("backlog/wide", "Backlog, 60 partitions, 20 ms", 10)
     },
     Scenario {
-        latency: Some(Duration::from_millis(1)),
+        database_latency: Some(Duration::from_millis(1)),
         ..scenario("backlog/database/1ms", "Backlog, database 1 ms away", 10)
     },
     Scenario {
-        latency: Some(Duration::from_millis(20)),
+        database_latency: Some(Duration::from_millis(20)),
         ..scenario("backlog/database/20ms", "Backlog, database 20 ms away", 10)
     },
 ];
 
 /// A warm-up run is stable if its rate is below the best earlier rate times this factor.
-const STABLE: f64 = 1.05;
+const MAX_STABLE_SPEEDUP: f64 = 1.05;
 
-pub(super) async fn all(fixture: &Stage, report: &Report, results: &mut Results) {
+pub(super) async fn run_selected(fixture: &Fixture, report: &Report, results: &mut Results) {
     let mut is_warm = false;
-    for scenario in SCENARIOS.iter().filter(|it| report.wants(&format!("compare/{}", it.name))) {
-        let workload = scenario.write(fixture).await;
+    for scenario in SCENARIOS.iter().filter(|it| report.selects(&format!("compare/{}", it.name))) {
+        let workload = scenario.write_backlog(fixture).await;
         if !is_warm {
             is_warm = true;
-            for contender in Contender::chosen()
+            for contender in Contender::selected()
                 .filter(|it| matches!(it, Contender::Pgoutbox | Contender::Debezium(_)))
             {
                 scenario.warm_up(fixture, &workload, contender).await;
@@ -76,7 +81,8 @@ pub(super) async fn all(fixture: &Stage, report: &Report, results: &mut Results)
         }
 
         for round in 0..fixture.bench.runs {
-            for contender in Contender::in_round(round).filter(|it| scenario.includes(*it)) {
+            for contender in Contender::ordered_for_round(round).filter(|it| scenario.includes(*it))
+            {
                 let measurements = scenario.run(fixture, &workload, contender).await;
                 results.add((scenario.name, scenario.title), contender, measurements);
             }
@@ -88,18 +94,18 @@ impl Scenario {
     /// Returns whether `contender` takes part in this scenario.
     fn includes(&self, contender: Contender) -> bool {
         match contender {
-            Contender::Pgoutbox | Contender::Old => true,
+            Contender::Pgoutbox | Contender::OldBuild => true,
             // This variant of pgoutbox differs only in large transactions.
-            Contender::Streaming => false,
+            Contender::StreamsLargeTransactions => false,
             // Only pgoutbox is measured with a distant database.
-            _ if self.latency.is_some() => false,
+            _ if self.database_latency.is_some() => false,
             // A distant broker makes no difference to a contender that sends nothing.
-            _ => contender.publishes() || self.broker.link.is_none(),
+            _ => contender.sends_to_kafka() || self.broker.link.is_none(),
         }
     }
 
     /// Repeats the scenario until two consecutive runs are stable, so that the JVMs of Kafka and Kafka Connect are warm.
-    async fn warm_up(&self, fixture: &Stage, workload: &Workload, contender: Contender) {
+    async fn warm_up(&self, fixture: &Fixture, workload: &Workload, contender: Contender) {
         let mut best = 0.0_f64;
         let mut stable_runs = 0;
         while stable_runs < 2 {
@@ -107,93 +113,107 @@ impl Scenario {
             let (_name, _title, rate) = measurements[0];
             let rate = rate.unwrap();
             println!("# warm-up {}: rate {rate:.1}", contender.name());
-            stable_runs = if rate < best * STABLE { stable_runs + 1 } else { 0 };
+            stable_runs = if rate < best * MAX_STABLE_SPEEDUP { stable_runs + 1 } else { 0 };
             best = best.max(rate);
         }
     }
 
-    fn rows(&self, fixture: &Stage) -> u64 {
+    fn backlog_rows(&self, fixture: &Fixture) -> u64 {
         // Many partitions get twice the backlog, because pgoutbox's producer pool takes about one ordinary backlog to grow.
-        let factor = if self.broker.partitions > LOCAL.partitions { 2 } else { 1 };
+        let factor = if self.broker.partitions > LOCAL_KAFKA.partitions { 2 } else { 1 };
         // Large payloads get a fifth of the rows.
-        let divisor = if self.is_large { 5 } else { 1 };
+        let divisor = if self.has_large_payload { 5 } else { 1 };
         fixture.bench.rows * factor / divisor
     }
 
-    async fn fill(&self, fixture: &Stage, table: &str, rows: u64) {
-        let payload = if self.is_large { LARGE_PAYLOAD } else { PAYLOAD };
+    async fn fill(&self, fixture: &Fixture, table: &str, rows: u64) {
+        let payload = if self.has_large_payload { LARGE_PAYLOAD } else { PAYLOAD_SQL };
         let sql = fixture.bench.database.sql();
-        sql.run(&insert_with(table, rows, self.size, payload)).await;
+        sql.run(&insert_rows_sql(table, rows, self.rows_per_transaction, payload)).await;
         // Otherwise the flush of these rows would compete with the first contender.
         sql.run("CHECKPOINT").await;
     }
 
     /// Creates a table, a publication and a slot with one name, and then writes the backlog.
-    async fn write(&self, fixture: &Stage) -> Workload {
+    async fn write_backlog(&self, fixture: &Fixture) -> Workload {
         let sql = fixture.bench.database.sql();
-        let table = new_slot();
-        sql.run(&create_table(&table)).await;
-        create_slot(sql, &table, &table).await;
-        self.fill(fixture, &table, self.rows(fixture)).await;
+        let table = unique_name();
+        sql.run(&create_table_sql(&table)).await;
+        create_publication_and_slot(sql, &table, &table).await;
+        self.fill(fixture, &table, self.backlog_rows(fixture)).await;
         let end = sql.value("SELECT pg_current_wal_insert_lsn()").await.unwrap();
-        Workload { size: self.size, publication: table.clone(), slot: table.clone(), table, end }
+        Workload {
+            rows_per_transaction: self.rows_per_transaction,
+            publication: table.clone(),
+            slot: table.clone(),
+            table,
+            end_lsn: end,
+        }
     }
 
     /// Lets `contender` deliver the backlog once, from a copy of the workload's slot.
-    async fn run(&self, fixture: &Stage, workload: &Workload, contender: Contender) -> Figures {
+    async fn run(
+        &self,
+        fixture: &Fixture,
+        workload: &Workload,
+        contender: Contender,
+    ) -> Measurements {
         let mut table = workload.table.clone();
-        let mut rows = self.rows(fixture);
+        let mut rows = self.backlog_rows(fixture);
         if contender == Contender::Recvlogical {
-            let run = drain::receive(&fixture.bench, workload, Socket::Tcp).await;
+            let run = drain::run_recvlogical(&fixture.bench, workload, Socket::Tcp).await;
             // That rate assumes the default number of rows, so convert it back to a duration.
-            let seconds = fixture.bench.rows as f64 / run.rows_a_second;
+            let seconds = fixture.bench.rows as f64 / run.rows_per_second;
             let cpu = CpuSeconds {
                 contender: run.reader_cpu_seconds,
                 server: Some(run.server_cpu_seconds),
                 broker: None,
             };
             let peak_bytes = None;
-            return figures(rows, seconds, cpu, peak_bytes);
+            return to_measurements(rows, seconds, cpu, peak_bytes);
         }
 
         // The polling loop marks its rows, so it needs a new table. It is slow, and gets a fiftieth of the rows, in whole thousands.
-        if contender == Contender::Loop {
-            table = new_slot();
+        if contender == Contender::PollingLoop {
+            table = unique_name();
             rows = (rows / 50_000).max(1) * 1000;
-            fixture.create_polled(&table).await;
+            fixture.create_polled_table(&table).await;
             self.fill(fixture, &table, rows).await;
         }
 
         let is_backlog = true;
-        let mut job = fixture.job(&table, &workload.slot, self.broker, is_backlog).await;
+        let mut job = fixture.create_job(&table, &workload.slot, self.broker, is_backlog).await;
         contender.prepare(fixture, &job);
-        let _proxy = match self.latency {
+        let _proxy = match self.database_latency {
             Some(round_trip) => Some(fixture.delay_database(&mut job, round_trip).await),
             None => None,
         };
 
-        let server = Meter::start(contender.server_processes(fixture));
-        let broker = Meter::start("kafka.Kafka".to_owned());
+        let server = CpuMeter::for_processes_matching(contender.server_process_pattern(fixture));
+        let broker = CpuMeter::for_processes_matching("kafka.Kafka".to_owned());
         // A Kafka Connect worker serves many runs, while every other contender starts a new process.
         let earlier_cpu_seconds = match contender {
-            Contender::Debezium(tuning) => usage::restart_count(fixture.worker(tuning).pid()),
+            Contender::Debezium(tuning) => {
+                usage::reset_peak_memory_and_read_cpu(fixture.worker(tuning).pid())
+            }
             _ => 0.0,
         };
         let mut running = contender.start(fixture, &job).await;
-        if let (Contender::Producers(_), Running::Client(client)) = (contender, &mut running) {
+        if let (Contender::BareProducers(_), Running::Child(client)) = (contender, &mut running) {
             // This contender generates its events instead of reading the table.
-            let payload_bytes = if self.is_large { 4000 } else { 400 };
+            let payload_bytes = if self.has_large_payload { 4000 } else { 400 };
             let events_per_burst = 1;
             let unlimited_rate = u64::MAX;
-            producer::request(client, rows, payload_bytes, events_per_burst, unlimited_rate);
+            producer::request_events(client, rows, payload_bytes, events_per_burst, unlimited_rate);
         }
 
         // This waits for `count` deliveries, and returns the time and the actual count.
         let wait_for_deliveries = async |count: u64| match &running {
-            Running::Relay(relay) if !contender.publishes() => {
-                (reached(relay, "pgoutbox_events_delivered_total", count as f64).await, count)
-            }
-            _ => (fixture.reached(&job, count).await, fixture.records(&job)),
+            Running::Relay(relay) if !contender.sends_to_kafka() => (
+                wait_for_metric(relay, "pgoutbox_events_delivered_total", count as f64).await,
+                count,
+            ),
+            _ => (fixture.wait_for_records(&job, count).await, fixture.record_count(&job)),
         };
         let (started_at, untimed_rows) = wait_for_deliveries(rows / 10).await;
         let (ended_at, _) = wait_for_deliveries(rows).await;
@@ -204,17 +224,17 @@ impl Scenario {
         let server = server.finish();
         let broker = broker.finish();
         running.stop().await;
-        fixture.finish(job).await;
+        fixture.clean_up(job).await;
 
         let cpu = CpuSeconds {
             contender: contender_cpu_seconds,
-            server: contender.reads().then_some(server),
-            broker: contender.publishes().then_some(broker),
+            server: contender.reads_database().then_some(server),
+            broker: contender.sends_to_kafka().then_some(broker),
         };
         // Extrapolate the timed part to the whole backlog.
         let seconds =
             (ended_at - started_at).as_secs_f64() * rows as f64 / (rows - untimed_rows) as f64;
-        figures(rows, seconds, cpu, Some(peak_bytes))
+        to_measurements(rows, seconds, cpu, Some(peak_bytes))
     }
 }
 
@@ -226,7 +246,12 @@ struct CpuSeconds {
 }
 
 /// Returns the name, column title and value of each measurement of a run. The rate comes first.
-fn figures(rows: u64, seconds: f64, cpu: CpuSeconds, peak_bytes: Option<f64>) -> Figures {
+fn to_measurements(
+    rows: u64,
+    seconds: f64,
+    cpu: CpuSeconds,
+    peak_bytes: Option<f64>,
+) -> Measurements {
     let micros_per_event = |cpu_seconds: f64| cpu_seconds * 1e6 / rows as f64;
     let relay = Some(micros_per_event(cpu.contender));
     let server = cpu.server.map(micros_per_event);

@@ -5,36 +5,36 @@ use std::cell::Cell;
 
 use super::contender::Contender;
 use super::debezium::Tuning;
-use super::results::{Figures, Results};
-use super::stage::{LOCAL, Stage};
-use super::steady::job;
-use crate::child::Client;
-use crate::load::{PAYLOAD, variable};
+use super::results::{Measurements, Results};
+use super::stage::{Fixture, LOCAL_KAFKA};
+use super::steady::create_live_job;
+use crate::child::ChildProcess;
+use crate::load::{PAYLOAD_SQL, env_number};
 use crate::report::Report;
-use crate::steady::{last_phase, number, write};
-use crate::usage::{self, Meter};
+use crate::steady::{json_number, last_phase, write_at_rate};
+use crate::usage::{self, CpuMeter};
 
 const MIB: f64 = (1 << 20) as f64;
 const LIVE_EVENTS_PER_SECOND: u64 = 50;
 const LIVE_EVENTS_PER_TRANSACTION: u64 = 1;
 
-pub(super) async fn all(fixture: &Stage, report: &Report, results: &mut Results) {
-    let rows = variable("BENCH_BULK_ROWS", 5_000_000);
+pub(super) async fn run_selected(fixture: &Fixture, report: &Report, results: &mut Results) {
+    let rows = env_number("BENCH_BULK_ROWS", 5_000_000);
     // The transaction first updates unrelated rows, and then inserts events.
     for (name, title, (unrelated_rows, events)) in [
         ("bulk/unrelated", "Bulk job", (rows, 0)),
         ("bulk/last", "Bulk job that ends with an event", (rows, 1)),
         ("bulk/events", "Large transaction of events", (0, rows / 5)),
     ] {
-        if !report.wants(&format!("compare/{name}")) {
+        if !report.selects(&format!("compare/{name}")) {
             continue;
         }
         let takes_part = |contender: &Contender| match contender {
-            Contender::Pgoutbox | Contender::Streaming => true,
+            Contender::Pgoutbox | Contender::StreamsLargeTransactions => true,
             Contender::Debezium(Tuning::Tuned) => events == 0,
             _ => false,
         };
-        for contender in Contender::chosen().filter(takes_part) {
+        for contender in Contender::selected().filter(takes_part) {
             let measurements = run(fixture, contender, unrelated_rows, events).await;
             results.add((name, title), contender, measurements);
         }
@@ -42,12 +42,17 @@ pub(super) async fn all(fixture: &Stage, report: &Report, results: &mut Results)
 }
 
 /// Commits the large transaction during live traffic. Returns the name, column title and value of each measurement.
-async fn run(fixture: &Stage, contender: Contender, unrelated_rows: u64, events: u64) -> Figures {
+async fn run(
+    fixture: &Fixture,
+    contender: Contender,
+    unrelated_rows: u64,
+    events: u64,
+) -> Measurements {
     let bench = &fixture.bench;
     let sql = fixture.bench.database.connect().await;
     sql.run(&format!("CREATE TABLE other AS SELECT n, repeat(md5(n::text), 4) AS text FROM generate_series(1, {unrelated_rows}) AS n")).await;
-    let job = job(fixture, contender, LOCAL).await;
-    let mut consumer = Client::start(
+    let job = create_live_job(fixture, contender, LOCAL_KAFKA).await;
+    let mut consumer = ChildProcess::start(
         "consume",
         &[job.topics.brokers(), &job.topic(), &job.partitions.to_string(), "beginning"],
     );
@@ -55,22 +60,28 @@ async fn run(fixture: &Stage, contender: Contender, unrelated_rows: u64, events:
 
     // Warm up the contender.
     let write_for_seconds = |seconds| {
-        write(bench, &job.table, LIVE_EVENTS_PER_SECOND, LIVE_EVENTS_PER_TRANSACTION, seconds)
+        write_at_rate(
+            bench,
+            &job.table,
+            LIVE_EVENTS_PER_SECOND,
+            LIVE_EVENTS_PER_TRANSACTION,
+            seconds,
+        )
     };
     let mut written = 0;
     for _ in 0..2 {
         written += write_for_seconds(1).await;
-        fixture.reached(&job, written).await;
+        fixture.wait_for_records(&job, written).await;
     }
 
     consumer.begin_phase();
-    usage::restart_count(running.pid());
-    let walsender = Meter::start(contender.server_processes(fixture));
+    usage::reset_peak_memory_and_read_cpu(running.pid());
+    let walsender = CpuMeter::for_processes_matching(contender.server_process_pattern(fixture));
     let has_committed = Cell::new(false);
     let bulk = async {
         sql.run(&format!(
             "UPDATE other SET n = n + 1;
-             INSERT INTO {} SELECT gen_random_uuid(), 'bench', n % 10000, 'Happened', {PAYLOAD} FROM generate_series(1, {events}) AS n",
+             INSERT INTO {} SELECT gen_random_uuid(), 'bench', n % 10000, 'Happened', {PAYLOAD_SQL} FROM generate_series(1, {events}) AS n",
             job.table
         )).await;
         has_committed.set(true);
@@ -86,7 +97,7 @@ async fn run(fixture: &Stage, contender: Contender, unrelated_rows: u64, events:
         }
     };
     tokio::join!(bulk, live);
-    fixture.reached(&job, written + events).await;
+    fixture.wait_for_records(&job, written + events).await;
 
     let walsender = walsender.finish();
     let memory = usage::peak_memory(running.pid());
@@ -95,13 +106,13 @@ async fn run(fixture: &Stage, contender: Contender, unrelated_rows: u64, events:
         job.slot
     );
     let spilled: f64 = sql.value(&spilled).await.unwrap().parse().unwrap();
-    let max_latency_ms = number(&last_phase(&consumer.finish().await), "most");
+    let max_latency_ms = json_number(&last_phase(&consumer.finish().await), "most");
     let delay = max_latency_ms / 1000.0;
 
     running.stop().await;
-    assert_eq!(fixture.records(&job), written + events, "duplicates of {contender:?}");
+    assert_eq!(fixture.record_count(&job), written + events, "duplicates of {contender:?}");
     sql.run(&format!("DROP TABLE other, {}", job.table)).await;
-    fixture.finish(job).await;
+    fixture.clean_up(job).await;
     sql.run("CHECKPOINT").await;
     vec![
         ("delay", "Worst delay, s", Some(delay)),

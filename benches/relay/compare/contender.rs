@@ -5,8 +5,8 @@ use serde_json::json;
 
 use super::debezium::{Debezium, Tuning};
 use super::producer;
-use super::stage::{Job, Stage};
-use crate::child::Client;
+use super::stage::{Fixture, Job};
+use crate::child::ChildProcess;
 use crate::run::old_build;
 use crate::support::{Relay, Settings};
 
@@ -18,18 +18,18 @@ pub(super) enum Contender {
     /// pgoutbox with a third of the default window.
     SmallWindow,
     /// pgoutbox with `large_transactions: stream`.
-    Streaming,
+    StreamsLargeTransactions,
     /// The build that `BENCH_OLD` names.
-    Old,
+    OldBuild,
     Debezium(Tuning),
     /// A typical handwritten loop that selects, sends and marks rows.
-    Loop,
+    PollingLoop,
     /// pgoutbox with the `null` sink, which shows how much the walsender can deliver.
     NoBroker,
     /// `pg_recvlogical`, which discards what it reads.
     Recvlogical,
     /// This many librdkafka producers that generate their events, which shows how much the Kafka client can deliver.
-    Producers(usize),
+    BareProducers(usize),
 }
 
 /// Every contender, with its name for `BENCH_CONTENDERS` and its title in tables and charts.
@@ -37,13 +37,13 @@ const ALL: [(Contender, &str, &str); 12] = [
     (Contender::Pgoutbox, "pgoutbox", "pgoutbox"),
     (Contender::OneProducer, "single", "pgoutbox, `max_producers: 1`"),
     (Contender::SmallWindow, "small", "pgoutbox, small window"),
-    (Contender::Streaming, "stream", "pgoutbox, `large_transactions: stream`"),
-    (Contender::Old, "old", "pgoutbox, `BENCH_OLD`"),
+    (Contender::StreamsLargeTransactions, "stream", "pgoutbox, `large_transactions: stream`"),
+    (Contender::OldBuild, "old", "pgoutbox, `BENCH_OLD`"),
     (Contender::Debezium(Tuning::Tuned), "tuned", "Debezium, tuned"),
     (Contender::Debezium(Tuning::Default), "default", "Debezium, default"),
-    (Contender::Loop, "loop", "Polling loop"),
-    (Contender::Producers(1), "producer", "librdkafka, no database"),
-    (Contender::Producers(8), "producers", "librdkafka, 8 producers, no database"),
+    (Contender::PollingLoop, "loop", "Polling loop"),
+    (Contender::BareProducers(1), "producer", "librdkafka, no database"),
+    (Contender::BareProducers(8), "producers", "librdkafka, 8 producers, no database"),
     (Contender::NoBroker, "null", "pgoutbox, no broker"),
     (Contender::Recvlogical, "pg_recvlogical", "`pg_recvlogical`"),
 ];
@@ -54,76 +54,76 @@ pub(super) enum Running<'a> {
     /// A shared Kafka Connect worker, and the name of this run's connector in it.
     Connector(&'a Debezium, String),
     /// The polling loop or the bare producers.
-    Client(Client),
+    Child(ChildProcess),
 }
 
 impl Contender {
     /// Returns the contenders that `BENCH_CONTENDERS` names, by default all. The old build also needs `BENCH_OLD`.
-    pub(super) fn chosen() -> impl Iterator<Item = Self> {
+    pub(super) fn selected() -> impl Iterator<Item = Self> {
         let names = std::env::var("BENCH_CONTENDERS").ok();
         let chosen = ALL.into_iter().filter(move |(contender, name, _)| {
             let is_named =
                 names.as_ref().is_none_or(|list| list.split(',').any(|listed| listed == *name));
-            is_named && (*contender != Self::Old || old_build().is_some())
+            is_named && (*contender != Self::OldBuild || old_build().is_some())
         });
         chosen.map(|(contender, ..)| contender)
     }
 
     /// Returns the selected contenders in their order for repetition number `round`. Each round starts with another one,
     /// because a run's cost depends on its position.
-    pub(super) fn in_round(round: usize) -> impl Iterator<Item = Self> {
-        let mut order: Vec<_> = Self::chosen().collect();
+    pub(super) fn ordered_for_round(round: usize) -> impl Iterator<Item = Self> {
+        let mut order: Vec<_> = Self::selected().collect();
         let first = round % order.len();
         order.rotate_left(first);
         order.into_iter()
     }
 
-    pub(super) fn publishes(self) -> bool {
+    pub(super) fn sends_to_kafka(self) -> bool {
         !matches!(self, Self::NoBroker | Self::Recvlogical)
     }
 
     /// Returns whether the contender takes part in the scenarios with a constant rate, and in those with a crash.
-    pub(super) fn runs_live(self) -> bool {
-        self.publishes() && !matches!(self, Self::SmallWindow | Self::Streaming)
+    pub(super) fn runs_with_live_traffic(self) -> bool {
+        self.sends_to_kafka() && !matches!(self, Self::SmallWindow | Self::StreamsLargeTransactions)
     }
 
-    pub(super) fn reads(self) -> bool {
-        !matches!(self, Self::Producers(_))
+    pub(super) fn reads_database(self) -> bool {
+        !matches!(self, Self::BareProducers(_))
     }
 
     pub(super) fn name(self) -> &'static str {
-        let (name, _) = self.names();
+        let (name, _) = self.name_and_title();
         name
     }
 
     pub(super) fn title(self) -> &'static str {
-        let (_, title) = self.names();
+        let (_, title) = self.name_and_title();
         title
     }
 
-    fn names(self) -> (&'static str, &'static str) {
+    fn name_and_title(self) -> (&'static str, &'static str) {
         ALL.iter().find(|(it, ..)| *it == self).map(|(_, name, title)| (*name, *title)).unwrap()
     }
 
     /// Returns a substring of the command lines of the PostgreSQL processes that serve this contender.
-    pub(super) fn server_processes(self, fixture: &Stage) -> String {
+    pub(super) fn server_process_pattern(self, fixture: &Fixture) -> String {
         // A backend's title has its role and its database, and the relay's role is named after the database.
         let role = fixture.bench.database.name();
         match self {
-            Self::Loop => format!("postgres: {role} {role}"),
+            Self::PollingLoop => format!("postgres: {role} {role}"),
             _ => format!("postgres: walsender postgres {role}"),
         }
     }
 
     /// Runs `pgoutbox init` if the contender is a variant of pgoutbox. The others need no preparation.
-    pub(super) fn prepare(self, fixture: &Stage, job: &Job) {
+    pub(super) fn prepare(self, fixture: &Fixture, job: &Job) {
         if matches!(
             self,
             Self::Pgoutbox
                 | Self::OneProducer
                 | Self::SmallWindow
-                | Self::Streaming
-                | Self::Old
+                | Self::StreamsLargeTransactions
+                | Self::OldBuild
                 | Self::NoBroker
         ) {
             let arguments = ["--url", &fixture.bench.database.admin_url(), "--existing", "skip"];
@@ -133,28 +133,28 @@ impl Contender {
     }
 
     /// Starts the contender on `job`. Panics for `pg_recvlogical`, which the backlog scenarios run to completion themselves.
-    pub(super) async fn start<'a>(self, fixture: &'a Stage, job: &Job) -> Running<'a> {
+    pub(super) async fn start<'a>(self, fixture: &'a Fixture, job: &Job) -> Running<'a> {
         match self {
             Self::Debezium(tuning) => {
                 let worker = fixture.worker(tuning);
-                worker.create(&tuning.connector(&fixture.bench, job)).await;
+                worker.create_connector(&tuning.connector_config(&fixture.bench, job)).await;
                 Running::Connector(worker, job.slot.clone())
             }
-            Self::Loop => {
+            Self::PollingLoop => {
                 let url = fixture.bench.database.relay_url();
-                Running::Client(Client::start(
+                Running::Child(ChildProcess::start(
                     "loop",
                     &[&url, &job.brokers, &job.topic(), &job.table],
                 ))
             }
-            Self::Producers(count) => Running::Client(producer::start(job, count)),
+            Self::BareProducers(count) => Running::Child(producer::start(job, count)),
             Self::Recvlogical => unreachable!("it runs to its end by itself"),
             _ => Running::Relay(Relay::start(&self.settings(fixture, job))),
         }
     }
 
     /// Returns the settings of this variant of pgoutbox. Its records have the same headers as Debezium's.
-    fn settings(self, fixture: &Stage, job: &Job) -> Settings {
+    fn settings(self, fixture: &Fixture, job: &Job) -> Settings {
         let sink = match self {
             Self::NoBroker => json!({"null": {}}),
             Self::OneProducer => json!({"kafka": {"brokers": job.brokers, "max_producers": 1}}),
@@ -169,9 +169,9 @@ impl Contender {
         if self == Self::SmallWindow {
             let window = json!({"events": 5000, "bytes": "5MiB"});
             settings = settings.with("source.postgres.window", window);
-        } else if self == Self::Streaming {
+        } else if self == Self::StreamsLargeTransactions {
             settings = settings.with("source.postgres.large_transactions", "stream");
-        } else if self == Self::Old {
+        } else if self == Self::OldBuild {
             settings.program = old_build().unwrap();
         }
         settings
@@ -183,7 +183,7 @@ impl Running<'_> {
         match self {
             Self::Relay(relay) => relay.pid(),
             Self::Connector(worker, _) => worker.pid(),
-            Self::Client(client) => client.pid(),
+            Self::Child(client) => client.pid(),
         }
     }
 
@@ -198,8 +198,8 @@ impl Running<'_> {
                     }
                 }
             }
-            Self::Connector(worker, name) => worker.delete(&name).await,
-            Self::Client(client) => drop(client.finish().await),
+            Self::Connector(worker, name) => worker.delete_connector(&name).await,
+            Self::Child(client) => drop(client.finish().await),
         }
     }
 }

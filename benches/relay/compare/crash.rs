@@ -10,15 +10,15 @@ use rdkafka::{Message, Offset, TopicPartitionList};
 
 use super::contender::{Contender, Running};
 use super::debezium::Debezium;
-use super::results::{Figures, Results};
-use super::stage::{Job, LOCAL, Stage};
-use super::steady::job;
-use crate::load::PAYLOAD;
+use super::results::{Measurements, Results};
+use super::stage::{Fixture, Job, LOCAL_KAFKA};
+use super::steady::create_live_job;
+use crate::load::PAYLOAD_SQL;
 use crate::report::Report;
-use crate::steady::write_by;
+use crate::steady::run_inserts_at_rate;
 
 /// How long events are written in the scenario with one crash. The kill comes just before the end.
-const SECONDS: u64 = 7;
+const LOAD_SECONDS: u64 = 7;
 const KILL_AFTER: Duration = Duration::from_millis(6500);
 
 /// A contender in a process that can be killed. Debezium gets its own Kafka Connect worker instead of the shared one.
@@ -27,33 +27,35 @@ enum Process<'a> {
     Other(Running<'a>),
 }
 
-pub(super) async fn all(fixture: &Stage, report: &Report, results: &mut Results) {
-    if report.wants("compare/crash") {
+pub(super) async fn run_selected(fixture: &Fixture, report: &Report, results: &mut Results) {
+    if report.selects("compare/crash") {
         for _ in 0..fixture.bench.runs {
-            for contender in Contender::chosen().filter(|it| it.runs_live() && it.reads()) {
-                let job = job(fixture, contender, LOCAL).await;
+            for contender in Contender::selected()
+                .filter(|it| it.runs_with_live_traffic() && it.reads_database())
+            {
+                let job = create_live_job(fixture, contender, LOCAL_KAFKA).await;
                 results.add(
                     ("crash", "Start and `kill -9`"),
                     contender,
-                    run(fixture, contender, &job).await,
+                    start_and_crash_once(fixture, contender, &job).await,
                 );
-                fixture.finish(job).await;
+                fixture.clean_up(job).await;
             }
         }
     }
 
-    if report.wants("compare/kills") {
+    if report.selects("compare/kills") {
         for round in 0..fixture.bench.runs {
-            for contender in Contender::in_round(round)
-                .filter(|it| matches!(it, Contender::Pgoutbox | Contender::Old))
+            for contender in Contender::ordered_for_round(round)
+                .filter(|it| matches!(it, Contender::Pgoutbox | Contender::OldBuild))
             {
-                let job = job(fixture, contender, LOCAL).await;
+                let job = create_live_job(fixture, contender, LOCAL_KAFKA).await;
                 results.add(
                     ("kills", "20 kills"),
                     contender,
                     crash_loop(fixture, contender, &job).await,
                 );
-                fixture.finish(job).await;
+                fixture.clean_up(job).await;
             }
         }
     }
@@ -61,15 +63,15 @@ pub(super) async fn all(fixture: &Stage, report: &Report, results: &mut Results)
 
 /// Returns the SQL that inserts `rows` events, each with its ID in its payload. Nothing else would identify an event: the
 /// polling loop sends no ID header, and concurrent writers can share a key and a timestamp.
-fn insert(table: &str, rows: u64) -> String {
+fn insert_sql(table: &str, rows: u64) -> String {
     format!(
-        "INSERT INTO {table} SELECT id, 'bench', (random() * 10000)::int::text, 'Happened', {PAYLOAD} || jsonb_build_object('id', id)
+        "INSERT INTO {table} SELECT id, 'bench', (random() * 10000)::int::text, 'Happened', {PAYLOAD_SQL} || jsonb_build_object('id', id)
          FROM (SELECT gen_random_uuid() AS id, n FROM generate_series(1, {rows}) AS n) AS events"
     )
 }
 
 /// Kills the relay 20 times under load, each 0.2 to 1.5 s after its start, and counts the duplicates.
-async fn crash_loop(fixture: &Stage, contender: Contender, job: &Job) -> Figures {
+async fn crash_loop(fixture: &Fixture, contender: Contender, job: &Job) -> Measurements {
     let kills = async {
         for kill in 0..20 {
             let Running::Relay(mut relay) = contender.start(fixture, job).await else {
@@ -85,19 +87,23 @@ async fn crash_loop(fixture: &Stage, contender: Contender, job: &Job) -> Figures
     let events_per_second = 3000;
     let rows_per_transaction = 5;
     let seconds = 18;
-    let load = write_by(&fixture.bench, events_per_second, rows_per_transaction, seconds, |_| {
-        insert(&job.table, rows_per_transaction)
-    });
+    let load = run_inserts_at_rate(
+        &fixture.bench,
+        events_per_second,
+        rows_per_transaction,
+        seconds,
+        |_| insert_sql(&job.table, rows_per_transaction),
+    );
     let (written, ()) = tokio::join!(load, kills);
 
     let running = contender.start(fixture, job).await;
-    let duplicates = tokio::task::block_in_place(|| duplicates(fixture, job, written));
+    let duplicates = tokio::task::block_in_place(|| count_duplicates(fixture, job, written));
     running.stop().await;
     vec![("duplicates", "Duplicates of 54,000 events", Some(duplicates as f64))]
 }
 
 /// Times the contender's start with one waiting event, kills it under load, restarts it, and counts the duplicates.
-async fn run(fixture: &Stage, contender: Contender, job: &Job) -> Figures {
+async fn start_and_crash_once(fixture: &Fixture, contender: Contender, job: &Job) -> Measurements {
     let bench = &fixture.bench;
     let table = &job.table;
     let insert_first_event =
@@ -108,28 +114,29 @@ async fn run(fixture: &Stage, contender: Contender, job: &Job) -> Figures {
     let start = async {
         match contender {
             Contender::Debezium(tuning) => {
-                let connector = tuning.connector(bench, job);
-                Process::Worker(tuning.worker(bench, &[&connector]).await.into())
+                let connector = tuning.connector_config(bench, job);
+                Process::Worker(tuning.start_worker(bench, &[&connector]).await.into())
             }
             _ => Process::Other(contender.start(fixture, job).await),
         }
     };
-    let (mut process, first_delivery_at) = tokio::join!(start, fixture.reached(job, 1));
+    let (mut process, first_delivery_at) = tokio::join!(start, fixture.wait_for_records(job, 1));
 
     let kill = async {
         tokio::time::sleep(KILL_AFTER).await;
         match &mut process {
             Process::Worker(worker) => worker.kill(),
             Process::Other(Running::Relay(relay)) => relay.kill(),
-            Process::Other(Running::Client(client)) => client.kill(),
+            Process::Other(Running::Child(client)) => client.kill(),
             Process::Other(Running::Connector(..)) => unreachable!("a shared worker"),
         }
     };
     let events_per_second = 1000;
     let rows_per_transaction = 1;
-    let load = write_by(bench, events_per_second, rows_per_transaction, SECONDS, |_| {
-        insert(table, rows_per_transaction)
-    });
+    let load =
+        run_inserts_at_rate(bench, events_per_second, rows_per_transaction, LOAD_SECONDS, |_| {
+            insert_sql(table, rows_per_transaction)
+        });
     let (written, ()) = tokio::join!(load, kill);
 
     match &mut process {
@@ -137,7 +144,7 @@ async fn run(fixture: &Stage, contender: Contender, job: &Job) -> Figures {
         Process::Other(running) => *running = contender.start(fixture, job).await,
     }
     // The topic also has the event that timed the start.
-    let duplicates = tokio::task::block_in_place(|| duplicates(fixture, job, written + 1));
+    let duplicates = tokio::task::block_in_place(|| count_duplicates(fixture, job, written + 1));
     if let Process::Other(running) = process {
         running.stop().await;
     }
@@ -153,7 +160,7 @@ async fn run(fixture: &Stage, contender: Contender, job: &Job) -> Figures {
 
 /// Reads the job's topic until it has seen `events` distinct payloads, and returns the number of surplus records.
 /// Panics if an event is lost.
-fn duplicates(fixture: &Stage, job: &Job, events: u64) -> u64 {
+fn count_duplicates(fixture: &Fixture, job: &Job, events: u64) -> u64 {
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", fixture.bench.kafka.brokers()).set("group.id", "compare");
     let consumer: BaseConsumer = config.set("enable.auto.commit", "false").create().unwrap();
@@ -169,10 +176,10 @@ fn duplicates(fixture: &Stage, job: &Job, events: u64) -> u64 {
             panic!(
                 "{} of {events} events arrived, in {} records",
                 seen.len(),
-                fixture.records(job)
+                fixture.record_count(job)
             );
         };
         seen.insert(record.unwrap().payload().unwrap().to_vec());
     }
-    fixture.records(job) - events
+    fixture.record_count(job) - events
 }

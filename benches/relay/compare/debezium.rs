@@ -16,7 +16,7 @@ pub(super) enum Tuning {
 
 impl Tuning {
     /// Starts a Kafka Connect worker with these connectors. The default JVM options are those of `connect-standalone.sh`.
-    pub(super) async fn worker(self, bench: &Bench, connectors: &[&Value]) -> Debezium {
+    pub(super) async fn start_worker(self, bench: &Bench, connectors: &[&Value]) -> Debezium {
         let (jvm_options, offset_flush_interval_ms): (&[&str], _) = match self {
             Self::Default => {
                 (&["-Xms256m", "-Xmx2g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"], 60_000)
@@ -33,7 +33,7 @@ impl Tuning {
     }
 
     /// Returns the configuration of a connector that is named after the job's slot, and sends the same records as pgoutbox.
-    pub(super) fn connector(self, bench: &Bench, job: &Job) -> Value {
+    pub(super) fn connector_config(self, bench: &Bench, job: &Job) -> Value {
         let database: tokio_postgres::Config = bench.database.admin_url().parse().unwrap();
         let mut connector = json!({
             "name": job.slot,

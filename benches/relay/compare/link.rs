@@ -9,11 +9,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
-use crate::delay::forward;
+use crate::delay::forward_with_delay;
 
 /// A Kafka request starts with its length, which the API key follows.
 const LENGTH_BYTES: usize = 4;
-const PRODUCE: [u8; 2] = [0, 0];
+const PRODUCE_API_KEY: [u8; 2] = [0, 0];
 
 /// The delays that the proxy adds to one connection.
 #[derive(Clone, Copy, Default)]
@@ -27,7 +27,10 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    pub(crate) const fn from_millis(round_trip_ms: u64, replication_ms: u64) -> Self {
+    pub(crate) const fn from_round_trip_and_replication_ms(
+        round_trip_ms: u64,
+        replication_ms: u64,
+    ) -> Self {
         Self {
             round_trip: Duration::from_millis(round_trip_ms),
             replication: Duration::from_millis(replication_ms),
@@ -36,7 +39,7 @@ impl Link {
     }
 
     pub(crate) const fn with_concurrent_writes(concurrent_write: Duration) -> Self {
-        Self { concurrent_write, ..Self::from_millis(0, 0) }
+        Self { concurrent_write, ..Self::from_round_trip_and_replication_ms(0, 0) }
     }
 }
 
@@ -55,7 +58,7 @@ pub(crate) async fn start(port: u16, target: u16) -> watch::Sender<Link> {
                     stream.into_split()
                 });
             tokio::spawn(forward_requests(from_client, to_server, link));
-            tokio::spawn(forward(from_server, to_client, link.round_trip / 2));
+            tokio::spawn(forward_with_delay(from_server, to_client, link.round_trip / 2));
         }
     });
     sender
@@ -73,9 +76,9 @@ async fn forward_requests(from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Lin
             from.read_exact(&mut request[LENGTH_BYTES..]).await.ok()?;
 
             let arrival = Instant::now() + link.round_trip / 2;
-            let api_key = &request[LENGTH_BYTES..LENGTH_BYTES + PRODUCE.len()];
+            let api_key = &request[LENGTH_BYTES..LENGTH_BYTES + PRODUCE_API_KEY.len()];
             // No request is due before the previous one.
-            due = if api_key == PRODUCE {
+            due = if api_key == PRODUCE_API_KEY {
                 due.max(arrival + link.concurrent_write) + link.replication
             } else {
                 due.max(arrival)

@@ -5,10 +5,10 @@ use super::contender::Contender;
 use super::debezium::Tuning;
 use super::results::{Results, Row};
 
-const WIDTH: f64 = 860.0;
-const LABELS: f64 = 400.0;
-const BAR: f64 = 400.0;
-const LINE: f64 = 17.0;
+const IMAGE_WIDTH: f64 = 860.0;
+const LABEL_COLUMN_WIDTH: f64 = 400.0;
+const MAX_BAR_WIDTH: f64 = 400.0;
+const LINE_HEIGHT: f64 = 17.0;
 const TOP_MARGIN: f64 = 8.0;
 const LEGEND_ENTRY_WIDTH: f64 = 70.0;
 /// The gaps between a bar and the program's name on its left, and the value on its right.
@@ -37,18 +37,20 @@ pub(super) fn svg(results: &Results) -> String {
         let is_shown = |row: &&Row| {
             matches!(
                 row.contender,
-                Contender::Pgoutbox | Contender::Streaming | Contender::Debezium(Tuning::Tuned)
+                Contender::Pgoutbox
+                    | Contender::StreamsLargeTransactions
+                    | Contender::Debezium(Tuning::Tuned)
             )
         };
         let largest_total = groups().flatten().filter(is_shown).map(total).fold(1.0, f64::max);
-        let pixels_per_unit = BAR / largest_total;
+        let pixels_per_unit = MAX_BAR_WIDTH / largest_total;
 
-        y += LINE;
+        y += LINE_HEIGHT;
         body += &format!("<text x=\"10\" y=\"{y}\" font-weight=\"bold\">{title}</text>\n");
         // Only stacked bars need a legend.
         if measurements.len() > 1 {
             for (index, name) in measurements.iter().enumerate() {
-                let x = LABELS + LEGEND_ENTRY_WIDTH * index as f64;
+                let x = LABEL_COLUMN_WIDTH + LEGEND_ENTRY_WIDTH * index as f64;
                 body += &format!(
                     "<text x=\"{x}\" y=\"{y}\" fill=\"{}\">■ {name}</text>\n",
                     COLORS[index]
@@ -57,18 +59,21 @@ pub(super) fn svg(results: &Results) -> String {
         }
 
         for rows in groups() {
-            y += LINE / 2.0;
-            body +=
-                &format!("<text x=\"10\" y=\"{}\">{}</text>\n", y + LINE, rows[0].scenario_title);
+            y += LINE_HEIGHT / 2.0;
+            body += &format!(
+                "<text x=\"10\" y=\"{}\">{}</text>\n",
+                y + LINE_HEIGHT,
+                rows[0].scenario_title
+            );
             for row in rows.iter().filter(is_shown) {
-                y += LINE;
+                y += LINE_HEIGHT;
                 body += &bar(row, measurements, pixels_per_unit, y);
             }
         }
-        y += LINE;
+        y += LINE_HEIGHT;
     }
     format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {y}\" font-family=\"sans-serif\" \
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {IMAGE_WIDTH} {y}\" font-family=\"sans-serif\" \
          font-size=\"12\">\n<rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n{body}</svg>\n"
     )
 }
@@ -76,7 +81,7 @@ pub(super) fn svg(results: &Results) -> String {
 /// Returns the SVG of the line with baseline `y`: the program's name, a segment for each measurement, and their total.
 fn bar(row: &Row, measurements: &[&str], pixels_per_unit: f64, y: f64) -> String {
     let name = row.contender.title();
-    let mut x = LABELS;
+    let mut x = LABEL_COLUMN_WIDTH;
     let mut bar =
         format!("<text x=\"{}\" y=\"{y}\" text-anchor=\"end\">{name}</text>", x - NAME_GAP);
     for (measurement, color) in measurements.iter().zip(COLORS) {
@@ -87,6 +92,6 @@ fn bar(row: &Row, measurements: &[&str], pixels_per_unit: f64, y: f64) -> String
         );
         x += width;
     }
-    let total = (x - LABELS) / pixels_per_unit;
+    let total = (x - LABEL_COLUMN_WIDTH) / pixels_per_unit;
     bar + &format!("<text x=\"{:.1}\" y=\"{y}\">{total:.0}</text>\n", x + VALUE_GAP)
 }

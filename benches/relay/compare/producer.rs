@@ -10,8 +10,8 @@ use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedPr
 use serde_json::Value;
 
 use super::stage::Job;
-use crate::child::Client;
-use crate::seen::{WRITTEN, now};
+use crate::child::ChildProcess;
+use crate::seen::{WRITE_TIME_FIELD, unix_micros_now};
 
 // The producer's queue is as large as the relay's default window.
 const MAX_QUEUED_MESSAGES: &str = "15000";
@@ -24,10 +24,10 @@ const KEY_COUNT: u64 = 10_000;
 const KEY_STRIDE: u64 = 7919;
 
 /// Starts a child with this many `producers` for the topic of one run. It sends nothing until [`request_events`].
-pub(super) fn start(job: &Job, producers: usize) -> Client {
+pub(super) fn start(job: &Job, producers: usize) -> ChildProcess {
     // With a linger of 15 ms, the latency at a constant rate is about that of tuned Debezium.
     let linger_ms = if job.is_backlog { "50" } else { "15" };
-    Client::start(
+    ChildProcess::start(
         "feed",
         &[
             &job.brokers,
@@ -40,14 +40,14 @@ pub(super) fn start(job: &Job, producers: usize) -> Client {
 }
 
 /// Makes the child send `count` events of `bytes` each, at an average `rate` per second. A burst imitates a transaction.
-pub(super) fn request(
-    producer: &mut Client,
+pub(super) fn request_events(
+    producer: &mut ChildProcess,
     count: u64,
     bytes: u64,
     events_per_burst: u64,
     rate: u64,
 ) {
-    producer.say(&format!("{count} {bytes} {events_per_burst} {rate}"));
+    producer.send_line(&format!("{count} {bytes} {events_per_burst} {rate}"));
 }
 
 /// Runs `feed BROKERS TOPIC LINGER_MS PARTITIONS PRODUCERS`, which serves the requests on standard input until that ends.
@@ -78,7 +78,10 @@ pub(crate) fn run(arguments: &[String]) -> Value {
             let due = started_at + Duration::from_micros(first_of_burst * 1_000_000 / rate);
             thread::sleep(due.saturating_duration_since(Instant::now()));
 
-            let payload = format!("{{\"n\": {number}, {WRITTEN}{}, \"text\": \"{text}\"}}", now());
+            let payload = format!(
+                "{{\"n\": {number}, {WRITE_TIME_FIELD}{}, \"text\": \"{text}\"}}",
+                unix_micros_now()
+            );
             let key = (number * KEY_STRIDE % KEY_COUNT).to_string();
             // The ID is as long as a UUID.
             let id = format!("{number:036}");

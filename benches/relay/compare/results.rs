@@ -5,7 +5,7 @@ use super::contender::Contender;
 use crate::report::{Report, median};
 
 /// The name, column title and value of each measurement of one run. A value is `None` if it does not apply to the contender.
-pub(super) type Figures = Vec<(&'static str, &'static str, Option<f64>)>;
+pub(super) type Measurements = Vec<(&'static str, &'static str, Option<f64>)>;
 
 /// The short name of a scenario or measurement, and its title in the tables.
 pub(super) type Label = (&'static str, &'static str);
@@ -24,12 +24,17 @@ pub(super) struct Row {
     pub(super) scenario_name: &'static str,
     pub(super) scenario_title: &'static str,
     pub(super) contender: Contender,
-    runs: Vec<Figures>,
+    runs: Vec<Measurements>,
 }
 
 impl Results {
     /// Prints and stores the measurements of one run.
-    pub(super) fn add(&mut self, scenario: Label, contender: Contender, measurements: Figures) {
+    pub(super) fn add(
+        &mut self,
+        scenario: Label,
+        contender: Contender,
+        measurements: Measurements,
+    ) {
         let (scenario_name, scenario_title) = scenario;
         let mut shown = Vec::new();
         for (name, _, value) in &measurements {
@@ -62,15 +67,16 @@ impl Results {
     /// Renders the results as Markdown. Consecutive rows with the same columns share a table.
     pub(super) fn tables(&self) -> String {
         let mut text = String::new();
-        for table in self.rows.chunk_by(|a, b| a.labels().eq(b.labels())) {
-            let titles: Vec<_> = table[0].labels().map(|(_, title)| title).collect();
+        for table in self.rows.chunk_by(|a, b| a.column_labels().eq(b.column_labels())) {
+            let titles: Vec<_> = table[0].column_labels().map(|(_, title)| title).collect();
             // The two additional columns name the scenario and the program.
             let rule = "---|".repeat(titles.len() + 2);
             text += &format!("\n| Scenario | Program | {} |\n|{rule}\n", titles.join(" | "));
             for rows in table.chunk_by(|a, b| a.scenario_name == b.scenario_name) {
                 for (index, row) in rows.iter().enumerate() {
                     let scenario = if index == 0 { row.scenario_title } else { "" };
-                    let cells: Vec<_> = row.labels().map(|(name, _)| row.cell(name)).collect();
+                    let cells: Vec<_> =
+                        row.column_labels().map(|(name, _)| row.cell(name)).collect();
                     text += &format!(
                         "| {scenario} | {} | {} |\n",
                         row.contender.title(),
@@ -88,11 +94,11 @@ impl Results {
             let pgoutbox_row = rows.iter().find(|row| row.contender == Contender::Pgoutbox);
             for row in rows {
                 // A column's title includes its unit.
-                for (name, unit) in row.labels() {
+                for (name, unit) in row.column_labels() {
                     let Some(value) = row.median(name) else { continue };
                     let full_name =
                         format!("compare/{}/{}/{name}", row.scenario_name, row.contender.name());
-                    report.figure(
+                    report.record(
                         &full_name,
                         value,
                         unit,
@@ -111,7 +117,7 @@ impl Row {
         if values.is_empty() { None } else { Some(median(values)) }
     }
 
-    fn labels(&self) -> impl Iterator<Item = Label> {
+    fn column_labels(&self) -> impl Iterator<Item = Label> {
         self.runs[0].iter().map(|(name, title, _)| (*name, *title))
     }
 

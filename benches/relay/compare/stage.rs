@@ -14,10 +14,10 @@ use tokio::sync::{OnceCell, watch};
 use super::contender::Contender;
 use super::debezium::{Debezium, Tuning};
 use super::link::{self, Link};
-use crate::child::Client;
+use crate::child::ChildProcess;
 use crate::common::namespace::Namespace;
-use crate::delay::Delay;
-use crate::load::{Bench, MARKS, create_table_with, variable};
+use crate::delay::LatencyProxy;
+use crate::load::{Bench, STATUS_COLUMN, create_table_sql_with, env_number};
 use crate::run::{copy_slot, drop_slot};
 use crate::support::{
     KafkaListener, KafkaOptions, PrivateKafka, Topics, debezium_libraries, kafka_libraries,
@@ -25,11 +25,11 @@ use crate::support::{
 use crate::usage::congestion_control;
 
 /// How often to count a topic's records. Each count is a request to the broker that is being measured.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-const LIMIT: Duration = Duration::from_secs(300);
+const RECORD_COUNT_INTERVAL: Duration = Duration::from_millis(50);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 const TOPICS_PER_CREATE_REQUEST: usize = 100;
 
-pub(super) struct Stage {
+pub(super) struct Fixture {
     /// PostgreSQL, the single Kafka broker, and the numbers of rows and runs.
     pub(super) bench: Bench,
     /// A phrase for the report that says how PostgreSQL is reached.
@@ -47,8 +47,8 @@ pub(super) struct Stage {
 
 /// The topics of a scenario, and the kind of Kafka that has them.
 #[derive(Clone, Copy)]
-pub(super) struct Broker {
-    pub(super) topics: u32,
+pub(super) struct KafkaSetup {
+    pub(super) topic_count: u32,
     /// The partition count of each topic.
     pub(super) partitions: i32,
     /// The delays that a proxy adds, or `None` for a direct connection.
@@ -57,10 +57,12 @@ pub(super) struct Broker {
     pub(super) is_replicated: bool,
 }
 
-pub(super) const LOCAL: Broker =
-    Broker { topics: 1, partitions: 6, link: None, is_replicated: false };
-pub(super) const REMOTE: Broker = Broker { link: Some(Link::from_millis(20, 0)), ..LOCAL };
-pub(super) const WIDE_REMOTE: Broker = Broker { partitions: 60, ..REMOTE };
+pub(super) const LOCAL_KAFKA: KafkaSetup =
+    KafkaSetup { topic_count: 1, partitions: 6, link: None, is_replicated: false };
+pub(super) const REMOTE_KAFKA: KafkaSetup =
+    KafkaSetup { link: Some(Link::from_round_trip_and_replication_ms(20, 0)), ..LOCAL_KAFKA };
+pub(super) const REMOTE_KAFKA_60_PARTITIONS: KafkaSetup =
+    KafkaSetup { partitions: 60, ..REMOTE_KAFKA };
 
 /// One run's input and output.
 pub(super) struct Job {
@@ -76,7 +78,7 @@ pub(super) struct Job {
     /// PostgreSQL's address for the contender, which may be a proxy.
     pub(super) database: SocketAddr,
     /// A direct connection to Kafka, which reads the topics' end offsets.
-    watcher: BaseConsumer,
+    offset_reader: BaseConsumer,
     /// Whether the rows are written before the run. Some contenders then linger longer to form larger batches.
     pub(super) is_backlog: bool,
 }
@@ -88,7 +90,7 @@ impl Job {
     }
 }
 
-impl Stage {
+impl Fixture {
     /// Starts the servers and warms up the broker. PostgreSQL runs in its own network namespace if that is possible.
     pub(super) async fn start() -> Self {
         let namespace = match std::env::var_os("BENCH_LOOPBACK") {
@@ -99,7 +101,8 @@ impl Stage {
         let (network, [own_host, database_host]) = match &namespace {
             Ok(namespace) => (
                 "behind a veth pair, with CUBIC".to_owned(),
-                [&namespace.outer, &namespace.inner].map(|address| address.parse().unwrap()),
+                [&namespace.outer_address, &namespace.inner_address]
+                    .map(|address| address.parse().unwrap()),
             ),
             Err(why) => (
                 format!("on loopback, with {} ({})", congestion_control(), why.trim()),
@@ -110,21 +113,21 @@ impl Stage {
 
         let writes_backlogs = false;
         let bench = Bench {
-            rows: variable("BENCH_ROWS", 300_000),
-            ..Bench::start_behind(namespace.ok(), writes_backlogs).await
+            rows: env_number("BENCH_ROWS", 300_000),
+            ..Bench::start_in_namespace(namespace.ok(), writes_backlogs).await
         };
         let database = SocketAddr::new(database_host, bench.database.cluster().port());
 
         // One of the broker's listeners advertises another port than its own. The proxy listens on that port, so that clients
         // keep using it after they have fetched the metadata.
         let port = |address: String| address.rsplit_once(':').unwrap().1.parse().unwrap();
-        let target = port(bench.kafka.brokers_of(KafkaListener::Elsewhere));
-        let link = link::start(port(bench.kafka.elsewhere()), target).await;
+        let target = port(bench.kafka.brokers_of(KafkaListener::Misadvertised));
+        let link = link::start(port(bench.kafka.misadvertised_address()), target).await;
 
         let mut workers = Vec::new();
-        for contender in Contender::chosen() {
+        for contender in Contender::selected() {
             if let Contender::Debezium(tuning) = contender {
-                workers.push((tuning, tuning.worker(&bench, &[]).await));
+                workers.push((tuning, tuning.start_worker(&bench, &[]).await));
             }
         }
 
@@ -138,23 +141,23 @@ impl Stage {
     }
 
     /// Creates an outbox table for the polling loop.
-    pub(super) async fn create_polled(&self, table: &str) {
+    pub(super) async fn create_polled_table(&self, table: &str) {
         let sql = self.bench.database.sql();
         let role = self.bench.database.name();
-        sql.run(&create_table_with(table, MARKS)).await;
+        sql.run(&create_table_sql_with(table, STATUS_COLUMN)).await;
         sql.run(&format!("CREATE INDEX ON {table} (created_at) WHERE processed_at IS NULL")).await;
         sql.run(&format!("GRANT ALL ON {table} TO {role}")).await;
     }
 
     /// Prepares a run that reads `table`: creates its topics, sets the proxy's delays, and copies `base_slot`.
-    pub(super) async fn job(
+    pub(super) async fn create_job(
         &self,
         table: &str,
         base_slot: &str,
-        broker: Broker,
+        broker: KafkaSetup,
         is_backlog: bool,
     ) -> Job {
-        let Broker { topics: topic_count, partitions, link, is_replicated } = broker;
+        let KafkaSetup { topic_count, partitions, link, is_replicated } = broker;
         let (kafka, replicas) = match is_replicated {
             true => (self.cluster.get_or_init(start_cluster).await, 3),
             false => (&self.bench.kafka, 1),
@@ -176,13 +179,13 @@ impl Stage {
         topic_names.push(topics.name("bench"));
 
         self.link.send_replace(link.unwrap_or_default());
-        let brokers = if link.is_some() { kafka.elsewhere() } else { kafka.brokers() };
+        let brokers = if link.is_some() { kafka.misadvertised_address() } else { kafka.brokers() };
         let slot = copy_slot(&self.bench, base_slot).await;
         let watcher =
             ClientConfig::new().set("bootstrap.servers", kafka.brokers()).create().unwrap();
         Job {
             database: self.database,
-            watcher,
+            offset_reader: watcher,
             table: table.to_owned(),
             slot,
             topics,
@@ -194,8 +197,9 @@ impl Stage {
     }
 
     /// Puts the job's database behind a proxy with this latency, until the result is dropped.
-    pub(super) async fn delay_database(&self, job: &mut Job, round_trip: Duration) -> Delay {
-        let delay = Delay::between((self.own_host, 0).into(), self.database, round_trip).await;
+    pub(super) async fn delay_database(&self, job: &mut Job, round_trip: Duration) -> LatencyProxy {
+        let delay =
+            LatencyProxy::between((self.own_host, 0).into(), self.database, round_trip).await;
         job.database = (self.own_host, delay.port).into();
         delay
     }
@@ -208,20 +212,21 @@ impl Stage {
     }
 
     /// Drops the job's slot, and deletes its topics.
-    pub(super) async fn finish(&self, job: Job) {
+    pub(super) async fn clean_up(&self, job: Job) {
         drop_slot(&self.bench, &job.slot).await;
         let names = Vec::from_iter(job.topic_names.iter().map(String::as_str));
         job.topics.admin().delete_topics(&names, &AdminOptions::new()).await.unwrap();
     }
 
     /// Returns the number of records in the job's topics, or 0 if the single request for their end offsets fails.
-    pub(super) fn records(&self, job: &Job) -> u64 {
+    pub(super) fn record_count(&self, job: &Job) -> u64 {
         let mut ends = TopicPartitionList::new();
         for topic in &job.topic_names {
             ends.add_partition_range(topic, 0, job.partitions - 1);
         }
         ends.set_all_offsets(Offset::End).unwrap();
-        let ends = tokio::task::block_in_place(|| job.watcher.offsets_for_times(ends, LIMIT));
+        let ends =
+            tokio::task::block_in_place(|| job.offset_reader.offsets_for_times(ends, WAIT_TIMEOUT));
         let Ok(ends) = ends else { return 0 };
 
         // A negative value means that the partition's end offset is unknown.
@@ -230,11 +235,11 @@ impl Stage {
     }
 
     /// Waits until the job's topics have at least `count` records, and returns that time.
-    pub(super) async fn reached(&self, job: &Job, count: u64) -> Instant {
-        let deadline = Instant::now() + LIMIT;
-        while self.records(job) < count {
+    pub(super) async fn wait_for_records(&self, job: &Job, count: u64) -> Instant {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while self.record_count(job) < count {
             assert!(Instant::now() < deadline, "{} does not reach {count} records", job.topic());
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(RECORD_COUNT_INTERVAL).await;
         }
         Instant::now()
     }
@@ -254,7 +259,7 @@ impl Stage {
         format!(
             "pgoutbox {}, {}, {}, {}. {} cores ({}), {:.0} GiB of memory. PostgreSQL is {}. {} rows, {} runs.\n",
             env!("CARGO_PKG_VERSION"),
-            self.bench.version,
+            self.bench.postgres_version,
             version(kafka_libraries()),
             version(debezium_libraries()),
             std::thread::available_parallelism().unwrap(),
@@ -291,19 +296,20 @@ async fn warm_up(kafka: &PrivateKafka, replicas: u8) {
     let partitions = 6;
     topics.create("bench", partitions, replicas.into(), &[]).await;
     let topic = topics.name("bench");
-    let seconds = variable("BENCH_WARM_UP_SECONDS", 40) * u64::from(replicas);
+    let seconds = env_number("BENCH_WARM_UP_SECONDS", 40) * u64::from(replicas);
 
     let partitions = partitions.to_string();
     let linger_ms = "0";
     let producers = "1";
-    let consumer = Client::start("consume", &[topics.brokers(), &topic, &partitions, "beginning"]);
+    let consumer =
+        ChildProcess::start("consume", &[topics.brokers(), &topic, &partitions, "beginning"]);
     let mut feed =
-        Client::start("feed", &[topics.brokers(), &topic, linger_ms, &partitions, producers]);
+        ChildProcess::start("feed", &[topics.brokers(), &topic, linger_ms, &partitions, producers]);
 
     let events_per_second = 2000;
     let payload_bytes = 400;
     let events_per_burst = 1;
-    super::producer::request(
+    super::producer::request_events(
         &mut feed,
         events_per_second * seconds,
         payload_bytes,

@@ -6,53 +6,68 @@ use std::time::{Duration, Instant};
 use super::contender::{Contender, Running};
 use super::link::Link;
 use super::producer;
-use super::results::{Figures, Results};
-use super::stage::{Broker, Job, LOCAL, REMOTE, Stage, WIDE_REMOTE};
-use crate::child::Client;
-use crate::load::{create_slot, create_table, variable};
+use super::results::{Measurements, Results};
+use super::stage::{
+    Fixture, Job, KafkaSetup, LOCAL_KAFKA, REMOTE_KAFKA, REMOTE_KAFKA_60_PARTITIONS,
+};
+use crate::child::ChildProcess;
+use crate::load::{create_publication_and_slot, create_table_sql, env_number};
 use crate::report::Report;
-use crate::run::{drop_slot, new_slot};
-use crate::steady::{last_phase, number, write_to_topics};
-use crate::usage::{self, Meter};
+use crate::run::{drop_slot, unique_name};
+use crate::steady::{json_number, last_phase, write_to_topics};
+use crate::usage::{self, CpuMeter};
 
 const WARM_UP_SECONDS: u64 = 2;
 /// The shortest warm-up if a proxy delays the broker, because pgoutbox's producer pool must then grow to its size.
 const POOL_WARM_UP_SECONDS: u64 = 9;
 
 /// Each scenario has a name, a title, the events per second, the events per transaction, and a Kafka setup.
-const SCENARIOS: [(&str, &str, u64, u64, Broker); 14] = [
-    ("steady/1000/local", "1,000 events/s", 1000, 1, LOCAL),
-    ("steady/100/local", "100 events/s", 100, 1, LOCAL),
-    ("steady/1000/remote", "1,000 events/s, broker 20 ms away", 1000, 1, REMOTE),
+const SCENARIOS: [(&str, &str, u64, u64, KafkaSetup); 14] = [
+    ("steady/1000/local", "1,000 events/s", 1000, 1, LOCAL_KAFKA),
+    ("steady/100/local", "100 events/s", 100, 1, LOCAL_KAFKA),
+    ("steady/1000/remote", "1,000 events/s, broker 20 ms away", 1000, 1, REMOTE_KAFKA),
     (
         "steady/wide/local",
         "5,000 events/s, 60 partitions",
         5000,
         10,
-        Broker { partitions: 60, ..LOCAL },
+        KafkaSetup { partitions: 60, ..LOCAL_KAFKA },
     ),
     (
         "steady/wide/2ms",
         "1,000/s, 60 partitions, 2 ms",
         1000,
         1,
-        Broker { link: Some(Link::from_millis(2, 0)), ..WIDE_REMOTE },
+        KafkaSetup {
+            link: Some(Link::from_round_trip_and_replication_ms(2, 0)),
+            ..REMOTE_KAFKA_60_PARTITIONS
+        },
     ),
-    ("steady/wide/20ms/1000", "1,000/s, 60 partitions, 20 ms", 1000, 1, WIDE_REMOTE),
-    ("steady/wide/20ms/5000", "5,000/s, 60 partitions, 20 ms", 5000, 10, WIDE_REMOTE),
+    ("steady/wide/20ms/1000", "1,000/s, 60 partitions, 20 ms", 1000, 1, REMOTE_KAFKA_60_PARTITIONS),
+    (
+        "steady/wide/20ms/5000",
+        "5,000/s, 60 partitions, 20 ms",
+        5000,
+        10,
+        REMOTE_KAFKA_60_PARTITIONS,
+    ),
     (
         "steady/wide/20ms/topics",
         "1,000/s, 10 topics of 6, 20 ms",
         1000,
         1,
-        Broker { topics: 10, ..REMOTE },
+        KafkaSetup { topic_count: 10, ..REMOTE_KAFKA },
     ),
     (
         "steady/wide/wait",
         "1,000/s, 20 partitions, replication wait",
         1000,
         1,
-        Broker { partitions: 20, link: Some(Link::from_millis(1, 3)), ..LOCAL },
+        KafkaSetup {
+            partitions: 20,
+            link: Some(Link::from_round_trip_and_replication_ms(1, 3)),
+            ..LOCAL_KAFKA
+        },
     ),
     // These two have a fifth of the rate and five times the delays. They cause the same queueing on a host that the
     // rates above would saturate.
@@ -61,95 +76,109 @@ const SCENARIOS: [(&str, &str, u64, u64, Broker); 14] = [
         "200/s, 60 partitions, 100 ms",
         200,
         1,
-        Broker { link: Some(Link::from_millis(100, 0)), ..WIDE_REMOTE },
+        KafkaSetup {
+            link: Some(Link::from_round_trip_and_replication_ms(100, 0)),
+            ..REMOTE_KAFKA_60_PARTITIONS
+        },
     ),
     (
         "steady/slow/wait",
         "200/s, 20 partitions, 15 ms wait",
         200,
         1,
-        Broker { partitions: 20, link: Some(Link::from_millis(5, 15)), ..LOCAL },
+        KafkaSetup {
+            partitions: 20,
+            link: Some(Link::from_round_trip_and_replication_ms(5, 15)),
+            ..LOCAL_KAFKA
+        },
     ),
     (
         "steady/topics",
         "1,000/s, 1,000 topics of 3, 20 ms",
         1000,
         10,
-        Broker { topics: 1000, partitions: 3, ..REMOTE },
+        KafkaSetup { topic_count: 1000, partitions: 3, ..REMOTE_KAFKA },
     ),
     (
         "steady/replicated/wide",
         "1,000/s, 60 partitions, 3 replicas",
         1000,
         10,
-        Broker { partitions: 60, is_replicated: true, ..LOCAL },
+        KafkaSetup { partitions: 60, is_replicated: true, ..LOCAL_KAFKA },
     ),
     (
         "steady/replicated/100",
         "100 events/s, 3 replicas",
         100,
         1,
-        Broker { is_replicated: true, ..LOCAL },
+        KafkaSetup { is_replicated: true, ..LOCAL_KAFKA },
     ),
 ];
 
-pub(super) async fn all(fixture: &Stage, report: &Report, results: &mut Results) {
-    if !report.wants_some("compare/steady") {
+pub(super) async fn run_selected(fixture: &Fixture, report: &Report, results: &mut Results) {
+    if !report.selects_any_in("compare/steady") {
         return;
     }
 
     // Warm up the JVMs of Kafka and Kafka Connect, which compile other code for live traffic than for a backlog.
     let needs_warm_up =
         |contender: &Contender| matches!(contender, Contender::Pgoutbox | Contender::Debezium(_));
-    for contender in Contender::chosen().filter(needs_warm_up) {
+    for contender in Contender::selected().filter(needs_warm_up) {
         for _ in 0..2 {
-            let job = job(fixture, contender, LOCAL).await;
+            let job = create_live_job(fixture, contender, LOCAL_KAFKA).await;
             let rate = 3000;
             let events_per_transaction = 1;
             run(fixture, contender, &job, rate, events_per_transaction).await;
-            fixture.finish(job).await;
+            fixture.clean_up(job).await;
         }
     }
 
     for (name, title, rate, events_per_transaction, broker) in SCENARIOS {
-        if !report.wants(&format!("compare/{name}")) {
+        if !report.selects(&format!("compare/{name}")) {
             continue;
         }
         for round in 0..fixture.bench.runs {
             let supports_scenario = |contender: &Contender| match contender {
                 // The loop cannot sustain a higher rate, or this one with a remote broker.
-                Contender::Loop => {
-                    rate <= 1000 && broker.link.is_none() && broker.partitions == LOCAL.partitions
+                Contender::PollingLoop => {
+                    rate <= 1000
+                        && broker.link.is_none()
+                        && broker.partitions == LOCAL_KAFKA.partitions
                 }
-                Contender::Producers(_) => broker.topics == 1,
+                Contender::BareProducers(_) => broker.topic_count == 1,
                 _ => true,
             };
-            for contender in
-                Contender::in_round(round).filter(|it| it.runs_live()).filter(supports_scenario)
+            for contender in Contender::ordered_for_round(round)
+                .filter(|it| it.runs_with_live_traffic())
+                .filter(supports_scenario)
             {
-                let job = job(fixture, contender, broker).await;
+                let job = create_live_job(fixture, contender, broker).await;
                 results.add(
                     (name, title),
                     contender,
                     run(fixture, contender, &job, rate, events_per_transaction).await,
                 );
-                fixture.finish(job).await;
+                fixture.clean_up(job).await;
             }
         }
     }
 }
 
 /// Creates an empty table and a job for it, and prepares `contender` to start.
-pub(super) async fn job(fixture: &Stage, contender: Contender, broker: Broker) -> Job {
+pub(super) async fn create_live_job(
+    fixture: &Fixture,
+    contender: Contender,
+    broker: KafkaSetup,
+) -> Job {
     let sql = fixture.bench.database.sql();
-    let table = new_slot();
+    let table = unique_name();
     match contender {
-        Contender::Loop => fixture.create_polled(&table).await,
-        _ => sql.run(&create_table(&table)).await,
+        Contender::PollingLoop => fixture.create_polled_table(&table).await,
+        _ => sql.run(&create_table_sql(&table)).await,
     }
-    create_slot(sql, &table, &table).await;
+    create_publication_and_slot(sql, &table, &table).await;
     let is_backlog = false;
-    let job = fixture.job(&table, &table, broker, is_backlog).await;
+    let job = fixture.create_job(&table, &table, broker, is_backlog).await;
     // The job has its own copy of the slot, so the original, which is named after the table, is no longer needed.
     drop_slot(&fixture.bench, &table).await;
     contender.prepare(fixture, &job);
@@ -158,15 +187,15 @@ pub(super) async fn job(fixture: &Stage, contender: Contender, broker: Broker) -
 
 /// Runs `contender` at `rate` events per second. Returns the name, column title and value of each measurement.
 async fn run(
-    fixture: &Stage,
+    fixture: &Fixture,
     contender: Contender,
     job: &Job,
     rate: u64,
     events_per_transaction: u64,
-) -> Figures {
+) -> Measurements {
     let bench = &fixture.bench;
     let partitions = job.partitions.to_string();
-    let mut consumer = Client::start(
+    let mut consumer = ChildProcess::start(
         "consume",
         &[job.topics.brokers(), &job.topic_names.join(","), &partitions, "beginning"],
     );
@@ -174,9 +203,15 @@ async fn run(
     let pid = running.pid();
     // This generates events for `seconds`, and returns their number.
     let mut generate_load = async |seconds: u64| match (contender, &mut running) {
-        (Contender::Producers(_), Running::Client(client)) => {
+        (Contender::BareProducers(_), Running::Child(client)) => {
             let payload_bytes = 400;
-            producer::request(client, rate * seconds, payload_bytes, events_per_transaction, rate);
+            producer::request_events(
+                client,
+                rate * seconds,
+                payload_bytes,
+                events_per_transaction,
+                rate,
+            );
             tokio::time::sleep(Duration::from_secs(seconds)).await;
             rate * seconds
         }
@@ -204,20 +239,21 @@ async fn run(
         POOL_WARM_UP_SECONDS * low_rate_factor + topic_seconds
     };
     let warm_up_events = generate_load(warm_up_seconds).await;
-    fixture.reached(job, warm_up_events).await;
+    fixture.wait_for_records(job, warm_up_events).await;
     // The consumer needs a moment for the last records of the warm-up.
     tokio::time::sleep(Duration::from_millis(200)).await;
 
     consumer.begin_phase();
-    let meters = [contender.server_processes(fixture), "kafka.Kafka".to_owned()].map(Meter::start);
+    let meters = [contender.server_process_pattern(fixture), "kafka.Kafka".to_owned()]
+        .map(CpuMeter::for_processes_matching);
     let cpu_seconds_before = usage::cpu_seconds(pid).unwrap();
     let started_at = Instant::now();
     let idle = usage::idle_seconds();
-    let written = generate_load(variable("BENCH_SECONDS", 15)).await;
+    let written = generate_load(env_number("BENCH_SECONDS", 15)).await;
     // CPU time is divided by the duration of the load, so that a contender gains nothing by falling behind.
     let percent_per_cpu_second = 100.0 / started_at.elapsed().as_secs_f64();
     let idle = (usage::idle_seconds() - idle) * percent_per_cpu_second;
-    fixture.reached(job, warm_up_events + written).await;
+    fixture.wait_for_records(job, warm_up_events + written).await;
 
     let relay = (usage::cpu_seconds(pid).unwrap() - cpu_seconds_before) * percent_per_cpu_second;
     let [server, broker] = meters.map(|meter| meter.finish() * percent_per_cpu_second);
@@ -228,10 +264,10 @@ async fn run(
     vec![
         ("relay", "Relay, % of a core", Some(relay)),
         ("broker", "Broker, %", Some(broker)),
-        ("server", "PostgreSQL, %", contender.reads().then_some(server)),
+        ("server", "PostgreSQL, %", contender.reads_database().then_some(server)),
         ("idle", "Idle, %", Some(idle)),
-        ("p50", "p50, ms", Some(number(&latencies, "p50"))),
-        ("p99", "p99, ms", Some(number(&latencies, "p99"))),
+        ("p50", "p50, ms", Some(json_number(&latencies, "p50"))),
+        ("p99", "p99, ms", Some(json_number(&latencies, "p99"))),
         ("memory", "Peak memory, MiB", Some(memory)),
     ]
 }

@@ -20,13 +20,13 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
 /// The number of offset ranges at which a resend request is full. It can be exceeded, because a minute is never split.
-const MAX_RANGES: usize = 5000;
+const MAX_RANGES_PER_REQUEST: usize = 5000;
 
 /// The result of an audit of a *group*, which is a relay with all its shards.
 pub struct GroupAudit {
     /// The connection, through which the unread rows can be resent.
     pub resends: GroupResends,
-    found: BTreeMap<StrayBucket, UnreadRows>,
+    unread_rows: BTreeMap<StrayBucket, UnreadRows>,
 }
 
 /// One line of the command's output, which summarizes the unread rows of a bucket.
@@ -43,11 +43,14 @@ pub struct UnreadLine<'a> {
 impl GroupAudit {
     pub async fn run(config: &Config, cassandra: &CassandraConfig) -> Result<Self, Failure> {
         let resends = GroupResends::open(config, cassandra).await?;
-        Ok(Self { found: audit::run(&resends.connected, AuditMode::Complete).await?, resends })
+        Ok(Self {
+            unread_rows: audit::run(&resends.connected, AuditMode::Complete).await?,
+            resends,
+        })
     }
 
     pub fn lines(&self) -> Vec<UnreadLine<'_>> {
-        let lines = self.found.iter().map(|(bucket, rows)| UnreadLine {
+        let lines = self.unread_rows.iter().map(|(bucket, rows)| UnreadLine {
             bucket,
             rows: rows.offsets.len() as u64,
             oldest: rows.offsets.first().map(|it| it.time()),
@@ -59,11 +62,11 @@ impl GroupAudit {
     /// Plans a resend of the oldest unread rows whose offsets every shard has passed. Returns `None` if there are none.
     /// `only` is the option `--only`, which omits the later events of the rows' keys.
     pub async fn plan(&self, only: bool) -> Result<Option<ResendPlan<ResendRequest>>, Failure> {
-        let shards = self.resends.shards().await?;
+        let shards = self.resends.read_shards().await?;
 
         // Divide the rows into one range per bucket and minute.
         let mut ranges_by_minute = BTreeMap::<_, Vec<_>>::new();
-        for (bucket, rows) in &self.found {
+        for (bucket, rows) in &self.unread_rows {
             let cursors: Option<Vec<Offset>> = shards
                 .iter()
                 .map(|(_, progress, _)| Some(progress.topics.get(&bucket.topic)?.cursor.offset()))
@@ -88,7 +91,7 @@ impl GroupAudit {
         let extension = ResendExtension { only, ..ResendExtension::default() };
         let mut request =
             ResendRequest { asked_at: Timestamp::now(), extension, ..ResendRequest::default() };
-        while request.extension.strays.len() < MAX_RANGES
+        while request.extension.strays.len() < MAX_RANGES_PER_REQUEST
             && let Some((minute, ranges)) = ranges_by_minute.pop_first()
         {
             for range in &ranges {
@@ -102,13 +105,13 @@ impl GroupAudit {
             return Ok(None);
         }
         let notes = Vec::new();
-        self.resends.measure(request, notes).await.map(Some)
+        self.resends.plan_request(request, notes).await.map(Some)
     }
 
     /// Takes the rows of a resend off the list. Fails unless every shard has finished `request`. The rows existed before
     /// the request, so a finished resend has read them.
-    pub async fn confirm(&mut self, request: &ResendRequest) -> Result<(), Failure> {
-        for (_, progress, _) in self.resends.shards().await? {
+    pub async fn settle_resent_rows(&mut self, request: &ResendRequest) -> Result<(), Failure> {
+        for (_, progress, _) in self.resends.read_shards().await? {
             // An earlier release ignores the request's extension, which holds the ranges, so its resend does not count.
             let is_complete = progress.resend.is_some_and(|state| {
                 state.asked_at == request.asked_at
@@ -123,7 +126,9 @@ impl GroupAudit {
         }
 
         for StrayRange { bucket, until, .. } in &request.extension.strays {
-            let Some(UnreadRows { offsets, .. }) = self.found.get_mut(bucket) else { continue };
+            let Some(UnreadRows { offsets, .. }) = self.unread_rows.get_mut(bucket) else {
+                continue;
+            };
             let sent_count = offsets.partition_point(|offset| offset <= until);
             let sent: Vec<_> = offsets.drain(..sent_count).collect();
             audit::settle(&self.resends.connected, bucket, &sent).await?;
@@ -134,7 +139,7 @@ impl GroupAudit {
     /// Takes all rows off the list without sending them, and returns their number.
     pub async fn accept(&mut self) -> Result<u64, Failure> {
         let mut count = 0;
-        for (bucket, rows) in &mut self.found {
+        for (bucket, rows) in &mut self.unread_rows {
             count += rows.offsets.len() as u64;
             audit::settle(&self.resends.connected, bucket, &std::mem::take(&mut rows.offsets))
                 .await?;
@@ -145,7 +150,7 @@ impl GroupAudit {
 
     /// Forgets the buckets that have no unread rows left, and runs a partial audit to update the stored result.
     async fn refresh(&mut self) -> Result<(), Failure> {
-        self.found.retain(|_, rows| !rows.is_empty());
+        self.unread_rows.retain(|_, rows| !rows.is_empty());
         audit::run(&self.resends.connected, AuditMode::Background).await.map(drop)
     }
 }

@@ -1,13 +1,13 @@
 //! Reads one shard's parked events from Cassandra, for `pgoutbox parked` and `pgoutbox wait`. It changes nothing.
 
-use crate::cassandra::preflight::Connected;
-use crate::cassandra::store::parked::{ParkedIndex, Record};
+use crate::cassandra::preflight::GroupConnection;
+use crate::cassandra::store::parked::{ParkedIndex, ParkedRecord};
 use crate::cassandra::store::table::StatePartition;
 use crate::config::CassandraConfig;
 use crate::outbox::{OutboxEvent, Place, Value, pairs, types};
-use crate::primitives::failure::{Class, Failure};
-use crate::relay::parked::{Fate, ParkedFilter};
-use crate::report::parked::{ParkedColumn, ParkedLine, ParkedRow};
+use crate::primitives::failure::{Failure, FailureClass};
+use crate::relay::parked::{ParkedFilter, ParkedState};
+use crate::report::parked::{ParkedColumn, ParkedEventSummary, ParkedRow};
 
 /// The metadata of one shard's parked events. Their column values are loaded on demand.
 pub struct ParkedEvents(ParkedIndex);
@@ -15,16 +15,16 @@ pub struct ParkedEvents(ParkedIndex);
 impl ParkedEvents {
     /// Connects, and reads the parked events of the configured shard.
     pub async fn read(cassandra: &CassandraConfig) -> Result<Self, Failure> {
-        let connected = Connected::open(cassandra).await?;
-        Self::of(&connected.relay(), cassandra).await
+        let connected = GroupConnection::open(cassandra).await?;
+        Self::read_shard(&connected.own_state(), cassandra).await
     }
 
     /// Reads the parked events of the shard whose state is stored in the partition `shard`.
-    pub(super) async fn of(
+    pub(super) async fn read_shard(
         shard: &StatePartition,
         cassandra: &CassandraConfig,
     ) -> Result<Self, Failure> {
-        ParkedIndex::read(shard, &cassandra.events).await.map(Self)
+        ParkedIndex::read(shard, &cassandra.event_table).await.map(Self)
     }
 
     /// Lists up to `limit` events that match `filter` and are in one of `states`. If `after` is given, the list starts
@@ -32,35 +32,35 @@ impl ParkedEvents {
     pub fn find(
         &self,
         filter: &ParkedFilter,
-        states: &[Fate],
+        states: &[ParkedState],
         after: Option<Place>,
         limit: usize,
-    ) -> Vec<ParkedLine> {
+    ) -> Vec<ParkedEventSummary> {
         let found = self.0.selected(filter).filter(|(place, record)| {
             after.is_none_or(|after| *place > after) && states.contains(&record.fate)
         });
-        found.take(limit).map(|found| self.line(found)).collect()
+        found.take(limit).map(|found| self.to_line(found)).collect()
     }
 
     /// Loads the events that match `filter` with their column values, for `parked show`.
     pub async fn show(&self, filter: &ParkedFilter) -> Result<Vec<ParkedRow>, Failure> {
-        let lines: Vec<_> = self.0.selected(filter).map(|found| self.line(found)).collect();
-        let places: Vec<_> = lines.iter().map(ParkedLine::place).collect();
+        let lines: Vec<_> = self.0.selected(filter).map(|found| self.to_line(found)).collect();
+        let places: Vec<_> = lines.iter().map(ParkedEventSummary::place).collect();
         let events = self.0.load(&places).await?;
         Ok(lines
             .into_iter()
             .zip(events)
-            .map(|(line, parked)| ParkedRow { line, columns: columns(&parked.event) })
+            .map(|(line, parked)| ParkedRow { line, columns: display_columns(&parked.event) })
             .collect())
     }
 
     /// Converts a stored record to its line in the command's output.
-    fn line(&self, (place, record): (Place, &Record)) -> ParkedLine {
+    fn to_line(&self, (place, record): (Place, &ParkedRecord)) -> ParkedEventSummary {
         let (schema, table) = self.0.table();
         let rejection = record.refusal();
         let skip = record.skip.as_ref();
         let rejection = rejection.as_ref();
-        ParkedLine {
+        ParkedEventSummary {
             id: record.id.clone(),
             fate: record.fate,
             sink: record.sink.clone(),
@@ -72,24 +72,24 @@ impl ParkedEvents {
             commit_lsn: place.commit_lsn,
             ordinal: place.ordinal,
             committed_at: record.written_at,
-            code: rejection.and_then(|it| it.failure.peer_code()).map(str::to_owned),
+            code: rejection.and_then(|it| it.failure.error_code()).map(str::to_owned),
             reason: record.reason().map(str::to_owned),
             fix: rejection.and_then(|it| it.failure.known_fix()).map(str::to_owned),
             attempts: rejection.map_or(0, |it| it.attempts),
-            first_tried_at: rejection.map(|it| it.first_at),
-            last_tried_at: rejection.map(|it| it.last_at),
+            first_tried_at: rejection.map(|it| it.first_failed_at),
+            last_tried_at: rejection.map(|it| it.last_failed_at),
             parked_at: record.parked_at,
             skipped_at: skip.map(|it| it.at),
             skipped_by: skip.map(|it| it.by.clone()),
             skip_reason: skip.map(|it| it.reason.clone()),
             bytes: record.bytes,
-            is_poison: rejection.is_some_and(|it| it.failure.class() == Class::Poison),
+            is_poison: rejection.is_some_and(|it| it.failure.class() == FailureClass::Poison),
         }
     }
 }
 
 /// Returns the event's columns for display. Values that are not UTF-8 are shown as CQL blob literals.
-fn columns(event: &OutboxEvent) -> Vec<ParkedColumn> {
+fn display_columns(event: &OutboxEvent) -> Vec<ParkedColumn> {
     let hex = |bytes: &[u8]| {
         bytes.iter().fold("0x".to_owned(), |text, byte| text + &format!("{byte:02x}"))
     };

@@ -10,16 +10,16 @@ use std::collections::BTreeMap;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::refuse_options;
+use super::reject_postgres_options;
 use crate::admin::resend::{
-    ResendForecast, ResendOptions, ResendPlan, ResendStore, nothing, refuse_compacted,
+    ResendForecast, ResendOptions, ResendPlan, ResendStore, no_resend_failure, refuse_compacted,
 };
 use crate::cassandra::offset::{Cursor, Offset, ago, minute_of};
 use crate::cassandra::outbox::Row;
-use crate::cassandra::preflight::Connected;
+use crate::cassandra::preflight::GroupConnection;
 use crate::cassandra::resend::{ResendCount, count};
-use crate::cassandra::scan::{first_minute, whole};
-use crate::cassandra::store::parked::{ParkedIndex, Record};
+use crate::cassandra::scan::{first_minute_with_rows, whole_partitions};
+use crate::cassandra::store::parked::{ParkedIndex, ParkedRecord};
 use crate::cassandra::store::progress::Progress;
 use crate::cassandra::store::requests::{ResendExtension, ResendRequest};
 use crate::cassandra::store::table::StatePartition;
@@ -28,24 +28,24 @@ use crate::primitives::advice::RESEND;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, parse_duration};
-use crate::relay::parked::Fate;
+use crate::relay::parked::ParkedState;
 use crate::report::resend::{ResendProgress, ResendStatus};
 use crate::routing::{Router, ordering_hash};
 
 /// Plans, requests, reports and cancels the resends of one group.
 pub struct GroupResends {
-    pub(super) connected: Connected,
+    pub(super) connected: GroupConnection,
     config: Config,
 }
 
 impl GroupResends {
     pub async fn open(config: &Config, cassandra: &CassandraConfig) -> Result<Self, Failure> {
-        Ok(Self { connected: Connected::open(cassandra).await?, config: config.clone() })
+        Ok(Self { connected: GroupConnection::open(cassandra).await?, config: config.clone() })
     }
 
     /// Turns `request` into a plan, by counting its events and checking their destinations. `notes` are shown to the
     /// operator with the plan. Fails if no event matches.
-    pub(super) async fn measure(
+    pub(super) async fn plan_request(
         &self,
         request: ResendRequest,
         mut notes: Vec<String>,
@@ -87,12 +87,12 @@ impl GroupResends {
 
     /// Tells `forecast` which keys have parked events in any shard.
     async fn omit_parked_keys(&self, forecast: &mut ResendForecast) -> Result<(), Failure> {
-        let Connected { outbox, registry, group } = &self.connected;
-        for relay in registry.relays(group) {
-            let index = ParkedIndex::read(&relay, &outbox.config.events).await?;
+        let GroupConnection { outbox, registry, group } = &self.connected;
+        for relay in registry.relay_states(group) {
+            let index = ParkedIndex::read(&relay, &outbox.config.event_table).await?;
             let (keyspace, table) = index.table();
-            let parked = index.records.values().filter(|record| record.fate == Fate::Parked);
-            for key in parked.filter_map(Record::key) {
+            let parked = index.records.values().filter(|record| record.fate == ParkedState::Parked);
+            for key in parked.filter_map(ParkedRecord::key) {
                 forecast.omit_parked_key(ordering_hash(&keyspace, &table, &key));
             }
         }
@@ -100,12 +100,12 @@ impl GroupResends {
     }
 
     /// Reads, for each shard, the partition that stores its state, its progress, and its last resend request.
-    pub(super) async fn shards(
+    pub(super) async fn read_shards(
         &self,
     ) -> Result<Vec<(StatePartition, Progress, Option<ResendRequest>)>, Failure> {
         let mut shards = Vec::new();
-        for relay in self.connected.registry.relays(&self.connected.group) {
-            let progress = self.connected.lease(&relay).await?.progress;
+        for relay in self.connected.registry.relay_states(&self.connected.group) {
+            let progress = self.connected.read_lease(&relay).await?.progress;
             let request = ResendRequest::read(&relay).await?;
             shards.push((relay, progress, request));
         }
@@ -121,7 +121,7 @@ impl ResendStore for GroupResends {
         options: &ResendOptions,
     ) -> Result<Option<ResendPlan<ResendRequest>>, Failure> {
         let ResendOptions { ids, key, aggregate_type: topic, since, until, .. } = options;
-        refuse_options([
+        reject_postgres_options([
             ("--type", options.event_type.is_some()),
             ("--table", options.table.is_some()),
         ])?;
@@ -145,7 +145,7 @@ impl ResendStore for GroupResends {
             rate: options.rate,
             extension: ResendExtension {
                 only: options.only,
-                to: options.target(&self.config)?,
+                to: options.validated_redirect(&self.config)?,
                 strays: Vec::new(),
             },
             ..ResendRequest::default()
@@ -165,14 +165,15 @@ impl ResendStore for GroupResends {
             // the topic's first row starts one minute early.
             let start_minute = earliest.map_or(0, |time| minute_of(time) - 1);
             let end_minute = minute_of(Timestamp::now()) + 1;
-            let all_partitions = whole(0..outbox.config.partitions);
+            let all_partitions = whole_partitions(0..outbox.config.partitions);
             let first =
-                first_minute(outbox, name, all_partitions, start_minute..end_minute).await?;
+                first_minute_with_rows(outbox, name, all_partitions, start_minute..end_minute)
+                    .await?;
             if let Some(minute) = first {
                 request.from.insert(name.clone(), Cursor::start(minute));
             }
 
-            if let Some(deleted_until) = self.connected.registry.cleaned(name).await?
+            if let Some(deleted_until) = self.connected.registry.cleaned_before(name).await?
                 && earliest.is_none_or(|earliest| earliest < deleted_until)
             {
                 notes.push(format!(
@@ -180,7 +181,7 @@ impl ResendStore for GroupResends {
                 ));
             }
         }
-        self.measure(request, notes).await.map(Some)
+        self.plan_request(request, notes).await.map(Some)
     }
 
     async fn apply(&self, request: &ResendRequest) -> Result<(), Failure> {
@@ -189,9 +190,9 @@ impl ResendStore for GroupResends {
                 "show its progress with `{RESEND}` or cancel it with `{RESEND} --cancel`"
             ))
         };
-        let shards = self.shards().await?;
+        let shards = self.read_shards().await?;
         for (_, progress, previous) in &shards {
-            if previous.as_ref().is_some_and(|previous| previous.is_open(progress)) {
+            if previous.as_ref().is_some_and(|previous| previous.is_unfinished(progress)) {
                 return Err(busy());
             }
         }
@@ -210,12 +211,12 @@ impl ResendStore for GroupResends {
     }
 
     async fn latest(&self) -> Result<ResendStatus, Failure> {
-        let shards = self.shards().await?;
+        let shards = self.read_shards().await?;
         let request = shards
             .iter()
             .filter_map(|(.., stored_request)| stored_request.clone())
             .max_by_key(|stored_request| stored_request.asked_at)
-            .ok_or_else(nothing)?;
+            .ok_or_else(no_resend_failure)?;
 
         // Collect the state of each shard that has this request. One that has not started it gets the default state.
         let mut states = Vec::new();
@@ -261,8 +262,8 @@ impl ResendStore for GroupResends {
     async fn cancel(&self, force: bool) -> Result<Option<String>, Failure> {
         let mut is_canceled = false;
         let mut has_followers = false;
-        for (relay, progress, request) in self.shards().await? {
-            let unfinished = ResendRequest::read_open(&relay, &progress).await?;
+        for (relay, progress, request) in self.read_shards().await? {
+            let unfinished = ResendRequest::read_unfinished(&relay, &progress).await?;
             let (Some(stored), Some(unfinished)) = (request, unfinished) else { continue };
             if stored.cancel(&relay, force).await? {
                 is_canceled = true;
@@ -273,7 +274,7 @@ impl ResendStore for GroupResends {
         }
         if !is_canceled {
             // There was no resend to cancel.
-            return Err(nothing());
+            return Err(no_resend_failure());
         }
 
         let ResendStatus { events, progress, .. } = self.latest().await?;
@@ -315,7 +316,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_may_omit_its_tail() {
+    fn a_time_may_omit_its_seconds_time_of_day_or_zone() {
         let parsed = |text| parse_time(text).map(|time| time.to_string()).ok();
         for text in [
             "2026-01-02",

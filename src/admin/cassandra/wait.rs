@@ -6,18 +6,18 @@
 use super::ParkedEvents;
 use crate::admin::wait::{DeliveryTarget, undeliverable};
 use crate::cassandra::offset::Cursor;
-use crate::cassandra::preflight::Connected;
+use crate::cassandra::preflight::GroupConnection;
 use crate::cassandra::store::table::StatePartition;
 use crate::config::{CassandraConfig, Config};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_duration;
-use crate::relay::parked::{Fate, ParkedFilter};
+use crate::relay::parked::{ParkedFilter, ParkedState};
 
 /// The rows to wait for: those that were written up to `time`.
 pub(in crate::admin) struct WrittenRows {
     time: Timestamp,
-    connected: Connected,
+    connected: GroupConnection,
     /// The stored state of each shard to wait for.
     shards: Vec<StatePartition>,
 }
@@ -29,10 +29,10 @@ impl WrittenRows {
         cassandra: &CassandraConfig,
     ) -> Result<Self, Failure> {
         let time = Timestamp::now();
-        let connected = Connected::open(cassandra).await?;
+        let connected = GroupConnection::open(cassandra).await?;
         let shards = match config.shard_flag {
-            Some(_) => vec![connected.relay()],
-            None => connected.registry.relays(&connected.group),
+            Some(_) => vec![connected.own_state()],
+            None => connected.registry.relay_states(&connected.group),
         };
         Ok(Self { time, connected, shards })
     }
@@ -45,7 +45,7 @@ impl DeliveryTarget for WrittenRows {
         let mut obstacle = None;
         let cassandra = &self.connected.outbox.config;
         for relay in &self.shards {
-            let topics = self.connected.lease(relay).await?.progress.topics;
+            let topics = self.connected.read_lease(relay).await?.progress.topics;
             let is_behind =
                 |name: &&String| topics.get(*name).is_none_or(|topic| topic.cursor < end);
             let delay = show_duration(cassandra.delay);
@@ -62,8 +62,8 @@ impl DeliveryTarget for WrittenRows {
             // Parked events are read after the cursors. A cursor passes an event only once it is delivered or parked, so
             // this order misses none.
             let all = ParkedFilter { all: true, ..ParkedFilter::default() };
-            let stored = ParkedEvents::of(relay, cassandra).await?;
-            let undelivered_states = [Fate::Parked, Fate::Halted, Fate::Dead];
+            let stored = ParkedEvents::read_shard(relay, cassandra).await?;
+            let undelivered_states = [ParkedState::Parked, ParkedState::Halted, ParkedState::Dead];
             let start_after = None;
             let mut parked = stored.find(&all, &undelivered_states, start_after, usize::MAX);
             parked.retain(|it| it.committed_at <= self.time);
@@ -73,7 +73,7 @@ impl DeliveryTarget for WrittenRows {
         }
 
         // The last audit may have found rows that are stored where the relay never reads.
-        let last_audit = self.connected.unread().await?;
+        let last_audit = self.connected.last_audit_result().await?;
         if let Some(failure) = last_audit.and_then(|unread| unread.failure()) {
             return Err(failure);
         }

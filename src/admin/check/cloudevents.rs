@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_source_that_is_no_uri_reference_is_a_warning() {
+    fn a_source_that_is_not_a_uri_reference_gets_a_warning() {
         let warning_count = |source: &str| {
             let text = format!(
                 "source: {{postgres: {{url: x}}}}\nroutes: [{{cloudevents: {{source: '{source}'}}}}]"

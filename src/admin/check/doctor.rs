@@ -9,8 +9,8 @@ mod outage;
 mod spill;
 mod failover;
 mod table;
-mod unread;
-mod left_behind;
+mod unconfigured_tables;
+mod abandoned_slots;
 mod clock;
 mod origin;
 mod partition_key;
@@ -23,7 +23,7 @@ mod schedule;
 
 use std::time::Duration;
 
-use super::within;
+use super::with_timeout;
 use crate::postgres::client::{HasSqlState as _, Limits, SqlState};
 use crate::postgres::preflight::{Context, polling};
 use crate::postgres::replication::slot::SlotInfo;
@@ -32,12 +32,12 @@ use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 use crate::report::finding::Remedy;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the checks for a relay that reads the WAL. `slot` is the configured slot, if it exists.
-pub(super) async fn ask(context: &Context<'_>, slot: Option<&SlotInfo>) -> Vec<Finding> {
-    let mut findings = vec![replication_connection(context).await];
-    let limits = Limits::INHERITED.with_statement(PATIENCE);
+pub(super) async fn check_wal_mode(context: &Context<'_>, slot: Option<&SlotInfo>) -> Vec<Finding> {
+    let mut findings = vec![check_replication_connection(context).await];
+    let limits = Limits::INHERITED.with_statement(CHECK_TIMEOUT);
     if let Err(failure) = context.session.set_limits("setting the statement timeout", limits).await
     {
         // The message reads "is not checked".
@@ -45,44 +45,44 @@ pub(super) async fn ask(context: &Context<'_>, slot: Option<&SlotInfo>) -> Vec<F
         return findings;
     }
 
-    collect(&mut findings, "role", role::ask(context)).await;
-    collect(&mut findings, "retention of WAL", wal::retention(context, slot)).await;
-    collect(&mut findings, "volume of WAL", wal::volume(context)).await;
-    collect(&mut findings, "outage settings", outage::ask(context)).await;
-    collect(&mut findings, "decoding", spill::ask(context)).await;
-    collect(&mut findings, "failover", failover::ask(context, slot)).await;
-    collect(&mut findings, "tables", table::ask(context)).await;
-    collect(&mut findings, "other tables", unread::ask(context)).await;
+    run_check(&mut findings, "role", role::check(context)).await;
+    run_check(&mut findings, "retention of WAL", wal::check_retention(context, slot)).await;
+    run_check(&mut findings, "volume of WAL", wal::check_volume_path(context)).await;
+    run_check(&mut findings, "outage settings", outage::check(context)).await;
+    run_check(&mut findings, "decoding", spill::check(context)).await;
+    run_check(&mut findings, "failover", failover::check(context, slot)).await;
+    run_check(&mut findings, "tables", table::check(context)).await;
+    run_check(&mut findings, "other tables", unconfigured_tables::check(context)).await;
     // This checks that the relay may set the status columns.
-    collect(&mut findings, "marks", polling::marks(context)).await;
-    collect(&mut findings, "partitioning", partition_key::ask(context)).await;
-    collect(&mut findings, "other slots", left_behind::ask(context)).await;
-    collect(&mut findings, "clock", clock::ask(context)).await;
+    run_check(&mut findings, "marks", polling::check_status_columns(context)).await;
+    run_check(&mut findings, "partitioning", partition_key::check(context)).await;
+    run_check(&mut findings, "other slots", abandoned_slots::check(context)).await;
+    run_check(&mut findings, "clock", clock::check(context)).await;
     findings
 }
 
 /// Runs those checks of WAL mode that also apply to a polling relay, which has no slot.
-pub(super) async fn without_slot(context: &Context<'_>) -> Vec<Finding> {
+pub(super) async fn check_polling_mode(context: &Context<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    collect(&mut findings, "failover", failover::ask(context, None)).await;
-    collect(&mut findings, "other slots", left_behind::ask(context)).await;
+    run_check(&mut findings, "failover", failover::check(context, None)).await;
+    run_check(&mut findings, "other slots", abandoned_slots::check(context)).await;
     findings
 }
 
 /// Runs the remaining checks, which are the same in both source modes.
-pub(super) async fn in_any_mode(context: &Context<'_>) -> Vec<Finding> {
-    let mut findings = Vec::from_iter(origin::ignored(&context.config.source));
-    collect(&mut findings, "time zone", local_time::ask(context)).await;
-    collect(&mut findings, "cleaning", cleaning::ask(context)).await;
-    collect(&mut findings, "status values", other_status::ask(context)).await;
-    collect(&mut findings, "receipts", receipts::ask(context)).await;
-    collect(&mut findings, "schedule", schedule::ask(context)).await;
+pub(super) async fn check_any_mode(context: &Context<'_>) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(origin::ignored_filter_warning(&context.config.source));
+    run_check(&mut findings, "time zone", local_time::check(context)).await;
+    run_check(&mut findings, "cleaning", cleaning::check(context)).await;
+    run_check(&mut findings, "status values", other_status::check(context)).await;
+    run_check(&mut findings, "receipts", receipts::check(context)).await;
+    run_check(&mut findings, "schedule", schedule::check(context)).await;
     findings
 }
 
 /// Checks that the role may replicate by opening a replication connection. Reading `rolreplication` would not suffice,
 /// because it is not the only way to have that privilege.
-pub async fn replication_connection(context: &Context<'_>) -> Finding {
+pub async fn check_replication_connection(context: &Context<'_>) -> Finding {
     let settings = context.settings.clone();
     let timeout = context.config.source.wal_sender_timeout;
     let subject = "replication connection";
@@ -90,11 +90,11 @@ pub async fn replication_connection(context: &Context<'_>) -> Finding {
     // Pgpool-II would pass the test below, but cannot forward the replication stream. Only it answers this command.
     let is_pgpool = context
         .session
-        .texts("checking for Pgpool-II", Limits::INHERITED, "SHOW pool_version")
+        .query_text_rows("checking for Pgpool-II", Limits::INHERITED, "SHOW pool_version")
         .await
         .is_ok();
     if is_pgpool {
-        let pooler_failure = settings.is_pooler();
+        let pooler_failure = settings.pooler_failure();
         return Finding::from_failure(subject, &pooler_failure);
     }
 
@@ -116,12 +116,12 @@ pub async fn replication_connection(context: &Context<'_>) -> Finding {
 }
 
 /// Runs `check` and appends its findings. If it fails or times out, appends a warning that `subject` is not checked.
-async fn collect(
+async fn run_check(
     findings: &mut Vec<Finding>,
     subject: &str,
     check: impl Future<Output = Result<Vec<Finding>, Failure>>,
 ) {
-    match within(PATIENCE, check).await {
+    match with_timeout(CHECK_TIMEOUT, check).await {
         Ok(found) => findings.extend(found),
         Err(failure) => findings.push(Finding::not_checked(subject, "is", &failure)),
     }

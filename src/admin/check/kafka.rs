@@ -7,9 +7,9 @@ mod topics;
 
 use std::collections::BTreeSet;
 
-use super::surveyed::Surveyed;
+use super::checked_sink::CheckedSink;
 use crate::config::KafkaConfig;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::report::finding::Finding;
 use crate::routing::Destination;
 use crate::sink::kafka::cluster::{self, Broker};
@@ -20,41 +20,41 @@ const MAX_TOPICS: usize = 200;
 
 /// Connects to each broker, and checks the settings of the topics that events go to. `sink_started` says whether the
 /// caller could start the sink. If not, the caller reports that failure, and only the brokers are checked.
-pub(super) async fn ask(
-    sink: &Surveyed<'_>,
+pub(super) async fn check(
+    sink: &CheckedSink<'_>,
     kafka: &KafkaConfig,
     sink_started: bool,
 ) -> Result<Vec<Finding>, Failure> {
     let client_id = format!("pgoutbox-{}", sink.config.name);
-    let brokers = match cluster::brokers(kafka, &client_id).await {
-        Err(failure) if failure.class() == Class::Configuration => return Err(failure),
+    let brokers = match cluster::probe_brokers(kafka, &client_id).await {
+        Err(failure) if failure.class() == FailureClass::Configuration => return Err(failure),
         // Any other failure is reported by the start of the sink, or by the request for the topics below.
         brokers => brokers.unwrap_or_default(),
     };
     let all_unreachable =
-        !brokers.is_empty() && brokers.iter().all(|broker| broker.obstacle.is_some());
+        !brokers.is_empty() && brokers.iter().all(|broker| broker.connect_error.is_some());
     if !sink_started || all_unreachable {
         let unknown_leaders = None;
-        return Ok(out_of_reach(&sink.subject, &brokers, unknown_leaders));
+        return Ok(unreachable_broker_findings(&sink.subject, &brokers, unknown_leaders));
     }
 
     let mut findings = Vec::new();
     // Check the topics that the routes name literally, and those that the sampled rows would go to.
     let mut names = BTreeSet::from_iter(literal_destinations(sink.config, sink.index));
-    for destination in &sink.of_rows {
+    for destination in &sink.sampled_destinations {
         if let Destination::Topic(name) = destination {
             names.insert(name.to_string());
         }
     }
     let names = names.into_iter().take(MAX_TOPICS).collect();
 
-    let cluster = cluster::cluster(kafka, &client_id, names).await;
+    let cluster = cluster::describe_cluster(kafka, &client_id, names).await;
     let leaders = cluster.as_ref().ok().map(|cluster| &cluster.leaders);
-    findings.extend(out_of_reach(&sink.subject, &brokers, leaders));
+    findings.extend(unreachable_broker_findings(&sink.subject, &brokers, leaders));
     match cluster {
         Ok(cluster) => {
             let max_event_size = sink.config.source.limits().max_event_size;
-            findings.extend(topics::judge(&sink.subject, &cluster, max_event_size));
+            findings.extend(topics::check(&sink.subject, &cluster, max_event_size));
         }
         Err(failure) => findings.push(Finding::not_checked(&sink.subject, "topics are", &failure)),
     }
@@ -62,12 +62,12 @@ pub(super) async fn ask(
 }
 
 /// Returns those of `topics` that are compacted, and so keep only the last record of each key.
-pub async fn compacted(
+pub async fn compacted_topics(
     kafka: &KafkaConfig,
     client_id: &str,
     topics: Vec<String>,
 ) -> Result<Vec<String>, Failure> {
-    let cluster = cluster::cluster(kafka, client_id, topics).await?;
+    let cluster = cluster::describe_cluster(kafka, client_id, topics).await?;
     let is_compacted = |topic: &cluster::FoundTopic| {
         topic.settings.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
     };
@@ -76,13 +76,13 @@ pub async fn compacted(
 
 /// Returns a finding for each unreachable broker. `leaders` has the IDs of the brokers that lead a partition of the checked
 /// topics. The finding is an error for a leader or if the leaders are unknown, and otherwise a warning.
-fn out_of_reach(
+fn unreachable_broker_findings(
     subject: &str,
     brokers: &[Broker],
     leaders: Option<&BTreeSet<i32>>,
 ) -> Vec<Finding> {
     let finding = |broker: &Broker| {
-        let Broker { id, address, obstacle } = broker;
+        let Broker { id, address, connect_error: obstacle } = broker;
         // A reachable broker has no error, and gets no finding.
         let connect_error = obstacle.as_ref()?;
         let message = format!(
@@ -106,15 +106,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broker_out_of_reach_is_an_error_where_events_go_to_it_now() {
+    fn an_unreachable_broker_is_an_error_only_if_it_leads_a_partition() {
         let broker = |id, obstacle: Option<&str>| Broker {
             id,
             address: format!("b{id}:9092"),
-            obstacle: obstacle.map(str::to_owned),
+            connect_error: obstacle.map(str::to_owned),
         };
         let refused = Some("Connection refused");
         let brokers = [broker(1, None), broker(2, refused), broker(3, refused)];
-        let findings = out_of_reach("sink `events`", &brokers, Some(&BTreeSet::from([1, 2])));
+        let findings =
+            unreachable_broker_findings("sink `events`", &brokers, Some(&BTreeSet::from([1, 2])));
         let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
         insta::assert_snapshot!(lines.join("\n"), @"
         error    sink `events`: broker 2 advertises the address `b2:9092`, which is unreachable from this host: Connection refused
@@ -122,6 +123,6 @@ mod tests {
         warning  sink `events`: broker 3 advertises the address `b3:9092`, which is unreachable from this host: Connection refused
                  fix: start broker 3 if it is down; if it is running, check DNS and firewalls, or set its `advertised.listeners` to an address that is reachable from this host
         ");
-        assert_eq!(out_of_reach("sink `events`", &brokers, None).len(), 2);
+        assert_eq!(unreachable_broker_findings("sink `events`", &brokers, None).len(), 2);
     }
 }

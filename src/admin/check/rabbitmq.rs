@@ -10,8 +10,8 @@ mod topology;
 
 use std::collections::BTreeSet;
 
-use self::management::{Api, ResourceAlarm};
-use super::surveyed::Surveyed;
+use self::management::{ManagementApi, ResourceAlarm};
+use super::checked_sink::CheckedSink;
 use crate::config::{RabbitMqConfig, TargetConfig};
 use crate::report::finding::Finding;
 use crate::routing::Destination;
@@ -19,15 +19,15 @@ use crate::sink::rabbitmq::ALARM_FIX;
 use crate::sink::start::FixedDestinations;
 
 /// Runs the checks. `probe` is what the caller learned by starting the sink, or `None` if that failed.
-pub(super) async fn ask(
-    sink: &Surveyed<'_>,
+pub(super) async fn check(
+    sink: &CheckedSink<'_>,
     rabbitmq: &RabbitMqConfig,
     probe: Option<&FixedDestinations>,
 ) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
-    if let Some(max_message_size) = probe.and_then(|probe| probe.details.largest) {
+    if let Some(max_message_size) = probe.and_then(|probe| probe.details.max_body_bytes) {
         let max_event_size = sink.config.source.limits().max_event_size;
-        findings.extend(too_large(&sink.subject, max_message_size, max_event_size));
+        findings.extend(size_limit_warning(&sink.subject, max_message_size, max_event_size));
     }
 
     let (Some(api), Some(server)) = (&rabbitmq.management, rabbitmq.servers.first()) else {
@@ -38,14 +38,16 @@ pub(super) async fn ask(
     };
 
     // Check the destinations that the routes name literally, and those that the sampled rows would go to.
-    let literals = sink.config.targets(sink.index).filter_map(literal);
-    let destinations: BTreeSet<_> = literals.chain(sink.of_rows.iter().filter_map(names)).collect();
+    let literals = sink.config.targets(sink.index).filter_map(literal_destination);
+    let destinations: BTreeSet<_> = literals
+        .chain(sink.sampled_destinations.iter().filter_map(exchange_and_routing_key))
+        .collect();
     let exchanges = destinations.iter().map(|(exchange, _)| exchange.clone()).collect();
     let read_topology = async {
-        let api = Api::new(api, &rabbitmq.tls).await?;
+        let api = ManagementApi::new(api, &rabbitmq.tls).await?;
         let (alarms, topology) =
-            tokio::join!(api.alarms(), management::topology(&api, &server.vhost, exchanges));
-        findings.extend(alarms.iter().map(|it| alarm(&sink.subject, it)));
+            tokio::join!(api.alarms(), management::read_topology(&api, &server.vhost, exchanges));
+        findings.extend(alarms.iter().map(|it| alarm_warning(&sink.subject, it)));
         topology
     };
     let mut topology = match Box::pin(read_topology).await {
@@ -59,52 +61,59 @@ pub(super) async fn ask(
 
     // What `run` would declare counts as existing.
     if let Some(creation) = &rabbitmq.create {
-        topology.create(creation, &destinations);
+        topology.add_planned_objects(creation, &destinations);
     }
-    findings.extend(bindings::judge(&sink.subject, &topology, &destinations, &optional(sink)));
+    findings.extend(bindings::check(
+        &sink.subject,
+        &topology,
+        &destinations,
+        &optional_destinations(sink),
+    ));
     findings
 }
 
-fn alarm(subject: &str, ResourceAlarm { node, resource }: &ResourceAlarm) -> Finding {
+fn alarm_warning(subject: &str, ResourceAlarm { node, resource }: &ResourceAlarm) -> Finding {
     let message =
         format!("node `{node}` has a {resource} alarm, so RabbitMQ blocks all publishers");
     Finding::warning(subject, message).fix(ALARM_FIX)
 }
 
 /// Returns the destinations that need no queue, because all their routes have `unroutable: drop`.
-fn optional(sink: &Surveyed<'_>) -> BTreeSet<(String, String)> {
+fn optional_destinations(sink: &CheckedSink<'_>) -> BTreeSet<(String, String)> {
     let mut required = BTreeSet::new();
     let mut optional = BTreeSet::new();
     for route in sink.config.routes.iter().filter(|route| route.sink == sink.index) {
         if route.drops_unroutable {
-            optional.extend(literal(&route.target));
+            optional.extend(literal_destination(&route.target));
         } else {
-            required.extend(literal(&route.target));
+            required.extend(literal_destination(&route.target));
         }
         // A dead-letter destination always needs a queue.
-        required.extend(route.dead_letter().and_then(literal));
+        required.extend(route.dead_letter().and_then(literal_destination));
     }
 
-    let required_by_rows =
-        sink.of_rows.iter().filter(|destination| !sink.optional.contains(destination));
-    required.extend(required_by_rows.filter_map(names));
-    optional.extend(sink.optional.iter().filter_map(names));
+    let required_by_rows = sink
+        .sampled_destinations
+        .iter()
+        .filter(|destination| !sink.optional_destinations.contains(destination));
+    required.extend(required_by_rows.filter_map(exchange_and_routing_key));
+    optional.extend(sink.optional_destinations.iter().filter_map(exchange_and_routing_key));
     optional.difference(&required).cloned().collect()
 }
 
 /// Returns the exchange and routing key of `target`, unless one of them has a placeholder.
-fn literal(target: &TargetConfig) -> Option<(String, String)> {
+fn literal_destination(target: &TargetConfig) -> Option<(String, String)> {
     let TargetConfig::Exchange { exchange, routing_key } = target else { return None };
     Some((exchange.literal()?, routing_key.literal()?))
 }
 
-fn names(destination: &Destination) -> Option<(String, String)> {
+fn exchange_and_routing_key(destination: &Destination) -> Option<(String, String)> {
     let Destination::Exchange { exchange, routing_key } = destination else { return None };
     Some((exchange.to_string(), routing_key.to_string()))
 }
 
 /// Warns if an event may be larger than `limit`, the size in bytes of the largest body that the broker accepts.
-fn too_large(subject: &str, limit: usize, max_event_size: usize) -> Option<Finding> {
+fn size_limit_warning(subject: &str, limit: usize, max_event_size: usize) -> Option<Finding> {
     let message = format!(
         "the broker accepts messages of at most {limit} bytes, but `max_event_size` is \
          {max_event_size}: an event between these sizes is undeliverable and blocks its ordering \
@@ -124,9 +133,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_events_that_the_broker_refuses_are_a_matter() {
-        assert_eq!(too_large("sink `s`", 16, 16), None);
-        let finding = too_large("sink `s`", 16, 17).unwrap();
+    fn max_event_size_gets_a_warning_only_above_the_broker_limit() {
+        assert_eq!(size_limit_warning("sink `s`", 16, 16), None);
+        let finding = size_limit_warning("sink `s`", 16, 17).unwrap();
         assert!(finding.fix.unwrap().starts_with("`max_event_size: 16`"));
     }
 }

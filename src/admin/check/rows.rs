@@ -8,71 +8,74 @@ use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::scatter::scatters;
-use super::{RowSample, within};
+use super::key_order::split_key_warnings;
+use super::{RowSample, with_timeout};
 use crate::config::{Config, PostgresConfig, RouteConfig};
 use crate::outbox::{Column, OutboxEvent, Role, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::Catalog;
-use crate::postgres::table::page::{PageLimits, PageQuery, select};
+use crate::postgres::table::page::{PageLimits, PageQuery, select_rows_sql};
 use crate::primitives::failure::Failure;
 use crate::routing::{Destination, RouteIndex, Routed, RoutedEvent, Router};
 
 /// How many rows of each table are scanned for destinations, in no particular order.
-const MAX_ROWS: usize = 10_000;
+const MAX_SCANNED_ROWS: usize = 10_000;
 
 /// How many distinct combinations of routing values are routed for each table.
-const MAX_DIFFERENT: usize = 1_000;
+const MAX_DISTINCT_ROWS: usize = 1_000;
 
 /// Limits the reading of the tables' columns, and separately the search for destinations.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How many recent rows of each table are validated against the schemas.
-const RECENT_ROWS: usize = 100;
+const MAX_RECENT_ROWS: usize = 100;
 /// The most bytes of recent rows that are read from each table.
 const MAX_RECENT_BYTES: usize = 16 << 20;
 /// How many tables the recent rows are read from.
-const RECENT_TABLES: usize = 10;
+const MAX_RECENT_TABLES: usize = 10;
 
 pub(super) async fn sample(config: &Config<PostgresConfig>, session: &SqlSession) -> RowSample {
     let mut sample = RowSample::default();
     // The columns are needed only to refine the warnings about routes that split an ordering key.
-    let has_order_warnings = !scatters(&config.generic(), &[]).is_empty();
+    let has_order_warnings = !split_key_warnings(&config.to_generic(), &[]).is_empty();
     if has_order_warnings {
-        sample.shapes = within(TIMEOUT, shapes(config, session)).await.unwrap_or_default();
+        sample.shapes =
+            with_timeout(TIMEOUT, read_shapes(config, session)).await.unwrap_or_default();
     }
     if config.routes.iter().any(|route| route.target.depends_on_events()) {
-        match within(TIMEOUT, destinations(config, session)).await {
+        match with_timeout(TIMEOUT, sample_destinations(config, session)).await {
             Ok(found) => sample.destinations = found,
             Err(failure) => sample.failure = Some(failure),
         }
     }
     if config.routes.iter().any(RouteConfig::has_schemas) {
-        sample.recent = Some(recent(&config.source, session).await);
+        sample.recent = Some(read_recent_rows(&config.source, session).await);
     }
     sample
 }
 
 /// Reads the newest rows of each table, or arbitrary ones if no index makes the newest quick to find.
-async fn recent(
+async fn read_recent_rows(
     source: &PostgresConfig,
     session: &SqlSession,
 ) -> Result<Vec<OutboxEvent>, Failure> {
-    let tables = Catalog::read(session, source, Vec::new()).await?.readable(source)?;
+    let tables = Catalog::read(session, source, Vec::new()).await?.readable_tables(source)?;
     let mut events = Vec::new();
-    for table in tables.iter().take(RECENT_TABLES) {
+    for table in tables.iter().take(MAX_RECENT_TABLES) {
         let read = async |order_by: String| {
             // A page needs a distinct sort key for each row. It is random, because numbering the rows would sort the table.
             let sort_key = "(random() * 1e15)::bigint";
             let row_identity = None;
-            let rows =
-                format!("{} {order_by} LIMIT {RECENT_ROWS}", select(table, sort_key, row_identity));
+            let rows = format!(
+                "{} {order_by} LIMIT {MAX_RECENT_ROWS}",
+                select_rows_sql(table, sort_key, row_identity)
+            );
             let limits = PageLimits {
-                rows: RECENT_ROWS,
+                rows: MAX_RECENT_ROWS,
                 bytes: MAX_RECENT_BYTES,
-                event: source.limits.max_event_size,
+                max_event_bytes: source.limits.max_event_size,
             };
             let statement_limits = Limits::PAGE.with_statement(Duration::from_secs(2));
             // A sample need not detect a server restart.
@@ -95,32 +98,32 @@ async fn recent(
 }
 
 /// Reads the columns and roles of each outbox table.
-async fn shapes(
+async fn read_shapes(
     config: &Config<PostgresConfig>,
     session: &SqlSession,
 ) -> Result<Vec<Shape>, Failure> {
     let mut shapes = Vec::new();
-    let tables = publication::tables(session, &config.source).await?;
+    let tables = publication::configured_tables(session, &config.source).await?;
     let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
     for table in &tables {
-        shapes.push(Shape::of(table, catalog.declared_columns(table)));
+        shapes.push(Shape::resolve_lenient(table, catalog.declared_columns(table)));
     }
     Ok(shapes)
 }
 
 /// Returns the destinations that the sampled rows would go to, each with the route that selects it.
-async fn destinations(
+async fn sample_destinations(
     config: &Config<PostgresConfig>,
     session: &SqlSession,
 ) -> Result<Vec<(RouteIndex, Destination)>, Failure> {
     let mut router = Router::new(config);
     let mut destinations = Vec::new();
-    let tables = publication::tables(session, &config.source).await?;
+    let tables = publication::configured_tables(session, &config.source).await?;
     let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
     for table in &tables {
         let columns = catalog.declared_columns(table);
         let shape = Arc::new(Shape::resolve(table, columns)?);
-        let limit_clause = format!("LIMIT {MAX_ROWS}");
+        let limit_clause = format!("LIMIT {MAX_SCANNED_ROWS}");
         let name = TableName::from(table);
         let events = route_rows(session, &mut router, &shape, &name, &limit_clause).await?;
         destinations.extend(events.into_iter().map(|it| (it.route, it.destination)));
@@ -136,7 +139,7 @@ async fn route_rows(
     table: &TableName,
     limit_clause: &str,
 ) -> Result<Vec<RoutedEvent>, Failure> {
-    let sql = different(shape, &router.deciding_columns(shape), table, limit_clause);
+    let sql = distinct_rows_sql(shape, &router.destination_columns(shape), table, limit_clause);
     let mut events = Vec::new();
     for row in session.query(&format!("reading rows of `{table}`"), &sql, &[]).await? {
         let text = |index| row.get::<_, Option<&str>>(index).map(str::as_bytes);
@@ -150,7 +153,7 @@ async fn route_rows(
 }
 
 /// Builds the query for the distinct combinations of `routing_columns`. It returns constants for all other columns.
-fn different(
+fn distinct_rows_sql(
     shape: &Shape,
     routing_columns: &[String],
     table: &TableName,
@@ -164,7 +167,7 @@ fn different(
     };
     let texts: Vec<String> = shape.columns.iter().enumerate().map(text).collect();
     format!(
-        "SELECT DISTINCT {} FROM (SELECT * FROM {} {limit_clause}) AS seen LIMIT {MAX_DIFFERENT}",
+        "SELECT DISTINCT {} FROM (SELECT * FROM {} {limit_clause}) AS seen LIMIT {MAX_DISTINCT_ROWS}",
         texts.join(", "),
         table.sql()
     )

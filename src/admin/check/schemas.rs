@@ -12,7 +12,7 @@ use crate::routing::{Routed, Router, SCHEMA_CODES};
 
 const SUBJECT: &str = "schemas";
 /// How many distinct schema violations are reported.
-const MAX_REASONS: usize = 5;
+const MAX_REPORTED_VIOLATIONS: usize = 5;
 
 /// Reports the loaded schema versions, and the rows that violate them. `recent` is the result of reading recent rows, or
 /// `None` if none were read. A violation is only a warning, because the row may have been delivered under an earlier schema.
@@ -33,7 +33,7 @@ pub(super) async fn check(
     }
 
     match recent {
-        Some(Ok(rows)) => findings.extend(try_rows(&config, rows)),
+        Some(Ok(rows)) => findings.extend(validate_rows(&config, rows)),
         Some(Err(failure)) => {
             findings.push(Finding::not_checked(SUBJECT, "recent rows are", &failure));
         }
@@ -43,7 +43,7 @@ pub(super) async fn check(
 }
 
 /// Routes the rows, which validates them. Returns a count of those that passed, and a warning for each kind of violation.
-fn try_rows(config: &Config, rows: Vec<OutboxEvent>) -> Vec<Finding> {
+fn validate_rows(config: &Config, rows: Vec<OutboxEvent>) -> Vec<Finding> {
     let mut router = Router::new(config);
     let mut valid_count = 0;
     // This maps the text of each violation to its number of rows and the first such row.
@@ -57,7 +57,7 @@ fn try_rows(config: &Config, rows: Vec<OutboxEvent>) -> Vec<Finding> {
                 }
             }
             // The event's error code shows whether a schema is what makes it undeliverable.
-            Routed::Undeliverable(event) if SCHEMA_CODES.contains(&event.word) => {
+            Routed::Undeliverable(event) if SCHEMA_CODES.contains(&event.code) => {
                 let (count, _) = violations.entry(event.reason.to_string()).or_insert((0, event));
                 *count += 1;
             }
@@ -65,14 +65,15 @@ fn try_rows(config: &Config, rows: Vec<OutboxEvent>) -> Vec<Finding> {
         }
     }
 
-    let warnings = violations.into_iter().take(MAX_REASONS).map(|(reason, (count, example))| {
-        let message = format!(
-            "{} would be undeliverable, such as `{}`: {reason}",
-            counted(count, "recent row"),
-            example.id
-        );
-        Finding::warning(SUBJECT, message).fix(example.reason.known_fix().unwrap_or_default())
-    });
+    let warnings =
+        violations.into_iter().take(MAX_REPORTED_VIOLATIONS).map(|(reason, (count, example))| {
+            let message = format!(
+                "{} would be undeliverable, such as `{}`: {reason}",
+                counted(count, "recent row"),
+                example.id
+            );
+            Finding::warning(SUBJECT, message).fix(example.reason.known_fix().unwrap_or_default())
+        });
     [Finding::ok(SUBJECT, format!("{} passed", counted(valid_count, "recent row")))]
         .into_iter()
         .chain(warnings)

@@ -4,16 +4,16 @@
 //! Each sink is *probed*, that is, started and stopped again. Kafka and RabbitMQ also get checks of their destinations.
 //! Those are the destinations that the routes name literally, and the ones that a sample of the outbox rows would go to.
 
-use super::surveyed::Surveyed;
+use super::checked_sink::CheckedSink;
 use super::{kafka, rabbitmq};
 use crate::config::{Config, SchemaConfig, SinkConfig};
 use crate::net::registry;
 use crate::outbox::{OutboxEvent, Shape};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::report::finding::Finding;
 use crate::routing::{Destination, RouteIndex};
-use crate::sink::TrialDetails;
-use crate::sink::start::{FixedDestinations, Trial, try_sinks};
+use crate::sink::ProbeDetails;
+use crate::sink::start::{FixedDestinations, SinkProbe, probe_sinks};
 
 /// The sample that a backend has read from its outbox tables. It may omit the parts that the routes do not need.
 #[derive(Default)]
@@ -29,11 +29,11 @@ pub(in crate::admin) struct RowSample {
 }
 
 /// Probes every sink, and checks the routes and every broker. Fails only if the configuration cannot be used.
-pub(super) async fn ask(config: &Config, sample: RowSample) -> Result<Vec<Finding>, Failure> {
-    let probes = try_sinks(config).await?;
-    let mut findings = super::of_routes(config, &sample.shapes);
+pub(super) async fn check(config: &Config, sample: RowSample) -> Result<Vec<Finding>, Failure> {
+    let probes = probe_sinks(config).await?;
+    let mut findings = super::check_routes(config, &sample.shapes);
     for schema in config.routes.iter().filter_map(|route| route.schema.as_ref()) {
-        findings.push(of_schema(schema).await);
+        findings.push(check_registry_schema(schema).await);
     }
     findings.extend(super::schemas::check(config, sample.recent).await);
 
@@ -48,7 +48,7 @@ pub(super) async fn ask(config: &Config, sample: RowSample) -> Result<Vec<Findin
     optional.retain(|it| !required.contains(it));
     let sampled = [required, optional.clone()].concat();
     // A fixable failure, such as a missing table or privilege, is already reported by the checks of the source.
-    if let Some(failure) = sample.failure.filter(|it| it.class() != Class::Fixable) {
+    if let Some(failure) = sample.failure.filter(|it| it.class() != FailureClass::Fixable) {
         findings.push(Finding::not_checked(
             "routes",
             "destinations of existing rows are",
@@ -63,22 +63,28 @@ pub(super) async fn ask(config: &Config, sample: RowSample) -> Result<Vec<Findin
         let optional = destinations_of_sink(&optional, index);
         let subject = format!("sink `{name}`");
         if let Some(result) = probe_result {
-            findings.extend(of_details(&subject, &result.details));
+            findings.extend(probe_detail_findings(&subject, &result.details));
         }
 
-        let checked_sink = Surveyed { config, index, subject, of_rows, optional };
+        let checked_sink = CheckedSink {
+            config,
+            index,
+            subject,
+            sampled_destinations: of_rows,
+            optional_destinations: optional,
+        };
         match sink {
             SinkConfig::RabbitMq(broker) => {
-                findings.extend(rabbitmq::ask(&checked_sink, broker, probe_result).await);
+                findings.extend(rabbitmq::check(&checked_sink, broker, probe_result).await);
             }
             SinkConfig::Kafka(broker) => {
-                findings.extend(kafka::ask(&checked_sink, broker, probe_result.is_some()).await?);
+                findings.extend(kafka::check(&checked_sink, broker, probe_result.is_some()).await?);
             }
             // The other sinks have no checks beyond their probe.
             _ => {}
         }
     }
-    Ok(probes.into_iter().map(of_trial).chain(findings).collect())
+    Ok(probes.into_iter().map(connection_finding).chain(findings).collect())
 }
 
 /// Selects the destinations of one sink from a list of `(sink index, destination)` pairs.
@@ -88,9 +94,9 @@ fn destinations_of_sink(all: &[(usize, Destination)], sink_index: usize) -> Vec<
 }
 
 /// Looks up a route's schema in its registry, and reports its version and ID.
-async fn of_schema(config: &SchemaConfig) -> Finding {
+async fn check_registry_schema(config: &SchemaConfig) -> Finding {
     let subject = format!("schema registry `{}`", config.registry.address);
-    let schema = match registry::find(config).await {
+    let schema = match registry::fetch_schema_metadata(config).await {
         Ok(schema) => schema,
         Err(failure) => return Finding::from_failure(subject, &failure),
     };
@@ -106,7 +112,7 @@ async fn of_schema(config: &SchemaConfig) -> Finding {
 }
 
 /// Reports the missing broker objects, warnings and notes of a successful probe.
-fn of_details(subject: &str, details: &TrialDetails) -> Vec<Finding> {
+fn probe_detail_findings(subject: &str, details: &ProbeDetails) -> Vec<Finding> {
     let missing = details.missing.iter().map(|object| {
         Finding::ok(subject, format!("{object} does not exist yet: `run` creates it"))
     });
@@ -124,7 +130,7 @@ fn of_details(subject: &str, details: &TrialDetails) -> Vec<Finding> {
 }
 
 /// Reports whether the sink could connect, and lists the destinations that its routes name literally.
-fn of_trial(Trial { sink, outcome }: Trial) -> Finding {
+fn connection_finding(SinkProbe { sink, outcome }: SinkProbe) -> Finding {
     let subject = format!("sink `{sink}`");
     match outcome {
         Ok(FixedDestinations { kind, names, .. }) if names.is_empty() => {

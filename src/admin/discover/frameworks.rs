@@ -11,7 +11,7 @@ pub struct Framework {
     /// The name that the table must have. It is set only if the framework has other tables with the same columns.
     pub(super) table: Option<&'static str>,
     /// The columns that the table must have, besides those in `roles`.
-    pub(super) signature: &'static [&'static str],
+    pub(super) identifying_columns: &'static [&'static str],
     /// The name of the column for each role.
     pub(super) roles: &'static [(Role, &'static str)],
     /// The path to a member of a JSON column that serves as the message key and the ordering key.
@@ -25,10 +25,10 @@ pub struct Framework {
 }
 
 /// The values for the fields that an entry of [`FRAMEWORKS`] omits.
-const NONE: Framework = Framework {
+const DEFAULTS: Framework = Framework {
     name: "",
     table: None,
-    signature: &[],
+    identifying_columns: &[],
     roles: &[],
     key: None,
     topic: None,
@@ -40,25 +40,25 @@ pub(super) const FRAMEWORKS: [Framework; 5] = [
     Framework {
         name: "Spring Modulith",
         table: Some("eventpublication"),
-        signature: &["listenerid"],
+        identifying_columns: &["listenerid"],
         roles: &[(Role::Id, "id"), (Role::Payload, "serializedevent")],
         caveat: "The table has one row per listener: match one `listener_id`, or events are sent \
                  repeatedly. Turn off event externalization, or it publishes them too. \
                  Do not poll this table: rows can change or disappear before they are read.",
-        ..NONE
+        ..DEFAULTS
     },
     Framework {
         name: "MassTransit",
-        signature: &["sequencenumber", "enqueuetime", "destinationaddress"],
+        identifying_columns: &["sequencenumber", "enqueuetime", "destinationaddress"],
         roles: &[(Role::Id, "messageid"), (Role::Payload, "body")],
         caveat: "Call `DisableDeliveryService()`, or MassTransit publishes the messages too. \
                  Scheduled messages are sent immediately.",
-        ..NONE
+        ..DEFAULTS
     },
     Framework {
         name: "CAP",
         table: Some("published"),
-        signature: &["statusname", "retries"],
+        identifying_columns: &["statusname", "retries"],
         roles: &[(Role::Id, "id"), (Role::EventType, "name"), (Role::Payload, "content")],
         key: Some("Content.Headers.cap-kafka-key"),
         topic: Some("${event_type}"),
@@ -70,7 +70,7 @@ pub(super) const FRAMEWORKS: [Framework; 5] = [
     Framework {
         name: "Eventuate Tram",
         table: Some("message"),
-        signature: &["destination", "headers", "published"],
+        identifying_columns: &["destination", "headers", "published"],
         roles: &[(Role::Id, "id"), (Role::Payload, "payload")],
         key: Some("headers.PARTITION_ID"),
         topic: Some("${destination}"),
@@ -79,11 +79,11 @@ pub(super) const FRAMEWORKS: [Framework; 5] = [
     },
     Framework {
         name: "Watermill",
-        signature: &["offset", "metadata"],
+        identifying_columns: &["offset", "metadata"],
         roles: &[(Role::Id, "uuid"), (Role::Payload, "payload")],
         route: &[("headers_from", "metadata"), ("headers._watermill_message_uuid", "${id}")],
         caveat: "Stop any subscriber that forwards this table, or it publishes the messages too. \
                  The envelopes of Watermill's Forwarder are not unwrapped.",
-        ..NONE
+        ..DEFAULTS
     },
 ];

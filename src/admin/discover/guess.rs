@@ -8,7 +8,7 @@ use crate::outbox::Role;
 use crate::postgres::setup::discovery::FoundOutbox;
 
 /// The usual names of a column that holds the destination: normalized, separated by spaces, and the likeliest first.
-const TOPICS: &str = "topic topicname kafkatopic destination";
+const TOPIC_COLUMN_NAMES: &str = "topic topicname kafkatopic destination";
 
 #[derive(Debug)]
 pub struct Guess {
@@ -29,8 +29,9 @@ impl Guess {
         let column = |role: Role| {
             let framework_roles = framework.map(|framework| framework.roles).unwrap_or_default();
             let found = match framework_roles.iter().find(|(known_role, _)| *known_role == role) {
-                Some((_, name)) => first(table, name),
-                None => exact(table, role).or_else(|| first(table, names(role))),
+                Some((_, name)) => find_column(table, name),
+                None => default_column(table, role)
+                    .or_else(|| find_column(table, usual_column_names(role))),
             };
             Some((role, found?.to_owned()))
         };
@@ -40,18 +41,19 @@ impl Guess {
             return None;
         }
 
-        let topic = match (framework.and_then(|it| it.topic), first(table, TOPICS)) {
-            (Some(topic), _) => topic.to_owned(),
-            (None, Some(column)) => format!("${{{column}}}"),
-            _ if has_role(Role::AggregateType) => "outbox.event.${aggregate_type}".to_owned(),
-            _ => {
-                let sanitize = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
-                format!(
-                    "outbox.event.{}",
-                    table.name.table.chars().map(sanitize).collect::<String>()
-                )
-            }
-        };
+        let topic =
+            match (framework.and_then(|it| it.topic), find_column(table, TOPIC_COLUMN_NAMES)) {
+                (Some(topic), _) => topic.to_owned(),
+                (None, Some(column)) => format!("${{{column}}}"),
+                _ if has_role(Role::AggregateType) => "outbox.event.${aggregate_type}".to_owned(),
+                _ => {
+                    let sanitize = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
+                    format!(
+                        "outbox.event.{}",
+                        table.name.table.chars().map(sanitize).collect::<String>()
+                    )
+                }
+            };
         Some(Self { framework, roles, topic, key: framework.and_then(|it| it.key) })
     }
 
@@ -62,7 +64,7 @@ impl Guess {
 
 /// Whether each of `roles` has a column that needs no mapping.
 pub fn has_default_columns(table: &FoundOutbox, roles: &[Role]) -> bool {
-    roles.iter().all(|role| exact(table, *role).is_some())
+    roles.iter().all(|role| default_column(table, *role).is_some())
 }
 
 /// Keeps the tables that are most likely outboxes. These are the first of the following groups that is not empty:
@@ -70,12 +72,12 @@ pub fn has_default_columns(table: &FoundOutbox, roles: &[Role]) -> bool {
 /// 1. The tables that have the standard columns under their default names.
 /// 2. The [mappable](is_mappable) tables. If there are any, the configuration's default table is kept too.
 /// 3. The tables with "outbox" in their name.
-pub(super) fn likeliest(tables: Vec<FoundOutbox>) -> Vec<FoundOutbox> {
-    let has_standard = tables.iter().any(|it| has_default_columns(it, &super::STANDARD));
+pub(super) fn likeliest_outboxes(tables: Vec<FoundOutbox>) -> Vec<FoundOutbox> {
+    let has_standard = tables.iter().any(|it| has_default_columns(it, &super::STANDARD_ROLES));
     let has_mappable = tables.iter().any(is_mappable);
     let is_likeliest = |table: &FoundOutbox| match (has_standard, has_mappable) {
-        (true, _) => has_default_columns(table, &super::STANDARD),
-        (_, true) => is_mappable(table) || table.is_usual(),
+        (true, _) => has_default_columns(table, &super::STANDARD_ROLES),
+        (_, true) => is_mappable(table) || table.is_default_table(),
         _ => is_named_outbox(table),
     };
     tables.into_iter().filter(is_likeliest).collect()
@@ -83,31 +85,31 @@ pub(super) fn likeliest(tables: Vec<FoundOutbox>) -> Vec<FoundOutbox> {
 
 /// Returns the column names by which the catalog is searched for candidates. Every table that [`likeliest_outboxes`] can
 /// choose has one of them, or has "outbox" in its name.
-pub(super) fn telling_columns() -> Vec<&'static str> {
-    let of_frameworks = FRAMEWORKS.iter().filter_map(|it| it.signature.first().copied());
+pub(super) fn candidate_columns() -> Vec<&'static str> {
+    let of_frameworks = FRAMEWORKS.iter().filter_map(|it| it.identifying_columns.first().copied());
     of_frameworks.chain(["aggregateid"]).collect()
 }
 
 /// Whether a mapping can be guessed, and the table's name, its columns or a framework identify it as an outbox.
 fn is_mappable(table: &FoundOutbox) -> bool {
-    let has_role = |role: &Role| first(table, &folded(role.name())).is_some();
-    let is_outbox = is_named_outbox(table) || super::STANDARD.iter().all(has_role);
+    let has_role = |role: &Role| find_column(table, &normalize(role.name())).is_some();
+    let is_outbox = is_named_outbox(table) || super::STANDARD_ROLES.iter().all(has_role);
     Guess::of(table).is_some_and(|guess| is_outbox || guess.framework.is_some())
 }
 
 fn is_named_outbox(table: &FoundOutbox) -> bool {
-    folded(&table.name.table).contains("outbox")
+    normalize(&table.name.table).contains("outbox")
 }
 
 fn is_table_of(framework: &Framework, table: &FoundOutbox) -> bool {
     let role_columns = framework.roles.iter().map(|(_, column)| column);
-    let mut columns = framework.signature.iter().chain(role_columns);
-    framework.table.is_none_or(|name| name == folded(&table.name.table))
-        && columns.all(|name| first(table, name).is_some())
+    let mut columns = framework.identifying_columns.iter().chain(role_columns);
+    framework.table.is_none_or(|name| name == normalize(&table.name.table))
+        && columns.all(|name| find_column(table, name).is_some())
 }
 
 /// Returns the usual names of the column for `role`: normalized, separated by spaces, and the likeliest first.
-const fn names(role: Role) -> &'static str {
+const fn usual_column_names(role: Role) -> &'static str {
     match role {
         Role::Id => "id eventid messageid uuid",
         Role::AggregateType => "aggregatetype aggregatename entitytype",
@@ -120,18 +122,18 @@ const fn names(role: Role) -> &'static str {
 }
 
 /// Returns the column that has `role` without any configuration, because it has exactly a default name.
-fn exact(table: &FoundOutbox, role: Role) -> Option<&str> {
+fn default_column(table: &FoundOutbox, role: Role) -> Option<&str> {
     role.default_columns().into_iter().find(|name| table.columns.iter().any(|it| it == name))
 }
 
 /// Tries the normalized, space-separated `names` in order, and returns the first column of `table` that matches one.
-fn first<'a>(table: &'a FoundOutbox, names: &str) -> Option<&'a str> {
-    let column = |name: &str| table.columns.iter().find(|it| folded(it) == name);
+fn find_column<'a>(table: &'a FoundOutbox, names: &str) -> Option<&'a str> {
+    let column = |name: &str| table.columns.iter().find(|it| normalize(it) == name);
     names.split(' ').find_map(column).map(String::as_str)
 }
 
 /// Removes underscores and case, so that `event_type` and `EventType` compare equal.
-fn folded(name: &str) -> String {
+fn normalize(name: &str) -> String {
     name.replace('_', "").to_ascii_lowercase()
 }
 
@@ -151,11 +153,11 @@ mod tests {
 
     fn chosen(tables: &[&FoundOutbox]) -> Vec<String> {
         let tables = tables.iter().copied().cloned().collect();
-        likeliest(tables).into_iter().map(|it| it.name.table).collect()
+        likeliest_outboxes(tables).into_iter().map(|it| it.name.table).collect()
     }
 
     #[test]
-    fn the_likeliest_class_of_tables_wins() {
+    fn standard_tables_are_preferred_to_mappable_ones_and_those_to_a_matching_name() {
         let standard = table("events", "id aggregatetype aggregateid payload");
         let camel = table("Events", "Id AggregateType aggregateId Payload");
         let named = table("OutboxMessages", "Id Type Content");

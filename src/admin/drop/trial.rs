@@ -8,9 +8,9 @@ use crate::admin::trial::describe_relay;
 use crate::config::{Config, PostgresConfig, Secret, Shard};
 use crate::postgres::client::Settings;
 use crate::postgres::replication::slot;
-use crate::postgres::setup::teardown::Leaving;
+use crate::postgres::setup::teardown::DropTarget;
 use crate::postgres::store::state::{Deployment, DeploymentKind, Source};
-use crate::postgres::store::{NamedRelay, Stored};
+use crate::postgres::store::{NamedRelay, StoredState};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 
@@ -22,19 +22,19 @@ pub async fn plan_trial(
     force: bool,
 ) -> Result<DropPlan, Failure> {
     let mut config = default_config(url)?;
-    let settings = Settings { may_be_pooled: true, ..Settings::of(&config)? };
-    let session = connection::to_primary(&config, &settings, "pgoutbox drop").await?;
+    let settings = Settings { may_be_pooled: true, ..Settings::from_config(&config)? };
+    let session = connection::open_primary(&config, &settings, "pgoutbox drop").await?;
     let mut trial = TrialDrop { url: settings.url(), only_prints: false };
 
     let Some(name) = slot else {
         // Describe the relay without a slot name, and plan only the step for its publication.
-        let mut slotless_trial = Leaving::find(&session, &config.source, None).await?;
-        slotless_trial.keep_what_no_trial_created();
-        let steps = Vec::from_iter(slotless_trial.publication(&session).await?);
+        let mut slotless_trial = DropTarget::find(&session, &config.source, None).await?;
+        slotless_trial.limit_to_trial_objects();
+        let steps = Vec::from_iter(slotless_trial.publication_step(&session).await?);
         let options = DropOptions { url: None, slot: None, force, trial: Some(trial) };
         return Ok(DropPlan {
             session,
-            slots: None,
+            slot_session: None,
             options,
             refusal: None,
             steps,
@@ -59,15 +59,15 @@ pub async fn plan_trial(
                 .await?
                 .is_none_or(|found_slot| !found_slot.is_here) =>
         {
-            config.source.sharding.set = Some(name.clone());
-            config.source = config.source.for_shard(Shard::WHOLE);
+            config.source.sharding.set_name = Some(name.clone());
+            config.source = config.source.for_shard(Shard::UNSHARDED);
         }
         // A slot without state may belong to another client, so the planning below fails.
         NamedRelay::Absent => {}
     }
 
     let options = DropOptions { url: None, slot: Some(name), force, trial: Some(trial) };
-    super::plan_on(session, &config, options).await
+    super::plan_with_session(session, &config, options).await
 }
 
 /// Builds a configuration that sets nothing but the database's URL.
@@ -80,7 +80,7 @@ fn default_config(url: &Secret) -> Result<Config<PostgresConfig>, Failure> {
 }
 
 /// Builds the failure for a relay that is not recorded as a trial. Its fix shows how to drop it with a configuration file.
-fn not_a_trial(name: &str, stored: &Stored, deployment: &Deployment, url: &str) -> Failure {
+fn not_a_trial(name: &str, stored: &StoredState, deployment: &Deployment, url: &str) -> Failure {
     let message = format!(
         "nothing was dropped, because it is not known to be a trial: {}",
         describe_relay(name, deployment)

@@ -12,7 +12,7 @@ use super::reference;
 use super::yaml::{Mapping, Node, render};
 
 /// Returns the route's `avro` settings, or `None` if neither the key nor the value uses Avro.
-pub(super) fn avro(
+pub(super) fn avro_settings(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
     is_kafka: bool,
@@ -21,26 +21,26 @@ pub(super) fn avro(
     let parts: &[&'static str] = if is_kafka { &["key", "value"] } else { &["value"] };
     let converters = parts.iter().copied().filter_map(|part| {
         let Encoding::Avro(option) = encoding(connector, part) else { return None };
-        Some(AvroConverter { connector, part, option, is_kafka })
+        Some(AvroConverter { connector, part, class_option: option, is_kafka })
     });
     let converters: Vec<_> = converters.collect();
 
     // If both parts use Avro, the value's registry and framing apply to both.
     let mut avro = converters.last()?.shared_settings();
     if converters.iter().any(|converter| render(&converter.shared_settings()) != render(&avro)) {
-        connector.differs(DifferenceKind::Partitioning, "The key uses the value's registry and framing, which can move keys to other partitions.".to_owned());
+        connector.record_difference(DifferenceKind::Partitioning, "The key uses the value's registry and framing, which can move keys to other partitions.".to_owned());
     }
 
     for converter in &converters {
-        avro.set(converter.part, converter.subject(router));
+        avro.set(converter.part, converter.subject_settings(router));
         if converter.part == "value" && router.is_true("table.expand.json.payload") {
-            connector.differs(DifferenceKind::Avro,
+            connector.record_difference(DifferenceKind::Avro,
                 "Debezium infers an Avro schema from each payload. pgoutbox encodes all with one registered version, and parks a \
                  payload that does not fit it.".to_owned(),
             );
         }
     }
-    connector.assume(
+    connector.record_assumption(
         "The Avro schemas are registered, and keys use version 1 unless the converter names another. pgoutbox registers none: \
          `check` names a topic that lacks one.".to_owned(),
     );
@@ -53,34 +53,38 @@ struct AvroConverter<'a> {
     /// Either `key` or `value`.
     part: &'static str,
     /// The option that names the converter's class, such as `value.converter`. It is the prefix of the converter's options.
-    option: String,
+    class_option: String,
     is_kafka: bool,
 }
 
 impl AvroConverter<'_> {
     /// Returns the converter's option `name`, or else `format.NAME`, which Debezium Server applies to all parts.
-    fn get(&self, name: &str) -> Option<&Setting> {
-        self.connector.first(&[&format!("{}.{name}", self.option), &format!("format.{name}")])
+    fn converter_option(&self, name: &str) -> Option<&Setting> {
+        self.connector
+            .first_of(&[&format!("{}.{name}", self.class_option), &format!("format.{name}")])
     }
 
-    fn apicurio(&self, name: &str) -> Option<&Setting> {
-        self.get(&format!("apicurio.registry.{name}"))
+    fn apicurio_option(&self, name: &str) -> Option<&Setting> {
+        self.converter_option(&format!("apicurio.registry.{name}"))
     }
 
     /// Returns the settings that the key and the value must share: the registry, and for Apicurio the group and the framing.
     fn shared_settings(&self) -> Mapping {
-        let class = self.connector.get(&self.option).map_or("", |it| &it.value);
-        let is_confluent = self.apicurio("url").is_none() && !class.contains("apicurio");
+        let class = self.connector.get(&self.class_option).map_or("", |it| &it.value);
+        let is_confluent = self.apicurio_option("url").is_none() && !class.contains("apicurio");
         if is_confluent {
             // The option is a list of URLs, of which the first is used.
-            let url = self.get("schema.registry.url").and_then(|it| it.items().next());
-            return Mapping::of("registry", self.registry(url.unwrap_or("${SCHEMA_REGISTRY_URL}")));
+            let url = self.converter_option("schema.registry.url").and_then(|it| it.items().next());
+            return Mapping::of(
+                "registry",
+                self.registry_setting(url.unwrap_or("${SCHEMA_REGISTRY_URL}")),
+            );
         }
 
-        let url = self.apicurio("url").map_or("${SCHEMA_REGISTRY_URL}", |it| &it.value);
+        let url = self.apicurio_option("url").map_or("${SCHEMA_REGISTRY_URL}", |it| &it.value);
         let is_v3 = url.contains("/apis/registry/v3");
         if !is_v3 && !url.contains("/apis/registry/v2") {
-            self.connector.assume_encoding(
+            self.connector.record_encoding_assumption(
                 "Assumed Apicurio 2, with a registry URL that ends in `/apis/registry/v2`."
                     .to_owned(),
             );
@@ -94,16 +98,16 @@ impl AvroConverter<'_> {
         };
         let api_url =
             base_url.map_or_else(|| url.to_owned(), |base| format!("{base}/apis/registry/v2"));
-        let mut settings = Mapping::of("registry", self.registry(&api_url));
-        if let Some(group) = self.apicurio("artifact.group-id") {
+        let mut settings = Mapping::of("registry", self.registry_setting(&api_url));
+        if let Some(group) = self.apicurio_option("artifact.group-id") {
             // The named environment variable replaces a value with a reference that pgoutbox cannot resolve.
-            settings.set("group", reference::plain(&group.value, "SCHEMA_GROUP").text);
+            settings.set("group", reference::translate_value(&group.value, "SCHEMA_GROUP").text);
         }
 
         // By default, Apicurio 2 sends the global ID in headers, and Apicurio 3 a 4-byte content ID before the data.
-        let has_headers = self.apicurio("headers.enabled").map_or(!is_v3, Setting::is_true);
-        let has_4_byte_id = self.apicurio("as-confluent").is_some_and(Setting::is_true)
-            || self.apicurio("id-handler").map_or(is_v3, |it| it.value.contains("4Byte"));
+        let has_headers = self.apicurio_option("headers.enabled").map_or(!is_v3, Setting::is_true);
+        let has_4_byte_id = self.apicurio_option("as-confluent").is_some_and(Setting::is_true)
+            || self.apicurio_option("id-handler").map_or(is_v3, |it| it.value.contains("4Byte"));
         settings.set(
             "framing",
             match (has_headers && self.is_kafka, has_4_byte_id) {
@@ -112,41 +116,48 @@ impl AvroConverter<'_> {
                 (false, false) => "apicurio",
             },
         );
-        let uses_content_id = self.apicurio("use-id").map_or(is_v3, |it| it.value == "contentId");
+        let uses_content_id =
+            self.apicurio_option("use-id").map_or(is_v3, |it| it.value == "contentId");
         settings.set("id_type", if uses_content_id { "content" } else { "global" });
 
-        if self.apicurio("avro.encoding").is_some_and(|it| it.value.eq_ignore_ascii_case("json")) {
-            self.connector.differs(
+        if self
+            .apicurio_option("avro.encoding")
+            .is_some_and(|it| it.value.eq_ignore_ascii_case("json"))
+        {
+            self.connector.record_difference(
                 DifferenceKind::Encoding,
                 "Avro is sent in its binary encoding, not in JSON.".to_owned(),
             );
         }
         if has_headers && self.connector.get("sink.type").is_some() {
-            self.connector.assume_encoding("Check `avro.framing` against a record: Debezium Server may not send Apicurio's headers.".to_owned());
+            self.connector.record_encoding_assumption("Check `avro.framing` against a record: Debezium Server may not send Apicurio's headers.".to_owned());
         }
         settings
     }
 
     /// Returns the `registry` setting: the URL alone, or a mapping with environment variables in place of the credentials.
-    fn registry(&self, url: &str) -> Node {
+    fn registry_setting(&self, url: &str) -> Node {
         let without_login = url.split_once("://").and_then(|(scheme, rest)| {
             let (_login, address) = rest.rsplit_once('@')?;
             Some(format!("{scheme}://{address}"))
         });
-        let mut url =
-            reference::plain(without_login.as_deref().unwrap_or(url), "SCHEMA_REGISTRY_URL").text;
+        let mut url = reference::translate_value(
+            without_login.as_deref().unwrap_or(url),
+            "SCHEMA_REGISTRY_URL",
+        )
+        .text;
         if !url.starts_with("http") && !url.starts_with("${") {
             url.insert_str(0, "http://");
         }
 
         let has_option_with = |word: &str| {
             self.connector
-                .below(&format!("{}.", self.option))
+                .read_with_prefix(&format!("{}.", self.class_option))
                 .iter()
                 .any(|(name, _)| name.contains(word))
         };
         if has_option_with("ssl.") || has_option_with("client.secret") {
-            self.connector.assume("The schema registry's TLS and OAuth settings were not imported: set them in `avro.registry`.".to_owned());
+            self.connector.record_assumption("The schema registry's TLS and OAuth settings were not imported: set them in `avro.registry`.".to_owned());
         }
 
         let mut endpoint = Mapping::of("url", url.as_str());
@@ -162,33 +173,34 @@ impl AvroConverter<'_> {
     }
 
     /// Returns the settings for this part, which select the subject and the version of its schema.
-    fn subject(&self, router: &EventRouter<'_>) -> Mapping {
+    fn subject_settings(&self, router: &EventRouter<'_>) -> Mapping {
         let mut subject = Mapping::default();
         let variable = format!("AVRO_{}_SUBJECT", self.part.to_uppercase());
         let strategy = self
-            .apicurio("artifact-resolver-strategy")
-            .or(self.get(&format!("{}.subject.name.strategy", self.part)));
+            .apicurio_option("artifact-resolver-strategy")
+            .or(self.converter_option(&format!("{}.subject.name.strategy", self.part)));
         let is_by_topic = strategy.is_none_or(|strategy| {
             [".TopicIdStrategy", ".TopicNameStrategy"]
                 .iter()
                 .any(|name| strategy.value.ends_with(name))
         });
-        if let Some(artifact) = self.apicurio("artifact.artifact-id") {
-            subject.set("subject", reference::plain(&artifact.value, &variable).text);
-        } else if !is_by_topic || !self.is_kafka || self.get("use.schema.id").is_some() {
-            self.connector.assume_encoding(format!("Assumed that every {} has the subject in `{variable}`. Write one route per subject otherwise.", self.part));
+        if let Some(artifact) = self.apicurio_option("artifact.artifact-id") {
+            subject.set("subject", reference::translate_value(&artifact.value, &variable).text);
+        } else if !is_by_topic || !self.is_kafka || self.converter_option("use.schema.id").is_some()
+        {
+            self.connector.record_encoding_assumption(format!("Assumed that every {} has the subject in `{variable}`. Write one route per subject otherwise.", self.part));
             subject.set("subject", format!("${{env:{variable}}}"));
-        } else if self.part == "key" || !router.makes_struct() {
+        } else if self.part == "key" || !router.value_is_struct() {
             // A key or a plain payload column has the same schema in every topic, but Apicurio's converter registers it only
             // for the first one. With `shared`, a topic without a subject uses the schema of the others.
             subject.set("shared", "true");
         }
 
-        if self.get("use.schema.id").is_some() {
-            self.connector.differs(DifferenceKind::Encoding, format!("`use.schema.id` was not imported: set `avro.{}.version` to the version with that ID.", self.part));
+        if self.converter_option("use.schema.id").is_some() {
+            self.connector.record_difference(DifferenceKind::Encoding, format!("`use.schema.id` was not imported: set `avro.{}.version` to the version with that ID.", self.part));
         }
         let version = self
-            .apicurio("artifact.version")
+            .apicurio_option("artifact.version")
             .map(|it| &*it.value)
             .filter(|it| it.parse::<std::num::NonZeroU32>().is_ok());
         subject.set("version", version.unwrap_or(if self.part == "key" { "1" } else { "latest" }));

@@ -4,29 +4,29 @@
 use std::collections::HashMap;
 
 use super::class;
-use super::form::{Candidate, Contents, NOWHERE};
-use super::options::{CLASS, Options};
+use super::form::{Candidate, FileContents, NO_LOCATION};
+use super::options::{CONNECTOR_CLASS_OPTION, Options};
 use super::worker::Worker;
 use crate::config::ConfigError;
 
 /// How many connectors an error lists, and how many skipped parts of the file the summary lists.
-const MAX_LISTED: usize = 20;
+const MAX_LISTED_ITEMS: usize = 20;
 
-const EXPORT: &str = "import the output of `curl HOST:8083/connectors/NAME`";
+const EXPORT_FIX: &str = "import the output of `curl HOST:8083/connectors/NAME`";
 
 /// Removes the connectors from `contents`, which was parsed from `text`, and returns the one to import.
 ///
 /// `wanted` is the value of `--connector`: a name, or a number that counts from 1. Without it, the file must have only one
 /// connector, or only one outbox connector for PostgreSQL.
-pub(super) fn connector(
-    contents: &mut Contents,
+pub(super) fn choose_connector(
+    contents: &mut FileContents,
     text: &str,
     wanted: Option<&str>,
 ) -> Result<Candidate, ConfigError> {
-    let mut all = distinct(std::mem::take(&mut contents.connectors));
+    let mut all = deduplicate(std::mem::take(&mut contents.connectors));
     if all.is_empty() {
         let unreadable = contents.unreadable.drain(..).next();
-        return Err(unreadable.unwrap_or_else(|| missing(contents, text)));
+        return Err(unreadable.unwrap_or_else(|| no_connector_error(contents, text)));
     }
 
     let is_match = |(index, candidate): &(usize, &Candidate)| match wanted {
@@ -35,7 +35,9 @@ pub(super) fn connector(
     };
     let matching: Vec<usize> =
         all.iter().enumerate().filter(is_match).map(|(index, _)| index).collect();
-    let [index] = matching[..] else { return Err(ambiguous(&all, wanted, matching.len())) };
+    let [index] = matching[..] else {
+        return Err(no_unique_match_error(&all, wanted, matching.len()));
+    };
     let count = all.len();
     let mut chosen = all.swap_remove(index);
 
@@ -46,7 +48,7 @@ pub(super) fn connector(
                 name(&chosen).unwrap_or("unnamed")
             ));
         }
-        let skipped = contents.unreadable.iter().take(MAX_LISTED);
+        let skipped = contents.unreadable.iter().take(MAX_LISTED_ITEMS);
         chosen
             .assumptions
             .extend(skipped.map(|it| format!("A part of the file was skipped: {it}.")));
@@ -56,7 +58,7 @@ pub(super) fn connector(
 
 /// Returns the connector's worker, or `None` if there is none. `cluster` is the name of the Strimzi `KafkaConnect` that
 /// the connector refers to, if any. Fails if several workers would give the connector different options.
-pub(super) fn worker(
+pub(super) fn choose_worker(
     mut all: Vec<Worker>,
     cluster: Option<&str>,
 ) -> Result<Option<Worker>, ConfigError> {
@@ -67,30 +69,30 @@ pub(super) fn worker(
     // Workers of one cluster differ in their addresses, which no connector inherits.
     let inherited = |worker: &Worker| {
         let mut options = Options::default();
-        worker.bequeath(&mut options);
+        worker.copy_inherited_options_to(&mut options);
         options
     };
 
     let Some(last) = all.pop() else { return Ok(None) };
     let settings = inherited(&last);
-    if all.iter().any(|other| inherited(other).essence() != settings.essence()) {
+    if all.iter().any(|other| inherited(other).comparison_key() != settings.comparison_key()) {
         let message = "the file has several Kafka Connect workers with different settings: pass \
                        a file with only the connector's worker to `--worker`";
-        return Err(ConfigError::invalid(NOWHERE, message));
+        return Err(ConfigError::invalid(NO_LOCATION, message));
     }
     Ok(Some(last))
 }
 
 /// Removes duplicate connectors, and keeps the file's order. A script often has a connector once to create it and once
 /// to update it. Connectors with equal options are distinct only if they have different names.
-fn distinct(all: Vec<Candidate>) -> Vec<Candidate> {
+fn deduplicate(all: Vec<Candidate>) -> Vec<Candidate> {
     // Named connectors come first, so that an unnamed duplicate is the one that is removed.
     let mut order: Vec<(usize, &Candidate)> = all.iter().enumerate().collect();
     order.sort_by_key(|(_, candidate)| name(candidate).is_none());
     let mut names_by_options: HashMap<_, Vec<Option<&str>>> = HashMap::new();
     let mut kept_indices = Vec::new();
     for (index, candidate) in order {
-        let kept_names = names_by_options.entry(candidate.options.essence()).or_default();
+        let kept_names = names_by_options.entry(candidate.options.comparison_key()).or_default();
         let has_new_name = name(candidate).is_some() && !kept_names.contains(&name(candidate));
         if kept_names.is_empty() || has_new_name {
             kept_names.push(name(candidate));
@@ -107,7 +109,11 @@ fn name(candidate: &Candidate) -> Option<&str> {
 }
 
 /// Builds the error for a choice that matches no connector or several. It lists the file's connectors.
-fn ambiguous(all: &[Candidate], wanted: Option<&str>, match_count: usize) -> ConfigError {
+fn no_unique_match_error(
+    all: &[Candidate],
+    wanted: Option<&str>,
+    match_count: usize,
+) -> ConfigError {
     let cause = match (wanted, match_count) {
         (Some(wanted), 0) => format!("the file has no connector `{wanted}`"),
         (Some(wanted), _) => format!("the file has {match_count} connectors named `{wanted}`"),
@@ -118,51 +124,55 @@ fn ambiguous(all: &[Candidate], wanted: Option<&str>, match_count: usize) -> Con
     };
 
     let entry = |(index, candidate): (usize, &Candidate)| {
-        let class = candidate.options.value(CLASS).and_then(|class| class.rsplit('.').next());
+        let class = candidate
+            .options
+            .value(CONNECTOR_CLASS_OPTION)
+            .and_then(|class| class.rsplit('.').next());
         let kind = if class::is_outbox(&candidate.options) { Some("outbox") } else { class };
         let name = name(candidate).map_or_else(|| "unnamed".to_owned(), |it| format!("`{it}`"));
         format!("{} {name} ({})", index + 1, kind.unwrap_or("no class"))
     };
-    let mut entries: Vec<String> = all.iter().enumerate().take(MAX_LISTED).map(entry).collect();
-    if all.len() > MAX_LISTED {
-        entries.push(format!("and {} more", all.len() - MAX_LISTED));
+    let mut entries: Vec<String> =
+        all.iter().enumerate().take(MAX_LISTED_ITEMS).map(entry).collect();
+    if all.len() > MAX_LISTED_ITEMS {
+        entries.push(format!("and {} more", all.len() - MAX_LISTED_ITEMS));
     }
 
     let entries = entries.join(", ");
     ConfigError::invalid(
-        NOWHERE,
+        NO_LOCATION,
         format!("{cause}; pass a name or number to `--connector`: {entries}"),
     )
 }
 
 /// Builds the error for a readable file without a connector, with the most likely cause.
-fn missing(contents: &Contents, text: &str) -> ConfigError {
-    let mut mentions = text.lines().filter(|line| line.contains(CLASS)).peekable();
+fn no_connector_error(contents: &FileContents, text: &str) -> ConfigError {
+    let mut mentions = text.lines().filter(|line| line.contains(CONNECTOR_CLASS_OPTION)).peekable();
     let is_commented = mentions.peek().is_some()
         && mentions.all(|line| line.trim_start().starts_with(['#', ';', '!']));
 
     let cause = if text.trim().is_empty() {
         "the input is empty".to_owned()
     } else if text.contains("\"error_code\"") {
-        format!("this is an error response of Kafka Connect: {EXPORT}")
+        format!("this is an error response of Kafka Connect: {EXPORT_FIX}")
     } else if text.contains("\"worker_id\"") || text.trim_start().starts_with("[\"") {
-        format!("this response has connector names or states, but no options: {EXPORT}")
+        format!("this response has connector names or states, but no options: {EXPORT_FIX}")
     } else if is_commented {
-        format!("`{CLASS}` is commented out")
-    } else if text.contains(CLASS) || text.contains("PostgresConnector") {
+        format!("`{CONNECTOR_CLASS_OPTION}` is commented out")
+    } else if text.contains(CONNECTOR_CLASS_OPTION) || text.contains("PostgresConnector") {
         format!(
-            "the connector is in a form that cannot be read, such as source code or Terraform: {EXPORT}"
+            "the connector is in a form that cannot be read, such as source code or Terraform: {EXPORT_FIX}"
         )
     } else if !contents.workers.is_empty() {
         "the file has a Kafka Connect worker but no connector: pass it to `--worker`, and import \
          the connector's file"
             .to_owned()
-    } else if !contents.overrides.is_empty() {
+    } else if !contents.server_environments.is_empty() {
         "`debezium.source.connector.class` is missing: import Debezium Server's \
          `application.properties`, and pass this file's settings to `--set`"
             .to_owned()
     } else {
-        format!("`{CLASS}` is missing: this is not a Debezium configuration")
+        format!("`{CONNECTOR_CLASS_OPTION}` is missing: this is not a Debezium configuration")
     };
-    ConfigError::invalid(NOWHERE, cause)
+    ConfigError::invalid(NO_LOCATION, cause)
 }

@@ -3,14 +3,14 @@
 //! Kafka Connect accepts short aliases for a class, and Confluent Cloud has names of its own. This module replaces them
 //! with the full class names, which the rest of the import compares against.
 
-use super::options::{CLASS, Options, Setting};
-use super::worker::{CONVERTERS, JSON_CONVERTER};
+use super::options::{CONNECTOR_CLASS_OPTION, Options, Setting};
+use super::worker::{CONVERTER_OPTIONS, JSON_CONVERTER};
 
 const CONNECTOR: &str = "io.debezium.connector.postgresql.PostgresConnector";
 const ROUTER: &str = "io.debezium.transforms.outbox.EventRouter";
 const STRING_CONVERTER: &str = "org.apache.kafka.connect.storage.StringConverter";
 
-const CLOUD: [&str; 2] = ["PostgresCdcSource", "PostgresCdcSourceV2"];
+const CONFLUENT_CLOUD_CONNECTORS: [&str; 2] = ["PostgresCdcSource", "PostgresCdcSourceV2"];
 
 /// The transforms whose aliases are recognized.
 const TRANSFORMS: [&str; 2] =
@@ -18,7 +18,7 @@ const TRANSFORMS: [&str; 2] =
 
 /// Each entry has a converter's short name, its class, and the value of `schemas.enable` that the name implies. Flags
 /// such as `--key-converter` and Confluent Cloud's format options use these names.
-const SHORT: [(&str, &str, Option<&str>); 8] = [
+const CONVERTER_SHORT_NAMES: [(&str, &str, Option<&str>); 8] = [
     ("string", STRING_CONVERTER, None),
     ("json", JSON_CONVERTER, Some("false")),
     ("json-with-schema", JSON_CONVERTER, Some("true")),
@@ -34,16 +34,18 @@ const SHORT: [(&str, &str, Option<&str>); 8] = [
 pub(crate) struct ConverterChoice {
     class: String,
     /// The value for the converter's `schemas.enable` option, or `None` to leave it unset.
-    has_schemas: Option<&'static str>,
+    schemas_enable: Option<&'static str>,
 }
 
 impl ConverterChoice {
     /// Parses a short name, such as `json`, or a class name.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        match SHORT.iter().find(|(short, ..)| short.eq_ignore_ascii_case(text)) {
-            Some(&(_, class, has_schemas)) => Ok(Self { class: class.to_owned(), has_schemas }),
+        match CONVERTER_SHORT_NAMES.iter().find(|(short, ..)| short.eq_ignore_ascii_case(text)) {
+            Some(&(_, class, has_schemas)) => {
+                Ok(Self { class: class.to_owned(), schemas_enable: has_schemas })
+            }
             None if text.ends_with("Converter") => {
-                Ok(Self { class: text.to_owned(), has_schemas: None })
+                Ok(Self { class: text.to_owned(), schemas_enable: None })
             }
             None => Err("expected `string`, `json`, `json-with-schema`, `bytes`, `simple`, \
                          `avro`, `protobuf` or a converter class"
@@ -52,9 +54,9 @@ impl ConverterChoice {
     }
 
     /// Sets the option `name`, such as `key.converter`, to this converter.
-    pub(super) fn set(&self, name: &str, options: &mut Options) {
+    pub(super) fn apply_to(&self, name: &str, options: &mut Options) {
         options.set(Setting::implied(name, &self.class));
-        if let Some(value) = self.has_schemas {
+        if let Some(value) = self.schemas_enable {
             options.set(Setting::implied(&format!("{name}.schemas.enable"), value));
         }
     }
@@ -64,22 +66,25 @@ impl ConverterChoice {
 pub(super) fn is_outbox(options: &Options) -> bool {
     let is_router =
         |setting: &Setting| setting.name.ends_with(".type") && is_alias(&setting.value, ROUTER, "");
-    options.value(CLASS).is_some_and(is_postgres) && options.settings.iter().any(is_router)
+    options.value(CONNECTOR_CLASS_OPTION).is_some_and(is_postgres)
+        && options.settings.iter().any(is_router)
 }
 
-pub(super) fn is_cloud(options: &Options) -> bool {
-    options.value(CLASS).is_some_and(|class| CLOUD.contains(&class))
+pub(super) fn is_confluent_cloud(options: &Options) -> bool {
+    options
+        .value(CONNECTOR_CLASS_OPTION)
+        .is_some_and(|class| CONFLUENT_CLOUD_CONNECTORS.contains(&class))
 }
 
 /// Gives every known class its full name.
-pub(super) fn normalize(options: &mut Options) {
+pub(super) fn expand_aliases(options: &mut Options) {
     for setting in &mut options.settings {
         let name = setting.name.as_str();
         let value = setting.value.as_str();
-        let class = if name == CLASS {
+        let class = if name == CONNECTOR_CLASS_OPTION {
             is_postgres(value).then_some(CONNECTOR)
-        } else if CONVERTERS.contains(&name) {
-            let mut classes = SHORT.iter().map(|&(_, class, _)| class);
+        } else if CONVERTER_OPTIONS.contains(&name) {
+            let mut classes = CONVERTER_SHORT_NAMES.iter().map(|&(_, class, _)| class);
             classes.find(|class| is_alias(value, class, "Converter"))
         } else if name.starts_with("transforms.") && name.ends_with(".type") {
             TRANSFORMS.into_iter().find(|class| is_alias(value, class, ""))
@@ -102,10 +107,10 @@ pub(super) fn add_cloud_options(options: &mut Options) {
         [("output.key.format", "key.converter"), ("output.data.format", "value.converter")]
     {
         let format = read(options, format).unwrap_or_else(|| "JSON".to_owned());
-        let as_class_name = |_| ConverterChoice { class: format.clone(), has_schemas: None };
+        let as_class_name = |_| ConverterChoice { class: format.clone(), schemas_enable: None };
         let converter = ConverterChoice::parse(&format).unwrap_or_else(as_class_name);
         let mut implied = Options::default();
-        converter.set(name, &mut implied);
+        converter.apply_to(name, &mut implied);
         for setting in implied.settings {
             options.set_default(setting);
         }
@@ -131,7 +136,7 @@ pub(super) fn add_cloud_options(options: &mut Options) {
 }
 
 fn is_postgres(class: &str) -> bool {
-    is_alias(class, CONNECTOR, "Connector") || CLOUD.contains(&class)
+    is_alias(class, CONNECTOR, "Connector") || CONFLUENT_CLOUD_CONNECTORS.contains(&class)
 }
 
 /// Whether `name` refers to `class`. Kafka Connect accepts a class without its package, and then also without the

@@ -6,7 +6,7 @@
 
 use super::connector::{DebeziumConnector, Setting};
 use super::difference::DifferenceKind;
-use super::event_router::{EventRouter, FieldPlace};
+use super::event_router::{EventRouter, FieldTarget};
 use super::reference;
 use super::yaml::{Mapping, Node};
 use crate::config::Converter;
@@ -25,7 +25,7 @@ pub(super) enum Encoding {
 
 /// Debezium's options that change how column values are encoded, each with the modes that pgoutbox supports. The first
 /// mode is the default.
-const MODES: [(&str, &[&str]); 6] = [
+const SUPPORTED_MODES: [(&str, &[&str]); 6] = [
     ("time.precision.mode", &["adaptive", "adaptive_time_microseconds", "connect"]),
     ("decimal.handling.mode", &["precise", "double", "string"]),
     ("binary.handling.mode", &["bytes"]),
@@ -35,7 +35,7 @@ const MODES: [(&str, &[&str]); 6] = [
 ];
 
 /// Returns the name of the option that selects the converter of `part`.
-fn option(connector: &DebeziumConnector, part: &str) -> String {
+fn converter_option(connector: &DebeziumConnector, part: &str) -> String {
     // Only Debezium Server has a `sink.type`.
     if connector.get("sink.type").is_some() {
         format!("format.{part}")
@@ -46,8 +46,8 @@ fn option(connector: &DebeziumConnector, part: &str) -> String {
 
 /// Returns the name of the option that selects the *delegate* of `part`, or `None` if it has no delegate. A binary
 /// converter sends bytes unchanged, and passes all other values to its delegate converter.
-fn delegate(connector: &DebeziumConnector, part: &str) -> Option<String> {
-    let option = option(connector, part);
+fn delegate_option(connector: &DebeziumConnector, part: &str) -> Option<String> {
+    let option = converter_option(connector, part);
     let class = &connector.get(&option)?.value;
     // The prefix matches both BinaryDataConverter and ByteBufferConverter.
     let is_binary = class == "binary"
@@ -60,13 +60,13 @@ fn delegate(connector: &DebeziumConnector, part: &str) -> Option<String> {
 
 /// Returns how Debezium encodes `part`, taking a delegate converter into account.
 pub(super) fn encoding(connector: &DebeziumConnector, part: &str) -> Encoding {
-    let Some(delegate) = delegate(connector, part) else {
-        return encoding_of(connector, part, option(connector, part));
+    let Some(delegate) = delegate_option(connector, part) else {
+        return encoding_of(connector, part, converter_option(connector, part));
     };
     match encoding_of(connector, part, delegate.clone()) {
         // A binary converter with such a delegate usually means that the application has serialized the payload.
         Encoding::Avro(_) | Encoding::Unsupported(_) if part == "value" => {
-            connector.assume_encoding(format!(
+            connector.record_encoding_assumption(format!(
                 "Assumed a `bytea` payload, which bypasses the delegate converter. To confirm that, pass `--set {delegate}=`. \
                  Otherwise, make the delegate the value converter."
             ));
@@ -79,12 +79,12 @@ pub(super) fn encoding(connector: &DebeziumConnector, part: &str) -> Encoding {
 /// Returns the encoding of the converter that `option` selects, or of the default converter if it is not set.
 fn encoding_of(connector: &DebeziumConnector, part: &str, option: String) -> Encoding {
     let is_debezium_server = connector.get("sink.type").is_some();
-    let converter_options = connector.below(&format!("{option}."));
+    let converter_options = connector.read_with_prefix(&format!("{option}."));
     let is_utf8 = |setting: &Setting| setting.value.replace('-', "").eq_ignore_ascii_case("utf8");
     for (name, setting) in &converter_options {
         let selects_charset = name.ends_with("encoding") && !name.contains("avro");
         if selects_charset && !is_utf8(setting) {
-            connector.differs(
+            connector.record_difference(
                 DifferenceKind::Encoding,
                 format!("`{option}.{name}` is ignored: pgoutbox sends UTF-8."),
             );
@@ -103,7 +103,7 @@ fn encoding_of(connector: &DebeziumConnector, part: &str, option: String) -> Enc
         None if part == "header" => "SimpleHeaderConverter",
         None => {
             let schemas = if has_schema { "with" } else { "without" };
-            connector.assume_encoding(format!(
+            connector.record_encoding_assumption(format!(
                 "`{option}` is not set, so the worker's applies. Assumed JsonConverter {schemas} \
                  schemas. If the worker differs, pass `--worker FILE` or `--{part}-converter`."
             ));
@@ -149,9 +149,9 @@ pub(super) fn converters(
             Encoding::Supported(converter) => converters.set(key, converter.name()),
             Encoding::CloudEvents => {}
             // The JSON converter supplies Connect's types and column defaults to the Avro encoder.
-            Encoding::Avro(_) if part == "value" && router.makes_struct() => converters.set(key, "json"),
+            Encoding::Avro(_) if part == "value" && router.value_is_struct() => converters.set(key, "json"),
             Encoding::Avro(_) => converters.set(key, "string"),
-            Encoding::Unsupported(name) => connector.differs(DifferenceKind::Encoding, format!(
+            Encoding::Unsupported(name) => connector.record_difference(DifferenceKind::Encoding, format!(
                 "Debezium encodes the {part} with `{name}`; pgoutbox sends it as stored.{consequence}"
             )),
         }
@@ -159,7 +159,7 @@ pub(super) fn converters(
 
     // `raw_bytes` lists the parts in which a `bytea` bypasses the JSON converter, as it bypasses a delegate.
     let is_raw = |part: &&str| {
-        delegate(connector, part).is_some()
+        delegate_option(connector, part).is_some()
             && matches!(encoding(connector, part), Encoding::Supported(it) if it.is_json())
     };
     let raw: Vec<Node> = ["key", "value"].into_iter().filter(is_raw).map(Node::from).collect();
@@ -168,9 +168,11 @@ pub(super) fn converters(
     }
 
     match encoding(connector, "value") {
-        Encoding::Supported(converter) => value(connector, router, converter, &mut converters),
-        Encoding::Avro(_) if router.makes_struct() => {
-            value(connector, router, Converter::Json, &mut converters);
+        Encoding::Supported(converter) => {
+            add_value_settings(connector, router, converter, &mut converters)
+        }
+        Encoding::Avro(_) if router.value_is_struct() => {
+            add_value_settings(connector, router, Converter::Json, &mut converters);
             let has_precise_decimals = connector.get("decimal.handling.mode").is_none_or(|mode| {
                 !["double", "string"].contains(&&*mode.value.to_ascii_lowercase())
             });
@@ -180,22 +182,22 @@ pub(super) fn converters(
         }
         _ => {}
     }
-    modes(connector, &mut converters);
+    add_type_modes(connector, &mut converters);
 
     // The import cannot see column types. It only knows that Debezium's standard column `type` is text.
     let sends_column_of_unknown_type = router
         .placements
         .iter()
-        .any(|placement| placement.place != FieldPlace::Partition && placement.column != "type");
+        .any(|placement| placement.target != FieldTarget::Partition && placement.column != "type");
     if sends_column_of_unknown_type {
-        connector.differs(
+        connector.record_difference(
             DifferenceKind::ColumnTypes,
             "If an additional column is an array, an interval or of another uncommon type, it is \
              sent in PostgreSQL's text format."
                 .to_owned(),
         );
         if encoding(connector, "header") == Encoding::Supported(Converter::String) {
-            connector.differs(
+            connector.record_difference(
                 DifferenceKind::ColumnTypes,
                 "A `bytea` or unconstrained `numeric` header has its value, where StringConverter \
                  writes a Java object's name."
@@ -207,18 +209,18 @@ pub(super) fn converters(
 }
 
 /// Adds the settings for an envelope and for an expanded payload, which is sent as a JSON structure instead of a string.
-fn value(
+fn add_value_settings(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
     converter: Converter,
     converters: &mut Mapping,
 ) {
     let is_expanded = router.is_true("table.expand.json.payload");
-    let is_enveloped = router.placements.iter().any(|it| it.place == FieldPlace::Envelope);
+    let is_enveloped = router.placements.iter().any(|it| it.target == FieldTarget::Envelope);
     if !converter.is_json() {
         if is_expanded || is_enveloped {
             let note = "The value is JSON, where StringConverter writes `Struct{…}`.";
-            connector.differs(DifferenceKind::Encoding, note.to_owned());
+            connector.record_difference(DifferenceKind::Encoding, note.to_owned());
         }
         return;
     }
@@ -229,17 +231,17 @@ fn value(
             let behavior = router.get(&format!("table.json.payload.{option}.behavior"));
             let keeps = behavior
                 .is_some_and(|setting| !setting.value.trim().eq_ignore_ascii_case("ignore"));
-            if keeps || router.takes_messages {
+            if keeps || router.reads_logical_messages {
                 converters.set(key, "true");
             }
         }
-        if router.takes_messages {
-            connector.differs(
+        if router.reads_logical_messages {
+            connector.record_difference(
                 DifferenceKind::ExpandedPayload,
                 "Payloads keep their nulls and empty arrays.".to_owned(),
             );
         }
-        connector.differs(
+        connector.record_difference(
             DifferenceKind::ExpandedPayload,
             "In an expanded payload, numbers are never rounded, and objects in an array are not \
              padded with each other's members."
@@ -248,13 +250,16 @@ fn value(
     }
 
     if is_enveloped && converter == Converter::JsonWithSchema {
-        let prefix = connector.first(&["topic.prefix", "database.server.name"]);
-        let prefix =
-            reference::template(prefix.map_or("", |it| it.value.trim()), "TOPIC_PREFIX").text;
-        let aggregate_type = router.template_of(Role::AggregateType);
+        let prefix = connector.first_of(&["topic.prefix", "database.server.name"]);
+        let prefix = reference::translate_for_template(
+            prefix.map_or("", |it| it.value.trim()),
+            "TOPIC_PREFIX",
+        )
+        .text;
+        let aggregate_type = router.role_template(Role::AggregateType);
         converters.set("schema_name", format!("{prefix}.${{@table}}.{aggregate_type}.Value"));
         if router.get("table.field.event.schema.version").is_some() {
-            connector.differs(
+            connector.record_difference(
                 DifferenceKind::Envelope,
                 "The envelope's schema has no `version`.".to_owned(),
             );
@@ -263,14 +268,14 @@ fn value(
 }
 
 /// Adds the time and decimal modes that differ from the default, and records each unsupported mode as a difference.
-fn modes(connector: &DebeziumConnector, converters: &mut Mapping) {
-    for (option, supported) in MODES {
+fn add_type_modes(connector: &DebeziumConnector, converters: &mut Mapping) {
+    for (option, supported) in SUPPORTED_MODES {
         let Some(setting) = connector.get(option) else { continue };
         let mode = setting.value.trim().to_ascii_lowercase();
         let default = supported.first().copied().unwrap_or_default();
         match option {
             _ if mode == default => {}
-            _ if !supported.contains(&&*mode) => connector.differs(DifferenceKind::ColumnTypes, format!(
+            _ if !supported.contains(&&*mode) => connector.record_difference(DifferenceKind::ColumnTypes, format!(
                 "`{option}` is `{mode}`, but pgoutbox encodes the affected values as for `{default}`."
             )),
             "time.precision.mode" => converters.set("time_precision", mode),

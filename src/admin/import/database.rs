@@ -1,7 +1,7 @@
 //! Builds `source.postgres.url` from the connector's JDBC settings, for `pgoutbox import`. No password is copied into it.
 
 use super::connector::{DebeziumConnector, Setting};
-use super::reference::{Ours, in_url, secret, variable_for};
+use super::reference::{ImportedValue, secret_reference, translate_for_url, variable_for};
 
 /// The parameters that both the JDBC driver and libpq have, as pairs of the JDBC name and the libpq name.
 const PARAMETERS: [(&str, &str); 5] = [
@@ -13,25 +13,27 @@ const PARAMETERS: [(&str, &str); 5] = [
 ];
 
 /// Returns a URL of the form `postgres://USER@HOST:PORT/DATABASE?…`, with the comments to write above it.
-pub(super) fn url(connector: &DebeziumConnector) -> Ours {
+pub(super) fn url(connector: &DebeziumConnector) -> ImportedValue {
     let mut notes = Vec::new();
     // Translates one option. The environment variable `variable` replaces a value that cannot be translated.
     let mut part = |option: &str, variable: &str, default: &str| {
         let Some(setting) = connector.get(option) else {
             if option != "database.port" {
-                connector
-                    .assume(format!("`{option}` is not set. The URL has `{default}` instead."));
+                connector.record_assumption(format!(
+                    "`{option}` is not set. The URL has `{default}` instead."
+                ));
             }
             return default.to_owned();
         };
         // No host name has these characters, but a pasted connection string with a password does.
         if variable == "PGHOST" && setting.value.contains(['@', '=']) {
-            connector
-                .assume(format!("`{option}` is not a host name. The URL has a variable instead."));
+            connector.record_assumption(format!(
+                "`{option}` is not a host name. The URL has a variable instead."
+            ));
             return format!("${{env:{variable}}}");
         }
         let unescaped_chars = if variable == "PGHOST" { ":[]," } else { "" };
-        let mut value = in_url(&setting.value, variable, unescaped_chars);
+        let mut value = translate_for_url(&setting.value, variable, unescaped_chars);
         notes.append(&mut value.notes);
         value.text
     };
@@ -49,20 +51,20 @@ pub(super) fn url(connector: &DebeziumConnector) -> Ours {
 
     for option in ["database.sslfactory", "database.connection.factory.class"] {
         if connector.get(option).is_some() {
-            connector.assume(format!(
+            connector.record_assumption(format!(
                 "`{option}` names a Java class and was not imported. See \
                  docs/connection-strings.md for certificates and authentication."
             ));
         }
     }
-    Ours { text, notes }
+    ImportedValue { text, notes }
 }
 
 /// Returns the URL's query parameters, as pairs of the libpq name and the value.
-fn parameters(connector: &DebeziumConnector) -> Vec<(&'static str, Ours)> {
+fn parameters(connector: &DebeziumConnector) -> Vec<(&'static str, ImportedValue)> {
     // Debezium passes options with either prefix to the driver.
     let get =
-        |name: &str| connector.first(&[&format!("database.{name}"), &format!("driver.{name}")]);
+        |name: &str| connector.first_of(&[&format!("database.{name}"), &format!("driver.{name}")]);
     let wants_tls = get("ssl").is_some_and(Setting::is_true);
     let mode = get("sslmode").map(|it| it.value.as_str()).or(wants_tls.then_some("verify-full"));
     // `prefer` is the default, so the URL omits it.
@@ -71,7 +73,7 @@ fn parameters(connector: &DebeziumConnector) -> Vec<(&'static str, Ours)> {
     if let Some(mode) = mode {
         // A variable reference must keep its case.
         let mode = if mode.contains('$') { mode.to_owned() } else { mode.to_ascii_lowercase() };
-        parameters.push(("sslmode", in_url(&mode, "PGSSLMODE", "")));
+        parameters.push(("sslmode", translate_for_url(&mode, "PGSSLMODE", "")));
     }
 
     for (jdbc_name, libpq_name) in PARAMETERS {
@@ -83,19 +85,19 @@ fn parameters(connector: &DebeziumConnector) -> Vec<(&'static str, Ours)> {
         // libpq's variables have no underscore after the prefix, as in `PGSSLCERT`.
         let variable = variable_for("PG", libpq_name).replacen('_', "", 1);
         let unescaped_chars = "/";
-        let mut value = in_url(&setting.value, &variable, unescaped_chars);
+        let mut value = translate_for_url(&setting.value, &variable, unescaped_chars);
         if jdbc_name == "sslkey" && [".p12", ".pfx"].iter().any(|end| setting.value.ends_with(end))
         {
             let note = "`database.sslkey` is a PKCS#12 file. Export its key and certificate as \
                         PEM, and set `sslkey` and `sslcert` in the URL.";
-            connector.assume(note.to_owned());
+            connector.record_assumption(note.to_owned());
             value.notes.push(note.to_owned());
         }
         parameters.push((libpq_name, value));
     }
 
     if let Some(setting) = get("sslpassword") {
-        let mut value = secret(&setting.value, "PGSSLPASSWORD");
+        let mut value = secret_reference(&setting.value, "PGSSLPASSWORD");
         value.notes.push("The value of `sslpassword` must be percent-encoded.".to_owned());
         parameters.push(("sslpassword", value));
     }

@@ -6,37 +6,37 @@ use super::regex_router::RegexRouter;
 use crate::config::{ConfigError, Location};
 use crate::outbox::Role;
 
-const CONNECTOR: &str = "io.debezium.connector.postgresql.PostgresConnector";
-const ROUTER: &str = "io.debezium.transforms.outbox.EventRouter";
-const DECODER: &str =
+const POSTGRES_CONNECTOR_CLASS: &str = "io.debezium.connector.postgresql.PostgresConnector";
+const EVENT_ROUTER_CLASS: &str = "io.debezium.transforms.outbox.EventRouter";
+const MESSAGE_DECODER_CLASS: &str =
     "io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent";
 
 /// The EventRouter option that names each role's column, followed by its name in older Debezium versions, if any.
-const COLUMNS: [(Role, &[&str]); 4] = [
+const COLUMN_OPTIONS: [(Role, &[&str]); 4] = [
     (Role::Id, &["table.field.event.id"]),
     (Role::AggregateType, &["route.by.field"]),
     (Role::AggregateId, &["table.field.event.key", "table.field.event.payload.id"]),
     (Role::Payload, &["table.field.event.payload"]),
 ];
 
-const PLACES: [(&str, FieldPlace); 3] = [
-    ("header", FieldPlace::Header),
-    ("envelope", FieldPlace::Envelope),
-    ("partition", FieldPlace::Partition),
+const FIELD_TARGETS: [(&str, FieldTarget); 3] = [
+    ("header", FieldTarget::Header),
+    ("envelope", FieldTarget::Envelope),
+    ("partition", FieldTarget::Partition),
 ];
 
 /// An entry of `table.fields.additional.placement`, which adds a column to the record.
 #[derive(Debug)]
 pub(super) struct Placement {
     pub(super) column: String,
-    pub(super) place: FieldPlace,
+    pub(super) target: FieldTarget,
     /// The name of the header or envelope field. It defaults to the column's name.
     pub(super) alias: String,
 }
 
 /// The part of a record that receives an additional column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FieldPlace {
+pub(super) enum FieldTarget {
     Header,
     /// A field beside the payload, in an object that wraps both.
     Envelope,
@@ -52,21 +52,21 @@ pub(super) struct EventRouter<'a> {
     pub(super) columns: Vec<(Role, String)>,
     pub(super) placements: Vec<Placement>,
     /// Whether the connector also decodes logical messages (`pg_logical_emit_message`) into events.
-    pub(super) takes_messages: bool,
+    pub(super) reads_logical_messages: bool,
     /// Describes each transform that the import cannot convert, by its name and class.
-    pub(super) strangers: Vec<String>,
+    pub(super) unsupported_transforms: Vec<String>,
     /// The first RegexRouter after the EventRouter.
-    pub(super) rename: Option<RegexRouter<'a>>,
+    pub(super) regex_router: Option<RegexRouter<'a>>,
 }
 
 impl<'a> EventRouter<'a> {
     /// Finds the EventRouter among the connector's transforms. Fails unless the connector reads PostgreSQL and has exactly one.
     pub(super) fn of(connector: &'a DebeziumConnector) -> Result<Self, ConfigError> {
         if let Some(class) = connector.get("connector.class")
-            && class.value != CONNECTOR
+            && class.value != POSTGRES_CONNECTOR_CLASS
         {
             let problem = format!(
-                "is `{}`: only the PostgreSQL connector `{CONNECTOR}` is supported",
+                "is `{}`: only the PostgreSQL connector `{POSTGRES_CONNECTOR_CLASS}` is supported",
                 class.value
             );
             return Err(class.invalid(&problem));
@@ -88,12 +88,14 @@ impl<'a> EventRouter<'a> {
             }
             let option_prefix = format!("transforms.{name}.");
             match connector.get(&format!("{option_prefix}type")).map(|class| class.value.as_str()) {
-                Some(ROUTER) if prefix.is_some() => return Err(several_routers(transforms)),
-                Some(ROUTER) => prefix = Some(option_prefix),
-                Some(DECODER) => reads_logical_messages = true,
+                Some(EVENT_ROUTER_CLASS) if prefix.is_some() => {
+                    return Err(several_routers_error(transforms));
+                }
+                Some(EVENT_ROUTER_CLASS) => prefix = Some(option_prefix),
+                Some(MESSAGE_DECODER_CLASS) => reads_logical_messages = true,
                 class => {
                     // Reading the transform's options keeps them from also being reported as unknown.
-                    connector.below(&option_prefix);
+                    connector.read_with_prefix(&option_prefix);
                     let class = class.and_then(|class| class.rsplit('.').next());
                     unsupported_transforms
                         .push(format!("`{name}` ({})", class.unwrap_or("no type")));
@@ -101,18 +103,18 @@ impl<'a> EventRouter<'a> {
             }
         }
 
-        let Some(prefix) = prefix else { return Err(no_router(transforms)) };
+        let Some(prefix) = prefix else { return Err(no_router_error(transforms)) };
         let mut router = Self {
             connector,
             prefix,
             columns: Vec::new(),
             placements: Vec::new(),
-            takes_messages: reads_logical_messages,
-            strangers: unsupported_transforms,
-            rename: regex_router,
+            reads_logical_messages,
+            unsupported_transforms,
+            regex_router,
         };
-        router.columns = router.columns();
-        router.placements = router.placements()?;
+        router.columns = router.read_columns();
+        router.placements = router.read_placements()?;
         Ok(router)
     }
 
@@ -122,16 +124,16 @@ impl<'a> EventRouter<'a> {
     }
 
     /// Returns the first of these options that has a value. `names` are alternative names of one option.
-    pub(super) fn first(&self, names: &[&str]) -> Option<&'a Setting> {
+    pub(super) fn first_of(&self, names: &[&str]) -> Option<&'a Setting> {
         // Every name is looked up, so that none of them is reported as unknown.
         let found: Vec<&Setting> = names.iter().filter_map(|name| self.get(name)).collect();
         found.first().copied()
     }
 
     /// Whether the record's value is a Kafka Connect struct rather than the payload column itself.
-    pub(super) fn makes_struct(&self) -> bool {
+    pub(super) fn value_is_struct(&self) -> bool {
         self.is_true("table.expand.json.payload")
-            || self.placements.iter().any(|it| it.place == FieldPlace::Envelope)
+            || self.placements.iter().any(|it| it.target == FieldTarget::Envelope)
     }
 
     pub(super) fn is_true(&self, name: &str) -> bool {
@@ -139,12 +141,12 @@ impl<'a> EventRouter<'a> {
     }
 
     /// Returns `option` without the EventRouter's prefix, or `None` if it is not one of the EventRouter's options.
-    pub(super) fn own<'n>(&self, option: &'n str) -> Option<&'n str> {
+    pub(super) fn strip_option_prefix<'n>(&self, option: &'n str) -> Option<&'n str> {
         option.strip_prefix(&self.prefix)
     }
 
     /// Returns how a route refers to `column`. The name is quoted if it would otherwise mean a role with another column.
-    pub(super) fn name(&self, column: &str) -> String {
+    pub(super) fn column_reference(&self, column: &str) -> String {
         let shadows_column =
             |(role, role_column): &(Role, String)| role.name() == column && role_column != column;
         if self.columns.iter().any(shadows_column) {
@@ -155,42 +157,45 @@ impl<'a> EventRouter<'a> {
     }
 
     /// Returns the route template `${column}`, which inserts the column's value.
-    pub(super) fn template(&self, column: &str) -> String {
-        format!("${{{}}}", self.name(column))
+    pub(super) fn column_template(&self, column: &str) -> String {
+        format!("${{{}}}", self.column_reference(column))
     }
 
     /// Returns the route template that inserts the role's value. It names a custom column, and otherwise the role.
-    pub(super) fn template_of(&self, role: Role) -> String {
+    pub(super) fn role_template(&self, role: Role) -> String {
         let is_custom_column = |(known, column): &&(Role, String)| {
             *known == role && !role.default_columns().contains(&column.as_str())
         };
-        let column =
-            self.columns.iter().find(is_custom_column).map(|(_, column)| self.template(column));
+        let column = self
+            .columns
+            .iter()
+            .find(is_custom_column)
+            .map(|(_, column)| self.column_template(column));
         column.unwrap_or_else(|| format!("${{{}}}", role.name()))
     }
 
     /// Computes the field `columns`. It includes Debezium's defaults, such as `aggregateid`, because a table may also have a
     /// column with the role's name, such as `aggregate_id`.
-    fn columns(&self) -> Vec<(Role, String)> {
-        let named = COLUMNS.iter().filter_map(|(role, options)| {
+    fn read_columns(&self) -> Vec<(Role, String)> {
+        let named = COLUMN_OPTIONS.iter().filter_map(|(role, options)| {
             let [role_name, debezium_default] = role.default_columns();
             let column =
-                self.first(options).map_or(debezium_default, |setting| setting.value.trim());
+                self.first_of(options).map_or(debezium_default, |setting| setting.value.trim());
             (column != role_name).then(|| (*role, column.to_owned()))
         });
         named.collect()
     }
 
-    fn placements(&self) -> Result<Vec<Placement>, ConfigError> {
+    fn read_placements(&self) -> Result<Vec<Placement>, ConfigError> {
         let Some(setting) = self.get("table.fields.additional.placement") else {
             return Ok(Vec::new());
         };
-        setting.items().map(|item| placement(setting, item)).collect()
+        setting.items().map(|item| parse_placement(setting, item)).collect()
     }
 }
 
 /// Parses an item of the form `column:target` or `column:target:alias`.
-fn placement(setting: &Setting, item: &str) -> Result<Placement, ConfigError> {
+fn parse_placement(setting: &Setting, item: &str) -> Result<Placement, ConfigError> {
     let parts: Vec<&str> = item.split(':').map(str::trim).collect();
     let (column, target_name, alias) = match parts[..] {
         [column, target_name] => (column, target_name, column),
@@ -201,22 +206,26 @@ fn placement(setting: &Setting, item: &str) -> Result<Placement, ConfigError> {
             return Err(setting.invalid(&problem));
         }
     };
-    let target = PLACES.iter().find(|(known, _)| known.eq_ignore_ascii_case(target_name));
+    let target = FIELD_TARGETS.iter().find(|(known, _)| known.eq_ignore_ascii_case(target_name));
     let Some((_, target)) = target else {
-        return Err(setting.unknown("placement", target_name, &PLACES.map(|(known, _)| known)));
+        return Err(setting.unknown_name_error(
+            "placement",
+            target_name,
+            &FIELD_TARGETS.map(|(known, _)| known),
+        ));
     };
-    Ok(Placement { column: column.to_owned(), place: *target, alias: alias.to_owned() })
+    Ok(Placement { column: column.to_owned(), target: *target, alias: alias.to_owned() })
 }
 
-fn several_routers(transforms: Option<&Setting>) -> ConfigError {
+fn several_routers_error(transforms: Option<&Setting>) -> ConfigError {
     let message = "`transforms` has several EventRouters: import each with `--set transforms=NAME`, \
                    then merge their `tables` and `routes` into one configuration";
     ConfigError::invalid(transforms.map(|it| it.location).unwrap_or_default(), message)
 }
 
-fn no_router(transforms: Option<&Setting>) -> ConfigError {
+fn no_router_error(transforms: Option<&Setting>) -> ConfigError {
     let why = format!(
-        "has no `{ROUTER}`: the connector does general change data capture (CDC), but pgoutbox \
+        "has no `{EVENT_ROUTER_CLASS}`: the connector does general change data capture (CDC), but pgoutbox \
          publishes only outbox events"
     );
     match transforms {

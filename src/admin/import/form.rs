@@ -35,7 +35,7 @@ const MAX_ITEMS_PER_UNREADABLE_TEXT: usize = MAX_ITEMS / 20;
 const MAX_NESTED_BYTES: usize = 8 << 20;
 
 /// The limit on the connectors in one file, and separately on its workers.
-const MAX_FOUND: usize = 1_000;
+const MAX_CONNECTORS_OR_WORKERS: usize = 1_000;
 
 /// A text without one of these holds neither a connector nor a worker.
 const MARKERS: [&str; 6] = [
@@ -49,11 +49,11 @@ const MARKERS: [&str; 6] = [
 
 /// The connectors and workers that were found in one file.
 #[derive(Debug, Default)]
-pub(super) struct Contents {
+pub(super) struct FileContents {
     pub(super) connectors: Vec<Candidate>,
     pub(super) workers: Vec<Worker>,
     /// Environment variables of a Debezium Server whose connector class is set elsewhere.
-    pub(super) overrides: Vec<Options>,
+    pub(super) server_environments: Vec<Options>,
     /// Why parts that seem to hold a connector could not be read.
     pub(super) unreadable: Vec<ConfigError>,
     /// How deeply the text that is being read is nested. It is 0 for the file itself.
@@ -74,8 +74,8 @@ pub(super) struct Candidate {
     pub(super) assumptions: Vec<String>,
 }
 
-impl Contents {
-    pub(super) fn of(text: &str) -> Result<Self, ConfigError> {
+impl FileContents {
+    pub(super) fn parse(text: &str) -> Result<Self, ConfigError> {
         let mut contents = Self::default();
         let normalized = text.replace("\r\n", "\n").replace('\r', "\n");
         let first_line = 1;
@@ -92,13 +92,13 @@ impl Contents {
         if text.starts_with("#!") {
             script::read(self, text, line)
         } else if prose::is_markdown(text) {
-            prose::markdown(self, text, line)
+            prose::read_markdown(self, text, line)
         } else if json::is_json(first) {
             json::read(self, text, line)
         } else if is_yaml(first) {
             tree::read(self, text, line)
         } else if prose::is_http(text) {
-            prose::http(self, text, line)
+            prose::read_http(self, text, line)
         } else if script::is_script(text) {
             script::read(self, text, line)
         } else if ksql::is_ksql(text) {
@@ -112,25 +112,25 @@ impl Contents {
 
     /// Reads a text that is embedded in another form, and begins on `line` of the file. A syntax error is stored in
     /// `unreadable`, so that it does not hide the file's other connectors.
-    fn nested(&mut self, text: &str, line: u32) -> Result<(), ConfigError> {
+    fn read_embedded(&mut self, text: &str, line: u32) -> Result<(), ConfigError> {
         if self.depth >= MAX_DEPTH || !MARKERS.iter().any(|marker| text.contains(marker)) {
             return Ok(());
         }
         self.nested_bytes = self.nested_bytes.saturating_add(text.len());
-        self.count(1)?;
+        self.count_towards_limits(1)?;
         self.depth += 1;
         let read = self.read(text, line);
         self.depth -= 1;
         if let Err(error) = read {
             // The parser may have built many values before it failed, so each byte counts as one.
-            self.count(text.len().min(MAX_ITEMS_PER_UNREADABLE_TEXT))?;
+            self.count_towards_limits(text.len().min(MAX_ITEMS_PER_UNREADABLE_TEXT))?;
             self.unreadable.push(error);
         }
         Ok(())
     }
 
     /// Counts `items` towards the limits, and fails once any limit is exceeded.
-    fn count(&mut self, items: usize) -> Result<(), ConfigError> {
+    fn count_towards_limits(&mut self, items: usize) -> Result<(), ConfigError> {
         self.items = self.items.saturating_add(items);
         self.check_limits()
     }
@@ -141,26 +141,27 @@ impl Contents {
             format!("{MAX_ITEMS} values")
         } else if self.nested_bytes > MAX_NESTED_BYTES {
             format!("{} MiB of embedded text", MAX_NESTED_BYTES >> 20)
-        } else if self.connectors.len().max(self.workers.len()) > MAX_FOUND {
-            format!("{MAX_FOUND} connectors or workers")
+        } else if self.connectors.len().max(self.workers.len()) > MAX_CONNECTORS_OR_WORKERS {
+            format!("{MAX_CONNECTORS_OR_WORKERS} connectors or workers")
         } else {
             return Ok(());
         };
-        Err(ConfigError::invalid(NOWHERE, format!("the file has more than {excess}")))
+        Err(ConfigError::invalid(NO_LOCATION, format!("the file has more than {excess}")))
     }
 
-    fn connector(&mut self, options: Options) {
+    fn add_connector(&mut self, options: Options) {
         self.connectors.push(Candidate { options, ..Candidate::default() });
     }
 }
 
 /// The location of an error about the whole file, or of an option that does not come from the file.
-pub(super) const NOWHERE: Location = Location { line: 0, column: 0 };
+pub(super) const NO_LOCATION: Location = Location { line: 0, column: 0 };
 
 /// Whether the first line is a key, a list item, or the start of a document or of a Helm template.
 fn is_yaml(first: &str) -> bool {
-    static START: LazyLock<Regex> =
-        LazyLock::new(|| pattern(r#"^(---|%YAML|\{\{|- |["']?[A-Za-z0-9_./-]+["']? *:( |$))"#));
+    static START: LazyLock<Regex> = LazyLock::new(|| {
+        static_regex(r#"^(---|%YAML|\{\{|- |["']?[A-Za-z0-9_./-]+["']? *:( |$))"#)
+    });
     START.is_match(first)
 }
 
@@ -170,6 +171,6 @@ fn line_after(text: &str, line: u32) -> u32 {
 }
 
 /// Compiles a regular expression that is a literal in the source code, and panics if it is invalid.
-pub(super) fn pattern(text: &str) -> Regex {
+pub(super) fn static_regex(text: &str) -> Regex {
     Regex::new(text).expect("a valid regular expression")
 }

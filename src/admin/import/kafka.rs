@@ -8,15 +8,15 @@ mod certificates;
 
 use super::connector::{DebeziumConnector, Setting};
 use super::difference::DifferenceKind;
-use super::reference::{Ours, plain, variable_for};
+use super::reference::{ImportedValue, translate_value, variable_for};
 use super::yaml::Mapping;
 use crate::config::ConfigError;
 
 /// The prefixes of producer properties in Kafka Connect and in Debezium Server.
-const PLACES: [&str; 2] = ["producer.override.", "sink.kafka.producer."];
+const PRODUCER_PREFIXES: [&str; 2] = ["producer.override.", "sink.kafka.producer."];
 
 /// The properties that both clients have, as pairs of the Java name and the librdkafka name.
-const SAME: [(&str, &str); 12] = [
+const EQUIVALENT_PROPERTIES: [(&str, &str); 12] = [
     ("batch.size", "batch.size"),
     ("client.id", "client.id"),
     ("compression.type", "compression.type"),
@@ -38,13 +38,15 @@ struct Producer<'a> {
 }
 
 impl<'a> Producer<'a> {
-    fn find(self, name: &str) -> Option<&'a Setting> {
-        PLACES.iter().find_map(|prefix| self.connector.find(&format!("{prefix}{name}")))
+    fn get_even_if_empty(self, name: &str) -> Option<&'a Setting> {
+        PRODUCER_PREFIXES
+            .iter()
+            .find_map(|prefix| self.connector.get_even_if_empty(&format!("{prefix}{name}")))
     }
 
     /// Returns the property, unless it is missing or empty.
     fn get(self, name: &str) -> Option<&'a Setting> {
-        self.find(name).filter(|setting| !setting.value.is_empty())
+        self.get_even_if_empty(name).filter(|setting| !setting.value.is_empty())
     }
 }
 
@@ -53,16 +55,16 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
     let mut kafka = Mapping::default();
     let mut properties = Mapping::default();
     let brokers = brokers(producer);
-    kafka.noted(brokers.notes, "brokers", brokers.text);
+    kafka.set_with_comments(brokers.notes, "brokers", brokers.text);
 
-    for (java_name, librdkafka_name) in SAME {
+    for (java_name, librdkafka_name) in EQUIVALENT_PROPERTIES {
         if let Some(setting) = producer.get(java_name) {
-            let value = plain(&setting.value, &variable_for("KAFKA", java_name));
-            properties.noted(value.notes, librdkafka_name, value.text);
+            let value = translate_value(&setting.value, &variable_for("KAFKA", java_name));
+            properties.set_with_comments(value.notes, librdkafka_name, value.text);
         }
     }
-    login::set(producer, &mut kafka, &mut properties)?;
-    certificates::set(producer, &mut properties);
+    login::add_sasl_settings(producer, &mut kafka, &mut properties)?;
+    certificates::add_tls_properties(producer, &mut properties);
     report_plugins(producer);
 
     if !properties.is_empty() {
@@ -74,18 +76,21 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
     Ok(Mapping::of("kafka", kafka))
 }
 
-fn brokers(producer: Producer<'_>) -> Ours {
+fn brokers(producer: Producer<'_>) -> ImportedValue {
     let Some(setting) = producer.get("bootstrap.servers") else {
         let note = "Use the Kafka Connect worker's brokers, and add its TLS and SASL settings, or \
                     import again with `--worker`.";
-        return Ours { text: "${env:KAFKA_BROKERS}".to_owned(), notes: vec![note.to_owned()] };
+        return ImportedValue {
+            text: "${env:KAFKA_BROKERS}".to_owned(),
+            notes: vec![note.to_owned()],
+        };
     };
     // Java ignores the listener in `PLAINTEXT://kafka:9092`.
     let brokers = setting.items().map(|broker| match broker.split_once("://") {
         Some((listener, address)) if !listener.contains('$') => address,
         _ => broker,
     });
-    plain(&brokers.collect::<Vec<_>>().join(","), "KAFKA_BROKERS")
+    translate_value(&brokers.collect::<Vec<_>>().join(","), "KAFKA_BROKERS")
 }
 
 /// Records a difference for each custom partitioner, interceptor and serializer, because pgoutbox cannot run Java classes.
@@ -94,12 +99,12 @@ fn report_plugins(producer: Producer<'_>) {
     let custom_partitioner = producer.get("partitioner.class").filter(is_custom_partitioner);
     let ignore_keys = producer.get("partitioner.ignore.keys").filter(|it| it.is_true());
     if let Some(setting) = custom_partitioner.or(ignore_keys) {
-        producer.connector.differs(
+        producer.connector.record_difference(
             DifferenceKind::Partitioning,
             format!(
                 "Keys move to other partitions: `{}` is `{}`, but pgoutbox uses Kafka's default \
              partitioner. To choose partitions, set a route's `partition` column.",
-                setting.written, setting.value
+                setting.original_name, setting.value
             ),
         );
     }
@@ -107,10 +112,10 @@ fn report_plugins(producer: Producer<'_>) {
     let is_custom_class =
         |class: &&Setting| !class.value.starts_with("org.apache.kafka.common.serialization.");
     for name in ["interceptor.classes", "key.serializer", "value.serializer"] {
-        if let Some(Setting { written: original_name, value, .. }) =
+        if let Some(Setting { original_name, value, .. }) =
             producer.get(name).filter(is_custom_class)
         {
-            producer.connector.differs(
+            producer.connector.record_difference(
                 DifferenceKind::Interceptors,
                 format!("Records do not pass through `{value}` (`{original_name}`)."),
             );
@@ -122,15 +127,16 @@ fn report_plugins(producer: Producer<'_>) {
 fn create_topics(connector: &DebeziumConnector) -> Option<Mapping> {
     let mut topics = Mapping::default();
     let mut config = Mapping::default();
-    for (name, setting) in connector.below("topic.creation.default.") {
-        let Ours { text, notes } = plain(&setting.value, &variable_for("KAFKA_TOPIC", name));
+    for (name, setting) in connector.read_with_prefix("topic.creation.default.") {
+        let ImportedValue { text, notes } =
+            translate_value(&setting.value, &variable_for("KAFKA_TOPIC", name));
         match name {
             // For `partitions` and `replication.factor`, -1 selects the default of the broker.
             _ if setting.value == "-1" => {}
             "include" | "exclude" => {}
-            "partitions" => topics.noted(notes, "partitions", text),
-            "replication.factor" => topics.noted(notes, "replication_factor", text),
-            _ => config.noted(notes, name, text),
+            "partitions" => topics.set_with_comments(notes, "partitions", text),
+            "replication.factor" => topics.set_with_comments(notes, "replication_factor", text),
+            _ => config.set_with_comments(notes, name, text),
         }
     }
     if !config.is_empty() {

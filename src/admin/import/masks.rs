@@ -5,7 +5,7 @@
 
 use super::connector::{DebeziumConnector, Setting};
 use super::event_router::EventRouter;
-use super::table_list::unquoted;
+use super::table_list::unquoted_lowercase;
 use super::tables::Tables;
 use crate::config::{ConfigError, compile_regex};
 use crate::outbox::Role;
@@ -14,7 +14,7 @@ use crate::outbox::Role;
 const MAX_OPTIONS: usize = 100;
 
 /// Fails if an option hides or changes a column that pgoutbox would send.
-pub(super) fn refuse(
+pub(super) fn reject_masked_columns(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
     tables: &Tables,
@@ -30,7 +30,7 @@ pub(super) fn refuse(
     }
 
     let mut count = 0;
-    for (name, setting) in connector.below("column.") {
+    for (name, setting) in connector.read_with_prefix("column.") {
         // An include list hides the columns that it does not match. The other options affect those that they match.
         let (verb, columns, hides_matching_columns) = match name.split('.').next() {
             Some("mask") => ("masks", &sent_columns, true),
@@ -76,7 +76,7 @@ fn matcher<'a>(
     // If a table name is guessed, or has a wildcard or a variable, any mention of the column counts as a match.
     let has_uncertain_tables =
         tables.is_guessed || tables.outbox.iter().any(|name| name.contains(['*', '{']));
-    let tables: Vec<String> = tables.outbox.iter().map(|name| unquoted(name)).collect();
+    let tables: Vec<String> = tables.outbox.iter().map(|name| unquoted_lowercase(name)).collect();
     Ok(move |column: &str| {
         let is_mentioned = || setting.value.to_lowercase().contains(&column.to_lowercase());
         tables.iter().any(|table| full_match.is_match(&format!("{table}.{column}")))

@@ -99,17 +99,21 @@ const REASONS: [(&str, &str); 19] = [
 
 /// Returns the comment lines for the options that the import has not used: one for each reason that applies, and one
 /// for unknown options.
-pub(super) fn explained(connector: &DebeziumConnector, router: &EventRouter<'_>) -> Vec<String> {
-    let mut unexplained = connector.unread();
+pub(super) fn explain_unused_options(
+    connector: &DebeziumConnector,
+    router: &EventRouter<'_>,
+) -> Vec<String> {
+    let mut unexplained = connector.unread_names();
     // The EventRouter's options are listed without their prefix, `transforms.NAME.`.
     for name in &mut unexplained {
-        *name = router.own(name).unwrap_or(name);
+        *name = router.strip_option_prefix(name).unwrap_or(name);
     }
 
     let mut lines = Vec::new();
     for (reason, patterns) in REASONS {
-        let has_this_reason =
-            |option: &mut &str| patterns.split_whitespace().any(|pattern| covers(pattern, option));
+        let has_this_reason = |option: &mut &str| {
+            patterns.split_whitespace().any(|pattern| pattern_matches(pattern, option))
+        };
         let options: Vec<&str> = unexplained.extract_if(.., has_this_reason).collect();
         if !options.is_empty() && !reason.is_empty() {
             lines.push(format!("- {}: {reason}", options.join(", ")));
@@ -121,7 +125,7 @@ pub(super) fn explained(connector: &DebeziumConnector, router: &EventRouter<'_>)
     lines
 }
 
-fn covers(pattern: &str, option: &str) -> bool {
+fn pattern_matches(pattern: &str, option: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(prefix) => option.starts_with(prefix),
         None => option == pattern,

@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 
-use super::form::NOWHERE;
+use super::form::NO_LOCATION;
 use crate::config::{ConfigError, Location, Scalar};
 
 /// The limit on the options of one connector or worker. Debezium has about 200.
@@ -12,7 +12,7 @@ const MAX_OPTIONS: usize = 1_000;
 /// The limit on the total size of the values of one connector or worker.
 const MAX_BYTES: usize = 256 << 10;
 
-pub(super) const CLASS: &str = "connector.class";
+pub(super) const CONNECTOR_CLASS_OPTION: &str = "connector.class";
 
 /// An option with its value.
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ pub(super) struct Setting {
     /// The name in Kafka Connect, such as `slot.name`.
     pub(super) name: String,
     /// The name in the file, such as `DEBEZIUM_SOURCE_SLOT_NAME`, for error messages.
-    pub(super) written: String,
+    pub(super) original_name: String,
     /// The value without surrounding whitespace, which Kafka Connect removes too.
     pub(super) value: String,
     pub(super) location: Location,
@@ -33,13 +33,19 @@ impl Setting {
     pub(super) fn implied(name: &str, value: &str) -> Self {
         let name = name.to_owned();
         let value = value.trim().to_owned();
-        Self { written: name.clone(), name, value, location: NOWHERE, is_read: Cell::new(true) }
+        Self {
+            original_name: name.clone(),
+            name,
+            value,
+            location: NO_LOCATION,
+            is_read: Cell::new(true),
+        }
     }
 
     /// Creates the option `name` from a value in the file.
-    pub(super) fn of(name: &str, scalar: &Scalar) -> Self {
+    pub(super) fn from_scalar(name: &str, scalar: &Scalar) -> Self {
         Self {
-            written: scalar.path.clone(),
+            original_name: scalar.path.clone(),
             location: scalar.location,
             is_read: Cell::new(false),
             ..Self::implied(name, &scalar.text)
@@ -57,13 +63,13 @@ impl Setting {
 
     /// Returns an error at the value's location. `problem` completes a sentence that begins with the option's name.
     pub(super) fn invalid(&self, problem: &str) -> ConfigError {
-        ConfigError::invalid(self.location, format!("`{}` {problem}", self.written))
+        ConfigError::invalid(self.location, format!("`{}` {problem}", self.original_name))
     }
 
     /// Returns the error for an unknown `name` in the value, which suggests the closest of the `known` names. `what` is the
     /// kind of name, such as `placement`.
-    pub(super) fn unknown(&self, what: &str, name: &str, known: &[&str]) -> ConfigError {
-        let what = format!("{what} in `{}`:", self.written);
+    pub(super) fn unknown_name_error(&self, what: &str, name: &str, known: &[&str]) -> ConfigError {
+        let what = format!("{what} in `{}`:", self.original_name);
         ConfigError::unknown(self.location, &what, name, known.iter().copied())
     }
 }
@@ -123,7 +129,7 @@ impl Options {
     }
 
     /// Returns the sorted names and values, except the option `name`, so that two configurations can be compared.
-    pub(super) fn essence(&self) -> Vec<(&str, &str)> {
+    pub(super) fn comparison_key(&self) -> Vec<(&str, &str)> {
         let settings = self.settings.iter().filter(|setting| setting.name != "name");
         let mut pairs: Vec<_> = settings.map(|it| (it.name.as_str(), it.value.as_str())).collect();
         pairs.sort_unstable();

@@ -5,7 +5,9 @@
 
 use super::connector::{DebeziumConnector, Setting};
 use super::difference::DifferenceKind;
-use super::reference::{Ours, in_url, plain, secret, template};
+use super::reference::{
+    ImportedValue, secret_reference, translate_for_template, translate_for_url, translate_value,
+};
 use super::yaml::{Mapping, Node};
 use crate::config::{ConfigError, percent_decode};
 
@@ -37,8 +39,8 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
                             with `--set sink.rabbitmq.connection.uri=VALUE`";
                 return Err(setting.invalid(problem));
             }
-            let url = secret(&setting.value, "AMQP_URL");
-            rabbitmq.noted(url.notes, "url", url.text);
+            let url = secret_reference(&setting.value, "AMQP_URL");
+            rabbitmq.set_with_comments(url.notes, "url", url.text);
             Uri::default()
         }
         Some(setting) => Uri::parse(setting, connector)?,
@@ -51,33 +53,37 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
         let (scheme, port) = if is_tls { ("amqps", "5671") } else { ("amqp", "5672") };
         // The last argument lists the characters that are not percent-encoded, which an IPv6 address needs.
         let parts = [
-            in_url(text("host").or(uri.host).unwrap_or("localhost"), "AMQP_HOST", ":[]"),
-            in_url(text("port").or(uri.port).unwrap_or(port), "AMQP_PORT", ""),
-            in_url(text("virtual.host").or(uri.vhost.as_deref()).unwrap_or("/"), "AMQP_VHOST", ""),
+            translate_for_url(text("host").or(uri.host).unwrap_or("localhost"), "AMQP_HOST", ":[]"),
+            translate_for_url(text("port").or(uri.port).unwrap_or(port), "AMQP_PORT", ""),
+            translate_for_url(
+                text("virtual.host").or(uri.vhost.as_deref()).unwrap_or("/"),
+                "AMQP_VHOST",
+                "",
+            ),
         ];
         let notes = parts.iter().flat_map(|part| part.notes.clone()).collect();
         let [host, port, vhost] = parts.map(|part| part.text);
-        rabbitmq.noted(notes, "url", format!("{scheme}://{host}:{port}/{vhost}"));
+        rabbitmq.set_with_comments(notes, "url", format!("{scheme}://{host}:{port}/{vhost}"));
     }
 
     if let Some(username) = text("username").or(uri.username.as_deref()) {
-        let username = plain(username, "AMQP_USERNAME");
-        rabbitmq.noted(username.notes, "username", username.text);
+        let username = translate_value(username, "AMQP_USERNAME");
+        rabbitmq.set_with_comments(username.notes, "username", username.text);
     }
     if let Some(password) = text("password").or(uri.password) {
-        let password = secret(password, "AMQP_PASSWORD");
-        rabbitmq.noted(password.notes, "password", password.text);
+        let password = secret_reference(password, "AMQP_PASSWORD");
+        rabbitmq.set_with_comments(password.notes, "password", password.text);
     }
 
     if is_tls {
         set_tls(&mut rabbitmq, connector);
     }
     if let Some(timeout) = connector.get(&format!("{PREFIX}ackTimeout")) {
-        let timeout = plain(&timeout.value, "AMQP_CONFIRM_TIMEOUT_MS");
-        rabbitmq.noted(timeout.notes, "confirm_timeout", format!("{}ms", timeout.text));
+        let timeout = translate_value(&timeout.value, "AMQP_CONFIRM_TIMEOUT_MS");
+        rabbitmq.set_with_comments(timeout.notes, "confirm_timeout", format!("{}ms", timeout.text));
     }
     if connector.get(&format!("{PREFIX}autoCreateRoutingKey")).is_some_and(Setting::is_true) {
-        connector.differs(
+        connector.record_difference(
             DifferenceKind::Queues,
             "No queue is created for a new routing key (`autoCreateRoutingKey`). Declare queues \
              with the sink's `create`."
@@ -99,7 +105,10 @@ impl<'a> Uri<'a> {
         };
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         if !query.is_empty() {
-            connector.assume(format!("The parameters in `{}` are not needed.", setting.written));
+            connector.record_assumption(format!(
+                "The parameters in `{}` are not needed.",
+                setting.original_name
+            ));
         }
         let (host_and_port, vhost) = split_outside_braces(rest, '/');
         let (host, port) = split_outside_braces(host_and_port, ':');
@@ -142,7 +151,7 @@ fn set_tls(rabbitmq: &mut Mapping, connector: &DebeziumConnector) {
         let option = format!("{PREFIX}connection.ssl.{kind}.store");
         let Some(store) = connector.get(&option) else { continue };
         // Reading the store's other options, such as its password, keeps them from being reported as not imported.
-        connector.below(&option);
+        connector.read_with_prefix(&option);
         for (key, file) in files {
             tls.set(key, format!("/etc/pgoutbox/{file}"));
         }
@@ -153,12 +162,12 @@ fn set_tls(rabbitmq: &mut Mapping, connector: &DebeziumConnector) {
     }
 
     for note in &notes {
-        connector.assume(note.clone());
+        connector.record_assumption(note.clone());
     }
     if !tls.is_empty() {
-        rabbitmq.noted(notes, "tls", tls);
+        rabbitmq.set_with_comments(notes, "tls", tls);
     }
-    connector.assume(
+    connector.record_assumption(
         "RabbitMQ's certificate is valid for its host name. Unlike Debezium Server, pgoutbox \
          always verifies it; set `tls.ca_file` for a private CA."
             .to_owned(),
@@ -167,20 +176,24 @@ fn set_tls(rabbitmq: &mut Mapping, connector: &DebeziumConnector) {
 
 /// Sets the route's `exchange` and `routing_key`. If no exchange is configured, Debezium Server uses the topic's name.
 /// `topic` is the EventRouter's topic, or `None` if that is the default, `outbox.event.${aggregate_type}`.
-pub(super) fn destination(connector: &DebeziumConnector, topic: Option<Node>, route: &mut Mapping) {
+pub(super) fn set_destination(
+    connector: &DebeziumConnector,
+    topic: Option<Node>,
+    route: &mut Mapping,
+) {
     let get = |option: &str| connector.get(&format!("{PREFIX}{option}"));
     // This closure, `routing_key` and `exchange` all give a pair of YAML comments and a value.
     let static_value = |option: &str, variable: &str| {
         get(option)
-            .map(|it| template(&it.value, variable))
-            .map(|Ours { text, notes }| (notes, text.into()))
+            .map(|it| translate_for_template(&it.value, variable))
+            .map(|ImportedValue { text, notes }| (notes, text.into()))
     };
 
     let mut routing_key_source = get("routingKey.source")
         .map(|routing_key_source| routing_key_source.value.to_ascii_lowercase());
     if get("routingKeyFromTopicName").is_some_and(Setting::is_true) && routing_key_source.is_none()
     {
-        connector.assume(
+        connector.record_assumption(
             "The routing key is the topic name. Recent versions of Debezium Server ignore \
              `routingKeyFromTopicName`; for those, pass `--set sink.rabbitmq.routingKey.source=static`."
                 .to_owned(),
@@ -198,7 +211,7 @@ pub(super) fn destination(connector: &DebeziumConnector, topic: Option<Node>, ro
         static_value("exchange", "AMQP_EXCHANGE").or(topic.map(|topic| (Vec::new(), topic)));
     for (key, value) in [("exchange", exchange), ("routing_key", routing_key)] {
         if let Some((notes, value)) = value {
-            route.noted(notes, key, value);
+            route.set_with_comments(notes, key, value);
         }
     }
 }

@@ -6,7 +6,7 @@
 
 /// A value for the generated configuration.
 #[derive(Debug)]
-pub(super) struct Ours {
+pub(super) struct ImportedValue {
     pub(super) text: String,
     /// The comments to write above the value.
     pub(super) notes: Vec<String>,
@@ -19,18 +19,22 @@ enum ValuePart<'a> {
 }
 
 /// Translates the references in `value`, and copies its other text.
-pub(super) fn plain(value: &str, variable: &str) -> Ours {
+pub(super) fn translate_value(value: &str, variable: &str) -> ImportedValue {
     // A `${` that is left is a malformed reference, which is better replaced than copied.
-    translated(value, variable, |text| (!text.contains("${")).then(|| text.to_owned()))
+    translate_with(value, variable, |text| (!text.contains("${")).then(|| text.to_owned()))
 }
 
 /// Translates `value` for use in a route's template, in which a literal dollar sign is doubled.
-pub(super) fn template(value: &str, variable: &str) -> Ours {
-    translated(value, variable, |text| Some(text.replace('$', "$$")))
+pub(super) fn translate_for_template(value: &str, variable: &str) -> ImportedValue {
+    translate_with(value, variable, |text| Some(text.replace('$', "$$")))
 }
 
 /// Translates `value` for use in a URL. Literal text is percent-encoded (RFC 3986, section 2.1), except `unescaped_chars`.
-pub(super) fn in_url(value: &str, variable: &str, unescaped_chars: &str) -> Ours {
+pub(super) fn translate_for_url(
+    value: &str,
+    variable: &str,
+    unescaped_chars: &str,
+) -> ImportedValue {
     let encode = |byte: u8| {
         let is_unreserved = byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
         if is_unreserved || unescaped_chars.as_bytes().contains(&byte) {
@@ -39,48 +43,50 @@ pub(super) fn in_url(value: &str, variable: &str, unescaped_chars: &str) -> Ours
             format!("%{byte:02X}")
         }
     };
-    translated(value, variable, |text| Some(text.bytes().map(encode).collect()))
+    translate_with(value, variable, |text| Some(text.bytes().map(encode).collect()))
 }
 
 /// Returns a reference that replaces the secret `value`. A value that is exactly one `${…}` is translated without its
 /// default. Literal text is never copied.
-pub(super) fn secret(value: &str, variable: &str) -> Ours {
-    let note = match parts(value)[..] {
+pub(super) fn secret_reference(value: &str, variable: &str) -> ImportedValue {
+    let note = match split_value(value)[..] {
         [ValuePart::Text(""), ValuePart::Reference(reference), ValuePart::Text("")]
             if value.starts_with("${") =>
         {
-            match counterpart(reference) {
-                Some((name, _)) => return Ours { text: format!("${{{name}}}"), notes: Vec::new() },
+            match parse_reference(reference) {
+                Some((name, _)) => {
+                    return ImportedValue { text: format!("${{{name}}}"), notes: Vec::new() };
+                }
                 // The note may quote `provider:path:key`. With one colon, the text could be a name and its secret default.
                 None if reference.matches(':').count() == 2 && !reference.contains('$') => {
-                    impossible(reference, variable)
+                    unresolvable_reference_note(reference, variable)
                 }
-                None => not_copied(variable),
+                None => secret_not_copied_note(variable),
             }
         }
-        _ => not_copied(variable),
+        _ => secret_not_copied_note(variable),
     };
-    instead(variable, note)
+    fall_back_to_variable(variable, note)
 }
 
 /// Replaces each reference in `value` with its default. Returns `None` if a reference has no default or is malformed, or if
 /// the value is an unrendered template.
-pub(super) fn defaults(value: &str) -> Option<String> {
+pub(super) fn substitute_defaults(value: &str) -> Option<String> {
     let text = |part| match part {
         ValuePart::Text(text) => {
             Some(text).filter(|text| !text.contains("${") && !is_template(text))
         }
         ValuePart::Reference(reference) => {
-            let (_target, default) = counterpart(reference)?;
+            let (_target, default) = parse_reference(reference)?;
             default
         }
     };
-    parts(value).into_iter().map(text).collect()
+    split_value(value).into_iter().map(text).collect()
 }
 
 /// Translates the text within a `${…}` to a complete pgoutbox reference. Returns `None` if there is no equivalent.
-pub(super) fn ours(reference: &str) -> Option<String> {
-    Some(match counterpart(reference)? {
+pub(super) fn translate_reference(reference: &str) -> Option<String> {
+    Some(match parse_reference(reference)? {
         (name, Some(default)) => format!("${{{name}:-{default}}}"),
         (name, None) => format!("${{{name}}}"),
     })
@@ -94,34 +100,43 @@ pub(super) fn variable_for(prefix: &str, option: &str) -> String {
 
 /// Translates the references in `value`. Literal text and defaults pass through `escape`, which returns `None` for text
 /// that cannot be written.
-fn translated(value: &str, variable: &str, escape: impl Fn(&str) -> Option<String>) -> Ours {
+fn translate_with(
+    value: &str,
+    variable: &str,
+    escape: impl Fn(&str) -> Option<String>,
+) -> ImportedValue {
     let mut output = String::new();
-    for part in parts(value) {
+    for part in split_value(value) {
         let text = match part {
             ValuePart::Text(text) if is_template(text) => None,
             ValuePart::Text(text) => escape(text),
-            ValuePart::Reference(reference) => match counterpart(reference) {
+            ValuePart::Reference(reference) => match parse_reference(reference) {
                 Some((name, None)) => Some(format!("${{{name}}}")),
                 Some((name, Some(default))) => {
                     escape(default).map(|default| format!("${{{name}:-{default}}}"))
                 }
-                None => return instead(variable, impossible(reference, variable)),
+                None => {
+                    return fall_back_to_variable(
+                        variable,
+                        unresolvable_reference_note(reference, variable),
+                    );
+                }
             },
         };
         let Some(text) = text else {
-            return instead(
+            return fall_back_to_variable(
                 variable,
                 format!("The value cannot be written here: set `{variable}`."),
             );
         };
         output.push_str(&text);
     }
-    Ours { text: output, notes: Vec::new() }
+    ImportedValue { text: output, notes: Vec::new() }
 }
 
 /// Splits `value` into literal texts and references. The first and the last part are texts, which may be empty.
 /// `$${` and `\${` are Debezium Server's notations for a literal `${`.
-fn parts(value: &str) -> Vec<ValuePart<'_>> {
+fn split_value(value: &str) -> Vec<ValuePart<'_>> {
     let mut parts = Vec::new();
     let mut rest = value;
     // This many bytes at the start of `rest` are known to be literal text.
@@ -137,7 +152,8 @@ fn parts(value: &str) -> Vec<ValuePart<'_>> {
             parts.push(ValuePart::Text(before_escape));
             rest = from_dollar;
             literal_bytes = 1;
-        } else if !has_unclosed_brace && let Some((reference, tail)) = reference(after_dollar) {
+        } else if !has_unclosed_brace && let Some((reference, tail)) = split_reference(after_dollar)
+        {
             parts.extend([ValuePart::Text(before), ValuePart::Reference(reference)]);
             rest = tail;
             literal_bytes = 0;
@@ -154,10 +170,11 @@ fn parts(value: &str) -> Vec<ValuePart<'_>> {
 
 /// Splits the `text` after a dollar sign into a reference and the remaining text. The reference is either in braces, which
 /// may nest, or is the bare `NAME` of envsubst and Compose, with at least two characters.
-fn reference(text: &str) -> Option<(&str, &str)> {
+fn split_reference(text: &str) -> Option<(&str, &str)> {
     let Some(inner) = text.strip_prefix('{') else {
         let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
-        return Some(text.split_at(end)).filter(|(name, _)| name.len() > 1 && is_variable(name));
+        return Some(text.split_at(end))
+            .filter(|(name, _)| name.len() > 1 && is_variable_name(name));
     };
     let mut open_braces = 1_usize;
     inner.split_once(|c| {
@@ -175,12 +192,12 @@ fn reference(text: &str) -> Option<(&str, &str)> {
 ///
 /// Debezium Server writes `NAME:default`, and shells write `NAME:-default` or `NAME:?message`. Kafka's config providers use
 /// `provider:path:key` and `provider:key`. Users name their providers freely, so only the usual names are recognized.
-fn counterpart(reference: &str) -> Option<(String, Option<&str>)> {
+fn parse_reference(reference: &str) -> Option<(String, Option<&str>)> {
     let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let first_word_end = reference.find(|c| !is_name_char(c)).unwrap_or(reference.len());
     let (first_word, modifier) = reference.split_at(first_word_end);
     let after_colon = modifier.strip_prefix(':');
-    if is_variable(first_word) {
+    if is_variable_name(first_word) {
         let default = match after_colon.unwrap_or(modifier) {
             "" => None,
             // An error message is not a default, and a nested reference is dropped.
@@ -214,7 +231,7 @@ fn counterpart(reference: &str) -> Option<(String, Option<&str>)> {
     Some((format!("file:{}/{file}", folder.trim_end_matches('/')), None))
 }
 
-fn is_variable(name: &str) -> bool {
+fn is_variable_name(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_uppercase() || c == '_')
         && name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_')
 }
@@ -224,11 +241,11 @@ fn is_template(text: &str) -> bool {
     text.contains("{{")
 }
 
-fn instead(variable: &str, note: String) -> Ours {
-    Ours { text: format!("${{env:{variable}}}"), notes: vec![note] }
+fn fall_back_to_variable(variable: &str, note: String) -> ImportedValue {
+    ImportedValue { text: format!("${{env:{variable}}}"), notes: vec![note] }
 }
 
-fn impossible(reference: &str, variable: &str) -> String {
+fn unresolvable_reference_note(reference: &str, variable: &str) -> String {
     let why = match reference.split_once(':') {
         Some(("file", _)) => {
             "refers to one entry in a file, but pgoutbox's `${file:PATH}` reads a whole file"
@@ -241,7 +258,7 @@ fn impossible(reference: &str, variable: &str) -> String {
     )
 }
 
-fn not_copied(variable: &str) -> String {
+fn secret_not_copied_note(variable: &str) -> String {
     format!("The connector's secret was not copied: set `{variable}`.")
 }
 
@@ -250,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_notation_of_a_variable_becomes_ours() {
+    fn references_are_translated_or_replaced_by_the_fallback_variable() {
         for (value, expected) in [
             ("${A_1}", "${env:A_1}"),
             ("x.$HOST:1", "x.${env:HOST}:1"),
@@ -267,20 +284,20 @@ mod tests {
             ("a${b", "${env:V}"),
             ("$${A}", "${env:V}"),
         ] {
-            assert_eq!(plain(value, "V").text, expected, "{value}");
+            assert_eq!(translate_value(value, "V").text, expected, "{value}");
         }
     }
 
     #[test]
-    fn literal_text_is_escaped_for_its_place() {
-        assert_eq!(template("$${id}.${A}.a$", "V").text, "$${id}.${env:A}.a$$");
-        assert_eq!(in_url("a/${A:/}", "V", "").text, "a%2F${env:A:-%2F}");
+    fn literal_text_is_escaped_for_templates_and_urls() {
+        assert_eq!(translate_for_template("$${id}.${A}.a$", "V").text, "$${id}.${env:A}.a$$");
+        assert_eq!(translate_for_url("a/${A:/}", "V", "").text, "a%2F${env:A:-%2F}");
     }
 
     #[test]
     fn no_part_of_a_secret_is_copied() {
         for value in ["hush", "${A:hush}", "${a.b:hush}", "hush${A}", "$HUSH", "${A:${B:hush}}"] {
-            let output = format!("{:?}", secret(value, "V"));
+            let output = format!("{:?}", secret_reference(value, "V"));
             assert!(!output.to_lowercase().contains("hush"), "{output}");
         }
     }

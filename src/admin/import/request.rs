@@ -7,10 +7,10 @@ use std::path::Path;
 
 use super::class::{self, ConverterChoice};
 use super::connector::DebeziumConnector;
-use super::form::{Contents, NOWHERE};
-use super::options::{CLASS, Options, Setting, without_server_prefix};
+use super::form::{FileContents, NO_LOCATION};
+use super::options::{CONNECTOR_CLASS_OPTION, Options, Setting, without_server_prefix};
 use super::summary::Summary;
-use super::worker::{CONVERTERS, Worker};
+use super::worker::{CONVERTER_OPTIONS, Worker};
 use super::{choice, reference};
 use crate::config::ConfigError;
 
@@ -18,7 +18,7 @@ use crate::config::ConfigError;
 const MAX_ENTRIES: usize = 100;
 
 /// The longest regular expression that is compiled, in bytes.
-const MAX_REGEX: usize = 4 << 10;
+const MAX_REGEX_BYTES: usize = 4 << 10;
 
 /// A file's text.
 #[derive(Clone, Copy, Debug, Default)]
@@ -44,26 +44,31 @@ pub(crate) struct ImportRequest<'a> {
 impl ImportRequest<'_> {
     /// Parses the inputs, and returns the chosen connector with its effective options.
     pub(super) fn connector(&self) -> Result<DebeziumConnector, ConfigError> {
-        let in_worker_file = self.worker.map(workers).transpose()?;
-        self.merged(in_worker_file).map_err(|error| error.in_file(self.input.file))
+        let in_worker_file = self.worker.map(read_worker_file).transpose()?;
+        self.merge_options(in_worker_file).map_err(|error| error.in_file(self.input.file))
     }
 
     /// Chooses the connector and merges its options. `workers` are those of the `--worker` file, if one was given.
-    fn merged(&self, workers: Option<Vec<Worker>>) -> Result<DebeziumConnector, ConfigError> {
-        let mut contents = Contents::of(self.input.text)?;
-        let chosen = choice::connector(&mut contents, self.input.text, self.connector)?;
+    fn merge_options(
+        &self,
+        workers: Option<Vec<Worker>>,
+    ) -> Result<DebeziumConnector, ConfigError> {
+        let mut contents = FileContents::parse(self.input.text)?;
+        let chosen = choice::choose_connector(&mut contents, self.input.text, self.connector)?;
         let mut options = chosen.options;
         let mut summary = Summary::default();
         for assumption in chosen.assumptions {
-            summary.assume(assumption);
+            summary.record_assumption(assumption);
         }
         for name in &options.repeated {
-            summary.assume(format!("`{name}` is set more than once. The last value is used."));
+            summary.record_assumption(format!(
+                "`{name}` is set more than once. The last value is used."
+            ));
         }
 
         let is_debezium_server = options.settings.iter().any(|it| it.name.starts_with("sink."));
         if is_debezium_server {
-            apply_environment(&mut options, contents.overrides, &mut summary)?;
+            apply_environment(&mut options, contents.server_environments, &mut summary)?;
         }
         for (name, value) in self.overrides {
             let setting = Setting::implied(without_server_prefix(name), value);
@@ -71,87 +76,96 @@ impl ImportRequest<'_> {
             options.set(Setting { is_read: false.into(), ..setting });
         }
 
-        if is_debezium_server || class::is_cloud(&options) {
+        if is_debezium_server || class::is_confluent_cloud(&options) {
             if workers.is_some() || self.converters.iter().any(Option::is_some) {
                 let message = "`--worker` and the converter flags apply only to a self-managed \
                                Kafka Connect: use `--set` to change an option";
-                return Err(ConfigError::invalid(NOWHERE, message));
+                return Err(ConfigError::invalid(NO_LOCATION, message));
             }
             if !is_debezium_server {
                 class::add_cloud_options(&mut options);
             }
         } else {
             let has_worker_file = workers.is_some();
-            let worker =
-                choice::worker(workers.unwrap_or(contents.workers), chosen.cluster.as_deref())?;
+            let worker = choice::choose_worker(
+                workers.unwrap_or(contents.workers),
+                chosen.cluster.as_deref(),
+            )?;
             match (&worker, has_worker_file) {
                 (Some(_), false) => {
-                    summary.assume(
+                    summary.record_assumption(
                         "The connector runs on the file's Kafka Connect worker.".to_owned(),
                     );
                 }
                 (None, true) => {
                     let message = "the `--worker` file has no `KafkaConnect` with the name in the \
                                    connector's `strimzi.io/cluster` label";
-                    return Err(ConfigError::invalid(NOWHERE, message));
+                    return Err(ConfigError::invalid(NO_LOCATION, message));
                 }
                 _ => {}
             }
-            self.inherit(&mut options, worker.unwrap_or_default(), &mut summary);
+            self.inherit_from_worker(&mut options, worker.unwrap_or_default(), &mut summary);
         }
 
         for setting in &mut options.settings {
-            resolve(setting, &mut summary)?;
+            validate_and_resolve(setting, &mut summary)?;
         }
-        class::normalize(&mut options);
+        class::expand_aliases(&mut options);
         Ok(DebeziumConnector::new(options, summary))
     }
 
     /// Applies the converter flags to `worker`, and adds the settings that the connector inherits from it to `options`.
-    fn inherit(&self, options: &mut Options, mut worker: Worker, summary: &mut Summary) {
-        for (name, flag) in CONVERTERS.into_iter().zip(&self.converters) {
+    fn inherit_from_worker(
+        &self,
+        options: &mut Options,
+        mut worker: Worker,
+        summary: &mut Summary,
+    ) {
+        for (name, flag) in CONVERTER_OPTIONS.into_iter().zip(&self.converters) {
             if options.value(name).is_some() {
                 if flag.is_some() {
                     let flag = name.replace('.', "-");
-                    summary.assume(format!("`--{flag}` is ignored: the connector sets `{name}`."));
+                    summary.record_assumption(format!(
+                        "`--{flag}` is ignored: the connector sets `{name}`."
+                    ));
                 }
                 continue;
             }
             if let Some(converter) = flag {
-                converter.set(name, &mut worker.options);
+                converter.apply_to(name, &mut worker.options);
             }
 
             let prefix = format!("{name}.");
             // Options from `--set` have no location, and are kept.
             let is_ignored = |setting: &mut Setting| {
-                setting.name.starts_with(&prefix) && setting.location != NOWHERE
+                setting.name.starts_with(&prefix) && setting.location != NO_LOCATION
             };
             for Setting { name: option, .. } in options.settings.extract_if(.., is_ignored) {
-                summary.assume(format!(
+                summary.record_assumption(format!(
                     "`{option}` is ignored, as in Kafka Connect, because the connector does not \
                      set `{name}`."
                 ));
             }
         }
 
-        worker.bequeath(options);
+        worker.copy_inherited_options_to(options);
         for assumption in worker.assumptions {
-            summary.assume(assumption);
+            summary.record_assumption(assumption);
         }
     }
 }
 
 /// Returns the workers of a `--worker` file, and fails if it has none.
-fn workers(input: Input<'_>) -> Result<Vec<Worker>, ConfigError> {
-    let mut found = Contents::of(input.text).map_err(|error| error.in_file(input.file))?;
+fn read_worker_file(input: Input<'_>) -> Result<Vec<Worker>, ConfigError> {
+    let mut found = FileContents::parse(input.text).map_err(|error| error.in_file(input.file))?;
     if found.workers.is_empty() {
         let message = "the file has no Kafka Connect worker: expected `key.converter`, \
                        `CONNECT_…` variables, Debezium's Connect image or a Strimzi `KafkaConnect`";
-        return Err(ConfigError::invalid(NOWHERE, message).in_file(input.file));
+        return Err(ConfigError::invalid(NO_LOCATION, message).in_file(input.file));
     }
     // Later errors name the connector's file, in which this file's line numbers would be misleading.
     for setting in found.workers.iter_mut().flat_map(|worker| &mut worker.options.settings) {
-        setting.location = NOWHERE;
+        setting.location = NO_LOCATION;
     }
     Ok(found.workers)
 }
@@ -166,10 +180,12 @@ fn apply_environment(
     if environments.len() > 1 {
         let message = "the file has several sets of `DEBEZIUM_…` variables without a connector \
                        class: remove those of other servers";
-        return Err(ConfigError::invalid(NOWHERE, message));
+        return Err(ConfigError::invalid(NO_LOCATION, message));
     }
     for setting in environments.into_iter().flat_map(|environment| environment.settings) {
-        summary.assume("The file's `DEBEZIUM_…` variables apply to this connector.".to_owned());
+        summary.record_assumption(
+            "The file's `DEBEZIUM_…` variables apply to this connector.".to_owned(),
+        );
         options.set(setting);
     }
     Ok(())
@@ -177,37 +193,37 @@ fn apply_environment(
 
 /// Checks the size limits of an option. If the import needs its actual value, replaces its variables with their defaults,
 /// and fails if one has no default.
-fn resolve(setting: &mut Setting, summary: &mut Summary) -> Result<(), ConfigError> {
+fn validate_and_resolve(setting: &mut Setting, summary: &mut Summary) -> Result<(), ConfigError> {
     let name = setting.name.as_str();
     let is_regex =
         name.starts_with("column.") || name.ends_with(".regex") || name.ends_with(".pattern");
-    if is_regex && setting.value.len() > MAX_REGEX {
+    if is_regex && setting.value.len() > MAX_REGEX_BYTES {
         // The error omits the option's name, because that of a column mask can hold a secret salt.
-        let message = format!("a regular expression is longer than {} KiB", MAX_REGEX >> 10);
+        let message = format!("a regular expression is longer than {} KiB", MAX_REGEX_BYTES >> 10);
         return Err(ConfigError::invalid(setting.location, message));
     }
 
-    if !decides(name) {
+    if !needs_literal_value(name) {
         return Ok(());
     }
     if setting.items().nth(MAX_ENTRIES).is_some() {
         return Err(setting.invalid(&format!("has more than {MAX_ENTRIES} entries")));
     }
-    let Some(value) = reference::defaults(&setting.value) else {
+    let Some(value) = reference::substitute_defaults(&setting.value) else {
         let problem = format!("depends on a variable: pass its value with `--set {name}=VALUE`");
         return Err(setting.invalid(&problem));
     };
     if value != setting.value {
-        summary.assume(format!("`{name}` has its variable's default value, `{value}`."));
+        summary.record_assumption(format!("`{name}` has its variable's default value, `{value}`."));
         setting.value = value;
     }
     Ok(())
 }
 
 /// Whether the option determines which settings the import writes, so that it cannot remain a variable.
-fn decides(name: &str) -> bool {
+fn needs_literal_value(name: &str) -> bool {
     const NAMES: [&str; 8] = [
-        CLASS,
+        CONNECTOR_CLASS_OPTION,
         "transforms",
         "plugin.name",
         "sink.type",
@@ -227,7 +243,7 @@ fn decides(name: &str) -> bool {
     const EVENT_ROUTER_INFIXES: [&str; 4] =
         [".table.", ".route.by.", ".route.tombstone.", ".route.topic.regex"];
     NAMES.contains(&name)
-        || CONVERTERS.contains(&name)
+        || CONVERTER_OPTIONS.contains(&name)
         || SUFFIXES.iter().any(|end| name.ends_with(end))
         || (name.starts_with("transforms.")
             && EVENT_ROUTER_INFIXES.iter().any(|part| name.contains(part)))

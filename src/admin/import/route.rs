@@ -7,7 +7,7 @@
 use super::connector::{DebeziumConnector, Setting};
 use super::converter::{Encoding, converters, encoding};
 use super::difference::DifferenceKind;
-use super::event_router::{EventRouter, FieldPlace, Placement};
+use super::event_router::{EventRouter, FieldTarget, Placement};
 use super::topic::topic;
 use super::yaml::{Mapping, Node};
 use super::{rabbitmq, reference};
@@ -15,7 +15,7 @@ use crate::config::ConfigError;
 
 /// The settings of a route, and the comments to write above it.
 #[derive(Debug, Default)]
-pub(super) struct NotedRoute {
+pub(super) struct ImportedRoute {
     pub(super) fields: Mapping,
     pub(super) notes: Vec<String>,
 }
@@ -25,28 +25,28 @@ pub(super) fn route(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
     is_kafka: bool,
-) -> Result<NotedRoute, ConfigError> {
-    let mut route = NotedRoute::default();
+) -> Result<ImportedRoute, ConfigError> {
+    let mut route = ImportedRoute::default();
     let topic = topic(router)?;
-    route.notes.push(as_debezium(topic.depends_on_type));
+    route.notes.push(conventions_note(topic.includes_aggregate_type));
 
     if connector.get("extended.headers.enabled").is_none_or(Setting::is_true) {
-        connector.differs(
+        connector.record_difference(
             DifferenceKind::ContextHeaders,
             "Debezium's own headers, `__debezium.context.…`, are not sent.".to_owned(),
         );
     }
     let takes_snapshot = |mode: &Setting| !matches!(mode.value.trim(), "never" | "no_data");
     if connector.get("snapshot.mode").is_none_or(takes_snapshot) {
-        connector.differs(
+        connector.record_difference(
             DifferenceKind::Snapshot,
             "There is no snapshot: rows older than the slot's position are not sent.".to_owned(),
         );
     }
 
-    let mut skipped_transforms = router.strangers.clone();
-    if let Some(regex_router) = &router.rename
-        && !topic.is_renamed
+    let mut skipped_transforms = router.unsupported_transforms.clone();
+    if let Some(regex_router) = &router.regex_router
+        && !topic.applies_regex_router
     {
         skipped_transforms.push(format!("`{}` (RegexRouter)", regex_router.name));
     }
@@ -55,7 +55,7 @@ pub(super) fn route(
             "These transforms were not imported: {}. Check whether the route must replace them.",
             skipped_transforms.join(", ")
         );
-        connector.differs(DifferenceKind::Transforms, note.clone());
+        connector.record_difference(DifferenceKind::Transforms, note.clone());
         route.notes.push(note);
     }
 
@@ -63,49 +63,55 @@ pub(super) fn route(
         if let Some(name) = topic.name {
             route.fields.set("topic", name);
         }
-        route.metadata(connector, router);
+        route.set_timestamp_and_partition(connector, router);
     } else {
-        rabbitmq::destination(connector, topic.name, &mut route.fields);
+        rabbitmq::set_destination(connector, topic.name, &mut route.fields);
     }
-    route.value(connector, router);
+    route.set_value(connector, router);
     route.fields.set("headers", headers(connector, router));
     route.fields.set("trace_context", trace_context(router));
     let converters = converters(connector, router, is_kafka);
     if !converters.is_empty() {
         route.fields.set("converters", converters);
     }
-    if let Some(avro) = super::avro::avro(connector, router, is_kafka) {
+    if let Some(avro) = super::avro::avro_settings(connector, router, is_kafka) {
         route.fields.set("avro", avro);
     }
     Ok(route)
 }
 
-impl NotedRoute {
-    fn metadata(&mut self, connector: &DebeziumConnector, router: &EventRouter<'_>) {
+impl ImportedRoute {
+    fn set_timestamp_and_partition(
+        &mut self,
+        connector: &DebeziumConnector,
+        router: &EventRouter<'_>,
+    ) {
         match router.get("table.field.event.timestamp") {
             Some(column) => {
-                self.fields
-                    .set("timestamp", Mapping::of("column", router.name(column.value.trim())));
+                self.fields.set(
+                    "timestamp",
+                    Mapping::of("column", router.column_reference(column.value.trim())),
+                );
             }
-            None => connector.differs(
+            None => connector.record_difference(
                 DifferenceKind::Timestamp,
                 "The record timestamp is the commit time, not the time of reading.".to_owned(),
             ),
         }
-        let partition = router.placements.iter().find(|it| it.place == FieldPlace::Partition);
+        let partition = router.placements.iter().find(|it| it.target == FieldTarget::Partition);
         if let Some(Placement { column, .. }) = partition {
-            self.fields.set("partition", router.name(column));
+            self.fields.set("partition", router.column_reference(column));
         }
     }
 
     /// Adds the settings for the record's value: tombstones, and either CloudEvents or an envelope.
-    fn value(&mut self, connector: &DebeziumConnector, router: &EventRouter<'_>) {
+    fn set_value(&mut self, connector: &DebeziumConnector, router: &EventRouter<'_>) {
         if router.is_true("route.tombstone.on.empty.payload") {
             self.fields.set("empty_payload", "tombstone");
         }
         let payload_template = match encoding(connector, "value") {
             Encoding::CloudEvents => {
-                self.cloudevents(connector);
+                self.set_cloudevents(connector);
                 return;
             }
             Encoding::Avro(_) => "${payload}",
@@ -113,26 +119,29 @@ impl NotedRoute {
             _ if router.is_true("table.expand.json.payload") => "${payload|json}",
             _ => "${payload|text}",
         };
-        let members = placed(connector, router, FieldPlace::Envelope, "payload");
+        let members = unique_placements(connector, router, FieldTarget::Envelope, "payload");
         if !members.is_empty() {
             let mut envelope = Mapping::of("payload", payload_template);
             for member in members {
-                envelope.set(&member.alias, router.template(&member.column));
+                envelope.set(&member.alias, router.column_template(&member.column));
             }
             self.fields.set("value", envelope);
         }
     }
 
     /// Adds the `cloudevents` setting that matches the output of Debezium's CloudEventsConverter for an outbox.
-    fn cloudevents(&mut self, connector: &DebeziumConnector) {
-        let server = connector.first(&["topic.prefix", "database.server.name"]);
+    fn set_cloudevents(&mut self, connector: &DebeziumConnector) {
+        let server = connector.first_of(&["topic.prefix", "database.server.name"]);
         let server = server.map_or("", |server| server.value.as_str());
         let mut event = Mapping::of("mode", "structured");
         event.set(
             "source",
-            format!("/debezium/postgresql/{}", reference::template(server, "TOPIC_PREFIX").text),
+            format!(
+                "/debezium/postgresql/{}",
+                reference::translate_for_template(server, "TOPIC_PREFIX").text
+            ),
         );
-        connector.differs(DifferenceKind::CloudEvents,
+        connector.record_difference(DifferenceKind::CloudEvents,
             "CloudEvents lack Debezium's extensions, `iodebezium…`, and their `data` has no schema."
                 .to_owned(),
         );
@@ -142,18 +151,18 @@ impl NotedRoute {
 
 fn headers(connector: &DebeziumConnector, router: &EventRouter<'_>) -> Mapping {
     let mut headers = Mapping::default();
-    let placements = placed(connector, router, FieldPlace::Header, "id");
+    let placements = unique_placements(connector, router, FieldTarget::Header, "id");
     // By default, pgoutbox sends an `eventType` header directly after `id`. A null value removes it.
     match placements.iter().position(|placement| placement.alias == "eventType") {
         None => headers.set("eventType", Node::Null),
         Some(0) => {}
-        Some(_) => connector.differs(
+        Some(_) => connector.record_difference(
             DifferenceKind::HeaderOrder,
             "The `eventType` header directly follows `id`.".to_owned(),
         ),
     }
     for placement in placements {
-        headers.set(&placement.alias, router.template(&placement.column));
+        headers.set(&placement.alias, router.column_template(&placement.column));
     }
     headers
 }
@@ -165,27 +174,27 @@ fn trace_context(router: &EventRouter<'_>) -> Node {
         default.set("optional", "true");
         return default.into();
     };
-    router.name(column.value.trim()).into()
+    router.column_reference(column.value.trim()).into()
 }
 
 /// Returns the placements for `target`, one for each alias. The last one wins, as with Kafka's `lastHeader`. A placement
 /// with the alias `reserved` is omitted, because the record already has a header or field of that name.
-fn placed<'r>(
+fn unique_placements<'r>(
     connector: &DebeziumConnector,
     router: &'r EventRouter<'_>,
-    target: FieldPlace,
+    target: FieldTarget,
     reserved: &str,
 ) -> Vec<&'r Placement> {
     let mut placed: Vec<&Placement> = Vec::new();
-    for placement in router.placements.iter().filter(|it| it.place == target) {
+    for placement in router.placements.iter().filter(|it| it.target == target) {
         let Placement { alias, column, .. } = placement;
         if alias == reserved {
-            connector.differs(
+            connector.record_difference(
                 DifferenceKind::Placement,
                 format!("`{alias}` is sent once, and not again from column `{column}`."),
             );
         } else if let Some(earlier) = placed.iter_mut().find(|it| it.alias == *alias) {
-            connector.differs(
+            connector.record_difference(
                 DifferenceKind::Placement,
                 format!("`{alias}` is placed twice, but sent once, from column `{column}`."),
             );
@@ -198,7 +207,7 @@ fn placed<'r>(
 }
 
 /// Returns a comment on two Debezium conventions that often surprise users: the `id` header, and the case of topic names.
-fn as_debezium(topic_includes_aggregate_type: bool) -> String {
+fn conventions_note(topic_includes_aggregate_type: bool) -> String {
     let case = match topic_includes_aggregate_type {
         true => ", and names keep the case of the aggregate type: `Order`, not `order`",
         false => "",

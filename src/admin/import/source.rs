@@ -7,9 +7,9 @@
 use super::connector::{DebeziumConnector, Setting};
 use super::database;
 use super::event_router::EventRouter;
-use super::names::{MAX_NAMES, names};
-use super::reference::{Ours, plain, secret};
-use super::table_list::unlisted;
+use super::names::{MAX_NAMES, expand_regex};
+use super::reference::{ImportedValue, secret_reference, translate_value};
+use super::table_list::expansion_error;
 use super::tables::Tables;
 use super::topic::topic;
 use super::yaml::{Mapping, Node, with_suggested_retention};
@@ -22,18 +22,20 @@ const PLUGIN: &str = "pgoutput";
 /// The replication slot that the relay will use.
 #[derive(Debug)]
 pub(super) struct Slot {
-    name: Ours,
+    name: ImportedValue,
     /// Why the relay needs a new slot, or `None` if it can adopt Debezium's.
     obstacle: Option<String>,
     /// Whether Debezium drops its slot when the connector stops.
-    is_dropped: bool,
+    is_dropped_on_stop: bool,
 }
 
 impl Slot {
     /// Chooses the slot. `other_tables` are not outbox tables, so Debezium must continue to capture them.
     pub(super) fn of(connector: &DebeziumConnector, other_tables: &[String]) -> Self {
-        let name = connector.get("slot.name").map(|setting| plain(&setting.value, "SLOT"));
-        let mut name = name.unwrap_or_else(|| Ours { text: "debezium".to_owned(), notes: vec![] });
+        let name =
+            connector.get("slot.name").map(|setting| translate_value(&setting.value, "SLOT"));
+        let mut name =
+            name.unwrap_or_else(|| ImportedValue { text: "debezium".to_owned(), notes: vec![] });
         let plugin = connector.get("plugin.name").map_or("decoderbufs", |it| it.value.as_str());
         let obstacle = match other_tables {
             _ if plugin != PLUGIN => Some(format!(
@@ -45,12 +47,12 @@ impl Slot {
         if obstacle.is_some() {
             name.text.push_str("_pgoutbox");
         }
-        let drop_on_stop = connector.first(&["slot.drop.on.stop", "slot.drop_on_stop"]);
-        Self { name, obstacle, is_dropped: drop_on_stop.is_some_and(Setting::is_true) }
+        let drop_on_stop = connector.first_of(&["slot.drop.on.stop", "slot.drop_on_stop"]);
+        Self { name, obstacle, is_dropped_on_stop: drop_on_stop.is_some_and(Setting::is_true) }
     }
 
     /// Explains how to switch from Debezium, and what `pgoutbox init` will do with the slot.
-    pub(super) fn explained(&self) -> String {
+    pub(super) fn migration_instructions(&self) -> String {
         let slot = &self.name.text;
         if let Some(obstacle) = &self.obstacle {
             return format!(
@@ -64,7 +66,7 @@ impl Slot {
              publication at Debezium's confirmed position, with no snapshot and no gap. Events \
              that Debezium sent after that position are redelivered with the same ID."
         );
-        match self.is_dropped {
+        match self.is_dropped_on_stop {
             true => format!(
                 "{adopted}\n\
                  Before you stop the connector, set `slot.drop.on.stop` to `false`. Otherwise \
@@ -84,18 +86,19 @@ pub(super) fn postgres(
 ) -> Result<Mapping, ConfigError> {
     let mut postgres = Mapping::default();
     let url = database::url(connector);
-    postgres.noted(url.notes, "url", url.text);
+    postgres.set_with_comments(url.notes, "url", url.text);
     if let Some(password) = connector.get("database.password") {
-        let password = secret(&password.value, "PGPASSWORD");
-        postgres.noted(password.notes, "password", password.text);
+        let password = secret_reference(&password.value, "PGPASSWORD");
+        postgres.set_with_comments(password.notes, "password", password.text);
     }
 
-    postgres.noted(slot.name.notes.clone(), "slot", slot.name.text.as_str());
-    let publication = connector.get("publication.name").map(|it| plain(&it.value, "PUBLICATION"));
+    postgres.set_with_comments(slot.name.notes.clone(), "slot", slot.name.text.as_str());
+    let publication =
+        connector.get("publication.name").map(|it| translate_value(&it.value, "PUBLICATION"));
     if slot.obstacle.is_none() {
-        let default = || Ours { text: "dbz_publication".to_owned(), notes: vec![] };
+        let default = || ImportedValue { text: "dbz_publication".to_owned(), notes: vec![] };
         let publication = publication.unwrap_or_else(default);
-        postgres.noted(publication.notes, "publication", publication.text);
+        postgres.set_with_comments(publication.notes, "publication", publication.text);
     }
     let stream_params = connector.get("slot.stream.params");
     if stream_params
@@ -104,9 +107,9 @@ pub(super) fn postgres(
         postgres.set("origin", "none");
     }
 
-    let orders_by_aggregate_id = orders_by_key(connector, router)?;
+    let orders_by_aggregate_id = must_order_by_aggregate_id(connector, router)?;
     set_tables(&mut postgres, connector, router, tables, orders_by_aggregate_id);
-    if router.takes_messages {
+    if router.reads_logical_messages {
         set_messages(&mut postgres, connector, router, orders_by_aggregate_id)?;
     }
     Ok(postgres)
@@ -116,7 +119,7 @@ pub(super) fn postgres(
 ///
 /// The default ordering key also includes the aggregate type, which the import maps to Debezium's `route.by.field` column.
 /// That is right only if the column really names a kind of aggregate, and each kind has its own destination.
-fn orders_by_key(
+fn must_order_by_aggregate_id(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
 ) -> Result<bool, ConfigError> {
@@ -125,7 +128,7 @@ fn orders_by_key(
     let is_event_type = ["type", "event"].iter().any(|word| column.contains(word))
         && !["aggregate", "entity", "topic"].iter().any(|word| column.contains(word));
     let has_one_exchange = connector.get("sink.rabbitmq.exchange").is_some();
-    Ok(is_event_type || has_one_exchange || !topic(router)?.is_one_per_value)
+    Ok(is_event_type || has_one_exchange || !topic(router)?.is_unique_per_aggregate_type)
 }
 
 /// Adds an entry to `messages` for each prefix of logical messages. Debezium accepts every prefix by default, whereas
@@ -137,8 +140,8 @@ fn set_messages(
     orders_by_aggregate_id: bool,
 ) -> Result<(), ConfigError> {
     let message = |prefix: &String| {
-        let mut message = fields(router, orders_by_aggregate_id);
-        message.first("prefix", prefix.as_str());
+        let mut message = column_and_order_settings(router, orders_by_aggregate_id);
+        message.prepend("prefix", prefix.as_str());
         Node::Map(message)
     };
     let mut prefixes = Vec::new();
@@ -146,7 +149,8 @@ fn set_messages(
     match connector.get("message.prefix.include.list") {
         Some(list) => {
             for item in list.items() {
-                let item_prefixes = names(item).map_err(|why| unlisted(list, item, &why))?.names;
+                let item_prefixes =
+                    expand_regex(item).map_err(|why| expansion_error(list, item, &why))?.names;
                 if prefixes.len() > MAX_NAMES
                     || item_prefixes.iter().any(|it| it.contains(['*', '$']))
                 {
@@ -161,14 +165,18 @@ fn set_messages(
             notes.push(
                 "Check this prefix: the connector accepts messages with any prefix.".to_owned(),
             );
-            connector.assume(
+            connector.record_assumption(
                 "Logical messages have the prefix `outbox`. Others are not delivered: list all \
                  prefixes with `--set message.prefix.include.list=…`."
                     .to_owned(),
             );
         }
     }
-    postgres.noted(notes, "messages", prefixes.iter().map(message).collect::<Vec<Node>>());
+    postgres.set_with_comments(
+        notes,
+        "messages",
+        prefixes.iter().map(message).collect::<Vec<Node>>(),
+    );
     Ok(())
 }
 
@@ -186,29 +194,29 @@ fn set_tables(
             "Check this table name: the connector does not specify the outbox table.".to_owned(),
         );
     } else if let Some(name) = tables.outbox.iter().find(|name| name.contains('"')) {
-        connector.assume(format!(
+        connector.record_assumption(format!(
             "The table `{name}` was created with exactly this case. Debezium ignores case; \
              `pgoutbox init` reports a table that differs only in case."
         ));
     }
 
-    let mut shared_settings = fields(router, orders_by_aggregate_id);
-    let on_update = router.first(&["table.op.invalid.behavior", "debezium.op.invalid.behavior"]);
+    let mut shared_settings = column_and_order_settings(router, orders_by_aggregate_id);
+    let on_update = router.first_of(&["table.op.invalid.behavior", "debezium.op.invalid.behavior"]);
     if let Some(setting) = on_update {
         let policy = if setting.value.eq_ignore_ascii_case("fatal") { "halt" } else { "warn" };
         shared_settings.set("on_update", policy);
     }
     let table = |name: &String| {
         let mut table = shared_settings.clone();
-        table.first("table", name.as_str());
+        table.prepend("table", name.as_str());
         with_suggested_retention(table.into())
     };
     let items: Vec<Node> = tables.outbox.iter().map(table).collect();
-    postgres.noted(notes, "tables", items);
+    postgres.set_with_comments(notes, "tables", items);
 }
 
 /// Returns the settings that entries of both `tables` and `messages` have: `columns` and `order_by`.
-fn fields(router: &EventRouter<'_>, orders_by_aggregate_id: bool) -> Mapping {
+fn column_and_order_settings(router: &EventRouter<'_>, orders_by_aggregate_id: bool) -> Mapping {
     let mut fields = Mapping::default();
     let mut columns = Mapping::default();
     for (role, column) in &router.columns {

@@ -15,18 +15,18 @@ pub(crate) struct Summary {
     assumptions: Vec<String>,
     differences: Vec<String>,
     /// The differences and encoding assumptions, each with its kind. They fail `--strict` unless `--accept` names that kind.
-    names: Vec<(String, DifferenceKind)>,
+    strict_violations: Vec<(String, DifferenceKind)>,
 }
 
 impl Summary {
     /// Returns the names of the recorded kinds of differences, except the `accepted` ones.
     pub(crate) fn unaccepted(&self, accepted: &[DifferenceKind]) -> BTreeSet<&'static str> {
-        let kinds = self.names.iter().map(|(_, kind)| *kind);
+        let kinds = self.strict_violations.iter().map(|(_, kind)| *kind);
         kinds.filter(|kind| !accepted.contains(kind)).map(DifferenceKind::name).collect()
     }
 
     /// Records the environment variables that the generated `yaml` refers to without a default.
-    pub(super) fn require_variables(&mut self, yaml: &str) {
+    pub(super) fn record_required_variables(&mut self, yaml: &str) {
         let lines = yaml.lines().filter(|line| !line.trim_start().starts_with('#'));
         let references = lines.flat_map(|line| line.split("${env:").skip(1));
         let names = references.filter_map(|rest| Some(rest.split_once('}')?.0));
@@ -35,28 +35,33 @@ impl Summary {
         self.variables = names.into_iter().map(str::to_owned).collect();
     }
 
-    pub(super) fn assume(&mut self, text: String) {
-        add(&mut self.assumptions, text);
+    pub(super) fn record_assumption(&mut self, text: String) {
+        push_unique(&mut self.assumptions, text);
     }
 
     /// Records an assumption on which the format of the records depends. Unlike other assumptions, it fails `--strict`.
-    pub(super) fn assume_encoding(&mut self, text: String) {
-        self.names.push((text.clone(), DifferenceKind::AssumedEncoding));
-        self.assume(text);
+    pub(super) fn record_encoding_assumption(&mut self, text: String) {
+        self.strict_violations.push((text.clone(), DifferenceKind::AssumedEncoding));
+        self.record_assumption(text);
     }
 
-    pub(super) fn differs(&mut self, kind: DifferenceKind, text: String) {
-        self.names.push((text.clone(), kind));
-        add(&mut self.differences, text);
+    pub(super) fn record_difference(&mut self, kind: DifferenceKind, text: String) {
+        self.strict_violations.push((text.clone(), kind));
+        push_unique(&mut self.differences, text);
     }
 
-    fn section(&self, out: &mut fmt::Formatter<'_>, title: &str, texts: &[String]) -> fmt::Result {
+    fn write_section(
+        &self,
+        out: &mut fmt::Formatter<'_>,
+        title: &str,
+        texts: &[String],
+    ) -> fmt::Result {
         if texts.is_empty() {
             return Ok(());
         }
         writeln!(out, "{title}:")?;
         for text in texts {
-            let violation = self.names.iter().find(|(recorded, _)| recorded == text);
+            let violation = self.strict_violations.iter().find(|(recorded, _)| recorded == text);
             let label = match violation {
                 Some((_, kind)) if out.alternate() => format!("[{}] ", kind.name()),
                 _ => String::new(),
@@ -73,15 +78,15 @@ impl fmt::Display for Summary {
         if !self.variables.is_empty() {
             writeln!(out, "Environment variables to set: {}", escape(&self.variables.join(", ")))?;
         }
-        self.section(out, "Assumptions", &self.assumptions)?;
+        self.write_section(out, "Assumptions", &self.assumptions)?;
         if self.differences.is_empty() {
             return writeln!(out, "Differences for consumers: none known");
         }
-        self.section(out, "Differences for consumers", &self.differences)
+        self.write_section(out, "Differences for consumers", &self.differences)
     }
 }
 
-fn add(texts: &mut Vec<String>, text: String) {
+fn push_unique(texts: &mut Vec<String>, text: String) {
     if !texts.contains(&text) {
         texts.push(text);
     }

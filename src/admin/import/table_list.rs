@@ -5,8 +5,8 @@
 use std::collections::HashSet;
 
 use super::connector::{DebeziumConnector, Setting};
-use super::names::{MAX_NAMES, Unlisted, names};
-use super::reference::plain;
+use super::names::{ExpansionError, MAX_NAMES, expand_regex};
+use super::reference::translate_value;
 use crate::config::ConfigError;
 
 /// PostgreSQL's limit on the length of a name.
@@ -17,7 +17,7 @@ const MAX_UNQUALIFIED_WILDCARDS: usize = 3;
 
 /// Returns the distinct tables that `list` matches. `suffix` is a regular expression that is appended to each item: it is
 /// empty for a list of tables, and `\.outbox` for a list of schemas.
-pub(super) fn listed(
+pub(super) fn expand_table_list(
     connector: &DebeziumConnector,
     list: &Setting,
     suffix: &str,
@@ -26,16 +26,17 @@ pub(super) fn listed(
     let mut known = HashSet::new();
     let mut count = 0;
     for item in list.items() {
-        let mut item_tables =
-            expanded(connector, list, item, suffix).map_err(|why| unlisted(list, item, &why))?;
+        let mut item_tables = expand_item(connector, list, item, suffix)
+            .map_err(|why| expansion_error(list, item, &why))?;
         count += item_tables.len();
         if count > MAX_NAMES {
-            return Err(unlisted(list, item, &Unlisted::TooMany));
+            return Err(expansion_error(list, item, &ExpansionError::TooLarge));
         }
 
         // An item such as `[oO]utbox` matches several spellings. Keep the lowercase one, which needs no quotes.
         let spellings: HashSet<String> = item_tables.iter().cloned().collect();
-        item_tables.retain(|name| !name.contains('"') || !spellings.contains(&unquoted(name)));
+        item_tables
+            .retain(|name| !name.contains('"') || !spellings.contains(&unquoted_lowercase(name)));
         for name in item_tables {
             if known.insert(name.clone()) {
                 tables.push(name);
@@ -46,42 +47,43 @@ pub(super) fn listed(
 }
 
 /// Normalizes a table name for comparison, because Debezium ignores case.
-pub(super) fn unquoted(table: &str) -> String {
+pub(super) fn unquoted_lowercase(table: &str) -> String {
     table.replace('"', "").to_lowercase()
 }
 
 /// Returns the tables that one item of `list` matches.
-fn expanded(
+fn expand_item(
     connector: &DebeziumConnector,
     list: &Setting,
     item: &str,
     suffix: &str,
-) -> Result<Vec<String>, Unlisted> {
+) -> Result<Vec<String>, ExpansionError> {
     let name = item.replace(r"\.", ".");
     // An item with a variable cannot be expanded, so it must be a plain name apart from that variable.
-    let translated = plain(&name, "OUTBOX_TABLE");
+    let translated = translate_value(&name, "OUTBOX_TABLE");
     let has_variable = translated.text != name;
     if has_variable {
         let text = translated.text + &suffix.replace(r"\.", ".");
         let is_unresolvable = !translated.notes.is_empty();
         if is_unresolvable || text.contains(['*', '(', '[', '\\', '+', '|']) {
-            return Err(Unlisted::Unsupported);
+            return Err(ExpansionError::Unsupported);
         }
-        connector.assume(format!("`{text}` names one table, without a regular expression."));
+        connector
+            .record_assumption(format!("`{text}` names one table, without a regular expression."));
         return Ok(vec![text]);
     }
 
     let regex = if suffix.is_empty() { item.to_owned() } else { format!("({item}){suffix}") };
-    let expansion = names(&regex)?;
+    let expansion = expand_regex(&regex)?;
     let mut tables = Vec::new();
     for name in &expansion.names {
-        tables.extend(qualified(name).ok_or(Unlisted::Unsupported)?);
+        tables.extend(qualified_names(name).ok_or(ExpansionError::Unsupported)?);
     }
 
-    let is_widened =
-        expansion.is_widened || expansion.names.iter().any(|it| it.split('.').any(needs_stars));
+    let is_widened = expansion.is_widened
+        || expansion.names.iter().any(|it| it.split('.').any(needs_extra_wildcards));
     if is_widened {
-        connector.assume(format!(
+        connector.record_assumption(format!(
             "`{item}` in `{}` became `{}`, which can match more tables.",
             list.name,
             tables.first().map_or("", String::as_str)
@@ -93,7 +95,7 @@ fn expanded(
 /// Converts `name` to `schema.table`, with quotes where SQL needs them. Returns `None` if that is impossible.
 ///
 /// If `name` has no dot, any of its wildcards can span the dot, so each gives one result: `a*b` becomes `a*.*b`.
-pub(super) fn qualified(name: &str) -> Option<Vec<String>> {
+pub(super) fn qualified_names(name: &str) -> Option<Vec<String>> {
     let pair = |schema: &str, table: &str| Some(format!("{}.{}", quoted(schema)?, quoted(table)?));
     if let Some((schema, table)) = name.split_once('.') {
         return Some(vec![pair(schema, table)?]);
@@ -121,7 +123,7 @@ fn quoted(name: &str) -> Option<String> {
 }
 
 /// Whether [`quoted`] replaces characters of `name` with wildcards, so that it matches more tables.
-fn needs_stars(name: &str) -> bool {
+fn needs_extra_wildcards(name: &str) -> bool {
     name.contains('*') && name.contains(needs_quotes)
 }
 
@@ -130,13 +132,13 @@ fn needs_quotes(c: char) -> bool {
 }
 
 /// Returns the error for an `item` of `list` that cannot be expanded to names.
-pub(super) fn unlisted(list: &Setting, item: &str, why: &Unlisted) -> ConfigError {
+pub(super) fn expansion_error(list: &Setting, item: &str, why: &ExpansionError) -> ConfigError {
     let fix = format!("list the names with `--set {}=…`", list.name);
     list.invalid(&match why {
-        Unlisted::TooMany => {
+        ExpansionError::TooLarge => {
             format!("expands to more than {MAX_NAMES} names, or is too long: {fix}")
         }
-        Unlisted::Unsupported => {
+        ExpansionError::Unsupported => {
             format!(
                 "has `{item}`, which cannot be converted to names such as `public.outbox`: {fix}"
             )

@@ -7,18 +7,18 @@ use regex::Regex;
 
 use super::connector::{DebeziumConnector, Setting};
 use super::event_router::EventRouter;
-use super::names::names;
-use super::reference::defaults;
-use super::table_list::{listed, qualified, unquoted};
+use super::names::expand_regex;
+use super::reference::substitute_defaults;
+use super::table_list::{expand_table_list, qualified_names, unquoted_lowercase};
 use crate::config::{ConfigError, compile_regex};
 
-const LISTS: [&str; 2] = ["table.include.list", "table.whitelist"];
+const TABLE_LIST_OPTIONS: [&str; 2] = ["table.include.list", "table.whitelist"];
 
 /// Limits both the tables that a predicate may name, and the list entries that those are compared with.
-const MAX_SELECTED: usize = 100;
+const MAX_PREDICATE_TABLES: usize = 100;
 
 /// Words in the name of a table that exists only for heartbeats.
-const HEARTBEAT: [&str; 4] = ["heartbeat", "heart_beat", "keepalive", "keep_alive"];
+const HEARTBEAT_WORDS: [&str; 4] = ["heartbeat", "heart_beat", "keepalive", "keep_alive"];
 
 #[derive(Debug, Default)]
 pub(super) struct Tables {
@@ -31,33 +31,34 @@ pub(super) struct Tables {
 }
 
 /// Divides the tables that the connector captures into outbox tables and others.
-pub(super) fn tables(
+pub(super) fn classify_tables(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
 ) -> Result<Tables, ConfigError> {
     let predicate = Predicate::of(connector, router)?;
-    let Some(list) = connector.first(&LISTS) else {
-        return guessed(connector, router, predicate.as_ref());
+    let Some(list) = connector.first_of(&TABLE_LIST_OPTIONS) else {
+        return infer_tables(connector, router, predicate.as_ref());
     };
     let item_suffix = "";
-    let mut names = listed(connector, list, item_suffix)?;
-    for table in names.extract_if(.., |name| is_for_debezium(connector, name)) {
-        connector.assume(format!("`{table}` holds only Debezium's heartbeats or signals."));
+    let mut names = expand_table_list(connector, list, item_suffix)?;
+    for table in names.extract_if(.., |name| is_signal_or_heartbeat_table(connector, name)) {
+        connector
+            .record_assumption(format!("`{table}` holds only Debezium's heartbeats or signals."));
     }
 
     let mut tables = Tables::default();
     for name in names {
         match &predicate {
-            Some(predicate) => predicate.sort(name, list, &mut tables)?,
+            Some(predicate) => predicate.classify(name, list, &mut tables)?,
             None => tables.outbox.push(name),
         }
     }
 
-    if tables.outbox.is_empty() && !router.takes_messages {
+    if tables.outbox.is_empty() && !router.reads_logical_messages {
         return Err(list.invalid("has no table whose changes reach the EventRouter"));
     }
     for table in tables.outbox.iter().filter(|table| table.ends_with(".*")) {
-        connector.assume(format!(
+        connector.record_assumption(format!(
             "Every table in `{table}` is an outbox table. Otherwise, list the outbox tables with \
              `--set table.include.list=…`."
         ));
@@ -66,7 +67,7 @@ pub(super) fn tables(
 }
 
 /// Infers the outbox tables of a connector that has no table list, and therefore captures every table.
-fn guessed(
+fn infer_tables(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
     predicate: Option<&Predicate<'_>>,
@@ -75,16 +76,17 @@ fn guessed(
         let others = vec!["the tables that its predicate does not match".to_owned()];
         return Ok(Tables { outbox, others, is_guessed: false });
     }
-    if router.takes_messages {
-        connector
-            .assume("All events are logical messages: the connector lists no table.".to_owned());
+    if router.reads_logical_messages {
+        connector.record_assumption(
+            "All events are logical messages: the connector lists no table.".to_owned(),
+        );
         return Ok(Tables::default());
     }
-    let outbox = match connector.first(&["schema.include.list", "schema.whitelist"]) {
-        Some(schemas) => listed(connector, schemas, r"\.outbox")?,
+    let outbox = match connector.first_of(&["schema.include.list", "schema.whitelist"]) {
+        Some(schemas) => expand_table_list(connector, schemas, r"\.outbox")?,
         None => vec!["public.outbox".to_owned()],
     };
-    connector.assume(format!(
+    connector.record_assumption(format!(
         "The outbox is `{}`, because the connector has no `table.include.list`. Events in other \
          tables are not delivered: list all outbox tables with `--set table.include.list=…`.",
         outbox.join("`, `")
@@ -93,18 +95,18 @@ fn guessed(
 }
 
 /// Whether `table` is Debezium's signaling table, or exists only for its heartbeat query.
-fn is_for_debezium(connector: &DebeziumConnector, table: &str) -> bool {
-    let table = unquoted(table);
+fn is_signal_or_heartbeat_table(connector: &DebeziumConnector, table: &str) -> bool {
+    let table = unquoted_lowercase(table);
     let signals = connector.get("signal.data.collection");
     let heartbeat = connector.get("heartbeat.action.query");
     let unqualified_name = table.rsplit('.').next().unwrap_or_default();
     let mentions_table = |query: &Setting| {
-        let query = unquoted(&query.value);
+        let query = unquoted_lowercase(&query.value);
         let mut words = query.split(|c: char| !c.is_alphanumeric() && !"_.$".contains(c));
         words.any(|word| word == table || word == unqualified_name)
     };
     signals.is_some_and(|setting| setting.value.eq_ignore_ascii_case(&table))
-        || (HEARTBEAT.iter().any(|word| unqualified_name.contains(word))
+        || (HEARTBEAT_WORDS.iter().any(|word| unqualified_name.contains(word))
             && heartbeat.is_some_and(mentions_table))
 }
 
@@ -129,10 +131,10 @@ impl<'a> Predicate<'a> {
     ) -> Result<Option<Self>, ConfigError> {
         let name = router.get("predicate").map(|name| format!("predicates.{}.pattern", name.value));
         let Some(pattern) = name.and_then(|name| connector.get(&name)) else { return Ok(None) };
-        let prefix = connector.first(&["topic.prefix", "database.server.name"]);
+        let prefix = connector.first_of(&["topic.prefix", "database.server.name"]);
         let prefix = prefix.map_or("", |prefix| prefix.value.as_str());
         // The prefix can be a variable that the pattern contains too. It is then escaped, so that it matches itself.
-        let is_prefix_literal = defaults(prefix).is_some_and(|text| text == prefix);
+        let is_prefix_literal = substitute_defaults(prefix).is_some_and(|text| text == prefix);
         let text = if is_prefix_literal {
             pattern.value.clone()
         } else {
@@ -143,12 +145,17 @@ impl<'a> Predicate<'a> {
         let [topics, _] =
             compile_regex(&format!("(?i){text}")).map_err(|it| pattern.invalid(&it))?;
         let is_negated = router.is_true("negate");
-        let selected = if is_negated { None } else { selected(&pattern.value, prefix) };
+        let selected = if is_negated { None } else { enumerate_tables(&pattern.value, prefix) };
         Ok(Some(Self { pattern, topics, is_negated, prefix, selected }))
     }
 
     /// Adds `name`, which comes from `list`, to the outbox tables or to the others. A name with a wildcard can add to both.
-    fn sort(&self, name: String, list: &Setting, tables: &mut Tables) -> Result<(), ConfigError> {
+    fn classify(
+        &self,
+        name: String,
+        list: &Setting,
+        tables: &mut Tables,
+    ) -> Result<(), ConfigError> {
         let topic = format!("{}.{}", self.prefix, name.replace('"', ""));
         // Even if a negated predicate accepts the text `events*`, it may exclude a table such as `events_old`.
         let is_uncertain = self.is_negated && name.contains('*');
@@ -161,7 +168,7 @@ impl<'a> Predicate<'a> {
 
         // A name with a wildcard or a `${…}` variable may still include tables that the predicate selects.
         if name.contains(['*', '{']) {
-            let can_compare = !name.contains('{') && tables.others.len() < MAX_SELECTED;
+            let can_compare = !name.contains('{') && tables.others.len() < MAX_PREDICATE_TABLES;
             let routed = match &self.selected {
                 Some(selected) if can_compare => selected.clone(),
                 _ => {
@@ -172,9 +179,11 @@ impl<'a> Predicate<'a> {
                     )));
                 }
             };
-            let glob = regex::escape(&unquoted(&name)).replace(r"\*", ".*");
+            let glob = regex::escape(&unquoted_lowercase(&name)).replace(r"\*", ".*");
             let [glob, _] = compile_regex(&glob).map_err(|problem| list.invalid(&problem))?;
-            for table in routed.into_iter().filter(|table| glob.is_match(&unquoted(table))) {
+            for table in
+                routed.into_iter().filter(|table| glob.is_match(&unquoted_lowercase(table)))
+            {
                 if !tables.outbox.contains(&table) {
                     tables.outbox.push(table);
                 }
@@ -187,12 +196,13 @@ impl<'a> Predicate<'a> {
 
 /// Returns the tables whose topics `pattern` matches, or `None` if they cannot be enumerated. A wildcard is allowed only
 /// in place of the topic `prefix`.
-fn selected(pattern: &str, prefix: &str) -> Option<Vec<String>> {
+fn enumerate_tables(pattern: &str, prefix: &str) -> Option<Vec<String>> {
     let table = |topic: &String| {
         let after_prefix = topic.strip_prefix(prefix).or_else(|| topic.strip_prefix('*'))?;
         let name = after_prefix.strip_prefix('.').filter(|name| !name.contains('*'))?;
-        qualified(name)?.pop()
+        qualified_names(name)?.pop()
     };
-    let topics = names(pattern).ok().filter(|found| found.names.len() <= MAX_SELECTED)?.names;
+    let topics =
+        expand_regex(pattern).ok().filter(|found| found.names.len() <= MAX_PREDICATE_TABLES)?.names;
     topics.iter().map(table).collect()
 }

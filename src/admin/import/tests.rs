@@ -14,12 +14,12 @@ use crate::config::{ColumnConfig, SourceConfig};
 use crate::config::{Config, SinkConfig, TokenSource};
 
 /// Imports `text` without any flags. `file` is the path to show in errors.
-fn debezium(text: &str, file: Option<&Path>) -> Result<Imported, ConfigError> {
+fn import_text(text: &str, file: Option<&Path>) -> Result<Imported, ConfigError> {
     super::debezium(&ImportRequest { input: Input { text, file }, ..ImportRequest::default() })
 }
 
 /// The options of a small connector.
-const BASE: [(&str, &str); 9] = [
+const BASE_OPTIONS: [(&str, &str); 9] = [
     ("connector.class", "io.debezium.connector.postgresql.PostgresConnector"),
     ("database.hostname", "db"),
     ("database.user", "relay"),
@@ -32,34 +32,42 @@ const BASE: [(&str, &str); 9] = [
 ];
 
 /// Formats each of [`BASE_OPTIONS`] and `more` with `line`, which takes a name and a value, and joins the results.
-fn written(more: &[(&str, &str)], separator: &str, line: impl Fn(&str, &str) -> String) -> String {
-    let lines: Vec<_> = BASE.iter().chain(more).map(|(name, value)| line(name, value)).collect();
+fn format_base_options_with(
+    more: &[(&str, &str)],
+    separator: &str,
+    line: impl Fn(&str, &str) -> String,
+) -> String {
+    let lines: Vec<_> =
+        BASE_OPTIONS.iter().chain(more).map(|(name, value)| line(name, value)).collect();
     lines.join(separator)
 }
 
 /// Returns a JSON connector with [`BASE_OPTIONS`], followed by `more`, which take precedence.
-fn json(more: &[(&str, &str)]) -> String {
-    format!("{{{}}}", written(more, ",\n", |name, value| format!("{name:?}: {value:?}")))
+fn connector_json(more: &[(&str, &str)]) -> String {
+    format!(
+        "{{{}}}",
+        format_base_options_with(more, ",\n", |name, value| format!("{name:?}: {value:?}"))
+    )
 }
 
 #[track_caller]
-fn assert_has(text: &str, part: &str) {
+fn assert_contains(text: &str, part: &str) {
     assert!(text.contains(part), "no {part:?} in:\n{text}");
 }
 
 /// Imports `text`, which must fail, and returns the error message.
-fn refusal(text: &str) -> String {
-    debezium(text, None).unwrap_err().to_string()
+fn import_error(text: &str) -> String {
+    import_text(text, None).unwrap_err().to_string()
 }
 
-fn folder() -> PathBuf {
+fn examples_folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("src/admin/import/examples")
 }
 
 /// Imports the example file `name`, and returns the generated YAML.
-fn imported(name: &str) -> String {
-    let text = fs::read_to_string(folder().join(name)).unwrap();
-    debezium(&text, Some(Path::new(name))).unwrap().yaml
+fn import_example(name: &str) -> String {
+    let text = fs::read_to_string(examples_folder().join(name)).unwrap();
+    import_text(&text, Some(Path::new(name))).unwrap().yaml
 }
 
 /// The files in the examples folder. Where they have a literal password, it is `hunter2`.
@@ -77,36 +85,36 @@ const EXAMPLES: [&str; 6] = [
 ];
 
 #[test]
-fn a_connector_becomes_a_short_file_that_says_what_is_different() {
+fn imported_examples_match_their_snapshots() {
     for name in EXAMPLES {
         insta::with_settings!({
             snapshot_path => "examples/imported",
             prepend_module_to_snapshot => false,
             omit_expression => true,
-        }, { insta::assert_snapshot!(name, imported(name)) });
+        }, { insta::assert_snapshot!(name, import_example(name)) });
     }
 }
 
 /// Gives every environment variable a dummy value, except pgoutbox's own, so that a generated configuration loads.
-fn env(name: &str) -> Option<String> {
+fn dummy_env(name: &str) -> Option<String> {
     let value = if name == "KAFKA_BROKERS" { "k:9092" } else { "x" };
     (!name.starts_with("PGOUTBOX_")).then(|| value.to_owned())
 }
 
 #[test]
-fn what_is_written_is_a_configuration_without_secrets() {
+fn imported_examples_are_valid_and_contain_no_secrets() {
     for name in EXAMPLES {
-        let yaml = imported(name);
+        let yaml = import_example(name);
         assert!(!yaml.contains("hunter2"), "{name}");
-        let read = Config::parse(&yaml, None, &env);
+        let read = Config::parse(&yaml, None, &dummy_env);
         assert!(read.is_ok(), "{name}: {}\n{yaml}", read.unwrap_err());
     }
 }
 
 /// Formats the settings that determine an event's record, without their line numbers, so that they can be compared.
-fn essence(config: &Config) -> String {
+fn comparable_settings(config: &Config) -> String {
     let Config { source, routes, .. } = config.postgres().unwrap();
-    let tables: Vec<_> = source.kinds().collect();
+    let tables: Vec<_> = source.table_configs().collect();
     let text = format!("{:#?}", (&source.slot, &source.publication, tables, routes));
     // The import refers to Debezium's column `type`, whereas the example configurations use its role, `event_type`.
     let text = text.replace("\"type\"", "\"event_type\"");
@@ -118,14 +126,14 @@ fn essence(config: &Config) -> String {
 
 /// Each connector in `connectors/debezium` has an equivalent pgoutbox configuration of the same name in `connectors`.
 #[test]
-fn a_connector_becomes_its_twin() {
+fn imported_connectors_match_their_equivalent_configurations() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("connectors");
     let mut compared_connectors = 0;
     for entry in fs::read_dir(folder.join("debezium")).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_str().unwrap();
-        let yaml = debezium(&fs::read_to_string(&path).unwrap(), Some(&path)).unwrap().yaml;
-        let imported = Config::parse(&yaml, None, &env).map_err(|error| error.to_string());
+        let yaml = import_text(&fs::read_to_string(&path).unwrap(), Some(&path)).unwrap().yaml;
+        let imported = Config::parse(&yaml, None, &dummy_env).map_err(|error| error.to_string());
         let file = folder.join(name).with_extension("yaml");
         let expected = fs::read_to_string(&file).unwrap();
         let mut expected = Config::parse(&expected, None, &|_| None).unwrap();
@@ -152,14 +160,18 @@ fn a_connector_becomes_its_twin() {
             }
         }
 
-        assert_eq!(essence(&imported), essence(&expected), "{name}\n{yaml}");
+        assert_eq!(
+            comparable_settings(&imported),
+            comparable_settings(&expected),
+            "{name}\n{yaml}"
+        );
         compared_connectors += 1;
     }
     assert_eq!(compared_connectors, 5);
 }
 
 /// Imports a connector that has only its class, an EventRouter and `options`. Returns the YAML or the error message.
-fn with(options: &[(&str, &str)]) -> Result<String, String> {
+fn import_minimal_connector(options: &[(&str, &str)]) -> Result<String, String> {
     let mut all = vec![
         ("connector.class", "io.debezium.connector.postgresql.PostgresConnector"),
         ("transforms", "outbox"),
@@ -172,12 +184,15 @@ fn with(options: &[(&str, &str)]) -> Result<String, String> {
     let lines: Vec<String> =
         all.iter().map(|(name, value)| format!("  {name:?}: {value:?}")).collect();
     let text = format!("{{\n{}\n}}\n", lines.join(",\n"));
-    debezium(&text, Some(Path::new("c.json"))).map(|it| it.yaml).map_err(|error| error.to_string())
+    import_text(&text, Some(Path::new("c.json")))
+        .map(|it| it.yaml)
+        .map_err(|error| error.to_string())
 }
 
 #[test]
-fn a_broken_connector_gets_one_error_with_its_place() {
-    let error_of = |text: &str| debezium(text, Some(Path::new("c.json"))).unwrap_err().to_string();
+fn an_invalid_connector_gets_one_error_with_its_location() {
+    let error_of =
+        |text: &str| import_text(text, Some(Path::new("c.json"))).unwrap_err().to_string();
     let mut errors = vec![
         error_of("{\n  \"name\": \"a\"\n  \"config\": {}\n}"),
         error_of("{\"name\": \"a\", \"config\": {}}"),
@@ -197,7 +212,7 @@ fn a_broken_connector_gets_one_error_with_its_place() {
         ("sink.type", "kinesis"),
         ("producer.override.sasl.mechanism", "GSSAPI"),
     ];
-    errors.extend(invalid_options.map(|option| with(&[option]).unwrap_err()));
+    errors.extend(invalid_options.map(|option| import_minimal_connector(&[option]).unwrap_err()));
     insta::assert_snapshot!(errors.join("\n"), @r"
     c.json:3:3: not valid JSON: expected `,` or `}`
     c.json: `connector.class` is missing: this is not a Debezium configuration
@@ -215,7 +230,7 @@ fn a_broken_connector_gets_one_error_with_its_place() {
 }
 
 #[test]
-fn a_login_by_token_becomes_ours() {
+fn oauth_and_aws_iam_logins_are_imported() {
     let jaas = r#"x.OAuthBearerLoginModule required clientId="relay" clientSecret="hush" scope="kafka"
         extension_logicalCluster="lkc-1" extension_identityPoolId="pool-1";"#;
     // Imports these producer properties, checks that the secret is not copied, and returns the sink's token settings.
@@ -226,9 +241,10 @@ fn a_login_by_token_becomes_ours() {
             .collect();
         let mut options: Vec<_> = options.iter().map(|(name, value)| (&**name, *value)).collect();
         options.push(("database.hostname", "db"));
-        let yaml = with(&options).unwrap();
+        let yaml = import_minimal_connector(&options).unwrap();
         assert!(!yaml.contains("hush"), "{yaml}");
-        let config = Config::parse(&yaml, None, &env).map_err(|error| format!("{error}\n{yaml}"));
+        let config =
+            Config::parse(&yaml, None, &dummy_env).map_err(|error| format!("{error}\n{yaml}"));
         let SinkConfig::Kafka(kafka) = config.unwrap().sinks.remove(0).1 else { panic!("{yaml}") };
         kafka.tokens.unwrap()
     };
@@ -268,8 +284,13 @@ const OPTIONS: &str = include_str!("options.txt");
 fn no_option_of_debezium_is_unknown() {
     for option in OPTIONS.split_whitespace() {
         // Some options reject the dummy value, which also shows that they are known.
-        let yaml = with(&[("snapshot.mode", "initial"), (option, "1")]).unwrap_or_default();
+        let yaml = import_minimal_connector(&[("snapshot.mode", "initial"), (option, "1")])
+            .unwrap_or_default();
         assert!(!yaml.contains(": unknown"), "{option}");
     }
-    assert!(with(&[("slot.naem", "x")]).unwrap().ends_with("# - slot.naem: unknown\n"));
+    assert!(
+        import_minimal_connector(&[("slot.naem", "x")])
+            .unwrap()
+            .ends_with("# - slot.naem: unknown\n")
+    );
 }

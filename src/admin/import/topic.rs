@@ -10,48 +10,51 @@ use super::yaml::{Mapping, Node};
 use crate::config::{ConfigError, compile_regex};
 use crate::outbox::Role;
 
-const REPLACEMENT: &str = "outbox.event.${routedByValue}";
+const DEFAULT_REPLACEMENT: &str = "outbox.event.${routedByValue}";
 
 /// The topic of the imported route. For RabbitMQ, it serves as the exchange or the routing key.
 #[derive(Debug)]
-pub(super) struct TopicOf {
+pub(super) struct ImportedTopic {
     /// The value of the route's `topic`, or `None` if pgoutbox's default gives the same names.
     pub(super) name: Option<Node>,
     /// Whether the name contains the aggregate type, or a part of it.
-    pub(super) depends_on_type: bool,
+    pub(super) includes_aggregate_type: bool,
     /// Whether different values of the routing column always give different names.
-    pub(super) is_one_per_value: bool,
+    pub(super) is_unique_per_aggregate_type: bool,
     /// Whether `name` also applies the connector's RegexRouter.
-    pub(super) is_renamed: bool,
+    pub(super) applies_regex_router: bool,
 }
 
 /// A part of the replacement.
-enum NamePart {
+enum ReplacementPart {
     Text(String),
     /// The name or number after a dollar sign. It refers to a capture group if there is one, and otherwise to a variable.
-    Group(String),
+    Placeholder(String),
 }
 
-pub(super) fn topic(router: &EventRouter<'_>) -> Result<TopicOf, ConfigError> {
+pub(super) fn topic(router: &EventRouter<'_>) -> Result<ImportedTopic, ConfigError> {
     let regex = router.get("route.topic.regex");
     let replacement = router.get("route.topic.replacement");
-    let parts = parts(replacement.map_or(REPLACEMENT, |setting| &setting.value));
+    let parts =
+        parse_replacement(replacement.map_or(DEFAULT_REPLACEMENT, |setting| &setting.value));
     let groups = match regex {
-        Some(setting) => groups(&setting.value).map_err(|reason| setting.invalid(&reason))?,
+        Some(setting) => {
+            capture_groups(&setting.value).map_err(|reason| setting.invalid(&reason))?
+        }
         // These are the groups of the default, `(?<routedByValue>.*)`.
         None => vec!["0".to_owned(), "1".to_owned(), "routedByValue".to_owned()],
     };
     let is_group = |name: &String| groups.contains(name);
-    let aggregate_type_template = router.template_of(Role::AggregateType);
+    let aggregate_type_template = router.role_template(Role::AggregateType);
 
     // Each placeholder must be a capture group or a variable.
     for part in &parts {
-        if let (NamePart::Group(name), Some(setting)) = (part, replacement)
+        if let (ReplacementPart::Placeholder(name), Some(setting)) = (part, replacement)
             && !is_group(name)
-            && reference::ours(name).is_none()
+            && reference::translate_reference(name).is_none()
         {
             let known: Vec<&str> = groups.iter().map(String::as_str).collect();
-            return Err(setting.unknown("group", name, &known));
+            return Err(setting.unknown_name_error("group", name, &known));
         }
     }
     if let Some(setting) = replacement.filter(|setting| setting.value.contains("{{")) {
@@ -59,54 +62,57 @@ pub(super) fn topic(router: &EventRouter<'_>) -> Result<TopicOf, ConfigError> {
         return Err(setting.invalid(&problem));
     }
 
-    let includes_aggregate_type =
-        parts.iter().any(|part| matches!(part, NamePart::Group(name) if is_group(name)));
-    let name = match regex.filter(|setting| !takes_everything(&setting.value)) {
+    let includes_aggregate_type = parts
+        .iter()
+        .any(|part| matches!(part, ReplacementPart::Placeholder(name) if is_group(name)));
+    let name = match regex.filter(|setting| !captures_whole_value(&setting.value)) {
         // Every group holds the whole aggregate type, so the route needs no regular expression.
-        None => template(&parts, &groups, &|_| aggregate_type_template.clone()),
+        None => render_replacement(&parts, &groups, &|_| aggregate_type_template.clone()),
         Some(setting) => {
             let mut name = Mapping::default();
             name.set("regex", setting.value.as_str());
-            name.set("replace", template(&parts, &groups, &group_reference));
-            return Ok(TopicOf {
+            name.set("replace", render_replacement(&parts, &groups, &group_reference));
+            return Ok(ImportedTopic {
                 name: Some(name.into()),
-                depends_on_type: includes_aggregate_type,
-                is_one_per_value: false,
-                is_renamed: false,
+                includes_aggregate_type,
+                is_unique_per_aggregate_type: false,
+                applies_regex_router: false,
             });
         }
     };
 
-    if let Some(regex_router) = &router.rename
-        && let Some(renamed) = renamed(&name, regex_router)
+    if let Some(regex_router) = &router.regex_router
+        && let Some(renamed) = apply_regex_router(&name, regex_router)
     {
-        return Ok(TopicOf {
+        return Ok(ImportedTopic {
             name: Some(renamed.into()),
-            depends_on_type: includes_aggregate_type,
-            is_one_per_value: false,
-            is_renamed: true,
+            includes_aggregate_type,
+            is_unique_per_aggregate_type: false,
+            applies_regex_router: true,
         });
     }
     let is_default = name == format!("outbox.event.{aggregate_type_template}");
-    Ok(TopicOf {
+    Ok(ImportedTopic {
         name: (!is_default).then(|| name.into()),
-        depends_on_type: includes_aggregate_type,
-        is_one_per_value: includes_aggregate_type,
-        is_renamed: false,
+        includes_aggregate_type,
+        is_unique_per_aggregate_type: includes_aggregate_type,
+        applies_regex_router: false,
     })
 }
 
 /// Returns the topic setting that applies `router` to the template `from`, or `None` if a route cannot express it.
-fn renamed(from: &str, router: &RegexRouter<'_>) -> Option<Mapping> {
-    let groups = groups(router.regex).ok()?;
-    let parts = parts(router.replacement);
-    let is_unknown = |part: &NamePart| match part {
-        NamePart::Group(name) => !groups.contains(name) && reference::ours(name).is_none(),
-        NamePart::Text(_) => false,
+fn apply_regex_router(from: &str, router: &RegexRouter<'_>) -> Option<Mapping> {
+    let groups = capture_groups(router.regex).ok()?;
+    let parts = parse_replacement(router.replacement);
+    let is_unknown = |part: &ReplacementPart| match part {
+        ReplacementPart::Placeholder(name) => {
+            !groups.contains(name) && reference::translate_reference(name).is_none()
+        }
+        ReplacementPart::Text(_) => false,
     };
     let mut name = Mapping::of("from", from);
     name.set("regex", router.regex);
-    name.set("replace", template(&parts, &groups, &group_reference));
+    name.set("replace", render_replacement(&parts, &groups, &group_reference));
     (!parts.iter().any(is_unknown)).then_some(name)
 }
 
@@ -119,7 +125,7 @@ fn group_reference(group: &str) -> String {
 }
 
 /// Whether `regex` captures the whole value in its only group, as the default does.
-fn takes_everything(regex: &str) -> bool {
+fn captures_whole_value(regex: &str) -> bool {
     let regex = regex.trim_start_matches('^').trim_end_matches('$');
     let group = regex.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
     // Remove the `?<name>` of a named group.
@@ -132,7 +138,7 @@ fn takes_everything(regex: &str) -> bool {
 }
 
 /// Returns the numbers and the names of the capture groups, or the reason why `regex` is invalid.
-fn groups(regex: &str) -> Result<Vec<String>, String> {
+fn capture_groups(regex: &str) -> Result<Vec<String>, String> {
     let [_anchored, regex] = compile_regex(regex)?;
     let names = regex.capture_names().flatten().map(str::to_owned);
     Ok((0..regex.captures_len()).map(|number| number.to_string()).chain(names).collect())
@@ -140,7 +146,7 @@ fn groups(regex: &str) -> Result<Vec<String>, String> {
 
 /// Splits a replacement into text and placeholders, `$1` or `${name}`. It also accepts `$${name}` and `\${name}`, the
 /// escaped forms that Debezium Server requires.
-fn parts(replacement: &str) -> Vec<NamePart> {
+fn parse_replacement(replacement: &str) -> Vec<ReplacementPart> {
     let mut parts = Vec::new();
     let mut text = String::new();
     let mut rest = replacement;
@@ -159,28 +165,30 @@ fn parts(replacement: &str) -> Vec<NamePart> {
         let (group, tail) = braced.unwrap_or_else(|| after.split_at(length));
         if !group.is_empty() {
             parts.extend([
-                NamePart::Text(std::mem::take(&mut text)),
-                NamePart::Group(group.to_owned()),
+                ReplacementPart::Text(std::mem::take(&mut text)),
+                ReplacementPart::Placeholder(group.to_owned()),
             ]);
         }
         rest = tail;
     }
     text.push_str(rest);
-    parts.push(NamePart::Text(text));
+    parts.push(ReplacementPart::Text(text));
     parts
 }
 
 /// Joins `parts` into a route template. `format_group` renders each placeholder that is one of the capture `groups`, and
 /// the others become variable references.
-fn template(
-    parts: &[NamePart],
+fn render_replacement(
+    parts: &[ReplacementPart],
     groups: &[String],
     format_group: &dyn Fn(&str) -> String,
 ) -> String {
-    let text = |part: &NamePart| match part {
-        NamePart::Text(text) => text.clone(),
-        NamePart::Group(name) if groups.contains(name) => format_group(name),
-        NamePart::Group(name) => reference::ours(name).unwrap_or_default(),
+    let text = |part: &ReplacementPart| match part {
+        ReplacementPart::Text(text) => text.clone(),
+        ReplacementPart::Placeholder(name) if groups.contains(name) => format_group(name),
+        ReplacementPart::Placeholder(name) => {
+            reference::translate_reference(name).unwrap_or_default()
+        }
     };
     parts.iter().map(text).collect()
 }

@@ -6,10 +6,11 @@ use crate::config::{ConfigError, Scalar, Tree};
 
 pub(super) const JSON_CONVERTER: &str = "org.apache.kafka.connect.json.JsonConverter";
 
-pub(super) const CONVERTERS: [&str; 3] = ["key.converter", "value.converter", "header.converter"];
+pub(super) const CONVERTER_OPTIONS: [&str; 3] =
+    ["key.converter", "value.converter", "header.converter"];
 
 /// A configuration without a connector class belongs to a worker if it has one of these options.
-const SIGNS: [&str; 5] = [
+const IDENTIFYING_OPTIONS: [&str; 5] = [
     "key.converter",
     "value.converter",
     "header.converter",
@@ -18,7 +19,7 @@ const SIGNS: [&str; 5] = [
 ];
 
 /// The variables that Debezium's image reads without the prefix `CONNECT_`.
-const UNPREFIXED: [&str; 4] =
+const UNPREFIXED_VARIABLES: [&str; 4] =
     ["BOOTSTRAP_SERVERS", "KEY_CONVERTER", "VALUE_CONVERTER", "CONFIG_STORAGE_TOPIC"];
 
 /// How many ignored variables the import's summary lists.
@@ -40,10 +41,13 @@ pub(super) struct Worker {
 impl Worker {
     /// Reads a worker from properties, or from the environment variables of a container with this `image`. Each entry's `path`
     /// is its name. Returns `None` if the entries do not configure a worker.
-    pub(super) fn of(entries: &[Scalar], image: Option<&str>) -> Result<Option<Self>, ConfigError> {
+    pub(super) fn from_entries(
+        entries: &[Scalar],
+        image: Option<&str>,
+    ) -> Result<Option<Self>, ConfigError> {
         let has = |name: &str| entries.iter().any(|entry| entry.path == name);
-        if SIGNS.into_iter().any(has) {
-            let options = Options::of(entries.iter().map(|it| Setting::of(&it.path, it)))?;
+        if IDENTIFYING_OPTIONS.into_iter().any(has) {
+            let options = Options::of(entries.iter().map(|it| Setting::from_scalar(&it.path, it)))?;
             return Ok(Some(Self { options, ..Self::default() }));
         }
 
@@ -51,29 +55,29 @@ impl Worker {
             Some(image) if image.contains("debezium/connect") => true,
             Some(image) if image.contains("confluentinc/") => false,
             // `BOOTSTRAP_SERVERS` is skipped, because it is too common to identify the image.
-            _ => UNPREFIXED.into_iter().skip(1).any(has),
+            _ => UNPREFIXED_VARIABLES.into_iter().skip(1).any(has),
         };
         let prefixed = entries.iter().filter_map(|entry| {
             let variable = entry.path.strip_prefix("CONNECT_")?;
-            Some(Setting::of(&property(variable), entry))
+            Some(Setting::from_scalar(&property_name(variable), entry))
         });
         let mut worker = Self { options: Options::of(prefixed)?, ..Self::default() };
         if is_debezium_image {
-            worker.as_in_debezium_image(entries);
+            worker.apply_debezium_entry_point(entries);
         }
 
-        let mut identifying_options = SIGNS.into_iter().chain(["bootstrap.servers"]);
+        let mut identifying_options = IDENTIFYING_OPTIONS.into_iter().chain(["bootstrap.servers"]);
         let is_worker = identifying_options.any(|name| worker.options.find(name).is_some());
         Ok(is_worker.then_some(worker))
     }
 
     /// Applies the unprefixed variables as the entry point of Debezium's image does. For example, it overwrites
     /// `CONNECT_KEY_CONVERTER` with `KEY_CONVERTER` or its default.
-    fn as_in_debezium_image(&mut self, entries: &[Scalar]) {
-        for variable in UNPREFIXED {
-            let name = property(variable);
+    fn apply_debezium_entry_point(&mut self, entries: &[Scalar]) {
+        for variable in UNPREFIXED_VARIABLES {
+            let name = property_name(variable);
             let setting = match entries.iter().rfind(|entry| entry.path == variable) {
-                Some(entry) => Setting::of(&name, entry),
+                Some(entry) => Setting::from_scalar(&name, entry),
                 None if name.ends_with("converter") => Setting::implied(&name, JSON_CONVERTER),
                 None => continue,
             };
@@ -98,9 +102,9 @@ impl Worker {
     }
 
     /// Reads a worker from the `spec` of a Strimzi `KafkaConnect`.
-    pub(super) fn of_strimzi(name: Option<&str>, spec: &Tree) -> Result<Self, ConfigError> {
+    pub(super) fn from_strimzi(name: Option<&str>, spec: &Tree) -> Result<Self, ConfigError> {
         let config = spec.at("config").map(Tree::scalars).unwrap_or_default();
-        let mut options = Options::of(config.iter().map(|it| Setting::of(&it.path, it)))?;
+        let mut options = Options::of(config.iter().map(|it| Setting::from_scalar(&it.path, it)))?;
         let mut set_default =
             |name: &str, value: &str| options.set_default(Setting::implied(name, value));
         set_default("key.converter", JSON_CONVERTER);
@@ -149,11 +153,11 @@ impl Worker {
     }
 
     /// Adds what Kafka Connect would take from the worker to a `connector`'s options.
-    pub(super) fn bequeath(&self, connector: &mut Options) {
+    pub(super) fn copy_inherited_options_to(&self, connector: &mut Options) {
         let connector_sets = |name: &str| connector.value(name).is_some();
         // A connector that names a converter class inherits none of that converter's options.
         let inherited_converters: Vec<&str> =
-            CONVERTERS.into_iter().filter(|name| !connector_sets(name)).collect();
+            CONVERTER_OPTIONS.into_iter().filter(|name| !connector_sets(name)).collect();
         // The worker's own login is for its internal topics, but is valid for the same cluster.
         let shares_login = !connector_sets("producer.override.bootstrap.servers")
             && !connector_sets("producer.override.security.protocol")
@@ -184,7 +188,7 @@ impl Worker {
 
 /// Converts a variable name to its property name, as the images of Confluent and Debezium do. One underscore stands for
 /// a dot, two for an underscore, and three for a dash.
-fn property(variable: &str) -> String {
+fn property_name(variable: &str) -> String {
     let words = variable.to_ascii_lowercase().replace("___", "-");
     words.split("__").map(|word| word.replace('_', ".")).collect::<Vec<_>>().join("_")
 }

@@ -8,13 +8,13 @@ use serde_json::json;
 use crate::primitives::terminal::{escape, is_unprintable};
 
 /// The width at which comments wrap. A single long word or value can exceed it.
-const WIDTH: usize = 100;
+const MAX_LINE_CHARS: usize = 100;
 
 /// The room that is left for the key when deciding whether a map or list fits on one line.
 const KEY_ALLOWANCE_CHARS: usize = 20;
 
 /// A map with more entries than this is written with one entry per line.
-const MOST_INLINE: usize = 3;
+const MAX_INLINE_ENTRIES: usize = 3;
 
 /// Where a scalar is written, which determines the characters that need quotes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,16 +56,16 @@ impl Entry {
 impl Mapping {
     /// Appends an entry. It does not replace an earlier one with the same key.
     pub fn set(&mut self, key: &str, value: impl Into<Node>) {
-        self.noted(Vec::new(), key, value);
+        self.set_with_comments(Vec::new(), key, value);
     }
 
     /// Appends an entry, with `notes` as comments above it.
-    pub fn noted(&mut self, notes: Vec<String>, key: &str, value: impl Into<Node>) {
+    pub fn set_with_comments(&mut self, notes: Vec<String>, key: &str, value: impl Into<Node>) {
         self.0.push(Entry::new(notes, key, value.into()));
     }
 
     /// Inserts an entry before all others.
-    pub fn first(&mut self, key: &str, value: impl Into<Node>) {
+    pub fn prepend(&mut self, key: &str, value: impl Into<Node>) {
         self.0.insert(0, Entry::new(Vec::new(), key, value.into()));
     }
 
@@ -132,7 +132,7 @@ pub fn comment(indent: usize, text: &str) -> String {
         // Unprintable characters become spaces, because a carriage return, for example, would end the comment.
         let is_blank = |c: char| c == ' ' || is_unprintable(c);
         for word in paragraph.split(is_blank).filter(|word| !word.is_empty()) {
-            if line.chars().count() + 1 + word.chars().count() > WIDTH {
+            if line.chars().count() + 1 + word.chars().count() > MAX_LINE_CHARS {
                 out.push_str(&line);
                 out.push('\n');
                 line = format!("{:indent$}#{hanging_indent}", "");
@@ -188,7 +188,8 @@ fn write_value(out: &mut String, value: &Node, indent: usize) {
 
 /// Whether `line`, the inline form of `value`, may follow its key. A scalar always does, because it cannot be split.
 fn fits(value: &Node, line: &str, indent: usize) -> bool {
-    matches!(value, Node::Null | Node::Text(_)) || indent + line.len() < WIDTH - KEY_ALLOWANCE_CHARS
+    matches!(value, Node::Null | Node::Text(_))
+        || indent + line.len() < MAX_LINE_CHARS - KEY_ALLOWANCE_CHARS
 }
 
 /// Formats `value` on one line. Returns `None` if it has nested collections, comments or too many map entries.
@@ -197,16 +198,16 @@ fn inline(value: &Node) -> Option<String> {
         Node::Null => Some("null".to_owned()),
         Node::Text(text) => Some(scalar(text, ScalarContext::Block)),
         Node::List(items) => {
-            let items: Option<Vec<String>> = items.iter().map(in_flow).collect();
+            let items: Option<Vec<String>> = items.iter().map(flow_scalar).collect();
             Some(format!("[{}]", items?.join(", ")))
         }
-        Node::Map(Mapping(entries)) if entries.len() > MOST_INLINE => None,
+        Node::Map(Mapping(entries)) if entries.len() > MAX_INLINE_ENTRIES => None,
         Node::Map(Mapping(entries)) => {
             let entry = |entry: &Entry| {
                 if !entry.notes.is_empty() {
                     return None;
                 }
-                let value = in_flow(&entry.value)?;
+                let value = flow_scalar(&entry.value)?;
                 Some(format!("{}: {value}", scalar(&entry.key, ScalarContext::Flow)))
             };
             let entries: Option<Vec<String>> = entries.iter().map(entry).collect();
@@ -216,7 +217,7 @@ fn inline(value: &Node) -> Option<String> {
 }
 
 /// Formats a scalar for use within `[…]` or `{…}`. Returns `None` for a list or a map.
-fn in_flow(value: &Node) -> Option<String> {
+fn flow_scalar(value: &Node) -> Option<String> {
     match value {
         Node::Null => Some("null".to_owned()),
         Node::Text(text) => Some(scalar(text, ScalarContext::Flow)),
@@ -255,10 +256,10 @@ mod tests {
 
     use super::*;
     use crate::config::scalars;
-    use crate::primitives::awkward;
+    use crate::primitives::special_text;
 
     #[test]
-    fn quotes_stand_only_where_they_are_needed() {
+    fn scalars_are_quoted_only_where_necessary() {
         for (text, expected_in_block, expected_in_flow) in [
             ("public.outbox", "public.outbox", "public.outbox"),
             ("${env:X}", "${env:X}", "\"${env:X}\""),
@@ -277,14 +278,14 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_a_line_does_not_end_a_comment() {
+    fn a_carriage_return_does_not_end_a_comment() {
         assert_eq!(comment(0, "unknown: a\rtopic: b"), "# unknown: a topic: b\n");
     }
 
     #[test]
-    fn a_comment_stands_above_its_key_and_before_the_dash() {
+    fn a_comment_on_the_first_key_of_a_list_item_precedes_the_dash() {
         let mut route = Mapping::default();
-        route.noted(vec!["why".to_owned()], "topic", "a");
+        route.set_with_comments(vec!["why".to_owned()], "topic", "a");
         route.set("key", "b");
         let mut file = Mapping::default();
         file.set("routes", vec![route.into()]);
@@ -293,12 +294,12 @@ mod tests {
 
     proptest! {
         // This runs 2048 reproducible cases, with texts that are hard to quote.
-        #![proptest_config(awkward::seeded(2048))]
+        #![proptest_config(special_text::fixed_seed_config(2048))]
 
         #[test]
-        fn keys_and_values_are_read_back_unchanged(text in awkward::text(), note in awkward::text()) {
+        fn keys_and_values_are_read_back_unchanged(text in special_text::text(), note in special_text::text()) {
             let mut file = Mapping::default();
-            file.noted(vec![note], &text, &*text);
+            file.set_with_comments(vec![note], &text, &*text);
             file.set("list", vec![Node::from(&*text)]);
             file.set("map", Mapping::of(&text, &*text));
             let yaml = render(&file);

@@ -18,7 +18,7 @@ use std::cell::Cell;
 
 use postgres_protocol::escape::escape_identifier;
 
-pub(in crate::admin) use self::set::{PendingStep, pending};
+pub(in crate::admin) use self::set::{PendingStep, prepare_pending_shards};
 use super::{InitObserver, InitOptions, InitPlan};
 use crate::admin::check;
 use crate::config::{Config, PostgresConfig, SourceMode};
@@ -41,24 +41,24 @@ use crate::report::finding::{Finding, Level};
 pub(super) const APPLICATION_NAME: &str = "pgoutbox init";
 
 /// How many tables one transaction adds to a publication. Each of them takes a lock.
-const ADDED_AT_ONCE: usize = 200;
+const MAX_TABLES_PER_TRANSACTION: usize = 200;
 
 /// Connects as the administrator, and runs every step that the configuration needs.
-pub(super) async fn prepare(
+pub(super) async fn run_steps(
     plan: &InitPlan<'_>,
     observer: &mut dyn InitObserver,
 ) -> Result<(), Failure> {
     let InitPlan { config, options, settings, admin } = plan;
     let session = &client::connect(admin, APPLICATION_NAME).await?;
-    let server_finding = preflight::suitable_server(session, admin, config.source.mode).await?;
+    let server_finding = preflight::check_server(session, admin, config.source.mode).await?;
     if server_finding.severity == Level::Error {
-        return Err(server_finding.failure());
+        return Err(server_finding.to_failure());
     }
 
     let user = &settings.user;
     let role = escape_identifier(&settings.user);
     let Some(RelayRole { is_current: is_connected_as_relay, may_replicate }) =
-        live::role(session, user).await?
+        live::find_role(session, user).await?
     else {
         return Err(Failure::fixable(format!("role `{user}` does not exist"))
             .fix(format!("`CREATE ROLE {role} LOGIN REPLICATION PASSWORD '…'`")));
@@ -69,67 +69,70 @@ pub(super) async fn prepare(
     }
 
     let context = Context { config, settings, session };
-    let mut init = Init { context, admin, options, observer, answer: &Cell::default() };
+    let mut init = Init { context, admin, options, observer, backfill_choice: &Cell::default() };
     // The configuration must divide the rows among shards in the same way as the stored state.
     let stored_shards = shards::verify(session, &config.source).await?;
-    if stored_shards.get(config.source.sharding.own).is_some_and(Member::is_pending) {
+    if stored_shards.get(config.source.sharding.own_shard).is_some_and(Member::is_pending) {
         return init
-            .say("deferred", "these shards wait for `reshard`, which creates what they need");
+            .report("deferred", "these shards wait for `reshard`, which creates what they need");
     }
 
-    init.tables().await?;
+    init.ensure_outbox_tables().await?;
     if options.create_table {
         // The shard columns of new tables can only be checked now.
         shards::verify(session, &config.source).await?;
     }
 
     if config.source.mode == SourceMode::Table {
-        init.own_tables().await?;
+        init.ensure_state_tables().await?;
         if !is_connected_as_relay {
-            init.grants().await?;
+            init.grant_relay_privileges().await?;
         }
-        init.partitions().await?;
-        init.schedules().await?;
-        return init.polling().await;
+        init.ensure_daily_partitions().await?;
+        init.ensure_schedule_tables().await?;
+        return init.set_up_polling().await;
     }
 
     // In WAL mode, each shard has its own publication. An unsharded relay counts as one shard.
     for shard in &config.all_shards() {
         let mut init = init.for_shard(shard);
         if let Some(name) = &shard.source.slot {
-            init.register_added(name).await?;
+            init.register_added_tables(name).await?;
         }
-        init.publication().await?;
+        init.ensure_publication().await?;
     }
     if config.source.slot.is_some() {
-        init.own_tables().await?;
+        init.ensure_state_tables().await?;
     }
     if !is_connected_as_relay {
-        init.grants().await?;
+        init.grant_relay_privileges().await?;
     }
-    init.marked_tables().await?;
-    init.schedules().await?;
+    init.prepare_status_columns().await?;
+    init.ensure_schedule_tables().await?;
     if config.source.slot.is_some() {
-        init.partitions().await?;
+        init.ensure_daily_partitions().await?;
     }
 
     match &config.source.slot {
-        Some(_) if config.source.sharding.is_split() => init.set().await?,
-        Some(name) => init.slot(name).await?,
+        Some(_) if config.source.sharding.has_multiple_shards() => init.ensure_shards().await?,
+        Some(name) => init.ensure_slot(name).await?,
         None => {
-            init.say("deferred", "slot: `run` creates a temporary slot that is dropped on exit")?;
+            init.report(
+                "deferred",
+                "slot: `run` creates a temporary slot that is dropped on exit",
+            )?;
         }
     }
 
     // A role without the REPLICATION attribute may still be able to replicate, because managed services use role
     // memberships instead. So `init` tries to connect, and only warns: granting the privilege is left to a superuser.
     if !may_replicate {
-        let mut findings = [check::replication_connection(&context).await];
-        preflight::reword(&mut findings, session).await;
+        let mut findings = [check::check_replication_connection(&context).await];
+        preflight::adapt_fixes_to_provider(&mut findings, session).await;
         for Finding { message, fix, .. } in findings.iter().filter(|it| it.severity == Level::Error)
         {
             let fix = fix.as_ref().map_or_else(String::new, |fix| format!("; {fix}"));
-            init.say("warning", &format!("role {user} cannot replicate: {message}{fix}"))?;
+            init.report("warning", &format!("role {user} cannot replicate: {message}{fix}"))?;
         }
     }
     Ok(())
@@ -143,24 +146,24 @@ struct Init<'a> {
     options: &'a InitOptions,
     observer: &'a mut dyn InitObserver,
     /// Whether existing rows are backfilled, or `None` until that is decided. All shards share it, so the operator is asked once.
-    answer: &'a Cell<Option<bool>>,
+    backfill_choice: &'a Cell<Option<bool>>,
 }
 
 impl Init<'_> {
     /// Returns an `Init` that runs steps for the shard that `config` describes.
     fn for_shard<'b>(&'b mut self, config: &'b Config<PostgresConfig>) -> Init<'b> {
-        let Self { context, admin, options, answer: backfill_choice, .. } = *self;
+        let Self { context, admin, options, backfill_choice, .. } = *self;
         Init {
             context: Context { config, ..context },
             admin,
             options,
-            answer: backfill_choice,
+            backfill_choice,
             observer: self.observer,
         }
     }
 
     /// Reports one line of progress, such as `created` and `publication orders`.
-    fn say(&mut self, verb: &str, what: &str) -> Result<(), Failure> {
+    fn report(&mut self, verb: &str, what: &str) -> Result<(), Failure> {
         if self.options.is_brief && ["exists", "deferred"].contains(&verb) {
             return Ok(());
         }
@@ -170,40 +173,41 @@ impl Init<'_> {
 
     fn warn(&mut self, Finding { subject, message, fix, .. }: &Finding) -> Result<(), Failure> {
         let fix = fix.as_ref().map_or_else(String::new, |fix| format!("; {fix}"));
-        self.say("warning", &format!("{subject} {message}{fix}"))
+        self.report("warning", &format!("{subject} {message}{fix}"))
     }
 
     /// Checks that the outbox tables exist, and creates the missing ones if `--create-table` is set.
-    async fn tables(&mut self) -> Result<(), Failure> {
+    async fn ensure_outbox_tables(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
-        for table in &publication::tables(session, &config.source).await? {
+        for table in &publication::configured_tables(session, &config.source).await? {
             let name = TableName::from(table);
             if let Some(found) = catalog.tables.values().find(|it| it.name == name) {
-                let order = found.order.as_ref().map(|order| format!(", ordered by {order}"));
-                self.say("exists", &format!("table {name}{}", order.unwrap_or_default()))?;
+                let order =
+                    found.order_column.as_ref().map(|order| format!(", ordered by {order}"));
+                self.report("exists", &format!("table {name}{}", order.unwrap_or_default()))?;
                 continue;
             }
 
             // A table that is missing because it was renamed must not be created again.
-            let renamed = relays::renamed(session, &name).await?;
+            let renamed = relays::current_table_name(session, &name).await?;
             if renamed.is_some() || !self.options.create_table {
-                return Err(relays::missing_table(session, &name).await?);
+                return Err(relays::missing_table_failure(session, &name).await?);
             }
             let is_partitioned = self.options.partitioned;
             if is_partitioned {
-                partitions::has_room(&name)?;
+                partitions::check_name_length(&name)?;
             }
             live::create_table(session, table, is_partitioned).await?;
             let how = match is_partitioned {
                 true => " with daily partitions; its primary key is (id, created_at)",
                 false => "",
             };
-            self.say("created", &format!("table {name}{how}"))?;
+            self.report("created", &format!("table {name}{how}"))?;
         }
         // Warn of payload columns that refer to large objects. Under `run --init`, the relay logs this itself.
         if self.options.is_manual {
-            for finding in &preflight::large_object::payloads(&catalog) {
+            for finding in &preflight::large_object::check_payload_columns(&catalog) {
                 self.warn(finding)?;
             }
         }
@@ -214,15 +218,15 @@ impl Init<'_> {
     ///
     /// `live::publish` rejects a change that would break the application's updates and deletes on a table without a replica
     /// identity. Its last argument lists the tables on which they fail already.
-    async fn publication(&mut self) -> Result<(), Failure> {
+    async fn ensure_publication(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let source = &config.source;
         let name = &config.source.publication;
         if publication::exists(session, name).await? {
-            self.may_share(name).await?;
-            self.say("exists", &format!("publication {name}"))?;
+            self.check_publication_sharing(name).await?;
+            self.report("exists", &format!("publication {name}"))?;
         } else {
-            let tables = publication::tables(session, source).await?;
+            let tables = publication::configured_tables(session, source).await?;
             let filters = Catalog::shard_filters(session, source).await?;
             let mut sql = publication::create_sql(source, &tables, &filters);
             if source.trial.is_some() {
@@ -231,15 +235,16 @@ impl Init<'_> {
                 sql += &format!("COMMENT ON PUBLICATION {name} IS {comment};\n");
             }
             let error_context = format!("creating publication `{name}`");
-            let created = live::publish(session, config, &error_context, &sql, &[]).await;
+            let created =
+                live::change_publication(session, config, &error_context, &sql, &[]).await;
             created.map_err(|failure| match &config.file {
                 // Without a file, `init --print` has nothing to print.
                 None if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {
-                    failure.fix(publication::create_as_administrator(&sql))
+                    failure.fix(publication::create_as_administrator_fix(&sql))
                 }
                 _ => failure,
             })?;
-            self.say("created", &format!("publication {name}"))?;
+            self.report("created", &format!("publication {name}"))?;
         }
 
         // Three things are repaired: a shard's row filter, missing tables, and the published operations. Any other
@@ -248,26 +253,29 @@ impl Init<'_> {
             let sql =
                 publication::set_tables_sql(name, &Catalog::shard_filters(session, source).await?);
             session.batch(&format!("changing publication `{name}`"), &sql).await?;
-            self.say(
+            self.report(
                 "changed",
                 &format!("publication {name}: it has this shard's row filter again"),
             )?;
         }
 
-        let Coverage { unlisted: missing_tables, endangered: tables_without_identity, .. } =
-            preflight::coverage(session, config).await?;
+        let Coverage {
+            unlisted: missing_tables,
+            without_replica_identity: tables_without_identity,
+            ..
+        } = preflight::coverage(session, config).await?;
         let mut statements = Vec::new();
         for (table, filter) in &missing_tables {
             // `ONLY` excludes inheritance children, which have their own entries if they are missing too.
             statements.push(format!(
                 "ALTER PUBLICATION {} ADD TABLE ONLY {}",
                 escape_identifier(name),
-                publication::listed(table, filter.as_ref())
+                publication::table_clause(table, filter.as_ref())
             ));
         }
-        for statements in statements.chunks(ADDED_AT_ONCE) {
+        for statements in statements.chunks(MAX_TABLES_PER_TRANSACTION) {
             let error_context = format!("adding to publication `{name}`");
-            live::publish(
+            live::change_publication(
                 session,
                 config,
                 &error_context,
@@ -277,24 +285,24 @@ impl Init<'_> {
             .await?;
         }
         for (table, _) in &missing_tables {
-            self.say("added", &format!("table {table} to publication {name}"))?;
+            self.report("added", &format!("table {table} to publication {name}"))?;
         }
 
         let coverage = preflight::coverage(session, config).await?;
-        if let Some(operations) = &coverage.publish {
+        if let Some(operations) = &coverage.corrected_publish_option {
             let sql = publication::publish_sql(name, operations);
             let error_context = format!("changing publication `{name}`");
-            live::publish(session, config, &error_context, &sql, &[]).await?;
-            self.say("changed", &format!("publication {name}: it publishes {operations}"))?;
+            live::change_publication(session, config, &error_context, &sql, &[]).await?;
+            self.report("changed", &format!("publication {name}: it publishes {operations}"))?;
         }
 
         // Warn of tables that lack a replica identity, and fail on the first problem that could not be repaired.
         let coverage = preflight::coverage(session, config).await?;
-        for table in &coverage.endangered {
-            let warning = preflight::endangered(source, table);
-            self.say("warning", &format!("{}: {}", warning.subject, warning.message))?;
+        for table in &coverage.without_replica_identity {
+            let warning = preflight::replica_identity_warning(source, table);
+            self.report("warning", &format!("{}: {}", warning.subject, warning.message))?;
         }
-        match coverage.gaps.into_iter().next() {
+        match coverage.omissions.into_iter().next() {
             Some(failure) => Err(failure),
             None => Ok(()),
         }
@@ -302,7 +310,7 @@ impl Init<'_> {
 
     /// Fails if a new relay would use another relay's publication without `--share-publication`, because a change for one
     /// relay would affect both.
-    async fn may_share(&self, name: &str) -> Result<(), Failure> {
+    async fn check_publication_sharing(&self, name: &str) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         if let Some(slot) = &config.source.slot
             && !self.options.share_publication
@@ -316,18 +324,18 @@ impl Init<'_> {
         Ok(())
     }
 
-    async fn grants(&mut self) -> Result<(), Failure> {
+    async fn grant_relay_privileges(&mut self) -> Result<(), Failure> {
         let Context { config, settings, session } = self.context;
-        let tables = publication::tables(session, &config.source).await?;
-        self.grant(grants(config, &tables, settings)).await
+        let tables = publication::configured_tables(session, &config.source).await?;
+        self.grant_missing(grants(config, &tables, settings)).await
     }
 
     /// Grants the missing privileges. Each pair has a `GRANT` statement, and a query that tests whether it is in effect.
-    async fn grant(&mut self, grants: Vec<(String, String)>) -> Result<(), Failure> {
+    async fn grant_missing(&mut self, grants: Vec<(String, String)>) -> Result<(), Failure> {
         let session = self.context.session;
         for (grant, test_query) in grants {
             if live::grant_if_missing(session, &grant, &test_query).await? {
-                self.say("granted", &grant)?;
+                self.report("granted", &grant)?;
             }
         }
         Ok(())

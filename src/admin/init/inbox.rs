@@ -5,7 +5,7 @@ use super::InitObserver;
 use super::database::APPLICATION_NAME;
 use crate::config::SourceMode;
 use crate::postgres::client::{self, HasSqlState as _, Settings, SqlState};
-use crate::postgres::preflight::suitable_server;
+use crate::postgres::preflight::check_server;
 use crate::postgres::setup::inbox;
 pub use crate::postgres::setup::inbox::script;
 use crate::primitives::failure::Failure;
@@ -20,9 +20,9 @@ pub async fn create(
 ) -> Result<(), Failure> {
     let session = client::connect(settings, APPLICATION_NAME).await?;
     // The inbox needs no logical replication, so the server only has to meet the requirements of polling.
-    let server_finding = suitable_server(&session, settings, SourceMode::Table).await?;
+    let server_finding = check_server(&session, settings, SourceMode::Table).await?;
     if server_finding.severity == Level::Error {
-        return Err(server_finding.failure());
+        return Err(server_finding.to_failure());
     }
 
     let with_privilege_fix = |failure: Failure| {

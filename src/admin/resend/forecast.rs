@@ -60,7 +60,7 @@ impl ResendForecast {
     }
 
     /// Records that the relay may omit this ordering key. Call it before adding the key's events.
-    pub fn mark_key_uncertain(&mut self, ordering_key: u64) {
+    pub fn add_uncertain_key(&mut self, ordering_key: u64) {
         self.uncertain_keys.insert(ordering_key);
     }
 
@@ -129,7 +129,7 @@ impl ResendForecast {
     /// Applies the redirect, if any, to `routed`. Returns `None` if it names another kind of destination.
     fn actual_destination(&self, routed: &Destination) -> Option<Destination> {
         match &self.redirect {
-            Some(redirect) => redirect.instead_of(routed),
+            Some(redirect) => redirect.redirect(routed),
             None => Some(routed.clone()),
         }
     }

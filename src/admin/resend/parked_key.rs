@@ -4,7 +4,7 @@
 //! breakers, which the command cannot see.
 
 use crate::config::SinkConfig;
-use crate::relay::parked::ParkedUnit;
+use crate::relay::parked::ParkedQueueSummary;
 
 /// What a resend will do with a key that has parked events.
 #[derive(Clone, Copy, Debug)]
@@ -19,7 +19,7 @@ pub(super) enum ParkedKeyOutcome {
 
 impl ParkedKeyOutcome {
     /// Predicts the outcome from the first event in a key's `queue` of parked events. `sinks` has each sink with its name.
-    pub(super) fn predict(queue: &ParkedUnit, sinks: &[(String, SinkConfig)]) -> Self {
+    pub(super) fn predict(queue: &ParkedQueueSummary, sinks: &[(String, SinkConfig)]) -> Self {
         // Events without a sink could not be routed.
         let Some(sink_name) = &queue.sink else { return Self::Omitted };
         // An event that was never rejected has only waited behind an earlier one.
@@ -32,7 +32,7 @@ impl ParkedKeyOutcome {
         let is_webhook = sinks
             .iter()
             .any(|(name, sink)| name == sink_name && matches!(sink, SinkConfig::Http(_)));
-        let code = rejection.failure.peer_code().unwrap_or_default();
+        let code = rejection.failure.error_code().unwrap_or_default();
         // The code is `HTTP_` and the status for an error response, and `unconfirmed` if no response arrived.
         let was_request_sent = code.starts_with("HTTP_") || code == "unconfirmed";
         if is_webhook && was_request_sent { Self::Uncertain } else { Self::Awaited }

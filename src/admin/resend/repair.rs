@@ -5,7 +5,7 @@
 
 use super::{ResendJobs, ResendOptions};
 use crate::postgres::jobs::resend::SelectedRow;
-use crate::postgres::store::Edit;
+use crate::postgres::store::StateTransaction;
 use crate::postgres::store::incomplete::{self, IncompleteEdit, IncompleteEntry};
 use crate::primitives::failure::Failure;
 use crate::routing::ResendTarget;
@@ -14,7 +14,7 @@ impl ResendOptions {
     /// Returns the resends that repair `entries`, each with the entries that it covers.
     ///
     /// A table that has an entry without a key is resent completely. The remaining entries share one resend per redirect.
-    pub fn repairs(entries: &[IncompleteEntry]) -> Vec<(Self, Vec<IncompleteEntry>)> {
+    pub fn plan_repairs(entries: &[IncompleteEntry]) -> Vec<(Self, Vec<IncompleteEntry>)> {
         // Entries with the same scope share a resend. The scope is the redirect, and the table if all of it is resent.
         let scope_of = |entry: &IncompleteEntry| {
             // A rerouted entry concerns a destination that the routes no longer use, so no resend can repair it.
@@ -72,9 +72,9 @@ impl ResendOptions {
 impl ResendJobs {
     /// Removes `entries` from the stored list of incomplete keys without resending anything.
     pub async fn dismiss(&self, entries: Vec<IncompleteEntry>) -> Result<(), Failure> {
-        let transaction = Edit::begin(&self.session, &self.set).await?;
+        let transaction = StateTransaction::begin(&self.session, &self.set_name).await?;
         let removals = Vec::from_iter(entries.into_iter().map(IncompleteEdit::Remove));
-        incomplete::edit(&self.session, &self.set, &removals).await?;
-        transaction.end().await
+        incomplete::apply_edits(&self.session, &self.set_name, &removals).await?;
+        transaction.commit_without_saving().await
     }
 }

@@ -12,38 +12,42 @@ use crate::postgres::store::shards::{self, Handover};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 
-const OTHER_PUBLICATION: &str = "set a different `source.postgres.publication`";
+const USE_OTHER_PUBLICATION_FIX: &str = "set a different `source.postgres.publication`";
 
 impl ReshardPlan<'_> {
     /// Fails if the reshard is impossible. Otherwise, returns the reason why the handover would currently have to wait, if any.
     pub(super) async fn validate(&self) -> Result<Option<String>, Failure> {
         let session = &self.session;
         let source = &self.config.source;
-        let old_shards = self.sources(self.from);
-        let target_count = self.options.to;
+        let old_shards = self.shard_sources(self.current_count);
+        let target_count = self.options.target_count;
         let is_wal_mode = source.mode == SourceMode::Wal;
-        if let Some(obstacle) = source.obstacle_to_shards() {
+        if let Some(obstacle) = source.sharding_conflict() {
             return Err(Failure::configuration(obstacle));
         }
         for source in &old_shards {
-            if self.members.get(source.sharding.own).is_none() {
-                return Err(shards::no_state(source));
+            if self.stored_shards.get(source.sharding.own_shard).is_none() {
+                return Err(shards::missing_state_failure(source));
             }
         }
 
         // The configuration must still divide the rows as the stored set does. A single polling relay is exempt: it continues
         // from the slowest shard's progress, so it does not need the column that assigns rows to shards.
         if target_count > 1 || is_wal_mode {
-            shards::verify(session, &source.for_shard(Shard { index: 0, of: self.from })).await?;
+            shards::verify(
+                session,
+                &source.for_shard(Shard { index: 0, count: self.current_count }),
+            )
+            .await?;
         }
         let new_shards = &[];
         let handover = Handover::read(session, &old_shards, new_shards).await?;
-        handover.check()?;
+        handover.check_preconditions()?;
 
         // Shards get their own publications, which would lose the row filters and column lists of an unsharded relay's.
-        if is_wal_mode && self.from == 1 {
+        if is_wal_mode && self.current_count == 1 {
             let coverage =
-                preflight::coverage(session, &self.config.for_shard(Shard::WHOLE)).await?;
+                preflight::coverage(session, &self.config.for_shard(Shard::UNSHARDED)).await?;
             if let Some((table, restriction)) = coverage.restricted.first() {
                 let message = format!(
                     "table `{table}` is published {restriction}, which shards would not preserve"
@@ -53,7 +57,7 @@ impl ReshardPlan<'_> {
             }
         }
 
-        self.validate_tables(&source.for_shard(Shard { index: 0, of: target_count })).await?;
+        self.validate_tables(&source.for_shard(Shard { index: 0, count: target_count })).await?;
         self.validate_slots().await?;
         handover.obstacle(session).await
     }
@@ -77,7 +81,7 @@ impl ReshardPlan<'_> {
                     "publication `{publication}` has the row filter `{filter}` for table `{}`",
                     table.name
                 );
-                return Err(Failure::fixable(message).fix(OTHER_PUBLICATION));
+                return Err(Failure::fixable(message).fix(USE_OTHER_PUBLICATION_FIX));
             }
         }
 
@@ -89,25 +93,25 @@ impl ReshardPlan<'_> {
             let message =
                 format!("publication `{publication}` is used by the relay with slot `{other}`");
             return Err(Failure::fixable(message)
-                .fix(format!("{OTHER_PUBLICATION}, or add `--share-publication`")));
+                .fix(format!("{USE_OTHER_PUBLICATION_FIX}, or add `--share-publication`")));
         }
         Ok(())
     }
 
     /// Fails if a slot that does not belong to this relay has the name of a new shard.
     async fn validate_slots(&self) -> Result<(), Failure> {
-        let target_count = self.options.to;
+        let target_count = self.options.target_count;
         // An earlier reshard away from this count may have left its slots, which the command drops first.
-        if let Some(replaced) = self.members.replaced()
+        if let Some(replaced) = self.stored_shards.replaced()
             && replaced.of == target_count
             && replaced.has_slots
         {
             return Ok(());
         }
 
-        for source in &self.sources(target_count) {
+        for source in &self.shard_sources(target_count) {
             // A shard with stored state owns its slot.
-            if self.members.get(source.sharding.own).is_some() {
+            if self.stored_shards.get(source.sharding.own_shard).is_some() {
                 continue;
             }
             let name = source.slot.as_deref().unwrap_or_default();

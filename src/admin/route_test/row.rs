@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use serde::de::IgnoredAny;
 
-use crate::config::route_test::{RouteTest, Sample, SampleKind};
+use crate::config::route_test::{RouteTest, SampleKind, SampleValue};
 use crate::config::{ConfigError, SourceConfig, TableConfig};
 use crate::outbox::{Column, OutboxEvent, Shape, Tuple, Value, time_micros, types};
 use crate::primitives::timestamp::Timestamp;
@@ -35,14 +35,14 @@ pub(super) fn event(source: &SourceConfig, test: &RouteTest) -> Result<OutboxEve
             )
         };
         let text = match &sample.text {
-            Some(text) => Some(output_form(text, type_oid).map_err(invalid)?),
+            Some(text) => Some(to_postgres_text(text, type_oid).map_err(invalid)?),
             None => None,
         };
         texts.push(text);
         columns.push(Column { name: sample.name.clone(), type_oid });
     }
 
-    let shape = Shape::resolve(&table(source, test)?, columns);
+    let shape = Shape::resolve(&table_config(source, test)?, columns);
     let shape = shape.map_err(|failure| {
         ConfigError::invalid(test.location, format!("`row` is incomplete: {failure}"))
     })?;
@@ -55,10 +55,10 @@ pub(super) fn event(source: &SourceConfig, test: &RouteTest) -> Result<OutboxEve
 
 /// Returns the configuration of the table, or the prefix of logical messages, that the test names. The name is optional if
 /// the source has only one, and no table patterns.
-fn table(source: &SourceConfig, test: &RouteTest) -> Result<TableConfig, ConfigError> {
+fn table_config(source: &SourceConfig, test: &RouteTest) -> Result<TableConfig, ConfigError> {
     let invalid = |message: String| ConfigError::invalid(test.location, message);
     let Some(name) = test.table.as_deref() else {
-        return match *source.kinds() {
+        return match *source.table_configs() {
             [only] if source.postgres().is_none_or(|it| it.patterns.is_empty()) => Ok(only.clone()),
             _ => Err(invalid("`table` is missing, and the configuration has several".to_owned())),
         };
@@ -68,7 +68,7 @@ fn table(source: &SourceConfig, test: &RouteTest) -> Result<TableConfig, ConfigE
     let as_table = name.split_once('.').unwrap_or(("public", name));
     let as_message_prefix = ("", name);
     for (schema, table) in [as_table, as_message_prefix] {
-        if let Some(configured) = source.kind(schema, table) {
+        if let Some(configured) = source.table_config(schema, table) {
             return Ok(TableConfig {
                 schema: schema.to_owned(),
                 table: table.to_owned(),
@@ -80,8 +80,10 @@ fn table(source: &SourceConfig, test: &RouteTest) -> Result<TableConfig, ConfigE
 }
 
 /// Returns the type OID of a column. It is inferred from the sample, unless `declared`, the test's `types`, names it.
-fn type_of(sample: &Sample, declared: &[Sample]) -> Result<u32, ConfigError> {
-    if let Some(Sample { text, location, .. }) = declared.iter().find(|it| it.name == sample.name) {
+fn type_of(sample: &SampleValue, declared: &[SampleValue]) -> Result<u32, ConfigError> {
+    if let Some(SampleValue { text, location, .. }) =
+        declared.iter().find(|it| it.name == sample.name)
+    {
         let name = text.as_deref().unwrap_or_default();
         let name = TYPE_ALIASES
             .iter()
@@ -106,7 +108,7 @@ fn type_of(sample: &Sample, declared: &[Sample]) -> Result<u32, ConfigError> {
 }
 
 /// Converts a value to PostgreSQL's text output format. The error completes the sentence "The column must be …".
-fn output_form(text: &str, type_oid: u32) -> Result<String, &'static str> {
+fn to_postgres_text(text: &str, type_oid: u32) -> Result<String, &'static str> {
     Ok(match (type_oid, text) {
         (types::BOOL, "true" | "t") => "t".to_owned(),
         (types::BOOL, "false" | "f") => "f".to_owned(),

@@ -10,9 +10,9 @@ use crate::postgres::store::receipts::UnaccountedRow;
 use crate::primitives::advice::{AUDIT, PARKED_SHOW, RESEND, STATUS, WAIT};
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::ParkedAnswer;
-use crate::relay::parked::{Fate, qualified_name};
+use crate::relay::parked::{ParkedState, qualified_name};
 use crate::relay::receipt::{Disposition, FinalOutcome, Receipt};
-use crate::report::parked::ParkedLine;
+use crate::report::parked::ParkedEventSummary;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -95,18 +95,18 @@ impl TracedEvent {
             next_step: has_failed.then(|| table.retry_fix()),
             ..Self::new(&id, Some(&table.name.to_string()))
         };
-        event.described(EventState::Scheduled, &description)
+        event.with_state(EventState::Scheduled, &description)
     }
 
     /// Describes an event in `pgoutbox.parked`. If it waits behind others, `blocking_event` is the ID of the first of
     /// them, and the reason why that one was rejected.
-    pub(super) fn stored(
-        parked: ParkedLine,
+    pub(super) fn from_parked(
+        parked: ParkedEventSummary,
         blocking_event: Option<(String, Option<String>)>,
     ) -> Self {
         let table = qualified_name(&parked.schema, &parked.table);
         let (behind, blocking_reason) = blocking_event.unzip();
-        let show_command = |id: &str| format!("`{}`", PARKED_SHOW.with([id]));
+        let show_command = |id: &str| format!("`{}`", PARKED_SHOW.with_args([id]));
         let event = Self {
             next_step: Some(show_command(behind.as_deref().unwrap_or(&parked.id))),
             at: parked.skipped_at.or(Some(parked.parked_at)),
@@ -119,15 +119,15 @@ impl TracedEvent {
         };
 
         match (parked.fate, &event.behind) {
-            (Fate::Skipped, _) => event.described(EventState::Skipped, "skipped"),
-            (Fate::Dead, _) => {
-                event.described(EventState::DeadLettered, "dead-lettered in `pgoutbox.parked`")
+            (ParkedState::Skipped, _) => event.with_state(EventState::Skipped, "skipped"),
+            (ParkedState::Dead, _) => {
+                event.with_state(EventState::DeadLettered, "dead-lettered in `pgoutbox.parked`")
             }
             (_, Some(first)) => {
                 let description = format!("parked behind event `{first}`");
-                event.described(EventState::Parked, &description)
+                event.with_state(EventState::Parked, &description)
             }
-            (_, None) => event.described(EventState::Parked, "parked"),
+            (_, None) => event.with_state(EventState::Parked, "parked"),
         }
     }
 
@@ -166,7 +166,7 @@ impl TracedEvent {
             reason,
             ..self
         };
-        event.described(state, &format!("{verb}{to_destination}{via}"))
+        event.with_state(state, &format!("{verb}{to_destination}{via}"))
     }
 
     /// Describes an event that is in flight or not read yet.
@@ -179,20 +179,20 @@ impl TracedEvent {
             ..self
         };
         match (in_memory, gap) {
-            (Some(found), _) if found.waiting > 0 => event.described(
+            (Some(found), _) if found.waiting > 0 => event.with_state(
                 EventState::InFlight,
                 "in flight: it or an earlier event of its key was rejected, and awaits a retry",
             ),
-            (Some(found), _) if found.events > 0 => event.described(
+            (Some(found), _) if found.events > 0 => event.with_state(
                 EventState::InFlight,
                 "in flight: the relay has read it, and has no stored acknowledgement yet",
             ),
-            (_, Some(gap)) => event.described(
+            (_, Some(gap)) => event.with_state(
                 EventState::NotRead,
                 &format!("not read yet: its table has a gap, because {gap}"),
             ),
-            (Some(_), None) => event.described(EventState::NotRead, "not read yet"),
-            (None, None) => event.described(
+            (Some(_), None) => event.with_state(EventState::NotRead, "not read yet"),
+            (None, None) => event.with_state(
                 EventState::NotRead,
                 "not read yet, as far as the database knows; no running relay has answered",
             ),
@@ -200,7 +200,7 @@ impl TracedEvent {
     }
 
     /// Returns whether `receipt` records a delivery that happened after this event was parked or skipped.
-    pub(super) fn precedes(&self, receipt: &Receipt) -> bool {
+    pub(super) fn is_superseded_by(&self, receipt: &Receipt) -> bool {
         receipt.disposition.outcome == FinalOutcome::Delivered
             && self.at.is_none_or(|at| receipt.at > at)
     }
@@ -208,15 +208,16 @@ impl TracedEvent {
     /// Describes a processed row that lacks its receipt. `audit_finding` is `None` until the audit has reported it.
     pub(super) fn unaccounted(self, audit_finding: Option<&UnaccountedRow>) -> Self {
         let found_at = audit_finding.map(|it| it.found_at);
-        let selection = self.selection(audit_finding.map(|it| &it.table).or(self.table.as_ref()));
-        let resend = AUDIT.with(["--resend"].into_iter().chain(selection));
+        let selection =
+            self.selection_options(audit_finding.map(|it| &it.table).or(self.table.as_ref()));
+        let resend = AUDIT.with_args(["--resend"].into_iter().chain(selection));
         let next_step = match found_at {
             Some(_) if self.has_row => format!("`{resend}`"),
             Some(_) => format!("its row is gone; `{AUDIT} --accept --reason WHY`"),
             None => format!("`{AUDIT}`, then `{resend}`"),
         };
         let event = Self { at: found_at, next_step: Some(next_step), ..self };
-        event.described(
+        event.with_state(
             EventState::Unaccounted,
             "unaccounted for: it counts as published, but has no receipt",
         )
@@ -224,14 +225,14 @@ impl TracedEvent {
 
     /// Describes a processed row that is exempt from the audit, so that its outcome is unknown.
     pub(super) fn exempt(self) -> Self {
-        Self { next_step: self.resend_step(), ..self }.described(
+        Self { next_step: self.resend_step(), ..self }.with_state(
             EventState::Unknown,
             "unknown: its row counts as published, and is exempt because receipts were lost at that time",
         )
     }
 
     pub(super) fn excluded(self) -> Self {
-        self.described(
+        self.with_state(
             EventState::Excluded,
             "not an event of this relay: its row filter excludes the row",
         )
@@ -255,11 +256,11 @@ impl TracedEvent {
             "check the ID; if the application deletes rows, run `{WAIT}` and trace it again"
         ));
         Self { expired_before: since, next_step: Some(next_step), ..self }
-            .described(EventState::Unknown, &description)
+            .with_state(EventState::Unknown, &description)
     }
 
     /// Returns the command-line options that select this event: `--id`, and `--table` if that is needed.
-    fn selection<'a>(&'a self, table: Option<&'a String>) -> Vec<&'a str> {
+    fn selection_options<'a>(&'a self, table: Option<&'a String>) -> Vec<&'a str> {
         let mut options = vec!["--id", self.id.as_str()];
         if self.has_other_tables
             && let Some(table) = table
@@ -271,12 +272,12 @@ impl TracedEvent {
 
     /// Returns the advice to resend the event, or `None` if it has no row to resend.
     fn resend_step(&self) -> Option<String> {
-        let resend = RESEND.with(self.selection(self.table.as_ref()));
+        let resend = RESEND.with_args(self.selection_options(self.table.as_ref()));
         self.has_row.then(|| format!("to send it with the current routes: `{resend}`"))
     }
 
     /// Sets the state, and builds the summary from `description` and the fields `by` and `reason`.
-    fn described(self, state: EventState, description: &str) -> Self {
+    fn with_state(self, state: EventState, description: &str) -> Self {
         let by = self.by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
         let reason = self.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         Self { state, summary: format!("{description}{by}{reason}"), ..self }

@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 use tracing::warn;
 
 use super::TracedEvent;
-use crate::admin::verify::bare_id;
+use crate::admin::verify::normalize_id_header;
 use crate::config::{AvroConfig, Config, PostgresConfig, RouteConfig, SinkConfig, TargetConfig};
 use crate::net::registry;
 use crate::primitives::advice::RESEND;
@@ -57,7 +57,7 @@ pub async fn read_record(
         )));
     };
 
-    let logs = TopicLogs::find(kafka, "pgoutbox-trace").await?;
+    let logs = TopicLogs::connect(kafka, "pgoutbox-trace").await?;
     let Some(record) =
         logs.record(topic, RecordOffset { partition: *partition, offset: *offset }).await?
     else {
@@ -81,7 +81,7 @@ pub async fn read_record(
             {
                 options.extend(["--table", table.as_str()]);
             }
-            let resend = RESEND.with(options);
+            let resend = RESEND.with_args(options);
             return Err(if event.has_row { failure.fix(format!("`{resend}`")) } else { failure });
         }
         None => warn!(
@@ -90,8 +90,8 @@ pub async fn read_record(
         ),
     }
 
-    let decoded_key = Box::pin(decode(config, topic, &record, RecordPart::Key)).await;
-    let decoded_value = Box::pin(decode(config, topic, &record, RecordPart::Value)).await;
+    let decoded_key = Box::pin(decode_avro(config, topic, &record, RecordPart::Key)).await;
+    let decoded_value = Box::pin(decode_avro(config, topic, &record, RecordPart::Value)).await;
 
     let WholeRecord { key, value, headers, .. } = record;
     let mut all_parts =
@@ -128,8 +128,8 @@ fn id_headers(routes: &[RouteConfig]) -> impl Iterator<Item = &str> {
 /// Returns whether `header` holds `id`, ignoring padding and the quotes or schema of Kafka Connect's converters.
 /// Returns `None` if they differ but the header may hold the ID in a binary encoding, as for `bytea` and `numeric`.
 fn is_same_id(id: &str, header: &[u8]) -> Option<bool> {
-    let expected = bare_id(id.as_bytes());
-    let found = bare_id(header);
+    let expected = normalize_id_header(id.as_bytes());
+    let found = normalize_id_header(header);
     let is_same = expected.trim_ascii_end() == found.trim_ascii_end();
     let is_number = |text: &[u8]| text.iter().all(|it| it.is_ascii_digit() || b"-.".contains(it));
     let is_bytea = id.starts_with("\\x");
@@ -142,7 +142,7 @@ fn is_same_id(id: &str, header: &[u8]) -> Option<bool> {
 
 /// Decodes the record's key or value from Avro to JSON, trying each Avro route that can send to `topic`. Returns
 /// `None` if none of them can decode it.
-async fn decode(
+async fn decode_avro(
     config: &Config<PostgresConfig>,
     topic: &str,
     record: &WholeRecord,
@@ -154,7 +154,7 @@ async fn decode(
             continue;
         }
         let Some(avro) = route.avro(part) else { continue };
-        match decode_with(route, avro, topic, record).await {
+        match decode_avro_with_route(route, avro, topic, record).await {
             Ok(Some(json)) => return RawValue::from_string(json).ok(),
             Ok(None) => {}
             Err(failure) => warn!(%failure, "cannot decode the record's {}", part.name()),
@@ -165,7 +165,7 @@ async fn decode(
 
 /// Decodes the key or value with one route's Avro settings, or returns `None` if it does not match them. It uses the
 /// schema whose ID is in the record, which may be older than the route's.
-async fn decode_with(
+async fn decode_avro_with_route(
     route: &RouteConfig,
     avro: &AvroConfig,
     topic: &str,

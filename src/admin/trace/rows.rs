@@ -14,7 +14,7 @@ use crate::outbox::time_micros;
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::jobs::resend::{ResendFilter, ResendTable};
 use crate::postgres::replication::quote::literal;
-use crate::postgres::store::View;
+use crate::postgres::store::RelayView;
 use crate::postgres::store::receipts::WantedReceipt;
 use crate::postgres::store::state::State;
 use crate::postgres::table::Table;
@@ -28,7 +28,7 @@ use crate::routing::Router;
 const MAX_ROWS: usize = 20;
 
 /// The SQLSTATE class "data exception", which the server returns for an ID that is invalid for the column's type.
-const INVALID_VALUE: &str = "22";
+const DATA_EXCEPTION_CLASS: &str = "22";
 
 pub(super) struct OutboxRow {
     pub(super) table: Arc<Table>,
@@ -38,9 +38,9 @@ pub(super) struct OutboxRow {
     pub(super) created_at: Option<Timestamp>,
     /// Whether the row is an event of this relay, which means that no row filter excludes it.
     pub(super) is_event: bool,
-    pub(super) is_published: bool,
+    pub(super) is_processed: bool,
     /// Whether the row was written after the table's receipt horizon.
-    pub(super) is_after_horizon: bool,
+    pub(super) is_after_receipt_horizon: bool,
     /// Whether the row must have a receipt once it is processed: it is after the receipt horizon, and is not exempt.
     pub(super) needs_receipt: bool,
     xmin: Option<u32>,
@@ -48,25 +48,25 @@ pub(super) struct OutboxRow {
 
 impl OutboxRow {
     /// Returns the criteria by which this row's receipt is found.
-    pub(super) fn wanted(&self) -> WantedReceipt {
+    pub(super) fn receipt_query(&self) -> WantedReceipt {
         let key = ReceiptKey::new(self.id.as_bytes(), self.created_at);
         // A receipt from before the row's transaction belongs to an earlier row with the same ID. That does not hold for
         // a processed row, because an update after its receipt may have changed its `xmin`.
-        let not_before = if self.is_published { None } else { self.xmin };
+        let not_before = if self.is_processed { None } else { self.xmin };
         WantedReceipt { key, created: self.created_at, not_before }
     }
 }
 
 /// Casts `id` to each of the SQL `types`, and returns the server's output by type name. A type for which `id` is
 /// invalid is omitted.
-pub(super) async fn spellings(
+pub(super) async fn normalize_id(
     session: &SqlSession,
     id: &str,
     types: BTreeSet<&'static str>,
 ) -> Result<BTreeMap<&'static str, String>, Failure> {
     let mut found = BTreeMap::new();
     for name in types {
-        let rows = query(
+        let rows = query_ignoring_invalid_id(
             session,
             "converting the ID",
             Limits::INHERITED,
@@ -85,19 +85,19 @@ pub(super) async fn spellings(
 pub(super) async fn find(
     session: &SqlSession,
     shards: &[Config<PostgresConfig>],
-    views: &[View],
+    views: &[RelayView],
     target: &TraceTarget,
     table_filter: &ParkedFilter,
 ) -> Result<Vec<OutboxRow>, Failure> {
     let mut rows = Vec::new();
-    for (config, View { state, catalog, .. }) in shards.iter().zip(views) {
+    for (config, RelayView { state, catalog, .. }) in shards.iter().zip(views) {
         // Pair each table with the `WHERE` clause that selects the target.
         let queries: Vec<_> = match target {
             TraceTarget::Id(id) => {
                 let query = |table: &Arc<Table>| {
                     (
                         Arc::clone(table),
-                        format!("WHERE {}", table.has_id_in(std::slice::from_ref(id))),
+                        format!("WHERE {}", table.id_in_sql(std::slice::from_ref(id))),
                     )
                 };
                 catalog
@@ -119,12 +119,12 @@ pub(super) async fn find(
                     only_matching,
                 )
                 .await?;
-                tables.iter().map(|it| (Arc::clone(&it.table), it.rest())).collect()
+                tables.iter().map(|it| (Arc::clone(&it.table), it.where_clause())).collect()
             }
         };
         for (table, condition) in queries {
             if table_filter.includes_table(&table.name.schema, &table.name.table) {
-                rows.extend(read(session, &table, state, &condition).await?);
+                rows.extend(read_newest_rows(session, &table, state, &condition).await?);
             }
         }
     }
@@ -136,7 +136,7 @@ pub(super) async fn find(
 }
 
 /// Reads the newest rows that match `condition`, a whole `WHERE` clause, and returns them oldest first.
-async fn read(
+async fn read_newest_rows(
     session: &SqlSession,
     table: &Arc<Table>,
     state: &State,
@@ -149,18 +149,23 @@ async fn read(
     let sql = format!(
         "SELECT concat({}), {}, {} IS TRUE, {}, {}, {}, xmin FROM (SELECT *, xmin, tableoid FROM {} {condition} OFFSET 0) AS found
          ORDER BY {} DESC NULLS LAST LIMIT {MAX_ROWS}",
-        escape_identifier(&table.id),
+        escape_identifier(&table.id_column),
         created.as_deref().unwrap_or("NULL"),
-        state.events(table),
-        state.published(table),
-        state.horizon(table.oid, table).map_or("false".to_owned(), |it| it.later_rows(table)),
-        state.needs_receipt(table.oid, table),
+        state.row_filter_sql(table),
+        state.processed_sql(table),
+        state.receipt_horizon(table.oid, table).map_or("false".to_owned(), |it| it.later_rows_sql(table)),
+        state.needs_receipt_sql(table.oid, table),
         table.name.sql(),
         table.order_sql().or(created.clone()).unwrap_or("1".to_owned())
     );
     let limits = Limits::SCAN.with_lock(Duration::from_secs(5));
-    let found =
-        query(session, &format!("looking for events in `{}`", table.name), limits, &sql).await?;
+    let found = query_ignoring_invalid_id(
+        session,
+        &format!("looking for events in `{}`", table.name),
+        limits,
+        &sql,
+    )
+    .await?;
 
     let parse_row = |row: &SimpleQueryRow| {
         let [is_event, is_processed, is_after_receipt_horizon, needs_receipt] =
@@ -174,8 +179,8 @@ async fn read(
                 .and_then(|it| time_micros(it.as_bytes()))
                 .map(Timestamp::from_micros),
             is_event,
-            is_published: is_processed,
-            is_after_horizon: is_after_receipt_horizon,
+            is_processed,
+            is_after_receipt_horizon,
             needs_receipt,
             xmin: row.get(6).and_then(|it| it.parse().ok()),
         }
@@ -185,14 +190,16 @@ async fn read(
 
 /// Runs `sql`, and returns no rows instead of an error if an ID in it is invalid for its type. `activity` describes
 /// the query in error messages.
-async fn query(
+async fn query_ignoring_invalid_id(
     session: &SqlSession,
     activity: &str,
     limits: Limits,
     sql: &str,
 ) -> Result<Vec<SimpleQueryRow>, Failure> {
-    match session.texts(activity, limits, sql).await {
-        Err(failure) if failure.peer_code().is_some_and(|code| code.starts_with(INVALID_VALUE)) => {
+    match session.query_text_rows(activity, limits, sql).await {
+        Err(failure)
+            if failure.error_code().is_some_and(|code| code.starts_with(DATA_EXCEPTION_CLASS)) =>
+        {
             Ok(Vec::new())
         }
         found => found,

@@ -17,8 +17,8 @@ use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::ReceiptKey;
 
 /// The maximum number of events in one pass, which keeps them within 512 MiB.
-pub(super) const MOST: usize = 6_000_000;
-const _: () = assert!(MOST * size_of::<ComparedEvent>() <= 512 << 20);
+pub(super) const MAX_EVENTS_IN_MEMORY: usize = 6_000_000;
+const _: () = assert!(MAX_EVENTS_IN_MEMORY * size_of::<ComparedEvent>() <= 512 << 20);
 
 /// The number of leading bits of an identity that depend only on the key. They keep a key's events in one pass.
 const KEY_BITS: u32 = 8;
@@ -31,14 +31,14 @@ const NO_OFFSET: i64 = -1;
 
 /// What the relay has done with an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Doing {
+pub(super) enum RowStatus {
     /// The stored state counts the row as processed, so a record is expected.
-    Published,
+    Processed,
     /// The row existed before the relay was set up, so it may or may not have been sent.
-    Earlier,
-    Waiting,
+    Preexisting,
+    Unprocessed,
     Parked,
-    GivenUp,
+    SkippedOrDead,
 }
 
 /// What is known about a processed event that is not in its current topic.
@@ -68,24 +68,24 @@ pub(super) enum Evidence {
 pub(super) struct ComparedEvent {
     pub(super) identity: u64,
     /// The hash of the ordering key, or 0 if the event has none.
-    pub(super) line: u64,
+    pub(super) ordering_key_hash: u64,
     /// A number that grows with each inserted row.
-    pub(super) place: i64,
+    pub(super) insert_order: i64,
     /// The row's creation time since the Unix epoch, or [`UNKNOWN_TIME`].
-    pub(super) written: i64,
+    pub(super) created_micros: i64,
     /// The index, among the partitions of all compared topics, of the one that has the event's first record. Until a
     /// record is found, it is the partition in which one is expected.
-    pub(super) lane: u32,
-    pub(super) doing: Doing,
+    pub(super) partition_index: u32,
+    pub(super) status: RowStatus,
     /// Whether the payload is NULL. The record may then be a tombstone, which compaction eventually removes.
-    pub(super) is_blank: bool,
+    pub(super) has_null_payload: bool,
     /// Whether the event's first record was written by `pgoutbox resend`.
-    pub(super) is_late: bool,
+    pub(super) is_first_record_resent: bool,
     /// The offsets of the event's first and last record, or [`NO_OFFSET`]. They differ if there are duplicates.
-    pub(super) first: i64,
-    pub(super) last: i64,
+    pub(super) first_offset: i64,
+    pub(super) last_offset: i64,
     /// The Kafka timestamp of the first record.
-    pub(super) recorded: i64,
+    pub(super) record_time_ms: i64,
     pub(super) receipt: ReceiptKey,
     /// The [`id_hash`] of its ID header, which identifies its record under any topic and key.
     pub(super) id_hash: u32,
@@ -96,30 +96,30 @@ pub(super) struct ComparedEvent {
 
 /// The events of one pass: those whose identity starts with the `prefix_bits` bits of `prefix`. By default, all.
 #[derive(Clone, Copy, Debug, Default)]
-struct KeyShare {
-    bits: u32,
-    first: u64,
+struct KeyHashRange {
+    prefix_bits: u32,
+    prefix: u64,
 }
 
 /// Describes which records Kafka may have removed from a partition.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct PartitionRest {
+pub(super) struct PartitionRetention {
     /// Records up to this Unix time may have been deleted. `None` if no record of the compared period was deleted.
-    pub(super) deleted_until: Option<i64>,
+    pub(super) deleted_until_ms: Option<i64>,
     /// Whether the topic is compacted, so that only the last record of each key is sure to remain.
     pub(super) is_compacted: bool,
 }
 
 /// The result of matching a record with the events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Met {
+pub(super) enum RecordMatch {
     /// The record is the first one of its event.
     First,
-    Copy,
+    Duplicate,
     /// No event has the record's identity.
     Unknown,
     /// The record's key is compared in another pass.
-    Other,
+    OtherPass,
 }
 
 /// The result of the comparison for one event.
@@ -134,7 +134,7 @@ pub(super) enum Verdict {
     /// given in addition to `Found` or `OutOfOrder`.
     Stale,
     /// The event has no record, and needs none because of this status.
-    Absent(Doing),
+    Absent(RowStatus),
     /// The event has no record, but is so old that the topic's retention may have deleted it.
     Deleted,
     /// The event has no record, but compaction may have removed it.
@@ -145,9 +145,9 @@ pub(super) enum Verdict {
 #[derive(Debug)]
 pub(super) struct ComparedEvents {
     events: Vec<ComparedEvent>,
-    most: usize,
-    share: KeyShare,
-    left: VecDeque<KeyShare>,
+    max_events: usize,
+    current_range: KeyHashRange,
+    pending_ranges: VecDeque<KeyHashRange>,
 }
 
 /// Returns the hash by which a record is matched with its row. `sink` is the sink's index in the configuration.
@@ -167,16 +167,16 @@ impl ComparedEvent {
     pub(super) fn new(identity: u64, ordering_key_hash: Option<u64>, partition_index: u32) -> Self {
         Self {
             identity,
-            line: ordering_key_hash.unwrap_or_default(),
-            place: 0,
-            written: UNKNOWN_TIME,
-            lane: partition_index,
-            doing: Doing::Published,
-            is_blank: false,
-            is_late: false,
-            first: NO_OFFSET,
-            last: NO_OFFSET,
-            recorded: 0,
+            ordering_key_hash: ordering_key_hash.unwrap_or_default(),
+            insert_order: 0,
+            created_micros: UNKNOWN_TIME,
+            partition_index,
+            status: RowStatus::Processed,
+            has_null_payload: false,
+            is_first_record_resent: false,
+            first_offset: NO_OFFSET,
+            last_offset: NO_OFFSET,
+            record_time_ms: 0,
             receipt: ReceiptKey::default(),
             id_hash: 0,
             group: 0,
@@ -186,34 +186,39 @@ impl ComparedEvent {
 
     /// Returns the creation time of the event's row, if it has one.
     pub(super) fn created(&self) -> Option<Timestamp> {
-        (self.written != UNKNOWN_TIME).then(|| Timestamp::from_micros(self.written))
+        (self.created_micros != UNKNOWN_TIME).then(|| Timestamp::from_micros(self.created_micros))
     }
 
     pub(super) fn has_record(&self) -> bool {
-        self.first >= 0
+        self.first_offset >= 0
     }
 
     /// Returns whether the row is processed, although no record of it was read.
     fn is_absent(&self) -> bool {
-        self.doing == Doing::Published && !self.has_record()
+        self.status == RowStatus::Processed && !self.has_record()
     }
 
     /// Returns whether this event is known to precede `other`. The insert order alone does not prove that, because
     /// concurrent transactions can commit in the opposite order. The records' timestamps must therefore agree with it.
     fn is_before(&self, other: &Self) -> bool {
-        let is_same_time = self.recorded == other.recorded && self.written == other.written;
-        self.place < other.place && (self.recorded < other.recorded || is_same_time)
+        let is_same_time = self.record_time_ms == other.record_time_ms
+            && self.created_micros == other.created_micros;
+        self.insert_order < other.insert_order
+            && (self.record_time_ms < other.record_time_ms || is_same_time)
     }
 }
 
-impl KeyShare {
-    fn has(self, identity: u64) -> bool {
+impl KeyHashRange {
+    fn contains(self, identity: u64) -> bool {
         // With an empty prefix, the shift overflows and gives 0, so every identity matches.
-        identity.checked_shr(64 - self.bits).unwrap_or_default() == self.first
+        identity.checked_shr(64 - self.prefix_bits).unwrap_or_default() == self.prefix
     }
 
     fn halves(self) -> [Self; 2] {
-        [0, 1].map(|next_bit| Self { bits: self.bits + 1, first: self.first << 1 | next_bit })
+        [0, 1].map(|next_bit| Self {
+            prefix_bits: self.prefix_bits + 1,
+            prefix: self.prefix << 1 | next_bit,
+        })
     }
 }
 
@@ -221,25 +226,25 @@ impl ComparedEvents {
     pub(super) fn new(max_events: usize) -> Self {
         Self {
             events: Vec::new(),
-            most: max_events,
-            share: KeyShare::default(),
-            left: VecDeque::new(),
+            max_events,
+            current_range: KeyHashRange::default(),
+            pending_ranges: VecDeque::new(),
         }
     }
 
     /// Adds the event if it belongs to the current pass. When memory is full, half of the key range is deferred to a
     /// later pass. Returns `false` if there is no room and the range cannot be split any further.
     pub(super) fn add(&mut self, event: ComparedEvent) -> bool {
-        while self.share.has(event.identity) && self.events.len() >= self.most {
-            if self.share.bits == KEY_BITS {
+        while self.current_range.contains(event.identity) && self.events.len() >= self.max_events {
+            if self.current_range.prefix_bits == KEY_BITS {
                 return false;
             }
-            let [kept_half, deferred_half] = self.share.halves();
-            self.left.push_front(deferred_half);
-            self.share = kept_half;
-            self.events.retain(|event| kept_half.has(event.identity));
+            let [kept_half, deferred_half] = self.current_range.halves();
+            self.pending_ranges.push_front(deferred_half);
+            self.current_range = kept_half;
+            self.events.retain(|event| kept_half.contains(event.identity));
         }
-        if self.share.has(event.identity) {
+        if self.current_range.contains(event.identity) {
             self.events.push(event);
         }
         true
@@ -247,49 +252,53 @@ impl ComparedEvents {
 
     /// Sorts the events by identity, so that records can be matched, and removes duplicates. A table scan can return a
     /// row twice if an update has moved it.
-    pub(super) fn complete(&mut self) {
-        self.events.sort_unstable_by_key(|it| (it.identity, it.line, it.place, it.doing));
-        self.events.dedup_by_key(|it| (it.identity, it.line, it.place));
+    pub(super) fn finish_adding(&mut self) {
+        self.events.sort_unstable_by_key(|it| {
+            (it.identity, it.ordering_key_hash, it.insert_order, it.status)
+        });
+        self.events.dedup_by_key(|it| (it.identity, it.ordering_key_hash, it.insert_order));
     }
 
     /// Assigns a record to its event. `is_resent` says whether `pgoutbox resend` wrote the record.
-    pub(super) fn meet(
+    pub(super) fn match_record(
         &mut self,
         identity: u64,
         (partition_index, offset): (u32, i64),
         timestamp_ms: i64,
         is_resent: bool,
-    ) -> Met {
-        if !self.share.has(identity) {
-            return Met::Other;
+    ) -> RecordMatch {
+        if !self.current_range.contains(identity) {
+            return RecordMatch::OtherPass;
         }
 
         // The record belongs to the first candidate that has none yet. If all have one, it is a duplicate of the first.
-        let candidates = self.alike(identity);
+        let candidates = self.with_identity(identity);
         let first_unmatched = candidates.iter().position(|event| !event.has_record());
         let Some(event) = candidates.get_mut(first_unmatched.unwrap_or(0)) else {
-            return Met::Unknown;
+            return RecordMatch::Unknown;
         };
-        event.last = offset;
+        event.last_offset = offset;
         if first_unmatched.is_none() {
-            return Met::Copy;
+            return RecordMatch::Duplicate;
         }
-        event.first = offset;
-        event.lane = partition_index;
-        event.recorded = timestamp_ms;
-        event.is_late = is_resent;
-        Met::First
+        event.first_offset = offset;
+        event.partition_index = partition_index;
+        event.record_time_ms = timestamp_ms;
+        event.is_first_record_resent = is_resent;
+        RecordMatch::First
     }
 
     /// Records that an event with this identity was found in a dead-letter topic, so that it is not reported as missing.
-    pub(super) fn give_up(&mut self, identity: u64) {
-        if let Some(event) = self.alike(identity).iter_mut().find(|event| !event.has_record()) {
-            event.doing = Doing::GivenUp;
+    pub(super) fn record_dead_letter(&mut self, identity: u64) {
+        if let Some(event) =
+            self.with_identity(identity).iter_mut().find(|event| !event.has_record())
+        {
+            event.status = RowStatus::SkippedOrDead;
         }
     }
 
     /// Returns the events with this identity. Rows of several tables can share one, and each then needs its own record.
-    fn alike(&mut self, identity: u64) -> &mut [ComparedEvent] {
+    fn with_identity(&mut self, identity: u64) -> &mut [ComparedEvent] {
         let start = self.events.partition_point(|event| event.identity < identity);
         let rest = self.events.get_mut(start..).unwrap_or_default();
         let count = rest.iter().take_while(|event| event.identity == identity).count();
@@ -298,11 +307,14 @@ impl ComparedEvents {
 
     /// Moves the processed events without a record to the front, sorted by table and creation time, and returns their
     /// number. `table_of` gives an event's table index. No more records can be matched afterwards.
-    pub(super) fn gather_absent(&mut self, table_of: impl Fn(&ComparedEvent) -> usize) -> usize {
+    pub(super) fn move_absent_to_front(
+        &mut self,
+        table_of: impl Fn(&ComparedEvent) -> usize,
+    ) -> usize {
         let count = self.events.iter().filter(|event| event.is_absent()).count();
         if count > 0 {
             self.events.sort_unstable_by_key(|event| {
-                (!event.is_absent(), table_of(event), event.written, event.place)
+                (!event.is_absent(), table_of(event), event.created_micros, event.insert_order)
             });
         }
         count
@@ -324,21 +336,27 @@ impl ComparedEvents {
 
     /// Reports each event's verdict, discards the events, and selects the next key range. Returns whether another pass
     /// is needed. `retentions` is indexed by partition index.
-    pub(super) fn judge(
+    pub(super) fn finish_pass(
         &mut self,
-        retentions: &[PartitionRest],
+        retentions: &[PartitionRetention],
         mut on_verdict: impl FnMut(&ComparedEvent, Verdict),
     ) -> bool {
-        self.events.sort_unstable_by_key(|it| (it.line, it.lane, it.first, it.place));
-        for key_events in self.events.chunk_by(|a, b| (a.line, a.lane) == (b.line, b.lane)) {
-            let retention =
-                key_events.first().and_then(|event| retentions.get(event.lane as usize)).copied();
+        self.events.sort_unstable_by_key(|it| {
+            (it.ordering_key_hash, it.partition_index, it.first_offset, it.insert_order)
+        });
+        for key_events in self.events.chunk_by(|a, b| {
+            (a.ordering_key_hash, a.partition_index) == (b.ordering_key_hash, b.partition_index)
+        }) {
+            let retention = key_events
+                .first()
+                .and_then(|event| retentions.get(event.partition_index as usize))
+                .copied();
             judge_key(key_events, retention.unwrap_or_default(), &mut on_verdict);
         }
 
         self.events.clear();
-        let next = self.left.pop_front();
-        self.share = next.unwrap_or_default();
+        let next = self.pending_ranges.pop_front();
+        self.current_range = next.unwrap_or_default();
         next.is_some()
     }
 }
@@ -346,12 +364,12 @@ impl ComparedEvents {
 /// Reports the verdicts for the `events` of one ordering key in one partition, which are sorted by their first offset.
 fn judge_key(
     events: &[ComparedEvent],
-    retention: PartitionRest,
+    retention: PartitionRetention,
     on_verdict: &mut impl FnMut(&ComparedEvent, Verdict),
 ) {
-    let has_ordering_key = events.first().is_some_and(|event| event.line != 0);
+    let has_ordering_key = events.first().is_some_and(|event| event.ordering_key_hash != 0);
     let newest_found_order = if has_ordering_key {
-        events.iter().filter(|event| event.has_record()).map(|event| event.place).max()
+        events.iter().filter(|event| event.has_record()).map(|event| event.insert_order).max()
     } else {
         None
     };
@@ -360,27 +378,29 @@ fn judge_key(
     let mut newest: Option<&ComparedEvent> = None;
     for event in events {
         if !event.has_record() {
-            on_verdict(event, absent(event, retention, newest_found_order));
+            on_verdict(event, verdict_without_record(event, retention, newest_found_order));
             continue;
         }
         let overtaken_by = newest.filter(|newest| event.is_before(newest));
         // The order is repaired if the newer event is repeated afterwards, as by `pgoutbox resend`: a consumer that
         // applies the records in order then ends with the newest state.
-        let is_unrepaired = overtaken_by.is_some_and(|newer| newer.last < event.last);
-        let is_out_of_order = has_ordering_key && is_unrepaired && !event.is_late;
+        let is_unrepaired = overtaken_by.is_some_and(|newer| newer.last_offset < event.last_offset);
+        let is_out_of_order = has_ordering_key && is_unrepaired && !event.is_first_record_resent;
         on_verdict(event, if is_out_of_order { Verdict::OutOfOrder } else { Verdict::Found });
-        if !event.is_late && newest.is_none_or(|newest| newest.place < event.place) {
+        if !event.is_first_record_resent
+            && newest.is_none_or(|newest| newest.insert_order < event.insert_order)
+        {
             newest = Some(event);
         }
     }
 
     // The key is stale if its last record is a duplicate or resend of an older event.
     let last_in_topic =
-        events.iter().filter(|event| event.last >= 0).max_by_key(|event| event.last);
+        events.iter().filter(|event| event.last_offset >= 0).max_by_key(|event| event.last_offset);
     if has_ordering_key
         && let Some(event) = last_in_topic
         && let Some(newest) = newest
-        && (event.last > event.first || event.is_late)
+        && (event.last_offset > event.first_offset || event.is_first_record_resent)
         && event.is_before(newest)
     {
         on_verdict(event, Verdict::Stale);
@@ -389,21 +409,23 @@ fn judge_key(
 
 /// Returns the verdict for an event that has no record. `newest_found_order` is the highest insert order among the
 /// events of its ordering key that have one.
-fn absent(
+fn verdict_without_record(
     event: &ComparedEvent,
-    retention: PartitionRest,
+    retention: PartitionRetention,
     newest_found_order: Option<i64>,
 ) -> Verdict {
-    let is_old = |until_ms: i64| event.written.div_euclid(1000) <= until_ms;
-    let is_superseded = newest_found_order.is_some_and(|newest| newest > event.place);
-    match event.doing {
-        Doing::Published if event.evidence == Evidence::BeforeSetup => {
-            Verdict::Absent(Doing::Earlier)
+    let is_old = |until_ms: i64| event.created_micros.div_euclid(1000) <= until_ms;
+    let is_superseded = newest_found_order.is_some_and(|newest| newest > event.insert_order);
+    match event.status {
+        RowStatus::Processed if event.evidence == Evidence::BeforeSetup => {
+            Verdict::Absent(RowStatus::Preexisting)
         }
-        Doing::Published if retention.deleted_until.is_some_and(is_old) => Verdict::Deleted,
-        Doing::Published if retention.is_compacted && event.is_blank => Verdict::Compacted,
-        Doing::Published if retention.is_compacted && is_superseded => Verdict::Compacted,
-        Doing::Published => Verdict::Missing,
+        RowStatus::Processed if retention.deleted_until_ms.is_some_and(is_old) => Verdict::Deleted,
+        RowStatus::Processed if retention.is_compacted && event.has_null_payload => {
+            Verdict::Compacted
+        }
+        RowStatus::Processed if retention.is_compacted && is_superseded => Verdict::Compacted,
+        RowStatus::Processed => Verdict::Missing,
         status => Verdict::Absent(status),
     }
 }

@@ -46,9 +46,9 @@ struct WithSchema<'a> {
 
 impl WireFormat {
     /// Detects the format of a key, value or header, which is `None` if it is null.
-    pub(super) fn of(bytes: Option<&[u8]>) -> Self {
+    pub(super) fn detect(bytes: Option<&[u8]>) -> Self {
         let Some(bytes) = bytes else { return Self::Null };
-        if let Some(WithSchema { payload, .. }) = with_schema(bytes) {
+        if let Some(WithSchema { payload, .. }) = parse_schema_wrapper(bytes) {
             return Self::WithSchema { is_struct: payload.get().starts_with('{') };
         }
         match bytes {
@@ -56,7 +56,7 @@ impl WireFormat {
             [0, _, _, _, _, ..] => Self::Registry,
             [b'"', ..] if is_json(bytes) => Self::JsonString,
             [b'{' | b'[', ..] if is_json(bytes) => {
-                let compact = respaced(bytes, b"");
+                let compact = with_json_spacing(bytes, b"");
                 Self::Json { has_spaces: compact.len() < bytes.len() }
             }
             _ if bytes.starts_with(b"Struct{") => Self::JavaStruct,
@@ -81,8 +81,8 @@ impl WireFormat {
 }
 
 /// Returns the content without `JsonConverter`'s schema wrapper and string quoting. Other bytes are left unchanged.
-pub(super) fn decoded(bytes: &[u8]) -> Cow<'_, [u8]> {
-    let json = without_schema(bytes);
+pub(super) fn strip_json_encoding(bytes: &[u8]) -> Cow<'_, [u8]> {
+    let json = strip_schema_wrapper(bytes);
     if json.starts_with(b"\"")
         && let Ok(text) = serde_json::from_slice::<String>(json)
     {
@@ -93,10 +93,10 @@ pub(super) fn decoded(bytes: &[u8]) -> Cow<'_, [u8]> {
 
 /// Returns an event ID in a form that is the same under every converter. It strips encodings until none is left,
 /// because the ID itself may look encoded.
-pub(in crate::admin) fn bare_id(header: &[u8]) -> Cow<'_, [u8]> {
+pub(in crate::admin) fn normalize_id_header(header: &[u8]) -> Cow<'_, [u8]> {
     let mut id = Cow::Borrowed(header);
     loop {
-        let inner = decoded(&id);
+        let inner = strip_json_encoding(&id);
         if inner.len() == id.len() {
             return id;
         }
@@ -105,8 +105,8 @@ pub(in crate::admin) fn bare_id(header: &[u8]) -> Cow<'_, [u8]> {
 }
 
 /// Returns the members of a JSON object, ignoring a schema wrapper. Returns `None` for anything but an object.
-pub(super) fn members(bytes: &[u8]) -> Option<BTreeMap<String, &RawValue>> {
-    serde_json::from_slice(without_schema(bytes)).ok()
+pub(super) fn json_members(bytes: &[u8]) -> Option<BTreeMap<String, &RawValue>> {
+    serde_json::from_slice(strip_schema_wrapper(bytes)).ok()
 }
 
 pub(super) fn is_json(bytes: &[u8]) -> bool {
@@ -114,7 +114,7 @@ pub(super) fn is_json(bytes: &[u8]) -> bool {
 }
 
 /// Returns the JSON with `space` after each colon and comma, and no other whitespace outside strings.
-pub(super) fn respaced(json: &[u8], space: &[u8]) -> Vec<u8> {
+pub(super) fn with_json_spacing(json: &[u8], space: &[u8]) -> Vec<u8> {
     let mut text = Vec::with_capacity(json.len());
     let mut is_in_string = false;
     let mut is_escaped = false;
@@ -133,11 +133,11 @@ pub(super) fn respaced(json: &[u8], space: &[u8]) -> Vec<u8> {
     text
 }
 
-fn without_schema(bytes: &[u8]) -> &[u8] {
-    with_schema(bytes).map_or(bytes, |it| it.payload.get().as_bytes())
+fn strip_schema_wrapper(bytes: &[u8]) -> &[u8] {
+    parse_schema_wrapper(bytes).map_or(bytes, |it| it.payload.get().as_bytes())
 }
 
-fn with_schema(bytes: &[u8]) -> Option<WithSchema<'_>> {
+fn parse_schema_wrapper(bytes: &[u8]) -> Option<WithSchema<'_>> {
     if !bytes.starts_with(b"{\"schema\":") {
         return None;
     }
@@ -163,19 +163,19 @@ mod tests {
             (r#"{"a": 1}"#, WireFormat::Json { has_spaces: true }, r#"{"a": 1}"#),
             ("\0\0\0\0\x07k", WireFormat::Registry, "\0\0\0\0\x07k"),
         ] {
-            assert_eq!(WireFormat::of(Some(text.as_bytes())), encoding, "{text}");
-            assert_eq!(decoded(text.as_bytes()), content.as_bytes());
+            assert_eq!(WireFormat::detect(Some(text.as_bytes())), encoding, "{text}");
+            assert_eq!(strip_json_encoding(text.as_bytes()), content.as_bytes());
         }
     }
 
     #[test]
     fn an_id_in_quotes_matches_its_encoded_header() {
-        assert_eq!(bare_id(br#""\"a\"""#), bare_id(br#""a""#));
+        assert_eq!(normalize_id_header(br#""\"a\"""#), normalize_id_header(br#""a""#));
     }
 
     #[test]
     fn respacing_leaves_strings_alone() {
         let json = br#"{"a\\" :"b:\", c",  "d":[1,2]}"#;
-        assert_eq!(respaced(json, b" "), br#"{"a\\": "b:\", c", "d": [1, 2]}"#);
+        assert_eq!(with_json_spacing(json, b" "), br#"{"a\\": "b:\", c", "d": [1, 2]}"#);
     }
 }

@@ -10,7 +10,7 @@ use crate::outbox::{OutboxEvent, Role, RoleSource, types};
 const MAX_GROUPS: usize = 100_000;
 
 /// PostgreSQL's `FirstNormalObjectId`. Enums and domains have at least this OID.
-const FIRST_USER_TYPE: u32 = 16_384;
+const FIRST_USER_TYPE_OID: u32 = 16_384;
 
 /// Events that `pgoutbox resend` can select together.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -30,7 +30,7 @@ pub(super) struct EventGroups {
 
 impl EventGroups {
     /// Returns the number of the event's group, and creates the group if it is new. `table` is the table's index.
-    pub(super) fn add(&mut self, table: usize, event: &OutboxEvent) -> u32 {
+    pub(super) fn get_or_insert(&mut self, table: usize, event: &OutboxEvent) -> u32 {
         let mut group = EventGroup { table, aggregate_type: selectable_aggregate_type(event) };
         if self.groups.len() >= MAX_GROUPS && !self.numbers.contains_key(&group) {
             group.aggregate_type = None;
@@ -59,7 +59,7 @@ fn selectable_aggregate_type(event: &OutboxEvent) -> Option<String> {
     let RoleSource::Column(index) = event.shape.role(Role::AggregateType) else { return None };
     // `resend` compares the column's cast to text, which for types such as `char(n)` differs from its output.
     let type_oid = event.shape.columns.get(*index)?.type_oid;
-    if ![types::TEXT, types::VARCHAR].contains(&type_oid) && type_oid < FIRST_USER_TYPE {
+    if ![types::TEXT, types::VARCHAR].contains(&type_oid) && type_oid < FIRST_USER_TYPE_OID {
         return None;
     }
 

@@ -30,7 +30,7 @@ use crate::sink::kafka::log::SampleRange;
 /// The maximum number of topics outside the configuration that are searched for Debezium's records.
 const SEARCHED_TOPICS: usize = 100;
 /// The number of records per partition that this search reads.
-const SEARCHED_RECORDS: u32 = 10;
+const SEARCHED_RECORDS_PER_PARTITION: u32 = 10;
 
 /// The command's arguments.
 #[derive(Clone, Copy, Debug)]
@@ -43,13 +43,13 @@ pub struct MigrationRequest<'a> {
 }
 
 /// Receives a description of the current step, and its completed fraction.
-type Progress<'a> = &'a mut dyn FnMut(&str, f64);
+type ProgressCallback<'a> = &'a mut dyn FnMut(&str, f64);
 
 /// The state of one run of `pgoutbox verify --migration`.
 struct Migration<'a> {
     matcher: Matcher<'a>,
     range: SampleRange,
-    tell: Progress<'a>,
+    on_progress: ProgressCallback<'a>,
     report: MigrationReport,
 }
 
@@ -57,9 +57,9 @@ struct Migration<'a> {
 pub async fn compare(
     config: &Config<PostgresConfig>,
     request: MigrationRequest<'_>,
-    on_progress: Progress<'_>,
+    on_progress: ProgressCallback<'_>,
 ) -> Result<MigrationReport, Failure> {
-    let session = connect(&Settings::of(config)?, "pgoutbox verify").await?;
+    let session = connect(&Settings::from_config(config)?, "pgoutbox verify").await?;
     let parse_unix_millis = async |text| {
         parse_time(&session, text).await.map(|time| time.map(|it| it.as_micros() / 1000))
     };
@@ -69,17 +69,17 @@ pub async fn compare(
     let clusters = Cluster::all(config).await?;
     let mut config = config.clone();
     // Load the routes' schemas from their registries, so that the router can encode records.
-    registry::ask(&mut config.routes, registry::LoadPurpose::Command).await?;
+    registry::resolve_route_schemas(&mut config.routes, registry::LoadPurpose::Command).await?;
     let tables = OutboxTables::read(&session, &config).await?;
 
     let mut migration = Migration {
         matcher: Matcher::new(&config, &tables),
         range: SampleRange { since, until, count: request.sample },
-        tell: on_progress,
+        on_progress,
         report: MigrationReport::default(),
     };
     match request.topic {
-        Some(topic) => migration.compare_named(&clusters, topic).await?,
+        Some(topic) => migration.compare_requested_topic(&clusters, topic).await?,
         None => {
             for cluster in &clusters {
                 migration.compare_cluster(cluster).await?;
@@ -91,7 +91,7 @@ pub async fn compare(
 
 impl Migration<'_> {
     /// Compares the topic given with `--topic` in every cluster that has it. Fails if none does.
-    async fn compare_named(
+    async fn compare_requested_topic(
         &mut self,
         clusters: &[Cluster<'_>],
         topic: &str,
@@ -113,15 +113,17 @@ impl Migration<'_> {
         let topics_of_rows = self.matcher.topics_of_rows(cluster).await?;
         let (configured, others) = cluster.split_topics(&topics_of_rows);
         self.compare_topics(cluster, configured).await?;
-        if cluster.has_open_route() || !self.gaps(cluster, &topics_of_rows).is_empty() {
-            let found = self.search(cluster, others).await?;
+        if cluster.has_route_to_any_topic()
+            || !self.describe_uncompared(cluster, &topics_of_rows).is_empty()
+        {
+            let found = self.search_other_topics(cluster, others).await?;
             self.compare_topics(cluster, found).await?;
         }
 
-        let uncompared = self.gaps(cluster, &topics_of_rows);
-        self.report.skip_all(uncompared);
+        let uncompared = self.describe_uncompared(cluster, &topics_of_rows);
+        self.report.add_skipped_checks(uncompared);
         if !topics_of_rows.is_empty() && self.report.with_row == 0 && self.report.without_row > 0 {
-            self.report.skip(
+            self.report.add_skipped_check(
                 "the outbox has rows, but none has the ID of a sampled record; check the table's `columns.id`".to_owned(),
             );
         }
@@ -129,7 +131,11 @@ impl Migration<'_> {
     }
 
     /// Returns a message for each route, and each of the sampled rows' topics, for which no record has been compared.
-    fn gaps(&self, cluster: &Cluster<'_>, topics_of_rows: &BTreeSet<String>) -> Vec<String> {
+    fn describe_uncompared(
+        &self,
+        cluster: &Cluster<'_>,
+        topics_of_rows: &BTreeSet<String>,
+    ) -> Vec<String> {
         let MigrationReport { routes, expected_topics, .. } = &self.report;
         let unused = cluster.routes().filter(|(index, _)| !routes.contains(index));
         let unused = unused.map(|(index, _)| format!("no record was found for `routes[{index}]`"));
@@ -146,7 +152,7 @@ impl Migration<'_> {
     ) -> Result<(), Failure> {
         let mut batches = cluster.logs.sample(topics.clone(), self.range);
         while let Some((topic, records)) = batches.recv().await {
-            (self.tell)("comparing topics", share(&topics, &topic));
+            (self.on_progress)("comparing topics", fraction_done(&topics, &topic));
             let records = records?;
             let outcomes = self.matcher.compare(cluster, &topic, &records).await?;
             for (record, outcome) in records.iter().zip(outcomes) {
@@ -158,19 +164,19 @@ impl Migration<'_> {
 
     /// Returns the topics among `others` that hold the record of an outbox row. `others` must be sorted with the likeliest
     /// first. A topic whose records have event IDs but no rows is only reported as a possible match.
-    async fn search(
+    async fn search_other_topics(
         &mut self,
         cluster: &Cluster<'_>,
         mut others: Vec<String>,
     ) -> Result<Vec<String>, Failure> {
         let count = others.len();
         others.truncate(SEARCHED_TOPICS);
-        let range = SampleRange { count: SEARCHED_RECORDS, ..self.range };
+        let range = SampleRange { count: SEARCHED_RECORDS_PER_PARTITION, ..self.range };
         let mut batches = cluster.logs.sample(others.clone(), range);
         let mut found = BTreeSet::new();
         let mut possible = BTreeSet::new();
         while let Some((topic, records)) = batches.recv().await {
-            (self.tell)("searching other topics", share(&others, &topic));
+            (self.on_progress)("searching other topics", fraction_done(&others, &topic));
             // Ignore read errors, because the Kafka principal need not have access to unrelated topics.
             let records = records.unwrap_or_default();
             let outcomes = self.matcher.compare(cluster, &topic, &records).await?;
@@ -194,6 +200,6 @@ impl Migration<'_> {
 
 /// Returns the fraction of `topics` that precede `topic`.
 #[expect(clippy::cast_precision_loss, reason = "only shown")]
-fn share(topics: &[String], topic: &str) -> f64 {
+fn fraction_done(topics: &[String], topic: &str) -> f64 {
     topics.iter().position(|it| it == topic).unwrap_or_default() as f64 / topics.len() as f64
 }

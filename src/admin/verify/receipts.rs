@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 use super::Comparison;
 use super::compared::{ComparedEvent, Evidence};
 use super::elsewhere::ElsewhereResult;
-use super::lanes::ComparedTopic;
+use super::partitions::ComparedTopic;
 use super::record_check::{ExpectedRecord, RecordState, check_records};
 use super::records::{is_resent, record_identity};
 use super::whereabouts::{ClusterMatch, ConnectedClusters, Whereabouts};
@@ -37,7 +37,7 @@ struct DecidingReceipt {
     disposition: Arc<Disposition>,
     /// The partition and offset, if Kafka has reported them.
     record: Option<RecordOffset>,
-    at: Timestamp,
+    settled_at: Timestamp,
     /// Where the receipt says that the event went.
     whereabouts: Whereabouts,
     precedence: ReceiptPrecedence,
@@ -47,7 +47,7 @@ struct DecidingReceipt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ReceiptPrecedence {
     /// The receipt names the current topic. No other receipt can excuse the absence of that record.
-    TodaysTopic,
+    CurrentTopic,
     Elsewhere,
     /// The event was only printed to standard output.
     Printed,
@@ -63,7 +63,7 @@ impl Comparison<'_> {
         on_progress: &mut dyn FnMut(&str, f64),
     ) -> Result<(), Failure> {
         let groups = &self.groups;
-        let absent_count = self.events.gather_absent(|event| groups.table(event.group));
+        let absent_count = self.events.move_absent_to_front(|event| groups.table(event.group));
         let clusters = ConnectedClusters::new(self.config, &self.logs);
         for start in (0..absent_count).step_by(BATCH_EVENTS) {
             #[expect(clippy::cast_precision_loss, reason = "only shown")]
@@ -120,7 +120,7 @@ impl Comparison<'_> {
         for source in &table.receipt_sources {
             let mut after = None;
             loop {
-                let page = source.batches(self.session, filter, after).await?;
+                let page = source.read_batches(self.session, filter, after).await?;
                 let Some((last, _)) = page.last() else { break };
                 after = Some(*last);
 
@@ -129,7 +129,9 @@ impl Comparison<'_> {
                     page.iter().filter(|(_, batch)| ReceiptKey::unpack(&batch.keys).any(is_wanted));
                 for receipt in useful.flat_map(|(_, batch)| batch.receipts()) {
                     for (index, event) in wanted.get(&receipt.key.id).into_iter().flatten() {
-                        let Some((current_topic, _)) = self.partitions.at(event.lane) else {
+                        let Some((current_topic, _)) =
+                            self.partitions.topic_and_partition(event.partition_index)
+                        else {
                             continue;
                         };
                         if !event.receipt.matches(receipt.key) {
@@ -139,7 +141,7 @@ impl Comparison<'_> {
                         let candidate = DecidingReceipt {
                             disposition: intern(&mut dispositions, &receipt.disposition),
                             record: receipt.record,
-                            at: receipt.at,
+                            settled_at: receipt.at,
                             whereabouts,
                             precedence: precedence(
                                 whereabouts,
@@ -147,7 +149,7 @@ impl Comparison<'_> {
                                 &receipt.disposition,
                             ),
                         };
-                        if deciding.get(index).is_none_or(|known| candidate.precedes(known)) {
+                        if deciding.get(index).is_none_or(|known| candidate.outranks(known)) {
                             deciding.insert(*index, candidate);
                         }
                     }
@@ -164,7 +166,7 @@ impl Comparison<'_> {
         for (&index, receipt) in receipts {
             let evidence = match receipt.whereabouts {
                 Whereabouts::Printed => Evidence::Printed,
-                Whereabouts::GivenUp => {
+                Whereabouts::SkippedOrDead => {
                     self.report.absent.given_up += 1;
                     Evidence::Explained
                 }
@@ -178,7 +180,11 @@ impl Comparison<'_> {
                 Whereabouts::Kafka { sink, .. } => match (receipt.record, self.events.get(index)) {
                     (Some(place), Some(event)) => {
                         let name = receipt.disposition.destination.as_deref().unwrap_or_default();
-                        let record = ExpectedRecord { event: index, place, id_hash: event.id_hash };
+                        let record = ExpectedRecord {
+                            event_index: index,
+                            location: place,
+                            id_hash: event.id_hash,
+                        };
                         let topic = ComparedTopic { sink, name: name.into() };
                         expected.entry(topic).or_default().push(record);
                         continue;
@@ -211,7 +217,7 @@ impl Comparison<'_> {
 
     /// Judges an event by what the topic has at the offset in its receipt.
     fn judge_record(&mut self, receipt: &DecidingReceipt, state: RecordState<'_>) -> Evidence {
-        let is_current_topic = receipt.precedence == ReceiptPrecedence::TodaysTopic;
+        let is_current_topic = receipt.precedence == ReceiptPrecedence::CurrentTopic;
         let is_cluster_uncertain = matches!(
             receipt.whereabouts,
             Whereabouts::Kafka { cluster: ClusterMatch::Uncertain, .. }
@@ -265,8 +271,8 @@ impl Comparison<'_> {
 }
 
 impl DecidingReceipt {
-    fn precedes(&self, other: &Self) -> bool {
-        (self.precedence, self.at) < (other.precedence, other.at)
+    fn outranks(&self, other: &Self) -> bool {
+        (self.precedence, self.settled_at) < (other.precedence, other.settled_at)
     }
 }
 
@@ -275,8 +281,8 @@ fn precedence(
     current_topic: &ComparedTopic,
     disposition: &Disposition,
 ) -> ReceiptPrecedence {
-    if whereabouts.is_in(current_topic, disposition) {
-        ReceiptPrecedence::TodaysTopic
+    if whereabouts.is_in_topic(current_topic, disposition) {
+        ReceiptPrecedence::CurrentTopic
     } else if whereabouts == Whereabouts::Printed {
         ReceiptPrecedence::Printed
     } else {

@@ -6,12 +6,12 @@
 use std::collections::HashMap;
 
 use super::compared::id_hash;
-use super::encoding::bare_id;
-use super::lanes::ComparedTopic;
-use super::sinks::{CLIENT, kafka_sinks};
-use crate::admin::check::compacted;
+use super::encoding::normalize_id_header;
+use super::partitions::ComparedTopic;
+use super::sinks::{KAFKA_CLIENT_ID, kafka_sinks};
+use crate::admin::check::compacted_topics;
 use crate::config::{Config, PostgresConfig};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::sink::RecordOffset;
 use crate::sink::kafka::log::{PartitionSpan, TopicLogs, TopicRecord, WantedHeaders};
 
@@ -19,8 +19,8 @@ use crate::sink::kafka::log::{PartitionSpan, TopicLogs, TopicRecord, WantedHeade
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ExpectedRecord {
     /// The caller's index of the event.
-    pub(super) event: usize,
-    pub(super) place: RecordOffset,
+    pub(super) event_index: usize,
+    pub(super) location: RecordOffset,
     /// The hash of the event's normalized ID, which the record's ID header must match.
     pub(super) id_hash: u32,
 }
@@ -55,7 +55,7 @@ pub(super) async fn check_records(
 ) -> Result<(), Failure> {
     if logs.partitions(&topic.name) == 0 {
         for record in expected {
-            on_result(record.event, RecordState::Unreadable);
+            on_result(record.event_index, RecordState::Unreadable);
         }
         return Ok(());
     }
@@ -64,14 +64,16 @@ pub(super) async fn check_records(
     let retained = logs.spans(&topic.name, None).await?;
     let mut pending = RecordsByOffset::new();
     for record in expected {
-        let RecordOffset { partition, offset } = record.place;
+        let RecordOffset { partition, offset } = record.location;
         let offset = offset.cast_signed();
         match retained.get(partition as usize) {
-            Some(span) if offset < span.start => on_result(record.event, RecordState::Removed),
+            Some(span) if offset < span.start => {
+                on_result(record.event_index, RecordState::Removed)
+            }
             Some(span) if offset < span.end => {
                 pending.entry((partition, offset)).or_default().push(record);
             }
-            _ => on_result(record.event, RecordState::Lost),
+            _ => on_result(record.event_index, RecordState::Lost),
         }
     }
     if pending.is_empty() {
@@ -84,11 +86,11 @@ pub(super) async fn check_records(
         Ok(()) if is_compacted(config, topic).await? => RecordState::Removed,
         Ok(()) => RecordState::Lost,
         // The ACLs of a topic that no route uses any more may have been revoked.
-        Err(failure) if failure.class() == Class::Fixable => RecordState::Unreadable,
+        Err(failure) if failure.class() == FailureClass::Fixable => RecordState::Unreadable,
         Err(failure) => return Err(failure),
     };
     for record in pending.into_values().flatten() {
-        on_result(record.event, state_of_rest);
+        on_result(record.event_index, state_of_rest);
     }
     Ok(())
 }
@@ -107,14 +109,14 @@ async fn read_pending(
             let Some(expected) = pending.remove(&(record.partition, record.offset)) else {
                 continue;
             };
-            let found_hash = record.id.as_deref().map(|id| id_hash(&bare_id(id)));
+            let found_hash = record.id.as_deref().map(|id| id_hash(&normalize_id_header(id)));
             for wanted in expected {
                 let state = match found_hash {
                     Some(hash) if hash == wanted.id_hash => RecordState::Present(&record),
                     Some(_) => RecordState::Lost,
                     None => RecordState::WithoutId,
                 };
-                on_result(wanted.event, state);
+                on_result(wanted.event_index, state);
             }
         }
     }
@@ -125,7 +127,8 @@ async fn read_pending(
 fn covering_spans(pending: &RecordsByOffset) -> Vec<PartitionSpan> {
     let mut spans = HashMap::new();
     for &(partition, offset) in pending.keys() {
-        let single = PartitionSpan { partition, start: offset, end: offset + 1, is_cut: false };
+        let single =
+            PartitionSpan { partition, start: offset, end: offset + 1, is_truncated: false };
         let span = spans.entry(partition).or_insert(single);
         span.start = span.start.min(single.start);
         span.end = span.end.max(single.end);
@@ -140,5 +143,5 @@ async fn is_compacted(
     let Some((_, kafka)) = kafka_sinks(config).find(|(sink, _)| *sink == topic.sink) else {
         return Ok(false);
     };
-    Ok(!compacted(kafka, CLIENT, vec![topic.name.to_string()]).await?.is_empty())
+    Ok(!compacted_topics(kafka, KAFKA_CLIENT_ID, vec![topic.name.to_string()]).await?.is_empty())
 }

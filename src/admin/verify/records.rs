@@ -8,21 +8,21 @@
 use std::borrow::Cow;
 use std::collections::HashSet;
 
-use super::compared::{Met, identity};
-use super::encoding::bare_id;
-use super::lanes::ComparedTopic;
+use super::compared::{RecordMatch, identity};
+use super::encoding::normalize_id_header;
+use super::partitions::ComparedTopic;
 use super::{Comparison, identity_of};
 use crate::outbox::Transaction;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::routing::Placed;
+use crate::routing::Located;
 use crate::sink::kafka::log::{PartitionSpan, TopicRecord};
 
 /// How far a record's timestamp may precede its row's creation time because clocks differ.
-const CLOCKS: i64 = 600_000;
+const MAX_CLOCK_SKEW_MS: i64 = 600_000;
 
 /// How many unmatched records to collect before looking up their rows.
-const ASKED: usize = 500;
+const LOOKUP_BATCH_SIZE: usize = 500;
 
 /// The index, among a record's extra headers, of the one that `resend` adds.
 const RESENT_HEADER: usize = 0;
@@ -31,12 +31,12 @@ const ORIGINAL_TOPIC_HEADER: usize = 1;
 
 /// Returns whether the record has the header that `resend` adds.
 pub(super) fn is_resent(record: &TopicRecord) -> bool {
-    record.marks.get(RESENT_HEADER).is_some_and(Option::is_some)
+    record.extra_headers.get(RESENT_HEADER).is_some_and(Option::is_some)
 }
 
 /// Returns the identity of the event for which the current routes would write this record, or `None` without an ID header.
 pub(super) fn record_identity(topic: &ComparedTopic, record: &TopicRecord) -> Option<u64> {
-    let id = bare_id(record.id.as_deref()?);
+    let id = normalize_id_header(record.id.as_deref()?);
     Some(identity(topic.sink, &topic.name, record.key.as_deref(), &id))
 }
 
@@ -50,12 +50,12 @@ impl Comparison<'_> {
         let Some(logs) = self.logs.get(&topic.sink).cloned() else { return Ok(()) };
 
         // Older records can be skipped only if their timestamps follow the rows' creation times.
-        let since = if self.has_row_times { self.wish.since } else { None };
-        let since = since.map(|since| since.as_micros() / 1000 - CLOCKS);
+        let since = if self.has_comparable_timestamps { self.filter.since } else { None };
+        let since = since.map(|since| since.as_micros() / 1000 - MAX_CLOCK_SKEW_MS);
         let spans = logs.spans(&topic.name, since).await?;
         for span in &spans {
-            let partition_index = self.partitions.lane(topic, span.partition, &logs);
-            self.partitions.begin(partition_index, span);
+            let partition_index = self.partitions.index_of(topic, span.partition, &logs);
+            self.partitions.begin_reading(partition_index, span);
         }
 
         let activity = format!("reading topic `{}`", topic.name);
@@ -67,34 +67,34 @@ impl Comparison<'_> {
         while let Some(batch) = records.recv().await {
             for record in batch? {
                 records_read += 1;
-                let partition_index = self.partitions.lane(topic, record.partition, &logs);
-                self.take_record(topic, partition_index, record);
+                let partition_index = self.partitions.index_of(topic, record.partition, &logs);
+                self.process_record(topic, partition_index, record);
             }
-            if self.strange.len() >= ASKED {
-                self.ask_strange().await?;
+            if self.unmatched_records.len() >= LOOKUP_BATCH_SIZE {
+                self.look_up_unmatched().await?;
             }
             #[expect(clippy::cast_precision_loss, reason = "only shown")]
             on_progress(&activity, records_read as f64 / total_records.max(1) as f64);
         }
 
-        if self.is_first {
+        if self.is_first_pass {
             self.report.records += records_read;
         }
-        self.ask_strange().await
+        self.look_up_unmatched().await
     }
 
     /// Matches one record with its event, and counts it if it is a duplicate or a resend.
-    fn take_record(
+    fn process_record(
         &mut self,
         topic: &ComparedTopic,
         partition_index: u32,
         mut record: TopicRecord,
     ) {
-        if let Some(Cow::Owned(id)) = record.id.as_deref().map(bare_id) {
+        if let Some(Cow::Owned(id)) = record.id.as_deref().map(normalize_id_header) {
             record.id = Some(id);
         }
         let was_resent = is_resent(&record);
-        let original_topic = record.marks.get(ORIGINAL_TOPIC_HEADER).cloned().flatten();
+        let original_topic = record.extra_headers.get(ORIGINAL_TOPIC_HEADER).cloned().flatten();
         let timestamp_ms = record.time.unwrap_or_default();
         let identity_in = |topic_name: &str| {
             let id = record.id.as_deref()?;
@@ -106,36 +106,36 @@ impl Comparison<'_> {
             && *original_topic != *topic.name
         {
             if let Some(identity) = identity_in(&original_topic) {
-                self.events.give_up(identity);
+                self.events.record_dead_letter(identity);
             }
             return;
         }
 
         // The oldest remaining record shows how far retention has deleted. A resent record's timestamp does not.
-        if !was_resent && self.has_row_times {
-            self.partitions.hear(partition_index, timestamp_ms);
+        if !was_resent && self.has_comparable_timestamps {
+            self.partitions.observe_timestamp(partition_index, timestamp_ms);
         }
 
         let identity = identity_in(&topic.name);
         let matched = match identity {
-            Some(identity) => self.events.meet(
+            Some(identity) => self.events.match_record(
                 identity,
                 (partition_index, record.offset),
                 timestamp_ms,
                 was_resent,
             ),
             // A record without an ID belongs to no particular pass, so only the first one counts it.
-            None if self.is_first => Met::Unknown,
-            None => Met::Other,
+            None if self.is_first_pass => RecordMatch::Unknown,
+            None => RecordMatch::OtherPass,
         };
         match matched {
             // A resent record need not match an event, because `resend` can redirect it to another topic.
-            Met::Copy | Met::Unknown if was_resent => self.report.resent += 1,
-            Met::Copy => self.report.copies.add_record(topic, &record),
-            Met::Unknown if self.is_in_time(record.time) => {
-                self.strange.push((topic.clone(), record, identity.unwrap_or_default()));
+            RecordMatch::Duplicate | RecordMatch::Unknown if was_resent => self.report.resent += 1,
+            RecordMatch::Duplicate => self.report.copies.add_record(topic, &record),
+            RecordMatch::Unknown if self.is_in_compared_period(record.time) => {
+                self.unmatched_records.push((topic.clone(), record, identity.unwrap_or_default()));
             }
-            Met::First | Met::Unknown | Met::Other => {}
+            RecordMatch::First | RecordMatch::Unknown | RecordMatch::OtherPass => {}
         }
     }
 
@@ -145,32 +145,34 @@ impl Comparison<'_> {
         topic: &ComparedTopic,
         record: &TopicRecord,
     ) -> bool {
-        let was_read = self.partitions.has(topic) && !self.nameless.contains(&topic.name);
+        let was_read =
+            self.partitions.contains_topic(topic) && !self.topics_without_ids.contains(&topic.name);
         // An ordinary record is neither resent nor a dead letter.
-        let is_ordinary = record.marks.iter().all(Option::is_none);
-        was_read && is_ordinary && self.is_in_time(record.time)
+        let is_ordinary = record.extra_headers.iter().all(Option::is_none);
+        was_read && is_ordinary && self.is_in_compared_period(record.time)
     }
 
     /// Returns whether a record's timestamp is between `--since` and `--until`, and before the command started. Only such
     /// a record is expected to have a row. A record without a timestamp always is.
-    fn is_in_time(&self, timestamp_ms: Option<i64>) -> bool {
+    fn is_in_compared_period(&self, timestamp_ms: Option<i64>) -> bool {
         let Some(time) = timestamp_ms.map(|millis| Timestamp::from_micros(millis * 1000)) else {
             return true;
         };
-        let until = self.wish.until.unwrap_or(self.began).min(self.began);
-        self.wish.since.is_none_or(|since| time >= since) && time < until
+        let until = self.filter.until.unwrap_or(self.started_at).min(self.started_at);
+        self.filter.since.is_none_or(|since| time >= since) && time < until
     }
 
     /// Looks up the rows of the unmatched records by ID, and reports the records without one as unknown. The table scan
     /// misses a row that was created before the compared period, or that an update moved during the scan.
-    async fn ask_strange(&mut self) -> Result<(), Failure> {
-        let unmatched_records = std::mem::take(&mut self.strange);
+    async fn look_up_unmatched(&mut self) -> Result<(), Failure> {
+        let unmatched_records = std::mem::take(&mut self.unmatched_records);
         let ids = unmatched_records.iter().filter_map(|(_, record, _)| record.id.as_deref());
         let ids = ids.map(|id| String::from_utf8_lossy(id).into_owned()).collect();
         let mut identities_with_row = HashSet::new();
         for table in &self.tables {
-            for row in table.with_ids(self.session, &self.notes, &ids).await? {
-                if let Placed::At(location) = self.router.place(&row.event, &Transaction::default())
+            for row in table.rows_with_ids(self.session, &self.relay_state, &ids).await? {
+                if let Located::At(location) =
+                    self.router.locate(&row.event, &Transaction::default())
                 {
                     identities_with_row.insert(identity_of(&location));
                 }

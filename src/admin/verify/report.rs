@@ -8,17 +8,17 @@ use std::collections::{BTreeMap, HashSet};
 
 use serde::Serialize;
 
-use super::compared::{ComparedEvent, Doing, Evidence, Verdict};
+use super::compared::{ComparedEvent, Evidence, RowStatus, Verdict};
 use super::elsewhere::EventsElsewhere;
 use super::groups::EventGroups;
-use super::lanes::{ComparedTopic, PartitionTable};
+use super::partitions::{ComparedTopic, PartitionTable};
 use super::resend_scope::ResendScope;
 use crate::primitives::timestamp::Timestamp;
-use crate::routing::EventPlace;
+use crate::routing::MessageLocation;
 use crate::sink::kafka::log::TopicRecord;
 
 /// The maximum number of examples for each kind of deviation.
-pub const EXAMPLES: usize = 5;
+pub const MAX_EXAMPLES: usize = 5;
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct VerifyReport {
@@ -119,12 +119,12 @@ pub struct VerifyExample {
 
 impl VerifyReport {
     /// Returns whether no event is missing or out of order, and no key is stale.
-    pub fn is_good(&self) -> bool {
+    pub fn has_passed(&self) -> bool {
         self.missing.count + self.out_of_order.count + self.stale.count == 0
     }
 
     /// Returns the identities of the events whose IDs the report needs, for its examples and fixes.
-    pub(super) fn unnamed(&mut self) -> HashSet<u64> {
+    pub(super) fn unresolved_identities(&mut self) -> HashSet<u64> {
         let mut identities = HashSet::new();
         for deviation in self.failures() {
             identities.extend(deviation.examples.iter().map(|example| example.identity));
@@ -134,7 +134,7 @@ impl VerifyReport {
     }
 
     /// Fills in the ID and key of the events with this identity.
-    pub(super) fn name(&mut self, identity: u64, location: &EventPlace) {
+    pub(super) fn resolve_identity(&mut self, identity: u64, location: &MessageLocation) {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         for deviation in self.failures() {
             for example in deviation.examples.iter_mut().filter(|it| it.identity == identity) {
@@ -183,10 +183,10 @@ impl Deviation {
         self.count += 1;
 
         // An unknown time sorts before all others.
-        let is_among_oldest = self.examples.len() < EXAMPLES
+        let is_among_oldest = self.examples.len() < MAX_EXAMPLES
             || self.examples.last().is_some_and(|newest| time < newest.time);
         if is_among_oldest {
-            self.examples.truncate(EXAMPLES - 1);
+            self.examples.truncate(MAX_EXAMPLES - 1);
             self.examples.push(VerifyExample { time, ..example() });
             self.examples.sort_by_key(|example| example.time);
         }
@@ -214,12 +214,12 @@ impl Deviation {
     ) {
         self.scope.add(event);
         let time = if event.has_record() {
-            Some(Timestamp::from_micros(event.recorded * 1000))
+            Some(Timestamp::from_micros(event.record_time_ms * 1000))
         } else {
             event.created()
         };
         self.add(time, || {
-            let location = partitions.at(event.lane);
+            let location = partitions.topic_and_partition(event.partition_index);
             VerifyExample {
                 topic: location.map(|(topic, _)| topic.name.to_string()).unwrap_or_default(),
                 partition: location.map(|(_, partition)| *partition).unwrap_or_default(),
@@ -233,7 +233,7 @@ impl Deviation {
 
 impl VerifyReport {
     /// Counts an event under its verdict.
-    pub(super) fn take(
+    pub(super) fn add_verdict(
         &mut self,
         event: &ComparedEvent,
         verdict: Verdict,
@@ -245,7 +245,7 @@ impl VerifyReport {
             Verdict::Compacted => self.absent.compacted += 1,
             Verdict::Found => self.events += 1,
             // A stale event also has another verdict, which has counted it in `events`.
-            Verdict::Stale => self.stale.add_event(event, Some(event.last), partitions),
+            Verdict::Stale => self.stale.add_event(event, Some(event.last_offset), partitions),
             Verdict::Missing => {
                 self.missing_causes.add(event.evidence);
                 self.events += 1;
@@ -253,7 +253,7 @@ impl VerifyReport {
             }
             Verdict::OutOfOrder => {
                 self.events += 1;
-                self.out_of_order.add_event(event, Some(event.first), partitions);
+                self.out_of_order.add_event(event, Some(event.first_offset), partitions);
             }
         }
     }
@@ -274,14 +274,14 @@ impl MissingCauses {
 }
 
 impl AbsentEvents {
-    pub(super) fn add(&mut self, status: Doing, count: u64) {
+    pub(super) fn add(&mut self, status: RowStatus, count: u64) {
         let counter = match status {
             // A processed row is passed here only if it cannot be routed.
-            Doing::Published => &mut self.dropped,
-            Doing::Earlier => &mut self.earlier,
-            Doing::Waiting => &mut self.waiting,
-            Doing::Parked => &mut self.parked,
-            Doing::GivenUp => &mut self.given_up,
+            RowStatus::Processed => &mut self.dropped,
+            RowStatus::Preexisting => &mut self.earlier,
+            RowStatus::Unprocessed => &mut self.waiting,
+            RowStatus::Parked => &mut self.parked,
+            RowStatus::SkippedOrDead => &mut self.given_up,
         };
         *counter += count;
     }

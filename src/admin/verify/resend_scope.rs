@@ -19,7 +19,7 @@ const MAX_COMMANDS: usize = 5;
 /// The events to resend.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ResendScope {
-    count: usize,
+    event_count: usize,
     /// All the events, or none if there are more than [`MAX_IDS`].
     pub(super) listed: Vec<ListedEvent>,
     /// The period in which each group's events were created, by group number.
@@ -56,8 +56,8 @@ struct GroupSelection<'a> {
 
 impl ResendScope {
     pub(super) fn add(&mut self, event: &ComparedEvent) {
-        self.count += 1;
-        if self.count <= MAX_IDS {
+        self.event_count += 1;
+        if self.event_count <= MAX_IDS {
             self.listed.push(ListedEvent {
                 identity: event.identity,
                 group: event.group,
@@ -103,7 +103,7 @@ impl ResendScope {
     /// Returns commands that list the IDs, one per table because tables can share IDs, or `None` unless every ID is known.
     /// `table_of` gives a group's `--table` argument, if it needs one.
     fn commands_by_id<'a>(&self, table_of: impl Fn(u32) -> Option<&'a str>) -> Option<Vec<String>> {
-        if self.listed.len() < self.count {
+        if self.listed.len() < self.event_count {
             return None;
         }
         let mut ids_by_table: BTreeMap<Option<&str>, BTreeSet<&str>> = BTreeMap::new();
@@ -120,7 +120,7 @@ impl ResendScope {
         for (table, ids) in ids_by_table {
             let table = table.into_iter().flat_map(|name| ["--table", name]);
             let ids = ids.into_iter().flat_map(|id| ["--id", id]);
-            commands.push(RESEND.with(table.chain(ids)));
+            commands.push(RESEND.with_args(table.chain(ids)));
         }
         Some(commands)
     }
@@ -163,6 +163,6 @@ impl GroupSelection<'_> {
         if let Some(table) = self.table {
             arguments.extend(["--table".to_owned(), table.to_owned()]);
         }
-        RESEND.with(arguments)
+        RESEND.with_args(arguments)
     }
 }

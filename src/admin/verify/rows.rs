@@ -9,7 +9,7 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
-use super::compared::{Doing, Evidence};
+use super::compared::{Evidence, RowStatus};
 use super::setup;
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Tuple, Value, types};
@@ -17,7 +17,7 @@ use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::store::receipts::ReceiptSource;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
-use crate::postgres::store::{View, parked};
+use crate::postgres::store::{RelayView, parked};
 use crate::postgres::table::scan::{BlockScan, ScanLimits, TableFile};
 use crate::postgres::table::sql::{Condition, Expression};
 use crate::postgres::table::{Progress, Table};
@@ -26,7 +26,7 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::Router;
 
-const LIMITS: ScanLimits = ScanLimits {
+const SCAN_LIMITS: ScanLimits = ScanLimits {
     lock_timeout: Duration::from_secs(10),
     statement_timeout: Duration::from_secs(30),
     max_blocks: 1 << 16,
@@ -43,11 +43,11 @@ const COMPUTED_VALUES: usize = 4;
 
 /// The contents of `pgoutbox.relay` and `pgoutbox.parked` at the start of the comparison.
 #[derive(Debug)]
-pub(super) struct RelayNotes {
+pub(super) struct RelayStateSnapshot {
     /// The stored state and the table descriptions of each selected shard.
-    views: Vec<View>,
+    views: Vec<RelayView>,
     /// The status of each event in `pgoutbox.parked`, by schema, table and event ID.
-    kept: HashMap<(String, String, String), Doing>,
+    parked_statuses: HashMap<(String, String, String), RowStatus>,
 }
 
 /// An outbox table, and the query that reads its rows.
@@ -55,13 +55,13 @@ pub(super) struct RelayNotes {
 pub(super) struct ComparedTable {
     table: Arc<Table>,
     /// Whether a column shows the order in which the rows were inserted.
-    pub(super) has_order: bool,
+    pub(super) has_insert_order: bool,
     /// Whether a column holds each row's creation time.
-    pub(super) has_time: bool,
+    pub(super) has_creation_time: bool,
     /// The indexes, in the table's shape, of the columns that are read.
     columns: Vec<usize>,
     /// The computed expressions, followed by `columns`.
-    values: Vec<Expression>,
+    select_list: Vec<Expression>,
     /// Selects the rows that are events of this relay and were created in the compared period.
     condition: Condition,
     /// Whether the ID column has an index, so that a lookup by ID needs no table scan.
@@ -74,25 +74,27 @@ pub(super) struct ComparedTable {
 pub(super) struct ComparedRow {
     /// The row as an event. The columns that were not read are NULL.
     pub(super) event: OutboxEvent,
-    pub(super) doing: Doing,
+    pub(super) status: RowStatus,
     /// The value of the column that records the insert order, or else the creation time, or else 0.
-    pub(super) place: i64,
+    pub(super) insert_order: i64,
     /// The row's creation time since the Unix epoch, if it has one.
-    pub(super) written: Option<i64>,
-    pub(super) is_blank: bool,
+    pub(super) created_micros: Option<i64>,
+    pub(super) has_null_payload: bool,
     /// Whether the row seems to predate the relay's setup. It is used if the event has neither a record nor a receipt.
     pub(super) evidence: Evidence,
 }
 
-impl RelayNotes {
+impl RelayStateSnapshot {
     pub(super) async fn read(
         session: &SqlSession,
         config: &Config<PostgresConfig>,
     ) -> Result<Self, Failure> {
-        let mut relay_state = Self { views: Vec::new(), kept: HashMap::new() };
+        let mut relay_state = Self { views: Vec::new(), parked_statuses: HashMap::new() };
         for shard in config.selected_shards() {
             let slot = shard.source.slot.as_deref().unwrap_or_default();
-            relay_state.views.push(View::read(session, &shard.source).await?.ok_or_else(|| {
+            relay_state
+                .views
+                .push(RelayView::read(session, &shard.source).await?.ok_or_else(|| {
                 let message = format!(
                     "`pgoutbox.relay` has no published position for the relay with slot `{slot}`"
                 );
@@ -102,9 +104,12 @@ impl RelayNotes {
                 ))
             })?);
 
-            for event in parked::kept(session, slot).await? {
-                let status = if event.is_given_up { Doing::GivenUp } else { Doing::Parked };
-                relay_state.kept.insert((event.table_schema, event.table_name, event.id), status);
+            for event in parked::settled_events(session, slot).await? {
+                let status =
+                    if event.is_given_up { RowStatus::SkippedOrDead } else { RowStatus::Parked };
+                relay_state
+                    .parked_statuses
+                    .insert((event.table_schema, event.table_name, event.id), status);
             }
         }
         Ok(relay_state)
@@ -113,24 +118,28 @@ impl RelayNotes {
     /// Returns two SQL expressions for a row of `table`: whether it is an event of a selected shard, and its status.
     /// The status is `'w'` (waiting) if the row is unprocessed, `'e'` (earlier) if it predates the relay, and NULL if it
     /// is processed.
-    fn events_and_fate(&self, table: &Table) -> (String, String) {
-        let sql_for_shard = |View { stored, state, .. }: &View| {
+    fn event_and_status_sql(&self, table: &Table) -> (String, String) {
+        let sql_for_shard = |RelayView { stored, state, .. }: &RelayView| {
             // The rows that are visible in the relay's first snapshot predate it. That snapshot means nothing if the
             // state was restored from a dump.
             let predates_relay = match &stored.row.published_from {
                 Some(snapshot) if stored.is_trusted => {
                     let progress_at_setup = Progress {
-                        horizon: if table.xid.is_some() { snapshot.xmin() } else { snapshot.xmax },
+                        horizon: if table.xid_column.is_some() {
+                            snapshot.xmin()
+                        } else {
+                            snapshot.xmax
+                        },
                         ..Progress::polled(snapshot.clone())
                     };
-                    format!("NOT {}", progress_at_setup.unpublished(table))
+                    format!("NOT {}", progress_at_setup.unprocessed_sql(table))
                 }
                 _ => "false".to_owned(),
             };
-            let is_unprocessed = state.unsent(table);
-            let is_event = state.events(table);
+            let is_unprocessed = state.unprocessed_sql(table);
+            let is_event = state.row_filter_sql(table);
             // With a status column, an unmarked row is still to be sent even if it predates the relay.
-            let status_sql = match state.mark(table) {
+            let status_sql = match state.polled_status_column(table) {
                 Some(_) => format!(
                     "CASE WHEN {is_unprocessed} THEN 'w' WHEN {predates_relay} THEN 'e' END"
                 ),
@@ -152,20 +161,20 @@ impl ComparedTable {
         session: &SqlSession,
         config: &Config<PostgresConfig>,
         router: &Router,
-        relay_state: &RelayNotes,
+        relay_state: &RelayStateSnapshot,
         (since, until): (Option<Timestamp>, Option<Timestamp>),
     ) -> Result<Vec<Self>, Failure> {
         let mut tables = Vec::new();
         let Some(view) = relay_state.views.first() else { return Ok(tables) };
         let receipts = receipt_sources(session, config).await?;
-        for table in view.catalog.readable(&config.source)? {
-            let (is_event_sql, status_sql) = relay_state.events_and_fate(&table);
+        for table in view.catalog.readable_tables(&config.source)? {
+            let (is_event_sql, status_sql) = relay_state.event_and_status_sql(&table);
             let has_id_index = match id_column(&table) {
                 Some((id, _)) => table.has_index(session, &id).await?,
                 None => false,
             };
             let before_setup_sql =
-                setup::expression(session, view, &table, receipts.as_deref()).await?;
+                setup::before_setup_sql(session, view, &table, receipts.as_deref()).await?;
             let all_sources = receipts.as_deref().unwrap_or_default();
             let receipt_sources = ReceiptSource::of_table(all_sources, &table, &view.state);
             let compared = Self::new(
@@ -192,12 +201,12 @@ impl ComparedTable {
         [since, until]: [Option<Timestamp>; 2],
     ) -> Self {
         let shape = &table.shape;
-        let order = &table.order;
+        let order = &table.order_column;
         let quoted_column = |index: usize| {
             escape_identifier(shape.columns.get(index).map_or("", |column| &column.name))
         };
 
-        let routing_columns = router.placing_columns(shape);
+        let routing_columns = router.location_columns(shape);
         let is_needed = |index: &usize| {
             let column = shape.columns.get(*index);
             shape.created_at == Some(*index)
@@ -233,10 +242,10 @@ impl ComparedTable {
         let bounds = [bound(since, ">="), bound(until, "<")];
 
         Self {
-            has_order: order.is_some() || time_column.is_some(),
-            has_time: time_column.is_some(),
+            has_insert_order: order.is_some() || time_column.is_some(),
+            has_creation_time: time_column.is_some(),
             columns,
-            values,
+            select_list: values,
             condition: Condition::from_sql(is_event_sql)
                 .and(&Condition::all(bounds.into_iter().flatten())),
             has_id_index,
@@ -251,31 +260,31 @@ impl ComparedTable {
 
     /// Passes the rows that existed when the scan began to `on_row`, in any order, until that returns `false`.
     /// `on_progress` receives the fraction of the table that has been read.
-    pub(super) async fn each(
+    pub(super) async fn scan_rows(
         &self,
         session: &SqlSession,
-        relay_state: &RelayNotes,
+        relay_state: &RelayStateSnapshot,
         on_progress: &mut dyn FnMut(f64),
         mut on_row: impl FnMut(ComparedRow) -> Result<bool, Failure>,
     ) -> Result<(), Failure> {
         let files = TableFile::all(session, &self.table, self.table.oid).await?;
-        let mut scan = BlockScan::new(&self.table, files, self.condition.clone(), LIMITS);
+        let mut scan = BlockScan::new(&self.table, files, self.condition.clone(), SCAN_LIMITS);
         let mut wants_more = true;
         while wants_more && !scan.is_done() {
             let on_result_row = |row: &SimpleQueryRow| {
                 if wants_more {
-                    wants_more = on_row(self.row(row, relay_state))?;
+                    wants_more = on_row(self.decode_row(row, relay_state))?;
                 }
                 Ok(())
             };
-            scan.read(session, &self.values, on_result_row).await?;
+            scan.read(session, &self.select_list, on_result_row).await?;
             scan.advance(session).await?;
             on_progress(scan.fraction_done());
         }
         Ok(())
     }
 
-    fn row(&self, row: &SimpleQueryRow, relay_state: &RelayNotes) -> ComparedRow {
+    fn decode_row(&self, row: &SimpleQueryRow, relay_state: &RelayStateSnapshot) -> ComparedRow {
         let shape = &self.table.shape;
         let mut values = vec![Value::Null; shape.columns.len()];
         for (position, column) in self.columns.iter().enumerate() {
@@ -289,37 +298,40 @@ impl ComparedTable {
         let created_micros = event.created_at_micros();
 
         // An entry in `pgoutbox.parked` overrides the status from `event_and_status_sql`.
-        let parked_status = if relay_state.kept.is_empty() {
+        let parked_status = if relay_state.parked_statuses.is_empty() {
             None
         } else {
             let id = String::from_utf8_lossy(event.text(Role::Id).unwrap_or_default()).into_owned();
-            relay_state.kept.get(&(shape.schema.clone(), shape.table.clone(), id)).copied()
+            relay_state
+                .parked_statuses
+                .get(&(shape.schema.clone(), shape.table.clone(), id))
+                .copied()
         };
         let status = match (parked_status, row.get(STATUS_INDEX)) {
             (Some(status), _) => status,
-            (_, Some("w")) => Doing::Waiting,
-            (_, Some(_)) => Doing::Earlier,
-            (_, None) => Doing::Published,
+            (_, Some("w")) => RowStatus::Unprocessed,
+            (_, Some(_)) => RowStatus::Preexisting,
+            (_, None) => RowStatus::Processed,
         };
 
         let insert_order =
             row.get(INSERT_ORDER_INDEX).and_then(|text| text.parse().ok()).or(created_micros);
         ComparedRow {
-            doing: status,
-            place: insert_order.unwrap_or_default(),
-            written: created_micros,
-            is_blank: row.get(NULL_PAYLOAD_INDEX) == Some("t"),
-            evidence: setup::evidence(row.get(BEFORE_SETUP_INDEX)),
+            status,
+            insert_order: insert_order.unwrap_or_default(),
+            created_micros,
+            has_null_payload: row.get(NULL_PAYLOAD_INDEX) == Some("t"),
+            evidence: setup::parse_evidence(row.get(BEFORE_SETUP_INDEX)),
             event,
         }
     }
 
     /// Returns the rows with these IDs, whenever they were created. Returns none if the ID column has no index, because
     /// that would take a scan of the whole table.
-    pub(super) async fn with_ids(
+    pub(super) async fn rows_with_ids(
         &self,
         session: &SqlSession,
-        relay_state: &RelayNotes,
+        relay_state: &RelayStateSnapshot,
         ids: &HashSet<String>,
     ) -> Result<Vec<ComparedRow>, Failure> {
         if !self.has_id_index {
@@ -329,20 +341,20 @@ impl ComparedTable {
             return Ok(Vec::new());
         };
         let ids: Vec<_> =
-            ids.iter().filter(|id| is_of(type_oid, id)).map(|id| literal(id)).collect();
+            ids.iter().filter(|id| is_valid_for_type(type_oid, id)).map(|id| literal(id)).collect();
         if ids.is_empty() {
             return Ok(Vec::new());
         }
 
         let name = &self.table.name;
-        let values = Expression::list(&self.values);
+        let values = Expression::list(&self.select_list);
         let ids = ids.join(", ");
         let id = escape_identifier(&id);
         let sql = format!("SELECT {values} FROM {} WHERE {id} IN ({ids})", name.sql());
         let found = session
-            .texts(&format!("looking up event IDs in `{name}`"), Limits::LOOKUP, &sql)
+            .query_text_rows(&format!("looking up event IDs in `{name}`"), Limits::LOOKUP, &sql)
             .await?;
-        Ok(found.iter().map(|row| self.row(row, relay_state)).collect())
+        Ok(found.iter().map(|row| self.decode_row(row, relay_state)).collect())
     }
 }
 
@@ -352,7 +364,7 @@ async fn receipt_sources(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
 ) -> Result<Option<Vec<ReceiptSource>>, Failure> {
-    let Some(relay_or_set_name) = &config.source.sharding.set else { return Ok(None) };
+    let Some(relay_or_set_name) = &config.source.sharding.set_name else { return Ok(None) };
     if !ReceiptAccess::read(session, None).await?.may_read() {
         return Ok(None);
     }
@@ -371,7 +383,7 @@ pub(super) fn id_column(table: &Table) -> Option<(String, u32)> {
 
 /// Returns whether `text`, which comes from a record, is sure to be valid input for this type. Invalid input would make
 /// the server reject the whole query.
-pub(super) fn is_of(type_oid: u32, text: &str) -> bool {
+pub(super) fn is_valid_for_type(type_oid: u32, text: &str) -> bool {
     // A UUID has the form xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx.
     let is_uuid = || {
         let is_valid_byte = |(index, byte): (usize, u8)| match index {

@@ -12,9 +12,9 @@ use super::compared::Evidence;
 use crate::outbox::time_micros;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
-use crate::postgres::store::View;
+use crate::postgres::store::RelayView;
 use crate::postgres::store::receipts::{ReceiptFilter, ReceiptSource};
-use crate::postgres::store::state::{Horizon, State};
+use crate::postgres::store::state::{ReceiptHorizon, State};
 use crate::postgres::table::{Progress, Table, precedes_rewrite};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
@@ -26,9 +26,9 @@ const MAYBE_BEFORE: &str = "maybe";
 /// Returns an SQL expression that says whether a row of `table` predates the setup. [`parse_evidence`] reads its value.
 ///
 /// `receipt_sources` are the tables for which the relay has receipts, or `None` if the receipts cannot be read.
-pub(super) async fn expression(
+pub(super) async fn before_setup_sql(
     session: &SqlSession,
-    view: &View,
+    view: &RelayView,
     table: &Table,
     receipt_sources: Option<&[ReceiptSource]>,
 ) -> Result<String, Failure> {
@@ -42,12 +42,12 @@ pub(super) async fn expression(
     };
 
     // Collect SQL conditions, any one of which makes a row certainly or possibly older than the setup.
-    let was_rewritten = precedes_rewrite("xmin", &format!("ARRAY{:?}::oid[]", table.members));
+    let was_rewritten = precedes_rewrite("xmin", &format!("ARRAY{:?}::oid[]", table.member_oids));
     let mut before = Vec::new();
     let mut maybe_before = Vec::new();
-    if let Some(Horizon { xid, .. }) = horizon_when_added {
+    if let Some(ReceiptHorizon { xid, .. }) = horizon_when_added {
         // The row's `xmin` precedes the transaction that added the table.
-        let is_recent = Progress { horizon: xid, ..Progress::default() }.is_recent();
+        let is_recent = Progress { horizon: xid, ..Progress::default() }.past_horizon_sql();
         before.push(format!("NOT {is_recent}"));
     }
     if let Some(column) = table.creation_time() {
@@ -57,25 +57,25 @@ pub(super) async fn expression(
             format!("{} < {time}::timestamptz", column.sql)
         };
         // Without a rewrite, an early creation time may only mean that the application has backdated the row.
-        before.push(format!("({was_rewritten} AND {})", created_before(-column.lead)));
-        maybe_before.push(created_before(column.lead));
+        before.push(format!("({was_rewritten} AND {})", created_before(-column.max_lead_micros)));
+        maybe_before.push(created_before(column.max_lead_micros));
     }
-    let needs_receipt = view.state.needs_receipt(table.oid, table);
+    let needs_receipt = view.state.needs_receipt_sql(table.oid, table);
     maybe_before.push(format!("({was_rewritten} AND NOT {needs_receipt})"));
-    if table.xid.is_some() && horizon_when_added.is_none() {
+    if table.xid_column.is_some() && horizon_when_added.is_none() {
         // A transaction ID column survives rewrites and updates, so the relay's first snapshot leaves no doubt.
         maybe_before.clear();
     }
 
     Ok(format!(
         "CASE WHEN {} THEN '{BEFORE}' WHEN {} THEN '{MAYBE_BEFORE}' END",
-        any(&before),
-        any(&maybe_before)
+        join_with_or(&before),
+        join_with_or(&maybe_before)
     ))
 }
 
 /// Interprets a value of [`before_setup_sql`], for a row that has no receipt.
-pub(super) fn evidence(value: Option<&str>) -> Evidence {
+pub(super) fn parse_evidence(value: Option<&str>) -> Evidence {
     match value {
         Some(BEFORE) => Evidence::BeforeSetup,
         Some(MAYBE_BEFORE) => Evidence::MaybeBeforeSetup,
@@ -84,7 +84,7 @@ pub(super) fn evidence(value: Option<&str>) -> Evidence {
 }
 
 /// Returns when the relay was set up. Returns `None` if it skipped no rows then, or its state was restored from a dump.
-fn relay_setup_time(View { stored, state, .. }: &View) -> Option<Timestamp> {
+fn relay_setup_time(RelayView { stored, state, .. }: &RelayView) -> Option<Timestamp> {
     if stored.row.published_from.is_none() || !stored.is_trusted {
         return None;
     }
@@ -102,9 +102,9 @@ async fn horizon_of_added_table(
     state: &State,
     table: &Table,
     sources: &[ReceiptSource],
-) -> Result<Option<Horizon>, Failure> {
+) -> Result<Option<ReceiptHorizon>, Failure> {
     let Some((table_horizon, relay_receipts)) =
-        state.horizon(table.oid, table).zip(state.registry.receipts)
+        state.receipt_horizon(table.oid, table).zip(state.registry.receipts)
     else {
         return Ok(None);
     };
@@ -119,7 +119,7 @@ async fn horizon_of_added_table(
     let written_before_horizon =
         ReceiptFilter { written: (None, Some(table_horizon.time)), created: None };
     for source in ReceiptSource::of_table(sources, table, state) {
-        let first_page = source.keys(session, written_before_horizon, None).await?;
+        let first_page = source.read_keys(session, written_before_horizon, None).await?;
         if !first_page.is_empty() {
             return Ok(None);
         }
@@ -127,6 +127,6 @@ async fn horizon_of_added_table(
     Ok(Some(table_horizon))
 }
 
-fn any(conditions: &[String]) -> String {
+fn join_with_or(conditions: &[String]) -> String {
     if conditions.is_empty() { "false".to_owned() } else { conditions.join(" OR ") }
 }

@@ -7,15 +7,15 @@ use crate::primitives::failure::Failure;
 use crate::sink::kafka::log::TopicLogs;
 
 /// The Kafka `client.id` of the command.
-pub(super) const CLIENT: &str = "pgoutbox-verify";
+pub(super) const KAFKA_CLIENT_ID: &str = "pgoutbox-verify";
 
 /// Connects a topic reader to each Kafka sink, and returns them by sink index. Fails if there is no Kafka sink.
-pub(super) async fn topic_logs(
+pub(super) async fn connect_topic_readers(
     config: &Config<PostgresConfig>,
 ) -> Result<HashMap<usize, TopicLogs>, Failure> {
     let mut logs = HashMap::new();
     for (index, kafka) in kafka_sinks(config) {
-        logs.insert(index, TopicLogs::find(kafka, CLIENT).await?);
+        logs.insert(index, TopicLogs::connect(kafka, KAFKA_CLIENT_ID).await?);
     }
     if logs.is_empty() {
         return Err(Failure::configuration(

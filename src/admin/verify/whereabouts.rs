@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use super::lanes::ComparedTopic;
+use super::partitions::ComparedTopic;
 use crate::config::{Config, PostgresConfig};
 use crate::relay::receipt::{Disposition, FinalOutcome, Receipt};
 use crate::sink::ClusterIdentity;
@@ -21,7 +21,7 @@ pub(super) enum Whereabouts {
     /// The event was printed, which does not deliver it.
     Printed,
     /// The event was skipped, dead-lettered in the database, or accepted by an operator as undelivered.
-    GivenUp,
+    SkippedOrDead,
     /// A route discarded the event.
     Dropped,
     /// A sink other than Kafka acknowledged the event.
@@ -46,7 +46,7 @@ pub(super) struct ConnectedClusters(Vec<ConnectedCluster>);
 
 #[derive(Debug)]
 struct ConnectedCluster {
-    sink: usize,
+    sink_index: usize,
     sink_name: String,
     /// The cluster's ID and a digest of its broker addresses, or `None` if the cluster has reported no ID.
     identity: Option<ClusterIdentity>,
@@ -54,7 +54,11 @@ struct ConnectedCluster {
 
 impl Whereabouts {
     /// Returns whether the receipt says that the event is in its current topic.
-    pub(super) fn is_in(self, current_topic: &ComparedTopic, disposition: &Disposition) -> bool {
+    pub(super) fn is_in_topic(
+        self,
+        current_topic: &ComparedTopic,
+        disposition: &Disposition,
+    ) -> bool {
         matches!(self, Self::Kafka { sink, .. } if sink == current_topic.sink)
             && disposition.destination.as_deref() == Some(&*current_topic.name)
     }
@@ -67,7 +71,11 @@ impl ConnectedClusters {
         for (sink, (name, _)) in config.sinks.iter().enumerate() {
             if let Some(logs) = logs.get(&sink) {
                 let identity = logs.cluster().cloned();
-                clusters.push(ConnectedCluster { sink, sink_name: name.clone(), identity });
+                clusters.push(ConnectedCluster {
+                    sink_index: sink,
+                    sink_name: name.clone(),
+                    identity,
+                });
             }
         }
         Self(clusters)
@@ -79,7 +87,7 @@ impl ConnectedClusters {
         let sink_name = match (disposition.outcome, &disposition.sink) {
             (FinalOutcome::Delivered | FinalOutcome::DeadLettered, Some(name)) => name,
             (FinalOutcome::Dropped, _) => return Whereabouts::Dropped,
-            _ => return Whereabouts::GivenUp,
+            _ => return Whereabouts::SkippedOrDead,
         };
         if let Some(cluster) = &disposition.cluster {
             return self.locate_cluster(cluster, current_topic);
@@ -87,7 +95,7 @@ impl ConnectedClusters {
 
         // The receipt names no cluster, so it is from a sink other than Kafka, or from a release before 0.7.0.
         let sink_with_same_name =
-            self.0.iter().find(|it| it.sink_name == *sink_name).map(|it| it.sink);
+            self.0.iter().find(|it| it.sink_name == *sink_name).map(|it| it.sink_index);
         let in_kafka = Whereabouts::Kafka {
             sink: sink_with_same_name.unwrap_or(current_topic.sink),
             cluster: ClusterMatch::Uncertain,
@@ -100,7 +108,7 @@ impl ConnectedClusters {
             return Whereabouts::Printed;
         }
         // Kafka omits the offset when it acknowledges some retries.
-        if sink_with_same_name.is_some() && in_kafka.is_in(current_topic, disposition) {
+        if sink_with_same_name.is_some() && in_kafka.is_in_topic(current_topic, disposition) {
             return in_kafka;
         }
         Whereabouts::OtherSink
@@ -142,7 +150,7 @@ impl ConnectedClusters {
     ) -> Option<usize> {
         let mut candidates = self.0.iter().filter(|cluster| matches(cluster));
         let first = candidates.next()?;
-        let preferred = candidates.find(|cluster| cluster.sink == current_topic.sink);
-        Some(preferred.unwrap_or(first).sink)
+        let preferred = candidates.find(|cluster| cluster.sink_index == current_topic.sink);
+        Some(preferred.unwrap_or(first).sink_index)
     }
 }

@@ -6,48 +6,50 @@ use tokio::time::timeout;
 
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::Settings;
-use crate::postgres::preflight::{Reading, preflight};
-use crate::postgres::store::View;
+use crate::postgres::preflight::{PreflightPurpose, preflight};
+use crate::postgres::store::RelayView;
 use crate::primitives::advice::{CHECK, RUN};
 use crate::primitives::failure::Failure;
-use crate::sink::start::try_sinks;
+use crate::sink::start::probe_sinks;
 
 /// The time limit for the check of the database, and for the concurrent check of the sinks.
-const TIMEOUT: Duration = Duration::from_secs(3);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the likely causes for one relay or shard: at most one from the database, and one from the sinks. Both are
 /// reported, because an unreachable broker can be the reason why no relay is active.
 pub async fn diagnose(config: &Config) -> Vec<Failure> {
     let database = async {
         let postgres_config = config.postgres()?;
-        let result = timeout(TIMEOUT, Box::pin(of_database(&postgres_config))).await;
+        let result =
+            timeout(CHECK_TIMEOUT, Box::pin(find_database_problem(&postgres_config))).await;
         result.ok().flatten()
     };
-    let (database, sinks) = tokio::join!(database, Box::pin(of_sinks(config)));
+    let (database, sinks) = tokio::join!(database, Box::pin(find_sink_problem(config)));
     database.into_iter().chain(sinks).collect()
 }
 
 /// Returns the first of these problems: a failed preflight check, no active relay, or a gap that has a fix. Returns `None`
 /// if there is none, or if the database cannot be checked.
-async fn of_database(config: &Config<PostgresConfig>) -> Option<Failure> {
+async fn find_database_problem(config: &Config<PostgresConfig>) -> Option<Failure> {
     let source = &config.source;
-    let settings = Settings::of(config).ok()?;
+    let settings = Settings::from_config(config).ok()?;
     // Run the checks as a starting relay would.
-    let (report, session) = preflight(config, &settings, Reading::Old).await.ok()?;
+    let (report, session) = preflight(config, &settings, PreflightPurpose::Start).await.ok()?;
     if let Some(failure) = report.first_error() {
         return Some(failure);
     }
 
-    let shard = source.sharding.own;
+    let shard = source.sharding.own_shard;
     if !report.members.get(shard)?.is_running {
         // A relay that is not sharded has no label, and needs no `--shard`.
         let shard_option =
             shard.label().into_iter().flat_map(|label| ["--shard".to_owned(), label]);
-        let fix = format!("check the relay's log, or start it with `{}`", RUN.with(shard_option));
+        let fix =
+            format!("check the relay's log, or start it with `{}`", RUN.with_args(shard_option));
         return Some(Failure::fixable("no relay is active").fix(fix));
     }
 
-    let View { state, catalog, .. } = report.view?;
+    let RelayView { state, catalog, .. } = report.view?;
     let gaps = state.gaps(&session?, source, &catalog, &settings.user).await;
     gaps.into_iter().find_map(|gap| {
         let message = format!("table `{}` has a gap: {}", gap.table?, gap.reason);
@@ -57,8 +59,8 @@ async fn of_database(config: &Config<PostgresConfig>) -> Option<Failure> {
 
 /// Probes the sinks, and returns the failure of the first unavailable one. The message says "this host", because the relay
 /// may run on another.
-async fn of_sinks(config: &Config) -> Option<Failure> {
-    let Ok(probes) = timeout(TIMEOUT, try_sinks(config)).await else {
+async fn find_sink_problem(config: &Config) -> Option<Failure> {
+    let Ok(probes) = timeout(CHECK_TIMEOUT, probe_sinks(config)).await else {
         let failure = Failure::transient("a broker does not respond to this host");
         return Some(failure.fix(format!("restore the connection, which `{CHECK}` tests")));
     };

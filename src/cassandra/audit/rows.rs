@@ -14,9 +14,9 @@ use crate::cassandra::client::{Query, identifier};
 use crate::cassandra::merge::{BucketRange, MergeReader};
 use crate::cassandra::offset::{Offset, OffsetOrder, minute_of};
 use crate::cassandra::outbox::{Outbox, Projection, RowId};
-use crate::cassandra::preflight::{Connected, is_in_place};
+use crate::cassandra::preflight::{GroupConnection, is_in_expected_bucket};
 use crate::cassandra::store::progress::{Progress, TopicProgress};
-use crate::cassandra::store::registry::Start;
+use crate::cassandra::store::registry::TopicStart;
 use crate::cassandra::store::sent::{SentLog, SentRows};
 use crate::cassandra::store::unread::StrayBucket;
 use crate::config::Buckets;
@@ -36,11 +36,11 @@ pub struct UnreadRows {
 pub(super) struct GroupRecords<'a> {
     outbox: &'a Arc<Outbox>,
     /// Where the group began to read, by topic.
-    starts: BTreeMap<String, Start>,
+    starts: BTreeMap<String, TopicStart>,
     /// The sent log and the progress of each relay, by shard index.
     shards: Vec<(SentLog, Progress)>,
     /// The log of the stray rows that an operator has resent or accepted as undelivered.
-    settled: SentLog,
+    settled_strays: SentLog,
 }
 
 impl UnreadRows {
@@ -51,7 +51,7 @@ impl UnreadRows {
 
 /// Records that an operator has resent these stray rows or accepted them as undelivered, so that the audit ignores them.
 pub async fn settle(
-    connected: &Connected,
+    connected: &GroupConnection,
     bucket: &StrayBucket,
     offsets: &[Offset],
 ) -> Result<(), Failure> {
@@ -64,25 +64,25 @@ pub async fn settle(
 }
 
 impl<'a> GroupRecords<'a> {
-    pub(super) async fn read(connected: &'a Connected) -> Result<Self, Failure> {
-        let Connected { outbox, registry, group } = connected;
+    pub(super) async fn read(connected: &'a GroupConnection) -> Result<Self, Failure> {
+        let GroupConnection { outbox, registry, group } = connected;
         let mut shards = Vec::new();
-        for relay in registry.relays(group) {
+        for relay in registry.relay_states(group) {
             shards.push((
                 SentLog::new(&relay, &outbox.config),
-                connected.lease(&relay).await?.progress,
+                connected.read_lease(&relay).await?.progress,
             ));
         }
         Ok(Self {
             outbox,
-            starts: registry.require(&outbox.config).await?.topics,
+            starts: registry.require_group(&outbox.config).await?.topics,
             shards,
-            settled: settled_log(connected),
+            settled_strays: settled_log(connected),
         })
     }
 
     /// Returns the bucket's unread rows. In the background mode, it stops after the first page that has any.
-    pub(super) async fn unread(
+    pub(super) async fn find_unread(
         &self,
         bucket: &StrayBucket,
         mode: AuditMode,
@@ -98,7 +98,7 @@ impl<'a> GroupRecords<'a> {
         loop {
             let (rows, complete_to) = reader.next().await?;
             let mut ids_by_minute = BTreeMap::<_, HashSet<_>>::new();
-            for row in rows.iter().filter(|row| !self.is_covered(bucket, row.id.offset)) {
+            for row in rows.iter().filter(|row| !self.needs_no_log_entry(bucket, row.id.offset)) {
                 ids_by_minute.entry(minute_of(row.id.offset.time())).or_default().insert(row.id);
             }
             for (minute, ids) in ids_by_minute {
@@ -116,7 +116,7 @@ impl<'a> GroupRecords<'a> {
 
     /// Returns whether a row needs no entry in a sent log, because it was consumed before the group began or is yet to
     /// be read.
-    fn is_covered(&self, bucket: &StrayBucket, offset: Offset) -> bool {
+    fn needs_no_log_entry(&self, bucket: &StrayBucket, offset: Offset) -> bool {
         let config = &self.outbox.config;
         let Some(partition) =
             u32::try_from(bucket.partition).ok().filter(|it| *it < config.partitions)
@@ -126,16 +126,16 @@ impl<'a> GroupRecords<'a> {
 
         // A partition's floor is the offset up to which rows were consumed or skipped before the group began.
         let start = self.starts.get(&bucket.topic).filter(|start| offset > start.floor(partition));
-        let Some((start, minute)) = start.zip(self.named_minute(bucket)) else {
+        let Some((start, minute)) = start.zip(self.minute_of_bucket(bucket)) else {
             // The row is not above the floor, or its bucket is not a minute. An earlier consumer's offset proves nothing
             // about a misplaced row, so the row must be in its expected bucket.
-            return is_in_place(&config.buckets, &bucket.bucket, offset);
+            return is_in_expected_bucket(&config.buckets, &bucket.bucket, offset);
         };
 
         // The relay will still read the bucket if its minute is neither fully swept nor beyond the next minute.
         let progress =
             self.shard(bucket).and_then(|(_, progress)| progress.topics.get(&bucket.topic));
-        let first_unswept_minute = progress.map_or(start.cursor, TopicProgress::swept).minute;
+        let first_unswept_minute = progress.map_or(start.cursor, TopicProgress::swept_up_to).minute;
         let next_minute = minute_of(Timestamp::now()) + 1;
         (first_unswept_minute..=next_minute).contains(&minute)
     }
@@ -147,11 +147,12 @@ impl<'a> GroupRecords<'a> {
         minute: i64,
         ids: HashSet<RowId>,
     ) -> Result<HashSet<RowId>, Failure> {
-        let mut ids = self.settled.unrecorded(&settled_topic(bucket), minute, ids).await?;
+        let mut ids = self.settled_strays.unrecorded(&settled_topic(bucket), minute, ids).await?;
         let Some((sent, _)) = self.shard(bucket) else { return Ok(ids) };
         // The relay may have read the bucket under an earlier configuration. It then logged the rows under the bucket's
         // minute, or under a minute close to their offsets.
-        for minute in self.named_minute(bucket).into_iter().chain([minute, minute - 1, minute + 1])
+        for minute in
+            self.minute_of_bucket(bucket).into_iter().chain([minute, minute - 1, minute + 1])
         {
             ids = sent.unrecorded(&bucket.topic, minute, ids).await?;
         }
@@ -161,7 +162,15 @@ impl<'a> GroupRecords<'a> {
     /// Returns whether the bucket has a row whose UUID is not time-based. Only a `uuid` column allows that. It sorts by
     /// version first, so those rows are below the lowest offset or above the highest.
     async fn has_invalid_offsets(&self, bucket: &StrayBucket) -> Result<bool, Failure> {
-        let Outbox { client, config, name, in_bucket, order, consistency, .. } = &**self.outbox;
+        let Outbox {
+            client,
+            config,
+            name,
+            bucket_condition: in_bucket,
+            offset_order: order,
+            consistency,
+            ..
+        } = &**self.outbox;
         if *order == OffsetOrder::TimeUuid {
             return Ok(false);
         }
@@ -185,9 +194,9 @@ impl<'a> GroupRecords<'a> {
     }
 
     /// Returns the minute that the bucket's name denotes, or `None` if it denotes none under the configuration.
-    fn named_minute(&self, bucket: &StrayBucket) -> Option<i64> {
+    fn minute_of_bucket(&self, bucket: &StrayBucket) -> Option<i64> {
         match &self.outbox.config.buckets {
-            Buckets::Minutes(format) => format.minute(&bucket.bucket),
+            Buckets::Minutes(format) => format.minute_of(&bucket.bucket),
             Buckets::Pool(_) => None,
         }
     }
@@ -201,8 +210,8 @@ impl<'a> GroupRecords<'a> {
 }
 
 /// Returns the sent log of shard 0, which holds the settled stray rows of the whole group.
-fn settled_log(Connected { outbox, registry, group }: &Connected) -> SentLog {
-    SentLog::new(&registry.relay(group, 0), &outbox.config)
+fn settled_log(GroupConnection { outbox, registry, group }: &GroupConnection) -> SentLog {
+    SentLog::new(&registry.relay_state(group, 0), &outbox.config)
 }
 
 /// Returns the pseudo-topic under which settled stray rows are logged. Under their real topic, retention would delete the

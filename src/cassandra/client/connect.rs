@@ -24,12 +24,12 @@ use crate::primitives::failure::Failure;
 /// The client's timeout for one request. It exceeds the server's own timeouts, whose errors are more informative.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-const KEEPALIVE: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// OpenSSL's error code `X509_V_ERR_IP_ADDRESS_MISMATCH`.
 const ADDRESS_MISMATCH: i32 = 64;
 
 /// Connects to the cluster. Fails if the configured data center does not exist.
-pub(super) async fn session(config: &CassandraConfig) -> Result<Session, Failure> {
+pub(super) async fn open_session(config: &CassandraConfig) -> Result<Session, Failure> {
     let mut policy = DefaultPolicy::builder();
     if let Some(datacenter) = &config.datacenter {
         policy = policy.prefer_datacenter(datacenter.clone());
@@ -42,23 +42,25 @@ pub(super) async fn session(config: &CassandraConfig) -> Result<Session, Failure
         .serial_consistency(Some(SerialConsistency::Serial))
         .request_timeout(Some(REQUEST_TIMEOUT));
 
-    let tls = config.tls.as_ref().map(|files| tls(files, config.verify_address)).transpose()?;
+    let tls =
+        config.tls.as_ref().map(|files| tls_config(files, config.verify_address)).transpose()?;
     let mut builder = SessionBuilder::new()
         .known_nodes(&config.contact_points)
         .default_execution_profile_handle(profile.build().into_handle())
         .keyspaces_to_fetch([&config.keyspace])
-        .keepalive_interval(KEEPALIVE)
-        .keepalive_timeout(2 * KEEPALIVE)
+        .keepalive_interval(KEEPALIVE_INTERVAL)
+        .keepalive_timeout(2 * KEEPALIVE_INTERVAL)
         .tls_context(tls);
     if let Some((user, source)) = &config.login {
         builder =
-            builder.user(user, password::wait_for(source, "source.cassandra").await?.expose());
+            builder.user(user, password::look_up_async(source, "source.cassandra").await?.expose());
     }
 
     let session = timeout(CONNECT_TIMEOUT, builder.build()).await.map_err(|_| {
         Failure::transient("connecting to Cassandra: timed out").fix("check `nodetool status`")
     })?;
-    let session = session.map_err(|error| error::of_session(&error, &config.contact_points))?;
+    let session =
+        session.map_err(|error| error::classify_connect_error(&error, &config.contact_points))?;
 
     let mut known = datacenters(&session);
     known.dedup();
@@ -82,8 +84,8 @@ pub(super) fn datacenters(session: &Session) -> Vec<String> {
 
 /// Builds the driver's TLS settings. The driver knows nodes only by IP address, and checks that address against their
 /// certificates. If `verify_address` is false, a mismatch is accepted, but the certificate chain is still verified.
-fn tls(files: &TlsFiles, verify_address: bool) -> Result<OpenSsl010Config, Failure> {
-    let mut builder = load(files).map_err(|error| {
+fn tls_config(files: &TlsFiles, verify_address: bool) -> Result<OpenSsl010Config, Failure> {
+    let mut builder = load_tls_files(files).map_err(|error| {
         Failure::fixable("cannot load the files of `source.cassandra.tls`")
             .cause(error)
             .fix("check that they exist, are readable and are in PEM format")
@@ -97,7 +99,7 @@ fn tls(files: &TlsFiles, verify_address: bool) -> Result<OpenSsl010Config, Failu
     Ok(OpenSsl010Config::new(builder))
 }
 
-fn load(files: &TlsFiles) -> Result<SslConnectorBuilder, ErrorStack> {
+fn load_tls_files(files: &TlsFiles) -> Result<SslConnectorBuilder, ErrorStack> {
     let mut builder = SslConnector::builder(SslMethod::tls_client())?;
     if let Some(ca_file) = &files.ca_file {
         // Start with an empty store, so that only the configured CA is trusted.

@@ -1,6 +1,6 @@
 //! Converts the errors of the Cassandra driver to [`Failure`]s for the client, each with a class and a fix.
 //!
-//! A failure that callers must recognize also gets one of the codes below, which `Failure::peer_code` returns.
+//! A failure that callers must recognize also gets one of the codes below, which `Failure::error_code` returns.
 
 use scylla::errors::{
     ConnectionError, ConnectionPoolError, ConnectionSetupRequestErrorKind, DbError, ExecutionError,
@@ -11,13 +11,13 @@ use super::{Consistency, TableName, identifier};
 use crate::primitives::advice::{CHECK, INIT};
 use crate::primitives::failure::Failure;
 
-const REACH: &str = "check that the nodes are up (`nodetool status`), and `contact_points`, `datacenter` \
+const CONNECTIVITY_FIX: &str = "check that the nodes are up (`nodetool status`), and `contact_points`, `datacenter` \
                      and `tls` of `source.cassandra`";
 
-const INSPECT: &str = "check the nodes' logs and `nodetool status`";
+const INSPECT_NODES_FIX: &str = "check the nodes' logs and `nodetool status`";
 
 /// The server has rejected the statement as invalid.
-const INVALID: &str = "invalid";
+const INVALID_STATEMENT: &str = "invalid";
 /// A replica has aborted the read, usually at too many tombstones or bytes.
 const READ_FAILURE: &str = "read_failure";
 const READ_TIMEOUT: &str = "read_timeout";
@@ -36,7 +36,7 @@ impl ReadSplitter {
     /// Returns whether smaller reads may succeed after this failure. That holds for an aborted read and for a timeout,
     /// except that every third timeout is treated as an outage.
     pub fn may_split(&mut self, failure: &Failure) -> bool {
-        match failure.peer_code() {
+        match failure.error_code() {
             Some(READ_FAILURE) => true,
             Some(READ_TIMEOUT) => {
                 self.timeouts += 1;
@@ -52,21 +52,26 @@ impl ReadSplitter {
 }
 
 /// Returns whether the server has rejected the statement as invalid, so that repeating it cannot help.
-pub fn is_invalid(failure: &Failure) -> bool {
-    failure.peer_code() == Some(INVALID)
+pub fn is_invalid_statement(failure: &Failure) -> bool {
+    failure.error_code() == Some(INVALID_STATEMENT)
 }
 
-pub(super) fn of_session(error: &NewSessionError, contact_points: &[String]) -> Failure {
+pub(super) fn classify_connect_error(
+    error: &NewSessionError,
+    contact_points: &[String],
+) -> Failure {
     let failure = match error {
-        NewSessionError::MetadataError(MetadataError::ConnectionPoolError(error)) => of_pool(error),
-        error => Failure::transient(error.to_string()).fix(REACH),
+        NewSessionError::MetadataError(MetadataError::ConnectionPoolError(error)) => {
+            classify_pool_error(error)
+        }
+        error => Failure::transient(error.to_string()).fix(CONNECTIVITY_FIX),
     };
     failure.while_doing(&format!("connecting to Cassandra at `{}`", contact_points.join(", ")))
 }
 
 /// Classifies the error of a statement on `table`. `consistency` is the level that the caller chose, if it chose one, and
 /// `user` is the login name for a suggested `GRANT`.
-pub(super) fn of_statement(
+pub(super) fn classify_statement_error(
     error: &ExecutionError,
     statement: &str,
     consistency: Option<Consistency>,
@@ -96,42 +101,48 @@ pub(super) fn of_statement(
             message,
         )) if consistency == Some(Consistency::EachQuorum) => {
             let fix = "if the server cannot read at EACH_QUORUM, set `source.cassandra.consistency` to `quorum`, or to `all` with several data centers";
-            Failure::fixable(message).code(INVALID).fix(fix)
+            Failure::fixable(message).code(INVALID_STATEMENT).fix(fix)
         }
         ExecutionError::LastAttemptError(RequestAttemptError::DbError(error, message))
         | ExecutionError::PrepareError(PrepareError::AllAttemptsFailed {
             first_attempt: RequestAttemptError::DbError(error, message),
-        }) => of_server(error, message, permission_fix),
+        }) => classify_server_error(error, message, permission_fix),
         ExecutionError::ConnectionPoolError(error)
-        | ExecutionError::PrepareError(PrepareError::ConnectionPoolError(error)) => of_pool(error),
+        | ExecutionError::PrepareError(PrepareError::ConnectionPoolError(error)) => {
+            classify_pool_error(error)
+        }
         ExecutionError::BadQuery(error) => {
             Failure::fixable(error.to_string()).fix(format!("`{CHECK}`"))
         }
-        error => Failure::transient(error.to_string()).fix(REACH),
+        error => Failure::transient(error.to_string()).fix(CONNECTIVITY_FIX),
     };
     failure.while_doing(&format!("{activity} `{table}`"))
 }
 
-fn of_server(error: &DbError, message: &str, permission_fix: String) -> Failure {
+fn classify_server_error(error: &DbError, message: &str, permission_fix: String) -> Failure {
     match error {
         DbError::Unauthorized => auth_outage(message)
             .unwrap_or_else(|| Failure::fixable(message).code("unauthorized").fix(permission_fix)),
-        DbError::ReadFailure { .. } => Failure::transient(message).code(READ_FAILURE).fix(INSPECT),
-        DbError::ReadTimeout { .. } => Failure::transient(message).code(READ_TIMEOUT).fix(INSPECT),
+        DbError::ReadFailure { .. } => {
+            Failure::transient(message).code(READ_FAILURE).fix(INSPECT_NODES_FIX)
+        }
+        DbError::ReadTimeout { .. } => {
+            Failure::transient(message).code(READ_TIMEOUT).fix(INSPECT_NODES_FIX)
+        }
         DbError::Invalid | DbError::SyntaxError | DbError::ConfigError => {
-            Failure::fixable(message).code(INVALID).fix(format!("`{CHECK}`"))
+            Failure::fixable(message).code(INVALID_STATEMENT).fix(format!("`{CHECK}`"))
         }
         DbError::Unavailable { .. } => Failure::transient(message).code("unavailable").fix(
             "restore the missing replicas (`nodetool status`); the relay waits, because a lower \
              consistency could miss rows",
         ),
-        _ => Failure::transient(message).fix(INSPECT),
+        _ => Failure::transient(message).fix(INSPECT_NODES_FIX),
     }
 }
 
-fn of_pool(error: &ConnectionPoolError) -> Failure {
+fn classify_pool_error(error: &ConnectionPoolError) -> Failure {
     let ConnectionPoolError::Broken { last_connection_error: error } = error else {
-        return Failure::transient(error.to_string()).fix(REACH);
+        return Failure::transient(error.to_string()).fix(CONNECTIVITY_FIX);
     };
     let setup = match error {
         ConnectionError::ConnectionSetupRequestError(setup) => Some(setup.get_error()),
@@ -147,7 +158,7 @@ fn of_pool(error: &ConnectionPoolError) -> Failure {
             Failure::fixable("the cluster requires a login")
                 .fix("set `user` and `password` of `source.cassandra`")
         }
-        _ => Failure::transient(error.to_string()).fix(REACH),
+        _ => Failure::transient(error.to_string()).fix(CONNECTIVITY_FIX),
     }
 }
 

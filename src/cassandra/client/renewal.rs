@@ -14,7 +14,7 @@ use super::connect;
 use crate::config::CassandraConfig;
 use crate::primitives::failure::Failure;
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_CACHED_STATEMENTS: usize = 64;
 
 #[derive(Debug)]
@@ -26,11 +26,11 @@ pub(super) struct RenewingSession {
 
 impl RenewingSession {
     pub(super) async fn open(config: &CassandraConfig) -> Result<Self, Failure> {
-        let loaded_contents = tls_files(config);
+        let loaded_contents = read_tls_files(config);
         let mut task = JoinSet::new();
         let (sender, current) = watch::channel(open(config).await?);
         if !loaded_contents.is_empty() {
-            task.spawn(renew(config.clone(), loaded_contents, sender));
+            task.spawn(reconnect_on_change(config.clone(), loaded_contents, sender));
         }
         Ok(Self { current, _task: task })
     }
@@ -41,14 +41,14 @@ impl RenewingSession {
 }
 
 /// Opens a new session and sends it to `current` whenever the TLS files differ from `loaded_contents`.
-async fn renew(
+async fn reconnect_on_change(
     config: CassandraConfig,
     mut loaded_contents: Vec<Vec<u8>>,
     current: watch::Sender<Arc<CachingSession>>,
 ) {
     loop {
-        sleep(CHECK_INTERVAL).await;
-        let contents = tls_files(&config);
+        sleep(FILE_CHECK_INTERVAL).await;
+        let contents = read_tls_files(&config);
         if contents == loaded_contents {
             continue;
         }
@@ -66,12 +66,12 @@ async fn renew(
 }
 
 async fn open(config: &CassandraConfig) -> Result<Arc<CachingSession>, Failure> {
-    let session = Box::pin(connect::session(config)).await?;
+    let session = Box::pin(connect::open_session(config)).await?;
     Ok(Arc::new(CachingSession::from(session, MAX_CACHED_STATEMENTS)))
 }
 
 /// Returns the contents of the configured TLS files. An unreadable file counts as empty, because connecting reports it.
-fn tls_files(config: &CassandraConfig) -> Vec<Vec<u8>> {
+fn read_tls_files(config: &CassandraConfig) -> Vec<Vec<u8>> {
     let Some(tls) = &config.tls else { return Vec::new() };
     let identity = tls.identity.iter().flat_map(|(certificate, key)| [certificate, key]);
     tls.ca_file.iter().chain(identity).map(|path| std::fs::read(path).unwrap_or_default()).collect()

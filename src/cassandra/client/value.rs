@@ -32,7 +32,7 @@ pub struct Cells(SmallVec<[Option<Bytes>; 5]>);
 /// The result of a statement.
 #[derive(Debug, Default)]
 pub struct Rows {
-    names: Vec<String>,
+    column_names: Vec<String>,
     pub rows: Vec<Cells>,
 }
 
@@ -66,7 +66,7 @@ impl SerializeValue for Param {
 
         // Keep the low `width` bytes. The number fits the column if they decode to the same value.
         let bytes = number.to_be_bytes();
-        match bytes.get(8 - width..).filter(|bytes| integer(bytes) == Some(number)) {
+        match bytes.get(8 - width..).filter(|bytes| decode_integer(bytes) == Some(number)) {
             Some(bytes) => write(writer, bytes),
             None => {
                 Err(SerializationError::new(Failure::fixable(format!("{number} is out of range"))))
@@ -94,7 +94,7 @@ fn integer_width(typ: &ColumnType) -> Option<usize> {
 }
 
 /// Decodes a signed big-endian integer of one to eight bytes.
-fn integer(bytes: &[u8]) -> Option<i64> {
+fn decode_integer(bytes: &[u8]) -> Option<i64> {
     if bytes.len() > 8 {
         return None;
     }
@@ -148,7 +148,7 @@ impl Cells {
 
     /// Decodes an integer of any width, or a timestamp in milliseconds.
     pub fn int(&self, index: usize) -> Option<i64> {
-        integer(self.bytes(index)?)
+        decode_integer(self.bytes(index)?)
     }
 
     /// Decodes a time-based UUID, which is how an outbox row's offset is stored.
@@ -163,20 +163,21 @@ impl Cells {
 }
 
 impl Rows {
-    pub(super) fn of(result: QueryResult) -> Result<Self, Failure> {
+    pub(super) fn from_result(result: QueryResult) -> Result<Self, Failure> {
         if !result.is_rows() {
             return Ok(Self::default());
         }
-        let result = result.into_rows_result().map_err(invalid)?;
+        let result = result.into_rows_result().map_err(invalid_result)?;
         let names = result.column_specs().iter().map(|spec| spec.name().to_owned()).collect();
         let mut rows = Vec::new();
-        for row in result.rows::<ColumnIterator<'_, '_>>().map_err(invalid)? {
-            let cells =
-                row.map_err(invalid)?.map(|cell| Ok(cell?.slice.map(|slice| slice.to_bytes())));
+        for row in result.rows::<ColumnIterator<'_, '_>>().map_err(invalid_result)? {
+            let cells = row
+                .map_err(invalid_result)?
+                .map(|cell| Ok(cell?.slice.map(|slice| slice.to_bytes())));
             let cells: Result<_, scylla::errors::DeserializationError> = cells.collect();
-            rows.push(Cells(cells.map_err(invalid)?));
+            rows.push(Cells(cells.map_err(invalid_result)?));
         }
-        Ok(Self { names, rows })
+        Ok(Self { column_names: names, rows })
     }
 
     /// Returns whether a conditional statement took effect, which its result's first column, `[applied]`, says.
@@ -186,11 +187,11 @@ impl Rows {
 
     /// Returns the first row and the index of `column` in it, if the result has both. After a conditional statement that
     /// was not applied, that row holds the current values.
-    pub fn found(&self, column: &str) -> Option<(&Cells, usize)> {
-        self.rows.first().zip(self.names.iter().position(|name| name == column))
+    pub fn first_row_with_column(&self, column: &str) -> Option<(&Cells, usize)> {
+        self.rows.first().zip(self.column_names.iter().position(|name| name == column))
     }
 }
 
-fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> Failure {
+fn invalid_result(error: impl std::error::Error + Send + Sync + 'static) -> Failure {
     Failure::transient("Cassandra sent an invalid result").cause(error)
 }

@@ -8,15 +8,15 @@
 //! *current* rows, the newest of the sample, because those show what the application's writers do now.
 
 use super::Check;
-use crate::cassandra::listing::Head;
+use crate::cassandra::listing::BucketHead;
 use crate::cassandra::offset::{Offset, minute_of};
-use crate::config::{Buckets, CassandraConfig, MinuteFormat, did_you_mean, nearest};
+use crate::config::{Buckets, CassandraConfig, MinuteFormat, did_you_mean, most_similar};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
 
 /// Time zones differ by multiples of this many minutes.
-const ZONE_STEP: i64 = 15;
+const ZONE_STEP_MINUTES: i64 = 15;
 /// The largest possible distance of a time zone from UTC.
 const MAX_ZONE_MINUTES: i64 = 18 * 60;
 /// Common formats of bucket names, which a fix can suggest.
@@ -37,16 +37,16 @@ const MIN_SAMPLES_PER_PARTITION: usize = 4;
 /// Retention has deleted the regular rows before `cleaned_before`, so any that remain are stray and never count as current.
 pub fn check_rows(
     config: &CassandraConfig,
-    heads: &[Head],
+    heads: &[BucketHead],
     cleaned_before: Option<Timestamp>,
 ) -> Vec<Check> {
-    let in_configured_topics: Vec<&Head> =
+    let in_configured_topics: Vec<&BucketHead> =
         heads.iter().filter(|head| config.topics.contains(&head.topic)).collect();
-    let mut checks = Vec::from_iter(topics(config, heads, &in_configured_topics));
-    checks.extend(offsets(&in_configured_topics));
-    let (dated, current) = by_age(&in_configured_topics, cleaned_before);
-    checks.extend(partitions(config, &dated, &current));
-    checks.extend(buckets(config, &dated, &current));
+    let mut checks = Vec::from_iter(check_topics(config, heads, &in_configured_topics));
+    checks.extend(check_offsets(&in_configured_topics));
+    let (dated, current) = dated_and_current(&in_configured_topics, cleaned_before);
+    checks.extend(check_partitions(config, &dated, &current));
+    checks.extend(check_buckets(config, &dated, &current));
 
     if checks.is_empty() {
         let message = match in_configured_topics.len() {
@@ -55,24 +55,24 @@ pub fn check_rows(
                 format!("a sample of {} matches the configuration", counted(count as u64, "bucket"))
             }
         };
-        checks.push(Check::of("rows", Ok(message)));
+        checks.push(Check::from_result("rows", Ok(message)));
     }
     checks
 }
 
 /// Returns whether a row with this offset belongs in `bucket`. A bucket's minute may be off by up to half a time zone step.
-pub fn is_in_place(buckets: &Buckets, bucket: &str, offset: Offset) -> bool {
+pub fn is_in_expected_bucket(buckets: &Buckets, bucket: &str, offset: Offset) -> bool {
     match buckets {
-        Buckets::Minutes(format) => shift(format, bucket, offset) == Some(0),
+        Buckets::Minutes(format) => zone_shift_minutes(format, bucket, offset) == Some(0),
         Buckets::Pool(names) => names.iter().any(|name| name == bucket),
     }
 }
 
 /// Returns two lists, both newest first: the rows that have a time-based offset, and the current rows among them.
-fn by_age<'a>(
-    heads: &[&'a Head],
+fn dated_and_current<'a>(
+    heads: &[&'a BucketHead],
     cleaned_before: Option<Timestamp>,
-) -> (Vec<&'a Head>, Vec<&'a Head>) {
+) -> (Vec<&'a BucketHead>, Vec<&'a BucketHead>) {
     let mut dated: Vec<_> =
         heads.iter().filter_map(|head| Some((head.offset?.time(), *head))).collect();
     dated.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
@@ -90,7 +90,7 @@ fn by_age<'a>(
 }
 
 /// Reports UUIDs that are not time-based. It is an error if the sample has no others.
-fn offsets(heads: &[&Head]) -> Option<Check> {
+fn check_offsets(heads: &[&BucketHead]) -> Option<Check> {
     let head = heads.iter().find(|head| head.offset.is_none())?;
     let failure = Failure::fixable(format!(
         "bucket `{}` has a UUID that is not time-based, which the relay never reads",
@@ -101,14 +101,18 @@ fn offsets(heads: &[&Head]) -> Option<Check> {
 }
 
 fn mismatch(subject: &str, failure: Failure, is_error: bool) -> Check {
-    if is_error { Check::of(subject, Err(failure)) } else { Check::warning(subject, failure) }
+    if is_error {
+        Check::from_result(subject, Err(failure))
+    } else {
+        Check::warning(subject, failure)
+    }
 }
 
 /// Warns if the sample has rows, but none of a configured topic.
-fn topics(
+fn check_topics(
     config: &CassandraConfig,
-    heads: &[Head],
-    in_configured_topics: &[&Head],
+    heads: &[BucketHead],
+    in_configured_topics: &[&BucketHead],
 ) -> Option<Check> {
     if !in_configured_topics.is_empty() {
         return None;
@@ -117,7 +121,7 @@ fn topics(
     let similar_topic = config
         .topics
         .iter()
-        .find_map(|topic| nearest(topic, heads.iter().map(|it| it.topic.as_str())));
+        .find_map(|topic| most_similar(topic, heads.iter().map(|it| it.topic.as_str())));
     let message = format!(
         "the sampled rows have only other topics, such as `{}`{}",
         other.topic,
@@ -127,7 +131,11 @@ fn topics(
 }
 
 /// Reports rows outside the configured partitions, or that the upper half of those partitions seems unused.
-fn partitions(config: &CassandraConfig, heads: &[&Head], current: &[&Head]) -> Option<Check> {
+fn check_partitions(
+    config: &CassandraConfig,
+    heads: &[&BucketHead],
+    current: &[&BucketHead],
+) -> Option<Check> {
     let numbers = || heads.iter().map(|head| head.partition);
     let lowest = numbers().min()?;
     let highest = numbers().max()?;
@@ -169,9 +177,14 @@ fn partitions(config: &CassandraConfig, heads: &[&Head], current: &[&Head]) -> O
 }
 
 /// Reports rows in unexpected buckets. It is an error if both the whole sample and its current rows have too many.
-fn buckets(config: &CassandraConfig, heads: &[&Head], current: &[&Head]) -> Option<Check> {
-    let is_expected =
-        |head: &Head| head.offset.is_some_and(|it| is_in_place(&config.buckets, &head.bucket, it));
+fn check_buckets(
+    config: &CassandraConfig,
+    heads: &[&BucketHead],
+    current: &[&BucketHead],
+) -> Option<Check> {
+    let is_expected = |head: &BucketHead| {
+        head.offset.is_some_and(|it| is_in_expected_bucket(&config.buckets, &head.bucket, it))
+    };
     let wrong: Vec<_> = heads.iter().filter(|head| !is_expected(head)).collect();
     let newest = wrong.iter().max_by_key(|head| head.offset)?;
     let time = newest.offset?.time();
@@ -183,14 +196,14 @@ fn buckets(config: &CassandraConfig, heads: &[&Head], current: &[&Head]) -> Opti
         newest.bucket,
         config.buckets.names(minute_of(time)).join("` or `")
     ))
-    .fix(suggestion(&config.buckets, newest).map_or_else(
+    .fix(suggest_buckets_setting(&config.buckets, newest).map_or_else(
         || "set `source.cassandra.buckets` to the writers' scheme".to_owned(),
         |buckets| format!("set `source.cassandra.buckets` to `{buckets}`"),
     ));
 
     // A few stray rows must not stop the relay, so up to half of the minute buckets may be wrong. A name that is missing
     // from a pool is never read, so none is tolerated there.
-    let has_too_many_strays = |heads: &[&Head]| {
+    let has_too_many_strays = |heads: &[&BucketHead]| {
         let tolerated = if is_pool { 0 } else { heads.len() / 2 };
         heads.iter().filter(|head| !is_expected(head)).count() > tolerated
     };
@@ -199,13 +212,16 @@ fn buckets(config: &CassandraConfig, heads: &[&Head], current: &[&Head]) -> Opti
 
 /// Returns how many minutes the bucket's name is ahead of its row's offset, rounded to the nearest time zone step. Returns
 /// `None` if the name does not have this format.
-fn shift(format: &MinuteFormat, bucket: &str, offset: Offset) -> Option<i64> {
-    let minutes = format.minute(bucket)?.checked_sub(minute_of(offset.time()))?;
-    Some(minutes.saturating_add(ZONE_STEP / 2).div_euclid(ZONE_STEP) * ZONE_STEP)
+fn zone_shift_minutes(format: &MinuteFormat, bucket: &str, offset: Offset) -> Option<i64> {
+    let minutes = format.minute_of(bucket)?.checked_sub(minute_of(offset.time()))?;
+    Some(
+        minutes.saturating_add(ZONE_STEP_MINUTES / 2).div_euclid(ZONE_STEP_MINUTES)
+            * ZONE_STEP_MINUTES,
+    )
 }
 
 /// Returns, as YAML, a `buckets` setting under which this row would be in the right bucket, if a known format gives one.
-fn suggestion(configured: &Buckets, head: &Head) -> Option<String> {
+fn suggest_buckets_setting(configured: &Buckets, head: &BucketHead) -> Option<String> {
     let bucket = &head.bucket;
     let offset = head.offset?;
     let configured_pattern = match configured {
@@ -213,8 +229,11 @@ fn suggestion(configured: &Buckets, head: &Head) -> Option<String> {
         _ => None,
     };
     let by_pattern = configured_pattern.into_iter().chain(PATTERNS).find_map(|pattern| {
-        let zone =
-            shift(&MinuteFormat::Pattern { pattern: pattern.to_owned(), zone: 0 }, bucket, offset)?;
+        let zone = zone_shift_minutes(
+            &MinuteFormat::Pattern { pattern: pattern.to_owned(), zone: 0 },
+            bucket,
+            offset,
+        )?;
         let sign = if zone < 0 { '-' } else { '+' };
         let zone_minutes = zone.checked_abs().filter(|it| *it <= MAX_ZONE_MINUTES)?;
         let pattern = pattern.replace('\'', "''");
@@ -225,7 +244,7 @@ fn suggestion(configured: &Buckets, head: &Head) -> Option<String> {
         ))
     });
     let epoch = EPOCHS.into_iter().find(|(_, units_per_minute)| {
-        shift(&MinuteFormat::Epoch(*units_per_minute), bucket, offset) == Some(0)
+        zone_shift_minutes(&MinuteFormat::Epoch(*units_per_minute), bucket, offset) == Some(0)
     });
     by_pattern.or(epoch.map(|(name, _)| format!("{{minutes: {name}}}")))
 }
@@ -238,7 +257,7 @@ mod tests {
 
     /// Checks `rows` against two partitions and the YAML setting `buckets`, where `{}` is the default of UTC minutes. Each
     /// row is a partition and a bucket name, written at 2026-01-02T03:04:05Z. Returns "ok", "warning", or an error's fix.
-    fn judged(buckets: &str, rows: &[(i64, &str)]) -> String {
+    fn outcome_or_fix(buckets: &str, rows: &[(i64, &str)]) -> String {
         let text = format!(
             "source: {{cassandra: {{contact_points: a, keyspace: k, group: g, topics: t, partitions: 2, buckets: {buckets}}}}}"
         );
@@ -247,7 +266,7 @@ mod tests {
             unreachable!()
         };
         let offset = Offset::before(Timestamp::from_micros(1_767_323_045_000_000));
-        let head = |(partition, bucket): &(i64, &str)| Head {
+        let head = |(partition, bucket): &(i64, &str)| BucketHead {
             topic: "t".into(),
             partition: *partition,
             bucket: (*bucket).into(),
@@ -264,27 +283,28 @@ mod tests {
     }
 
     #[test]
-    fn the_suggested_scheme_fits_the_rows() {
+    fn the_suggested_buckets_setting_matches_the_rows() {
         // These name the rows' minute at UTC+05:30, at UTC-05:00, in epoch milliseconds and in epoch minutes.
         for bucket in ["2026-01-02T08:34", "202601012204", "1767323040000", "29455384"] {
-            let fix = judged("{}", &[(0, bucket)]);
+            let fix = outcome_or_fix("{}", &[(0, bucket)]);
             // The suggested setting is the fix's second text in backticks.
             let suggested = fix.split('`').nth(3).unwrap();
-            assert_eq!(judged(suggested, &[(0, bucket)]), "ok", "{fix}");
+            assert_eq!(outcome_or_fix(suggested, &[(0, bucket)]), "ok", "{fix}");
         }
     }
 
     #[test]
     fn a_stray_row_is_only_a_warning() {
-        assert_eq!(judged("{}", &[(0, "2026-01-02T03:05"), (1, "x")]), "warning");
-        assert_eq!(judged("{}", &[(-1, "2026-01-02T03:04")]), "warning");
+        assert_eq!(outcome_or_fix("{}", &[(0, "2026-01-02T03:05"), (1, "x")]), "warning");
+        assert_eq!(outcome_or_fix("{}", &[(-1, "2026-01-02T03:04")]), "warning");
     }
 
     #[test]
     fn rows_that_are_never_read_are_an_error() {
-        assert!(judged("{}", &[(2, "2026-01-02T03:04")]).ends_with("at least 3"));
+        assert!(outcome_or_fix("{}", &[(2, "2026-01-02T03:04")]).ends_with("at least 3"));
         assert!(
-            judged("{pool: [a]}", &[(0, "a"), (1, "a"), (1, "b")]).ends_with("the writers' scheme")
+            outcome_or_fix("{pool: [a]}", &[(0, "a"), (1, "a"), (1, "b")])
+                .ends_with("the writers' scheme")
         );
     }
 }

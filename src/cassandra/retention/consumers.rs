@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 
 use crate::cassandra::offset::{Cursor, Offset};
 use crate::cassandra::outbox::RowId;
-use crate::cassandra::preflight::Connected;
+use crate::cassandra::preflight::GroupConnection;
 use crate::cassandra::scan::Chunk;
 use crate::cassandra::store::lease::LeaseRow;
 use crate::cassandra::store::locks::LockTable;
 use crate::cassandra::store::progress::TopicProgress;
-use crate::cassandra::store::registry::Start;
+use crate::cassandra::store::registry::TopicStart;
 use crate::cassandra::store::requests::{ResendRequest, SweepRequest};
 use crate::cassandra::store::sent::SentLog;
 use crate::cassandra::store::table::StatePartition;
@@ -25,7 +25,7 @@ use crate::primitives::timestamp::Timestamp;
 
 /// The reason why the rows of one minute cannot be deleted yet.
 #[derive(Debug)]
-pub struct Held {
+pub struct RetentionHold {
     /// Who needs the rows, as a phrase that completes "held back by".
     pub by: String,
     /// How many rows they need.
@@ -38,7 +38,7 @@ pub(super) struct Consumers {
     topic: String,
     relays: Vec<RelayNeeds>,
     /// The groups of other applications, by name.
-    others: BTreeMap<String, OtherNeeds>,
+    external_groups: BTreeMap<String, ExternalNeeds>,
     locks: LockTable,
 }
 
@@ -47,7 +47,7 @@ struct RelayNeeds {
     group: String,
     shard: Shard,
     /// Where the group began to read. It never needs the rows up to a partition's `floor`.
-    start: Start,
+    start: TopicStart,
     /// The relay's partition of the state table, in which sweep requests are stored.
     state: StatePartition,
     sent: SentLog,
@@ -55,7 +55,7 @@ struct RelayNeeds {
     /// The position up to which all sweeps are complete.
     swept: Cursor,
     /// The position at which the relay's unfinished resend starts, if it has one.
-    resend: Option<Cursor>,
+    resend_from: Option<Cursor>,
     /// Rows in a minute that the cursor has not left yet.
     unread: u64,
     /// Rows behind the cursor that are missing from the sent log.
@@ -63,12 +63,12 @@ struct RelayNeeds {
     /// Rows in a minute that still awaits a sweep.
     unswept: u64,
     /// Rows that the unfinished resend may read.
-    resent: u64,
+    awaiting_resend: u64,
 }
 
 /// The progress of another application's group, and the number of rows that it has not read.
 #[derive(Default)]
-struct OtherNeeds {
+struct ExternalNeeds {
     /// The committed offset by partition, or `None` if the group has not committed one.
     offsets: BTreeMap<u32, Option<Offset>>,
     unread: u64,
@@ -77,57 +77,62 @@ struct OtherNeeds {
 impl Consumers {
     /// Reads the progress of every consumer of `topic`. All counts start at zero.
     pub(super) async fn read(
-        Connected { outbox, registry, .. }: &Connected,
+        GroupConnection { outbox, registry, .. }: &GroupConnection,
         topic: &str,
     ) -> Result<Self, Failure> {
         let mut relays = Vec::new();
         let config = &outbox.config;
         for group in registry.groups().await? {
             // If our own group has not registered the topic yet, it needs all of its rows.
-            let default_start = (group.name == config.group).then(Start::default);
+            let default_start = (group.name == config.group).then(TopicStart::default);
             let Some(start) = group.topics.get(topic).cloned().or(default_start) else { continue };
-            for (index, state) in (0..).zip(registry.relays(&group)) {
+            for (index, state) in (0..).zip(registry.relay_states(&group)) {
                 let progress =
                     LeaseRow::read(&state).await?.map(|row| row.progress).unwrap_or_default();
-                let resend = ResendRequest::read_open(&state, &progress).await?;
+                let resend = ResendRequest::read_unfinished(&state, &progress).await?;
                 relays.push(RelayNeeds {
                     group: group.name.clone(),
-                    shard: Shard { index, of: group.shards },
+                    shard: Shard { index, count: group.shards },
                     start: start.clone(),
                     sent: SentLog::new(&state, config),
                     state,
                     cursor: progress.topics.get(topic).map(|it| it.cursor).unwrap_or_default(),
-                    resend: resend.and_then(|it| it.from.get(topic).copied()),
+                    resend_from: resend.and_then(|it| it.from.get(topic).copied()),
                     unread: 0,
                     late: 0,
                     unswept: 0,
-                    swept: progress.topics.get(topic).map(TopicProgress::swept).unwrap_or_default(),
-                    resent: 0,
+                    swept: progress
+                        .topics
+                        .get(topic)
+                        .map(TopicProgress::swept_up_to)
+                        .unwrap_or_default(),
+                    awaiting_resend: 0,
                 });
             }
         }
 
         let locks = LockTable::new(outbox);
-        let mut others = BTreeMap::<_, OtherNeeds>::new();
+        let mut others = BTreeMap::<_, ExternalNeeds>::new();
         for lock in locks.all().await? {
             if lock.topic == topic && relays.iter().all(|relay| relay.group != lock.group) {
                 others.entry(lock.group).or_default().offsets.insert(lock.partition, lock.offset);
             }
         }
         if relays.is_empty() {
-            return Err(crate::cassandra::store::registry::no_state(&config.group));
+            return Err(crate::cassandra::store::registry::missing_state_failure(&config.group));
         }
-        Ok(Self { topic: topic.to_owned(), relays, others, locks })
+        Ok(Self { topic: topic.to_owned(), relays, external_groups: others, locks })
     }
 
     /// Counts the rows that each consumer still needs.
-    pub(super) async fn see(&mut self, chunk: &Chunk) -> Result<(), Failure> {
+    pub(super) async fn count_needed_rows(&mut self, chunk: &Chunk) -> Result<(), Failure> {
         let count = |is_needed: &dyn Fn(RowId) -> bool| {
             chunk.rows.iter().filter(|row| is_needed(row.id)).count() as u64
         };
         for relay in &mut self.relays {
             let must_deliver = |id: RowId| {
-                relay.shard.has(id.partition) && id.offset > relay.start.floor(id.partition)
+                relay.shard.owns_partition(id.partition)
+                    && id.offset > relay.start.floor(id.partition)
             };
             // The sent log counts only once the cursor has left the minute. Until then, even a logged row is read again
             // after a crash.
@@ -135,18 +140,19 @@ impl Consumers {
                 relay.unread += count(&must_deliver);
             } else {
                 relay.late +=
-                    relay.sent.missing(&self.topic, chunk, must_deliver).await?.len() as u64;
+                    relay.sent.unrecorded_in_chunk(&self.topic, chunk, must_deliver).await?.len()
+                        as u64;
             }
             // A sweep that finds a late row also resends the later rows of its key, so those must still exist.
             if relay.swept.minute <= chunk.minute {
                 relay.unswept += count(&must_deliver);
             }
-            if relay.resend.is_some_and(|from| from.minute <= chunk.minute) {
-                relay.resent += chunk.rows.len() as u64;
+            if relay.resend_from.is_some_and(|from| from.minute <= chunk.minute) {
+                relay.awaiting_resend += chunk.rows.len() as u64;
             }
         }
 
-        for group in self.others.values_mut() {
+        for group in self.external_groups.values_mut() {
             let is_unread = |id: RowId| {
                 let committed = group.offsets.get(&id.partition).copied().flatten();
                 committed.is_none_or(|committed| committed < id.offset)
@@ -158,57 +164,54 @@ impl Consumers {
     }
 
     /// Describes the first consumer that needs any of the counted rows. Returns `None` if they can all be deleted.
-    pub(super) fn held(&self) -> Option<Held> {
-        let hold_if_any =
-            |rows: u64, by: String, fix: String| (rows > 0).then_some(Held { by, rows, fix });
-        let relay_hold = |RelayNeeds {
-                              group,
-                              unread,
-                              late,
-                              unswept,
-                              resent: awaiting_resend,
-                              ..
-                          }: &RelayNeeds| {
-            let run_fix = "run its relays, or drop the group with its own configuration";
-            hold_if_any(
-                *unread,
-                format!("group `{group}`, which has not read them"),
-                run_fix.to_owned(),
-            )
-            .or(hold_if_any(
-                *late,
-                format!("group `{group}`, whose sweeps have missed them"),
-                "its relay sweeps again after each cleaning; then clean again".to_owned(),
-            ))
-            .or(hold_if_any(
-                *unswept,
-                format!("group `{group}`, whose last sweep is pending"),
-                "keep its relays running".to_owned(),
-            ))
-            .or(hold_if_any(
-                *awaiting_resend,
-                format!("a resend of group `{group}`"),
-                "wait for it to end".to_owned(),
-            ))
+    pub(super) fn first_hold(&self) -> Option<RetentionHold> {
+        let hold_if_any = |rows: u64, by: String, fix: String| {
+            (rows > 0).then_some(RetentionHold { by, rows, fix })
         };
+        let relay_hold =
+            |RelayNeeds { group, unread, late, unswept, awaiting_resend, .. }: &RelayNeeds| {
+                let run_fix = "run its relays, or drop the group with its own configuration";
+                hold_if_any(
+                    *unread,
+                    format!("group `{group}`, which has not read them"),
+                    run_fix.to_owned(),
+                )
+                .or(hold_if_any(
+                    *late,
+                    format!("group `{group}`, whose sweeps have missed them"),
+                    "its relay sweeps again after each cleaning; then clean again".to_owned(),
+                ))
+                .or(hold_if_any(
+                    *unswept,
+                    format!("group `{group}`, whose last sweep is pending"),
+                    "keep its relays running".to_owned(),
+                ))
+                .or(hold_if_any(
+                    *awaiting_resend,
+                    format!("a resend of group `{group}`"),
+                    "wait for it to end".to_owned(),
+                ))
+            };
 
-        let external_hold = |(group, OtherNeeds { offsets, unread }): (&String, &OtherNeeds)| {
-            let delete = self.locks.delete_statement(
-                group,
-                &self.topic,
-                &offsets.keys().copied().collect::<Vec<_>>(),
-            );
-            let by = format!("group `{group}` in `{}`, which has not read them", self.locks.name);
-            hold_if_any(
-                *unread,
-                by,
-                format!("run its consumers; if it is no longer needed: `{delete}`"),
-            )
-        };
+        let external_hold =
+            |(group, ExternalNeeds { offsets, unread }): (&String, &ExternalNeeds)| {
+                let delete = self.locks.delete_statement(
+                    group,
+                    &self.topic,
+                    &offsets.keys().copied().collect::<Vec<_>>(),
+                );
+                let by =
+                    format!("group `{group}` in `{}`, which has not read them", self.locks.name);
+                hold_if_any(
+                    *unread,
+                    by,
+                    format!("run its consumers; if it is no longer needed: `{delete}`"),
+                )
+            };
         self.relays
             .iter()
             .find_map(relay_hold)
-            .or_else(|| self.others.iter().find_map(external_hold))
+            .or_else(|| self.external_groups.iter().find_map(external_hold))
     }
 
     /// Asks each relay that has late rows to sweep the period between `from` and `to`.
@@ -222,7 +225,7 @@ impl Consumers {
     }
 
     /// Deletes a minute from the sent log of every relay.
-    pub(super) async fn forget(&self, minute: i64) -> Result<(), Failure> {
+    pub(super) async fn delete_sent_logs(&self, minute: i64) -> Result<(), Failure> {
         for relay in &self.relays {
             relay.sent.delete(&self.topic, minute).await?;
         }

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
-use super::ranges;
+use super::bucket_ranges;
 use crate::cassandra::client::ReadSplitter;
 use crate::cassandra::inventory::Inventory;
 use crate::cassandra::listing;
@@ -27,13 +27,13 @@ use crate::config::Buckets;
 use crate::primitives::failure::Failure;
 
 /// The maximum number of probes in one step, unless a single minute needs more.
-const STEP_PROBES: usize = 512;
+const MAX_PROBES_PER_STEP: usize = 512;
 /// A listing is started if the period would need more probes than this.
-const MANY_PROBES: u64 = 10_000;
+const PROBES_TO_START_LISTING: u64 = 10_000;
 /// If the period would need more probes than this, probing pauses until the listing is complete.
-const MAX_PROBES: u64 = 1_000_000;
+const MAX_PROBES_WITHOUT_LISTING: u64 = 1_000_000;
 /// How long one step waits for the listing. It is short, because other topics are read between the steps.
-const WAIT: Duration = Duration::from_millis(20);
+const LISTING_WAIT_PER_STEP: Duration = Duration::from_millis(20);
 /// The stride is divided by this when a probe is aborted or times out.
 const STRIDE_SHRINK_FACTOR: usize = 8;
 
@@ -72,7 +72,7 @@ impl Skipper {
         let mut queries = Vec::new();
         let row_limit = 1;
         for minute in minutes {
-            for range in ranges(outbox, partitions, minute, end) {
+            for range in bucket_ranges(outbox, partitions, minute, end) {
                 queries.push(outbox.select(
                     Projection::Offsets,
                     &reader.topic,
@@ -115,7 +115,7 @@ impl Skipper {
         partition_count: usize,
         period: Range<i64>,
     ) -> Result<(Vec<i64>, i64), Failure> {
-        let max_stride = (STEP_PROBES / partition_count).max(1);
+        let max_stride = (MAX_PROBES_PER_STEP / partition_count).max(1);
         let end = period.end;
         let probes = end.abs_diff(period.start).saturating_mul(partition_count as u64);
         self.stride = self.stride.min(max_stride);
@@ -128,11 +128,16 @@ impl Skipper {
         {
             self.inventory = Some(Arc::clone(cached));
         }
-        if self.inventory.is_none() && probes > MANY_PROBES && self.stride == max_stride {
+        if self.inventory.is_none() && probes > PROBES_TO_START_LISTING && self.stride == max_stride
+        {
             match self.poll_listing(reader).await {
                 // The listing is still running, and the period is too long to probe without it.
-                Ok(None) if probes > MAX_PROBES => return Ok((Vec::new(), period.start)),
-                Err(failure) if probes <= MAX_PROBES => debug!(%failure, "cannot list the buckets"),
+                Ok(None) if probes > MAX_PROBES_WITHOUT_LISTING => {
+                    return Ok((Vec::new(), period.start));
+                }
+                Err(failure) if probes <= MAX_PROBES_WITHOUT_LISTING => {
+                    debug!(%failure, "cannot list the buckets")
+                }
                 listed => self.inventory = listed?,
             }
         }
@@ -157,7 +162,8 @@ impl Skipper {
         if self.listing.is_empty() {
             self.listing.spawn(listing::inventory(Arc::clone(&reader.outbox), self.listed_since));
         }
-        let Ok(Some(joined)) = timeout(WAIT, self.listing.join_next()).await else {
+        let Ok(Some(joined)) = timeout(LISTING_WAIT_PER_STEP, self.listing.join_next()).await
+        else {
             return Ok(None);
         };
         let listed = joined

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use super::ledger::{Entry, SharedLedger};
+use super::ledger::{LedgerEntry, SharedLedger};
 use crate::cassandra::offset::Cursor;
 use crate::cassandra::outbox::{Outbox, Row, RowId};
-use crate::cassandra::store::parked::Abandoned;
+use crate::cassandra::store::parked::AbandonedRows;
 use crate::cassandra::store::progress::{Progress, TopicProgress};
 use crate::cassandra::store::sent::SentRows;
 use crate::outbox::{Position, Transaction};
@@ -26,7 +26,7 @@ pub(super) struct Feed {
     /// The progress to store once every page sent so far is settled. Its `position` is the next page number.
     pub(super) progress: Progress,
     /// The rows of skipped events and dead letters.
-    pub(super) abandoned: Abandoned,
+    pub(super) abandoned: AbandonedRows,
 }
 
 impl Feed {
@@ -45,8 +45,8 @@ impl Feed {
     /// Returns whether the row's event was skipped or is a dead letter.
     pub(super) fn is_abandoned(&self, topic: &str, row: &Row) -> bool {
         // A scanned row has its offset in a form that sorts like the column, whereas the set has the column's own value.
-        let offset = self.outbox.order.convert(row.id.offset);
-        self.abandoned.has(topic, RowId { offset, ..row.id })
+        let offset = self.outbox.offset_order.convert(row.id.offset);
+        self.abandoned.contains(topic, RowId { offset, ..row.id })
     }
 
     /// Sends a page of the leading `rows`, until they fill a quarter of the window. Returns how many rows it sent.
@@ -74,9 +74,9 @@ impl Feed {
         changes.push(Change::Commit(Position::new(self.progress.position, 0)));
 
         let reservation = loop {
-            match self.window.try_take(bytes) {
+            match self.window.try_reserve(bytes) {
                 Some(reservation) => break reservation,
-                None => self.window.has_room(bytes).await,
+                None => self.window.wait_for_room(bytes).await,
             }
         };
         // A closed channel means that the session is ending. This page will never be confirmed, so wait to be canceled.
@@ -88,8 +88,12 @@ impl Feed {
 
     /// Queues the current progress and the IDs in `sent`, to be stored once all pages so far are settled. `has_late` says
     /// whether `sent` includes late rows, which a sweep has found behind the cursor.
-    pub(super) fn record(&self, sent: SentRows, has_late: bool) {
-        self.ledger.lock().push(Entry { progress: self.progress.clone(), sent, has_late });
+    pub(super) fn queue_progress(&self, sent: SentRows, has_late: bool) {
+        self.ledger.lock().push(LedgerEntry {
+            progress: self.progress.clone(),
+            sent,
+            has_late_rows: has_late,
+        });
     }
 
     /// Returns how far the live scan has sent the topic's rows to the relay.
@@ -98,7 +102,11 @@ impl Feed {
     }
 
     /// Changes a topic's progress in memory. An unknown topic is ignored.
-    pub(super) fn edit(&mut self, topic: &str, change: impl FnOnce(&mut TopicProgress)) {
+    pub(super) fn update_topic_progress(
+        &mut self,
+        topic: &str,
+        change: impl FnOnce(&mut TopicProgress),
+    ) {
         if let Some(topic) = self.progress.topics.get_mut(topic) {
             change(topic);
         }

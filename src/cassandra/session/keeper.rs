@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep_until};
 
-use super::ledger::{Entry, SharedLedger};
+use super::ledger::{LedgerEntry, SharedLedger};
 use crate::cassandra::store::lease::{Lease, is_retriable, renewal_interval};
 use crate::cassandra::store::progress::Progress;
 use crate::cassandra::store::sent::{SentLog, SentRows};
@@ -22,12 +22,12 @@ use crate::primitives::failure::Failure;
 /// Keeps the stored progress up to date, and the lease alive.
 pub(super) struct Keeper {
     lease: Arc<Mutex<Lease>>,
-    sent: SentLog,
+    sent_log: SentLog,
     ledger: SharedLedger,
     confirmed: watch::Receiver<Position>,
-    interval: Duration,
+    checkpoint_interval: Duration,
     /// The latest settled progress, with the settled rows that are not in the sent log yet.
-    settled: Entry,
+    settled: LedgerEntry,
 }
 
 impl Keeper {
@@ -38,17 +38,17 @@ impl Keeper {
         confirmed: watch::Receiver<Position>,
         lease_duration: Duration,
     ) -> Self {
-        let settled = Entry {
-            progress: ledger.lock().stored.clone(),
+        let settled = LedgerEntry {
+            progress: ledger.lock().stored_progress.clone(),
             sent: SentRows::default(),
-            has_late: false,
+            has_late_rows: false,
         };
         Self {
             lease,
-            sent: sent_log,
+            sent_log,
             ledger,
             confirmed,
-            interval: renewal_interval(lease_duration),
+            checkpoint_interval: renewal_interval(lease_duration),
             settled,
         }
     }
@@ -56,10 +56,10 @@ impl Keeper {
     /// Writes checkpoints until one fails permanently, or the lease is lost.
     pub(super) async fn run(&mut self) -> Failure {
         loop {
-            let next = Instant::now() + self.interval;
+            let next = Instant::now() + self.checkpoint_interval;
             match self.checkpoint().await {
                 Err(failure) if !is_retriable(&failure) => return failure,
-                result => self.ledger.lock().writes.note(result.err()),
+                result => self.ledger.lock().write_failures.record_attempt(result.err()),
             }
             sleep_until(next).await;
         }
@@ -69,29 +69,29 @@ impl Keeper {
     pub(super) async fn checkpoint(&mut self) -> Result<(), Failure> {
         let confirmed = *self.confirmed.borrow();
         self.ledger.lock().take_settled(confirmed, &mut self.settled);
-        if self.settled.has_late {
+        if self.settled.has_late_rows {
             // Store the new page number first, without moving the cursors. The next session removes the events that
             // were parked beyond the stored page, to read them again. But a late row in the sent log is never read
             // again, so its parked event would be lost.
-            let stored = self.ledger.lock().stored.clone();
+            let stored = self.ledger.lock().stored_progress.clone();
             self.save(Progress { position: self.settled.progress.position, ..stored }).await?;
         }
 
         // The write removes the rows that it has recorded, which can be some of them even if it fails.
         let rows_before = self.settled.sent.count();
-        let result = self.sent.write(&mut self.settled.sent).await;
+        let result = self.sent_log.write(&mut self.settled.sent).await;
         let recorded_rows = rows_before - self.settled.sent.count();
-        self.ledger.lock().unrecorded -= recorded_rows;
+        self.ledger.lock().unrecorded_rows -= recorded_rows;
         result?;
-        if self.settled.has_late {
-            self.settled.has_late = false;
-            self.ledger.lock().has_late = false;
+        if self.settled.has_late_rows {
+            self.settled.has_late_rows = false;
+            self.ledger.lock().has_unrecorded_late_rows = false;
         }
 
         self.save(self.settled.progress.clone()).await
     }
 
-    pub(super) async fn release(&self) -> Result<(), Failure> {
+    pub(super) async fn release_lease(&self) -> Result<(), Failure> {
         self.lease.lock().await.release().await
     }
 
@@ -100,8 +100,8 @@ impl Keeper {
         let began = Instant::now();
         self.lease.lock().await.save(&progress).await?;
         let mut ledger = self.ledger.lock();
-        ledger.stored = progress;
-        ledger.renewed_at = began;
+        ledger.stored_progress = progress;
+        ledger.lease_renewed_at = began;
         Ok(())
     }
 }

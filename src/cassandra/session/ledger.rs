@@ -18,108 +18,109 @@ use crate::primitives::failure::Failure;
 use crate::relay::source::Health;
 
 /// The limit on queued entries. Further entries are merged into the last one.
-const ENTRIES: usize = 1000;
+const MAX_ENTRIES: usize = 1000;
 
 pub(super) type SharedLedger = Arc<Mutex<Ledger>>;
 
 #[derive(Debug)]
 pub(super) struct Ledger {
-    entries: VecDeque<Entry>,
+    entries: VecDeque<LedgerEntry>,
     /// The number of rows that were sent to the relay, but are not in the sent log yet.
-    pub(super) unrecorded: usize,
-    pub(super) has_late: bool,
+    pub(super) unrecorded_rows: usize,
+    pub(super) has_unrecorded_late_rows: bool,
     /// The progress that was last written to Cassandra.
-    pub(super) stored: Progress,
+    pub(super) stored_progress: Progress,
     /// When the last successful renewal of the lease began.
-    pub(super) renewed_at: Instant,
-    pub(super) reads: Failures,
-    pub(super) writes: Failures,
+    pub(super) lease_renewed_at: Instant,
+    pub(super) read_failures: FailureStreak,
+    pub(super) write_failures: FailureStreak,
     /// A counter that rises while the session's task runs, for the liveness check.
-    pub(super) turns: u64,
+    pub(super) heartbeats: u64,
     /// The number of the page that follows the newest entry.
-    position: u64,
+    next_page: u64,
 }
 
 /// The state to store once the pages numbered below `progress.position` are settled.
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct LedgerEntry {
     pub(super) progress: Progress,
     /// The rows to add to the sent log.
     pub(super) sent: SentRows,
-    pub(super) has_late: bool,
+    pub(super) has_late_rows: bool,
 }
 
 /// Counts the consecutive failures of reads or of writes. A single failure is not worth reporting.
 #[derive(Debug, Default)]
-pub(super) struct Failures {
+pub(super) struct FailureStreak {
     count: u32,
     last: Option<Failure>,
 }
 
 impl Ledger {
-    pub(super) fn shared(stored: &Progress) -> SharedLedger {
+    pub(super) fn new_shared(stored: &Progress) -> SharedLedger {
         Arc::new(Mutex::new(Self {
             entries: VecDeque::new(),
-            unrecorded: 0,
-            has_late: false,
-            stored: stored.clone(),
-            renewed_at: Instant::now(),
-            reads: Failures::default(),
-            writes: Failures::default(),
-            turns: 0,
-            position: stored.position,
+            unrecorded_rows: 0,
+            has_unrecorded_late_rows: false,
+            stored_progress: stored.clone(),
+            lease_renewed_at: Instant::now(),
+            read_failures: FailureStreak::default(),
+            write_failures: FailureStreak::default(),
+            heartbeats: 0,
+            next_page: stored.position,
         }))
     }
 
     /// Queues an entry. It is merged into the last one if both wait for the same page, or if the queue is full.
-    pub(super) fn push(&mut self, entry: Entry) {
-        self.unrecorded += entry.sent.count();
-        if entry.has_late {
-            self.has_late = true;
+    pub(super) fn push(&mut self, entry: LedgerEntry) {
+        self.unrecorded_rows += entry.sent.count();
+        if entry.has_late_rows {
+            self.has_unrecorded_late_rows = true;
         }
-        self.position = entry.progress.position;
+        self.next_page = entry.progress.position;
 
-        let is_full = self.entries.len() >= ENTRIES;
+        let is_full = self.entries.len() >= MAX_ENTRIES;
         match self.entries.back_mut() {
-            Some(last) if is_full || last.progress.position == self.position => last.absorb(entry),
+            Some(last) if is_full || last.progress.position == self.next_page => last.merge(entry),
             _ => self.entries.push_back(entry),
         }
     }
 
     /// Removes the entries up to the `confirmed` position, and merges them into `settled`.
-    pub(super) fn take_settled(&mut self, confirmed: Position, settled: &mut Entry) {
-        let is_settled = |entry: &&Entry| Position::new(entry.progress.position, 0) <= confirmed;
+    pub(super) fn take_settled(&mut self, confirmed: Position, settled: &mut LedgerEntry) {
+        let is_settled =
+            |entry: &&LedgerEntry| Position::new(entry.progress.position, 0) <= confirmed;
         let count = self.entries.iter().take_while(is_settled).count();
         for entry in self.entries.drain(..count) {
-            settled.absorb(entry);
+            settled.merge(entry);
         }
     }
 
     pub(super) fn health(&self) -> Health {
         // A write failure takes precedence. Reads pause while the lease cannot be renewed, so theirs may be stale.
-        let stall = self.writes.recurring().or(self.reads.recurring()).cloned();
+        let stall = self.write_failures.recurring().or(self.read_failures.recurring()).cloned();
         Health {
-            heard: Position::new(self.position, 0),
+            server_position: Position::new(self.next_page, 0),
             stall,
-            turns: self.turns,
+            reader_iterations: self.heartbeats,
             ..Health::default()
         }
     }
 }
 
-impl Entry {
-    fn absorb(&mut self, later: Self) {
+impl LedgerEntry {
+    fn merge(&mut self, later: Self) {
         self.progress = later.progress;
         self.sent.append(later.sent);
-        if later.has_late {
-            self.has_late = true;
+        if later.has_late_rows {
+            self.has_late_rows = true;
         }
     }
 }
 
-impl Failures {
+impl FailureStreak {
     /// Records an attempt's failure, or `None` for a success. Logs when failures begin to recur, and when they stop.
-    pub(super) fn note(&mut self, failure: Option<Failure>) {
+    pub(super) fn record_attempt(&mut self, failure: Option<Failure>) {
         let was_recurring = self.recurring().is_some();
         self.count = if failure.is_some() { self.count.saturating_add(1) } else { 0 };
         self.last = failure;

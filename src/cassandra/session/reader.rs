@@ -19,7 +19,7 @@ use crate::cassandra::offset::{Cursor, ago};
 use crate::cassandra::outbox::Projection;
 use crate::cassandra::scan::Scan;
 use crate::cassandra::store::lease::is_retriable;
-use crate::cassandra::store::registry::Start;
+use crate::cassandra::store::registry::TopicStart;
 use crate::cassandra::store::requests::{ResendRequest, SweepRequest};
 use crate::cassandra::store::sent::{SentLog, SentRows};
 use crate::cassandra::store::table::StatePartition;
@@ -27,25 +27,25 @@ use crate::primitives::failure::Failure;
 use crate::relay::backend::OpenContext;
 
 /// How often to check the state table for requested resends and sweeps.
-const REQUESTS: Duration = Duration::from_secs(2);
+const REQUEST_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest sleep of an idle reader. It is so short that sweeps and a resend's rate limit need no timers.
-const PAUSE: Duration = Duration::from_millis(100);
-const RETRY: Duration = Duration::from_millis(500);
+const MAX_IDLE_SLEEP: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Reading pauses while this many rows are read but not yet recorded in `pgoutbox_sent`. They pile up behind an event that
 /// halts the relay, for example.
-const MOST_UNRECORDED: usize = 1_000_000;
+const MAX_UNRECORDED_ROWS: usize = 1_000_000;
 
 pub(super) struct Reader {
     /// Sends rows to the relay, and queues the resulting progress in its `ledger` until they are settled.
     feed: Feed,
     /// The relay's partition of the state table, in which commands store their requests.
-    rows: StatePartition,
+    relay_state: StatePartition,
     /// The live scan of each topic, with the time at which it is next due.
-    topics: Vec<(Scan, Instant)>,
+    live_scans: Vec<(Scan, Instant)>,
     sweeper: Sweeper,
     resender: Resender,
     poll_interval: Duration,
-    requests_at: Instant,
+    next_request_poll_at: Instant,
 }
 
 impl Reader {
@@ -55,13 +55,13 @@ impl Reader {
         context: OpenContext<'_>,
         relay_state: StatePartition,
         sent_log: SentLog,
-        starts: BTreeMap<String, Start>,
+        starts: BTreeMap<String, TopicStart>,
         resender: Resender,
     ) -> Self {
         let poll_interval = feed.outbox.config.poll_interval;
-        let live_scan = |(topic, start): (&String, &Start)| {
+        let live_scan = |(topic, start): (&String, &TopicStart)| {
             // A partition's floor is the offset up to which its rows were consumed or skipped before the group began.
-            let partitions = start.of(feed.outbox.own_partitions());
+            let partitions = start.partition_floors(feed.outbox.own_partitions());
             let mut scan =
                 Scan::new(&feed.outbox, topic, partitions, Projection::Rows, feed.cursor(topic));
             // The topics share one memory limit.
@@ -69,13 +69,13 @@ impl Reader {
             (scan, Instant::now())
         };
         Self {
-            topics: starts.iter().map(live_scan).collect(),
+            live_scans: starts.iter().map(live_scan).collect(),
             feed,
-            rows: relay_state,
+            relay_state,
             sweeper: Sweeper::new(sent_log, starts, Arc::clone(context.metrics)),
             resender,
             poll_interval,
-            requests_at: Instant::now(),
+            next_request_poll_at: Instant::now(),
         }
     }
 
@@ -83,40 +83,40 @@ impl Reader {
     pub(super) async fn run(mut self) -> Failure {
         loop {
             if !self.may_read() {
-                sleep(PAUSE).await;
+                sleep(MAX_IDLE_SLEEP).await;
                 continue;
             }
-            match self.turn().await {
+            match self.run_round().await {
                 Ok(has_more_work) => {
                     if !has_more_work {
-                        sleep(PAUSE.min(self.poll_interval)).await;
+                        sleep(MAX_IDLE_SLEEP.min(self.poll_interval)).await;
                     }
                 }
                 Err(failure) if is_retriable(&failure) => {
-                    self.feed.ledger.lock().reads.note(Some(failure));
-                    sleep(RETRY).await;
+                    self.feed.ledger.lock().read_failures.record_attempt(Some(failure));
+                    sleep(RETRY_DELAY).await;
                     continue;
                 }
                 Err(failure) => return failure,
             }
             // A successful attempt ends any streak of failures.
-            self.feed.ledger.lock().reads.note(None);
+            self.feed.ledger.lock().read_failures.record_attempt(None);
         }
     }
 
     /// Returns whether the lease is still valid, and there is room for more unrecorded rows.
     fn may_read(&self) -> bool {
         let ledger = self.feed.ledger.lock();
-        ledger.renewed_at.elapsed() < self.feed.outbox.config.lease
-            && ledger.unrecorded < MOST_UNRECORDED
+        ledger.lease_renewed_at.elapsed() < self.feed.outbox.config.lease
+            && ledger.unrecorded_rows < MAX_UNRECORDED_ROWS
     }
 
     /// Gives each activity one turn. Returns whether more work is ready, so that the caller should not sleep.
-    async fn turn(&mut self) -> Result<bool, Failure> {
+    async fn run_round(&mut self) -> Result<bool, Failure> {
         let is_behind = self.read_live().await?;
-        if Instant::now() >= self.requests_at {
+        if Instant::now() >= self.next_request_poll_at {
             self.read_requests().await?;
-            self.requests_at = Instant::now() + REQUESTS;
+            self.next_request_poll_at = Instant::now() + REQUEST_POLL_INTERVAL;
         }
         let has_swept = self.sweeper.step(&mut self.feed).await?;
         let has_resent = self.resender.step(&mut self.feed).await?;
@@ -127,7 +127,7 @@ impl Reader {
     async fn read_live(&mut self) -> Result<bool, Failure> {
         let feed = &mut self.feed;
         let mut is_behind = false;
-        for (scan, due) in self.topics.iter_mut().filter(|(_, due)| *due <= Instant::now()) {
+        for (scan, due) in self.live_scans.iter_mut().filter(|(_, due)| *due <= Instant::now()) {
             let began = Instant::now();
             let end = Cursor::at(ago(feed.outbox.config.delay));
             let chunk = scan.next(end).await?;
@@ -136,9 +136,9 @@ impl Reader {
 
             let mut sent = SentRows::default();
             sent.add(scan.topic(), chunk.minute, chunk.rows.iter().map(|row| row.id));
-            feed.edit(scan.topic(), |topic| topic.cursor = scan.cursor());
+            feed.update_topic_progress(scan.topic(), |topic| topic.cursor = scan.cursor());
             let has_late_rows = false;
-            feed.record(sent, has_late_rows);
+            feed.queue_progress(sent, has_late_rows);
 
             if scan.cursor() < end {
                 is_behind = true;
@@ -151,21 +151,23 @@ impl Reader {
 
     /// Passes the stored resend request to the resender, and schedules the sweeps that retention has newly requested.
     async fn read_requests(&mut self) -> Result<(), Failure> {
-        self.resender.follow(ResendRequest::read_open(&self.rows, &self.feed.progress).await?);
+        self.resender.set_request(
+            ResendRequest::read_unfinished(&self.relay_state, &self.feed.progress).await?,
+        );
 
-        for (name, request) in SweepRequest::read(&self.rows).await? {
+        for (name, request) in SweepRequest::read(&self.relay_state).await? {
             let stored_cursor = self
                 .feed
                 .ledger
                 .lock()
-                .stored
+                .stored_progress
                 .topics
                 .get(&name)
                 .map(|it| it.cursor)
                 .unwrap_or_default();
             // The end of a running sweep would overwrite the added period, so the request then waits for a later poll.
             if !self.sweeper.is_busy_with(&name) {
-                self.feed.edit(&name, |topic| {
+                self.feed.update_topic_progress(&name, |topic| {
                     let is_new_request = topic.requested_at != request.asked_at;
                     if is_new_request {
                         topic.requested_at = request.asked_at;

@@ -21,20 +21,20 @@ use crate::relay::resend::{
     Attempts, MAX_REPORTS, ResendOrder, ResendPage, ResendRejection, ResendReport, ResendResult,
     ResendTicket, ResentEvent, WatchRequest, log_not_sent,
 };
-use crate::report::resend::MAX_REASONS;
+use crate::report::resend::MAX_LISTED_REASONS;
 use crate::routing::Router;
 
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The stored progress lists at most this many omitted keys, and as many rejected keys.
 const MAX_STORED_KEYS: usize = 1000;
 /// The limit on the set of begun keys. Beyond it, the set is discarded and every key counts as begun.
-const MAX_BEGUN: usize = 500_000;
+const MAX_BEGUN_KEYS: usize = 500_000;
 
 pub(super) struct Redirect {
     router: Router,
     orders: mpsc::Sender<ResendOrder>,
     /// The last number that was assigned to a submitted event. The core reports each outcome under that number.
-    tickets: ResendTicket,
+    last_ticket: ResendTicket,
     /// The state of the current request's keys, or `None` until this session submits a page of that request.
     pub(super) keys: Option<RedirectedKeys>,
 }
@@ -55,7 +55,7 @@ pub(super) struct RedirectedPage {
     reports: Option<mpsc::Receiver<ResendReport>>,
     /// The results of the current attempt so far. Tickets ascend in the order of `events`.
     results: BTreeMap<ResendTicket, ResendResult>,
-    size: usize,
+    initial_event_count: usize,
     retry_at: Instant,
 }
 
@@ -70,11 +70,11 @@ struct RedirectedEvent {
 
 impl Redirect {
     pub(super) fn new(config: &Config, orders: mpsc::Sender<ResendOrder>) -> Self {
-        Self { router: Router::new(config), orders, tickets: 0, keys: None }
+        Self { router: Router::new(config), orders, last_ticket: 0, keys: None }
     }
 
     /// Prepares a page, which [`Self::advance`] then sends.
-    pub(super) fn page(
+    pub(super) fn prepare_page(
         &mut self,
         events: impl Iterator<Item = (OutboxEvent, Transaction)>,
         progress: ResendProgress,
@@ -88,7 +88,7 @@ impl Redirect {
             })
             .collect();
         RedirectedPage {
-            size: events.len(),
+            initial_event_count: events.len(),
             events,
             progress,
             reports: None,
@@ -105,7 +105,7 @@ impl Redirect {
         page: &mut RedirectedPage,
     ) -> Result<bool, Failure> {
         if page.reports.is_none() && Instant::now() >= page.retry_at {
-            page.retry_at = Instant::now() + RETRY;
+            page.retry_at = Instant::now() + RETRY_DELAY;
             self.submit(request, page).await?;
         }
 
@@ -121,10 +121,10 @@ impl Redirect {
             return Ok(false);
         }
 
-        let failure = keys.settle(page);
+        let failure = keys.apply_results(page);
         page.reports = None;
         if let Some(failure) = failure {
-            page.retry_at = Instant::now() + RETRY;
+            page.retry_at = Instant::now() + RETRY_DELAY;
             return Err(failure);
         }
         page.retry_at = Instant::now();
@@ -143,7 +143,7 @@ impl Redirect {
         let (reports, receiver) = mpsc::channel(MAX_REPORTS);
         let watch =
             WatchRequest { keys: ordering_keys.clone(), incomplete: Vec::new(), reports, reply };
-        self.orders.send(ResendOrder::Watch(watch)).await.map_err(|_| ending())?;
+        self.orders.send(ResendOrder::Watch(watch)).await.map_err(|_| session_ending_failure())?;
 
         let progress = &mut page.progress;
         let keys = self.keys.get_or_insert_with(|| RedirectedKeys {
@@ -151,7 +151,7 @@ impl Redirect {
             // If an earlier session has sent events, it is unknown which keys have begun.
             begun: (progress.sent == 0).then(HashSet::new),
         });
-        for key in watched.await.map_err(|_| ending())?.parked {
+        for key in watched.await.map_err(|_| session_ending_failure())?.parked {
             let has_failed = false;
             keys.omit(key, has_failed, progress);
         }
@@ -162,9 +162,9 @@ impl Redirect {
         page.events.retain(|event| !has_parked_key(event));
 
         let events = page.events.iter().map(|pending| {
-            self.tickets += 1;
+            self.last_ticket += 1;
             ResentEvent {
-                ticket: self.tickets,
+                ticket: self.last_ticket,
                 event: pending.event.clone(),
                 transaction: pending.transaction,
                 // The core reports such an event as rejected, without sending it.
@@ -174,22 +174,22 @@ impl Redirect {
         let asked_at = request.asked_at.to_string();
         let to = request.extension.to.clone();
         let order = ResendPage {
-            asked_at,
-            to,
+            requested_at: asked_at,
+            redirect_to: to,
             events: events.collect(),
             // The core need not watch the live events of these keys any longer.
             finished: ordering_keys,
             ..ResendPage::default()
         };
         page.reports = Some(receiver);
-        self.orders.send(ResendOrder::Send(order)).await.map_err(|_| ending())
+        self.orders.send(ResendOrder::Send(order)).await.map_err(|_| session_ending_failure())
     }
 }
 
 impl RedirectedKeys {
     /// Counts the results of a finished attempt, and leaves in `page` the events to submit again. For each key, these start
     /// at its first event that needs a retry. Returns the last failure that calls for a retry, if there is one.
-    fn settle(&mut self, page: &mut RedirectedPage) -> Option<Failure> {
+    fn apply_results(&mut self, page: &mut RedirectedPage) -> Option<Failure> {
         let results = std::mem::take(&mut page.results);
         let progress = &mut page.progress;
         let now = Instant::now();
@@ -223,7 +223,8 @@ impl RedirectedKeys {
                 }
                 ResendResult::Failed(attempt) => {
                     let attempts = event.attempts.get_or_insert(Attempts::new(now));
-                    let is_out_of_retries = attempts.record(&attempt, failed_count, page.size, now);
+                    let is_out_of_retries =
+                        attempts.record(&attempt, failed_count, page.initial_event_count, now);
                     if is_out_of_retries {
                         if let Some(key) = event.key {
                             let has_failed = true;
@@ -252,7 +253,7 @@ impl RedirectedKeys {
         progress.rejected_keys.remove(&key);
         if let Some(begun) = &mut self.begun {
             begun.insert(key);
-            if begun.len() > MAX_BEGUN {
+            if begun.len() > MAX_BEGUN_KEYS {
                 self.begun = None;
             }
         }
@@ -299,10 +300,10 @@ impl RedirectedEvent {
         let id = String::from_utf8_lossy(self.event.text(Role::Id).unwrap_or_default());
         let explanation = log_not_sent(&id, reason);
         progress.refused.push(explanation);
-        progress.refused.truncate(MAX_REASONS);
+        progress.refused.truncate(MAX_LISTED_REASONS);
     }
 }
 
-fn ending() -> Failure {
+fn session_ending_failure() -> Failure {
     Failure::transient("the session is ending")
 }

@@ -24,13 +24,13 @@ use crate::cassandra::store::sent::SentRows;
 use crate::outbox::{Transaction, pairs};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::routing::RESENT;
+use crate::routing::RESENT_HEADER;
 
 pub(super) struct Resender {
     /// The request that was unfinished at the last poll, if any.
     request: Option<Arc<ResendRequest>>,
     /// The scan of the topic in progress, and the row filter that remembers its started keys.
-    current: Option<(Scan, Selection)>,
+    current_scan: Option<(Scan, Selection)>,
     /// When the rate limit permits the next page, or `None` if there is no need to wait.
     resume_at: Option<Instant>,
     redirect: Redirect,
@@ -40,18 +40,18 @@ pub(super) struct Resender {
 
 impl Resender {
     pub(super) fn new(redirect: Redirect) -> Self {
-        Self { request: None, current: None, resume_at: None, redirect, in_flight: None }
+        Self { request: None, current_scan: None, resume_at: None, redirect, in_flight: None }
     }
 
     /// Adopts the stored request. The work in progress is discarded unless the request's time and topics are unchanged.
-    pub(super) fn follow(&mut self, request: Option<ResendRequest>) {
+    pub(super) fn set_request(&mut self, request: Option<ResendRequest>) {
         let continues = self
             .request
             .as_ref()
             .zip(request.as_ref())
             .is_some_and(|(old, new)| old.asked_at == new.asked_at && old.from == new.from);
         if !continues {
-            self.current = None;
+            self.current_scan = None;
             self.resume_at = None;
             self.in_flight = None;
             self.redirect.keys = None;
@@ -62,7 +62,8 @@ impl Resender {
     /// Sends the next chunk of rows if possible, and advances the page in flight. Returns `true` if the next step can
     /// follow immediately, and `false` if the resender is idle or has to wait.
     pub(super) async fn step(&mut self, feed: &mut Feed) -> Result<bool, Failure> {
-        let Some(request) = self.request.clone().filter(|it| it.is_open(&feed.progress)) else {
+        let Some(request) = self.request.clone().filter(|it| it.is_unfinished(&feed.progress))
+        else {
             return Ok(false);
         };
 
@@ -74,13 +75,15 @@ impl Resender {
 
         let Some(mut page) = self.in_flight.take() else { return Ok(may_read) };
         match self.redirect.advance(&request, &mut page).await {
-            Ok(is_finished) if is_finished => record(feed, page.progress),
+            Ok(is_finished) if is_finished => queue_resend_progress(feed, page.progress),
             Ok(_) => self.in_flight = Some(page),
             Err(failure) => {
                 // Store why the resend is waiting, so that the command can show it.
-                let stalled =
-                    ResendProgress { waits: Some(failure.to_string()), ..progress(&request, feed) };
-                record(feed, stalled);
+                let stalled = ResendProgress {
+                    waits: Some(failure.to_string()),
+                    ..current_progress(&request, feed)
+                };
+                queue_resend_progress(feed, stalled);
                 self.in_flight = Some(page);
             }
         }
@@ -89,7 +92,7 @@ impl Resender {
 
     /// Sends the next chunk of rows, or prepares it as a redirected page. Ends the resend if no topic remains.
     async fn send_next(&mut self, request: &ResendRequest, feed: &mut Feed) -> Result<(), Failure> {
-        let mut state = progress(request, feed);
+        let mut state = current_progress(request, feed);
         // The keys of `request.from` are the requested topics. Continue the current one, or else start the next.
         let is_next = |topic: &&String| match &state.current {
             Some((current, _)) => *topic == current,
@@ -101,7 +104,10 @@ impl Resender {
         };
         let Some(topic) = request.from.keys().find(is_next) else {
             info!(events = state.sent, "the resend has read all rows");
-            record(feed, ResendProgress { ended_at: Some(Timestamp::now()), ..state });
+            queue_resend_progress(
+                feed,
+                ResendProgress { ended_at: Some(Timestamp::now()), ..state },
+            );
             return Ok(());
         };
 
@@ -120,12 +126,13 @@ impl Resender {
                     Transaction { commit_time_micros, ..Transaction::default() },
                 )
             };
-            self.in_flight = Some(self.redirect.page(rows.iter().map(event), state));
+            self.in_flight = Some(self.redirect.prepare_page(rows.iter().map(event), state));
         } else {
-            let header = pairs::encode(&[(RESENT, Some(request.asked_at.to_string().as_bytes()))]);
+            let header =
+                pairs::encode(&[(RESENT_HEADER, Some(request.asked_at.to_string().as_bytes()))]);
             let rows_with_header = rows.iter().map(|row| (row, Some(&*header))).collect();
             state.sent += feed.send(topic, rows_with_header).await;
-            record(feed, state);
+            queue_resend_progress(feed, state);
         }
         Ok(())
     }
@@ -138,7 +145,7 @@ impl Resender {
         state: &mut ResendProgress,
         feed: &Feed,
     ) -> Result<Vec<Row>, Failure> {
-        let (scan, selection) = self.current.get_or_insert_with(|| {
+        let (scan, selection) = self.current_scan.get_or_insert_with(|| {
             let mut scan = resend::scan(&feed.outbox, request, topic, feed.outbox.config.shard())
                 .with_late_rows();
             // A chunk has at most one second's worth of rows.
@@ -159,7 +166,7 @@ impl Resender {
             let row_cursor = Cursor { minute, after: row.id.offset };
             let may_start_key = state.canceled_at.is_none_or(|end| row_cursor <= end);
             // The selection must also see the rows that were already sent, to learn their keys.
-            let is_selected = selection.takes(request, &feed.outbox, row, may_start_key);
+            let is_selected = selection.should_resend(request, &feed.outbox, row, may_start_key);
             let is_already_sent = sent_up_to.is_some_and(|end| row_cursor <= end);
             // Abandoned rows are those of skipped events and dead letters.
             is_selected && !is_already_sent && !feed.is_abandoned(topic, row)
@@ -175,14 +182,14 @@ impl Resender {
         {
             state.done.push(topic.to_owned());
             state.current = None;
-            self.current = None;
+            self.current_scan = None;
         }
         Ok(rows)
     }
 }
 
 /// Returns the progress of `request`, which is empty for a new one, with any reason for waiting cleared.
-fn progress(request: &ResendRequest, feed: &Feed) -> ResendProgress {
+fn current_progress(request: &ResendRequest, feed: &Feed) -> ResendProgress {
     let known = feed.progress.resend.clone().filter(|it| it.asked_at == request.asked_at);
     ResendProgress {
         asked_at: request.asked_at,
@@ -194,9 +201,9 @@ fn progress(request: &ResendRequest, feed: &Feed) -> ResendProgress {
 }
 
 /// Queues `progress`, to be stored once the rows that were sent so far are settled.
-fn record(feed: &mut Feed, progress: ResendProgress) {
+fn queue_resend_progress(feed: &mut Feed, progress: ResendProgress) {
     feed.progress.resend = Some(progress);
     // Only the progress changes, because a resend records no rows in `pgoutbox_sent`.
     let has_late_rows = false;
-    feed.record(SentRows::default(), has_late_rows);
+    feed.queue_progress(SentRows::default(), has_late_rows);
 }

@@ -19,7 +19,7 @@ use crate::cassandra::followers::Followers;
 use crate::cassandra::offset::{Cursor, in_future};
 use crate::cassandra::outbox::{Projection, RowId};
 use crate::cassandra::scan::{Chunk, Scan};
-use crate::cassandra::store::registry::Start;
+use crate::cassandra::store::registry::TopicStart;
 use crate::cassandra::store::sent::{SentLog, SentRows};
 use crate::outbox::pairs;
 use crate::primitives::failure::Failure;
@@ -27,28 +27,28 @@ use crate::primitives::metrics::Metrics;
 use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 
-const LATE: &str = "pgoutbox-late";
+const LATE_HEADER: &str = "pgoutbox-late";
 /// This header carries the time of the sweep, which gives a repeated event a new deduplication ID.
-const SWEEP: &str = "pgoutbox-sweep";
+const SWEEP_HEADER: &str = "pgoutbox-sweep";
 /// After this many late rows, a pass stops searching and leaves the rest of its period to the next pass.
-const MOST_LATE: usize = 200_000;
+const MAX_LATE_ROWS_PER_PASS: usize = 200_000;
 
 pub(super) struct Sweeper {
-    sent: SentLog,
+    sent_log: SentLog,
     /// Where the consumer group began to read each topic, by topic name.
-    starts: BTreeMap<String, Start>,
+    starts: BTreeMap<String, TopicStart>,
     metrics: Arc<Metrics>,
     pass: Option<Pass>,
 }
 
 struct Pass {
     /// The index of the sweep among the topic's scheduled sweeps. The index after those means the extra sweep.
-    level: usize,
+    sweep_index: usize,
     /// Where the search for late rows ends.
     target: Cursor,
     scan: Scan,
     /// The keys of the late rows so far, whose later rows must be repeated.
-    followers: Followers,
+    affected_keys: Followers,
     /// The late rows that were sent, to be recorded when the pass ends.
     late: SentRows,
 }
@@ -56,17 +56,17 @@ struct Pass {
 impl Sweeper {
     pub(super) fn new(
         sent_log: SentLog,
-        starts: BTreeMap<String, Start>,
+        starts: BTreeMap<String, TopicStart>,
         metrics: Arc<Metrics>,
     ) -> Self {
-        Self { sent: sent_log, starts, metrics, pass: None }
+        Self { sent_log, starts, metrics, pass: None }
     }
 
     /// Handles the next chunk of the current pass, or of a new one. Returns `false` if no pass can run now.
     pub(super) async fn step(&mut self, feed: &mut Feed) -> Result<bool, Failure> {
         self.schedule(feed);
         if self.pass.is_none() {
-            self.pass = self.begin(feed);
+            self.pass = self.start_due_pass(feed);
         }
         let Some(pass) = &mut self.pass else { return Ok(false) };
 
@@ -77,17 +77,17 @@ impl Sweeper {
         let is_searching = chunk_start < pass.target;
         let scan_end = if is_searching { pass.target } else { feed.cursor(&topic) };
         let chunk = pass.scan.next(scan_end).await?;
-        let late = self.sent.missing(&topic, &chunk, |_| is_searching).await;
+        let late = self.sent_log.unrecorded_in_chunk(&topic, &chunk, |_| is_searching).await;
         // After a failure, rewind so that the retry reads the same chunk.
         let late = late.inspect_err(|_| pass.scan.seek(chunk_start, projection))?;
 
         match projection {
             Projection::Offsets if late.is_empty() => {
-                feed.edit(&topic, |progress| {
-                    progress.sweep_mut(pass.level).done = pass.scan.cursor()
+                feed.update_topic_progress(&topic, |progress| {
+                    progress.sweep_mut(pass.sweep_index).done = pass.scan.cursor()
                 });
                 let has_late_rows = false;
-                feed.record(SentRows::default(), has_late_rows);
+                feed.queue_progress(SentRows::default(), has_late_rows);
             }
             // The chunk has a late row, so read it again with all columns.
             Projection::Offsets => pass.scan.seek(chunk_start, Projection::Rows),
@@ -97,17 +97,19 @@ impl Sweeper {
             }
         }
 
-        let end = if pass.followers.is_empty() { pass.target } else { feed.cursor(&topic) };
-        if let Some(Pass { level: sweep_index, target, late, .. }) =
+        let end = if pass.affected_keys.is_empty() { pass.target } else { feed.cursor(&topic) };
+        if let Some(Pass { sweep_index, target, late, .. }) =
             self.pass.take_if(|pass| pass.scan.cursor() >= end)
         {
             let rows = late.count();
             if rows > 0 {
                 warn!(%topic, rows, fix = "raise `source.cassandra.delay`, or check the writers' clocks", "sent late rows out of order");
             }
-            feed.edit(&topic, |progress| progress.sweep_mut(sweep_index).done = target);
+            feed.update_topic_progress(&topic, |progress| {
+                progress.sweep_mut(sweep_index).done = target
+            });
             let has_late_rows = rows > 0;
-            feed.record(late, has_late_rows);
+            feed.queue_progress(late, has_late_rows);
         }
         Ok(true)
     }
@@ -124,9 +126,9 @@ impl Sweeper {
         let ledger = feed.ledger.lock();
         for (name, topic) in &mut feed.progress.topics {
             let stored_cursor =
-                ledger.stored.topics.get(name).map(|it| it.cursor).unwrap_or_default();
+                ledger.stored_progress.topics.get(name).map(|it| it.cursor).unwrap_or_default();
             for (sweep, age) in topic.sweeps.iter_mut().zip(&feed.outbox.config.sweeps) {
-                if !sweep.is_open() && sweep.done < stored_cursor {
+                if !sweep.is_unfinished() && sweep.done < stored_cursor {
                     sweep.target = stored_cursor;
                     sweep.due = in_future(*age);
                 }
@@ -136,8 +138,8 @@ impl Sweeper {
 
     /// Starts a pass for the most overdue sweep, if any is due. No pass starts until the late rows of the previous one are in
     /// the sent log, because it would find them again.
-    fn begin(&self, feed: &Feed) -> Option<Pass> {
-        if feed.ledger.lock().has_late || sabotage::active(Fault::SkipSweep) {
+    fn start_due_pass(&self, feed: &Feed) -> Option<Pass> {
+        if feed.ledger.lock().has_unrecorded_late_rows || sabotage::active(Fault::SkipSweep) {
             return None;
         }
 
@@ -146,7 +148,7 @@ impl Sweeper {
             let Some(progress) = feed.progress.topics.get(topic) else { continue };
             let sweeps = progress.sweeps.iter().chain([&progress.extra]);
             for (sweep_index, sweep) in sweeps.enumerate() {
-                if sweep.is_open() && sweep.due <= Timestamp::now() {
+                if sweep.is_unfinished() && sweep.due <= Timestamp::now() {
                     due_sweeps.push((topic, start, sweep_index, sweep));
                 }
             }
@@ -155,14 +157,14 @@ impl Sweeper {
             due_sweeps.into_iter().min_by_key(|(.., sweep)| sweep.due)?;
 
         // A partition's floor is the offset up to which its rows were consumed or skipped before the group began.
-        let partitions = start.of(feed.outbox.own_partitions());
+        let partitions = start.partition_floors(feed.outbox.own_partitions());
         let scan = Scan::new(&feed.outbox, topic, partitions, Projection::Offsets, sweep.done)
             .with_late_rows();
         Some(Pass {
-            level: sweep_index,
+            sweep_index,
             target: sweep.target,
             scan,
-            followers: Followers::default(),
+            affected_keys: Followers::default(),
             late: SentRows::default(),
         })
     }
@@ -172,10 +174,10 @@ impl Pass {
     /// Sends the chunk's `late` rows, and repeats its rows that follow a late row of the same key.
     async fn send(&mut self, feed: &mut Feed, chunk: &Chunk, late: &HashSet<RowId>) {
         let now = Timestamp::now().to_string();
-        let late_header = (LATE, Some(&b"true"[..]));
+        let late_header = (LATE_HEADER, Some(&b"true"[..]));
         // The sweep header is only needed if a receiver would otherwise discard the events as duplicates.
         let sweep_header =
-            feed.outbox.config.marks_repeats.then_some((SWEEP, Some(now.as_bytes())));
+            feed.outbox.config.adds_sweep_header.then_some((SWEEP_HEADER, Some(now.as_bytes())));
         let late_row_headers = pairs::encode(&[&[late_header], sweep_header.as_slice()].concat());
         let repeated_row_headers = sweep_header.map(|header| pairs::encode(&[header]));
 
@@ -183,16 +185,16 @@ impl Pass {
         for row in &chunk.rows {
             let key = feed.outbox.key(row);
             if late.contains(&row.id) {
-                self.followers.insert(key.as_deref());
+                self.affected_keys.insert(key.as_deref());
                 rows.push((row, Some(&*late_row_headers)));
-            } else if self.followers.contains(key.as_deref()) {
+            } else if self.affected_keys.contains(key.as_deref()) {
                 rows.push((row, repeated_row_headers.as_deref()));
             }
         }
         feed.send(self.scan.topic(), rows).await;
 
         self.late.add(self.scan.topic(), chunk.minute, late.iter().copied());
-        if self.late.count() >= MOST_LATE {
+        if self.late.count() >= MAX_LATE_ROWS_PER_PASS {
             self.target = self.target.min(self.scan.cursor());
         }
     }

@@ -44,7 +44,7 @@ impl Handover {
         config: &CassandraConfig,
         topic: &str,
     ) -> Result<Self, Failure> {
-        let (state, name) = row(client, config, topic);
+        let (state, name) = record_location(client, config, topic);
         let CassandraConfig { table, group, lock_table, .. } = config;
         loop {
             let new = Self { table: table.clone(), rewinds: BTreeMap::new() };
@@ -58,7 +58,7 @@ impl Handover {
                 }
                 None => {
                     // Expecting `None` makes this an insert. If another process was faster, read its record.
-                    let is_inserted = state.replace(KIND, &name, None, &new).await?;
+                    let is_inserted = state.compare_and_set(KIND, &name, None, &new).await?;
                     if is_inserted {
                         return Ok(new);
                     }
@@ -68,14 +68,14 @@ impl Handover {
     }
 
     /// Stores how far the group's relays have swept the topic. Call this before the topic is unregistered.
-    pub async fn record(
+    pub async fn record_swept_offsets(
         client: &Client,
         config: &CassandraConfig,
         group: &Group,
         topic: &str,
     ) -> Result<(), Failure> {
         let mut rewinds = BTreeMap::new();
-        for (shard, relay) in (0..).zip(Registry::new(client, config).relays(group)) {
+        for (shard, relay) in (0..).zip(Registry::new(client, config).relay_states(group)) {
             let progress =
                 LeaseRow::read(&relay).await?.map(|row| row.progress).unwrap_or_default();
             let Some((progress, start)) = progress.topics.get(topic).zip(group.topics.get(topic))
@@ -86,21 +86,21 @@ impl Handover {
             let swept = unswept_from(&relay, topic, progress).await?.offset();
             let shard_partitions =
                 (0..config.partitions).filter(|partition| partition % group.shards == shard);
-            for (partition, floor) in start.of(shard_partitions) {
+            for (partition, floor) in start.partition_floors(shard_partitions) {
                 // The rows up to `floor` were consumed or skipped before the group began, so no rewind goes below it.
                 rewinds.insert(partition, Rewind { committed, swept: swept.max(floor) });
             }
         }
 
         // Merge the rewinds into the stored record, and retry if it has changed meanwhile.
-        let (state, name) = row(client, config, topic);
+        let (state, name) = record_location(client, config, topic);
         loop {
             let old = state.get::<Self>(KIND, &name).await?;
             let mut new = old
                 .clone()
                 .unwrap_or_else(|| Self { table: config.table.clone(), rewinds: BTreeMap::new() });
             new.rewinds.extend(&rewinds);
-            if state.replace(KIND, &name, old.as_ref(), &new).await? {
+            if state.compare_and_set(KIND, &name, old.as_ref(), &new).await? {
                 return Ok(());
             }
         }
@@ -117,7 +117,11 @@ impl Handover {
 }
 
 /// Returns the partition of the state table and the row name under which the record is stored.
-fn row(client: &Client, config: &CassandraConfig, topic: &str) -> (StatePartition, String) {
+fn record_location(
+    client: &Client,
+    config: &CassandraConfig,
+    topic: &str,
+) -> (StatePartition, String) {
     (
         StatePartition::new(client, config, format!("/{}", config.lock_table)),
         format!("{}/{topic}", config.group),

@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::progress::Progress;
-use super::table::{StatePartition, json};
+use super::table::{StatePartition, to_json};
 use crate::cassandra::client::{Consistency, Param, Query};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::host;
 
 /// The value of the lease row's `kind` column. Its `name` is empty, and its `meta` has the progress as JSON.
@@ -32,7 +32,7 @@ pub struct LeaseRow {
 #[derive(Debug)]
 pub struct Lease {
     /// The relay's partition of the state table.
-    pub rows: StatePartition,
+    pub partition: StatePartition,
     /// The owner that the next batch sets. It is this process, or `None` to release the lease.
     owner: Option<String>,
     /// The owner that the next batch expects to find.
@@ -46,7 +46,7 @@ pub struct Lease {
 /// Lets a standby detect that the holder has stopped renewing. It remembers the latest version, and when that was first
 /// seen. The time is from a monotonic clock, because the wall clocks of two hosts could disagree.
 #[derive(Debug, Default)]
-pub struct Expiry(Option<(i64, Instant)>);
+pub struct LeaseExpiry(Option<(i64, Instant)>);
 
 impl LeaseRow {
     pub async fn read(partition: &StatePartition) -> Result<Option<Self>, Failure> {
@@ -67,7 +67,7 @@ impl LeaseRow {
         partition
             .apply(Query::new(
                 text,
-                [(*partition.key).into(), Param::Text(json(&Progress::default()))],
+                [(*partition.key).into(), Param::Text(to_json(&Progress::default()))],
             ))
             .await
             .map(drop)
@@ -79,7 +79,7 @@ impl LeaseRow {
     }
 }
 
-impl Expiry {
+impl LeaseExpiry {
     /// Observes a freshly read row. Returns whether it has no owner, or has not changed for a whole lease period.
     pub fn is_free(&mut self, row: &LeaseRow) -> bool {
         let unchanged_since = match self.0 {
@@ -96,7 +96,7 @@ impl Expiry {
 
 impl Lease {
     /// Creates a handle whose first write takes the lease, provided that the stored row still equals `row`.
-    pub fn after(partition: StatePartition, row: &LeaseRow) -> Self {
+    pub fn for_takeover(partition: StatePartition, row: &LeaseRow) -> Self {
         let owner = format!(
             "pid {} on `{}` #{:016x}",
             std::process::id(),
@@ -104,7 +104,7 @@ impl Lease {
             rand::random::<u64>()
         );
         Self {
-            rows: partition,
+            partition,
             owner: Some(owner),
             stored_owner: row.owner.clone(),
             version: row.version,
@@ -119,7 +119,7 @@ impl Lease {
     /// Stores the progress, which also renews the lease.
     pub async fn save(&mut self, progress: &Progress) -> Result<(), Failure> {
         let body = None;
-        self.write(vec![self.rows.put(KIND, "", progress, body)]).await
+        self.write(vec![self.partition.upsert_statement(KIND, "", progress, body)]).await
     }
 
     /// Clears the owner, so that a standby can take over immediately.
@@ -131,12 +131,12 @@ impl Lease {
 
     /// Deletes the relay's state, which fences any holder.
     pub async fn destroy(mut self) -> Result<(), Failure> {
-        let partition = &self.rows;
-        let text = format!("DELETE FROM {} WHERE relay = ?", self.rows.table.cql());
+        let partition = &self.partition;
+        let text = format!("DELETE FROM {} WHERE relay = ?", self.partition.table.cql());
         // The update only serves to carry the condition. It leaves no row behind, because the partition's tombstone
         // has the same timestamp and so covers it.
         let batch = [
-            self.condition("meta = null", Vec::new()),
+            self.conditional_update("meta = null", Vec::new()),
             Query::new(text, [(*partition.key).into()]),
         ];
         let is_sent = false;
@@ -154,7 +154,7 @@ impl Lease {
     /// Makes `changes` the pending batch. [`Lease::flush`] must have succeeded first, so that no other batch is pending.
     pub fn queue(&mut self, mut changes: Vec<Query>) {
         let values = vec![self.owner().into(), (self.version + 1).into()];
-        changes.insert(0, self.condition("owner = ?, version = ?", values));
+        changes.insert(0, self.conditional_update("owner = ?, version = ?", values));
         let is_sent = false;
         self.pending = Some((changes, is_sent));
     }
@@ -163,17 +163,19 @@ impl Lease {
     pub async fn flush(&mut self) -> Result<(), Failure> {
         let Some((batch, is_sent)) = &mut self.pending else { return Ok(()) };
         let was_sent = std::mem::replace(is_sent, true);
-        let result =
-            self.rows.client.batch(&self.rows.table, batch).await.inspect_err(|failure| {
+        let result = self.partition.client.batch(&self.partition.table, batch).await.inspect_err(
+            |failure| {
                 // Only a definite rejection of the first attempt proves that the batch will never take effect.
-                if !was_sent && failure.class() != Class::Transient {
+                if !was_sent && failure.class() != FailureClass::Transient {
                     self.pending = None;
                 }
-            })?;
+            },
+        )?;
 
         // If the condition has failed, Cassandra returns the row's current values.
-        let owner = result.found("owner").and_then(|(row, index)| row.text(index));
-        let version = result.found("version").and_then(|(row, index)| row.int(index));
+        let owner = result.first_row_with_column("owner").and_then(|(row, index)| row.text(index));
+        let version =
+            result.first_row_with_column("version").and_then(|(row, index)| row.int(index));
         let was_applied_earlier = owner == self.owner() && version == Some(self.version + 1);
         if !result.is_applied() && !was_applied_earlier {
             return Err(
@@ -194,13 +196,13 @@ impl Lease {
 
     /// Builds the update of the lease row that makes a batch depend on the expected owner and version. `set` is its `SET`
     /// clause, and `values` are that clause's parameters.
-    fn condition(&self, set: &str, mut values: Vec<Param>) -> Query {
+    fn conditional_update(&self, set: &str, mut values: Vec<Param>) -> Query {
         let text = format!(
             "UPDATE {} SET {set} WHERE relay = ? AND kind = '{KIND}' AND name = '' IF owner = ? AND version = ?",
-            self.rows.table.cql()
+            self.partition.table.cql()
         );
         values.extend([
-            (*self.rows.key).into(),
+            (*self.partition.key).into(),
             self.stored_owner.as_deref().into(),
             self.version.into(),
         ]);
@@ -210,12 +212,12 @@ impl Lease {
 
 /// Whether repeating the operation can succeed.
 pub fn is_retriable(failure: &Failure) -> bool {
-    failure.class() == Class::Transient && !is_fenced(failure)
+    failure.class() == FailureClass::Transient && !is_fenced(failure)
 }
 
 /// Returns whether the failure means that this process has lost the lease.
 pub fn is_fenced(failure: &Failure) -> bool {
-    failure.peer_code() == Some(FENCED)
+    failure.error_code() == Some(FENCED)
 }
 
 /// Returns how often the holder renews a lease of this duration, whatever the event rate.

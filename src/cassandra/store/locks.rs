@@ -19,7 +19,7 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
 /// How many lock rows are updated concurrently.
-const CONCURRENCY: usize = 16;
+const MAX_CONCURRENT_UPDATES: usize = 16;
 /// How many of its latest expiry times a process recognizes as its own.
 const MAX_OWN_EXPIRY_TIMES: usize = 16;
 
@@ -31,7 +31,7 @@ pub struct LockTable {
     order: OffsetOrder,
     pub name: TableName,
     /// The CQL condition for one row: group, topic and partition.
-    row: String,
+    row_condition: String,
 }
 
 /// One row of the lock table.
@@ -43,7 +43,7 @@ pub struct Lock {
     /// The committed offset, if there is one.
     pub offset: Option<Offset>,
     /// When the lock expires, in milliseconds since 1970. It is `None` if the row or the value is missing.
-    until: Option<i64>,
+    expires_at_ms: Option<i64>,
 }
 
 /// The expiry times that this process has written lately. The table has no owner column, so they identify its locks.
@@ -53,7 +53,7 @@ pub struct OwnLocks(Arc<parking_lot::Mutex<VecDeque<i64>>>);
 impl Lock {
     /// Returns whether the lock is held and has not expired.
     pub fn is_live(&self) -> bool {
-        self.until.is_some_and(|until| until > Timestamp::now().as_micros() / 1000)
+        self.expires_at_ms.is_some_and(|until| until > Timestamp::now().as_micros() / 1000)
     }
 
     /// Describes the lock's holder for a message.
@@ -66,14 +66,14 @@ impl Lock {
 }
 
 impl LockTable {
-    pub fn new(Outbox { client, config, order, .. }: &Outbox) -> Self {
+    pub fn new(Outbox { client, config, offset_order: order, .. }: &Outbox) -> Self {
         let [group, topic, partition, ..] = config.lock_columns.each_ref().map(|it| identifier(it));
         let row_condition = format!("{group} = ? AND {topic} = ? AND {partition} = ?");
         Self {
             client: client.clone(),
             config: config.clone(),
             name: schema::locks(config).name,
-            row: row_condition,
+            row_condition,
             order: *order,
         }
     }
@@ -92,7 +92,7 @@ impl LockTable {
                 topic,
                 partition,
                 offset: row.offset(3).map(|it| self.order.convert(it)),
-                until: row.int(4),
+                expires_at_ms: row.int(4),
             })
         });
         Ok(locks.collect())
@@ -106,11 +106,12 @@ impl LockTable {
         progress: &Progress,
     ) -> Result<Option<Lock>, Failure> {
         let expires_at_ms = in_future(self.config.lease).as_micros() / 1000;
-        let locks = self.read().await?;
+        let locks = self.read_shard_locks().await?;
         {
             let mut own = own.0.lock();
-            let is_own =
-                |lock: &Lock| lock.until.is_some_and(|expires_at_ms| own.contains(&expires_at_ms));
+            let is_own = |lock: &Lock| {
+                lock.expires_at_ms.is_some_and(|expires_at_ms| own.contains(&expires_at_ms))
+            };
             if let Some(other) = locks.iter().find(|lock| lock.is_live() && !is_own(lock)) {
                 return Ok(Some(other.clone()));
             }
@@ -122,9 +123,9 @@ impl LockTable {
 
     /// Commits the cursors of `progress` to the locks that this process holds, and makes those expire now.
     pub async fn release(&self, own: &OwnLocks, progress: &Progress) -> Result<(), Failure> {
-        let mut locks = self.read().await?;
+        let mut locks = self.read_shard_locks().await?;
         locks.retain(|lock| {
-            lock.until.is_some_and(|expires_at_ms| own.0.lock().contains(&expires_at_ms))
+            lock.expires_at_ms.is_some_and(|expires_at_ms| own.0.lock().contains(&expires_at_ms))
         });
         self.write(&locks, Timestamp::now().as_micros() / 1000, progress).await.map(drop)
     }
@@ -132,7 +133,7 @@ impl LockTable {
     /// Checks the permission to write, by deleting a row that cannot exist.
     pub async fn check_writable(&self) -> Result<(), Failure> {
         let query = Query::new(
-            format!("DELETE FROM {} WHERE {} IF EXISTS", self.name.cql(), self.row),
+            format!("DELETE FROM {} WHERE {} IF EXISTS", self.name.cql(), self.row_condition),
             ["/".into(), "/".into(), Param::Int(-1)],
         );
         self.client.run(&self.name, &query, Consistency::Quorum).await.map(drop)
@@ -154,7 +155,7 @@ impl LockTable {
     }
 
     /// Reads the lock of each topic and partition of this shard. A missing row yields a lock without offset and expiry.
-    async fn read(&self) -> Result<Vec<Lock>, Failure> {
+    async fn read_shard_locks(&self) -> Result<Vec<Lock>, Failure> {
         let CassandraConfig {
             group,
             topics,
@@ -168,14 +169,14 @@ impl LockTable {
             identifier(offset),
             identifier(expiry_column),
             self.name.cql(),
-            self.row
+            self.row_condition
         )
         .into();
 
         let mut locks = Vec::new();
         let mut queries = Vec::new();
         for topic in topics {
-            for partition in (0..*partitions).filter(|it| sharding.own.has(*it)) {
+            for partition in (0..*partitions).filter(|it| sharding.own_shard.owns_partition(*it)) {
                 queries.push(Query::new(
                     Arc::clone(&text),
                     [(**group).into(), (**topic).into(), partition.into()],
@@ -185,7 +186,7 @@ impl LockTable {
                     topic: topic.clone(),
                     partition,
                     offset: None,
-                    until: None,
+                    expires_at_ms: None,
                 });
             }
         }
@@ -194,7 +195,7 @@ impl LockTable {
         for (lock, result) in locks.iter_mut().zip(&results) {
             let Some(row) = result.rows.first() else { continue };
             lock.offset = row.offset(0).map(|it| self.order.convert(it));
-            lock.until = row.int(1);
+            lock.expires_at_ms = row.int(1);
         }
         Ok(locks)
     }
@@ -211,26 +212,31 @@ impl LockTable {
         let text: Arc<str> = format!(
             "UPDATE {} SET {offset} = ?, {expiry} = ? WHERE {} IF {expiry} = ?",
             self.name.cql(),
-            self.row
+            self.row_condition
         )
         .into();
 
-        for chunk in locks.chunks(CONCURRENCY) {
-            let update =
-                |Lock { group, topic, partition, offset, until: expected_expiry }: &Lock| {
-                    // An offset never moves backwards, because another consumer may have read further than this relay.
-                    let own_offset = progress.topics.get(topic).map(|it| it.cursor.offset());
-                    let offset = [own_offset, *offset].into_iter().flatten().max();
-                    let values = [
-                        offset.map(|it| self.order.convert(it)).into(),
-                        expires_at_ms.into(),
-                        (**group).into(),
-                        (**topic).into(),
-                        (*partition).into(),
-                        (*expected_expiry).into(),
-                    ];
-                    Query::new(Arc::clone(&text), values)
-                };
+        for chunk in locks.chunks(MAX_CONCURRENT_UPDATES) {
+            let update = |Lock {
+                              group,
+                              topic,
+                              partition,
+                              offset,
+                              expires_at_ms: expected_expiry,
+                          }: &Lock| {
+                // An offset never moves backwards, because another consumer may have read further than this relay.
+                let own_offset = progress.topics.get(topic).map(|it| it.cursor.offset());
+                let offset = [own_offset, *offset].into_iter().flatten().max();
+                let values = [
+                    offset.map(|it| self.order.convert(it)).into(),
+                    expires_at_ms.into(),
+                    (**group).into(),
+                    (**topic).into(),
+                    (*partition).into(),
+                    (*expected_expiry).into(),
+                ];
+                Query::new(Arc::clone(&text), values)
+            };
             let updates: Vec<_> = chunk.iter().map(update).collect();
             let running: Vec<_> = updates
                 .iter()

@@ -11,5 +11,5 @@ mod index;
 mod worker;
 
 pub use self::index::ParkedIndex;
-pub use self::record::Record;
-pub use self::worker::{Abandoned, ParkedStore};
+pub use self::record::ParkedRecord;
+pub use self::worker::{AbandonedRows, ParkedStore};

@@ -98,8 +98,8 @@ impl TopicProgress {
     }
 
     /// Returns the cursor up to which all sweeps have finished.
-    pub fn swept(&self) -> Cursor {
-        let extra = if self.extra.is_open() { Some(&self.extra) } else { None };
+    pub fn swept_up_to(&self) -> Cursor {
+        let extra = if self.extra.is_unfinished() { Some(&self.extra) } else { None };
         self.sweeps.iter().chain(extra).map(|sweep| sweep.done).min().unwrap_or_default()
     }
 
@@ -107,9 +107,9 @@ impl TopicProgress {
     ///
     /// `deadlines` has the time at which each configured sweep would be due if it were scheduled now. A sweep that is due
     /// later than that is brought forward.
-    pub fn configure(&mut self, deadlines: &[Timestamp]) {
+    pub fn configure_sweeps(&mut self, deadlines: &[Timestamp]) {
         if self.sweeps.len() != deadlines.len() {
-            let done = self.swept();
+            let done = self.swept_up_to();
             self.sweeps =
                 vec![Sweep { done, target: done, due: Timestamp::default() }; deadlines.len()];
         }
@@ -121,7 +121,7 @@ impl TopicProgress {
     /// Makes the extra sweep cover this period as well as any unfinished one, and makes it due immediately.
     pub fn sweep_again(&mut self, from: Cursor, to: Cursor) {
         let mut sweep = Sweep { done: from, target: to, due: Timestamp::default() };
-        if self.extra.is_open() {
+        if self.extra.is_unfinished() {
             sweep.done = self.extra.done.min(from);
             sweep.target = self.extra.target.max(to);
         }
@@ -135,7 +135,7 @@ impl TopicProgress {
 }
 
 impl Sweep {
-    pub fn is_open(&self) -> bool {
+    pub fn is_unfinished(&self) -> bool {
         self.done < self.target
     }
 }
@@ -157,7 +157,7 @@ mod tests {
         let mut topic = TopicProgress::new(String::new(), Cursor::start(0));
         topic.sweeps = vec![sweep(9, 10), sweep(3, 8)];
         // Only one sweep remains, and it resumes from minute 3, where the slower one was.
-        topic.configure(&[Timestamp::default()]);
+        topic.configure_sweeps(&[Timestamp::default()]);
         assert_eq!(topic.sweeps, [sweep(3, 3)]);
     }
 

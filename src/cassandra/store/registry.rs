@@ -16,17 +16,17 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
 /// The version of the stored state that this release writes, and the newest that it reads.
-const FORMAT: u32 = 1;
+const STATE_FORMAT_VERSION: u32 = 1;
 
 // These are the values of the state table's `kind` column for the registry's rows.
-const GROUP: &str = "group";
-const TOPIC: &str = "topic";
-const CLEANED: &str = "cleaned";
+const GROUP_KIND: &str = "group";
+const TOPIC_KIND: &str = "topic";
+const CLEANED_KIND: &str = "cleaned";
 
 #[derive(Clone, Debug)]
 pub struct Registry {
     /// The partition of `pgoutbox_state` that is named after the outbox table.
-    rows: StatePartition,
+    partition: StatePartition,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub struct Group {
     /// The number of shards.
     pub shards: u32,
     /// The start of each registered topic, by name.
-    pub topics: BTreeMap<String, Start>,
+    pub topics: BTreeMap<String, TopicStart>,
     /// A random ID that is part of the keys of the group's state, so that a new group inherits nothing from a dropped one.
     generation: String,
 }
@@ -49,7 +49,7 @@ struct StoredGroup {
 
 /// Where a group began to read a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Start {
+pub struct TopicStart {
     /// The point at which the first scan begins.
     pub cursor: Cursor,
     /// Identifies the partition count and the naming of the table's buckets with which `cursor` was found.
@@ -60,15 +60,15 @@ pub struct Start {
 
 impl Registry {
     pub fn new(client: &Client, config: &CassandraConfig) -> Self {
-        Self { rows: StatePartition::new(client, config, config.table.clone()) }
+        Self { partition: StatePartition::new(client, config, config.table.clone()) }
     }
 
     /// Reads all groups with their topics. Fails if a group is stored in an unknown format.
     pub async fn groups(&self) -> Result<Vec<Group>, Failure> {
-        let stored = self.rows.list(GROUP).await?;
-        let topics = self.rows.list::<Start>(TOPIC).await?;
+        let stored = self.partition.list(GROUP_KIND).await?;
+        let topics = self.partition.list::<TopicStart>(TOPIC_KIND).await?;
         let group = |(name, StoredGroup { format, shards, generation }): (String, StoredGroup)| {
-            if format > FORMAT || shards == 0 {
+            if format > STATE_FORMAT_VERSION || shards == 0 {
                 return Err(Failure::definite(format!(
                     "group `{name}` has the unknown state format {format}"
                 ))
@@ -88,13 +88,14 @@ impl Registry {
     }
 
     /// Reads the configured group. Fails unless it exists and has the configured number of shards.
-    pub async fn require(&self, config: &CassandraConfig) -> Result<Group, Failure> {
-        let group = self.group(&config.group).await?.ok_or_else(|| no_state(&config.group))?;
-        if group.shards == config.shard().of {
+    pub async fn require_group(&self, config: &CassandraConfig) -> Result<Group, Failure> {
+        let group =
+            self.group(&config.group).await?.ok_or_else(|| missing_state_failure(&config.group))?;
+        if group.shards == config.shard().count {
             return Ok(group);
         }
         let Group { name, shards, .. } = group;
-        Err(Failure::fixable(format!("group `{name}` has {shards} shards, but the configuration has {}", config.shard().of))
+        Err(Failure::fixable(format!("group `{name}` has {shards} shards, but the configuration has {}", config.shard().count))
             .fix(format!(
                 "set `source.cassandra.shard.of` to {shards}; to change the count, stop all its relays, then run \
                  `{DROP}` and `{INIT}`"
@@ -104,9 +105,10 @@ impl Registry {
     /// Registers the configured group unless it exists. Returns whether it is new.
     pub async fn add_group(&self, config: &CassandraConfig) -> Result<bool, Failure> {
         let generation = format!("{:016x}", rand::random::<u64>());
-        let group = StoredGroup { format: FORMAT, shards: config.shard().of, generation };
+        let group =
+            StoredGroup { format: STATE_FORMAT_VERSION, shards: config.shard().count, generation };
         // Expecting `None` writes the row only if it is missing.
-        self.rows.replace(GROUP, &config.group, None, &group).await
+        self.partition.compare_and_set(GROUP_KIND, &config.group, None, &group).await
     }
 
     /// Registers a topic for the group. A topic that is already registered keeps its start.
@@ -114,18 +116,21 @@ impl Registry {
         &self,
         group: &Group,
         topic: &str,
-        start: &Start,
+        start: &TopicStart,
     ) -> Result<(), Failure> {
-        self.rows.replace(TOPIC, &group.topic_key(topic), None, start).await.map(drop)
+        self.partition
+            .compare_and_set(TOPIC_KIND, &group.topic_key(topic), None, start)
+            .await
+            .map(drop)
     }
 
     pub async fn remove_topic(&self, group: &Group, topic: &str) -> Result<(), Failure> {
-        self.rows.remove(TOPIC, &group.topic_key(topic)).await
+        self.partition.remove(TOPIC_KIND, &group.topic_key(topic)).await
     }
 
     pub async fn remove_group(&self, group: &Group) -> Result<(), Failure> {
         // The group is removed first, because a relay that found it without its topics would register them again.
-        self.rows.remove(GROUP, &group.name).await?;
+        self.partition.remove(GROUP_KIND, &group.name).await?;
         for topic in group.topics.keys() {
             self.remove_topic(group, topic).await?;
         }
@@ -133,30 +138,36 @@ impl Registry {
     }
 
     /// Returns the time before which retention may have deleted the topic's rows, or `None` if it has deleted none.
-    pub async fn cleaned(&self, topic: &str) -> Result<Option<Timestamp>, Failure> {
-        self.rows.get(CLEANED, topic).await
+    pub async fn cleaned_before(&self, topic: &str) -> Result<Option<Timestamp>, Failure> {
+        self.partition.get(CLEANED_KIND, topic).await
     }
 
     /// Advances [`Self::cleaned_before`] to `time`, unless it is already later. Retries after a concurrent change.
-    pub async fn raise_cleaned(&self, topic: &str, time: Timestamp) -> Result<(), Failure> {
+    pub async fn advance_cleaned_before(
+        &self,
+        topic: &str,
+        time: Timestamp,
+    ) -> Result<(), Failure> {
         loop {
-            let old = self.cleaned(topic).await?;
+            let old = self.cleaned_before(topic).await?;
             let is_up_to_date = old.is_some_and(|stored| stored >= time);
-            if is_up_to_date || self.rows.replace(CLEANED, topic, old.as_ref(), &time).await? {
+            if is_up_to_date
+                || self.partition.compare_and_set(CLEANED_KIND, topic, old.as_ref(), &time).await?
+            {
                 return Ok(());
             }
         }
     }
 
     /// Returns the partition of the state table that belongs to the relay of one shard.
-    pub fn relay(&self, group: &Group, shard: u32) -> StatePartition {
-        let key = format!("{}/{}/{}/{shard}", self.rows.key, group.name, group.generation);
-        StatePartition { key, ..self.rows.clone() }
+    pub fn relay_state(&self, group: &Group, shard: u32) -> StatePartition {
+        let key = format!("{}/{}/{}/{shard}", self.partition.key, group.name, group.generation);
+        StatePartition { key, ..self.partition.clone() }
     }
 
     /// Returns the state partitions of all the group's relays, in shard order.
-    pub fn relays(&self, group: &Group) -> Vec<StatePartition> {
-        (0..group.shards).map(|shard| self.relay(group, shard)).collect()
+    pub fn relay_states(&self, group: &Group) -> Vec<StatePartition> {
+        (0..group.shards).map(|shard| self.relay_state(group, shard)).collect()
     }
 }
 
@@ -166,19 +177,22 @@ impl Group {
     }
 }
 
-impl Start {
+impl TopicStart {
     /// Returns the offset up to which the group does not read the partition's rows.
     pub fn floor(&self, partition: u32) -> Offset {
         self.floors.get(&partition).copied().unwrap_or(Offset::MIN)
     }
 
     /// Pairs each partition number with its floor.
-    pub fn of(&self, partitions: impl IntoIterator<Item = u32>) -> Vec<(u32, Offset)> {
+    pub fn partition_floors(
+        &self,
+        partitions: impl IntoIterator<Item = u32>,
+    ) -> Vec<(u32, Offset)> {
         partitions.into_iter().map(|partition| (partition, self.floor(partition))).collect()
     }
 }
 
 /// Returns the failure for a group that `init` has not set up.
-pub fn no_state(group: &str) -> Failure {
+pub fn missing_state_failure(group: &str) -> Failure {
     Failure::fixable(format!("group `{group}` has no relay state")).fix(format!("`{INIT}`"))
 }

@@ -16,9 +16,9 @@ use crate::primitives::timestamp::Timestamp;
 use crate::routing::ResendTarget;
 
 /// The `kind` of a resend's rows. The request has the empty name, and its extension is named after the request's time.
-const RESEND: &str = "resend";
+const RESEND_KIND: &str = "resend";
 /// The `kind` of the sweep requests, each of which is named after its topic.
-const SWEEP: &str = "sweep";
+const SWEEP_KIND: &str = "sweep";
 
 /// An operator's resend. It selects the rows that match all of `ids`, `key`, `since` and `until`, as far as those are set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -74,19 +74,19 @@ pub struct SweepRequest {
 impl ResendRequest {
     /// Reads the latest request, finished or not, without its extension.
     pub async fn read(relay: &StatePartition) -> Result<Option<Self>, Failure> {
-        relay.get(RESEND, "").await
+        relay.get(RESEND_KIND, "").await
     }
 
     /// Reads the latest request with its extension. Returns `None` if there is none, or `progress` shows that it has ended.
-    pub async fn read_open(
+    pub async fn read_unfinished(
         relay: &StatePartition,
         progress: &Progress,
     ) -> Result<Option<Self>, Failure> {
-        let mut request = Self::read(relay).await?.filter(|it| it.is_open(progress));
+        let mut request = Self::read(relay).await?.filter(|it| it.is_unfinished(progress));
         if let Some(request) = &mut request
             && request.from.is_empty()
         {
-            let extension_row = relay.get(RESEND, &request.asked_at.to_string()).await?;
+            let extension_row = relay.get(RESEND_KIND, &request.asked_at.to_string()).await?;
             let (from, extension) = extension_row.unwrap_or_default();
             request.from = from;
             request.extension = extension;
@@ -101,12 +101,14 @@ impl ResendRequest {
         if self.is_extended() {
             // Move the topics to the extension's row, which is not expected to exist yet.
             let extension = (std::mem::take(&mut stored.from), &self.extension);
-            relay.replace(RESEND, &self.asked_at.to_string(), None, &extension).await?;
+            relay
+                .compare_and_set(RESEND_KIND, &self.asked_at.to_string(), None, &extension)
+                .await?;
         }
         if let Some(old) = old {
-            relay.remove(RESEND, &old.asked_at.to_string()).await?;
+            relay.remove(RESEND_KIND, &old.asked_at.to_string()).await?;
         }
-        relay.replace(RESEND, "", old, &stored).await
+        relay.compare_and_set(RESEND_KIND, "", old, &stored).await
     }
 
     /// Cancels this request. `force` also removes its topics, which ends the resend without completing the started keys.
@@ -114,10 +116,15 @@ impl ResendRequest {
     pub async fn cancel(&self, relay: &StatePartition, force: bool) -> Result<bool, Failure> {
         let from = if force { BTreeMap::new() } else { self.from.clone() };
         let is_canceled = relay
-            .replace(RESEND, "", Some(self), &Self { is_canceled: true, from, ..self.clone() })
+            .compare_and_set(
+                RESEND_KIND,
+                "",
+                Some(self),
+                &Self { is_canceled: true, from, ..self.clone() },
+            )
             .await?;
         if is_canceled && force {
-            relay.remove(RESEND, &self.asked_at.to_string()).await?;
+            relay.remove(RESEND_KIND, &self.asked_at.to_string()).await?;
         }
         Ok(is_canceled)
     }
@@ -127,7 +134,7 @@ impl ResendRequest {
         self.extension != ResendExtension::default()
     }
 
-    pub fn is_open(&self, progress: &Progress) -> bool {
+    pub fn is_unfinished(&self, progress: &Progress) -> bool {
         progress
             .resend
             .as_ref()
@@ -138,13 +145,13 @@ impl ResendRequest {
 impl SweepRequest {
     /// Reads the latest request for each topic, paired with the topic's name.
     pub async fn read(relay: &StatePartition) -> Result<Vec<(String, Self)>, Failure> {
-        relay.list(SWEEP).await
+        relay.list(SWEEP_KIND).await
     }
 
     /// Replaces the topic's request. A concurrent write may win, but the next retention run then repeats the request.
     pub async fn store(&self, relay: &StatePartition, topic: &str) -> Result<(), Failure> {
-        let old: Option<Self> = relay.get(SWEEP, topic).await?;
-        relay.replace(SWEEP, topic, old.as_ref(), self).await.map(drop)
+        let old: Option<Self> = relay.get(SWEEP_KIND, topic).await?;
+        relay.compare_and_set(SWEEP_KIND, topic, old.as_ref(), self).await.map(drop)
     }
 }
 
@@ -154,12 +161,12 @@ pub async fn unswept_from(
     topic: &str,
     progress: &TopicProgress,
 ) -> Result<Cursor, Failure> {
-    let request: Option<SweepRequest> = relay.get(SWEEP, topic).await?;
+    let request: Option<SweepRequest> = relay.get(SWEEP_KIND, topic).await?;
     match request {
         // The relay has not seen this request yet, so its progress does not include the period.
         Some(request) if request.asked_at != progress.requested_at => {
-            Ok(request.from.min(progress.swept()))
+            Ok(request.from.min(progress.swept_up_to()))
         }
-        _ => Ok(progress.swept()),
+        _ => Ok(progress.swept_up_to()),
     }
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use super::table::StatePartition;
-use crate::cassandra::client::{Client, Consistency, Param, Query, TableName, batches};
+use crate::cassandra::client::{Client, Consistency, Param, Query, TableName, split_into_batches};
 use crate::cassandra::offset::Offset;
 use crate::cassandra::outbox::RowId;
 use crate::cassandra::scan::Chunk;
@@ -19,8 +19,8 @@ use crate::config::CassandraConfig;
 use crate::primitives::failure::Failure;
 
 /// An entry has a 16-byte offset and a 4-byte partition number.
-const ENTRY: usize = 20;
-const RECORD: usize = 10_000 * ENTRY;
+const ENTRY_BYTES: usize = 20;
+const MAX_RECORD_BYTES: usize = 10_000 * ENTRY_BYTES;
 
 #[derive(Clone, Debug)]
 pub struct SentLog {
@@ -60,7 +60,7 @@ impl SentRows {
 
     /// Returns the number of rows.
     pub fn count(&self) -> usize {
-        self.0.values().flat_map(BTreeMap::values).map(Vec::len).sum::<usize>() / ENTRY
+        self.0.values().flat_map(BTreeMap::values).map(Vec::len).sum::<usize>() / ENTRY_BYTES
     }
 }
 
@@ -85,7 +85,7 @@ impl SentLog {
             let (topic, minute) = minute_rows.key();
             let mut inserts = Vec::new();
             for (second, entries) in minute_rows.get() {
-                for record in entries.chunks(RECORD) {
+                for record in entries.chunks(MAX_RECORD_BYTES) {
                     let page = rand::random();
                     let values = [
                         (*self.relay).into(),
@@ -98,7 +98,7 @@ impl SentLog {
                     inserts.push(Query::new(Arc::clone(&text), values));
                 }
             }
-            for batch in batches(inserts) {
+            for batch in split_into_batches(inserts) {
                 self.client.batch(&self.table, &batch).await?;
             }
             minute_rows.remove();
@@ -107,7 +107,7 @@ impl SentLog {
     }
 
     /// Returns the IDs of the scanned rows in `chunk` that pass the filter `should_check`, and are not in the log.
-    pub async fn missing(
+    pub async fn unrecorded_in_chunk(
         &self,
         topic: &str,
         chunk: &Chunk,
@@ -138,8 +138,8 @@ impl SentLog {
         let mut pages = self.client.pages(&self.table, query, Consistency::Quorum);
         while let Some(records) = pages.next().await? {
             let entries =
-                records.iter().filter_map(|row| row.bytes(0)).flat_map(|it| it.chunks(ENTRY));
-            for id in entries.filter_map(entry) {
+                records.iter().filter_map(|row| row.bytes(0)).flat_map(|it| it.chunks(ENTRY_BYTES));
+            for id in entries.filter_map(decode_entry) {
                 ids.remove(&id);
             }
         }
@@ -178,7 +178,7 @@ impl SentLog {
     }
 }
 
-fn entry(bytes: &[u8]) -> Option<RowId> {
+fn decode_entry(bytes: &[u8]) -> Option<RowId> {
     let (offset, partition) = bytes.split_last_chunk()?;
     Some(RowId { offset: Offset::from_bytes(offset)?, partition: u32::from_be_bytes(*partition) })
 }

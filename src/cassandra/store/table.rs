@@ -23,7 +23,7 @@ pub struct StatePartition {
     pub key: String,
 }
 
-const ROW: &str = "relay = ? AND kind = ? AND name = ?";
+const ROW_CONDITION: &str = "relay = ? AND kind = ? AND name = ?";
 
 impl StatePartition {
     pub fn new(client: &Client, config: &CassandraConfig, key: String) -> Self {
@@ -55,24 +55,25 @@ impl StatePartition {
     }
 
     /// Writes `new` if the stored document equals `old`, where `None` expects no document. Returns whether it was written.
-    pub async fn replace<T: Serialize>(
+    pub async fn compare_and_set<T: Serialize>(
         &self,
         kind: &str,
         name: &str,
         old: Option<&T>,
         new: &T,
     ) -> Result<bool, Failure> {
-        let text = format!("UPDATE {} SET meta = ? WHERE {ROW} IF meta = ?", self.table.cql());
-        let old = old.map_or(Param::Null, |old| Param::Text(json(old)));
+        let text =
+            format!("UPDATE {} SET meta = ? WHERE {ROW_CONDITION} IF meta = ?", self.table.cql());
+        let old = old.map_or(Param::Null, |old| Param::Text(to_json(old)));
         self.apply(Query::new(
             text,
-            [Param::Text(json(new)), (*self.key).into(), kind.into(), name.into(), old],
+            [Param::Text(to_json(new)), (*self.key).into(), kind.into(), name.into(), old],
         ))
         .await
     }
 
     pub async fn remove(&self, kind: &str, name: &str) -> Result<(), Failure> {
-        let text = format!("DELETE FROM {} WHERE {ROW} IF EXISTS", self.table.cql());
+        let text = format!("DELETE FROM {} WHERE {ROW_CONDITION} IF EXISTS", self.table.cql());
         self.apply(Query::new(text, [(*self.key).into(), kind.into(), name.into()])).await.map(drop)
     }
 
@@ -83,13 +84,13 @@ impl StatePartition {
 
     /// Builds the query for some comma-separated columns of one row.
     pub fn select(&self, columns: &str, kind: &str, name: &str) -> Query {
-        let text = format!("SELECT {columns} FROM {} WHERE {ROW}", self.table.cql());
+        let text = format!("SELECT {columns} FROM {} WHERE {ROW_CONDITION}", self.table.cql());
         Query::new(text, [(*self.key).into(), kind.into(), name.into()])
     }
 
     /// Builds the statement that writes a document, and its body if one is given. The statement has no condition of its own,
     /// so it must run in a conditional batch.
-    pub fn put(
+    pub fn upsert_statement(
         &self,
         kind: &str,
         name: &str,
@@ -97,13 +98,13 @@ impl StatePartition {
         body: Option<Bytes>,
     ) -> Query {
         let set = if body.is_some() { "meta = ?, body = ?" } else { "meta = ?" };
-        let values = [Param::Text(json(document))].into_iter().chain(body.map(Param::Bytes));
+        let values = [Param::Text(to_json(document))].into_iter().chain(body.map(Param::Bytes));
         let values: Vec<_> = values.chain([&*self.key, kind, name].map(Param::from)).collect();
-        Query::new(format!("UPDATE {} SET {set} WHERE {ROW}", self.table.cql()), values)
+        Query::new(format!("UPDATE {} SET {set} WHERE {ROW_CONDITION}", self.table.cql()), values)
     }
 
     /// Builds the statement that deletes the rows strictly between two names. It must run in a conditional batch.
-    pub fn clear(&self, kind: &str, after: &str, before: &str) -> Query {
+    pub fn delete_range_statement(&self, kind: &str, after: &str, before: &str) -> Query {
         let text = format!(
             "DELETE FROM {} WHERE relay = ? AND kind = ? AND name > ? AND name < ?",
             self.table.cql()
@@ -122,6 +123,6 @@ impl StatePartition {
 }
 
 /// Serializes a document. This cannot fail, because all map keys in the documents can be written as JSON strings.
-pub fn json(document: &impl Serialize) -> String {
+pub fn to_json(document: &impl Serialize) -> String {
     serde_json::to_string(document).unwrap_or_default()
 }

@@ -45,7 +45,7 @@ impl UnreadBuckets {
 
     /// Stores this result in place of `old`. Does nothing if another audit has replaced `old` meanwhile.
     pub async fn store(&self, relay: &StatePartition, old: Option<&Self>) -> Result<(), Failure> {
-        relay.replace(KIND, "", old, self).await.map(drop)
+        relay.compare_and_set(KIND, "", old, self).await.map(drop)
     }
 
     /// Summarizes the result for the relay's status.

@@ -3,11 +3,11 @@
 //! A *bucket* is a Cassandra partition of the outbox table. A row is *unread* if it is in another bucket than the
 //! configuration expects, or if its *offset*, the UUID that orders it, is not time-based.
 
-use super::{AuditArgs, SHOWN};
+use super::{AuditArgs, MAX_PRINTED_ENTRIES};
 use crate::admin::cassandra::GroupAudit;
+use crate::cli::output_failure;
 use crate::cli::resend::ResendArgs;
-use crate::cli::screen::{Screen, StatusLine, Tone, note, print_json};
-use crate::cli::unwritable;
+use crate::cli::screen::{Screen, StatusLine, Tone, print_json, print_note};
 use crate::config::{CassandraConfig, Config};
 use crate::primitives::advice::AUDIT;
 use crate::primitives::failure::Failure;
@@ -31,17 +31,17 @@ impl AuditArgs {
         self.show_buckets(&audit)?;
         if self.accept {
             let line = StatusLine::new("accepted", counted(audit.accept().await?, "row"));
-            Screen::scrolling().show(&[line]).map_err(unwritable)?;
+            Screen::scrolling().show(&[line]).map_err(output_failure)?;
         }
 
         let no_id_filter = Vec::new();
-        let resend = ResendArgs::new(no_id_filter, self.only, self.url.clone());
+        let resend = ResendArgs::for_audit(no_id_filter, self.only, self.url.clone());
         // The size of one request is limited, so it can take several resends to cover all rows.
         while self.resend
             && let Some(plan) = audit.plan(self.only).await?
         {
-            resend.execute(&audit.resends, config, &plan).await?;
-            audit.confirm(&plan.request).await?;
+            resend.execute_plan(&audit.resends, config, &plan).await?;
+            audit.settle_resent_rows(&plan.request).await?;
         }
 
         let remaining = audit.lines();
@@ -72,18 +72,18 @@ impl AuditArgs {
 
         let mut lines =
             vec![StatusLine::new("unread", counted(buckets.iter().map(|it| it.rows).sum(), "row"))];
-        lines.extend(buckets.iter().take(SHOWN).map(|unread| {
+        lines.extend(buckets.iter().take(MAX_PRINTED_ENTRIES).map(|unread| {
             let rows =
                 unread.oldest.map(|at| format!("{} since {at}", counted(unread.rows, "row")));
             let invalid =
                 unread.has_invalid_offsets.then(|| "rows whose UUID is not time-based".to_owned());
             let parts: Vec<_> = rows.into_iter().chain(invalid).collect();
             StatusLine::new("bucket", format!("{}: {}", unread.bucket, parts.join(", and ")))
-                .tone(Tone::Bad)
+                .with_tone(Tone::Bad)
         }));
-        if buckets.len() > SHOWN {
-            note(&format!("--json lists all {} buckets", buckets.len()));
+        if buckets.len() > MAX_PRINTED_ENTRIES {
+            print_note(&format!("--json lists all {} buckets", buckets.len()));
         }
-        Screen::scrolling().show(&lines).map_err(unwritable)
+        Screen::scrolling().show(&lines).map_err(output_failure)
     }
 }

@@ -3,19 +3,19 @@
 //! `init --example` prints the YAML with its comments, and a trial parses it. This module also builds the commands that
 //! repeat the user's options in hints. Neither the YAML nor a command contains a password.
 
-use super::sink::DirectSink;
-use super::table::{Layout, PROCESSED_AT};
-use super::{Direct, mapping};
+use super::sink::CommandLineSink;
+use super::table::{PROCESSED_AT, TableLayout};
+use super::{DiscoveredSetup, mapping};
 use crate::admin::import::yaml::{Mapping, Node, comment, render, with_suggested_retention};
-use crate::config::{Config, PostgresConfig, SourceMode, TrialSource, literal};
+use crate::config::{Config, PostgresConfig, SourceMode, TrialSource, escape_references};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 
 /// The Kafka address in an example file, if the options name no sink.
-const KAFKA: &str = "localhost:9092";
+const DEFAULT_KAFKA_BROKERS: &str = "localhost:9092";
 
 /// The comment near the top of an example file. `$more` is replaced with any further options for `init`.
-const COMMANDS: &str = "
+const NEXT_STEPS_COMMENT: &str = "
 #
 #   pgoutbox init$more   # once: create the publication and slot; add `--url ADMIN` to connect as an administrator
 #   pgoutbox check   # check the database and brokers
@@ -25,42 +25,43 @@ const COMMANDS: &str = "
 
 ";
 
-const NO_TABLE: &str = "\
+const MISSING_TABLE_COMMENT: &str = "\
 No outbox table was found. `pgoutbox init --create-table` creates this one. To use your own table, map its columns:
 - {table: public.events, columns: {id: event_id, payload: body}}";
 
-impl Direct {
+impl DiscoveredSetup {
     /// Returns the commented file that `init --example` prints. It uses a local Kafka if the options name no sink.
-    pub(in crate::cli) fn file(&self) -> String {
+    pub(in crate::cli) fn example_file(&self) -> String {
         let server = &self.server;
         let tls = server.tls.as_deref().unwrap_or("no TLS");
         let version = &server.version;
         let level = &server.wal_level;
-        let address = &self.place;
+        let address = &self.database_address;
         let found = format!("PostgreSQL {version} at {address}: wal_level {level}, {tls}.");
-        let commands =
-            COMMANDS.replace("$more", if self.lacks_table() { " --create-table" } else { "" });
+        let commands = NEXT_STEPS_COMMENT
+            .replace("$more", if self.lacks_table() { " --create-table" } else { "" });
         let indent = 0;
         let heading = comment(indent, &found).trim_end().to_owned();
-        heading + &commands + &self.content(Some(KAFKA))
+        heading + &commands + &self.render_yaml(Some(DEFAULT_KAFKA_BROKERS))
     }
 
     /// Renders the source, the sink and the route. If the options name no sink, events go to the brokers in
     /// `default_kafka`, or to standard output if that is `None`.
-    fn content(&self, default_kafka: Option<&str>) -> String {
-        let source = render(&Mapping::of("source", Mapping::of("postgres", self.postgres())));
+    fn render_yaml(&self, default_kafka: Option<&str>) -> String {
+        let source =
+            render(&Mapping::of("source", Mapping::of("postgres", self.postgres_settings())));
 
         // A route to standard output has the same form as one to Kafka.
-        let fallback = DirectSink::kafka(default_kafka.unwrap_or_default());
+        let fallback = CommandLineSink::kafka(default_kafka.unwrap_or_default());
         let sink = self.sink.as_ref().unwrap_or(&fallback);
         let has_sink = self.sink.is_some() || default_kafka.is_some();
 
         let route = match &self.layout {
-            Layout::Guessed(guess) => mapping::route(guess, sink),
+            TableLayout::Guessed(guess) => mapping::route(guess, sink),
             _ if !has_sink => return source,
             _ => {
                 let mut route = sink.destination("outbox.event.${aggregate_type}");
-                if sink.has_keys() {
+                if sink.has_message_keys() {
                     route.set("key", "${aggregate_id}");
                 }
                 route
@@ -71,28 +72,28 @@ impl Direct {
             has_sink.then(|| render(&Mapping::of("sinks", Mapping::of("events", sink.settings()))));
         let mut routes = Mapping::default();
         let note = "Routes map events to destinations. See docs/routing.md.".to_owned();
-        routes.noted(vec![note], "routes", vec![Node::from(route)]);
+        routes.set_with_comments(vec![note], "routes", vec![Node::from(route)]);
         [source, sinks.unwrap_or_default(), render(&routes)].join("\n")
     }
 
     /// Builds the settings under `source.postgres`. A *note* becomes a comment above its setting.
-    fn postgres(&self) -> Mapping {
+    fn postgres_settings(&self) -> Mapping {
         let options = &self.options;
         let mut postgres = Mapping::default();
         postgres.set("url", &*self.database.url);
         if self.database.password.is_some() {
-            postgres.set("password", format!("${{env:{}}}", self.database.variable));
+            postgres.set("password", format!("${{env:{}}}", self.database.password_variable));
         }
 
         let mut notes = Vec::new();
         if options.poll {
-            postgres.noted(
+            postgres.set_with_comments(
                 vec!["Polls the tables instead of reading the WAL.".to_owned()],
                 "mode",
                 "table",
             );
         } else {
-            if let Some(failure) = &self.unreadable {
+            if let Some(failure) = &self.wal_failure {
                 let fix = failure.known_fix().unwrap_or_default();
                 notes.push(format!(
                     "{failure}: {fix}. Alternatively, set `mode: table` to poll the tables."
@@ -103,53 +104,57 @@ impl Direct {
             notes.push(note.to_owned());
         }
 
-        postgres.noted(notes, "slot", options.slot.as_ref().unwrap_or(&self.slot).as_str());
-        postgres.set("publication", literal(&self.publication));
+        postgres.set_with_comments(
+            notes,
+            "slot",
+            options.slot.as_ref().unwrap_or(&self.default_slot).as_str(),
+        );
+        postgres.set("publication", escape_references(&self.publication));
         let (notes, table) = self.table_entry();
-        postgres.noted(notes, "tables", vec![with_suggested_retention(table)]);
+        postgres.set_with_comments(notes, "tables", vec![with_suggested_retention(table)]);
         postgres
     }
 
     /// Returns the comments above `tables`, and the entry for the outbox table.
     fn table_entry(&self) -> (Vec<String>, Node) {
         // This escapes any `${` in the name, which the parser would take for a variable.
-        let name = literal(&self.table);
+        let name = escape_references(&self.table);
         let columns = self.columns.join(", ");
         let note = match &self.layout {
             // The value of `--table` stays unescaped, because the user may have put a variable in it.
-            Layout::Unknown => return (Vec::new(), Node::from(&*self.table)),
-            Layout::Missing => NO_TABLE.to_owned(),
-            Layout::Standard { event_type: None } => format!("Columns: {columns}."),
-            Layout::Standard { event_type: Some(column) } => {
+            TableLayout::Unknown => return (Vec::new(), Node::from(&*self.table)),
+            TableLayout::Missing => MISSING_TABLE_COMMENT.to_owned(),
+            TableLayout::Standard { event_type: None } => format!("Columns: {columns}."),
+            TableLayout::Standard { event_type: Some(column) } => {
                 let mut table = Mapping::of("table", name);
-                table.set("columns", Mapping::of("event_type", literal(column)));
+                table.set("columns", Mapping::of("event_type", escape_references(column)));
                 let note = format!("Columns: {columns}. `event_type` is guessed from these names.");
                 return (vec![note], table.into());
             }
-            Layout::Unmapped => format!(
+            TableLayout::Unmapped => format!(
                 "The table has the columns {columns}. Map them to their roles, for example:\n\
                  - {{table: {name}, columns: {{aggregate_id: key, payload: body}}}}"
             ),
-            Layout::Guessed(guess) => {
+            TableLayout::Guessed(guess) => {
                 let mut notes = vec![
                     format!("The table has the columns {columns}."),
                     "The mapping and the route are guessed from these names. Review them; see docs/frameworks.md.".to_owned(),
                     mapping::caveat(guess).to_owned(),
                 ];
-                if self.would_mark() {
+                if self.may_set_status_column() {
                     notes.push(format!("Polling may use `{PROCESSED_AT}` as the status column and update it. See docs/polling.md."));
                 }
-                return (notes, mapping::table(guess, &name).into());
+                return (notes, mapping::table_entry(guess, &name).into());
             }
         };
         (vec![note], name.into())
     }
 
     /// Returns the configuration for a trial. Without `--slot` and `--poll`, it uses a temporary slot and stores no position.
-    pub(super) fn config(&self) -> Result<Config<PostgresConfig>, Failure> {
+    pub(super) fn trial_config(&self) -> Result<Config<PostgresConfig>, Failure> {
         // The YAML refers to its secrets as `${env:NAME}`. These values stand in for the environment.
         let secrets = [
-            self.database.password.clone().map(|it| (self.database.variable, it)),
+            self.database.password.clone().map(|it| (self.database.password_variable, it)),
             self.sink.as_ref().and_then(|it| it.secret.clone()),
         ];
         let env = |name: &str| {
@@ -159,7 +164,7 @@ impl Direct {
 
         let default_kafka = None;
         let file_path = None;
-        let parsed = Config::parse(&self.content(default_kafka), file_path, &env);
+        let parsed = Config::parse(&self.render_yaml(default_kafka), file_path, &env);
         let config = parsed.map_err(|error| {
             // Remove the leading line and column, because the user has no file in which to look them up.
             let is_location_char = |c: char| c.is_ascii_digit() || matches!(c, ':' | ' ');
@@ -171,7 +176,7 @@ impl Direct {
         // An ordinary trial reads as its `mode` and `slot` say. Planning may later choose a read-only source instead.
         config.source.trial = Some(TrialSource::Ordinary);
         if self.options.slot.is_none() && config.source.mode == SourceMode::Wal {
-            config.source = config.source.without_position(TrialSource::Ordinary);
+            config.source = config.source.without_stored_state(TrialSource::Ordinary);
         }
         Ok(config)
     }
@@ -192,7 +197,7 @@ impl Direct {
         let Self { options, database, sink, .. } = self;
         let mut command = database.password_assignment();
         if let Some(sink) = sink {
-            command.push_str(&sink.assignment);
+            command.push_str(&sink.password_assignment);
         }
 
         let mut words = [&["pgoutbox"], subcommand, &["--url", &database.url]].concat();
@@ -207,7 +212,7 @@ impl Direct {
 
         // The sink quotes its own option, which may have a variable for the shell to expand.
         let mut quoted_parts = vec![command];
-        quoted_parts.extend(sink.as_ref().map(DirectSink::argument));
+        quoted_parts.extend(sink.as_ref().map(CommandLineSink::argument));
         if options.poll {
             quoted_parts.push(shell::command(["--poll"]));
         }

@@ -3,18 +3,18 @@
 //! A guess assigns roles to the columns of a nonstandard outbox table, based on their names. It may also recognize the
 //! application framework that created the table. A [`Mapping`] is a YAML mapping.
 
-use super::sink::DirectSink;
+use super::sink::CommandLineSink;
 use crate::admin::discover::Guess;
 use crate::admin::import::yaml::{Mapping, Node};
-use crate::config::literal;
+use crate::config::escape_references;
 use crate::outbox::Role;
 
 /// Builds the table's entry in the `tables` setting. The caller must have escaped any `${` in `name`.
-pub(super) fn table(guess: &Guess, name: &str) -> Mapping {
+pub(super) fn table_entry(guess: &Guess, name: &str) -> Mapping {
     let mut table = Mapping::of("table", name);
     let mut columns = Mapping::default();
     for (role, column) in &guess.roles {
-        columns.set(role.name(), literal(column));
+        columns.set(role.name(), escape_references(column));
     }
     table.set("columns", columns);
     // Some frameworks keep the key in a member of a JSON column, instead of an aggregate ID column.
@@ -25,14 +25,14 @@ pub(super) fn table(guess: &Guess, name: &str) -> Mapping {
 }
 
 /// Builds the route that sends the table's events to `sink`.
-pub(super) fn route(guess: &Guess, sink: &DirectSink) -> Mapping {
+pub(super) fn route(guess: &Guess, sink: &CommandLineSink) -> Mapping {
     let mut route = sink.destination(&guess.topic);
-    if sink.has_keys() {
-        match key(guess) {
+    if sink.has_message_keys() {
+        match message_key(guess) {
             Some(key) => route.set("key", format!("${{{key}}}")),
             None => {
                 let note = "Without a key, Kafka spreads events over partitions and does not keep their order.";
-                route.noted(vec![note.to_owned()], "key", Node::Null);
+                route.set_with_comments(vec![note.to_owned()], "key", Node::Null);
             }
         }
     }
@@ -66,7 +66,7 @@ pub(super) fn summary(guess: &Guess) -> String {
     }
     parts.extend(guess.roles.iter().map(|(role, column)| format!("{} = {column}", role.name())));
     parts.push(format!("destination = {}", guess.topic));
-    parts.push(key(guess).map_or("no key".to_owned(), |key| format!("key = {key}")));
+    parts.push(message_key(guess).map_or("no key".to_owned(), |key| format!("key = {key}")));
     parts.join(", ")
 }
 
@@ -78,7 +78,7 @@ pub(super) fn caveat(guess: &Guess) -> &'static str {
 }
 
 /// Returns the name of the value to use as the message key: the framework's own key, or else the aggregate ID, if any.
-fn key(guess: &Guess) -> Option<&'static str> {
+fn message_key(guess: &Guess) -> Option<&'static str> {
     match guess.key {
         None if guess.column(Role::AggregateId).is_some() => Some(Role::AggregateId.name()),
         framework_key => framework_key,

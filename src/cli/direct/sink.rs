@@ -4,14 +4,14 @@
 //! the place of its secret.
 
 use super::DirectArgs;
-use super::url::BareUrl;
+use super::url::RedactedUrl;
 use crate::admin::import::yaml::Mapping;
 use crate::config::Secret;
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 
 /// The generated NATS stream captures only the subjects with this prefix.
-const PREFIX: &str = "outbox.event.";
+const NATS_SUBJECT_PREFIX: &str = "outbox.event.";
 /// The environment variable for a webhook's URL, all of which is treated as a secret.
 const WEBHOOK_VARIABLE: &str = "WEBHOOK_URL";
 
@@ -24,19 +24,24 @@ enum SinkOption {
 }
 
 #[derive(Debug)]
-pub(super) struct DirectSink {
+pub(super) struct CommandLineSink {
     option: SinkOption,
     /// The address without any secret, which is safe to print. For a webhook, it is only the words "the webhook".
     pub address: String,
     /// The name of the environment variable that stands for the sink's password or URL, and its value.
     pub secret: Option<(&'static str, Secret)>,
     /// The prefix that a printed command needs to pass the password, such as `AMQP_PASSWORD=… `. It may be empty.
-    pub assignment: String,
+    pub password_assignment: String,
 }
 
-impl DirectSink {
+impl CommandLineSink {
     fn new(option: SinkOption, address: &str) -> Self {
-        Self { option, address: address.to_owned(), secret: None, assignment: String::new() }
+        Self {
+            option,
+            address: address.to_owned(),
+            secret: None,
+            password_assignment: String::new(),
+        }
     }
 
     pub(super) fn kafka(brokers: &str) -> Self {
@@ -44,12 +49,16 @@ impl DirectSink {
     }
 
     /// Returns the sink that the options select, or `None` if they name none.
-    pub(super) fn of(options: &DirectArgs) -> Result<Option<Self>, Failure> {
+    pub(super) fn from_options(options: &DirectArgs) -> Result<Option<Self>, Failure> {
         Ok(if let Some(url) = &options.rabbitmq {
-            let url = BareUrl::of_rabbitmq(url)?;
+            let url = RedactedUrl::from_rabbitmq(url)?;
             let assignment = url.password_assignment();
-            let secret = url.password.map(|it| (url.variable, it));
-            Some(Self { assignment, secret, ..Self::new(SinkOption::RabbitMq, &url.url) })
+            let secret = url.password.map(|it| (url.password_variable, it));
+            Some(Self {
+                password_assignment: assignment,
+                secret,
+                ..Self::new(SinkOption::RabbitMq, &url.url)
+            })
         } else if let Some(url) = &options.nats {
             if url.expose().contains('@') {
                 return Err(Failure::configuration("`--nats` takes no credentials")
@@ -66,7 +75,7 @@ impl DirectSink {
         })
     }
 
-    pub(super) fn has_keys(&self) -> bool {
+    pub(super) fn has_message_keys(&self) -> bool {
         self.option == SinkOption::Kafka
     }
 
@@ -96,9 +105,10 @@ impl DirectSink {
         match self.option {
             SinkOption::Kafka => Mapping::of("topic", topic),
             SinkOption::RabbitMq => Mapping::of("exchange", topic),
-            SinkOption::Nats => {
-                Mapping::of("subject", format!("{PREFIX}{}", topic.trim_start_matches(PREFIX)))
-            }
+            SinkOption::Nats => Mapping::of(
+                "subject",
+                format!("{NATS_SUBJECT_PREFIX}{}", topic.trim_start_matches(NATS_SUBJECT_PREFIX)),
+            ),
             SinkOption::Webhook => Mapping::of("path", "/"),
         }
     }
@@ -142,7 +152,7 @@ impl DirectSink {
         if let Some(reference) = secret_reference {
             sink.set("password", reference);
         }
-        sink.noted(vec![create_comment.to_owned()], create_key, create_options);
+        sink.set_with_comments(vec![create_comment.to_owned()], create_key, create_options);
         Mapping::of(kind, sink)
     }
 }

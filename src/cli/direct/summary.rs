@@ -4,20 +4,21 @@
 
 use std::net::SocketAddr;
 
-use super::Direct;
-use super::sink::DirectSink;
+use super::DiscoveredSetup;
+use super::sink::CommandLineSink;
 use crate::admin::trial::{TrialEffect, TrialPlan};
 use crate::config::{PostgresConfig, PreviewStart, SourceMode, TrialSource};
 use crate::primitives::shell;
 
-impl Direct {
+impl DiscoveredSetup {
     /// Returns the lines that say how the trial reads, what it can miss, and where its web UI is, if it has one.
     pub(in crate::cli) fn startup_summary(
         &self,
         plan: &TrialPlan,
         web_ui: Option<SocketAddr>,
     ) -> String {
-        let mut lines = vec![format!("{} {}", self.table, how_it_reads(&plan.config.source))];
+        let mut lines =
+            vec![format!("{} {}", self.table, describe_read_method(&plan.config.source))];
         if let TrialEffect::ReadOnly(reason) = &plan.effect {
             lines.push(format!("why: {reason}"));
             lines.extend(reason.known_fix().map(|fix| format!("fix: {fix}")));
@@ -91,7 +92,7 @@ impl Direct {
         if self.lacks_table() {
             text += &format!("Table {} stays until you drop it.\n", self.table);
         }
-        if let Some(objects) = self.sink.as_ref().and_then(DirectSink::created_objects) {
+        if let Some(objects) = self.sink.as_ref().and_then(CommandLineSink::created_objects) {
             text += &format!("Any {objects} that it created stay in the broker.\n");
         }
         text
@@ -108,7 +109,7 @@ impl Direct {
 }
 
 /// Describes how the trial reads, as a phrase that follows the table's name.
-fn how_it_reads(source: &PostgresConfig) -> String {
+fn describe_read_method(source: &PostgresConfig) -> String {
     const PREVIEW: &str =
         "as a read-only preview: it changes nothing, and can miss rows that are deleted quickly";
     match (&source.trial, &source.slot, source.mode) {

@@ -5,9 +5,11 @@
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::sink::DirectSink;
-use super::{Direct, mapping, say, user_agrees};
-use crate::admin::discover::{Catalog, Guess, STANDARD, has_default_columns, large_object_payload};
+use super::sink::CommandLineSink;
+use super::{DiscoveredSetup, mapping, print_step, user_agrees};
+use crate::admin::discover::{
+    Catalog, Guess, STANDARD_ROLES, has_default_columns, large_object_payload,
+};
 use crate::outbox::Role;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::setup::discovery::FoundOutbox;
@@ -18,7 +20,7 @@ pub(super) const PROCESSED_AT: &str = "processed_at";
 
 /// Whether the table was found, and how its columns map to roles.
 #[derive(Debug)]
-pub(super) enum Layout {
+pub(super) enum TableLayout {
     /// There is no outbox table.
     Missing,
     /// `--table` is a pattern, or names a table that does not exist yet.
@@ -34,7 +36,7 @@ pub(super) enum Layout {
     Unmapped,
 }
 
-impl Direct {
+impl DiscoveredSetup {
     /// Selects the table that `--table` names, or else searches for one. Fails if the search is ambiguous. `creates_table`
     /// is the option `--create-table`.
     pub(super) async fn find_table(
@@ -43,11 +45,11 @@ impl Direct {
         creates_table: bool,
     ) -> Result<(), Failure> {
         if let Some(name) = self.options.table.clone() {
-            match &catalog.named(&name).await?[..] {
-                [table] => self.choose(table),
+            match &catalog.tables_named(&name).await?[..] {
+                [table] => self.adopt_table(table),
                 _ => {
                     self.table = name;
-                    self.layout = Layout::Unknown;
+                    self.layout = TableLayout::Unknown;
                 }
             }
             return Ok(());
@@ -56,50 +58,53 @@ impl Direct {
         let mut found = catalog.outboxes().await?;
         if creates_table {
             // The user has asked for a standard table, so only such a table or the default `public.outbox` can serve.
-            found.retain(|table| table.is_usual() || has_default_columns(table, &STANDARD));
+            found.retain(|table| {
+                table.is_default_table() || has_default_columns(table, &STANDARD_ROLES)
+            });
         }
         let outbox = match &found[..] {
             [] => return Ok(()),
             // The default table wins over any other candidates.
-            [outbox, others @ ..] if others.is_empty() || outbox.is_usual() => outbox,
+            [outbox, others @ ..] if others.is_empty() || outbox.is_default_table() => outbox,
             several => {
                 let names: Vec<String> =
                     several.iter().map(|it| format!("`{}`", it.name)).collect();
                 let message = format!("found several possible outbox tables: {}", names.join(", "));
-                let table = several.first().map(|it| configured(&it.name)).unwrap_or_default();
+                let table = several.first().map(|it| name_for_config(&it.name)).unwrap_or_default();
                 let fix = self.run_command(&["--table", &table]);
                 return Err(Failure::configuration(message).fix(format!("choose one: `{fix}`")));
             }
         };
 
-        if !outbox.is_usual() && has_default_columns(outbox, &STANDARD) {
+        if !outbox.is_default_table() && has_default_columns(outbox, &STANDARD_ROLES) {
             let name = &outbox.name;
             let columns = outbox.columns.join(", ");
-            say("found", &format!("table {name}, detected from its columns: {columns}"));
+            print_step("found", &format!("table {name}, detected from its columns: {columns}"));
         }
         if let Some(publication) = catalog.publication(&outbox.name).await? {
             self.publication = publication;
         }
-        self.choose(outbox);
+        self.adopt_table(outbox);
         Ok(())
     }
 
     /// Adopts `table` as the outbox, determines its layout, and prints anything that had to be guessed.
-    fn choose(&mut self, table: &FoundOutbox) {
-        self.table = configured(&table.name);
+    fn adopt_table(&mut self, table: &FoundOutbox) {
+        self.table = name_for_config(&table.name);
         self.columns = table.columns.clone();
         self.payload_warning = large_object_payload(table);
 
         // A table that `--table` names may lack the aggregate ID if the sink, like RabbitMQ, has no message keys.
         let is_needed = |role: &Role| {
-            self.sink.as_ref().is_none_or(DirectSink::has_keys) || *role != Role::AggregateId
+            self.sink.as_ref().is_none_or(CommandLineSink::has_message_keys)
+                || *role != Role::AggregateId
         };
-        let needed: Vec<Role> = STANDARD.into_iter().filter(is_needed).collect();
+        let needed: Vec<Role> = STANDARD_ROLES.into_iter().filter(is_needed).collect();
         let is_named_and_sufficient =
             self.options.table.is_some() && has_default_columns(table, &needed);
 
         self.layout = match Guess::of(table) {
-            guess if is_named_and_sufficient || has_default_columns(table, &STANDARD) => {
+            guess if is_named_and_sufficient || has_default_columns(table, &STANDARD_ROLES) => {
                 let event_type = match guess {
                     Some(guess) if !has_default_columns(table, &[Role::EventType]) => {
                         guess.column(Role::EventType).map(str::to_owned)
@@ -107,22 +112,25 @@ impl Direct {
                     _ => None,
                 };
                 if let Some(column) = &event_type {
-                    say("guessed", &format!("table {}: event_type = {column}", table.name));
+                    print_step("guessed", &format!("table {}: event_type = {column}", table.name));
                 }
-                Layout::Standard { event_type }
+                TableLayout::Standard { event_type }
             }
             Some(guess) => {
-                say("guessed", &format!("table {}: {}", table.name, mapping::summary(&guess)));
-                say("note", mapping::caveat(&guess));
-                Layout::Guessed(guess)
+                print_step(
+                    "guessed",
+                    &format!("table {}: {}", table.name, mapping::summary(&guess)),
+                );
+                print_step("note", mapping::caveat(&guess));
+                TableLayout::Guessed(guess)
             }
-            None => Layout::Unmapped,
+            None => TableLayout::Unmapped,
         };
     }
 
     /// Fails unless the table can be relayed without a configuration file. A guessed mapping or a new table needs the user's
     /// consent, which is given at a prompt, or with `--table` or `--create-table`.
-    pub(super) fn accept_table(&self, creates_table: bool) -> Result<(), Failure> {
+    pub(super) fn confirm_table(&self, creates_table: bool) -> Result<(), Failure> {
         let table = &self.table;
         let example_command = self.example_command();
         // Without a sink and a slot, a trial only reads a table whose status column polling would otherwise set.
@@ -135,14 +143,14 @@ impl Direct {
         };
 
         match &self.layout {
-            Layout::Unmapped => {
+            TableLayout::Unmapped => {
                 Err(nonstandard().fix(format!("map the columns in a configuration file: `{example_command}`")))
             }
-            Layout::Guessed(_) if self.would_mark() && may_update_rows => Err(Failure::fixable(format!(
+            TableLayout::Guessed(_) if self.may_set_status_column() && may_update_rows => Err(Failure::fixable(format!(
                 "polling may update `{PROCESSED_AT}` in `{table}`, whose mapping is only a guess"
             ))
             .fix(format!("review the mapping in a configuration file: `{example_command}`"))),
-            Layout::Guessed(_) if self.options.table.is_none() => {
+            TableLayout::Guessed(_) if self.options.table.is_none() => {
                 if user_agrees(&format!("Relay `{table}` with the guessed mapping?")) {
                     return Ok(());
                 }
@@ -151,7 +159,7 @@ impl Direct {
                     "accept the guessed mapping with `{accept}`, or edit it in a configuration file: `{example_command}`"
                 )))
             }
-            Layout::Missing if !creates_table => {
+            TableLayout::Missing if !creates_table => {
                 let message = format!("database `{}` has no outbox table", self.dbname);
                 if user_agrees(&format!("{message}.\nCreate `{table}`?")) {
                     return Ok(());
@@ -168,17 +176,17 @@ impl Direct {
 
     /// Returns whether the search found no outbox table. This stays true after the trial has created one.
     pub(in crate::cli) fn lacks_table(&self) -> bool {
-        matches!(self.layout, Layout::Missing)
+        matches!(self.layout, TableLayout::Missing)
     }
 
     /// Returns whether polling may set the table's `processed_at` column, although the user has not asked for that.
-    pub(super) fn would_mark(&self) -> bool {
+    pub(super) fn may_set_status_column(&self) -> bool {
         self.options.poll && self.columns.iter().any(|it| it == PROCESSED_AT)
     }
 }
 
 /// Formats a name as `schema.table` for the `tables` setting, and quotes each part that needs it.
-fn configured(name: &TableName) -> String {
+fn name_for_config(name: &TableName) -> String {
     let is_plain = |c: char| c == '_' || (c.is_alphanumeric() && !c.is_uppercase());
     let quote = |part: &str| {
         if part.chars().all(is_plain) { part.to_owned() } else { escape_identifier(part) }

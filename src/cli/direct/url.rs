@@ -9,17 +9,17 @@ use crate::config::{AmqpUrl, Secret};
 use crate::primitives::failure::Failure;
 
 #[derive(Debug)]
-pub(super) struct BareUrl {
+pub(super) struct RedactedUrl {
     /// The URL without its password, which is safe to print.
     pub(super) url: String,
     /// The password from the original URL, or else from the environment variable.
     pub(super) password: Option<Secret>,
     /// The name of the environment variable for the password, such as `PGPASSWORD`.
-    pub(super) variable: &'static str,
-    is_typed: bool,
+    pub(super) password_variable: &'static str,
+    had_password_in_url: bool,
 }
 
-impl BareUrl {
+impl RedactedUrl {
     /// Takes a URL whose password is already removed, and that password if it had one. Otherwise this reads `variable`.
     pub(super) fn new(url: String, password: Option<&Secret>, variable: &'static str) -> Self {
         let from_environment =
@@ -28,13 +28,13 @@ impl BareUrl {
         Self {
             url,
             password: password.cloned().or_else(from_environment),
-            variable,
-            is_typed: had_password_in_url,
+            password_variable: variable,
+            had_password_in_url,
         }
     }
 
     /// Validates the value of `--rabbitmq`, and separates its password.
-    pub(super) fn of_rabbitmq(url: &Secret) -> Result<Self, Failure> {
+    pub(super) fn from_rabbitmq(url: &Secret) -> Result<Self, Failure> {
         let parsed = AmqpUrl::parse(url.expose())
             .map_err(|error| Failure::configuration(format!("`--rabbitmq` {error}")))?;
 
@@ -55,7 +55,11 @@ impl BareUrl {
 
     /// Returns the prefix for a printed command, such as `PGPASSWORD=… `. It is empty unless the URL had a password.
     pub(super) fn password_assignment(&self) -> String {
-        if self.is_typed { format!("{}=… ", self.variable) } else { String::new() }
+        if self.had_password_in_url {
+            format!("{}=… ", self.password_variable)
+        } else {
+            String::new()
+        }
     }
 }
 
@@ -64,14 +68,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_kept_apart() {
+    fn the_password_is_separated_from_an_amqp_url() {
         for (url, bare, password) in [
             ("amqp://u:hu%40sh@h/%2f", "amqp://u@h/%2f", Some("hu@sh")),
             ("amqp://u:hu@sh@h:1", "amqp://u@h:1", Some("hu@sh")),
             ("amqp://u@h/a$b", "amqp://u@h/a%24b", None),
             ("amqps://h", "amqps://h", None),
         ] {
-            let found = BareUrl::of_rabbitmq(&Secret::new(url)).unwrap();
+            let found = RedactedUrl::from_rabbitmq(&Secret::new(url)).unwrap();
             assert_eq!(found.url, bare);
             assert_eq!(found.password.as_ref().map(Secret::expose), password);
         }

@@ -8,7 +8,7 @@ use crate::cli::prompt;
 
 /// Prints one warning that names all ignored options. If the command will then change a relay's database, a user at a
 /// terminal gets a countdown in which to cancel it.
-pub(super) fn warn(arguments: &InitArgs) {
+pub(super) fn warn_about_options(arguments: &InitArgs) {
     let InitArgs { setup, print, migration, example, inbox, .. } = arguments;
     // `--example` only prints a configuration, and `--inbox` only creates a consumer's deduplication table.
     let is_for_relay = !example && !inbox;

@@ -58,7 +58,10 @@ mod tests {
 
     /// Logs the text in a span, a field and a message. Returns the line that `subscriber` has written to `file`, after
     /// asserting that all of it is printable.
-    fn logged(subscriber: impl Subscriber + Send + Sync + 'static, file: &NamedTempFile) -> String {
+    fn log_and_read_line(
+        subscriber: impl Subscriber + Send + Sync + 'static,
+        file: &NamedTempFile,
+    ) -> String {
         tracing::subscriber::with_default(subscriber, || {
             let _span = tracing::info_span!("sink", name = %UNPRINTABLE_TEXT).entered();
             tracing::warn!(key = %UNPRINTABLE_TEXT, "cannot send to {UNPRINTABLE_TEXT}");
@@ -69,19 +72,19 @@ mod tests {
     }
 
     #[test]
-    fn a_text_line_shows_control_characters() {
+    fn a_text_line_shows_control_characters_as_escapes() {
         let file = NamedTempFile::new().unwrap();
         let builder =
             tracing_subscriber::fmt().with_ansi(false).with_writer(file.reopen().unwrap());
-        let line = logged(builder.fmt_fields(EscapedFields).finish(), &file);
+        let line = log_and_read_line(builder.fmt_fields(EscapedFields).finish(), &file);
         assert!(line.ends_with(r"key=a\u001b[2J\n\u009b\u202e"), "{line}");
     }
 
     #[test]
-    fn a_json_line_keeps_its_values() {
+    fn an_escaped_json_line_parses_to_the_original_values() {
         let file = NamedTempFile::new().unwrap();
         let builder = tracing_subscriber::fmt().json().with_writer(file.reopen().unwrap());
-        let line = logged(builder.map_event_format(EscapedJson).finish(), &file);
+        let line = log_and_read_line(builder.map_event_format(EscapedJson).finish(), &file);
         assert_eq!(
             serde_json::from_str::<Value>(&line).unwrap()["fields"]["key"],
             UNPRINTABLE_TEXT

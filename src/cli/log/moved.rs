@@ -10,7 +10,7 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-const POSTGRES: &str = "pgoutbox::postgres::";
+const POSTGRES_PATH_PREFIX: &str = "pgoutbox::postgres::";
 
 /// Each entry has a folder of `postgres`, and the modules that were moved into it from `postgres` itself.
 const MOVED_MODULES: [(&str, &[&str]); 7] = [
@@ -28,8 +28,8 @@ pub(super) fn with_current_paths(filter: &str) -> String {
     let mut filter = filter.to_owned();
     for (folder, modules) in MOVED_MODULES {
         for module in modules {
-            let old_path = format!("{POSTGRES}{module}");
-            let new_path = format!("{POSTGRES}{folder}::{module}");
+            let old_path = format!("{POSTGRES_PATH_PREFIX}{module}");
+            let new_path = format!("{POSTGRES_PATH_PREFIX}{folder}::{module}");
             filter = filter.replace(&old_path, &new_path);
         }
     }
@@ -38,10 +38,11 @@ pub(super) fn with_current_paths(filter: &str) -> String {
 
 /// Returns the path that a module had before it was moved, or `None` if it was not moved.
 fn released_path(current_path: &str) -> Option<String> {
-    let (folder, within_folder) = current_path.strip_prefix(POSTGRES)?.split_once("::")?;
+    let (folder, within_folder) =
+        current_path.strip_prefix(POSTGRES_PATH_PREFIX)?.split_once("::")?;
     let module = within_folder.split("::").next()?;
     let (_, moved) = MOVED_MODULES.iter().find(|(name, _)| *name == folder)?;
-    moved.contains(&module).then(|| format!("{POSTGRES}{within_folder}"))
+    moved.contains(&module).then(|| format!("{POSTGRES_PATH_PREFIX}{within_folder}"))
 }
 
 /// Wraps a JSON formatter, and gives each line the `target` that saved log searches expect.

@@ -1,39 +1,39 @@
 //! Formats a parked event as labeled lines, briefly for `parked list` and in full for `parked show`.
 //!
-//! A [`ParkedLine`] has an event's metadata, in which `fate` is its state. A [`ParkedRow`] adds the columns of its row.
+//! A [`ParkedEventSummary`] has an event's metadata, in which `fate` is its state. A [`ParkedRow`] adds the columns of its row.
 
 use crate::cli::screen::{StatusLine, Tone};
 use crate::primitives::advice::{PARKED_RETRY, PARKED_SKIP};
-use crate::primitives::terminal::cut;
+use crate::primitives::terminal::truncate_with_ellipsis;
 use crate::primitives::unit::{counted, show_bytes};
-use crate::relay::parked::{Fate, qualified_name};
-use crate::report::parked::{ParkedColumn, ParkedLine, ParkedRow};
+use crate::relay::parked::{ParkedState, qualified_name};
+use crate::report::parked::{ParkedColumn, ParkedEventSummary, ParkedRow};
 use crate::routing::Destination;
 
 /// A column's value is truncated to this many characters.
-const BEGINNING: usize = 300;
+const MAX_VALUE_CHARS: usize = 300;
 
 /// Formats an event as an entry of a list. `with_table` adds a line that names its table.
-pub(super) fn block(event: &ParkedLine, with_table: bool) -> Vec<StatusLine> {
+pub(super) fn list_entry_lines(event: &ParkedEventSummary, with_table: bool) -> Vec<StatusLine> {
     let key = event.key.as_ref().map_or_else(String::new, |key| format!(", key {key}"));
     let mut lines = vec![
-        StatusLine::new("event", format!("{}{key}", name(event))),
-        StatusLine::new("to", to(event)),
+        StatusLine::new("event", format!("{}{key}", type_and_id(event))),
+        StatusLine::new("to", describe_destination(event)),
     ];
     if with_table {
         lines.push(StatusLine::new("table", qualified_name(&event.schema, &event.table)));
     }
-    lines.extend(state(event));
+    lines.extend(state_lines(event));
     lines
 }
 
 /// Formats all details of an event, followed by the commands that retry or skip it.
-pub(super) fn details(ParkedRow { line: event, columns }: &ParkedRow) -> Vec<StatusLine> {
-    let ParkedLine { schema, table, commit_lsn, committed_at, bytes, .. } = event;
-    let mut lines = vec![StatusLine::new("event", name(event))];
+pub(super) fn detail_lines(ParkedRow { line: event, columns }: &ParkedRow) -> Vec<StatusLine> {
+    let ParkedEventSummary { schema, table, commit_lsn, committed_at, bytes, .. } = event;
+    let mut lines = vec![StatusLine::new("event", type_and_id(event))];
     lines.extend(event.key.as_ref().map(|key| StatusLine::new("key", key)));
-    lines.push(StatusLine::new("to", to(event)));
-    lines.extend(state(event));
+    lines.push(StatusLine::new("to", describe_destination(event)));
+    lines.extend(state_lines(event));
     lines.extend(event.last_tried_at.map(|at| StatusLine::new("last tried", at.to_string())));
     lines.push(StatusLine::new("parked", event.parked_at.to_string()));
     lines.push(StatusLine::new("committed", format!("{committed_at}, at {commit_lsn}")));
@@ -43,23 +43,25 @@ pub(super) fn details(ParkedRow { line: event, columns }: &ParkedRow) -> Vec<Sta
         let size = show_bytes(*bytes as f64);
         lines.push(StatusLine::new("row", format!("in {schema}.{table}, {size}")));
     }
-    lines.extend(columns.iter().map(column));
+    lines.extend(columns.iter().map(column_line));
 
     lines.extend(event.fix.as_ref().map(|fix| StatusLine::new("fix", fix)));
-    for (heading, command) in ways_out(event) {
+    for (heading, command) in suggested_commands(event) {
         // The commands are long, so each goes below its heading, without a label.
-        lines.push(StatusLine::whole(heading));
+        lines.push(StatusLine::unlabeled(heading));
         // An ID can end in a newline, which the command must keep. Within one line, it would be shown as a space.
-        lines.extend(format!("  {command}").split('\n').map(StatusLine::whole));
+        lines.extend(format!("  {command}").split('\n').map(StatusLine::unlabeled));
     }
     lines
 }
 
-fn name(ParkedLine { event_type, id, .. }: &ParkedLine) -> String {
+fn type_and_id(ParkedEventSummary { event_type, id, .. }: &ParkedEventSummary) -> String {
     event_type.as_ref().map_or_else(|| id.clone(), |event_type| format!("{event_type} {id}"))
 }
 
-fn to(ParkedLine { sink, destination, .. }: &ParkedLine) -> String {
+fn describe_destination(
+    ParkedEventSummary { sink, destination, .. }: &ParkedEventSummary,
+) -> String {
     match (sink, Destination::label(destination)) {
         (None, "") => "no destination".to_owned(),
         // A dead event belongs to no sink any more.
@@ -70,14 +72,14 @@ fn to(ParkedLine { sink, destination, .. }: &ParkedLine) -> String {
 }
 
 /// Formats the event's last rejection, its number of attempts, and its state.
-fn state(event: &ParkedLine) -> Vec<StatusLine> {
-    let ParkedLine { reason, code, attempts, first_tried_at, .. } = event;
+fn state_lines(event: &ParkedEventSummary) -> Vec<StatusLine> {
+    let ParkedEventSummary { reason, code, attempts, first_tried_at, .. } = event;
     let mut lines = Vec::new();
     if let Some(reason) = reason {
         // Append the error code unless the reason includes it, because the operator needs it for `--cause`.
         let code = code.as_ref().filter(|code| !reason.contains(code.as_str()));
         let code = code.map_or_else(String::new, |code| format!(" ({code})"));
-        lines.push(StatusLine::new("reason", format!("{reason}{code}")).tone(Tone::Warning));
+        lines.push(StatusLine::new("reason", format!("{reason}{code}")).with_tone(Tone::Warning));
     }
     if let Some(first) = first_tried_at {
         let times = counted(u64::from(*attempts), "time");
@@ -86,37 +88,39 @@ fn state(event: &ParkedLine) -> Vec<StatusLine> {
 
     let (label, text, tone) = match event.fate {
         // The reason already explains why this event is parked.
-        Fate::Parked if reason.is_some() => return lines,
-        Fate::Parked => (
+        ParkedState::Parked if reason.is_some() => return lines,
+        ParkedState::Parked => (
             "waiting",
             "behind an earlier event with the same ordering key".to_owned(),
             Tone::Plain,
         ),
-        Fate::Halted => (
+        ParkedState::Halted => (
             "halted",
             "the relay's position cannot advance until this event is delivered or skipped"
                 .to_owned(),
             Tone::Bad,
         ),
-        Fate::Dead => {
+        ParkedState::Dead => {
             ("dead", "dead-lettered; it no longer blocks its ordering key".to_owned(), Tone::Bad)
         }
-        Fate::Skipped => ("skipped", skipped(event), Tone::Plain),
+        ParkedState::Skipped => ("skipped", describe_skip(event), Tone::Plain),
     };
-    lines.push(StatusLine::new(label, text).tone(tone));
+    lines.push(StatusLine::new(label, text).with_tone(tone));
     lines
 }
 
-fn skipped(ParkedLine { skipped_at, skipped_by, skip_reason, .. }: &ParkedLine) -> String {
+fn describe_skip(
+    ParkedEventSummary { skipped_at, skipped_by, skip_reason, .. }: &ParkedEventSummary,
+) -> String {
     let at = skipped_at.map_or_else(String::new, |at| at.to_string());
     let by = skipped_by.as_deref().unwrap_or("unknown");
     format!("{at}, by {by}: {}", skip_reason.as_deref().unwrap_or("-"))
 }
 
 /// Formats a column as `name = value`. A value that was not copied to the parking table is shown by its size.
-fn column(ParkedColumn { name, value, omitted_bytes }: &ParkedColumn) -> StatusLine {
+fn column_line(ParkedColumn { name, value, omitted_bytes }: &ParkedColumn) -> StatusLine {
     let value = match (value, omitted_bytes) {
-        (Some(value), _) => cut(value, BEGINNING),
+        (Some(value), _) => truncate_with_ellipsis(value, MAX_VALUE_CHARS),
         (None, Some(bytes)) => {
             format!("({}, stored only in the outbox table)", show_bytes(*bytes as f64))
         }
@@ -126,16 +130,20 @@ fn column(ParkedColumn { name, value, omitted_bytes }: &ParkedColumn) -> StatusL
 }
 
 /// Returns the commands with which an operator can resolve the event, each as a heading and the command.
-fn ways_out(event: &ParkedLine) -> Vec<(&'static str, String)> {
+fn suggested_commands(event: &ParkedEventSummary) -> Vec<(&'static str, String)> {
     let table = qualified_name(&event.schema, &event.table);
     let selection = ["--table", &table, "--id", &event.id];
-    let retry = PARKED_RETRY.with(selection);
-    let skip = PARKED_SKIP.with(selection) + " --reason 'WHY'";
+    let retry = PARKED_RETRY.with_args(selection);
+    let skip = PARKED_SKIP.with_args(selection) + " --reason 'WHY'";
     match event.fate {
-        Fate::Parked | Fate::Halted if !event.may_be_skipped() => vec![("to retry it now:", retry)],
-        Fate::Parked | Fate::Halted => vec![("to retry it now:", retry), ("to skip it:", skip)],
-        Fate::Dead => vec![("to deliver it anyway:", retry), ("to skip it:", skip)],
-        Fate::Skipped => vec![("to deliver it anyway:", retry)],
+        ParkedState::Parked | ParkedState::Halted if !event.may_be_skipped() => {
+            vec![("to retry it now:", retry)]
+        }
+        ParkedState::Parked | ParkedState::Halted => {
+            vec![("to retry it now:", retry), ("to skip it:", skip)]
+        }
+        ParkedState::Dead => vec![("to deliver it anyway:", retry), ("to skip it:", skip)],
+        ParkedState::Skipped => vec![("to deliver it anyway:", retry)],
     }
 }
 
@@ -144,12 +152,12 @@ mod tests {
     use super::*;
     use crate::primitives::timestamp::Timestamp;
 
-    fn event() -> ParkedLine {
+    fn rejected_event() -> ParkedEventSummary {
         // The times are relative to 2026-01-02T03:04:05Z.
         let at = |seconds: i64| Timestamp::from_micros((1_767_323_045 + seconds) * 1_000_000);
-        ParkedLine {
+        ParkedEventSummary {
             id: "5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21".to_owned(),
-            fate: Fate::Parked,
+            fate: ParkedState::Parked,
             sink: Some("events".to_owned()),
             destination: "refund".to_owned(),
             key: Some("ord-17".to_owned()),
@@ -177,13 +185,13 @@ mod tests {
     fn text(lines: &[StatusLine]) -> String {
         let colour = false;
         let max_columns = usize::MAX;
-        lines.iter().map(|line| line.show(colour, max_columns) + "\n").collect()
+        lines.iter().map(|line| line.render(colour, max_columns) + "\n").collect()
     }
 
     #[test]
-    fn a_list_says_why_and_since_when() {
+    fn a_list_entry_shows_the_reason_and_the_attempts() {
         let with_table = false;
-        insta::assert_snapshot!(text(&block(&event(), with_table)), @r"
+        insta::assert_snapshot!(text(&list_entry_lines(&rejected_event(), with_table)), @r"
         event       OrderRefunded 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21, key ord-17
         to          events: refund
         reason      not authorized (TOPIC_AUTHORIZATION_FAILED)
@@ -192,23 +200,28 @@ mod tests {
     }
 
     #[test]
-    fn an_event_without_a_refusal_waits_behind_another_one() {
-        let waiting = ParkedLine { reason: None, code: None, first_tried_at: None, ..event() };
+    fn an_event_without_a_rejection_is_shown_as_waiting_or_skipped() {
+        let waiting = ParkedEventSummary {
+            reason: None,
+            code: None,
+            first_tried_at: None,
+            ..rejected_event()
+        };
         let with_table = false;
-        insta::assert_snapshot!(text(&block(&waiting, with_table)), @r"
+        insta::assert_snapshot!(text(&list_entry_lines(&waiting, with_table)), @r"
         event       OrderRefunded 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21, key ord-17
         to          events: refund
         waiting     behind an earlier event with the same ordering key
         ");
 
-        let skipped = ParkedLine {
-            fate: Fate::Skipped,
+        let skipped = ParkedEventSummary {
+            fate: ParkedState::Skipped,
             skipped_by: Some("ann".to_owned()),
-            skipped_at: Some(event().parked_at),
+            skipped_at: Some(rejected_event().parked_at),
             skip_reason: Some("test order".to_owned()),
             ..waiting
         };
-        insta::assert_snapshot!(text(&block(&skipped, with_table)), @r"
+        insta::assert_snapshot!(text(&list_entry_lines(&skipped, with_table)), @r"
         event       OrderRefunded 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21, key ord-17
         to          events: refund
         skipped     2026-01-02T03:04:16.000000Z, by ann: test order
@@ -216,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn one_event_is_shown_with_its_row_and_what_to_type() {
+    fn the_details_include_the_columns_and_the_retry_command() {
         let column = |name: &str, value: Option<&str>, omitted_bytes| ParkedColumn {
             name: name.to_owned(),
             value: value.map(str::to_owned),
@@ -227,9 +240,9 @@ mod tests {
             column("trace", None, None),
             column("payload", None, Some(3 << 20)),
         ];
-        let row = ParkedRow { line: event(), columns };
+        let row = ParkedRow { line: rejected_event(), columns };
 
-        insta::assert_snapshot!(text(&details(&row)), @r"
+        insta::assert_snapshot!(text(&detail_lines(&row)), @r"
         event       OrderRefunded 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21
         key         ord-17
         to          events: refund
@@ -250,9 +263,10 @@ mod tests {
 
     #[test]
     fn skipping_is_offered_only_for_an_invalid_event() {
-        let offers_skip =
-            |event| ways_out(&event).iter().any(|(_, command)| command.contains("parked skip"));
-        assert!(!offers_skip(event()));
-        assert!(offers_skip(ParkedLine { is_poison: true, ..event() }));
+        let offers_skip = |event| {
+            suggested_commands(&event).iter().any(|(_, command)| command.contains("parked skip"))
+        };
+        assert!(!offers_skip(rejected_event()));
+        assert!(offers_skip(ParkedEventSummary { is_poison: true, ..rejected_event() }));
     }
 }

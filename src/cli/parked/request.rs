@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 
-use crate::cli::endpoint::{at, configured, unanswered};
+use crate::cli::endpoint::{configured_relay, relay_at_url, request_failure};
 use crate::cli::identity::ExpectedRelay;
 use crate::cli::prompt;
 use crate::config::{Config, Credentials};
@@ -16,7 +16,7 @@ use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest};
 
 /// An HTTP client for all selected shards of a relay.
 #[derive(Clone, Debug)]
-pub(in crate::cli) struct RelayLine {
+pub(in crate::cli) struct RelayClient {
     /// The address and credentials of each shard.
     peers: Vec<RelayPeer>,
     /// The identity that the configured relay should report in its status.
@@ -25,12 +25,12 @@ pub(in crate::cli) struct RelayLine {
     has_explicit_urls: bool,
 }
 
-impl RelayLine {
+impl RelayClient {
     /// Creates a client for `urls`, the values of `--url`. If there are none, it uses each selected shard's `http.listen`.
     pub(in crate::cli) fn new(config: &Config, urls: &[String]) -> Result<Self, Failure> {
         let peers: Result<Vec<_>, _> = match urls {
-            [] => config.selected_shards().iter().map(configured).collect(),
-            urls => urls.iter().map(|url| at(url, Some(config))).collect(),
+            [] => config.selected_shards().iter().map(configured_relay).collect(),
+            urls => urls.iter().map(|url| relay_at_url(url, Some(config))).collect(),
         };
         let with_token = |peer| RelayPeer {
             credentials: config.http_token.clone().map(Credentials::Token),
@@ -38,7 +38,7 @@ impl RelayLine {
         };
         Ok(Self {
             peers: peers?.into_iter().map(with_token).collect(),
-            expected: ExpectedRelay::of(config),
+            expected: ExpectedRelay::from_config(config),
             has_explicit_urls: !urls.is_empty(),
         })
     }
@@ -50,7 +50,7 @@ impl RelayLine {
         for peer in &self.peers {
             // An unreachable or certainly wrong relay needs no warning, because the request itself will fail.
             if let Ok(status) = self.checked_status(peer).await {
-                warnings.extend(self.expected.warning(&peer.url, &status));
+                warnings.extend(self.expected.mismatch_warning(&peer.url, &status));
             }
         }
         if !warnings.is_empty() {
@@ -60,7 +60,8 @@ impl RelayLine {
 
     /// Fetches `/status`, as null if it is not JSON. Fails if another relay listens on the configured address.
     async fn checked_status(&self, peer: &RelayPeer) -> Result<Value, Failure> {
-        let answer = peer.get("/status").await.map_err(|error| unanswered(&peer.url, error))?;
+        let answer =
+            peer.get("/status").await.map_err(|error| request_failure(&peer.url, error))?;
         let status = serde_json::from_slice(answer.body()).unwrap_or_default();
         if !self.has_explicit_urls {
             self.expected.refuse_other_relay(&peer.url, &status)?;
@@ -69,14 +70,14 @@ impl RelayLine {
     }
 
     /// Sends the request to every shard and sums the answers. If a shard fails, this fails after it has tried the others.
-    pub(in crate::cli) async fn ask(
+    pub(in crate::cli) async fn send_request(
         &self,
         request: &ParkedRequest,
     ) -> Result<ParkedAnswer, Failure> {
         let mut sum = ParkedAnswer::default();
         let mut failures = Vec::new();
         for peer in &self.peers {
-            match self.ask_one(peer, request).await {
+            match self.send_to_shard(peer, request).await {
                 Ok(answer) => {
                     sum.events += answer.events;
                     sum.keys += answer.keys;
@@ -99,7 +100,7 @@ impl RelayLine {
         }
     }
 
-    async fn ask_one(
+    async fn send_to_shard(
         &self,
         peer: &RelayPeer,
         request: &ParkedRequest,
@@ -116,7 +117,7 @@ impl RelayLine {
         };
         let json = serde_json::to_vec(request).map_err(invalid_response)?;
         let response = peer.post_json("/parked", json.into()).await;
-        let response = response.map_err(|error| unanswered(url, error))?;
+        let response = response.map_err(|error| request_failure(url, error))?;
         if response.status().is_success() {
             return serde_json::from_slice(response.body()).map_err(invalid_response);
         }

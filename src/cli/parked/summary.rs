@@ -1,32 +1,32 @@
 //! Formats the summary that `parked list` prints on a terminal: the total, a table with one row per blocked ordering key,
 //! and then each cause with its fix.
 //!
-//! A [`ParkedLine`] is one parked event, and its `fate` is its state. A key's *cause* is the error code of its first event.
+//! A [`ParkedEventSummary`] is one parked event, and its `fate` is its state. A key's *cause* is the error code of its first event.
 
 use std::collections::{HashMap, HashSet};
 
-use super::{QueueIdentity, unit};
+use super::{QueueIdentity, queue_identity};
 use crate::cli::screen::{StatusLine, Tone};
 use crate::primitives::advice::{PARKED_LIST, PARKED_SHOW};
-use crate::primitives::terminal::cut;
+use crate::primitives::terminal::truncate_with_ellipsis;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_seconds};
-use crate::relay::parked::Fate;
-use crate::report::parked::ParkedLine;
+use crate::relay::parked::ParkedState;
+use crate::report::parked::ParkedEventSummary;
 
 const HEADER: [&str; 5] = ["KEY", "CAUSE", "EVENTS", "AGE", "FIRST EVENT"];
 /// A key or ID in the table is truncated to this many characters.
-const WIDEST: usize = 60;
+const MAX_CELL_CHARS: usize = 60;
 /// At most this many causes are explained below the table.
-const EXPLAINED: usize = 5;
+const MAX_EXPLAINED_CAUSES: usize = 5;
 
 /// Parked events grouped by ordering key and sink.
 #[derive(Debug, Default)]
 pub(super) struct BlockedKeys {
     /// The error code from `--cause`, or `None` to show all keys.
-    cause: Option<String>,
+    cause_filter: Option<String>,
     /// The first event of each key and its number of events, oldest first.
-    keys: Vec<(ParkedLine, u64)>,
+    keys: Vec<(ParkedEventSummary, u64)>,
     /// The index in `keys` of each group. A group is identified by its sink, table and ordering key, and by whether its
     /// events are dead letters. Those block nothing, so they are grouped separately.
     index: HashMap<(QueueIdentity, bool), usize>,
@@ -35,12 +35,12 @@ pub(super) struct BlockedKeys {
 impl BlockedKeys {
     /// Creates an empty summary. With a `cause`, it shows only the keys whose first event has that error code.
     pub(super) fn with_cause(cause: Option<String>) -> Self {
-        Self { cause, ..Self::default() }
+        Self { cause_filter: cause, ..Self::default() }
     }
 
     /// Counts an event under its key. Events must be added oldest first.
-    pub(super) fn add(&mut self, event: ParkedLine) {
-        let group = (unit(&event), event.fate == Fate::Dead);
+    pub(super) fn add(&mut self, event: ParkedEventSummary) {
+        let group = (queue_identity(&event), event.fate == ParkedState::Dead);
         let position = *self.index.entry(group).or_insert(self.keys.len());
         match self.keys.get_mut(position) {
             Some((_, events)) => *events += 1,
@@ -50,8 +50,11 @@ impl BlockedKeys {
 
     /// Formats the summary with at most `limit` table rows. Returns `None` if there is no key to show.
     pub(super) fn lines(&self, limit: usize, now: Timestamp) -> Option<Vec<StatusLine>> {
-        let is_selected =
-            |first| self.cause.as_ref().is_none_or(|cause| cause.eq_ignore_ascii_case(code(first)));
+        let is_selected = |first| {
+            self.cause_filter
+                .as_ref()
+                .is_none_or(|cause| cause.eq_ignore_ascii_case(cause_label(first)))
+        };
         let mut keys: Vec<_> = self.keys.iter().filter(|(first, _)| is_selected(first)).collect();
         if keys.is_empty() {
             return None;
@@ -62,17 +65,21 @@ impl BlockedKeys {
         let hidden = keys.len().saturating_sub(limit);
         keys.truncate(limit);
 
-        let mut lines = vec![StatusLine::whole(total).tone(Tone::Warning), StatusLine::whole("")];
-        lines.extend(table(keys.iter().map(|(first, events)| row(first, *events, now))));
+        let mut lines =
+            vec![StatusLine::unlabeled(total).with_tone(Tone::Warning), StatusLine::unlabeled("")];
+        lines
+            .extend(table_lines(keys.iter().map(|(first, events)| row_cells(first, *events, now))));
         if hidden > 0 {
-            lines.push(StatusLine::whole(format!("and {hidden} more; raise --count to list them")));
+            lines.push(StatusLine::unlabeled(format!(
+                "and {hidden} more; raise --count to list them"
+            )));
         }
-        lines.extend(causes(keys.iter().map(|(first, _)| first)));
+        lines.extend(cause_lines(keys.iter().map(|(first, _)| first)));
         let hints = [
             ("details", format!("`{PARKED_SHOW} ID`")),
             ("all events", format!("`{PARKED_LIST} --events`")),
         ];
-        lines.push(StatusLine::whole(""));
+        lines.push(StatusLine::unlabeled(""));
         lines.extend(hints.map(|(label, hint)| StatusLine::new(label, hint)));
         Some(lines)
     }
@@ -80,28 +87,28 @@ impl BlockedKeys {
 
 /// Returns the event's error code. The placeholders stand for a rejection without a code, and for an event that was parked
 /// without a delivery attempt of its own.
-fn code(event: &ParkedLine) -> &str {
+fn cause_label(event: &ParkedEventSummary) -> &str {
     event.code.as_deref().unwrap_or(if event.reason.is_some() { "(rejected)" } else { "(waiting)" })
 }
 
 /// Returns the cells under [`HEADER`] for a key, given its first event and its number of events.
-fn row(first: &ParkedLine, events: u64, now: Timestamp) -> [String; 5] {
+fn row_cells(first: &ParkedEventSummary, events: u64, now: Timestamp) -> [String; 5] {
     let state = match first.fate {
-        Fate::Halted => " (halted)",
-        Fate::Dead => " (dead)",
-        Fate::Parked | Fate::Skipped => "",
+        ParkedState::Halted => " (halted)",
+        ParkedState::Dead => " (dead)",
+        ParkedState::Parked | ParkedState::Skipped => "",
     };
     [
-        cut(first.key.as_deref().unwrap_or("(none)"), WIDEST),
-        format!("{}{state}", code(first)),
+        truncate_with_ellipsis(first.key.as_deref().unwrap_or("(none)"), MAX_CELL_CHARS),
+        format!("{}{state}", cause_label(first)),
         events.to_string(),
         show_seconds(now.seconds_since(first.committed_at).max(0.0)),
-        cut(&first.id, WIDEST),
+        truncate_with_ellipsis(&first.id, MAX_CELL_CHARS),
     ]
 }
 
 /// Formats the header and the rows. Each column except the last is padded to its widest cell.
-fn table(rows: impl Iterator<Item = [String; 5]>) -> Vec<StatusLine> {
+fn table_lines(rows: impl Iterator<Item = [String; 5]>) -> Vec<StatusLine> {
     let rows: Vec<_> = [HEADER.map(str::to_owned)].into_iter().chain(rows).collect();
     let [key_width, cause_width, count_width, age_width] = [0, 1, 2, 3].map(|column| {
         let cells = rows.iter().filter_map(|row| row.get(column));
@@ -112,23 +119,23 @@ fn table(rows: impl Iterator<Item = [String; 5]>) -> Vec<StatusLine> {
             "{key:key_width$}  {cause:cause_width$}  {count:>count_width$}  {age:>age_width$}  {id}"
         )
     };
-    rows.into_iter().map(line).map(StatusLine::whole).collect()
+    rows.into_iter().map(line).map(StatusLine::unlabeled).collect()
 }
 
 /// Formats the reason and the fix of the oldest event for each combination of error code, sink and destination.
-fn causes<'a>(events: impl Iterator<Item = &'a ParkedLine>) -> Vec<StatusLine> {
+fn cause_lines<'a>(events: impl Iterator<Item = &'a ParkedEventSummary>) -> Vec<StatusLine> {
     let mut seen = HashSet::new();
     let mut lines = Vec::new();
-    for ParkedLine { code, sink, destination, reason, fix, .. } in events {
+    for ParkedEventSummary { code, sink, destination, reason, fix, .. } in events {
         let Some(reason) = reason else { continue };
-        if seen.insert((code, sink, destination)) && seen.len() <= EXPLAINED {
-            lines.extend([StatusLine::whole(""), StatusLine::new("cause", reason)]);
+        if seen.insert((code, sink, destination)) && seen.len() <= MAX_EXPLAINED_CAUSES {
+            lines.extend([StatusLine::unlabeled(""), StatusLine::new("cause", reason)]);
             lines.extend(fix.iter().map(|fix| StatusLine::new("fix", fix)));
         }
     }
-    if seen.len() > EXPLAINED {
-        let more = counted((seen.len() - EXPLAINED) as u64, "more cause");
-        lines.push(StatusLine::whole(format!("and {more}; filter with --cause or --to")));
+    if seen.len() > MAX_EXPLAINED_CAUSES {
+        let more = counted((seen.len() - MAX_EXPLAINED_CAUSES) as u64, "more cause");
+        lines.push(StatusLine::unlabeled(format!("and {more}; filter with --cause or --to")));
     }
     lines
 }

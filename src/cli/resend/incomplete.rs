@@ -5,8 +5,8 @@
 
 use super::ResendArgs;
 use crate::admin::resend::{ResendJobs, ResendOptions, ResendStore as _};
-use crate::cli::screen::{note, print};
-use crate::cli::unwritable;
+use crate::cli::output_failure;
+use crate::cli::screen::{print, print_note};
 use crate::config::Config;
 use crate::postgres::store::incomplete::IncompleteEntry;
 use crate::primitives::advice::RESEND;
@@ -18,27 +18,27 @@ impl ResendArgs {
     /// Resends the selected entries, and fails if any stay incomplete. A failed resend does not stop the others.
     ///
     /// `has_all_shards` is `false` if `--shard` limits the resends to one shard of a set.
-    pub(super) async fn repair(
+    pub(super) async fn repair_incomplete_keys(
         &self,
         jobs: &ResendJobs,
         config: &Config,
         has_all_shards: bool,
     ) -> Result<(), Failure> {
-        let entries = self.select(jobs).await?;
+        let entries = self.selected_entries(jobs).await?;
         if entries.is_empty() {
-            note("no incomplete keys are listed");
+            print_note("no incomplete keys are listed");
             return Ok(());
         }
-        list("incomplete", &entries)?;
+        print_entries("incomplete", &entries)?;
 
         let mut first_failure = None;
-        for (options, mut covered_entries) in ResendOptions::repairs(&entries) {
+        for (options, mut covered_entries) in ResendOptions::plan_repairs(&entries) {
             let resend = async {
                 let Some(plan) = jobs.plan(&ResendOptions { rate: self.rate, ..options }).await?
                 else {
                     return Ok(());
                 };
-                self.execute(jobs, config, &plan).await
+                self.execute_plan(jobs, config, &plan).await
             };
             if let Err(failure) = resend.await {
                 first_failure.get_or_insert(failure);
@@ -54,7 +54,7 @@ impl ResendArgs {
             }
         }
 
-        let remaining = self.select(jobs).await?.len();
+        let remaining = self.selected_entries(jobs).await?.len();
         let fix = format!(
             "bring the consumers up to date, for example with a new event for each key, then `{RESEND} --dismiss --reason WHY`"
         );
@@ -71,25 +71,29 @@ impl ResendArgs {
     }
 
     /// Removes the selected entries from the list, and prints them with the operator's reason.
-    pub(super) async fn dismiss(&self, jobs: &ResendJobs, reason: &str) -> Result<(), Failure> {
+    pub(super) async fn dismiss_incomplete_keys(
+        &self,
+        jobs: &ResendJobs,
+        reason: &str,
+    ) -> Result<(), Failure> {
         // `WHY` is the placeholder in the printed fix, so it was pasted without filling in a reason.
         if matches!(reason.trim(), "" | "WHY") {
             return Err(Failure::configuration("a reason is required to dismiss incomplete keys")
                 .fix("give a reason, such as `--reason 'consumer rebuilt'`"));
         }
 
-        let entries = self.select(jobs).await?;
+        let entries = self.selected_entries(jobs).await?;
         if entries.is_empty() {
-            note("no incomplete keys match");
+            print_note("no incomplete keys match");
             return Ok(());
         }
         jobs.dismiss(entries.clone()).await?;
-        list("dismissed", &entries)?;
-        print(&format!("reason      {}\n", escape(reason))).map_err(unwritable)
+        print_entries("dismissed", &entries)?;
+        print(&format!("reason      {}\n", escape(reason))).map_err(output_failure)
     }
 
     /// Reads the entries that `--table` and `--key` select.
-    async fn select(&self, jobs: &ResendJobs) -> Result<Vec<IncompleteEntry>, Failure> {
+    async fn selected_entries(&self, jobs: &ResendJobs) -> Result<Vec<IncompleteEntry>, Failure> {
         let mut entries = jobs.incomplete().await?;
         entries.retain(|entry| {
             // `--table` may omit the schema.
@@ -107,9 +111,9 @@ impl ResendArgs {
     }
 }
 
-fn list(label: &str, entries: &[IncompleteEntry]) -> Result<(), Failure> {
+fn print_entries(label: &str, entries: &[IncompleteEntry]) -> Result<(), Failure> {
     for entry in entries {
-        print(&format!("{label:<12}{}\n", entry.describe())).map_err(unwritable)?;
+        print(&format!("{label:<12}{}\n", entry.describe())).map_err(output_failure)?;
     }
     Ok(())
 }

@@ -36,10 +36,12 @@ pub(super) fn lines<R>(plan: &ResendPlan<R>, config: &Config) -> Vec<StatusLine>
     }
 
     for omission in omissions(forecast) {
-        lines.push(StatusLine::new("omit", omission).tone(Tone::Warning));
+        lines.push(StatusLine::new("omit", omission).with_tone(Tone::Warning));
     }
     if forecast.uncertain > 0 {
-        lines.push(StatusLine::new("may omit", possible_omission(forecast)).tone(Tone::Warning));
+        lines.push(
+            StatusLine::new("may omit", possible_omission(forecast)).with_tone(Tone::Warning),
+        );
     }
     lines.push(StatusLine::new("relay", &plan.relay));
     lines

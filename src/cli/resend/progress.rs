@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::requirement::Requirement;
+use super::requirement::DeliveryRequirement;
 use crate::admin::resend::ResendStore;
+use crate::cli::output_failure;
 use crate::cli::screen::{Screen, StatusLine, Tone};
-use crate::cli::unwritable;
 use crate::postgres::jobs::resend::IncompleteStatus;
 use crate::primitives::advice::{Advice, PARKED_LIST, RESEND};
 use crate::primitives::failure::Failure;
@@ -16,12 +16,12 @@ use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_duration};
 use crate::report::resend::{ResendProgress, ResendStatus};
 
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Without a terminal, the output accumulates, so the progress is printed only once in this many polls.
-const LINE: u32 = 10;
+const POLLS_PER_PRINT_WHEN_PIPED: u32 = 10;
 
 /// After this many polls without a change, the command checks that a relay is running.
-const STILL: u32 = 3;
+const MAX_UNCHANGED_POLLS: u32 = 3;
 
 /// The limit on the estimated remaining time, which keeps its conversion to a `Duration` from overflowing.
 const MAX_ESTIMATE_SECONDS: f64 = 1e9;
@@ -30,14 +30,14 @@ const MAX_ESTIMATE_SECONDS: f64 = 1e9;
 /// `requirement` demands. It also fails if the resend stalls and `notify_relay` cannot reach a relay.
 ///
 /// On a terminal the progress replaces what was on the screen, so `plan` is repeated below it.
-pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
+pub(super) async fn follow_progress<F: Future<Output = Result<(), Failure>>>(
     jobs: &impl ResendStore,
     plan: &[StatusLine],
-    requirement: Requirement,
+    requirement: DeliveryRequirement,
     notify_relay: impl Fn() -> F,
 ) -> Result<(), Failure> {
     let is_terminal = io::stdout().is_terminal();
-    let polls_per_print = if is_terminal { 1 } else { LINE };
+    let polls_per_print = if is_terminal { 1 } else { POLLS_PER_PRINT_WHEN_PIPED };
     let mut screen = Screen::redrawing();
     // Without a terminal, the first poll is not printed, so that a short resend prints only its result.
     let mut polls: u32 = if is_terminal { 0 } else { 1 };
@@ -51,22 +51,22 @@ pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
         let initially_sent = *sent_at_first_poll.get_or_insert(job.progress.sent);
         unchanged_polls = if previous_job.as_ref() == Some(&job) { unchanged_polls + 1 } else { 0 };
         let is_over = job.progress.ended_at.is_some();
-        let is_stalled = !is_over && unchanged_polls >= STILL;
+        let is_stalled = !is_over && unchanged_polls >= MAX_UNCHANGED_POLLS;
         let relay_failure = if is_stalled { notify_relay().await.err() } else { None };
 
         if is_over || relay_failure.is_some() || polls.is_multiple_of(polls_per_print) {
             let elapsed_seconds = Timestamp::now().seconds_since(began);
             let newly_sent = job.progress.sent.saturating_sub(initially_sent);
-            let mut lines = lines(&job, newly_sent, elapsed_seconds);
+            let mut lines = progress_lines(&job, newly_sent, elapsed_seconds);
             if is_terminal && !is_over && !job.is_canceled {
                 let hint = format!("`{RESEND} --cancel`; Ctrl-C leaves the resend running");
                 lines.push(StatusLine::new("to stop", hint));
             }
             if is_terminal && !plan.is_empty() {
-                lines.push(StatusLine::whole(""));
+                lines.push(StatusLine::unlabeled(""));
                 lines.extend_from_slice(plan);
             }
-            screen.show(&lines).map_err(unwritable)?;
+            screen.show(&lines).map_err(output_failure)?;
         }
 
         let incomplete_keys = job.progress.stopped;
@@ -89,12 +89,12 @@ pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
 
         previous_job = Some(job);
         polls += 1;
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Formats the progress. The rate comes from the `newly_sent` events that were sent in the last `elapsed_seconds`.
-fn lines(job: &ResendStatus, newly_sent: u64, elapsed_seconds: f64) -> Vec<StatusLine> {
+fn progress_lines(job: &ResendStatus, newly_sent: u64, elapsed_seconds: f64) -> Vec<StatusLine> {
     let ResendProgress {
         sent,
         not_sent,
@@ -121,10 +121,10 @@ fn lines(job: &ResendStatus, newly_sent: u64, elapsed_seconds: f64) -> Vec<Statu
 
     if *not_sent > 0 {
         let text = counted(*not_sent, "event");
-        lines.push(StatusLine::new("not sent", text).tone(Tone::Warning));
-        lines.extend(rejection_reasons.iter().map(|why| StatusLine::whole(format!("  {why}"))));
+        lines.push(StatusLine::new("not sent", text).with_tone(Tone::Warning));
+        lines.extend(rejection_reasons.iter().map(|why| StatusLine::unlabeled(format!("  {why}"))));
         if *not_sent > rejection_reasons.len() as u64 {
-            lines.push(StatusLine::whole("  …; see the relay's log for the full list"));
+            lines.push(StatusLine::unlabeled("  …; see the relay's log for the full list"));
         }
     }
     if *keys_with_parked_events > 0 {
@@ -132,19 +132,19 @@ fn lines(job: &ResendStatus, newly_sent: u64, elapsed_seconds: f64) -> Vec<Statu
             "{} with parked events: `{PARKED_LIST}`",
             counted(*keys_with_parked_events, "key")
         );
-        lines.push(StatusLine::new("skipped", text).tone(Tone::Warning));
+        lines.push(StatusLine::new("skipped", text).with_tone(Tone::Warning));
     }
 
     match (ended_at, stall_reason) {
         (Some(at), Some(why)) if job.is_canceled => {
             let text = format!("{at}; keys in progress may end with an old event: {why}");
-            lines.push(StatusLine::new("canceled", text).tone(Tone::Warning));
+            lines.push(StatusLine::new("canceled", text).with_tone(Tone::Warning));
         }
         (Some(at), None) if job.is_canceled => {
             lines.push(StatusLine::new("canceled", at.to_string()));
         }
-        (Some(at), _) => lines.push(StatusLine::new("done", at.to_string()).tone(Tone::Good)),
-        (None, Some(why)) => lines.push(StatusLine::new("waiting", why).tone(Tone::Warning)),
+        (Some(at), _) => lines.push(StatusLine::new("done", at.to_string()).with_tone(Tone::Good)),
+        (None, Some(why)) => lines.push(StatusLine::new("waiting", why).with_tone(Tone::Warning)),
         (None, None) => {}
     }
     lines

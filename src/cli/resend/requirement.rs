@@ -13,7 +13,7 @@ use crate::routing::ResendTarget;
 
 /// How many of the selected events must be sent for the command to succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Requirement {
+pub(super) enum DeliveryRequirement {
     /// No event need be sent, because the caller checks the result itself. For `audit`, a row that the routes drop is
     /// accounted for without being sent.
     Nothing,
@@ -23,7 +23,7 @@ pub(super) enum Requirement {
     EveryEvent,
 }
 
-impl Requirement {
+impl DeliveryRequirement {
     /// Fails if the plan already shows that the requirement will not be met, or may not be.
     pub(super) fn check_plan(self, forecast: &ResendForecast) -> Result<(), Failure> {
         let summary = match self {

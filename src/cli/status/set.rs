@@ -11,15 +11,15 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::{ExpectedRelay, INTERVAL, ask, configured};
-use crate::admin::shards::{overview, slots};
+use super::{ExpectedRelay, SAMPLE_INTERVAL, configured_relay, fetch_status};
+use crate::admin::shards::{overview, slot_statistics};
 use crate::cli::screen::{Screen, StatusLine, Tone, print};
-use crate::cli::{report, unwritable};
+use crate::cli::{output_failure, print_failure};
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::store::members::SetStatus;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::{counted, show_bytes};
-use crate::service::status::{Problem, ProblemKind, RankedGaps, StatusAnswer, set_lines};
+use crate::service::status::{Problem, ProblemKind, RankedGaps, StatusSnapshot, shard_set_lines};
 
 /// The status of the whole set, in the form that `--json` prints.
 #[derive(Serialize)]
@@ -46,7 +46,7 @@ struct ShardAnswer {
     status: Option<Value>,
     /// The parsed form of `status`.
     #[serde(skip)]
-    relay: Option<StatusAnswer>,
+    relay: Option<StatusSnapshot>,
 }
 
 /// Prints the status of every shard. With `watch`, it repeats until Ctrl-C. Otherwise, the exit code says whether all
@@ -59,7 +59,7 @@ pub(super) async fn run(
     let mut screen = Screen::new(watch);
     if !watch {
         let answer = SetAnswer::read(config).await?;
-        answer.show(config, &mut screen, json).map_err(unwritable)?;
+        answer.show(config, &mut screen, json).map_err(output_failure)?;
         let is_ready = answer.shards.iter().all(ShardAnswer::is_ready);
         return Ok(if is_ready { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
@@ -67,10 +67,10 @@ pub(super) async fn run(
     let watching = async {
         loop {
             match SetAnswer::read(config).await {
-                Ok(answer) => answer.show(config, &mut screen, json).map_err(unwritable)?,
-                Err(failure) => report(&failure),
+                Ok(answer) => answer.show(config, &mut screen, json).map_err(output_failure)?,
+                Err(failure) => print_failure(&failure),
             }
-            sleep(INTERVAL).await;
+            sleep(SAMPLE_INTERVAL).await;
         }
     };
     tokio::select! {
@@ -83,16 +83,16 @@ impl SetAnswer {
     /// Queries the database, and then the endpoints of all shards concurrently.
     async fn read(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
         let (set, parked_counts) = overview(config).await?;
-        let slots = slots(config).await.unwrap_or_default();
+        let slots = slot_statistics(config).await.unwrap_or_default();
         // `of` is the number of shards. If the database has another number, none of the configured shards is running.
-        let shard_count_matches = set.of == config.source.sharding.own.of;
-        let expected = ExpectedRelay::of(&config.generic());
+        let shard_count_matches = set.of == config.source.sharding.own_shard.count;
+        let expected = ExpectedRelay::from_config(&config.to_generic());
 
         let read_shard = async |(shard, parked_events): (Config<PostgresConfig>, u64)| {
-            let index = shard.source.sharding.own.index;
+            let index = shard.source.sharding.own_shard.index;
             let answer = async {
-                let peer = configured(&shard.generic())?;
-                let (document, status) = ask(&peer).await?;
+                let peer = configured_relay(&shard.to_generic())?;
+                let (document, status) = fetch_status(&peer).await?;
                 expected.refuse_other_relay(&peer.url, &document)?;
                 Ok::<_, Failure>((document, status))
             };
@@ -128,8 +128,8 @@ impl SetAnswer {
         let heading =
             format!("{}, {} shards; `--shard` shows one in detail", config.name, self.shards.len());
         let mut lines = vec![StatusLine::new("relay", heading)];
-        lines.extend(self.shards.iter().map(ShardAnswer::line));
-        lines.extend(set_lines(&self.set));
+        lines.extend(self.shards.iter().map(ShardAnswer::summary_line));
+        lines.extend(shard_set_lines(&self.set));
         screen.show(&lines)
     }
 }
@@ -142,7 +142,7 @@ impl ShardAnswer {
     }
 
     /// Summarizes the shard's state, lag, parked events, gaps and worst problem in one line.
-    fn line(&self) -> StatusLine {
+    fn summary_line(&self) -> StatusLine {
         let name = match &self.relay {
             Some(status) => status.relay.state.name(),
             None if self.running => "running",
@@ -174,6 +174,6 @@ impl ShardAnswer {
         parts.extend(worst.map(|problem| problem.cause.clone()));
         let tone =
             if self.is_ready() { worst.map_or(Tone::Good, Problem::tone) } else { Tone::Bad };
-        StatusLine::new("shard", parts.join(", ")).tone(tone)
+        StatusLine::new("shard", parts.join(", ")).with_tone(tone)
     }
 }

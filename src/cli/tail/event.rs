@@ -8,22 +8,22 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::cli::screen::{StatusLine, Tone};
-use crate::config::{Config, NameRules, PostgresConfig, Refused};
+use crate::config::{Config, NameRules, PostgresConfig, RejectionPolicy};
 use crate::outbox::{OutboxEvent, Role, Transaction};
-use crate::primitives::failure::{Class, Failure};
-use crate::primitives::terminal::cut;
+use crate::primitives::failure::{Failure, FailureClass};
+use crate::primitives::terminal::truncate_with_ellipsis;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_bytes;
 use crate::routing::{Destination, Headers, Routed, RoutedEvent, Router, Undeliverable};
 use crate::schema::RecordPart;
-use crate::sink::stdout::Line;
+use crate::sink::stdout::JsonLine;
 
 /// How much of a payload the text output shows.
-const BEGINNING: usize = 300;
+const MAX_PAYLOAD_CHARS: usize = 300;
 
 /// Which events to show: all of these must hold.
 #[derive(Debug, Args)]
-pub(super) struct Wanted {
+pub(super) struct TailFilter {
     /// Show only events with this aggregate ID or message key
     #[arg(long)]
     key: Option<String>,
@@ -36,13 +36,13 @@ pub(super) struct Wanted {
 }
 
 /// An event and what the relay would do with it.
-pub(super) struct Seen<'a> {
+pub(super) struct TailedEvent<'a> {
     row: OutboxEvent,
     transaction: Transaction,
     /// The sink's name and the message that it would receive, or the reason why there is no message.
-    routed: Result<(&'a str, RoutedEvent), Withheld>,
+    routed: Result<(&'a str, RoutedEvent), NotSent>,
     /// How the sink names its destinations. It is `None` for RabbitMQ, and for an event that would not be sent.
-    rules: Option<&'static NameRules>,
+    name_rules: Option<&'static NameRules>,
     /// The message key decoded to JSON, if the route encodes it as Avro.
     decoded_key: Option<Box<RawValue>>,
     /// The message value decoded to JSON, if the route encodes it as Avro.
@@ -50,7 +50,7 @@ pub(super) struct Seen<'a> {
 }
 
 /// Explains why an event would not be sent.
-struct Withheld {
+struct NotSent {
     reason: Failure,
     /// What the relay would do with an undeliverable event. It is `None` if the configuration drops the event, because
     /// `reason` already says so.
@@ -65,7 +65,7 @@ struct OutcomeText {
     terminal: &'static str,
 }
 
-impl<'a> Seen<'a> {
+impl<'a> TailedEvent<'a> {
     /// Routes `row` as the relay would.
     pub(super) fn new(
         row: OutboxEvent,
@@ -78,20 +78,20 @@ impl<'a> Seen<'a> {
                 let sink = config.sinks.get(usize::from(event.sink.0));
                 Ok((sink.map_or("", |(name, _)| name), event))
             }
-            Routed::Dropped(..) => Err(unwanted("its route drops it")),
+            Routed::Dropped(..) => Err(dropped_by_config("its route drops it")),
             Routed::Unmatched(_) => {
-                Err(unwanted("no route matches it, and `on_unmatched` is `drop`"))
+                Err(dropped_by_config("no route matches it, and `on_unmatched` is `drop`"))
             }
             Routed::Undeliverable(Undeliverable { reason, route, .. }) => {
-                let outcome = Some(becomes(router.refused(route), &reason));
-                Err(Withheld { reason, outcome })
+                let outcome = Some(describe_outcome(router.rejection_policy(route), &reason));
+                Err(NotSent { reason, outcome })
             }
         };
 
         let message = routed.as_ref().ok().map(|(_, event)| event);
         let sink = message.and_then(|event| config.sinks.get(usize::from(event.sink.0)));
         let decode_avro = |part: RecordPart| {
-            let json = message?.decoded(&config.routes, part)?;
+            let json = message?.avro_as_json(&config.routes, part)?;
             RawValue::from_string(json).ok()
         };
         let decoded_key = decode_avro(RecordPart::Key);
@@ -102,11 +102,11 @@ impl<'a> Seen<'a> {
             routed,
             decoded_key,
             decoded_payload,
-            rules: sink.and_then(|(_, settings)| settings.name_rules()),
+            name_rules: sink.and_then(|(_, settings)| settings.name_rules()),
         }
     }
 
-    fn committed(&self) -> Timestamp {
+    fn commit_time(&self) -> Timestamp {
         Timestamp::from_micros(self.transaction.commit_time_micros)
     }
 
@@ -116,7 +116,7 @@ impl<'a> Seen<'a> {
             |role| self.row.text(role).map_or(Cow::Borrowed("-"), String::from_utf8_lossy);
         let event_type = column_text(Role::EventType);
         let id = column_text(Role::Id);
-        let event = format!("{event_type} {id}, committed {}", self.committed());
+        let event = format!("{event_type} {id}, committed {}", self.commit_time());
         let mut lines = vec![StatusLine::new("event", event)];
         match &self.routed {
             Ok((sink, event)) => {
@@ -125,16 +125,16 @@ impl<'a> Seen<'a> {
                 let key = decoded_key.or(event.key.as_deref());
                 let decoded_value = self.decoded_payload.as_ref().map(|json| json.get().as_bytes());
                 let value = decoded_value.or(event.value.as_deref());
-                let to = format!("{sink}: {}", destination(event, key, self.rules));
-                lines.push(StatusLine::new("to", to).tone(Tone::Good));
-                lines.push(StatusLine::new("headers", headers(&event.headers)));
-                lines.push(StatusLine::new("payload", beginning(value)));
+                let to = format!("{sink}: {}", format_destination(event, key, self.name_rules));
+                lines.push(StatusLine::new("to", to).with_tone(Tone::Good));
+                lines.push(StatusLine::new("headers", format_headers(&event.headers)));
+                lines.push(StatusLine::new("payload", payload_excerpt(value)));
             }
-            Err(Withheld { reason, outcome }) => {
-                lines.push(StatusLine::new("not sent", reason.to_string()).tone(Tone::Bad));
+            Err(NotSent { reason, outcome }) => {
+                lines.push(StatusLine::new("not sent", reason.to_string()).with_tone(Tone::Bad));
                 lines.extend(outcome.map(|text| StatusLine::new("outcome", text.terminal)));
                 lines.extend(reason.known_fix().map(|fix| StatusLine::new("fix", fix)));
-                let payload = beginning(self.row.text(Role::Payload));
+                let payload = payload_excerpt(self.row.text(Role::Payload));
                 lines.push(StatusLine::new("payload", payload));
             }
         }
@@ -145,13 +145,13 @@ impl<'a> Seen<'a> {
     pub(super) fn json(&self) -> String {
         let column_text = |role| self.row.text(role).map(String::from_utf8_lossy);
         let line = match &self.routed {
-            Ok((sink, event)) => serde_json::to_string(&Sent {
+            Ok((sink, event)) => serde_json::to_string(&SentLine {
                 sink,
-                event: Line(event),
+                event: JsonLine(event),
                 decoded_key: self.decoded_key.as_deref(),
                 decoded_payload: self.decoded_payload.as_deref(),
             }),
-            Err(Withheld { reason, outcome }) => serde_json::to_string(&UnsentLine {
+            Err(NotSent { reason, outcome }) => serde_json::to_string(&NotSentLine {
                 not_sent: reason.to_string(),
                 then: outcome.map(|text| text.json),
                 fix: reason.known_fix(),
@@ -160,7 +160,7 @@ impl<'a> Seen<'a> {
                 aggregate_id: column_text(Role::AggregateId),
                 event_type: column_text(Role::EventType),
                 lsn: self.transaction.commit_lsn.to_string(),
-                commit_time: self.committed(),
+                commit_time: self.commit_time(),
             }),
         };
         // Serialization cannot fail, because all map keys are strings.
@@ -170,11 +170,11 @@ impl<'a> Seen<'a> {
 
 /// The JSON line for an event that would be sent.
 #[derive(Serialize)]
-struct Sent<'a> {
+struct SentLine<'a> {
     sink: &'a str,
     /// The fields that the `stdout` sink prints for an event.
     #[serde(flatten)]
-    event: Line<'a>,
+    event: JsonLine<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     decoded_key: Option<&'a RawValue>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -183,7 +183,7 @@ struct Sent<'a> {
 
 /// The JSON line for an event that would not be sent.
 #[derive(Serialize)]
-struct UnsentLine<'a> {
+struct NotSentLine<'a> {
     /// The reason why it would not be sent.
     not_sent: String,
     /// What the relay would do with the event, if it is undeliverable.
@@ -197,9 +197,9 @@ struct UnsentLine<'a> {
     commit_time: Timestamp,
 }
 
-impl Wanted {
+impl TailFilter {
     /// Whether the event satisfies every option that is set.
-    pub(super) fn takes(&self, tailed: &Seen<'_>) -> bool {
+    pub(super) fn matches(&self, tailed: &TailedEvent<'_>) -> bool {
         let routed = tailed.routed.as_ref().ok();
         let is_unset_or_one_of = |wanted: &Option<String>, candidates: &[Option<&[u8]>]| {
             wanted.as_ref().is_none_or(|wanted| candidates.contains(&Some(wanted.as_bytes())))
@@ -219,21 +219,21 @@ impl Wanted {
 }
 
 /// Explains an event that the configuration drops on purpose. Only the failure's message is used, not its class.
-fn unwanted(reason: &str) -> Withheld {
-    Withheld { reason: Failure::new(Class::Poison, reason), outcome: None }
+fn dropped_by_config(reason: &str) -> NotSent {
+    NotSent { reason: Failure::new(FailureClass::Poison, reason), outcome: None }
 }
 
 /// Describes what the relay does, under the route's `policy`, with an event that is undeliverable for `reason`.
-fn becomes(policy: &Refused, reason: &Failure) -> OutcomeText {
+fn describe_outcome(policy: &RejectionPolicy, reason: &Failure) -> OutcomeText {
     match policy {
-        Refused::Halt => OutcomeText {
+        RejectionPolicy::Halt => OutcomeText {
             json: "the relay halts, and the later events of its ordering key wait",
             terminal: "the relay halts; later events with the same ordering key wait",
         },
-        Refused::Drop if policy.gives_up(reason) => {
+        RejectionPolicy::Drop if policy.drops_or_dead_letters(reason) => {
             OutcomeText { json: "it is given up", terminal: "dropped" }
         }
-        Refused::DeadLetter(_) if policy.gives_up(reason) => {
+        RejectionPolicy::DeadLetter(_) if policy.drops_or_dead_letters(reason) => {
             OutcomeText { json: "it is kept as a dead letter", terminal: "dead-lettered" }
         }
         _ => OutcomeText {
@@ -244,7 +244,11 @@ fn becomes(policy: &Refused, reason: &Failure) -> OutcomeText {
 }
 
 /// Describes where the event would go, with its message key if the sink has keys.
-fn destination(event: &RoutedEvent, key: Option<&[u8]>, rules: Option<&NameRules>) -> String {
+fn format_destination(
+    event: &RoutedEvent,
+    key: Option<&[u8]>,
+    rules: Option<&NameRules>,
+) -> String {
     // HTTP and NATS have no keys. `word` is their term for a destination: `path` or `subject`.
     if let Some(NameRules { word, has_key: false, .. }) = rules {
         return format!("{word} {}", event.destination.name());
@@ -258,7 +262,7 @@ fn destination(event: &RoutedEvent, key: Option<&[u8]>, rules: Option<&NameRules
     }
 }
 
-fn headers(headers: &Headers) -> String {
+fn format_headers(headers: &Headers) -> String {
     let header = |(name, value): (&str, Option<&bytes::Bytes>)| {
         let value = value.map_or(Cow::Borrowed("null"), |value| String::from_utf8_lossy(value));
         format!("{name}={value}")
@@ -267,12 +271,12 @@ fn headers(headers: &Headers) -> String {
 }
 
 /// Returns the payload for display. Long text is truncated and followed by its size. Binary data shows only its size.
-fn beginning(payload: Option<&[u8]>) -> String {
+fn payload_excerpt(payload: Option<&[u8]>) -> String {
     let Some(payload) = payload else { return "null".to_owned() };
     let size = || show_bytes(payload.len() as f64);
     match std::str::from_utf8(payload) {
-        Ok(text) if text.chars().nth(BEGINNING).is_none() => text.to_owned(),
-        Ok(text) => format!("{} ({})", cut(text, BEGINNING), size()),
+        Ok(text) if text.chars().nth(MAX_PAYLOAD_CHARS).is_none() => text.to_owned(),
+        Ok(text) => format!("{} ({})", truncate_with_ellipsis(text, MAX_PAYLOAD_CHARS), size()),
         Err(_) => format!("{} of binary data", size()),
     }
 }

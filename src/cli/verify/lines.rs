@@ -10,22 +10,22 @@ use crate::primitives::advice::PARKED_LIST;
 use crate::primitives::unit::counted;
 
 /// Returns all lines of the report.
-pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
+pub(super) fn format_report(report: &VerifyReport) -> Vec<StatusLine> {
     let VerifyReport { missing, out_of_order, stale, copies, resent, unknown, .. } = report;
-    let mut lines = vec![summary(report), StatusLine::new("compared", compared(report))];
+    let mut lines = vec![summary(report), StatusLine::new("compared", describe_scope(report))];
 
-    add(
+    push_deviation(
         &mut lines,
         "missing",
         missing,
         "none",
         Tone::Bad,
-        format!("{} published but not found in Kafka", events(missing.count)),
+        format!("{} published but not found in Kafka", event_count_with_verb(missing.count)),
     );
-    lines.extend(receipts::missing_causes(&report.missing_causes));
-    lines.extend(fixes(missing));
+    lines.extend(receipts::missing_cause_lines(&report.missing_causes));
+    lines.extend(fix_lines(missing));
 
-    add(
+    push_deviation(
         &mut lines,
         "order",
         out_of_order,
@@ -36,7 +36,7 @@ pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
             counted(out_of_order.count, "event")
         ),
     );
-    lines.extend(fixes(out_of_order));
+    lines.extend(fix_lines(out_of_order));
 
     // This section is omitted if it is empty, so it needs no text for that case.
     if stale.count > 0 {
@@ -44,15 +44,15 @@ pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
             "{} whose last record is a duplicate of an older event",
             counted(stale.count, "key")
         );
-        add(&mut lines, "stale", stale, "", Tone::Bad, text);
-        lines.extend(fixes(stale));
+        push_deviation(&mut lines, "stale", stale, "", Tone::Bad, text);
+        lines.extend(fix_lines(stale));
     }
 
     let duplicates_text = format!(
         "{} (normal after a restart; consumers should deduplicate by ID)",
         counted(copies.count, "record")
     );
-    add(&mut lines, "duplicates", copies, "none", Tone::Plain, duplicates_text);
+    push_deviation(&mut lines, "duplicates", copies, "none", Tone::Plain, duplicates_text);
     if *resent > 0 {
         let text = format!("{} from a replay with `pgoutbox resend`", counted(*resent, "record"));
         lines.push(StatusLine::new("resent", text));
@@ -62,10 +62,10 @@ pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
         "{} without a matching outbox row (the row was deleted or is now routed elsewhere, or another producer writes to the topic)",
         counted(unknown.count, "record")
     );
-    add(&mut lines, "unknown", unknown, "none", Tone::Warning, unknown_text);
+    push_deviation(&mut lines, "unknown", unknown, "none", Tone::Warning, unknown_text);
 
-    lines.extend(receipts::elsewhere(&report.elsewhere));
-    lines.extend(absent(&report.absent));
+    lines.extend(receipts::earlier_destination_lines(&report.elsewhere));
+    lines.extend(excluded_line(&report.absent));
     let not_read = report.not_read.iter().map(|(sink, count)| {
         let count = counted(*count, "event");
         StatusLine::new(
@@ -74,14 +74,16 @@ pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
         )
     });
     lines.extend(not_read);
-    lines.extend(report.notes.iter().map(|note| StatusLine::new("note", note).tone(Tone::Warning)));
+    lines.extend(
+        report.notes.iter().map(|note| StatusLine::new("note", note).with_tone(Tone::Warning)),
+    );
     lines
 }
 
 /// Returns the line with the overall result. It says "ok" only if events were compared and no check was skipped.
 fn summary(report: &VerifyReport) -> StatusLine {
-    let line = |text: String, tone| StatusLine::new("result", text).tone(tone);
-    if !report.is_good() {
+    let line = |text: String, tone| StatusLine::new("result", text).with_tone(tone);
+    if !report.has_passed() {
         let problems = [
             (report.missing.count, "missing event"),
             (report.out_of_order.count, "out-of-order event"),
@@ -111,17 +113,17 @@ fn summary(report: &VerifyReport) -> StatusLine {
     }
     match report.absent.parked {
         0 => line(text, tone),
-        parked => line(format!("{text}; {} parked", events(parked)), Tone::Warning),
+        parked => line(format!("{text}; {} parked", event_count_with_verb(parked)), Tone::Warning),
     }
 }
 
 /// Returns the start of a sentence, such as "1 event is" or "2 events are".
-fn events(count: u64) -> String {
+fn event_count_with_verb(count: u64) -> String {
     format!("{} {}", counted(count, "event"), if count == 1 { "is" } else { "are" })
 }
 
 /// Says how many events were compared with how many records, and in which topics.
-fn compared(report: &VerifyReport) -> String {
+fn describe_scope(report: &VerifyReport) -> String {
     let topics = match &*report.topics {
         [topic] => format!("topic `{topic}`"),
         topics => counted(topics.len() as u64, "topic"),
@@ -133,7 +135,7 @@ fn compared(report: &VerifyReport) -> String {
 
 /// Appends the section for one kind of deviation. If it did not occur, that is only `text_if_none`. Otherwise, it is
 /// `text` in the color of `tone`, followed by examples.
-fn add(
+fn push_deviation(
     lines: &mut Vec<StatusLine>,
     label: &'static str,
     deviation: &Deviation,
@@ -142,11 +144,11 @@ fn add(
     text: String,
 ) {
     if deviation.count == 0 {
-        lines.push(StatusLine::new(label, text_if_none).tone(Tone::Good));
+        lines.push(StatusLine::new(label, text_if_none).with_tone(Tone::Good));
         return;
     }
-    lines.push(StatusLine::new(label, text).tone(tone));
-    lines.extend(deviation.examples.iter().map(|it| StatusLine::new("", example(it))));
+    lines.push(StatusLine::new(label, text).with_tone(tone));
+    lines.extend(deviation.examples.iter().map(|it| StatusLine::new("", format_example(it))));
     let more = deviation.count.saturating_sub(deviation.examples.len() as u64);
     if more > 0 {
         lines.push(StatusLine::new("", format!("… and {more} more")));
@@ -154,7 +156,7 @@ fn add(
 }
 
 /// Formats an example as `id ID, key KEY, TOPIC/PARTITION@OFFSET, TIME`, without the parts that it lacks.
-fn example(example: &VerifyExample) -> String {
+fn format_example(example: &VerifyExample) -> String {
     let VerifyExample { id, key, topic, partition, offset, time, .. } = example;
     let mut text = format!("id {}", id.as_deref().unwrap_or("unknown"));
     if let Some(key) = key {
@@ -170,12 +172,12 @@ fn example(example: &VerifyExample) -> String {
     text
 }
 
-fn fixes(deviation: &Deviation) -> impl Iterator<Item = StatusLine> {
+fn fix_lines(deviation: &Deviation) -> impl Iterator<Item = StatusLine> {
     deviation.fixes.iter().map(|command| StatusLine::new("", format!("fix: `{command}`")))
 }
 
 /// Returns the line that counts the events that are not expected in Kafka, by reason, or `None` if there are none.
-fn absent(absent: &AbsentEvents) -> Option<StatusLine> {
+fn excluded_line(absent: &AbsentEvents) -> Option<StatusLine> {
     let AbsentEvents { waiting, parked, given_up, earlier, deleted, compacted, dropped } = absent;
     let kinds = [
         (waiting, "pending or in flight"),
@@ -198,7 +200,7 @@ mod tests {
     use super::*;
 
     fn first_line(report: &VerifyReport) -> String {
-        of(report).remove(0).text
+        format_report(report).remove(0).text
     }
 
     #[test]

@@ -5,20 +5,23 @@ use crate::admin::verify::migration::{Difference, DifferenceGroup, MigrationRepo
 use crate::cli::screen::{StatusLine, Tone};
 use crate::primitives::unit::counted;
 
-const IDS: usize = 3;
-const TOPICS: usize = 5;
+const MAX_EXAMPLES_PER_DIFFERENCE: usize = 3;
+const MAX_TOPICS_PER_LINE: usize = 5;
 
 /// Returns all lines of the report.
-pub(super) fn of(report: &MigrationReport) -> Vec<StatusLine> {
+pub(super) fn format_report(report: &MigrationReport) -> Vec<StatusLine> {
     let mut lines = vec![summary(report)];
     if !report.topics.is_empty() {
         // The report counts the compared records by whether their outbox row was found.
         let records = counted(report.with_row + report.without_row, "record");
-        lines.push(StatusLine::new("compared", format!("{records} in {}", topics(&report.topics))));
+        lines.push(StatusLine::new(
+            "compared",
+            format!("{records} in {}", format_topic_list(&report.topics)),
+        ));
     }
-    lines.extend(report.differences.iter().flat_map(difference));
+    lines.extend(report.differences.iter().flat_map(difference_lines));
 
-    let warning = |text: &str| StatusLine::new("unverified", text).tone(Tone::Warning);
+    let warning = |text: &str| StatusLine::new("unverified", text).with_tone(Tone::Warning);
     if report.without_row > 0 {
         let records = counted(report.without_row, "record");
         lines.push(warning(&format!(
@@ -34,7 +37,7 @@ pub(super) fn of(report: &MigrationReport) -> Vec<StatusLine> {
     }
 
     if !report.possible_topics.is_empty() {
-        let topics = topics(&report.possible_topics);
+        let topics = format_topic_list(&report.possible_topics);
         let text = format!(
             "records with event IDs but no outbox rows are in {topics}; if this connector wrote them, pass `--topic`"
         );
@@ -61,33 +64,34 @@ fn summary(report: &MigrationReport) -> StatusLine {
     } else {
         (format!("ok: no differences in {records}"), Tone::Good)
     };
-    StatusLine::new("result", text).tone(tone)
+    StatusLine::new("result", text).with_tone(tone)
 }
 
 /// Formats a difference that a group of records shares: its description, examples and fix. The label is the part of
 /// the record that differs, such as the key.
-fn difference(group: &DifferenceGroup) -> [StatusLine; 3] {
+fn difference_lines(group: &DifferenceGroup) -> [StatusLine; 3] {
     let Difference { part, message, setting, fix } = &group.difference;
-    let examples = group.examples.iter().take(IDS).map(|example| match &example.id {
-        Some(id) => format!("id {id}"),
-        None => format!("{}/{}@{}", example.topic, example.partition, example.offset),
-    });
+    let examples =
+        group.examples.iter().take(MAX_EXAMPLES_PER_DIFFERENCE).map(|example| match &example.id {
+            Some(id) => format!("id {id}"),
+            None => format!("{}/{}@{}", example.topic, example.partition, example.offset),
+        });
     let fix = match fix {
         Some(value) => format!("fix: set `{setting}` to `{value}`"),
         None => format!("fix: review `{setting}`"),
     };
     [
         StatusLine::new(part, format!("{}: {message}", counted(group.count, "record")))
-            .tone(Tone::Bad),
+            .with_tone(Tone::Bad),
         StatusLine::new("", format!("for example {}", Vec::from_iter(examples).join(", "))),
         StatusLine::new("", fix),
     ]
 }
 
 /// Lists the first [`MAX_TOPICS_PER_LINE`] names, followed by the number of those that are left out.
-fn topics<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+fn format_topic_list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     let mut names = names.into_iter().map(|name| format!("`{name}`"));
-    let shown = Vec::from_iter(names.by_ref().take(TOPICS)).join(", ");
+    let shown = Vec::from_iter(names.by_ref().take(MAX_TOPICS_PER_LINE)).join(", ");
     match names.count() {
         0 => shown,
         more => format!("{shown} and {more} more"),

@@ -11,7 +11,7 @@ use crate::primitives::unit::counted;
 const MAX_DESTINATION_LINES: usize = 10;
 
 /// Returns a line for each cause that applies to at least one missing event.
-pub(super) fn missing_causes(causes: &MissingCauses) -> Vec<StatusLine> {
+pub(super) fn missing_cause_lines(causes: &MissingCauses) -> Vec<StatusLine> {
     let explanations = [
         (
             causes.lost_from_topic,
@@ -46,7 +46,7 @@ pub(super) fn missing_causes(causes: &MissingCauses) -> Vec<StatusLine> {
 
 /// Returns the section on events that an earlier configuration dropped or sent to another destination, with a line per
 /// destination. It is empty if there are no such events.
-pub(super) fn elsewhere(elsewhere: &EventsElsewhere) -> Vec<StatusLine> {
+pub(super) fn earlier_destination_lines(elsewhere: &EventsElsewhere) -> Vec<StatusLine> {
     if elsewhere.count == 0 {
         return Vec::new();
     }
@@ -57,7 +57,7 @@ pub(super) fn elsewhere(elsewhere: &EventsElsewhere) -> Vec<StatusLine> {
 
     let mut unlisted_events = elsewhere.count;
     for destination in elsewhere.destinations.iter().take(MAX_DESTINATION_LINES) {
-        lines.push(StatusLine::new("", describe(destination)));
+        lines.push(StatusLine::new("", describe_destination(destination)));
         unlisted_events = unlisted_events.saturating_sub(destination.count);
     }
     if unlisted_events > 0 {
@@ -67,7 +67,7 @@ pub(super) fn elsewhere(elsewhere: &EventsElsewhere) -> Vec<StatusLine> {
 }
 
 /// Says how many events went to one earlier destination, and whether they were found there.
-fn describe(earlier: &EarlierDestination) -> String {
+fn describe_destination(earlier: &EarlierDestination) -> String {
     let sink = earlier.sink.as_deref().unwrap_or_default();
     let name = earlier.destination.as_deref().unwrap_or_default();
     let cluster = earlier.cluster_id.as_deref().unwrap_or_default();

@@ -101,7 +101,7 @@ pub enum AlertMetric {
 pub enum Unit {
     Count,
     /// A fraction from 0 to 1.
-    Share,
+    Fraction,
     /// A size, written like `1GiB`.
     Bytes,
     /// A duration, written like `5m`.
@@ -125,7 +125,7 @@ const METRICS: [(AlertMetric, &str, Unit); 48] = {
         (M::ParkedEvents, "parked_events", Unit::Count),
         (M::ParkedBytes, "parked_bytes", Unit::Bytes),
         (M::ParkedKeys, "parked_keys", Unit::Count),
-        (M::ParkedShare, "parked_share", Unit::Share),
+        (M::ParkedShare, "parked_share", Unit::Fraction),
         (M::WaitingEvents, "waiting_events", Unit::Count),
         (M::OldestUnacknowledgedSeconds, "oldest_unacknowledged_seconds", Unit::Seconds),
         (M::SlotConfirmedLagBytes, "slot_confirmed_lag_bytes", Unit::Bytes),
@@ -185,7 +185,7 @@ impl AlertMetric {
     }
 
     /// Whether the metric exists for the relay's source, which is Cassandra if `is_cassandra` and PostgreSQL otherwise.
-    pub fn applies(self, is_cassandra: bool) -> bool {
+    pub fn applies_to_source(self, is_cassandra: bool) -> bool {
         let needs_postgres = self.name().starts_with("slot_")
             || matches!(
                 self,
@@ -212,15 +212,15 @@ impl AlertMetric {
         }
     }
 
-    pub fn named(wanted: &str) -> Option<Self> {
+    pub fn from_name(wanted: &str) -> Option<Self> {
         METRICS.iter().find(|(_, name, _)| *name == wanted).map(|(metric, ..)| *metric)
     }
 
     /// Formats `value` in this metric's unit, such as `1.5GiB`. Counts are rounded to one decimal, and fractions to two.
-    pub fn show(self, value: f64) -> String {
+    pub fn format_value(self, value: f64) -> String {
         match self.unit() {
             Unit::Count => format!("{}", (value * 10.0).round() / 10.0),
-            Unit::Share => format!("{}", (value * 100.0).round() / 100.0),
+            Unit::Fraction => format!("{}", (value * 100.0).round() / 100.0),
             Unit::Flag => format!("{value}"),
             Unit::Bytes => show_bytes(value),
             Unit::Seconds => show_seconds(value),
@@ -244,20 +244,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_metric_has_its_own_name() {
+    fn metric_names_are_unique() {
         for metric in AlertMetric::all() {
-            assert_eq!(AlertMetric::named(metric.name()), Some(metric));
+            assert_eq!(AlertMetric::from_name(metric.name()), Some(metric));
         }
     }
 
     #[test]
-    fn a_value_is_shown_as_it_would_be_written() {
+    fn values_are_formatted_in_the_unit_of_their_metric() {
         let gib = 1_073_741_824.0;
-        assert_eq!(AlertMetric::SlotConfirmedLagBytes.show(1.5 * gib), "1.5GiB");
-        assert_eq!(AlertMetric::SlotSafeWalBytes.show(-2048.0), "-2KiB");
-        assert_eq!(AlertMetric::SlotLagSeconds.show(300.0), "5m");
-        assert_eq!(AlertMetric::SlotWalStatus.show(2.0), "unreserved");
-        assert_eq!(AlertMetric::WindowEvents.show(10_000.0), "10000");
-        assert_eq!(AlertMetric::ParkedShare.show(0.8251), "0.83");
+        assert_eq!(AlertMetric::SlotConfirmedLagBytes.format_value(1.5 * gib), "1.5GiB");
+        assert_eq!(AlertMetric::SlotSafeWalBytes.format_value(-2048.0), "-2KiB");
+        assert_eq!(AlertMetric::SlotLagSeconds.format_value(300.0), "5m");
+        assert_eq!(AlertMetric::SlotWalStatus.format_value(2.0), "unreserved");
+        assert_eq!(AlertMetric::WindowEvents.format_value(10_000.0), "10000");
+        assert_eq!(AlertMetric::ParkedShare.format_value(0.8251), "0.83");
     }
 }

@@ -7,7 +7,7 @@
 use hyper::Uri;
 
 use crate::config::field::{Field, Fields};
-use crate::config::tls::tls;
+use crate::config::tls::parse_tls;
 use crate::config::{ConfigError, Secret, TlsFiles, percent_decode};
 
 /// An HTTP server that receives alerts.
@@ -62,41 +62,41 @@ impl ReceiverKind {
     }
 }
 
-pub(super) fn receiver(
+pub(super) fn parse_receiver(
     field: &Field<'_>,
     kind: ReceiverKind,
 ) -> Result<ReceiverConfig, ConfigError> {
     let example_url = "http://alertmanager:9093";
-    let endpoint = endpoint(field, example_url)?;
+    let endpoint = parse_endpoint(field, example_url)?;
     let EndpointConfig { url, address, credentials, tls } = endpoint;
     Ok(ReceiverConfig { kind, url, address, credentials, tls })
 }
 
 /// Parses an endpoint, which is either a URL or a map with `url`, credentials and `tls`. The error for an invalid URL
 /// suggests `example_url`.
-pub(in crate::config) fn endpoint(
+pub(in crate::config) fn parse_endpoint(
     field: &Field<'_>,
     example_url: &str,
 ) -> Result<EndpointConfig, ConfigError> {
     if !field.is_map() {
-        let (url, address, credentials) = url(field, example_url)?;
+        let (url, address, credentials) = parse_url(field, example_url)?;
         return Ok(EndpointConfig { url, address, credentials, tls: TlsFiles::default() });
     }
-    endpoint_settings(
-        &field.fields(&["url", "username", "password", "bearer_token", "tls"])?,
+    parse_endpoint_settings(
+        &field.map_with_keys(&["url", "username", "password", "bearer_token", "tls"])?,
         example_url,
     )
 }
 
 /// Parses the keys of an endpoint from a map that may also have other keys. Explicit credentials override those in
 /// the URL.
-pub(in crate::config) fn endpoint_settings(
+pub(in crate::config) fn parse_endpoint_settings(
     fields: &Fields<'_>,
     example_url: &str,
 ) -> Result<EndpointConfig, ConfigError> {
-    let (url, address, url_credentials) = url(fields.need("url")?, example_url)?;
-    let credentials = credentials(fields.field, fields)?.or(url_credentials);
-    let tls = fields.read("tls", tls)?.unwrap_or_default();
+    let (url, address, url_credentials) = parse_url(fields.need("url")?, example_url)?;
+    let credentials = parse_credentials(fields.field, fields)?.or(url_credentials);
+    let tls = fields.read("tls", parse_tls)?.unwrap_or_default();
     if let Some(tls) = fields.get("tls")
         && !address.starts_with("https://")
     {
@@ -106,8 +106,11 @@ pub(in crate::config) fn endpoint_settings(
 }
 
 /// Parses `username` and `password`, or `bearer_token`, from `fields`, which are the entries of the map `field`.
-fn credentials(field: &Field<'_>, fields: &Fields<'_>) -> Result<Option<Credentials>, ConfigError> {
-    let username = fields.read("username", Field::filled_text)?;
+fn parse_credentials(
+    field: &Field<'_>,
+    fields: &Fields<'_>,
+) -> Result<Option<Credentials>, ConfigError> {
+    let username = fields.read("username", Field::non_empty_text)?;
     let password = fields.read("password", Field::secret)?;
     let token = fields.read("bearer_token", Field::bearer_token)?;
     match (username, password, token) {
@@ -121,7 +124,7 @@ fn credentials(field: &Field<'_>, fields: &Fields<'_>) -> Result<Option<Credenti
 }
 
 /// Parses a URL, and returns the `url`, `address` and `credentials` of an [`EndpointConfig`], in that order.
-fn url(
+fn parse_url(
     field: &Field<'_>,
     example_url: &str,
 ) -> Result<(Secret, String, Option<Credentials>), ConfigError> {
@@ -142,17 +145,17 @@ fn url(
         return Err(invalid());
     }
 
-    let credentials = userinfo.map(|userinfo| credentials_of_url(field, userinfo)).transpose()?;
+    let credentials = userinfo.map(|userinfo| parse_userinfo(field, userinfo)).transpose()?;
     let has_path_or_query = url.trim_end_matches('/') != address;
     if has_path_or_query || credentials.is_some() {
         // `config show` must print only the address.
-        field.expander.notes.secret(field, &format!("{address}/"));
+        field.context.annotations.record_secret(field, &format!("{address}/"));
     }
     Ok((Secret::new(url), address, credentials))
 }
 
 /// Decodes the `user:password` part of the URL in `field`.
-fn credentials_of_url(field: &Field<'_>, userinfo: &str) -> Result<Credentials, ConfigError> {
+fn parse_userinfo(field: &Field<'_>, userinfo: &str) -> Result<Credentials, ConfigError> {
     let invalid =
         || field.invalid("has credentials that are not a percent-encoded `user:password`");
     let (username, password) = userinfo.split_once(':').ok_or_else(invalid)?;
@@ -185,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_says_where_to_connect() {
+    fn http_address_returns_the_tls_flag_host_and_port() {
         let check = |url: &str, expected| {
             let url: Uri = url.parse().unwrap();
             assert_eq!(http_address(&url), expected, "{url}");

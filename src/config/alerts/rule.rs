@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::metric::{AlertMetric as M, Unit, WAL_STATUSES};
-use super::{AlertRule, Bound, Severity, is_name, labels};
+use super::{AlertRule, Bound, Severity, is_valid_name, parse_labels};
 use crate::config::field::{EIB, Field, Fields};
-use crate::config::{ConfigError, did_you_mean, nearest};
+use crate::config::{ConfigError, did_you_mean, most_similar};
 
 /// The YAML keys of one rule.
 const KEYS: [&str; 10] = [
@@ -29,7 +29,7 @@ const KEYS: [&str; 10] = [
 const MAX_RULES: usize = 200;
 
 /// How long a metric must stay healthy before its alert resolves, unless the rule sets `clear_after`.
-const CLEAR_AFTER: Duration = Duration::from_secs(10);
+const DEFAULT_CLEAR_AFTER: Duration = Duration::from_secs(10);
 
 // Thresholds are in bytes or seconds.
 const MIB: f64 = 1_048_576.0;
@@ -101,9 +101,9 @@ impl AlertRule {
             metric,
             bound,
             threshold,
-            clear,
-            wait: Duration::from_secs(seconds),
-            clear_after: CLEAR_AFTER,
+            clear_threshold: clear,
+            fire_after: Duration::from_secs(seconds),
+            clear_after: DEFAULT_CLEAR_AFTER,
             severity,
             labels: BTreeMap::new(),
             runbook_url: Some(format!("{runbooks}/{page}.md")),
@@ -114,8 +114,8 @@ impl AlertRule {
 
 /// Returns the effective rules of the `alerts` section. A configured rule that overrides a default takes its position,
 /// the other configured rules follow, and disabled rules are removed.
-pub(super) fn rules(fields: &Fields<'_>) -> Result<Vec<AlertRule>, ConfigError> {
-    let runbooks = fields.read_or("runbooks", "docs/runbooks", Field::filled_text)?;
+pub(super) fn parse_rules(fields: &Fields<'_>) -> Result<Vec<AlertRule>, ConfigError> {
+    let runbooks = fields.read_or("runbooks", "docs/runbooks", Field::non_empty_text)?;
     let defaults = AlertRule::defaults(runbooks.trim_end_matches('/'));
     let choices = [("on", true), ("off", false)];
     let has_defaults = fields.read_or("defaults", "on", |field| field.choice(&choices))?;
@@ -129,15 +129,15 @@ pub(super) fn rules(fields: &Fields<'_>) -> Result<Vec<AlertRule>, ConfigError> 
 
     let mut enabled_by_name = BTreeMap::new();
     for item in items {
-        let entries = item.named()?;
+        let entries = item.map_entries()?;
         let [(metric_name, settings)] = entries.as_slice() else {
             return Err(item.invalid(
                 "must map a metric name to a rule, as in `{slot_lag_seconds: {above: 10m}}`",
             ));
         };
-        let parsed = settings.recover(|field| {
-            let metric = metric(metric_name, field)?;
-            rule(metric, field, &defaults)
+        let parsed = settings.read_or_record_error(|field| {
+            let metric = find_metric(metric_name, field)?;
+            parse_rule(metric, field, &defaults)
         })?;
         // `config validate` records the error of an invalid rule, and continues with the next one.
         let Some((configured, enabled)) = parsed else { continue };
@@ -158,28 +158,28 @@ pub(super) fn rules(fields: &Fields<'_>) -> Result<Vec<AlertRule>, ConfigError> 
 }
 
 /// Looks up the metric `name`, which may have the prefix that it has in Prometheus. An error points to `field`'s key.
-fn metric(name: &str, field: &Field<'_>) -> Result<M, ConfigError> {
+fn find_metric(name: &str, field: &Field<'_>) -> Result<M, ConfigError> {
     let unprefixed = name.strip_prefix("pgoutbox_").unwrap_or(name);
-    M::named(unprefixed).ok_or_else(|| {
-        let suggestion = did_you_mean(nearest(unprefixed, M::all().map(M::name)));
+    M::from_name(unprefixed).ok_or_else(|| {
+        let suggestion = did_you_mean(most_similar(unprefixed, M::all().map(M::name)));
         ConfigError::invalid(field.key_location, format!("unknown metric `{name}`{suggestion}"))
     })
 }
 
 /// Parses one rule, and returns it with whether it is enabled. If it overrides a default rule, it inherits the settings
 /// that it omits.
-fn rule(
+fn parse_rule(
     metric: M,
     field: &Field<'_>,
     defaults: &[AlertRule],
 ) -> Result<(AlertRule, bool), ConfigError> {
-    let fields = field.fields(&KEYS)?;
+    let fields = field.map_with_keys(&KEYS)?;
     let severities =
         [Severity::Info, Severity::Warning, Severity::Critical].map(|level| (level.name(), level));
     let severity = fields.read("severity", |field| field.choice(&severities))?;
     let requirement = "must be 1 to 100 letters, digits and `_`, and not begin with a digit";
-    let name = fields.read("name", |field| field.valid_text(requirement, is_name))?;
-    let default = default_of(metric, name.as_deref(), severity, defaults);
+    let name = fields.read("name", |field| field.valid_text(requirement, is_valid_name))?;
+    let default = find_overridden_default(metric, name.as_deref(), severity, defaults);
 
     let choices = [("true", true), ("false", false)];
     let is_enabled = fields.read_or("enabled", "true", |field| field.choice(&choices))?;
@@ -187,8 +187,8 @@ fn rule(
         return Err(field.invalid("is disabled, but matches no default rule"));
     }
 
-    let (bound, threshold, clear) = limits(metric, field, &fields, default)?;
-    let duration = |field: &Field<'_>| field.duration(Duration::ZERO);
+    let (bound, threshold, clear) = parse_thresholds(metric, field, &fields, default)?;
+    let duration = |field: &Field<'_>| field.duration_at_least(Duration::ZERO);
     let rule = AlertRule {
         // A new rule without a name is named after its metric, as in `PgoutboxSlotSafeWalBytes`.
         name: name
@@ -197,13 +197,16 @@ fn rule(
         metric,
         bound,
         threshold,
-        clear,
-        wait: fields.read("for", duration)?.or(default.map(|rule| rule.wait)).unwrap_or_default(),
-        clear_after: fields.read("clear_after", duration)?.unwrap_or(CLEAR_AFTER),
+        clear_threshold: clear,
+        fire_after: fields
+            .read("for", duration)?
+            .or(default.map(|rule| rule.fire_after))
+            .unwrap_or_default(),
+        clear_after: fields.read("clear_after", duration)?.unwrap_or(DEFAULT_CLEAR_AFTER),
         severity: severity.or(default.map(|rule| rule.severity)).unwrap_or(Severity::Warning),
-        labels: fields.read("labels", labels)?.unwrap_or_default(),
+        labels: fields.read("labels", parse_labels)?.unwrap_or_default(),
         runbook_url: fields
-            .read("runbook_url", Field::filled_text)?
+            .read("runbook_url", Field::non_empty_text)?
             .or_else(|| default?.runbook_url.clone()),
     };
 
@@ -220,7 +223,7 @@ fn rule(
 
 /// Finds the default rule for `metric` that a configured rule overrides. If the configured rule has a `name`, that must
 /// match. Otherwise, it overrides the metric's only default or, among several, the one with the same severity.
-fn default_of<'a>(
+fn find_overridden_default<'a>(
     metric: M,
     name: Option<&str>,
     severity: Option<Severity>,
@@ -239,20 +242,20 @@ fn default_of<'a>(
 
 /// Returns a rule's bound, threshold and clear threshold. Without `above` or `below`, they come from the `default` rule.
 /// With either, the clear threshold defaults to the threshold itself.
-fn limits(
+fn parse_thresholds(
     metric: M,
     field: &Field<'_>,
     fields: &Fields<'_>,
     default: Option<&AlertRule>,
 ) -> Result<(Bound, f64, f64), ConfigError> {
-    let read = |key| fields.read(key, |field: &Field<'_>| value(metric, field));
+    let read = |key| fields.read(key, |field: &Field<'_>| parse_threshold(metric, field));
     let (bound, threshold, default_clear) = match (read("above")?, read("below")?, default) {
         (Some(_), Some(_), _) => {
             return Err(field.invalid("takes `above` or `below`, not both"));
         }
         (Some(above), None, _) => (Bound::Above, above, above),
         (None, Some(below), _) => (Bound::Below, below, below),
-        (None, None, Some(rule)) => (rule.bound, rule.threshold, rule.clear),
+        (None, None, Some(rule)) => (rule.bound, rule.threshold, rule.clear_threshold),
         (None, None, None) => return Err(field.invalid("needs `above` or `below`")),
     };
 
@@ -270,18 +273,20 @@ fn limits(
 }
 
 /// Parses a threshold that is written in the metric's unit.
-fn value(metric: M, field: &Field<'_>) -> Result<f64, ConfigError> {
+fn parse_threshold(metric: M, field: &Field<'_>) -> Result<f64, ConfigError> {
     match metric.unit() {
-        Unit::Bytes => field.size(0, EIB).map(|size| size as f64),
-        Unit::Seconds => field.duration(Duration::ZERO).map(|duration| duration.as_secs_f64()),
+        Unit::Bytes => field.bytes_between(0, EIB).map(|size| size as f64),
+        Unit::Seconds => {
+            field.duration_at_least(Duration::ZERO).map(|duration| duration.as_secs_f64())
+        }
         Unit::Flag => field.choice(&[("0", 0.0), ("1", 1.0)]),
         Unit::WalStatus => {
             let [reserved, extended, unreserved, lost] = WAL_STATUSES;
             field.choice(&[(reserved, 0.0), (extended, 1.0), (unreserved, 2.0), (lost, 3.0)])
         }
-        Unit::Count | Unit::Share => {
+        Unit::Count | Unit::Fraction => {
             let is_valid = |count: &f64| count.is_finite() && *count >= 0.0;
-            field.parsed("must be a number", |text| text.parse().ok().filter(is_valid))
+            field.parse_text("must be a number", |text| text.parse().ok().filter(is_valid))
         }
     }
 }

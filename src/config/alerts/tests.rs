@@ -18,7 +18,7 @@ fn parse(alerts: &str) -> Result<AlertsConfig, String> {
 }
 
 #[track_caller]
-fn rule<'a>(alerts: &'a AlertsConfig, name: &str) -> &'a AlertRule {
+fn find_rule<'a>(alerts: &'a AlertsConfig, name: &str) -> &'a AlertRule {
     alerts.rules.iter().find(|rule| rule.name == name).unwrap_or_else(|| panic!("no {name}"))
 }
 
@@ -28,8 +28,11 @@ fn without_a_section_the_defaults_are_on_and_there_is_no_receiver() {
     // Of the 41 default rules, two apply only to Cassandra.
     assert_eq!(alerts.rules.len(), 39);
     assert!(alerts.receivers.is_empty());
-    let lag = rule(&alerts, "PgoutboxSlotLagSeconds");
-    assert_eq!((lag.threshold, lag.clear, lag.wait), (300.0, 60.0, Duration::from_secs(30)));
+    let lag = find_rule(&alerts, "PgoutboxSlotLagSeconds");
+    assert_eq!(
+        (lag.threshold, lag.clear_threshold, lag.fire_after),
+        (300.0, 60.0, Duration::from_secs(30))
+    );
     assert_eq!(lag.runbook_url.as_deref(), Some("docs/runbooks/slot-lag-seconds.md"));
     assert_eq!(alerts.rules, postgres_defaults());
 }
@@ -43,11 +46,11 @@ fn postgres_defaults() -> Vec<AlertRule> {
 }
 
 #[test]
-fn every_default_is_a_rule_that_can_end_and_has_its_own_name() {
+fn default_rules_can_resolve_and_are_unique() {
     let rules = AlertRule::defaults("docs/runbooks");
     for rule in &rules {
-        assert!(!rule.bound.is_past(rule.clear, rule.threshold), "{}", rule.name);
-        assert!(is_name(&rule.name) && rule.name.starts_with("Pgoutbox"), "{}", rule.name);
+        assert!(!rule.bound.is_past(rule.clear_threshold, rule.threshold), "{}", rule.name);
+        assert!(is_valid_name(&rule.name) && rule.name.starts_with("Pgoutbox"), "{}", rule.name);
         // An override selects its default by name, or by metric and severity, so both must be unique.
         let has_same_identity = |other: &&AlertRule| {
             other.name == rule.name
@@ -58,7 +61,7 @@ fn every_default_is_a_rule_that_can_end_and_has_its_own_name() {
 }
 
 /// A section with every kind of receiver and rule.
-const WHOLE: &str = r#"
+const FULL_SECTION: &str = r#"
   alertmanager:
     - http://alertmanager:9093
     - {url: "https://[::1]:9093/prefix", username: me, password: hush-password, tls: {ca_file: ca.pem}}
@@ -78,8 +81,8 @@ const WHOLE: &str = r#"
 "#;
 
 #[test]
-fn every_key_is_read() {
-    let alerts = parse(WHOLE).unwrap();
+fn receivers_and_rules_are_parsed_with_all_their_settings() {
+    let alerts = parse(FULL_SECTION).unwrap();
     let receivers: Vec<(&str, &str)> = alerts
         .receivers
         .iter()
@@ -107,26 +110,29 @@ fn every_key_is_read() {
     assert_eq!(alerts.repeat, Duration::from_secs(300));
 
     // A rule that overrides a default inherits the settings that it omits.
-    let lag = rule(&alerts, "PgoutboxSlotLagBytes");
+    let lag = find_rule(&alerts, "PgoutboxSlotLagBytes");
     let gib = 1_073_741_824.0;
-    assert_eq!((lag.threshold, lag.clear, lag.wait), (gib, gib, Duration::from_secs(60)));
+    assert_eq!(
+        (lag.threshold, lag.clear_threshold, lag.fire_after),
+        (gib, gib, Duration::from_secs(60))
+    );
     assert_eq!(lag.severity, Severity::Critical);
     assert_eq!(lag.runbook_url.as_deref(), Some("https://wiki/runbooks/slot-lag-bytes.md"));
-    let backlog = rule(&alerts, "PgoutboxBacklog");
-    assert_eq!((backlog.threshold, backlog.clear), (10_000.0, 5_000.0));
-    assert_eq!(backlog.wait, Duration::from_secs(600));
+    let backlog = find_rule(&alerts, "PgoutboxBacklog");
+    assert_eq!((backlog.threshold, backlog.clear_threshold), (10_000.0, 5_000.0));
+    assert_eq!(backlog.fire_after, Duration::from_secs(600));
 
     // This metric has two defaults. The one with the same severity is overridden, and the other keeps its 6 hours.
-    let imminent = rule(&alerts, "PgoutboxSlotExhaustionImminent");
-    assert_eq!((imminent.threshold, imminent.clear), (1800.0, 3600.0));
+    let imminent = find_rule(&alerts, "PgoutboxSlotExhaustionImminent");
+    assert_eq!((imminent.threshold, imminent.clear_threshold), (1800.0, 3600.0));
     assert_eq!(imminent.clear_after, Duration::from_secs(300));
-    assert_eq!(rule(&alerts, "PgoutboxSlotExhaustion").threshold, 21_600.0);
+    assert_eq!(find_rule(&alerts, "PgoutboxSlotExhaustion").threshold, 21_600.0);
 
     // Rules that match no default are added. The WAL status `extended` has the value 1.
-    let custom = rule(&alerts, "WalStatusOurs");
+    let custom = find_rule(&alerts, "WalStatusOurs");
     assert_eq!((custom.threshold, custom.labels["page"].as_str()), (1.0, "yes"));
-    assert_eq!(rule(&alerts, "PgoutboxSlotSafeWalBytes").severity, Severity::Warning);
-    let halted = rule(&alerts, "PgoutboxHalted");
+    assert_eq!(find_rule(&alerts, "PgoutboxSlotSafeWalBytes").severity, Severity::Warning);
+    let halted = find_rule(&alerts, "PgoutboxHalted");
     assert_eq!(halted.runbook_url.as_deref(), Some("https://wiki/halted"));
     // One rule was disabled and two were added.
     assert!(alerts.rules.iter().all(|rule| rule.name != "PgoutboxSlotLagSeconds"));
@@ -134,7 +140,7 @@ fn every_key_is_read() {
 }
 
 #[test]
-fn a_rule_keeps_the_place_of_the_default_that_it_replaces() {
+fn an_override_keeps_the_position_of_its_default_rule() {
     let names = |alerts: &AlertsConfig| -> Vec<String> {
         alerts.rules.iter().map(|rule| rule.name.clone()).collect()
     };
@@ -156,70 +162,76 @@ fn defaults_can_be_off() {
 }
 
 #[test]
-fn nothing_secret_is_shown() {
-    let shown = format!("{:?}", parse(WHOLE).unwrap());
+fn debug_output_contains_no_secret() {
+    let shown = format!("{:?}", parse(FULL_SECTION).unwrap());
     assert!(!shown.contains("hush"), "{shown}");
 }
 
 /// Asserts that the section is rejected with `error`, which begins with the line and column.
 #[track_caller]
-fn check(alerts: &str, error: &str) {
+fn assert_rejected(alerts: &str, error: &str) {
     let found = parse(alerts).expect_err(alerts);
     assert_eq!(found, format!("/etc/pgoutbox.yaml:{error}"));
 }
 
 #[test]
-fn a_wrong_rule_is_an_error_with_its_place() {
-    check(
+fn an_invalid_rule_is_reported_with_its_location() {
+    assert_rejected(
         "  rules: [slot_lag_second: {above: 5m}]",
         "3:11: unknown metric `slot_lag_second`, did you mean `slot_lag_seconds`?",
     );
-    check("  rules: [window_events: {abov: 5}]", "3:27: unknown key `abov`, did you mean `above`?");
-    check(
+    assert_rejected(
+        "  rules: [window_events: {abov: 5}]",
+        "3:27: unknown key `abov`, did you mean `above`?",
+    );
+    assert_rejected(
         "  rules: [slot_safe_wal_bytes: {}]",
         "3:32: `alerts.rules[0].slot_safe_wal_bytes` needs `above` or `below`",
     );
-    check(
+    assert_rejected(
         "  rules: [window_events: {above: 5, below: 3}]",
         "3:26: `alerts.rules[0].window_events` takes `above` or `below`, not both",
     );
-    check(
+    assert_rejected(
         "  rules: [window_events: {above: 5, clear: 6}]",
         "3:37: `alerts.rules[0].window_events.clear` must not be above `above`: the alert would never resolve",
     );
-    check(
+    assert_rejected(
         "  rules: [slot_lag_seconds: {above: 5}]",
         "3:37: `alerts.rules[0].slot_lag_seconds.above` must be a duration, as in `30s`, `250ms` or `5m`",
     );
-    check(
+    assert_rejected(
         "  rules: [slot_wal_status: {above: reservd}]",
         "3:36: unknown value of `alerts.rules[0].slot_wal_status.above` `reservd`, did you mean `reserved`?",
     );
-    check(
+    assert_rejected(
         "  rules: [halted: {severity: critcal}]",
         "3:30: unknown value of `alerts.rules[0].halted.severity` `critcal`, did you mean `critical`?",
     );
-    check(
+    assert_rejected(
         "  rules: [window_events: {above: 5}, window_events: {above: 9}]",
         "3:38: duplicate rule name `PgoutboxBacklog`: set a different `name` on one of the rules",
     );
-    check(
+    assert_rejected(
         "  rules: [window_events: {above: 5, name: PgoutboxHalted}]",
         "3:11: `PgoutboxHalted` is the name of the default rule for `halted`",
     );
-    check(
+    assert_rejected(
         "  rules: [window_bytes: {enabled: false}]",
         "3:25: `alerts.rules[0].window_bytes` is disabled, but matches no default rule",
     );
-    check(
+    assert_rejected(
         "  labels: {severity: x}",
         "3:12: label `severity` is reserved: the relay sets it on every alert",
     );
-    check("  labels: {a-b: x}", "3:12: invalid label name `a-b`: use only letters, digits and `_`");
+    assert_rejected(
+        "  labels: {a-b: x}",
+        "3:12: invalid label name `a-b`: use only letters, digits and `_`",
+    );
 }
 
 #[test]
-fn a_wrong_receiver_is_an_error_without_its_secrets() {
+fn an_invalid_receiver_is_reported_without_its_secrets() {
     let requirement = "must be a URL such as `http://alertmanager:9093`";
     for url in [
         "hush:9093",
@@ -229,28 +241,31 @@ fn a_wrong_receiver_is_an_error_without_its_secrets() {
         "http://a:0/hush",
         "http://a#hush",
     ] {
-        check(&format!("  webhook: \"{url}\""), &format!("3:12: `alerts.webhook` {requirement}"));
+        assert_rejected(
+            &format!("  webhook: \"{url}\""),
+            &format!("3:12: `alerts.webhook` {requirement}"),
+        );
     }
-    check(
+    assert_rejected(
         "  webhook: http://hush@host/",
         "3:12: `alerts.webhook` has credentials that are not a percent-encoded `user:password`",
     );
-    check(
+    assert_rejected(
         "  webhook: {url: http://host, bearer_token: \"hush hush\"}",
         "3:45: `alerts.webhook.bearer_token` must contain only visible ASCII characters",
     );
-    check(
+    assert_rejected(
         "  webhook: {url: http://host, username: me}",
         "3:12: `alerts.webhook` takes `username` and `password`, or `bearer_token`",
     );
-    check(
+    assert_rejected(
         "  webhook: {url: http://host, tls: {ca_file: a}}",
         "3:36: `alerts.webhook.tls` needs a `url` that begins with `https://`",
     );
 }
 
 #[test]
-fn false_and_true_stand_for_off_and_on() {
+fn the_defaults_setting_accepts_booleans_as_well_as_on_and_off() {
     for (word, has_rules) in [("off", false), ("false", false), ("on", true), ("true", true)] {
         let text = format!("{{source: {{postgres: {{url: x}}}}, alerts: {{defaults: {word}}}}}");
         let config = crate::config::Config::parse(&text, None, &|_| None).unwrap();

@@ -10,14 +10,14 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::JSON_SCHEMA;
-use crate::config::expand::Expander;
+use crate::config::expand::ParseContext;
 use crate::config::field::{Field, Yaml};
 use crate::config::{AlertMetric, root, text, yaml};
 
-const SAMPLES: &str = "src/config/json_schema/samples";
+const SAMPLES_DIR: &str = "src/config/json_schema/samples";
 
 /// Returns the contents of the files with `extension` in `folder`, which is relative to the crate's root.
-fn files(folder: &str, extension: &str) -> Vec<String> {
+fn read_files(folder: &str, extension: &str) -> Vec<String> {
     let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)).unwrap();
     let paths = entries
         .map(|entry| entry.unwrap().path())
@@ -26,13 +26,13 @@ fn files(folder: &str, extension: &str) -> Vec<String> {
 }
 
 /// Returns `node` and all subschemas of `schema` that it reaches through `$ref`, `allOf` and `anyOf`.
-fn alternatives<'a>(schema: &'a Value, node: &'a Value) -> Vec<&'a Value> {
+fn resolve_subschemas<'a>(schema: &'a Value, node: &'a Value) -> Vec<&'a Value> {
     // A reference is a `#` followed by a JSON pointer.
     let referred = node["$ref"].as_str().map(|reference| schema.pointer(&reference[1..]).unwrap());
     let combined = ["allOf", "anyOf"].into_iter().filter_map(|key| node[key].as_array()).flatten();
     combined
         .chain(referred)
-        .flat_map(|subschema| alternatives(schema, subschema))
+        .flat_map(|subschema| resolve_subschemas(schema, subschema))
         .chain([node])
         .collect()
 }
@@ -55,9 +55,9 @@ fn all_closed_maps(node: &Value) -> BTreeSet<BTreeSet<String>> {
 
 /// Asserts that the schema allows the same keys and choices as the parser, for `field` and all values nested in it.
 /// `nodes` are the parts of the whole `schema` that describe `field`.
-fn compare(schema: &Value, nodes: &[&Value], field: &Field<'_>) {
-    let nodes = Vec::from_iter(nodes.iter().flat_map(|node| alternatives(schema, node)));
-    let recorded = &field.expander.notes;
+fn assert_schema_matches_parser(schema: &Value, nodes: &[&Value], field: &Field<'_>) {
+    let nodes = Vec::from_iter(nodes.iter().flat_map(|node| resolve_subschemas(schema, node)));
+    let recorded = &field.context.annotations;
     let path = &field.path;
 
     if let Some(keys) = recorded.keys.borrow().get(path) {
@@ -83,15 +83,15 @@ fn compare(schema: &Value, nodes: &[&Value], field: &Field<'_>) {
     if let Yaml::List(items) = &field.yaml {
         let nodes = Vec::from_iter(nodes.iter().map(|node| &node["items"]));
         for item in items {
-            compare(schema, &nodes, item);
+            assert_schema_matches_parser(schema, &nodes, item);
         }
     }
-    for (key, value) in field.named().unwrap_or_default() {
+    for (key, value) in field.map_entries().unwrap_or_default() {
         // `additionalProperties` describes the values of user-defined keys, such as the names of sinks.
         let nodes = nodes
             .iter()
             .map(|node| node["properties"].get(key).unwrap_or(&node["additionalProperties"]));
-        compare(schema, &Vec::from_iter(nodes), value);
+        assert_schema_matches_parser(schema, &Vec::from_iter(nodes), value);
     }
 }
 
@@ -99,12 +99,12 @@ fn compare(schema: &Value, nodes: &[&Value], field: &Field<'_>) {
 fn the_schema_has_the_parsers_keys_and_choices() {
     let schema: Value = serde_json::from_str(JSON_SCHEMA).unwrap();
     let mut parsed_maps = BTreeSet::new();
-    for sample in files(SAMPLES, "yaml") {
-        let context = Expander::new(&|_| None, &text::read_verbatim, PathBuf::new());
+    for sample in read_files(SAMPLES_DIR, "yaml") {
+        let context = ParseContext::new(&|_| None, &text::read_verbatim, PathBuf::new());
         let file = yaml::parse(&sample, &context).unwrap();
-        root::config(&file).unwrap();
-        compare(&schema, &[&schema], &file);
-        parsed_maps.extend(context.notes.keys.take().into_values().map(BTreeSet::from_iter));
+        root::parse_config(&file).unwrap();
+        assert_schema_matches_parser(&schema, &[&schema], &file);
+        parsed_maps.extend(context.annotations.keys.take().into_values().map(BTreeSet::from_iter));
     }
     assert_eq!(all_closed_maps(&schema), parsed_maps, "the samples must reach every map");
     for metric in AlertMetric::all() {
@@ -122,7 +122,7 @@ fn the_schema_accepts_every_example_and_rejects_a_typo() {
     };
 
     // The examples include every YAML block of the documentation that is a complete configuration.
-    let pages = [files("docs", "md"), files(".", "md")].concat();
+    let pages = [read_files("docs", "md"), read_files(".", "md")].concat();
     let blocks = pages.iter().flat_map(|page| {
         page.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next())
     });
@@ -130,8 +130,8 @@ fn the_schema_accepts_every_example_and_rejects_a_typo() {
         ["source:", "sinks:"].iter().all(|key| text.lines().any(|line| line.starts_with(key)))
     };
     let examples = [
-        files(SAMPLES, "yaml"),
-        files("connectors", "yaml"),
+        read_files(SAMPLES_DIR, "yaml"),
+        read_files("connectors", "yaml"),
         blocks.filter(is_complete).map(str::to_owned).collect(),
     ];
     assert!(examples.iter().all(|it| !it.is_empty()));

@@ -5,12 +5,12 @@
 use serde_json::Value;
 
 use crate::config::Config;
-use crate::config::tests::{RABBITMQ, SLOT, WHOLE, parse, with};
+use crate::config::tests::{FULL_CONFIG, RABBITMQ_CONFIG, SLOT_LINE, config_text, parse};
 
 #[test]
-fn what_is_shown_has_the_defaults() {
+fn the_output_includes_the_defaults() {
     let config = parse("source: {postgres: {url: postgres://localhost/shop}}").unwrap();
-    insta::assert_snapshot!(config.shown, @r#"
+    insta::assert_snapshot!(config.redacted_yaml, @r#"
     name: pgoutbox
     source:
       postgres:
@@ -65,17 +65,17 @@ fn what_is_shown_has_the_defaults() {
 }
 
 #[test]
-fn what_is_shown_would_be_read_alike() {
+fn parsing_the_output_yields_the_same_output() {
     // These are the complete sample configurations of the parser's own tests.
-    for text in [WHOLE, RABBITMQ] {
-        let shown = parse(text).unwrap().shown;
-        assert_eq!(parse(&shown).unwrap().shown, shown);
+    for text in [FULL_CONFIG, RABBITMQ_CONFIG] {
+        let shown = parse(text).unwrap().redacted_yaml;
+        assert_eq!(parse(&shown).unwrap().redacted_yaml, shown);
     }
 }
 
 /// Each default in the tables of docs/configuration.md must equal the one that `config show` prints.
 #[test]
-fn the_documentation_has_the_defaults() {
+fn the_documented_defaults_match_the_parser() {
     /// Returns the first value at `path`, in which `NAME` matches any key of a map, and `[]` any item of a list.
     fn find<'a>(value: &'a Value, path: &[&str]) -> Option<&'a Value> {
         match path {
@@ -88,13 +88,13 @@ fn the_documentation_has_the_defaults() {
 
     // The configuration has every kind of sink and route, so that all their defaults appear. The first argument has
     // the settings of the source, including a slot, and the second has the other sections.
-    let text = with(
-        &format!("{SLOT}    messages: [{{prefix: a}}]\n"),
+    let text = config_text(
+        &format!("{SLOT_LINE}    messages: [{{prefix: a}}]\n"),
         "sinks: {a: {kafka: {brokers: h:1}}, b: {rabbitmq: {url: amqp://h}}, \
          c: {http: {url: http://h}}, d: {nats: {servers: h}}}\n\
          routes: [{match: {x: y}, sink: a}, {match: {x: c}, sink: c}, {match: {x: d}, sink: d}, {sink: b}]\n",
     );
-    let shown: Value = serde_saphyr::from_str(&parse(&text).unwrap().shown).unwrap();
+    let shown: Value = serde_saphyr::from_str(&parse(&text).unwrap().redacted_yaml).unwrap();
 
     // A table row is checked if its first two cells, the key and the default, are each a single code span.
     let documentation = std::fs::read_to_string("docs/configuration.md").unwrap();
@@ -119,7 +119,7 @@ fn the_documentation_has_the_defaults() {
 
 /// The secrets are written as literals, as variables, as defaults of variables, and within URLs.
 #[test]
-fn what_is_shown_has_no_secret() {
+fn the_output_contains_no_secret() {
     let env = |name: &str| match name {
         "URL" => Some("postgres://relay:hush@db/shop".to_owned()),
         "SECRET" => Some("hush".to_owned()),
@@ -142,7 +142,7 @@ alerts:
   alertmanager: [{url: "http://am:9093", username: me, password: hush}, "http://me:hush@am:9093"]
   webhook: {url: "https://hooks.example.com/hush?key=hush", bearer_token: hush}
 "#;
-    let shown = Config::parse(text, None, &env).unwrap().shown;
+    let shown = Config::parse(text, None, &env).unwrap().redacted_yaml;
     assert!(!shown.contains("hush"), "{shown}");
     let hidden = shown.lines().filter(|line| line.contains("***") || line.contains("${env:"));
     insta::assert_snapshot!(hidden.map(str::trim).collect::<Vec<_>>().join("\n"), @r#"
@@ -162,7 +162,7 @@ alerts:
 
     for url in ["host=db user=me password = 'hush'", "postgres://me@db/shop?password=hush"] {
         let config = parse(&format!("source: {{postgres: {{url: \"{url}\"}}}}")).unwrap();
-        assert!(!config.shown.contains("hush"), "{}", config.shown);
+        assert!(!config.redacted_yaml.contains("hush"), "{}", config.redacted_yaml);
     }
 }
 
@@ -176,7 +176,7 @@ fn passwords_in_other_drivers_connection_strings_are_hidden() {
         "postgresql+psycopg://relay:hush@db/shop",
     ] {
         let text = format!("source: {{postgres: {{url: '{url}'}}}}");
-        let shown = crate::config::Config::parse(&text, None, &|_| None).unwrap().shown;
+        let shown = crate::config::Config::parse(&text, None, &|_| None).unwrap().redacted_yaml;
         assert!(!shown.contains("hush"), "{shown}");
     }
 }

@@ -39,7 +39,7 @@ impl Connector {
     }
 
     /// Sends one of the SDK's requests, and reads the whole response.
-    async fn exchange(&self, request: HttpRequest) -> Result<Response<Bytes>, HttpError> {
+    async fn send(&self, request: HttpRequest) -> Result<Response<Bytes>, HttpError> {
         let url = Url::parse(request.uri()).map_err(|_| HttpError::Url)?;
         let method: Method = request.method().parse().map_err(|_| HttpError::Url)?;
         let ca_file = env::var_os("AWS_CA_BUNDLE").filter(|it| !it.is_empty()).map(PathBuf::from);
@@ -47,7 +47,8 @@ impl Connector {
         // Plain HTTP is for the instance's or container's own endpoint. A proxy would see the credentials, or answer
         // with those of its own instance.
         let may_use_proxy = url.scheme() == "https";
-        let transport = Transport::new(&url, "AWS", &files, may_use_proxy, |it| self.adjust(it))?;
+        let transport =
+            Transport::new(&url, "AWS", &files, may_use_proxy, |it| self.configure_client(it))?;
 
         let body = request.body().bytes().unwrap_or_default().to_vec();
         let is_repeatable = true;
@@ -61,7 +62,7 @@ impl Connector {
     }
 
     /// Applies the SDK's timeouts, and disables redirects.
-    fn adjust(&self, mut client: ClientBuilder) -> ClientBuilder {
+    fn configure_client(&self, mut client: ClientBuilder) -> ClientBuilder {
         if let Some(timeout) = self.timeouts.connect_timeout() {
             client = client.connect_timeout(timeout);
         }
@@ -88,8 +89,8 @@ impl HttpConnector for Connector {
         HttpConnectorFuture::new(async move {
             // If the SDK times out, it drops this future. Setting the flag first makes that count as transient.
             connector.last_was_temporary.store(true, Ordering::Relaxed);
-            let answer = connector.exchange(request).await;
-            let is_transient = may_pass(&answer);
+            let answer = connector.send(request).await;
+            let is_transient = is_transient_failure(&answer);
             connector.last_was_temporary.store(is_transient, Ordering::Relaxed);
 
             // The SDK retries I/O errors, but not user errors.
@@ -106,7 +107,7 @@ impl HttpConnector for Connector {
     }
 }
 
-fn may_pass(answer: &Result<Response<Bytes>, HttpError>) -> bool {
+fn is_transient_failure(answer: &Result<Response<Bytes>, HttpError>) -> bool {
     match answer {
         Ok(response) => {
             let body = String::from_utf8_lossy(response.body());

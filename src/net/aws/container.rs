@@ -21,10 +21,10 @@ use crate::primitives::failure::Failure;
 /// What `AWS_CONTAINER_CREDENTIALS_RELATIVE_URI` is relative to.
 const ECS_ENDPOINT: &str = "http://169.254.170.2";
 
-const DOING: &str = "cannot get the container's AWS credentials";
+const ERROR_CONTEXT: &str = "cannot get the container's AWS credentials";
 
 /// The container's credential endpoint, its authorization token, and the region to sign logins for.
-pub(super) struct Container {
+pub(super) struct ContainerEndpoint {
     url: Url,
     token: HeaderValue,
     region: String,
@@ -32,14 +32,14 @@ pub(super) struct Container {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Keys {
+struct CredentialsResponse {
     access_key_id: String,
     secret_access_key: String,
     token: String,
     expiration: Option<String>,
 }
 
-impl Container {
+impl ContainerEndpoint {
     /// Reads the endpoint and its token from the environment. `host_region` is the region in the host name of the
     /// broker or database, if it has one.
     ///
@@ -67,8 +67,8 @@ impl Container {
         Some(Self { url: url.parse().ok()?, token, region })
     }
 
-    pub(super) async fn identity(self) -> Result<Identity, Failure> {
-        let failed = |error: HttpError| Failure::transient(format!("{DOING}: {error}"));
+    pub(super) async fn fetch_identity(self) -> Result<Identity, Failure> {
+        let failed = |error: HttpError| Failure::transient(format!("{ERROR_CONTEXT}: {error}"));
         let no_redirects = |client: reqwest::ClientBuilder| client.redirect(Policy::none());
         let may_use_proxy = false;
         let transport =
@@ -82,12 +82,13 @@ impl Container {
         let status = response.status();
         if !status.is_success() {
             let failure = if is_temporary(status) { Failure::transient } else { Failure::fixable };
-            return Err(failure(format!("{DOING}: HTTP status {status}")));
+            return Err(failure(format!("{ERROR_CONTEXT}: HTTP status {status}")));
         }
 
         // Serde's error is discarded, because it may quote the secret keys.
-        let keys: Keys = serde_json::from_slice(response.body())
-            .map_err(|_| Failure::transient(format!("{DOING}: the response is not valid")))?;
+        let keys: CredentialsResponse = serde_json::from_slice(response.body()).map_err(|_| {
+            Failure::transient(format!("{ERROR_CONTEXT}: the response is not valid"))
+        })?;
         let expiry = keys.expiration.and_then(|it| OffsetDateTime::parse(&it, &Rfc3339).ok());
         let credentials = Credentials::new(
             keys.access_key_id,

@@ -14,13 +14,13 @@ use aws_credential_types::provider::ProvideCredentials as _;
 use tokio::time::timeout;
 
 use super::connector::Connector;
-use super::refusal::failure;
+use super::sdk_error::credentials_failure;
 use super::session_name;
 use crate::config::{AwsIam, AwsRole};
 use crate::primitives::failure::Failure;
 
 /// The time limit for the whole lookup, including the SDK's retries.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Identity {
     pub(super) credentials: Credentials,
@@ -32,9 +32,9 @@ impl Identity {
     ///
     /// `host_region` is the region in the server's host name, if it has one. It overrides the configured region.
     pub(super) async fn find(iam: &AwsIam, host_region: Option<&str>) -> Result<Self, Failure> {
-        let found = timeout(PATIENCE, Box::pin(Self::look_up(iam, host_region))).await;
+        let found = timeout(LOOKUP_TIMEOUT, Box::pin(Self::load_with_sdk(iam, host_region))).await;
         let found = found.map_err(|_| {
-            let seconds = PATIENCE.as_secs();
+            let seconds = LOOKUP_TIMEOUT.as_secs();
             Failure::transient(format!("cannot get AWS credentials: timed out after {seconds} s"))
         })??;
         if found.credentials.expiry().is_some_and(|expiry| expiry <= SystemTime::now()) {
@@ -44,7 +44,7 @@ impl Identity {
         Ok(found)
     }
 
-    async fn look_up(iam: &AwsIam, host_region: Option<&str>) -> Result<Self, Failure> {
+    async fn load_with_sdk(iam: &AwsIam, host_region: Option<&str>) -> Result<Self, Failure> {
         let connector = Connector::default();
         let mut loader =
             aws_config::defaults(BehaviorVersion::latest()).http_client(connector.clone());
@@ -71,17 +71,17 @@ impl Identity {
         let chain = chain.ok_or_else(|| Failure::definite("AWS's SDK has no credential chain"))?;
         let base_credentials = chain.provide_credentials().await.map_err(|error| {
             let fix = "check the `AWS_*` environment variables, the AWS profile and the role's trust policy";
-            failure(&error, connector.last_was_temporary(), "cannot get AWS credentials", fix)
+            credentials_failure(&error, connector.last_was_temporary(), "cannot get AWS credentials", fix)
         })?;
         let credentials = match &iam.role {
-            Some(role) => Box::pin(assume(role, base_credentials, &sdk, &connector)).await?,
+            Some(role) => Box::pin(assume_role(role, base_credentials, &sdk, &connector)).await?,
             None => base_credentials,
         };
         Ok(Self { credentials, region })
     }
 }
 
-async fn assume(
+async fn assume_role(
     role: &AwsRole,
     base_credentials: Credentials,
     sdk: &SdkConfig,
@@ -96,7 +96,7 @@ async fn assume(
     provider.provide_credentials().await.map_err(|error| {
         let fix = "allow `sts:AssumeRole` for the relay's own identity in the role's trust policy, and \
                    check `aws_iam.external_id`";
-        failure(&error, connector.last_was_temporary(), &format!("cannot assume role `{arn}`"), fix)
+        credentials_failure(&error, connector.last_was_temporary(), &format!("cannot assume role `{arn}`"), fix)
     })
 }
 

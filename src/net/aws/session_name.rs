@@ -37,7 +37,8 @@ pub(super) fn profile_files(profiles: &ProfileSet) -> ProfileFiles {
         .profiles()
         .filter_map(|name| profiles.get_profile(name))
         .filter(lacks_session_name);
-    let sections = unnamed.map(|profile| section(profile.name(), "")).chain(web_identity(profiles));
+    let sections =
+        unnamed.map(|profile| section(profile.name(), "")).chain(web_identity_section(profiles));
     ProfileFiles::builder()
         .include_default_config_file(true)
         .include_default_credentials_file(true)
@@ -49,7 +50,7 @@ pub(super) fn profile_files(profiles: &ProfileSet) -> ProfileFiles {
 /// that the web identity gets the session name too.
 ///
 /// Returns `None` if the environment already names the session, or if the chain would not use these variables.
-fn web_identity(profiles: &ProfileSet) -> Option<String> {
+fn web_identity_section(profiles: &ProfileSet) -> Option<String> {
     let selected = profiles.selected_profile();
     let has_credentials =
         |profile: &Profile| CREDENTIAL_KEYS.iter().any(|key| profile.get(key).is_some());

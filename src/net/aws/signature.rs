@@ -9,11 +9,11 @@ use aws_sigv4::http_request::{
 };
 use aws_sigv4::sign::v4::SigningParams;
 
-use crate::net::http_client::path_segment;
+use crate::net::http_client::encode_url_component;
 use crate::primitives::failure::Failure;
 
 /// How long MSK and RDS accept a token.
-pub(super) const LIFETIME: Duration = Duration::from_secs(900);
+pub(super) const TOKEN_LIFETIME: Duration = Duration::from_secs(900);
 
 /// Returns `url` with the query parameters that sign a GET request for it, valid for `lifetime` from `now`.
 pub(super) fn presign(
@@ -44,7 +44,7 @@ pub(super) fn presign(
 
     let pairs = signed.output().params().iter();
     let pairs: Vec<_> =
-        pairs.map(|(name, value)| format!("{name}={}", path_segment(value))).collect();
+        pairs.map(|(name, value)| format!("{name}={}", encode_url_component(value))).collect();
     let separator = if url.contains('?') { '&' } else { '?' };
     Ok(format!("{url}{separator}{}", pairs.join("&")))
 }

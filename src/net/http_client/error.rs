@@ -8,7 +8,7 @@ use super::redirect::RefusedRedirect;
 use crate::primitives::failure::Failure;
 
 /// How long to wait for the headers of a response, and then again for its body.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The reason why a request got no complete response. An HTTP error status is not an error of this type.
 #[derive(Debug, thiserror::Error)]
@@ -28,25 +28,25 @@ pub enum HttpError {
     #[error("{0}")]
     Redirect(RefusedRedirect),
     #[error("the connection was lost: {0}")]
-    Lost(String),
-    #[error("no response within {} s", PATIENCE.as_secs())]
-    Silent,
-    #[error("the response did not complete within {} s", PATIENCE.as_secs())]
-    Endless,
+    ConnectionLost(String),
+    #[error("no response within {} s", RESPONSE_TIMEOUT.as_secs())]
+    ResponseTimeout,
+    #[error("the response did not complete within {} s", RESPONSE_TIMEOUT.as_secs())]
+    BodyTimeout,
     /// The response body is truncated or exceeds the size limit.
     #[error("cannot read the response: {0}")]
     Unreadable(String),
 }
 
 /// Iterates over `error` and its causes, the outermost first.
-pub(super) fn chain<'a>(
+pub(super) fn error_chain<'a>(
     error: &'a (dyn Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     successors(Some(error), |error| (*error).source())
 }
 
 /// Returns the message of the innermost cause. It skips `reqwest`'s own error, the only one that shows the URL.
-pub fn reason(error: &(dyn Error + 'static)) -> String {
-    let causes = chain(error).filter(|error| !error.is::<reqwest::Error>());
+pub fn root_cause_message(error: &(dyn Error + 'static)) -> String {
+    let causes = error_chain(error).filter(|error| !error.is::<reqwest::Error>());
     causes.last().map_or_else(|| "the request failed".to_owned(), ToString::to_string)
 }

@@ -25,7 +25,7 @@ pub(super) fn policy(is_get: bool, has_credentials: bool) -> Policy {
     Policy::custom(move |attempt| {
         let status = attempt.status();
         let next = attempt.url();
-        match objection(is_get, has_credentials, status, attempt.previous(), next) {
+        match refusal_reason(is_get, has_credentials, status, attempt.previous(), next) {
             None => attempt.follow(),
             Some(reason) => {
                 let status = status.as_u16();
@@ -38,7 +38,7 @@ pub(super) fn policy(is_get: bool, has_credentials: bool) -> Policy {
 
 /// Returns why the redirect to `next` must not be followed, or `None` if it may be. `previous` holds the URLs that
 /// have been requested so far.
-pub(super) fn objection(
+pub(super) fn refusal_reason(
     is_get: bool,
     has_credentials: bool,
     status: StatusCode,

@@ -11,15 +11,15 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc2822;
 use tokio::time::sleep;
 
-use super::Answer;
-use crate::primitives::backoff::Pauses;
+use super::HttpResult;
+use crate::primitives::backoff::BackoffPolicy;
 
 /// How many attempts may follow the first one.
-const RETRIES: u32 = 2;
+const MAX_RETRIES: u32 = 2;
 
 /// The delays between attempts. If `Retry-After` exceeds the maximum delay, the request is not retried.
-const PAUSES: Pauses =
-    Pauses { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
+const BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
 
 /// Whether the same request may succeed later.
 pub fn is_temporary(status: StatusCode) -> bool {
@@ -28,16 +28,16 @@ pub fn is_temporary(status: StatusCode) -> bool {
 
 /// Calls `attempt` until `should_retry` is false for the status or no retry is left, and returns the last response.
 /// An attempt that gets no response is not retried.
-pub(super) async fn repeat<F: Future<Output = Answer>>(
+pub(super) async fn with_retries<F: Future<Output = HttpResult>>(
     attempt: impl Fn() -> F,
     should_retry: fn(StatusCode) -> bool,
-) -> Answer {
+) -> HttpResult {
     let mut retries = 0;
     loop {
         let response = attempt().await?;
         let requested_delay = retry_after(&response).unwrap_or_default();
-        let delay = requested_delay.max(PAUSES.after(retries));
-        if !should_retry(response.status()) || retries == RETRIES || delay > PAUSES.longest {
+        let delay = requested_delay.max(BACKOFF.jittered_delay(retries));
+        if !should_retry(response.status()) || retries == MAX_RETRIES || delay > BACKOFF.longest {
             return Ok(response);
         }
         sleep(delay).await;

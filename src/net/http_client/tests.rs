@@ -66,21 +66,22 @@ impl Server {
 
 /// Sends a GET or POST request through a [`Peer`], and returns the status, or the error in both its `Display` and
 /// `Debug` forms. It ignores any proxy in the environment of the test run.
-async fn ask(url: &str, token: Option<&str>, method: Method) -> Result<u16, String> {
+async fn send_request(url: &str, token: Option<&str>, method: Method) -> Result<u16, String> {
     let credentials = token.map(|token| Credentials::Token(Secret::new(token)));
     let tls = TlsFiles::default();
     let peer = Peer { url, name: "it", credentials: credentials.as_ref(), tls: &tls };
     let json = Bytes::from_static(b"{}");
-    let content = if method == Method::POST { Content::Json(&json) } else { Content::Nothing };
+    let content =
+        if method == Method::POST { RequestBody::Json(&json) } else { RequestBody::Nothing };
     let may_use_proxy = false;
     let answer = peer.request("", content, may_use_proxy, is_temporary).await;
     answer.map(|it| it.status().as_u16()).map_err(|error| format!("{error} {error:?}"))
 }
 
 #[test]
-fn a_name_is_one_segment_whatever_is_in_it() {
-    assert_eq!(path_segment("/"), "%2F");
-    assert_eq!(path_segment("shop a\u{e9}%-_.~"), "shop%20a%C3%A9%25-_.~");
+fn reserved_characters_in_a_url_component_are_percent_encoded() {
+    assert_eq!(encode_url_component("/"), "%2F");
+    assert_eq!(encode_url_component("shop a\u{e9}%-_.~"), "shop%20a%C3%A9%25-_.~");
 }
 
 #[test]
@@ -91,26 +92,26 @@ fn a_path_goes_before_the_query() {
         ("http://a?k=1", "/b?c=2", "http://a/b?k=1&c=2"),
         ("https://a/hook/?k=1", "", "https://a/hook/?k=1"),
     ] {
-        assert_eq!(join(base, path).unwrap().as_str(), expected);
+        assert_eq!(join_url(base, path).unwrap().as_str(), expected);
     }
 }
 
 #[test]
 fn loopback_is_recognized_in_every_form() {
     for host in ["localhost", "127.0.0.2", "[::1]", "0.0.0.0", "[::ffff:127.0.0.1]"] {
-        assert!(is_this_host(&format!("http://{host}:7432")), "{host}");
+        assert!(is_localhost(&format!("http://{host}:7432")), "{host}");
     }
-    assert!(!is_this_host("http://relay-1:7432"));
+    assert!(!is_localhost("http://relay-1:7432"));
 }
 
 #[tokio::test]
 async fn temporary_statuses_are_retried_twice() {
     let server = Server::start(&["429 So", "502 So", "200 OK"]).await;
-    assert_eq!(ask(&server.url, NO_TOKEN, Method::POST).await, Ok(200));
+    assert_eq!(send_request(&server.url, NO_TOKEN, Method::POST).await, Ok(200));
     assert!(server.requests()[2].contains("user-agent: pgoutbox/"));
     for (status, attempts) in [(500, 3), (404, 1)] {
         let server = Server::start(&[&format!("{status} So")]).await;
-        assert_eq!(ask(&server.url, NO_TOKEN, Method::GET).await, Ok(status));
+        assert_eq!(send_request(&server.url, NO_TOKEN, Method::GET).await, Ok(status));
         assert_eq!(server.requests().len(), attempts);
     }
 }
@@ -124,13 +125,13 @@ async fn retry_after_is_waited_for_unless_it_is_long() {
             Ok(response.body(Bytes::new()).unwrap())
         };
         let start = Instant::now();
-        retry::repeat(attempt, is_temporary).await.unwrap();
+        retry::with_retries(attempt, is_temporary).await.unwrap();
         assert_eq!(start.elapsed(), Duration::from_secs(total_seconds), "{retry_after}");
     }
 }
 
 #[tokio::test]
-async fn a_relay_gets_a_command_once_and_its_503_is_final() {
+async fn a_post_to_a_relay_and_a_503_from_it_are_not_retried() {
     for (response, is_post, attempts) in
         [("503 So", false, 1), ("502 So", false, 3), ("503 So", true, 1), ("502 So", true, 1)]
     {
@@ -147,7 +148,7 @@ async fn a_relay_gets_a_command_once_and_its_503_is_final() {
 #[tokio::test]
 async fn credentials_and_the_body_follow_a_redirect_within_the_origin() {
     let server = Server::start(&["307 So\r\nLocation: /new", "200 OK"]).await;
-    assert_eq!(ask(&server.url, Some("hush"), Method::POST).await, Ok(200));
+    assert_eq!(send_request(&server.url, Some("hush"), Method::POST).await, Ok(200));
     let second = &server.requests()[1];
     assert!(second.starts_with("POST /new ") && second.contains("Bearer hush"), "{second}");
 }
@@ -157,7 +158,7 @@ async fn another_origin_gets_neither_credentials_nor_the_first_url() {
     let other = Server::start(&["200 OK"]).await;
     let first = Server::start(&[&format!("302 So\r\nLocation: {}/secret", other.url)]).await;
     let url = format!("{}/hush?hush", first.url);
-    let error = ask(&url, Some("hush"), Method::GET).await.unwrap_err();
+    let error = send_request(&url, Some("hush"), Method::GET).await.unwrap_err();
     assert!(
         error.contains("never sent to another origin") && error.contains(&other.url),
         "{error}"
@@ -166,33 +167,37 @@ async fn another_origin_gets_neither_credentials_nor_the_first_url() {
     assert!(other.requests().is_empty());
 
     // Without credentials, the redirect is followed, and no `Referer` header reveals the first URL.
-    assert_eq!(ask(&url, NO_TOKEN, Method::GET).await, Ok(200));
+    assert_eq!(send_request(&url, NO_TOKEN, Method::GET).await, Ok(200));
     assert!(!other.requests()[0].contains("hush"));
 }
 
 #[tokio::test]
-async fn redirects_that_lose_something_are_errors() {
+async fn redirects_that_drop_the_body_or_loop_or_leave_tls_are_errors() {
     let server = Server::start(&["302 So\r\nLocation: /login"]).await;
     assert!(
-        ask(&server.url, NO_TOKEN, Method::POST)
+        send_request(&server.url, NO_TOKEN, Method::POST)
             .await
             .unwrap_err()
             .contains("drop the request body")
     );
     assert!(
-        ask(&server.url, NO_TOKEN, Method::GET).await.unwrap_err().contains("too many redirects")
+        send_request(&server.url, NO_TOKEN, Method::GET)
+            .await
+            .unwrap_err()
+            .contains("too many redirects")
     );
 
     let [tls, plain] = ["https://a", "http://a"].map(|url| Url::parse(url).unwrap());
     let is_get = true;
     let has_credentials = false;
-    let refusal = redirect::objection(is_get, has_credentials, StatusCode::FOUND, &[tls], &plain);
+    let refusal =
+        redirect::refusal_reason(is_get, has_credentials, StatusCode::FOUND, &[tls], &plain);
     assert_eq!(refusal, Some("it would leave TLS"));
 }
 
 #[tokio::test]
 async fn errors_name_the_cause_and_no_secret() {
-    let large = Server::with_body(&["200 OK"], transport::MAX_BODY + 1).await;
+    let large = Server::with_body(&["200 OK"], transport::MAX_RESPONSE_BODY_BYTES + 1).await;
     let garbled = Server::start(&["what"]).await;
     // A socket that is bound but not listening reserves a port that refuses connections.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
@@ -204,7 +209,8 @@ async fn errors_name_the_cause_and_no_secret() {
         (&closed, "hush", "cannot connect: Connection refused"),
         (&closed, "hush\n", "invalid in an HTTP header"),
     ] {
-        let error = ask(&format!("{url}/hush?hush"), Some(token), Method::GET).await.unwrap_err();
+        let error =
+            send_request(&format!("{url}/hush?hush"), Some(token), Method::GET).await.unwrap_err();
         assert!(error.contains(expected) && !error.contains("hush"), "{error}");
     }
 }

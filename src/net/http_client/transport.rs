@@ -13,15 +13,15 @@ use reqwest::{Body, Client, ClientBuilder, Method, Request, RequestBuilder, Url}
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::Answer;
-use super::error::{HttpError, PATIENCE, chain, reason};
+use super::HttpResult;
+use super::error::{HttpError, RESPONSE_TIMEOUT, error_chain, root_cause_message};
 use super::redirect::RefusedRedirect;
 use crate::config::TlsFiles;
 use crate::net::tls;
 
 pub const USER_AGENT: &str = concat!("pgoutbox/", env!("CARGO_PKG_VERSION"));
 
-pub(super) const MAX_BODY: usize = 32 << 20;
+pub(super) const MAX_RESPONSE_BODY_BYTES: usize = 32 << 20;
 
 /// The connect timeout when bypassing the proxy. It is short because, where a proxy is mandatory, a firewall may
 /// silently drop direct connections.
@@ -49,8 +49,10 @@ impl<'a> Transport<'a> {
         let tls = match url.scheme() {
             "https" => tls::client_config(files),
             // A proxy or a redirect may need TLS, but plain HTTP must work on a system without certificates.
-            _ if may_use_proxy => tls::client_config(files).or_else(|_| tls::trusting_nobody()),
-            _ => tls::trusting_nobody(),
+            _ if may_use_proxy => {
+                tls::client_config(files).or_else(|_| tls::config_without_roots())
+            }
+            _ => tls::config_without_roots(),
         };
         let tls = tls.map_err(HttpError::Tls)?;
 
@@ -64,7 +66,7 @@ impl<'a> Transport<'a> {
             configure(client)
         };
         let build = |configured: ClientBuilder| {
-            configured.build().map_err(|error| HttpError::Connect(reason(&error)))
+            configured.build().map_err(|error| HttpError::Connect(root_cause_message(&error)))
         };
         let client = build(if may_use_proxy { builder() } else { builder().no_proxy() })?;
         let proxy = match proxy_for(url) {
@@ -85,20 +87,20 @@ impl<'a> Transport<'a> {
         method: Method,
         is_repeatable: bool,
         add_headers_and_body: impl FnOnce(RequestBuilder) -> RequestBuilder,
-    ) -> Answer {
+    ) -> HttpResult {
         let request = add_headers_and_body(self.client.request(method, self.url.clone()));
         // The URL is already parsed, so an error here means that the credentials are not a valid header value.
         let request = request.build().map_err(|_| HttpError::Credentials)?;
         let request_copy = request.try_clone();
-        let first_result = self.exchange(&self.client, request).await;
+        let first_result = self.execute(&self.client, request).await;
 
         let (Some((proxy, direct_client)), Some(request_copy)) = (&self.proxy, request_copy) else {
             return first_result;
         };
-        if !may_be_proxy_failure(&first_result, is_repeatable) {
+        if !should_bypass_proxy(&first_result, is_repeatable) {
             return first_result;
         }
-        let Ok(direct) = self.exchange(direct_client, request_copy).await else {
+        let Ok(direct) = self.execute(direct_client, request_copy).await else {
             return first_result;
         };
 
@@ -118,29 +120,34 @@ impl<'a> Transport<'a> {
     }
 
     /// Sends `request` with `client`, and reads the whole response.
-    async fn exchange(&self, client: &Client, request: Request) -> Answer {
-        let response = timeout(PATIENCE, client.execute(request)).await;
-        let response = response.map_err(|_| HttpError::Silent)?.map_err(|it| self.explain(&it))?;
+    async fn execute(&self, client: &Client, request: Request) -> HttpResult {
+        let response = timeout(RESPONSE_TIMEOUT, client.execute(request)).await;
+        let response = response
+            .map_err(|_| HttpError::ResponseTimeout)?
+            .map_err(|it| self.classify_error(&it))?;
         let (head, body) = Response::<Body>::from(response).into_parts();
-        let body = timeout(PATIENCE, Limited::new(body, MAX_BODY).collect()).await;
-        let body = body.map_err(|_| HttpError::Endless)?;
-        let body = body.map_err(|error| HttpError::Unreadable(reason(&*error)))?;
+        let body =
+            timeout(RESPONSE_TIMEOUT, Limited::new(body, MAX_RESPONSE_BODY_BYTES).collect()).await;
+        let body = body.map_err(|_| HttpError::BodyTimeout)?;
+        let body = body.map_err(|error| HttpError::Unreadable(root_cause_message(&*error)))?;
         Ok(Response::from_parts(head, body.to_bytes()))
     }
 
-    fn explain(&self, error: &reqwest::Error) -> HttpError {
+    fn classify_error(&self, error: &reqwest::Error) -> HttpError {
         let host = self.url.host_str().unwrap_or_default();
         let handshake = format!("TLS handshake failed with {} at `{host}`", self.name);
-        if let Some(refused) = chain(error).find_map(|it| it.downcast_ref::<RefusedRedirect>()) {
+        if let Some(refused) =
+            error_chain(error).find_map(|it| it.downcast_ref::<RefusedRedirect>())
+        {
             HttpError::Redirect(refused.clone())
-        } else if let Some(failure) = tls::refusal(error, handshake) {
+        } else if let Some(failure) = tls::as_tls_failure(error, handshake) {
             HttpError::Tls(failure)
         } else if !error.is_connect() {
-            HttpError::Lost(reason(error))
+            HttpError::ConnectionLost(root_cause_message(error))
         } else if let Some((proxy, _)) = &self.proxy {
-            HttpError::Proxy { proxy: proxy.clone(), reason: reason(error) }
+            HttpError::Proxy { proxy: proxy.clone(), reason: root_cause_message(error) }
         } else {
-            HttpError::Connect(reason(error))
+            HttpError::Connect(root_cause_message(error))
         }
     }
 }
@@ -155,12 +162,14 @@ pub fn proxy_for(url: &Url) -> Option<String> {
 
 /// Returns whether the proxy may have caused this result, and the request can safely be sent again. Over plain HTTP,
 /// a proxy's status cannot be told from the server's.
-fn may_be_proxy_failure(answer: &Answer, is_repeatable: bool) -> bool {
+fn should_bypass_proxy(answer: &HttpResult, is_repeatable: bool) -> bool {
     match answer.as_ref().map(|response| response.status().as_u16()) {
         // The request was denied or never sent, so the server has not acted on it.
         Ok(403 | 407) | Err(HttpError::Proxy { .. } | HttpError::Tls(_)) => true,
         // After a gateway error, a timeout or a lost connection, the server may have acted on it.
-        Ok(502..=504) | Err(HttpError::Silent | HttpError::Lost(_)) => is_repeatable,
+        Ok(502..=504) | Err(HttpError::ResponseTimeout | HttpError::ConnectionLost(_)) => {
+            is_repeatable
+        }
         _ => false,
     }
 }

@@ -15,9 +15,9 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use reqwest::redirect::Policy;
 
-use super::{exporter_variable, variable};
+use super::{env_var, otlp_env_var};
 use crate::config::TlsFiles;
-use crate::net::http_client::{Transport, is_this_host, join};
+use crate::net::http_client::{Transport, is_localhost, join_url};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
@@ -42,17 +42,16 @@ pub(super) struct ExportProblem {
 
 impl CollectorClient {
     pub(super) fn from_environment() -> Result<Self, Failure> {
-        if exporter_variable("PROTOCOL").is_some_and(|it| !it.eq_ignore_ascii_case("http/protobuf"))
-        {
+        if otlp_env_var("PROTOCOL").is_some_and(|it| !it.eq_ignore_ascii_case("http/protobuf")) {
             return Err(Failure::fixable("the only supported OTLP protocol is `http/protobuf`")
                 .fix("set `OTEL_EXPORTER_OTLP_TRACES_PROTOCOL=http/protobuf`, and use the collector's HTTP port, usually 4318"));
         }
 
         // The endpoint for traces is a complete URL, whereas the general endpoint is a base URL.
-        let url = match variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT") {
-            Some(url) => join(&url, ""),
-            None => join(
-                exporter_variable("ENDPOINT").as_deref().unwrap_or("http://localhost:4318"),
+        let url = match env_var("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT") {
+            Some(url) => join_url(&url, ""),
+            None => join_url(
+                otlp_env_var("ENDPOINT").as_deref().unwrap_or("http://localhost:4318"),
                 "/v1/traces",
             ),
         };
@@ -61,17 +60,17 @@ impl CollectorClient {
                 .fix("write it like `http://collector:4318`")
         })?;
 
-        let path = |suffix| exporter_variable(suffix).map(PathBuf::from);
+        let path = |suffix| otlp_env_var(suffix).map(PathBuf::from);
         let tls = TlsFiles {
             ca_file: path("CERTIFICATE"),
             identity: path("CLIENT_CERTIFICATE").zip(path("CLIENT_KEY")),
             pinned: None,
         };
-        let timeout_ms = exporter_variable("TIMEOUT")
+        let timeout_ms = otlp_env_var("TIMEOUT")
             .and_then(|it| it.parse().ok())
             .filter(|it| *it > 0)
             .unwrap_or(DEFAULT_TIMEOUT_MS);
-        let may_use_proxy = !is_this_host(url.as_str());
+        let may_use_proxy = !is_localhost(url.as_str());
         let transport = Transport::new(&url, "the OTLP collector", &tls, may_use_proxy, |client| {
             client.redirect(Policy::none()).timeout(Duration::from_millis(timeout_ms))
         });

@@ -23,7 +23,7 @@ pub(super) fn span_data(span: SendSpan) -> SpanData {
         template,
         routing_key,
         event_id,
-        record,
+        partition_and_offset: record,
         error,
     } = span;
     let state: TraceState = trace_state.and_then(|it| it.parse().ok()).unwrap_or_default();

@@ -20,7 +20,7 @@ use tracing::warn;
 use super::client::{CollectorClient, ExportProblem};
 use super::convert::span_data;
 use super::sampler::sampler;
-use super::{exporter_variable, variable};
+use super::{env_var, otlp_env_var};
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::SpanMetrics;
@@ -45,10 +45,10 @@ pub(super) fn spawn(
         builder.with_http_client(client.clone()).build().map_err(|error| failure().cause(error))?;
     exporter.set_resource(&resource(relay_name));
 
-    let (sender, spans) = sync_channel(number("OTEL_BSP_MAX_QUEUE_SIZE", 2048));
+    let (sender, spans) = sync_channel(env_number_or("OTEL_BSP_MAX_QUEUE_SIZE", 2048));
     let sampler = sampler(
-        variable("OTEL_TRACES_SAMPLER").as_deref(),
-        variable("OTEL_TRACES_SAMPLER_ARG").as_deref(),
+        env_var("OTEL_TRACES_SAMPLER").as_deref(),
+        env_var("OTEL_TRACES_SAMPLER_ARG").as_deref(),
     );
     let queue = SpanQueue { sender, sampler: Arc::new(sampler), metrics: metrics.clone() };
 
@@ -101,12 +101,12 @@ pub(super) fn spawn(
 /// the queue is closed and empty.
 fn next_batch(spans: &Receiver<SendSpan>) -> Option<Vec<SpanData>> {
     let first = spans.recv().ok()?;
-    let deadline =
-        Instant::now() + Duration::from_millis(number("OTEL_BSP_SCHEDULE_DELAY", 5000) as u64);
+    let deadline = Instant::now()
+        + Duration::from_millis(env_number_or("OTEL_BSP_SCHEDULE_DELAY", 5000) as u64);
     let more = std::iter::from_fn(|| {
         spans.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok()
     });
-    let max_batch_size = number("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 512);
+    let max_batch_size = env_number_or("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 512);
     let batch = [first].into_iter().chain(more).take(max_batch_size);
     Some(batch.map(span_data).collect())
 }
@@ -114,7 +114,7 @@ fn next_batch(spans: &Receiver<SendSpan>) -> Option<Vec<SpanData>> {
 /// Parses the `name=value` list in `OTEL_EXPORTER_OTLP_TRACES_HEADERS`, or else in `OTEL_EXPORTER_OTLP_HEADERS`.
 /// The SDK's own parsing would ignore the second variable if the first is set but empty.
 fn headers() -> HashMap<String, String> {
-    let list = exporter_variable("HEADERS").unwrap_or_default();
+    let list = otlp_env_var("HEADERS").unwrap_or_default();
     let decode = |text: &str| percent_decode_str(text.trim()).decode_utf8_lossy().into_owned();
     let pairs = list.split(',').filter_map(|it| it.split_once('='));
     pairs.map(|(name, value)| (name.trim().to_owned(), decode(value))).collect()
@@ -126,7 +126,7 @@ fn resource(relay_name: &str) -> Resource {
     let detected = Resource::builder().build().get(&"service.name".into());
     let detected_name =
         detected.map(|name| name.to_string()).filter(|name| !name.starts_with("unknown_service"));
-    let name = variable("OTEL_SERVICE_NAME").or(detected_name);
+    let name = env_var("OTEL_SERVICE_NAME").or(detected_name);
     Resource::builder()
         .with_service_name(name.unwrap_or_else(|| relay_name.to_owned()))
         .with_attribute(KeyValue::new("pgoutbox.relay", relay_name.to_owned()))
@@ -134,8 +134,8 @@ fn resource(relay_name: &str) -> Resource {
 }
 
 /// Reads a positive number from the environment. An invalid value gives `default`, as OpenTelemetry specifies.
-fn number(name: &str, default: usize) -> usize {
-    variable(name)
+fn env_number_or(name: &str, default: usize) -> usize {
+    env_var(name)
         .and_then(|it| it.parse().ok())
         .filter(|value| (1..=MAX_SETTING_VALUE).contains(value))
         .unwrap_or(default)

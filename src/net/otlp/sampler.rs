@@ -20,7 +20,7 @@ pub(super) fn sampler(name: Option<&str>, argument: Option<&str>) -> impl Fn(u12
             | "parentbased_traceidratio",
         ) => Sampler::AlwaysOn,
         Some("always_off") => Sampler::AlwaysOff,
-        Some("traceidratio") => Sampler::TraceIdRatioBased(argument.map_or(1.0, ratio)),
+        Some("traceidratio") => Sampler::TraceIdRatioBased(argument.map_or(1.0, parse_ratio)),
         Some(name) => {
             warn!(
                 name,
@@ -44,7 +44,7 @@ pub(super) fn sampler(name: Option<&str>, argument: Option<&str>) -> impl Fn(u12
 }
 
 /// Parses the fraction of traces to sample. An invalid value samples all traces, with a warning.
-fn ratio(argument: &str) -> f64 {
+fn parse_ratio(argument: &str) -> f64 {
     argument.trim().parse().ok().filter(|it| (0.0..=1.0).contains(it)).unwrap_or_else(|| {
         warn!(
             argument,

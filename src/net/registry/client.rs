@@ -11,12 +11,12 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::config::{EndpointConfig, RegistryConfig};
-use crate::net::http_client::{HttpError, Peer, is_temporary, path_segment};
+use crate::net::http_client::{HttpError, Peer, encode_url_component, is_temporary};
 use crate::primitives::failure::Failure;
 use crate::schema::{IdType, SchemaTexts};
 
 /// How many artifacts to request from Apicurio at once.
-const PAGE: usize = 500;
+const ARTIFACTS_PER_PAGE: usize = 500;
 /// The listing of a group stops after this many artifacts.
 const MAX_ARTIFACTS: usize = 100_000;
 
@@ -29,7 +29,7 @@ pub(super) struct RegistryClient<'a> {
     id_type: IdType,
     /// The URL has responded as a registry before. An unexpected response then counts as a proxy's error page during
     /// an outage, and not as a sign of a wrong URL.
-    is_proven: bool,
+    is_url_verified: bool,
 }
 
 /// One version of a subject. A lookup by ID has only the text and the references.
@@ -84,29 +84,29 @@ impl<'a> RegistryClient<'a> {
             endpoint: &config.endpoint,
             group: config.group.as_deref(),
             id_type,
-            is_proven: false,
+            is_url_verified: false,
         }
     }
 
     pub(super) fn confluent(endpoint: &'a EndpointConfig) -> Self {
-        Self { endpoint, group: None, id_type: IdType::Global, is_proven: false }
+        Self { endpoint, group: None, id_type: IdType::Global, is_url_verified: false }
     }
 
     /// Returns a client that treats unexpected responses as transient, because the URL is known to be correct.
-    pub(super) fn proven(self) -> Self {
-        Self { is_proven: true, ..self }
+    pub(super) fn with_verified_url(self) -> Self {
+        Self { is_url_verified: true, ..self }
     }
 
     /// Fetches the registry's JSON description of a subject's version, or of the latest if `version` is `None`.
-    pub(super) async fn version<T: DeserializeOwned>(
+    pub(super) async fn fetch_version_metadata<T: DeserializeOwned>(
         self,
         subject: &str,
         version: Option<impl ToString>,
     ) -> Result<T, Failure> {
         let number = version.map_or_else(|| "latest".to_owned(), |it| it.to_string());
-        let name = path_segment(subject);
-        let segment = path_segment(&number);
-        let path = match self.group.map(path_segment) {
+        let name = encode_url_component(subject);
+        let segment = encode_url_component(&number);
+        let path = match self.group.map(encode_url_component) {
             None => format!("/subjects/{name}/versions/{segment}"),
             Some(group) if number == "latest" => format!("/groups/{group}/artifacts/{name}/meta"),
             Some(group) => format!("/groups/{group}/artifacts/{name}/versions/{segment}/meta"),
@@ -115,22 +115,22 @@ impl<'a> RegistryClient<'a> {
     }
 
     /// Fetches a subject's version with its schema text, or the latest if `version` is `None`.
-    pub(super) async fn schema(
+    pub(super) async fn fetch_schema(
         self,
         subject: &str,
         version: Option<impl ToString>,
     ) -> Result<RegisteredSchema, Failure> {
         if self.group.is_none() {
-            return self.version(subject, version).await;
+            return self.fetch_version_metadata(subject, version).await;
         }
         // Apicurio's metadata lacks the schema text, which must be fetched by ID.
         let ArtifactVersion { global_id, content_id, version, kind } =
-            self.version(subject, version).await?;
+            self.fetch_version_metadata(subject, version).await?;
         let id = if self.id_type == IdType::Global { global_id } else { content_id };
-        Ok(RegisteredSchema { version, kind: Some(kind), ..self.by_id(id).await? })
+        Ok(RegisteredSchema { version, kind: Some(kind), ..self.fetch_by_id(id).await? })
     }
 
-    pub(super) async fn by_id(self, id: u32) -> Result<RegisteredSchema, Failure> {
+    pub(super) async fn fetch_by_id(self, id: u32) -> Result<RegisteredSchema, Failure> {
         let what = format!("schema ID {id}");
         if self.group.is_none() {
             return self.get_json(&format!("/schemas/ids/{id}"), &what).await;
@@ -155,7 +155,7 @@ impl<'a> RegistryClient<'a> {
         };
         let mut texts = SchemaTexts::default();
         let mut pending = root.references.unwrap_or_default();
-        texts.add(&path_segment(name), &root.schema).map_err(unusable)?;
+        texts.add(&encode_url_component(name), &root.schema).map_err(unusable)?;
         while let Some(SchemaReference { name, group_id, subject, version }) = pending.pop() {
             if !texts.contains(&name) {
                 // With Apicurio's API, each reference has its own group.
@@ -165,7 +165,7 @@ impl<'a> RegistryClient<'a> {
                     None
                 };
                 let found =
-                    RegistryClient { group, ..self }.schema(&subject, Some(version)).await?;
+                    RegistryClient { group, ..self }.fetch_schema(&subject, Some(version)).await?;
                 texts.add(&name, &found.schema).map_err(unusable)?;
                 pending.extend(found.references.unwrap_or_default());
             }
@@ -176,15 +176,15 @@ impl<'a> RegistryClient<'a> {
         compiled.unwrap_or_else(|error| Err(error.to_string())).map_err(unusable)
     }
 
-    pub(super) async fn subjects(self) -> Result<Vec<String>, Failure> {
+    pub(super) async fn list_subjects(self) -> Result<Vec<String>, Failure> {
         let what = "list of subjects";
-        let Some(group) = self.group.map(path_segment) else {
+        let Some(group) = self.group.map(encode_url_component) else {
             return self.get_json("/subjects", what).await;
         };
         let mut subjects = Vec::new();
         loop {
             let path = format!(
-                "/groups/{group}/artifacts?orderby=createdOn&limit={PAGE}&offset={}",
+                "/groups/{group}/artifacts?orderby=createdOn&limit={ARTIFACTS_PER_PAGE}&offset={}",
                 subjects.len()
             );
             let ArtifactPage { artifacts } = self.get_json(&path, what).await?;
@@ -208,14 +208,14 @@ impl<'a> RegistryClient<'a> {
             credentials: credentials.as_ref(),
             tls,
         };
-        let answer = peer.get(path).await.map_err(|error| no_answer(address, error))?;
+        let answer = peer.get(path).await.map_err(|error| request_failure(address, error))?;
         let status = answer.status();
         let registry = format!("schema registry `{address}`");
         let failure = match status {
             StatusCode::OK => return Ok(answer.into_body()),
             // Only a 404 with the registry's error body means a missing schema. A wrong base URL gives a plain 404.
             StatusCode::NOT_FOUND
-                if serde_json::from_slice::<RegistryRefusal>(answer.body()).is_ok() =>
+                if serde_json::from_slice::<RegistryErrorBody>(answer.body()).is_ok() =>
             {
                 Failure::fixable(format!("{registry} has no {what}"))
                     .fix("register the schema, or correct `subject` or `version`")
@@ -236,11 +236,11 @@ impl<'a> RegistryClient<'a> {
     /// Returns the failure for a response that no registry would send.
     fn unexpected_answer(self) -> Failure {
         let address = &self.endpoint.address;
-        match self.is_proven {
+        match self.is_url_verified {
             true => Failure::transient(format!(
                 "schema registry `{address}` returned an unexpected response"
             )),
-            false => no_registry(address),
+            false => not_a_registry_failure(address),
         }
     }
 }
@@ -253,12 +253,12 @@ fn number_or_text<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<S
 
 /// The JSON body of a registry's error response. Only the presence of its code matters.
 #[derive(Deserialize)]
-struct RegistryRefusal {
+struct RegistryErrorBody {
     #[serde(rename = "error_code")]
     _code: u32,
 }
 
-fn no_registry(address: &str) -> Failure {
+fn not_a_registry_failure(address: &str) -> Failure {
     let message = format!("`{address}` is not a Confluent-compatible schema registry");
     Failure::fixable(message).fix(
         "correct the URL path in `registry`: Apicurio uses `/apis/ccompat/v7`, Confluent uses no \
@@ -266,7 +266,7 @@ fn no_registry(address: &str) -> Failure {
     )
 }
 
-fn no_answer(address: &str, error: HttpError) -> Failure {
+fn request_failure(address: &str, error: HttpError) -> Failure {
     match error {
         HttpError::Tls(failure) => failure,
         HttpError::Redirect(_) => {

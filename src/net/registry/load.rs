@@ -14,12 +14,12 @@ use super::versions::VersionSource;
 use crate::config::{
     AvroConfig, RegistryConfig, RouteConfig, TargetConfig, TemplatePart, TemplateText,
 };
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::schema::{AvroSchema, IdType, SchemaVersion, SchemaVersions, Subjects};
 
 /// If a topic template matches more subjects than this, a relay preloads none, and loads each at its first use.
-const MAX_PRELOADED: usize = 1000;
-const CONCURRENCY: usize = 16;
+const MAX_PRELOADED_SUBJECTS: usize = 1000;
+const MAX_CONCURRENT_LOADS: usize = 16;
 
 /// Who loads the schemas, which determines how much is loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,13 +52,13 @@ pub async fn load(
             && let Some(source) = VersionSource::json(config)
             && let Some((_registry, subject, _version)) = &config.registered
         {
-            config.subjects = Some(loader.single(source, subject).await?.into());
+            config.subjects = Some(loader.load_single_subject(source, subject).await?.into());
         }
         for config in &mut route.avro {
             let Some(source) = VersionSource::avro(config) else { continue };
             let subjects = match &config.subject {
-                Some(subject) => loader.single(source, subject).await?,
-                None => loader.by_topic(source, config, &route.target).await?,
+                Some(subject) => loader.load_single_subject(source, subject).await?,
+                None => loader.load_topic_subjects(source, config, &route.target).await?,
             };
             config.subjects = Some(subjects.into());
         }
@@ -73,10 +73,12 @@ pub async fn avro_by_id(
     id: u32,
 ) -> Result<AvroSchema, Failure> {
     let client = RegistryClient::new(registry, id_type);
-    client.compile(&id.to_string(), client.by_id(id).await?, AvroSchema::compile).await
+    client.compile(&id.to_string(), client.fetch_by_id(id).await?, AvroSchema::compile).await
 }
 
-pub(super) fn describe(SchemaVersion { subject, number, id, .. }: &SchemaVersion) -> String {
+pub(super) fn describe_version(
+    SchemaVersion { subject, number, id, .. }: &SchemaVersion,
+) -> String {
     format!("version {number} of subject `{subject}` has schema ID {id}")
 }
 
@@ -86,47 +88,50 @@ struct SchemaLoader {
 }
 
 impl SchemaLoader {
-    async fn single(
+    async fn load_single_subject(
         &mut self,
         source: VersionSource<'_>,
         subject: &str,
     ) -> Result<Subjects, Failure> {
-        let versions = self.versions(source, subject).await?;
-        self.record(source, &versions);
-        Ok(Subjects::single(subject, versions, source.gains_versions()))
+        let versions = self.fetch_versions(source, subject).await?;
+        self.add_to_summary(source, &versions);
+        Ok(Subjects::single(subject, versions, source.follows_new_versions()))
     }
 
     /// Loads the subject of every topic that `target` may produce.
     ///
     /// A template can match other teams' subjects, so an unusable subject affects only its own topic.
-    async fn by_topic(
+    async fn load_topic_subjects(
         &mut self,
         source: VersionSource<'_>,
         config: &AvroConfig,
         target: &TargetConfig,
     ) -> Result<Subjects, Failure> {
-        let subjects = source.client.subjects().await?;
+        let subjects = source.client.list_subjects().await?;
         // The listing has shown that the URL is a registry's, so an unexpected response now means an outage.
-        let source = source.proven();
+        let source = source.with_verified_url();
         let is_wanted = |name: &&str| match target {
             TargetConfig::Topic { topic, .. } => may_produce(topic, name),
             _ => false,
         };
         let mut topics = Vec::from_iter(
-            subjects.iter().filter_map(|subject| config.part.topic(subject)).filter(is_wanted),
+            subjects
+                .iter()
+                .filter_map(|subject| config.part.topic_of_subject(subject))
+                .filter(is_wanted),
         );
 
-        let exceeds_preload_limit = topics.len() > MAX_PRELOADED;
+        let exceeds_preload_limit = topics.len() > MAX_PRELOADED_SUBJECTS;
         if exceeds_preload_limit && config.is_shared {
             let message = format!(
-                "the topic of an Avro route with `shared` matches more than {MAX_PRELOADED} subjects"
+                "the topic of an Avro route with `shared` matches more than {MAX_PRELOADED_SUBJECTS} subjects"
             );
             return Err(
                 Failure::fixable(message).fix("set `subject`, or write one route per topic")
             );
         } else if exceeds_preload_limit {
             let note = format!(
-                "a topic template matches more than {MAX_PRELOADED} subjects, so a relay loads each at its first use"
+                "a topic template matches more than {MAX_PRELOADED_SUBJECTS} subjects, so a relay loads each at its first use"
             );
             self.loaded.versions.insert(note);
             if self.purpose != LoadPurpose::Command {
@@ -135,12 +140,14 @@ impl SchemaLoader {
         }
 
         let mut preloaded = Vec::new();
-        for topics in topics.chunks(CONCURRENCY) {
-            let subjects = Vec::from_iter(topics.iter().map(|topic| config.part.subject(topic)));
-            let requests = Vec::from_iter(subjects.iter().map(|it| self.versions(source, it)));
+        for topics in topics.chunks(MAX_CONCURRENT_LOADS) {
+            let subjects =
+                Vec::from_iter(topics.iter().map(|topic| config.part.subject_of_topic(topic)));
+            let requests =
+                Vec::from_iter(subjects.iter().map(|it| self.fetch_versions(source, it)));
             for (topic, versions) in topics.iter().zip(join_all(requests).await) {
                 match &versions {
-                    Err(failure) if failure.class() == Class::Transient => {
+                    Err(failure) if failure.class() == FailureClass::Transient => {
                         return Err(failure.clone());
                     }
                     // With this many subjects, the summary has only the note from above.
@@ -148,7 +155,7 @@ impl SchemaLoader {
                     Err(failure) => {
                         self.loaded.unusable.push(((*topic).to_owned(), failure.clone()));
                     }
-                    Ok(versions) => self.record(source, versions),
+                    Ok(versions) => self.add_to_summary(source, versions),
                 }
                 preloaded.push(((*topic).to_owned(), versions));
             }
@@ -159,23 +166,24 @@ impl SchemaLoader {
             Some(versions) if config.is_shared => versions,
             _ => SchemaVersions::default(),
         };
-        Ok(Subjects::by_topic(config.part, preloaded, shared, source.gains_versions()))
+        Ok(Subjects::by_topic(config.part, preloaded, shared, source.follows_new_versions()))
     }
 
-    async fn versions(
+    async fn fetch_versions(
         &self,
         source: VersionSource<'_>,
         subject: &str,
     ) -> Result<SchemaVersions, Failure> {
         let with_fallbacks = self.purpose != LoadPurpose::Standby;
-        let versions = Box::pin(source.first_versions(subject, with_fallbacks)).await?;
+        let versions = Box::pin(source.fetch_initial_versions(subject, with_fallbacks)).await?;
         Ok(versions.into())
     }
 
-    fn record(&mut self, source: VersionSource<'_>, versions: &[SchemaVersion]) {
-        let note = if source.gains_versions() { "; later versions load automatically" } else { "" };
+    fn add_to_summary(&mut self, source: VersionSource<'_>, versions: &[SchemaVersion]) {
+        let note =
+            if source.follows_new_versions() { "; later versions load automatically" } else { "" };
         if let Some(primary) = versions.first() {
-            self.loaded.versions.insert(describe(primary) + note);
+            self.loaded.versions.insert(describe_version(primary) + note);
         }
     }
 }
@@ -241,7 +249,7 @@ mod tests {
         });
         let mut config = Config::parse(&text, None, &|_| None).unwrap();
         let failure = load(&mut config.routes, LoadPurpose::Relay).await.unwrap_err();
-        assert_eq!(failure.class(), Class::Transient);
+        assert_eq!(failure.class(), FailureClass::Transient);
         assert!(failure.to_string().contains("unexpected response"), "{failure}");
     }
 }

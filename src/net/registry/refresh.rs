@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::info;
 
-use super::load::describe;
+use super::load::describe_version;
 use super::versions::VersionSource;
 use crate::config::RouteConfig;
 use crate::primitives::failure::Failure;
@@ -33,7 +33,7 @@ pub struct RefreshReport {
 /// Refreshes the subjects in use until it is cancelled, and calls `on_report` at every tick. The schemas of `routes`
 /// must already be loaded.
 pub async fn refresh(routes: &[RouteConfig], mut on_report: impl FnMut(RefreshReport)) {
-    let sources = Vec::from_iter(routes.iter().flat_map(VersionSource::loaded));
+    let sources = Vec::from_iter(routes.iter().flat_map(VersionSource::all_of_route));
     let mut tick = interval(TICK);
     let mut running = FuturesUnordered::new();
     let loaded_at = Instant::now();
@@ -49,13 +49,13 @@ pub async fn refresh(routes: &[RouteConfig], mut on_report: impl FnMut(RefreshRe
         let mut due = Vec::new();
         let mut report = RefreshReport::default();
         for &(source, subjects) in &sources {
-            report.fallbacks += subjects.take_fallbacks();
+            report.fallbacks += subjects.take_fallback_count();
             for subject in subjects.in_use() {
                 subjects.check_timeout(&subject, now);
                 if let Some(failure) = subject.refresh_failure() {
                     report.failures.push((subject.name.clone(), failure));
                 }
-                if let Some(rank) = subject.refresh_rank(loaded_at, now) {
+                if let Some(rank) = subject.refresh_rank_if_due(loaded_at, now) {
                     due.push((rank, source, subjects, subject));
                 }
             }
@@ -66,7 +66,7 @@ pub async fn refresh(routes: &[RouteConfig], mut on_report: impl FnMut(RefreshRe
         for (_, source, subjects, subject) in due.into_iter().take(REFRESHES_PER_TICK) {
             subject.begin_refresh(now);
             // The initial load has verified the registry's URL, so an unexpected response now means an outage.
-            running.push(refresh_subject(source.proven(), subjects, subject, now));
+            running.push(refresh_subject(source.with_verified_url(), subjects, subject, now));
         }
 
         report.failures.sort_unstable_by(|a, b| a.0.cmp(&b.0));
@@ -82,11 +82,11 @@ async fn refresh_subject(
     started_at: Instant,
 ) {
     // A refresh can take several requests, and each fetched version restarts the subject's timeout.
-    let source = source.reporting_to(&subject);
-    let added = Box::pin(source.new_versions(&subject.name, &subject.versions())).await;
+    let source = source.reporting_progress_to(&subject);
+    let added = Box::pin(source.fetch_new_versions(&subject.name, &subject.versions())).await;
     if let Ok(versions) = &added {
         for version in versions.iter().filter(|version| !version.is_fallback) {
-            info!(version = describe(version), "loaded a new schema version");
+            info!(version = describe_version(version), "loaded a new schema version");
         }
     }
     subjects.end_refresh(&subject, started_at, added);

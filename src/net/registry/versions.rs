@@ -8,14 +8,14 @@ use tokio::time::Instant;
 
 use super::client::{RegisteredSchema, RegistryClient};
 use crate::config::{AvroConfig, JsonSchemaConfig, RouteConfig};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::schema::{
     AvroSchema, Framing, IdType, JsonSchema, MAX_OTHER_VERSIONS, Schema, SchemaVersion, Subject,
     Subjects,
 };
 
 /// How many versions before the latest are compared with a local file.
-const EARLIER_VERSIONS: usize = 20;
+const MAX_VERSIONS_COMPARED_WITH_FILE: usize = 20;
 
 /// Fetches versions for one schema setting of a route: `avro.key`, `avro.value` or `json_schema`.
 #[derive(Clone, Copy)]
@@ -25,7 +25,7 @@ pub(super) struct VersionSource<'a> {
     /// The version that the configuration pins. `None` selects the latest.
     version: Option<u32>,
     /// The subject that is being refreshed, if any. Each fetched version restarts its timeout.
-    refreshed: Option<&'a Subject>,
+    subject_in_refresh: Option<&'a Subject>,
 }
 
 #[derive(Clone, Copy)]
@@ -42,7 +42,7 @@ impl<'a> VersionSource<'a> {
             client,
             kind: SchemaKind::Avro(config),
             version: config.version,
-            refreshed: None,
+            subject_in_refresh: None,
         })
     }
 
@@ -50,11 +50,18 @@ impl<'a> VersionSource<'a> {
     pub(super) fn json(config: &'a JsonSchemaConfig) -> Option<Self> {
         let (registry, _, version) = config.registered.as_ref()?;
         let client = RegistryClient::new(registry, IdType::Global);
-        Some(Self { client, kind: SchemaKind::Json(config), version: *version, refreshed: None })
+        Some(Self {
+            client,
+            kind: SchemaKind::Json(config),
+            version: *version,
+            subject_in_refresh: None,
+        })
     }
 
     /// Returns the source and the loaded subjects of each schema setting of `route` that uses a registry.
-    pub(super) fn loaded(route: &'a RouteConfig) -> impl Iterator<Item = (Self, &'a Subjects)> {
+    pub(super) fn all_of_route(
+        route: &'a RouteConfig,
+    ) -> impl Iterator<Item = (Self, &'a Subjects)> {
         let json = route
             .json_schema
             .iter()
@@ -67,26 +74,26 @@ impl<'a> VersionSource<'a> {
     }
 
     /// Returns a source that treats unexpected responses as an outage, because the URL is known to be a registry's.
-    pub(super) fn proven(self) -> Self {
-        Self { client: self.client.proven(), ..self }
+    pub(super) fn with_verified_url(self) -> Self {
+        Self { client: self.client.with_verified_url(), ..self }
     }
 
     /// Returns a source that restarts the refresh timeout of `subject` whenever it has fetched a version.
-    pub(super) fn reporting_to(self, subject: &'a Subject) -> Self {
-        Self { refreshed: Some(subject), ..self }
+    pub(super) fn reporting_progress_to(self, subject: &'a Subject) -> Self {
+        Self { subject_in_refresh: Some(subject), ..self }
     }
 
     /// Returns whether a running relay also uses the versions that are registered after its start.
-    pub(super) fn gains_versions(self) -> bool {
+    pub(super) fn follows_new_versions(self) -> bool {
         match self.kind {
-            SchemaKind::Avro(config) => config.gains_versions(),
+            SchemaKind::Avro(config) => config.loads_new_versions(),
             SchemaKind::Json(_) => self.version.is_none(),
         }
     }
 
     /// Loads a subject for the first time. Returns the primary version, followed by its fallbacks if `with_fallbacks`
     /// is set and the route follows new versions.
-    pub(super) async fn first_versions(
+    pub(super) async fn fetch_initial_versions(
         self,
         subject: &str,
         with_fallbacks: bool,
@@ -94,10 +101,10 @@ impl<'a> VersionSource<'a> {
         let primary = self.fetch(subject, self.version).await?;
         let SchemaKind::Avro(config) = self.kind else { return Ok(vec![primary]) };
         if let Some(file) = &config.file {
-            return Ok(vec![self.find_file(file, config, primary).await?]);
+            return Ok(vec![self.find_version_matching_file(file, config, primary).await?]);
         }
-        let fallbacks = if with_fallbacks && self.gains_versions() {
-            self.fallbacks(&primary).await?
+        let fallbacks = if with_fallbacks && self.follows_new_versions() {
+            self.fetch_fallbacks(&primary).await?
         } else {
             Vec::new()
         };
@@ -105,7 +112,7 @@ impl<'a> VersionSource<'a> {
     }
 
     /// Fetches the versions that were registered after the `known` ones, newest first.
-    pub(super) async fn new_versions(
+    pub(super) async fn fetch_new_versions(
         self,
         subject: &str,
         known: &[SchemaVersion],
@@ -114,13 +121,13 @@ impl<'a> VersionSource<'a> {
 
         let Some(primary) = known.first() else {
             let with_fallbacks = true;
-            return self.first_versions(subject, with_fallbacks).await;
+            return self.fetch_initial_versions(subject, with_fallbacks).await;
         };
-        let (subject, latest) = match self.client.schema(subject, LATEST).await {
+        let (subject, latest) = match self.client.fetch_schema(subject, LATEST).await {
             // With the setting `shared`, a topic without a subject borrows the versions of another topic's subject.
             // It follows that subject until its own is registered.
-            Err(failure) if primary.subject != subject && failure.peer_code() == Some("404") => {
-                (&*primary.subject, self.client.schema(&primary.subject, LATEST).await?)
+            Err(failure) if primary.subject != subject && failure.error_code() == Some("404") => {
+                (&*primary.subject, self.client.fetch_schema(&primary.subject, LATEST).await?)
             }
             latest => (subject, latest?),
         };
@@ -139,19 +146,19 @@ impl<'a> VersionSource<'a> {
             latest.number.parse().is_ok_and(|number: u32| number < newest_known);
         let mut others = if newest_was_deleted {
             // The new latest version may be able to read earlier ones that the deleted version could not.
-            self.fallbacks(&latest).await?
+            self.fetch_fallbacks(&latest).await?
         } else {
-            self.before(&latest, newest_known).await?
+            self.fetch_between(&latest, newest_known).await?
         };
         others.retain(|it| !is_known(it.id));
         Ok([vec![latest], others].concat())
     }
 
     /// Fetches the earlier versions whose data `latest` can read. A JSON Schema has no fallbacks.
-    async fn fallbacks(self, latest: &SchemaVersion) -> Result<Vec<SchemaVersion>, Failure> {
+    async fn fetch_fallbacks(self, latest: &SchemaVersion) -> Result<Vec<SchemaVersion>, Failure> {
         let Some(reader) = latest.avro() else { return Ok(Vec::new()) };
         // Version numbers begin at 1, so the bound 0 excludes none.
-        let mut versions = self.proven().before(latest, 0).await?;
+        let mut versions = self.with_verified_url().fetch_between(latest, 0).await?;
         versions.retain(|version| version.avro().is_some_and(|writer| reader.can_read(writer)));
         for version in &mut versions {
             version.is_fallback = true;
@@ -161,7 +168,7 @@ impl<'a> VersionSource<'a> {
 
     /// Fetches the versions strictly between the number `after` and `newest`, newest first. It tries at most
     /// [`MAX_OTHER_VERSIONS`] numbers, and skips the versions that are deleted or unusable.
-    async fn before(
+    async fn fetch_between(
         self,
         newest: &SchemaVersion,
         after: u32,
@@ -183,7 +190,7 @@ impl<'a> VersionSource<'a> {
     ///
     /// Unless the version is pinned, earlier versions are searched too. Otherwise, registering a newer version would
     /// prevent the next start of a relay whose file is unchanged.
-    async fn find_file(
+    async fn find_version_matching_file(
         self,
         file: &AvroSchema,
         config: &AvroConfig,
@@ -196,7 +203,7 @@ impl<'a> VersionSource<'a> {
         if self.version.is_none()
             && let Ok(latest_number) = candidate.number.parse::<u32>()
         {
-            for number in (1..latest_number).rev().take(EARLIER_VERSIONS) {
+            for number in (1..latest_number).rev().take(MAX_VERSIONS_COMPARED_WITH_FILE) {
                 let earlier = self.fetch_if_usable(&candidate.subject, number).await?;
                 if let Some(earlier) = earlier
                     && earlier.avro() == Some(file)
@@ -221,15 +228,17 @@ impl<'a> VersionSource<'a> {
         number: u32,
     ) -> Result<Option<SchemaVersion>, Failure> {
         match self.fetch(subject, Some(number)).await {
-            Err(failure) if failure.class() == Class::Transient => Err(failure),
+            Err(failure) if failure.class() == FailureClass::Transient => Err(failure),
             fetched => Ok(fetched.ok()),
         }
     }
 
     /// Fetches and compiles a version, or the latest one if `number` is `None`.
     async fn fetch(self, subject: &str, number: Option<u32>) -> Result<SchemaVersion, Failure> {
-        Box::pin(async { self.compile(subject, self.client.schema(subject, number).await?).await })
-            .await
+        Box::pin(async {
+            self.compile(subject, self.client.fetch_schema(subject, number).await?).await
+        })
+        .await
     }
 
     /// Compiles a fetched schema with its references. Fails if its type is not the one that the route expects.
@@ -238,7 +247,7 @@ impl<'a> VersionSource<'a> {
         subject: &str,
         found: RegisteredSchema,
     ) -> Result<SchemaVersion, Failure> {
-        if let Some(subject_in_refresh) = self.refreshed {
+        if let Some(subject_in_refresh) = self.subject_in_refresh {
             subject_in_refresh.on_progress(Instant::now());
         }
 

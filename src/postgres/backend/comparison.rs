@@ -19,18 +19,19 @@ use tracing::warn;
 use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::source::poll::is_of_table;
-use crate::postgres::store::parked::{CopyFilter, ParkingHolder};
+use crate::postgres::source::poll::is_table_specific;
+use crate::postgres::store::parked::{CopyFilter, EpochHolder};
 use crate::postgres::store::state::{Source, State};
-use crate::postgres::store::{Owner, View};
+use crate::postgres::store::{RelayView, StateOwner};
 use crate::postgres::table::page::CHANGED;
 use crate::postgres::table::{Catalog, Table};
-use crate::primitives::backoff::Pauses;
+use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
 
-const RETRY: Pauses = Pauses { first: Duration::from_millis(500), longest: Duration::from_secs(4) };
+const PROBE_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_millis(500), longest: Duration::from_secs(4) };
 
 /// The tables that could not be compared with their parked events. A task probes them until this is dropped.
 #[derive(Debug, Default)]
@@ -45,11 +46,11 @@ pub struct UncomparedTables {
 
 impl UncomparedTables {
     /// Removes the copies of every table that has parked events, and returns the tables for which that failed.
-    pub(super) async fn release_copies(
+    pub(super) async fn remove_parked_copies(
         session: &SqlSession,
         settings: &Settings,
         config: &Config<PostgresConfig>,
-        owner: &Owner,
+        owner: &StateOwner,
         catalog: &Catalog,
     ) -> Result<Self, Failure> {
         let mut uncompared = Self::default();
@@ -58,12 +59,19 @@ impl UncomparedTables {
         for table in
             catalog.tables.values().filter(|it| tables_with_parked_events.contains(&it.name))
         {
-            match compare(session, &config.source, &owner.holder, owner.state(), table, is_dry_run)
-                .await
+            match remove_copies_of_table(
+                session,
+                &config.source,
+                &owner.holder,
+                owner.state(),
+                table,
+                is_dry_run,
+            )
+            .await
             {
                 Err(_) if sabotage::active(Fault::IgnoreFailedComparison) => {}
                 // Only this table is affected, so the session can start without it.
-                Err(failure) if is_of_table(&failure) => {
+                Err(failure) if is_table_specific(&failure) => {
                     warn!(table = %table.name, %failure, "cannot compare parked events with their table; both wait until it is readable");
                     uncompared.failures.insert(table.name.clone(), failure);
                 }
@@ -91,7 +99,7 @@ impl UncomparedTables {
         &mut self,
         settings: Settings,
         config: Config<PostgresConfig>,
-        holder: ParkingHolder,
+        holder: EpochHolder,
     ) {
         let names = Vec::from_iter(self.failures.keys().cloned());
         let has_recovered = Arc::clone(&self.has_recovered);
@@ -99,7 +107,7 @@ impl UncomparedTables {
             let mut last_probe_duration = Duration::ZERO;
             for attempt in 0..u32::MAX {
                 // A slow probe lengthens the wait, which limits the load on the server.
-                sleep(RETRY.after(attempt) + last_probe_duration).await;
+                sleep(PROBE_BACKOFF.jittered_delay(attempt) + last_probe_duration).await;
                 let began = Instant::now();
                 if can_compare_any(&settings, &config, &holder, &names).await.unwrap_or(false) {
                     has_recovered.store(true, Ordering::Relaxed);
@@ -115,17 +123,20 @@ impl UncomparedTables {
 async fn can_compare_any(
     settings: &Settings,
     config: &Config<PostgresConfig>,
-    holder: &ParkingHolder,
+    holder: &EpochHolder,
     names: &[TableName],
 ) -> Result<bool, Failure> {
     let session = connect(settings, &format!("pgoutbox:{} parking", config.name)).await?;
-    let View { state, catalog, .. } = View::require(&session, &config.source).await?;
+    let RelayView { state, catalog, .. } = RelayView::require(&session, &config.source).await?;
     for name in names {
         let Some(table) = catalog.tables.values().find(|it| it.name == *name) else {
             return Ok(true);
         };
         let is_dry_run = true;
-        if compare(&session, &config.source, holder, &state, table, is_dry_run).await.is_ok() {
+        if remove_copies_of_table(&session, &config.source, holder, &state, table, is_dry_run)
+            .await
+            .is_ok()
+        {
             return Ok(true);
         }
     }
@@ -135,23 +146,23 @@ async fn can_compare_any(
 /// Removes the copies of one table's rows. A dry run fails for the same reasons, but removes nothing.
 ///
 /// Returns the digests of the kept copies if the table's backfill replaces a slot, and `None` otherwise.
-async fn compare(
+async fn remove_copies_of_table(
     session: &SqlSession,
     source: &PostgresConfig,
-    holder: &ParkingHolder,
+    holder: &EpochHolder,
     state: &State,
     table: &Table,
     is_dry_run: bool,
 ) -> Result<Option<CopyFilter>, Failure> {
     // This SQL condition selects those unprocessed rows that are certain to be read from the table.
-    let will_be_read = match (state.checkpoint.source, table.transaction_columns()) {
+    let will_be_read = match (state.checkpoint.source, table.xid_and_order_sql()) {
         // A backfill beside the slot reads only its measured extent, the target. The slot may have passed later parked rows.
-        (Source::Slot, _) if state.backfills(source, table) => {
-            state.target(source, table).map_or("true".to_owned(), |target| target.rows(table))
-        }
-        _ if state.backfills(source, table) => "true".to_owned(),
+        (Source::Slot, _) if state.will_backfill(source, table) => state
+            .backfill_target(source, table)
+            .map_or("true".to_owned(), |target| target.rows_sql(table)),
+        _ if state.will_backfill(source, table) => "true".to_owned(),
         // Polling by a status column reads every unprocessed row.
-        (Source::Tables, _) if state.mark(table).is_some() => "true".to_owned(),
+        (Source::Tables, _) if state.polled_status_column(table).is_some() => "true".to_owned(),
         // Polling by transaction ID reads the rows whose transactions its snapshot sees.
         (Source::Tables, Some((xid, _))) => {
             format!("pg_visible_in_snapshot({xid}, pg_current_snapshot())")
@@ -167,21 +178,22 @@ async fn compare(
     };
 
     // The poller may be about to adopt a status column, and will not read the rows that it marks as processed.
-    let status_column = table.polling_mark().ok().flatten();
+    let status_column = table.polling_status_column().ok().flatten();
     let is_unmarked = match status_column {
-        Some(column) if source.mode == SourceMode::Table => column.is_unsent(),
+        Some(column) if source.mode == SourceMode::Table => column.is_unmarked_sql(),
         _ => "true".to_owned(),
     };
-    let condition = format!("{} AND {will_be_read} AND {is_unmarked}", state.pending(table));
+    let condition = format!("{} AND {will_be_read} AND {is_unmarked}", state.pending_sql(table));
 
-    let kept_before = state.keeps_parked_before(source, table);
+    let kept_before = state.parked_kept_before(source, table);
     holder
-        .release_copies(session, table, &condition, repeated_from, kept_before, is_dry_run)
+        .remove_copies(session, table, &condition, repeated_from, kept_before, is_dry_run)
         .await?;
     match kept_before {
-        Some(_) => {
-            holder.copies(session, source, table, state.pending(table).as_str()).await.map(Some)
-        }
+        Some(_) => holder
+            .find_copies(session, source, table, state.pending_sql(table).as_str())
+            .await
+            .map(Some),
         None => Ok(None),
     }
 }

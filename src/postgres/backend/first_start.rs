@@ -11,7 +11,7 @@ use crate::postgres::client::{self, Settings};
 use crate::postgres::preflight::Preflight;
 use crate::postgres::store::deployment::rows_passed_by_trial;
 use crate::postgres::store::state::Deployment;
-use crate::postgres::store::{Decision, SkipNotice, SkippedRows, StateFormat, View};
+use crate::postgres::store::{Decision, RelayView, SkipNotice, SkippedRows, StateFormat};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 
@@ -35,7 +35,7 @@ pub(super) async fn skipped_rows(
 
     let is_first_session = match &report.view {
         // Each session raises the epoch.
-        Some(View { stored, .. }) => stored.row.epoch == 0,
+        Some(RelayView { stored, .. }) => stored.row.epoch == 0,
         None => matches!(report.decision, Some(Decision::Adopt)),
     };
     if !is_first_session {
@@ -51,14 +51,14 @@ pub(super) async fn skipped_rows(
         // The oldest state format has no epoch, so this need not be the first session.
         Some(_) if StateFormat::of_table(session).await? == StateFormat::V0 => None,
         // Only a slot that pgoutbox has created has a creation time.
-        Some(View { stored, catalog, .. }) if stored.row.created_at.is_none() => {
+        Some(RelayView { stored, catalog, .. }) if stored.row.created_at.is_none() => {
             SkipNotice::of_adopted_slot(session, source, catalog).await
         }
-        Some(View { state, catalog, .. }) => {
+        Some(RelayView { state, catalog, .. }) => {
             // No session has run yet, so the rows that already count as processed are the skipped ones.
             let tables = catalog.tables.values();
             let rows: Vec<_> = tables
-                .map(|table| SkippedRows::existing(table, state.published(table).as_str()))
+                .map(|table| SkippedRows::existing(table, state.processed_sql(table).as_str()))
                 .collect();
             SkipNotice::count(session, source, catalog, &rows, ", because they predate the relay")
                 .await

@@ -8,36 +8,36 @@ use crate::outbox::Position;
 use crate::postgres::client::Settings;
 use crate::postgres::replication::slot::SlotInfo;
 use crate::postgres::replication::{Connection, Identity};
-use crate::postgres::source::wal::Remains;
-use crate::postgres::store::View;
+use crate::postgres::source::wal::EndedSession;
+use crate::postgres::store::RelayView;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
 /// A session whose source has failed.
 #[derive(Clone, Debug)]
-pub struct Lost {
+pub struct FailedSession {
     pub failure: Failure,
     /// All events before this position are settled.
     pub position: Position,
     /// What the source knew when it ended: its server, and how far it had read and stored its progress.
-    pub left: Remains,
+    pub source_state: EndedSession,
 }
 
-impl Lost {
+impl FailedSession {
     /// Returns the server that the session read from, and the position at which to continue there.
     ///
     /// `view` is the current stored state. The result is `None` unless it proves that the slot has had no other reader since,
     /// and that the server was not restored to an earlier state. The stream must then start at the slot's own position. The
     /// oldest state format can never prove this, because it lacks the epoch, a number that each new session raises.
-    pub fn resume(
+    pub fn resume_point(
         &self,
         source: &PostgresConfig,
-        view: Option<&View>,
+        view: Option<&RelayView>,
     ) -> Option<(Identity, Position)> {
         if let Some(slot) = &source.slot {
-            let (epoch, stored_position) = self.left.written?;
+            let (epoch, stored_position) = self.source_state.written?;
             let checkpoint =
-                view.and_then(|view| view.stored.current()).map(|state| &state.checkpoint);
+                view.and_then(|view| view.stored.current_state()).map(|state| &state.checkpoint);
             let is_unchanged = checkpoint.is_some_and(|current| {
                 current.epoch == Some(epoch) && current.position >= stored_position
             });
@@ -49,19 +49,20 @@ impl Lost {
                 return None;
             }
         }
-        Some((self.left.server.clone(), self.position))
+        Some((self.source_state.server.clone(), self.position))
     }
 
     /// Returns a warning if a lagging standby was promoted, and lacks transactions whose events this session has read and may
     /// have delivered. `primary` is the current primary, if the caller knows it.
     ///
     /// This blocks while it reads the timeline history over a replication connection.
-    pub fn overtook(
+    pub fn describe_failover_loss(
         &self,
         settings: &Settings,
         primary: Option<Identity>,
     ) -> Result<Option<String>, Failure> {
-        let Remains { server: old_primary, eventful: last_event_lsn, .. } = &self.left;
+        let EndedSession { server: old_primary, last_event_end: last_event_lsn, .. } =
+            &self.source_state;
         let is_promoted = |primary: &Identity| {
             old_primary.system_identifier == primary.system_identifier
                 && old_primary.timeline != primary.timeline
@@ -92,10 +93,10 @@ impl Lost {
 
     /// Returns whether the session failed at a row that the server cannot send, and `slot` has not moved past that row. Until
     /// an operator moves it, a retry would only redeliver the events before the row.
-    pub fn is_final(&self, slot: Option<&SlotInfo>) -> bool {
+    pub fn is_retry_futile(&self, slot: Option<&SlotInfo>) -> bool {
         // Without a permanent slot, the retry creates a temporary one, which starts after the row.
         let Some(slot) = slot else { return false };
-        let Some(unsendable_commit) = self.left.unsendable else { return false };
+        let Some(unsendable_commit) = self.source_state.unsendable else { return false };
         slot.confirmed_flush_lsn.is_none_or(|confirmed| confirmed <= unsendable_commit)
     }
 }
@@ -105,20 +106,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_that_cannot_be_sent_is_waited_for_until_the_slot_is_past_it() {
-        let failed_session = |unsendable| Lost {
+    fn a_retry_is_futile_until_the_slot_is_past_the_unsendable_row() {
+        let failed_session = |unsendable| FailedSession {
             failure: Failure::definite("no"),
             position: Position::default(),
-            left: Remains { unsendable, ..Remains::default() },
+            source_state: EndedSession { unsendable, ..EndedSession::default() },
         };
         let slot_at = |position| SlotInfo {
             confirmed_flush_lsn: Some(Lsn::new(position)),
             ..SlotInfo::default()
         };
         let failed_at_row = failed_session(Some(Lsn::new(10)));
-        assert!(failed_at_row.is_final(Some(&slot_at(10))));
-        assert!(!failed_at_row.is_final(Some(&slot_at(11))));
-        assert!(!failed_at_row.is_final(None));
-        assert!(!failed_session(None).is_final(Some(&slot_at(1))));
+        assert!(failed_at_row.is_retry_futile(Some(&slot_at(10))));
+        assert!(!failed_at_row.is_retry_futile(Some(&slot_at(11))));
+        assert!(!failed_at_row.is_retry_futile(None));
+        assert!(!failed_session(None).is_retry_futile(Some(&slot_at(1))));
     }
 }

@@ -15,11 +15,11 @@ use crate::outbox::Position;
 use crate::postgres::client::{self, Settings, SqlSession};
 use crate::postgres::replication::Connection;
 use crate::postgres::replication::slot::{self, SlotInfo};
-use crate::postgres::source::poll::{Polling, TableSource};
+use crate::postgres::source::poll::{PollingSetup, TableSource};
 use crate::postgres::source::progress::backfill_start;
-use crate::postgres::store::Owner;
-use crate::postgres::store::state::Action;
-use crate::primitives::failure::{Class, Failure};
+use crate::postgres::store::StateOwner;
+use crate::postgres::store::state::SessionAction;
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{OpenContext, Opened, Stream};
 use crate::routing::Router;
@@ -29,38 +29,38 @@ impl Postgres {
     pub(super) async fn start_polling(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
-        action: Action,
+        action: SessionAction,
     ) -> Result<Opened<PostgresSource>, Failure> {
         let config = context.config;
         let mode = context.config.source.mode;
         let application_name = format!("pgoutbox:{}", config.name);
         let session = client::connect(&self.settings, &application_name).await?;
-        if mode == SourceMode::Wal && action == Action::Poll {
+        if mode == SourceMode::Wal && action == SessionAction::Poll {
             // This session will end by creating a slot, so fail now if the role cannot use replication.
-            may_replicate(self.settings.clone()).await?;
+            check_replication_login(self.settings.clone()).await?;
         }
 
         let walsender = None;
         let Takeover { mut owner, catalog, mut uncompared, start: session_start } =
-            self.take(context, &session, action, walsender).await?;
-        if action == Action::Poll {
+            self.take_over_state(context, &session, action, walsender).await?;
+        if action == SessionAction::Poll {
             dispose_of_slot(&session, &mut owner, mode).await?;
         }
-        let (start, repeated_from) = positions(&session, &owner, action).await?;
+        let (start, repeated_from) = start_positions(&session, &owner, action).await?;
         let (storage, store, resender) =
             self.open_store(config, &session, &owner, repeated_from, session_start).await?;
 
         // If a slot is streamed afterwards, it may repeat these events. The poller records their hashes to recognize them.
-        let is_followed_by_stream = mode == SourceMode::Wal || action == Action::Backfill;
+        let is_followed_by_stream = mode == SourceMode::Wal || action == SessionAction::Backfill;
         let overlap = is_followed_by_stream.then(|| Arc::clone(&self.overlap.digests));
-        let polling = Polling {
+        let polling = PollingSetup {
             settings: self.settings.clone(),
             application_name,
             source: config.source.clone(),
             overlap,
             // The poller must omit the tables that could not be compared with their parked events, and the rows that stay parked.
             uncompared: uncompared.failures.clone(),
-            kept_copies: std::mem::take(&mut uncompared.kept_copies),
+            parked_digests: std::mem::take(&mut uncompared.kept_copies),
         };
         let (poller, batches) = TableSource::start(
             polling,
@@ -80,14 +80,14 @@ impl Postgres {
 /// again. That LSN is the maximum for `Action::Poll`, where no slot repeats anything.
 ///
 /// The session's events are numbered after the parked events that will not be repeated, and before the slot's next commit.
-async fn positions(
+async fn start_positions(
     session: &SqlSession,
-    owner: &Owner,
-    action: Action,
+    owner: &StateOwner,
+    action: SessionAction,
 ) -> Result<(Position, Lsn), Failure> {
     let position = owner.state().checkpoint.position;
     let max_lsn = Lsn::new(u64::MAX);
-    if action == Action::Poll {
+    if action == SessionAction::Poll {
         let last_parked = owner.holder.last_place(session, max_lsn).await?.unwrap_or_default();
         let start = position.max(last_parked.commit_lsn).plus(1);
         return Ok((start.into(), max_lsn));
@@ -99,7 +99,7 @@ async fn positions(
 }
 
 /// Fails unless the role can open a replication connection.
-async fn may_replicate(settings: Settings) -> Result<(), Failure> {
+async fn check_replication_login(settings: Settings) -> Result<(), Failure> {
     let wal_sender_timeout = None;
     let connect =
         move || Connection::connect(&settings, "pgoutbox check", wal_sender_timeout).map(drop);
@@ -110,7 +110,7 @@ async fn may_replicate(settings: Settings) -> Result<(), Failure> {
 /// Drops the relay's own slot if it was drained, is unusable or was discarded. In WAL mode, claims the name for a new one.
 async fn dispose_of_slot(
     session: &SqlSession,
-    owner: &mut Owner,
+    owner: &mut StateOwner,
     mode: SourceMode,
 ) -> Result<(), Failure> {
     let name = &owner.holder.slot;
@@ -122,15 +122,17 @@ async fn dispose_of_slot(
     // A slot of this name may also belong to another database or output plugin. It is then not local, and is left alone.
     if slot::describe(session, name)
         .await?
-        .is_some_and(|slot| slot.is_local() && is_obsolete(&slot))
+        .is_some_and(|slot| slot.is_local_pgoutput() && is_obsolete(&slot))
     {
         // The drop is conditional on this session still owning the state, so that a process that was suspended here cannot
         // drop its successor's slot.
-        match slot::drop_slot(session, name, &owner.holder.locks_epoch()).await {
+        match slot::drop_slot(session, name, &owner.holder.lock_epoch_sql()).await {
             Ok(()) => {
                 info!(slot = name, "dropped the replication slot; reading events from the tables");
             }
-            Err(failure) if mode == SourceMode::Wal || failure.class() == Class::Transient => {
+            Err(failure)
+                if mode == SourceMode::Wal || failure.class() == FailureClass::Transient =>
+            {
                 return Err(failure);
             }
             Err(failure) => {

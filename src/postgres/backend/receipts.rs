@@ -8,7 +8,7 @@ use crate::postgres::client::{self, Settings, SqlSession, functions};
 use crate::postgres::store::receipts::schema::{self, ReceiptAccess};
 use crate::postgres::store::receipts::{self, DiscardedReceipts, FailingSince, ReceiptWriter};
 use crate::postgres::store::state::{LossCause, ReceiptLoss, Source};
-use crate::postgres::store::{Owner, View};
+use crate::postgres::store::{RelayView, StateOwner};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::ReceiptBatch;
@@ -38,7 +38,7 @@ impl SessionReceipts {
         }
         let session = client::connect(settings, "pgoutbox check").await?;
         // All shards of a set store their receipts under the set's name.
-        let relay = source.sharding.set.as_deref().unwrap_or_default();
+        let relay = source.sharding.set_name.as_deref().unwrap_or_default();
         if let Err(failure) = receipts::insert(&session, relay, &self.unrecorded).await {
             warn!(%failure, "cannot store the receipts of the previous session; their rows are exempt from the audit");
             self.discarded
@@ -54,9 +54,9 @@ impl SessionReceipts {
         &mut self,
         session: &SqlSession,
         source: &PostgresConfig,
-        view: &mut View,
+        view: &mut RelayView,
     ) -> Result<(), Failure> {
-        let View { state, catalog, .. } = view;
+        let RelayView { state, catalog, .. } = view;
         // With `None`, the privileges are those of the connected role.
         self.is_enabled = schema::is_wanted(source)
             && match ReceiptAccess::read(session, None).await? {
@@ -83,7 +83,7 @@ impl SessionReceipts {
             Source::Slot => Some(functions::timeline(session).await?),
             Source::Tables => None,
         };
-        let now = receipts::current_horizon(session).await?;
+        let now = receipts::current_receipt_horizon(session).await?;
         state.expect_receipts(now, timeline, catalog);
 
         let new_horizon = state.registry.receipts.map(|period| period.horizon);
@@ -94,7 +94,11 @@ impl SessionReceipts {
     }
 
     /// Creates the new session's receipt writer, or returns `None` if it writes none. Call this once the prepared state is stored.
-    pub(super) fn writer(&self, source: &PostgresConfig, owner: &Owner) -> Option<ReceiptWriter> {
+    pub(super) fn writer(
+        &self,
+        source: &PostgresConfig,
+        owner: &StateOwner,
+    ) -> Option<ReceiptWriter> {
         self.is_enabled.then(|| {
             ReceiptWriter::new(
                 source.clone(),

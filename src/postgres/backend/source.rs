@@ -7,7 +7,7 @@ use crate::outbox::Position;
 use crate::postgres::client::CANNOT_CONNECT_NOW;
 use crate::postgres::source::poll::TableSource;
 use crate::postgres::source::preview::Preview;
-use crate::postgres::source::wal::{Remains, Wal};
+use crate::postgres::source::wal::{EndedSession, Wal};
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::relay::source::{Health, Source};
@@ -49,9 +49,9 @@ impl Source for PostgresSource {
         }
     }
 
-    async fn server_stops(&self, grace: Duration) -> Failure {
+    async fn wait_for_server_shutdown(&self, grace: Duration) -> Failure {
         match self {
-            Self::Wal(wal, _) => wal.server_stops(grace).await,
+            Self::Wal(wal, _) => wal.wait_for_server_shutdown(grace).await,
             // These have only SQL connections, which a fast shutdown ends. They notice a smart shutdown themselves when a
             // regular login is refused: the poller then ends, and the preview disconnects.
             Self::Table(..) | Self::Preview(_) => std::future::pending().await,
@@ -90,11 +90,11 @@ impl Source for PostgresSource {
 impl PostgresSource {
     /// Ends the source, ignoring any error, and returns what the next session must know about it. Drop the receiver
     /// of the source's batches first.
-    pub(super) async fn abandon(self) -> Remains {
+    pub(super) async fn abandon(self) -> EndedSession {
         match self {
             Self::Wal(wal, _) => wal.abandon().await,
             Self::Table(table, _) => table.abandon().await,
-            Self::Preview(_) => Remains::default(),
+            Self::Preview(_) => EndedSession::default(),
         }
     }
 }

@@ -21,14 +21,14 @@ use crate::relay::backend::OpenContext;
 use crate::relay::report::state::State;
 
 /// How often a standby checks whether it can take over. No events flow between the holder's exit and the next check.
-const LOOK: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A relay sends its walsender a status update at least every 10 s. A holder that sends none for this long is presumed dead,
 /// although the server has not noticed yet.
-const SILENT: Duration = Duration::from_secs(15);
+const MAX_HOLDER_SILENCE: Duration = Duration::from_secs(15);
 /// SQLSTATE of a slot that another process holds.
 pub const SLOT_ACTIVE: &str = "55006";
 
-const TIMEOUT: &str = "\
+const WAL_SENDER_TIMEOUT_MS_SQL: &str = "\
 SELECT (1000 * extract(epoch FROM current_setting('wal_sender_timeout')::interval))::bigint";
 
 /// The connection for one wait. It is not renewed: the wait ends when a renewal would be due, so that the preflight is
@@ -65,9 +65,9 @@ struct HolderObservation {
 /// Observes the slot's holder, to tell a healthy instance of this relay from a dead one or from another client.
 #[derive(Debug, Default)]
 pub struct Standby {
-    seen: Option<HolderObservation>,
+    last_observation: Option<HolderObservation>,
     /// How long the server keeps a silent holder connected. Zero means forever, and `None` that it has not been read yet.
-    timeout: Option<Duration>,
+    wal_sender_timeout: Option<Duration>,
 }
 
 impl Standby {
@@ -80,15 +80,22 @@ impl Standby {
     ) -> Result<(), Failure> {
         let config = context.config;
         let wait = StandbyWait::begin(config, settings).await?;
-        let row = wait.session.query_one("reading `wal_sender_timeout`", TIMEOUT, &[]).await?;
+        let row = wait
+            .session
+            .query_one("reading `wal_sender_timeout`", WAL_SENDER_TIMEOUT_MS_SQL, &[])
+            .await?;
         let server_timeout = Duration::from_millis(row.get::<_, i64>(0).unsigned_abs());
-        self.timeout = Some(config.source.wal_sender_timeout.unwrap_or(server_timeout));
+        self.wal_sender_timeout = Some(config.source.wal_sender_timeout.unwrap_or(server_timeout));
 
         while let Some(session) = wait.session() {
             let found = slot::describe(session, slot).await?;
             let Some(holder) = found.and_then(|slot| slot.holder) else { break };
-            context.waiting.send_replace(self.state(&config.name, slot, Some(holder)));
-            sleep(LOOK).await;
+            context.waiting_state.send_replace(self.observe_holder(
+                &config.name,
+                slot,
+                Some(holder),
+            ));
+            sleep(CHECK_INTERVAL).await;
         }
         Ok(())
     }
@@ -97,11 +104,12 @@ impl Standby {
     ///
     /// That is `Standby` if the holder is a live instance of the same relay, and `Blocked` otherwise. `holder` is `None` if the
     /// slot was in use, but was released before its holder could be looked up.
-    pub fn state(&mut self, name: &str, slot: &str, holder: Option<Holder>) -> State {
-        let holder_text = text(holder.as_ref());
-        let previous = self.seen.take();
-        let is_new_holder =
-            previous.as_ref().is_none_or(|seen| text(seen.holder.as_ref()) != holder_text);
+    pub fn observe_holder(&mut self, name: &str, slot: &str, holder: Option<Holder>) -> State {
+        let holder_text = describe_holder(holder.as_ref());
+        let previous = self.last_observation.take();
+        let is_new_holder = previous
+            .as_ref()
+            .is_none_or(|seen| describe_holder(seen.holder.as_ref()) != holder_text);
         if is_new_holder {
             warn!(
                 slot,
@@ -121,7 +129,7 @@ impl Standby {
             }
             _ => (Instant::now(), Timestamp::now()),
         };
-        self.seen =
+        self.last_observation =
             Some(HolderObservation { holder: holder.clone(), unchanged_since, last_update_at });
 
         let held = format!("slot `{slot}` is held by {holder_text}");
@@ -134,9 +142,9 @@ impl Standby {
             format!(
                 "{held}, which is not a relay with this name: wait for it to disconnect, or {terminate}"
             )
-        } else if unchanged_since.elapsed() > SILENT && can_see_updates {
-            let silent_since = last_update_at.second();
-            let timeout_clause = match self.timeout.unwrap_or_default() {
+        } else if unchanged_since.elapsed() > MAX_HOLDER_SILENCE && can_see_updates {
+            let silent_since = last_update_at.format_time_of_day();
+            let timeout_clause = match self.wal_sender_timeout.unwrap_or_default() {
                 Duration::ZERO => "the server will not disconnect it without a".to_owned(),
                 timeout => {
                     format!(
@@ -166,8 +174,8 @@ pub async fn wait_for_lease(
     while let Some(session) = wait.session()
         && let Some(holder) = lease::other_holder(session, slot).await?
     {
-        context.waiting.send_replace(State::Standby { holder });
-        sleep(LOOK).await;
+        context.waiting_state.send_replace(State::Standby { holder });
+        sleep(CHECK_INTERVAL).await;
     }
     Ok(())
 }
@@ -178,22 +186,22 @@ pub async fn wait_for_handover(
     settings: &Settings,
 ) -> Result<(), Failure> {
     let source = &context.config.source;
-    let set = source.sharding.set.as_deref().unwrap_or_default();
+    let set = source.sharding.set_name.as_deref().unwrap_or_default();
     let wait = StandbyWait::begin(context.config, settings).await?;
     while let Some(session) = wait.session()
         && Members::read(session, set)
             .await?
-            .get(source.sharding.own)
+            .get(source.sharding.own_shard)
             .is_some_and(Member::is_pending)
     {
         let holder = "the previous shards, until `reshard` hands over".to_owned();
-        context.waiting.send_replace(State::Standby { holder });
-        sleep(LOOK).await;
+        context.waiting_state.send_replace(State::Standby { holder });
+        sleep(CHECK_INTERVAL).await;
     }
     Ok(())
 }
 
-fn text(holder: Option<&Holder>) -> String {
+fn describe_holder(holder: Option<&Holder>) -> String {
     match holder {
         None => "a process that has just released it".to_owned(),
         Some(holder) => holder.to_string(),

@@ -20,22 +20,22 @@ use crate::outbox::Position;
 use crate::postgres::client::{self, SqlSession};
 use crate::postgres::preflight::Preflight;
 use crate::postgres::replication::quote::literal;
-use crate::postgres::replication::walsender::can_stream;
+use crate::postgres::replication::walsender::can_stream_large_transactions;
 use crate::postgres::replication::{Identity, slot};
 use crate::postgres::source::poll::RowMarker;
 use crate::postgres::source::progress::{BackfillOverlap, Protocol, WalSnapshot};
 use crate::postgres::source::wal::{Subscription, Wal, read_snapshot};
 use crate::postgres::store::budget::SlotBudget;
 use crate::postgres::store::shards;
-use crate::postgres::store::state::{Action, Checkpoint};
-use crate::postgres::store::{self, StateFormat, View};
+use crate::postgres::store::state::{Checkpoint, SessionAction};
+use crate::postgres::store::{self, RelayView, StateFormat};
 use crate::primitives::advice::CHECK;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{OpenContext, Opened, Storage, Stream};
 use crate::relay::report::journal::{Journal, Tone};
 
-const VERSION: &str = "SELECT current_setting('server_version_num')::integer";
+const SERVER_VERSION_SQL: &str = "SELECT current_setting('server_version_num')::integer";
 
 impl Postgres {
     /// Starts the WAL reader, its guard and the store's workers. Returns `Opened::Standby` if another process holds the slot.
@@ -43,7 +43,7 @@ impl Postgres {
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
         report: &Preflight,
-        action: Action,
+        action: SessionAction,
     ) -> Result<Opened<PostgresSource>, Failure> {
         let config = context.config;
 
@@ -51,8 +51,8 @@ impl Postgres {
         // `pgoutbox recover` has since permitted replacing the slot at that position.
         let replace_before = report.view.as_ref().map(|view| view.state.checkpoint.replace_before);
         if let Some(setback) = &self.setback
-            && setback.is_final(report.slot.as_ref())
-            && let Some(unsendable_commit) = setback.left.unsendable
+            && setback.is_retry_futile(report.slot.as_ref())
+            && let Some(unsendable_commit) = setback.source_state.unsendable
             && replace_before.is_none_or(|limit| limit <= unsendable_commit)
         {
             return Err(setback.failure.clone());
@@ -65,11 +65,11 @@ impl Postgres {
             None => StateFormat::default(),
         };
         let resume = self
-            .lost
+            .failed_session
             .as_ref()
-            .and_then(|failed| failed.resume(&config.source, report.view.as_ref()));
+            .and_then(|failed| failed.resume_point(&config.source, report.view.as_ref()));
         let drain = match &report.view {
-            Some(view) if action == Action::Drain => {
+            Some(view) if action == SessionAction::Drain => {
                 Some(drain_until(&session, config, view).await?)
             }
             _ => None,
@@ -91,12 +91,18 @@ impl Postgres {
             && source.slot.is_some()
             && format != StateFormat::V0
             && drain.is_none()
-            && can_stream(
-                session.query_one("reading the server version", VERSION, &[]).await?.get(0),
+            && can_stream_large_transactions(
+                session
+                    .query_one("reading the server version", SERVER_VERSION_SQL, &[])
+                    .await?
+                    .get(0),
             );
 
-        let previous_session =
-            self.lost.as_ref().map(|failed| failed.left.clone()).unwrap_or_default();
+        let previous_session = self
+            .failed_session
+            .as_ref()
+            .map(|failed| failed.source_state.clone())
+            .unwrap_or_default();
         let subscription = Subscription {
             timeouts: previous_session.timeouts,
             protocol: if source.streams_large_transactions && !previous_session.has_fallen_back {
@@ -104,19 +110,19 @@ impl Postgres {
             } else {
                 Protocol::V1
             },
-            names: table_names.clone(),
+            table_names: table_names.clone(),
             settings: self.settings.clone(),
             application_name,
             source,
             // A trial's temporary slot can start as a copy of an existing slot.
-            copied: match &config.source.trial {
+            slot_to_copy: match &config.source.trial {
                 Some(TrialSource::CopyOfSlot(slot)) => Some(slot.clone()),
                 _ => None,
             },
             // These are the columns of each table that must stay published.
-            needed: report.needed.clone(),
+            required_columns: report.required_columns.clone(),
             partitions: coverage.map(|it| it.partitions.clone()).unwrap_or_default(),
-            interval: config.monitor.interval,
+            check_interval: config.monitor.interval,
             format,
             budget: SlotBudget::new(config, report.view.as_ref().map(|it| &it.stored)),
             drain,
@@ -127,24 +133,40 @@ impl Postgres {
         let started = Wal::start(subscription, resume, window, metrics).await;
         let (mut wal, batches) = match started {
             Ok(started) => started,
-            Err(failure) if failure.peer_code() == Some(SLOT_ACTIVE) => {
+            Err(failure) if failure.error_code() == Some(SLOT_ACTIVE) => {
                 let slot = config.source.slot.as_deref().unwrap_or_default();
                 let holder = slot::describe(&session, slot).await?.and_then(|slot| slot.holder);
-                return Ok(Opened::Standby(self.standby.state(&config.name, slot, holder)));
+                return Ok(Opened::Standby(self.standby.observe_holder(
+                    &config.name,
+                    slot,
+                    holder,
+                )));
             }
-            Err(failure) if action == Action::Drain && failure.class() != Class::Transient => {
-                return Err(undrained(config.source.slot.as_deref().unwrap_or_default(), failure));
+            Err(failure)
+                if action == SessionAction::Drain && failure.class() != FailureClass::Transient =>
+            {
+                return Err(undrained_slot_failure(
+                    config.source.slot.as_deref().unwrap_or_default(),
+                    failure,
+                ));
             }
             Err(failure) => return Err(failure),
         };
 
-        self.tell_what_a_failover_lost(Some(wal.server().clone()), context.journal).await;
+        self.warn_of_failover_loss(Some(wal.server().clone()), context.journal).await;
         // The relay encodes flags in the position that it confirms, as a small offset that must be undone here.
         let confirmed_flush_lsn = report.slot.as_ref().and_then(|slot| slot.confirmed_flush_lsn);
         let confirmed = slot::untagged(confirmed_flush_lsn.unwrap_or_default());
         if let Some(slot) = &config.source.slot {
-            note_slot(&session, &config.source, slot, report, confirmed, wal.server().timeline)
-                .await?;
+            record_slot_and_timeline(
+                &session,
+                &config.source,
+                slot,
+                report,
+                confirmed,
+                wal.server().timeline,
+            )
+            .await?;
         }
         let confirmed = Position::from(confirmed).max(wal.start);
 
@@ -152,7 +174,7 @@ impl Postgres {
         let has_state = config.source.slot.is_some() && format != StateFormat::V0;
         let (owned_state, uncompared, session_start) = if has_state {
             let (takeover, overlap) =
-                self.take_streaming(context, &session, action, &wal, confirmed).await?;
+                self.take_over_for_stream(context, &session, action, &wal, confirmed).await?;
             let Takeover { owner, catalog, uncompared, start } = takeover;
             (Some((owner, catalog, overlap)), uncompared, start)
         } else {
@@ -184,11 +206,11 @@ impl Postgres {
         };
 
         // Start the guard and, if a status column is configured, the task that marks the processed rows.
-        wal.watch(session, owned_state);
+        wal.start_guard(session, owned_state);
         if let Some(holder) = holder
             && let Some(marker) = RowMarker::new(&self.settings, config, holder)
         {
-            wal.accompany(|processed| marker.run(processed));
+            wal.spawn_background_task(|processed| marker.run(processed));
         }
         let source = PostgresSource::Wal(wal, uncompared);
         Ok(Opened::Stream(Box::new(Stream {
@@ -203,15 +225,16 @@ impl Postgres {
 
     /// Takes over the stored state for a stream that begins at `start`. Also returns the *overlap*: the events that a backfill
     /// has already settled, and that the slot may repeat.
-    async fn take_streaming(
+    async fn take_over_for_stream(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
         session: &SqlSession,
-        action: Action,
+        action: SessionAction,
         wal: &Wal,
         start: Position,
     ) -> Result<(Takeover, BackfillOverlap), Failure> {
-        let mut takeover = self.take(context, session, action, Some(wal.server())).await?;
+        let mut takeover =
+            self.take_over_state(context, session, action, Some(wal.server())).await?;
         let Checkpoint { position, overlap_until, .. } = takeover.owner.state().checkpoint;
         // `start` was read before the slot was acquired, perhaps from the previous primary.
         if start.lsn() > position.max(wal.start.lsn()) {
@@ -226,31 +249,37 @@ impl Postgres {
             let before = position.max(start.lsn());
             let add_to_overlap =
                 |parked: &_| overlap.add_stored(parked, &mut takeover.start.repeated_keys);
-            takeover.owner.holder.each_before(session, source, before, add_to_overlap).await?;
+            takeover
+                .owner
+                .holder
+                .for_each_event_before(session, source, before, add_to_overlap)
+                .await?;
         }
         Ok((takeover, overlap))
     }
 
     /// Warns, once, if a failover has lost transactions whose events the failed session had read. Only this instance knows how
     /// far it had read, so it must check even if it becomes a standby. `known_primary` is the current primary, if known.
-    pub(super) async fn tell_what_a_failover_lost(
+    pub(super) async fn warn_of_failover_loss(
         &mut self,
         known_primary: Option<Identity>,
         journal: &Journal,
     ) {
-        let Some(failed) = &mut self.lost else { return };
+        let Some(failed) = &mut self.failed_session else { return };
         let settings = self.settings.clone();
         let failed_copy = failed.clone();
-        match spawn_blocking(move || failed_copy.overtook(&settings, known_primary)).await {
+        match spawn_blocking(move || failed_copy.describe_failover_loss(&settings, known_primary))
+            .await
+        {
             Ok(Ok(Some(warning))) => {
                 // Forget the position of the last event read, so that the warning is not repeated.
-                failed.left.eventful = Lsn::ZERO;
+                failed.source_state.last_event_end = Lsn::ZERO;
                 let fix = format!(
                     "`pgoutbox verify` lists published events that have no row; to prevent this, \
                  set `synchronized_standby_slots` (see `{CHECK}`)"
                 );
                 warn!(fix, "{warning}");
-                journal.note(Tone::Warning, warning);
+                journal.log_activity(Tone::Warning, warning);
             }
             Ok(Err(failure)) => debug!(%failure, "cannot read the server's timeline history"),
             Ok(Ok(None)) | Err(_) => {}
@@ -259,7 +288,7 @@ impl Postgres {
 }
 
 /// Creates the relay's state row if the slot has none, and stores the server's timeline if it has changed.
-async fn note_slot(
+async fn record_slot_and_timeline(
     session: &SqlSession,
     source: &PostgresConfig,
     slot: &str,
@@ -277,7 +306,7 @@ async fn note_slot(
         }
         Some(stored) if stored.row.timeline == timeline => return Ok(()),
         // This is no promotion: no timeline was stored yet, or the server has a new system identifier.
-        Some(stored) if stored.row.timeline == 0 || stored.has_moved() => {}
+        Some(stored) if stored.row.timeline == 0 || stored.has_new_system_identifier() => {}
         Some(_) => info!(slot, "the cluster was promoted and kept the slot"),
     }
     store::set_timeline(session, slot, timeline).await
@@ -288,7 +317,7 @@ async fn note_slot(
 async fn drain_until(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
-    view: &View,
+    view: &RelayView,
 ) -> Result<WalSnapshot, Failure> {
     let slot = &view.stored.row.slot;
     let message_prefixes = &view.state.registry.prefixes;
@@ -298,13 +327,16 @@ async fn drain_until(
     if !message_prefixes.is_empty()
         && slot::count_events(session, &config.source, message_prefixes, with_rows).await? > 0
     {
-        return Err(undrained(slot, Failure::fixable("it has undelivered logical messages")));
+        return Err(undrained_slot_failure(
+            slot,
+            Failure::fixable("it has undelivered logical messages"),
+        ));
     }
     info!(slot, until = %now.wal_end, "draining the slot before the switch to polling");
     Ok(now)
 }
 
-fn undrained(slot: &str, why: Failure) -> Failure {
+fn undrained_slot_failure(slot: &str, why: Failure) -> Failure {
     Failure::fixable(format!("slot `{slot}` must be drained before the switch to polling")).cause(why).fix(format!(
         "run the relay with its previous configuration until it is drained; then, or to give up the slot's logical messages and \
          deleted rows, run `SELECT pg_drop_replication_slot({})` and start it with `mode: table`",

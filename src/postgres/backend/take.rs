@@ -20,10 +20,10 @@ use crate::postgres::client::{SqlSession, functions};
 use crate::postgres::replication::Identity;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::source::progress::next_session;
-use crate::postgres::store::lease::{self, LEASE};
-use crate::postgres::store::state::{Action, Source};
-use crate::postgres::store::{Edit, Owner, View, deployment, parked};
-use crate::postgres::table::{Catalog, Incarnation};
+use crate::postgres::store::lease::{self, LEASE_DURATION};
+use crate::postgres::store::state::{SessionAction, Source};
+use crate::postgres::store::{RelayView, StateOwner, StateTransaction, deployment, parked};
+use crate::postgres::table::{Catalog, ServerRun};
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -33,7 +33,7 @@ use crate::relay::report::state::State;
 use crate::relay::store::SessionStart;
 
 /// The end of the overlap while the tables are still being read. The next streaming session replaces it with the end of the WAL.
-const UNKNOWN: Lsn = Lsn::new(u64::MAX);
+const OPEN_ENDED_OVERLAP: Lsn = Lsn::new(u64::MAX);
 
 /// From this many parked events on, reading them delays a session noticeably.
 const MANY_PARKED_EVENTS: u64 = 1000;
@@ -42,7 +42,7 @@ const MANY_PARKED_EVENTS: u64 = 1000;
 #[derive(Debug, Default)]
 pub(super) struct Overlap {
     /// The epoch of this process's last session, and the run of the server (from start to shutdown) that it used.
-    session: Option<(i64, Incarnation)>,
+    last_session: Option<(i64, ServerRun)>,
     /// A hash of each event, by which a stream recognizes it.
     pub(super) digests: Arc<Mutex<VecDeque<u64>>>,
 }
@@ -50,7 +50,7 @@ pub(super) struct Overlap {
 /// What a session has once it owns the stored state.
 pub(super) struct Takeover {
     /// The handle through which the session writes the state.
-    pub(super) owner: Owner,
+    pub(super) owner: StateOwner,
     pub(super) catalog: Catalog,
     /// The tables that the session must leave out, because they could not be compared with their parked events.
     pub(super) uncompared: UncomparedTables,
@@ -59,7 +59,7 @@ pub(super) struct Takeover {
 }
 
 /// Decides whether the next session streams, drains, backfills or polls. This may adjust the state in `view`, but stores nothing.
-pub(super) fn plan(source: &PostgresConfig, view: &mut View) -> Action {
+pub(super) fn plan_next_session(source: &PostgresConfig, view: &mut RelayView) -> SessionAction {
     let has_usable_slot = view.has_usable_slot();
     next_session(source, &mut view.state, &view.catalog, has_usable_slot)
 }
@@ -70,49 +70,53 @@ impl Postgres {
     ///
     /// `walsender` is `None` for a session that reads the tables. Otherwise it must already have acquired the slot, because
     /// until then the slot could be replaced.
-    pub(super) async fn take(
+    pub(super) async fn take_over_state(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
         session: &SqlSession,
-        action: Action,
+        action: SessionAction,
         walsender: Option<&Identity>,
     ) -> Result<Takeover, Failure> {
         let source = &context.config.source;
         let slot = source.slot.as_deref().unwrap_or_default();
-        let transaction = Edit::begin(session, slot).await?;
+        let transaction = StateTransaction::begin(session, slot).await?;
 
         // Check again within the transaction. If the state is gone, or is that of a shard which awaits its handover, the next
         // attempt reports the cause, such as a reshard.
         let state_changed =
             || Failure::transient("the relay state changed while the session started");
-        let view = View::read(session, source).await?.filter(|it| !it.state.is_pending());
+        let view =
+            RelayView::read(session, source).await?.filter(|it| !it.state.is_pending_shard());
         let mut view = view.ok_or_else(state_changed)?;
         // Pin all tables if the state comes from an earlier release that did not stop cleanly.
-        view.doubt_imported_slot();
-        let is_free = (action == Action::Poll || has_slot(session, &view, walsender).await?)
+        view.pin_after_unclean_legacy_stop();
+        let is_free = (action == SessionAction::Poll
+            || is_slot_available(session, &view, walsender).await?)
             && lease::other_holder(session, slot).await?.is_none();
         // The state is not trusted if it was restored from a dump.
-        if !is_free || !view.stored.is_trusted || plan(source, &mut view) != action {
+        if !is_free || !view.stored.is_trusted || plan_next_session(source, &mut view) != action {
             return Err(state_changed());
         }
-        deployment::refuse_foreign_state(session, context.config, &view.stored).await?;
+        deployment::check_trial_may_use_state(session, context.config, &view.stored).await?;
 
         // Update the state in memory.
         deployment::record_takeover(session, context.config, &view.stored, &mut view.state).await?;
         let checkpoint = &mut view.state.checkpoint;
         let has_overlap = checkpoint.position < checkpoint.overlap_until;
         checkpoint.overlap_until = match walsender {
-            None => UNKNOWN,
-            Some(_) if checkpoint.overlap_until == UNKNOWN => functions::wal_end(session).await?,
+            None => OPEN_ENDED_OVERLAP,
+            Some(_) if checkpoint.overlap_until == OPEN_ENDED_OVERLAP => {
+                functions::wal_end(session).await?
+            }
             Some(_) => checkpoint.overlap_until,
         };
         self.receipts.prepare(session, source, &mut view).await?;
-        report(context, &view);
+        log_state_changes(context, &view);
 
         // Store it under a new epoch. A stream needs no lease, because it holds the slot.
-        let lease = if walsender.is_some() { Duration::ZERO } else { LEASE };
+        let lease = if walsender.is_some() { Duration::ZERO } else { LEASE_DURATION };
         let leased_at = Now::read();
-        let mut owner = Owner::take(
+        let mut owner = StateOwner::take(
             transaction,
             view.state,
             &view.catalog,
@@ -127,12 +131,12 @@ impl Postgres {
                 leased_at,
             );
         }
-        owner.holder.streams = action == Action::Stream;
+        owner.holder.is_streaming = action == SessionAction::Stream;
 
         // The overlap's digests stay valid only if no other session and no server restart came in between.
         let epoch = owner.holder.epoch;
-        let server_run = &owner.holder.incarnation;
-        let last_session = self.overlap.session.replace((epoch, server_run.clone()));
+        let server_run = &owner.holder.server_run;
+        let last_session = self.overlap.last_session.replace((epoch, server_run.clone()));
         let is_consecutive = last_session == Some((epoch - 1, server_run.clone()));
         let continues_overlap = is_consecutive && has_overlap;
         if !continues_overlap {
@@ -144,10 +148,15 @@ impl Postgres {
         let catalog = view.catalog;
         announce_loading(context, session, slot).await?;
         parked::reroute(session, &owner.holder, config).await?;
-        let uncompared =
-            UncomparedTables::release_copies(session, &self.settings, config, &owner, &catalog)
-                .await?;
-        if action == Action::Backfill {
+        let uncompared = UncomparedTables::remove_parked_copies(
+            session,
+            &self.settings,
+            config,
+            &owner,
+            &catalog,
+        )
+        .await?;
+        if action == SessionAction::Backfill {
             note_overtaken_events(session, &mut owner, &catalog).await?;
         }
 
@@ -171,7 +180,7 @@ impl Postgres {
 /// Stores which tables still have parked events after the stored position, because a backfill is queued ahead of those.
 async fn note_overtaken_events(
     session: &SqlSession,
-    owner: &mut Owner,
+    owner: &mut StateOwner,
     catalog: &Catalog,
 ) -> Result<(), Failure> {
     let position = owner.state().checkpoint.position;
@@ -196,27 +205,27 @@ async fn announce_loading(
 ) -> Result<(), Failure> {
     let events = parked::totals(session, slot).await?.events;
     // A halted relay stays halted until it gets past the cause.
-    if events >= MANY_PARKED_EVENTS && !context.has_setback {
+    if events >= MANY_PARKED_EVENTS && !context.has_recurring_failure {
         let reason = format!("reading {events} parked events; delivery then starts automatically");
         info!("{reason}");
-        context.waiting.send_replace(State::Starting { reason });
+        context.waiting_state.send_replace(State::Starting { reason });
     }
     Ok(())
 }
 
 /// Returns whether the slot exists, and is either free or held by this session's `walsender`.
-async fn has_slot(
+async fn is_slot_available(
     session: &SqlSession,
-    view: &View,
+    view: &RelayView,
     walsender: Option<&Identity>,
 ) -> Result<bool, Failure> {
     let Some(slot) = &view.slot else { return Ok(false) };
     Ok(match (&slot.holder, walsender) {
-        (Some(holder), _) => walsender.is_some_and(|it| it.walsender == holder.pid),
+        (Some(holder), _) => walsender.is_some_and(|it| it.walsender_pid == holder.pid),
         // Our walsender releases the slot at its first error. The session must still start, to read up to that error, provided
         // that both connections are to the same server.
         (None, Some(server)) => {
-            server.system_identifier == view.stored.system
+            server.system_identifier == view.stored.server_identifier
                 && server.timeline == functions::timeline(session).await?
         }
         (None, None) => true,
@@ -224,9 +233,12 @@ async fn has_slot(
 }
 
 /// Logs what has happened since the state was stored: a server upgrade, a lost slot or a replaced slot.
-fn report(context: OpenContext<'_, PostgresConfig>, View { stored, state, .. }: &View) {
+fn log_state_changes(
+    context: OpenContext<'_, PostgresConfig>,
+    RelayView { stored, state, .. }: &RelayView,
+) {
     let slot = &stored.row.slot;
-    if stored.has_moved() {
+    if stored.has_new_system_identifier() {
         info!(slot, "the server was upgraded");
     }
     if stored.source() == Source::Slot && state.checkpoint.source == Source::Tables {
@@ -235,12 +247,13 @@ fn report(context: OpenContext<'_, PostgresConfig>, View { stored, state, .. }: 
             "the slot is lost, so polling starts with a backfill; deleted rows and logical messages cannot be recovered"
         );
     }
-    let stored_replaced_at = stored.current().and_then(|previous| previous.checkpoint.replaced_at);
+    let stored_replaced_at =
+        stored.current_state().and_then(|previous| previous.checkpoint.replaced_at);
     let is_newly_replaced = stored_replaced_at != state.checkpoint.replaced_at;
-    if let Some(gap) = state.replaced_slot()
+    if let Some(gap) = state.replaced_slot_gap()
         && is_newly_replaced
     {
         error!(slot, fix = gap.fix, "{}", gap.reason);
-        context.journal.note(Tone::Warning, gap.reason);
+        context.journal.log_activity(Tone::Warning, gap.reason);
     }
 }

@@ -10,7 +10,7 @@ const TYPES: [Type; 7] =
     [Type::TEXT, Type::INT8, Type::INT4, Type::BOOL, Type::TEXT_ARRAY, Type::INT8_ARRAY, Type::OID];
 
 /// Pairs each parameter with the first of [`TYPES`] that it can be encoded as, or else with `UNKNOWN`.
-pub(super) fn typed<'a>(
+pub(super) fn with_inferred_types<'a>(
     parameters: &[&'a (dyn ToSql + Sync)],
 ) -> Vec<(&'a (dyn ToSql + Sync), Type)> {
     let can_encode = |parameter: &dyn ToSql, sql_type: &Type| {
@@ -42,7 +42,8 @@ mod tests {
             &vec![7_i64],
             &vec![text.clone()],
         ];
-        let types: Vec<_> = typed(&parameters).into_iter().map(|(_, sql_type)| sql_type).collect();
+        let types: Vec<_> =
+            with_inferred_types(&parameters).into_iter().map(|(_, sql_type)| sql_type).collect();
 
         let expected = [
             Type::TEXT,

@@ -13,20 +13,20 @@ use tokio::time::{sleep, timeout};
 use super::login::log_in;
 use super::parameters::Parameters;
 use super::password;
-use super::pooler::{MARK, NEED_MARK};
+use super::pooler::{DIRECT_OPTION, REQUIRE_DIRECT_SQL};
 use super::servers::Servers;
 use super::session::SqlSession;
 use super::settings::Settings;
 use crate::primitives::failure::Failure;
 
 /// During the search for the primary, how long a server may take before the next one is tried in parallel.
-const HEAD_START: Duration = Duration::from_secs(3);
+const PARALLEL_ATTEMPT_DELAY: Duration = Duration::from_secs(3);
 
 /// Connects and logs in to the first suitable server. Each server gets `settings.connect_timeout`. A failure names the
 /// server, but never the password.
 pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlSession, Failure> {
-    let with_password = &password::renewed(settings).await?;
-    let mut servers = Servers::of(with_password);
+    let with_password = &password::with_current_password(settings).await?;
+    let mut servers = Servers::new(with_password);
     let mut attempts = FuturesUnordered::new();
     // A failure that ends the search, such as a wrong password. It is held back while another attempt may still succeed.
     let mut fatal_failure: Option<Failure> = None;
@@ -44,15 +44,15 @@ pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlS
 
         let finished_attempt = tokio::select! {
             finished_attempt = attempts.next() => finished_attempt,
-            () = sleep(HEAD_START), if settings.follows_primary() && servers.has_next() => None,
+            () = sleep(PARALLEL_ATTEMPT_DELAY), if settings.follows_primary() && servers.has_next() => None,
         };
         match finished_attempt {
             Some((Ok(session), server)) => {
-                servers.accept(&server);
-                return Ok(session.following(settings, &server));
+                servers.record_success(&server);
+                return Ok(session.close_on_failover(settings, &server));
             }
             Some((Err(failure), server)) => {
-                if let Err(fatal) = servers.pass_over(&server, failure) {
+                if let Err(fatal) = servers.record_failure(&server, failure) {
                     fatal_failure.get_or_insert(fatal);
                 }
             }
@@ -64,7 +64,7 @@ pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlS
 
 /// Logs in once to find the current primary. If that is a different server now, the login closes all SQL sessions that these
 /// settings have opened on the previous one.
-pub(super) fn probe(settings: &Settings) -> BoxFuture<'_, ()> {
+pub(super) fn probe_primary(settings: &Settings) -> BoxFuture<'_, ()> {
     Box::pin(async { drop(connect(settings, "pgoutbox probe").await) })
 }
 
@@ -72,29 +72,29 @@ pub(super) fn probe(settings: &Settings) -> BoxFuture<'_, ()> {
 async fn connect_to(settings: &Settings, application_name: &str) -> Result<SqlSession, Failure> {
     let doing = format!("connecting to `{settings}`");
     let connected = async {
-        let explain_pooler = |failure| settings.explained(failure);
+        let explain_pooler = |failure| settings.explain_if_pooler(failure);
         // A connection that must be direct sends a startup option that no pooler forwards, and checks for it below.
-        let options = if settings.may_be_pooled { "" } else { MARK };
+        let options = if settings.may_be_pooled { "" } else { DIRECT_OPTION };
         let logged_in = log_in(settings, application_name, options, &doing).await;
         let (client, connection) = logged_in.map_err(explain_pooler)?;
         let session = SqlSession::start(client, connection);
-        session.check_role(&doing, settings).await?;
+        session.check_server_role(&doing, settings).await?;
 
-        let parameters = Parameters::of(&session, &doing).await.map_err(explain_pooler)?;
+        let parameters = Parameters::detect(&session, &doing).await.map_err(explain_pooler)?;
         if settings.may_be_pooled {
-            return Ok(session.with_preamble(parameters.for_transaction()));
+            return Ok(session.with_preamble(parameters.transaction_sql()));
         }
-        let setup_sql = format!("{NEED_MARK}; {}", parameters.for_session());
+        let setup_sql = format!("{REQUIRE_DIRECT_SQL}; {}", parameters.session_sql());
         session.batch(&doing, &setup_sql).await.map_err(explain_pooler)?;
         Ok(session)
     };
 
     let done = timeout(settings.connect_timeout, connected).await;
-    done.unwrap_or_else(|_| Err(late(settings, &doing)))
+    done.unwrap_or_else(|_| Err(connect_timeout_failure(settings, &doing)))
 }
 
 /// Builds the failure for a connection attempt that exceeded `connect_timeout`. `doing` begins the message.
-pub(super) fn late(settings: &Settings, doing: &str) -> Failure {
+pub(super) fn connect_timeout_failure(settings: &Settings, doing: &str) -> Failure {
     let seconds = settings.connect_timeout.as_secs();
     Failure::transient(format!("{doing}: no response within {seconds} s"))
 }

@@ -14,7 +14,7 @@ mod sqlalchemy;
 #[cfg(test)]
 mod tests;
 
-use super::settings::is_key;
+use super::settings::is_libpq_key;
 use crate::config::PercentError;
 
 /// Connection parameters as libpq keys with their values. A later pair overrides an earlier one with the same key.
@@ -29,51 +29,51 @@ pub(super) enum ConninfoError {
         "the URL contains `@` after the host; in the user name and password, encode `@` as `%40`, \
          `/` as `%2F`, `?` as `%3F`, `#` as `%23`"
     )]
-    Authority,
+    AtSignAfterHost,
     #[error("missing `]` after an IPv6 address")]
-    Bracket,
+    UnclosedBracket,
     #[error(
         "an IPv6 address must be enclosed in `[…]`, and `user:password` must be followed by \
          `@host`"
     )]
-    Colons,
+    TooManyColons,
     #[error(
         "missing `=` after a parameter name; enclose values that contain spaces in single quotes"
     )]
     NoEquals,
     #[error("unterminated quoted value")]
-    Quote,
+    UnterminatedQuote,
     #[error(
         "unsupported URL scheme; use `postgres://`, `postgresql://`, `postgresql+DRIVER://` or \
          `jdbc:postgresql://`"
     )]
-    Scheme,
+    UnsupportedScheme,
     #[error("unknown keyword `{0}` in a .NET connection string")]
-    Keyword(String),
+    UnknownKeyword(String),
     #[error(
         "a .NET connection string has a part that is not a known `Keyword=value`; enclose a \
          password that contains a semicolon in double quotes"
     )]
-    Semicolon,
+    MalformedDotnetEntry,
     /// Another driver's parameter has a value that cannot be honored.
     #[error("{0}")]
-    Value(&'static str),
+    UnsupportedValue(&'static str),
 }
 
 /// Detects the format of the connection string `text`, and parses it.
-pub(super) fn pairs(text: &str) -> Result<Pairs, ConninfoError> {
+pub(super) fn parse_pairs(text: &str) -> Result<Pairs, ConninfoError> {
     if let Some(rest) = text.strip_prefix("jdbc:postgresql:") {
-        return jdbc::pairs(rest);
+        return jdbc::parse_pairs(rest);
     }
     // In the `key=value` forms, `://` can occur inside a value.
     let is_scheme = |text: &str| !text.contains('=');
     match text.split_once("://").filter(|(scheme, _)| is_scheme(scheme)) {
-        Some(("postgres" | "postgresql", rest)) => url::pairs(rest),
-        Some((scheme, rest)) if scheme.starts_with("postgresql+") => sqlalchemy::pairs(rest),
-        Some(_) => Err(ConninfoError::Scheme),
-        None => match keywords::pairs(text) {
+        Some(("postgres" | "postgresql", rest)) => url::parse_pairs(rest),
+        Some((scheme, rest)) if scheme.starts_with("postgresql+") => sqlalchemy::parse_pairs(rest),
+        Some(_) => Err(ConninfoError::UnsupportedScheme),
+        None => match keywords::parse_pairs(text) {
             Ok(pairs) if is_libpq(&pairs) => Ok(pairs),
-            _ if npgsql::has_host(text) => npgsql::pairs(text),
+            _ if npgsql::has_host_entry(text) => npgsql::parse_pairs(text),
             pairs => pairs,
         },
     }
@@ -82,20 +82,21 @@ pub(super) fn pairs(text: &str) -> Result<Pairs, ConninfoError> {
 /// Returns the first key that libpq does not know, if it is safe to print. It is not if it may be part of a password with an
 /// unescaped separator.
 pub(super) fn printable_unknown_key(pairs: &[(String, String)]) -> Option<&str> {
-    let index = pairs.iter().position(|(key, _)| !is_key(key))?;
+    let index = pairs.iter().position(|(key, _)| !is_libpq_key(key))?;
     let (before, [(key, _), ..]) = pairs.split_at(index) else { return None };
     let follows_secret = before.last().is_some_and(|(key, _)| is_secret(key));
     // Without a user or a database, the URL may be misread. In `postgres://relay:12?ab=c`, `12?ab=c` may be a password.
-    let has_user_or_database = ["user", "dbname"].iter().any(|key| last(pairs, key).is_some());
-    (has_user_or_database && !follows_secret && is_name(key)).then_some(key)
+    let has_user_or_database =
+        ["user", "dbname"].iter().any(|key| effective_value(pairs, key).is_some());
+    (has_user_or_database && !follows_secret && looks_like_parameter_name(key)).then_some(key)
 }
 
 /// Returns whether libpq could connect with `pairs`. `host=db; port=5432` has libpq's syntax, but is meant for .NET.
 fn is_libpq(pairs: &Pairs) -> bool {
     let is_valid = |(key, value): &(String, String)| {
-        is_key(key) && !(matches!(&**key, "host" | "port") && value.contains(';'))
+        is_libpq_key(key) && !(matches!(&**key, "host" | "port") && value.contains(';'))
     };
-    last(pairs, "host").is_some() && pairs.iter().all(is_valid)
+    effective_value(pairs, "host").is_some() && pairs.iter().all(is_valid)
 }
 
 fn is_secret(key: &str) -> bool {
@@ -105,19 +106,19 @@ fn is_secret(key: &str) -> bool {
 /// Text that is longer than this is not taken for a parameter name.
 const MAX_NAME_BYTES: usize = 40;
 
-fn is_name(text: &str) -> bool {
+fn looks_like_parameter_name(text: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | ' ');
     (1..=MAX_NAME_BYTES).contains(&text.len()) && text.chars().all(is_allowed)
 }
 
 /// Returns the last value of `key`, which overrides any earlier ones.
-fn last<'a>(pairs: &'a [(String, String)], key: &str) -> Option<&'a str> {
+fn effective_value<'a>(pairs: &'a [(String, String)], key: &str) -> Option<&'a str> {
     pairs.iter().rfind(|(known, _)| known == key).map(|(_, value)| value.as_str())
 }
 
 /// Removes every pair with `key`, and returns the value that was in effect.
-fn remove(pairs: &mut Pairs, key: &str) -> Option<String> {
-    let value = last(pairs, key).map(str::to_owned);
+fn take_value(pairs: &mut Pairs, key: &str) -> Option<String> {
+    let value = effective_value(pairs, key).map(str::to_owned);
     pairs.retain(|(known, _)| known != key);
     value
 }

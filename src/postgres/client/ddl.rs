@@ -7,15 +7,16 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::error::LOCKED;
+use super::error::LOCK_NOT_AVAILABLE;
 use super::limits::Limits;
 use super::session::SqlSession;
-use crate::primitives::backoff::Pauses;
+use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::show_duration;
 
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
-const RETRY: Pauses = Pauses { first: Duration::from_millis(200), longest: Duration::from_secs(2) };
+const RETRY_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_millis(200), longest: Duration::from_secs(2) };
 
 /// The query that the fix suggests for finding the transactions that hold the lock.
 const OLDEST_TRANSACTIONS: &str = "\
@@ -41,21 +42,21 @@ impl SqlSession {
         let mut retries = 0;
         loop {
             match self.execute(doing, limits, sql).await {
-                Err(failure) if failure.peer_code() == Some(LOCKED) => {}
+                Err(failure) if failure.error_code() == Some(LOCK_NOT_AVAILABLE) => {}
                 done => return done,
             }
             if began.elapsed() >= timeout {
-                return Err(still_locked(doing, timeout));
+                return Err(still_locked_failure(doing, timeout));
             }
-            sleep(RETRY.after(retries)).await;
+            sleep(RETRY_BACKOFF.jittered_delay(retries)).await;
             retries += 1;
         }
     }
 }
 
-fn still_locked(doing: &str, timeout: Duration) -> Failure {
+fn still_locked_failure(doing: &str, timeout: Duration) -> Failure {
     let timeout = show_duration(timeout);
     Failure::transient(format!("{doing}: other transactions kept a table locked for {timeout}"))
-        .code(LOCKED)
+        .code(LOCK_NOT_AVAILABLE)
         .fix(format!("repeat the command once they have ended; `{OLDEST_TRANSACTIONS}` lists them"))
 }

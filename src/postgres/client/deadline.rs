@@ -10,11 +10,11 @@ use parking_lot::Mutex;
 use super::limits::Limits;
 
 /// The `statement_timeout` with which every SQL session starts.
-const USUAL: Duration = Duration::from_secs(30);
+const DEFAULT_STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The extra time that the server gets to report its own timeout.
 const GRACE: Duration = Duration::from_secs(5);
 /// The wait for a statement that has no timeout (`statement_timeout = 0`), which is one week.
-pub(super) const UNLIMITED: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+pub(super) const UNLIMITED_WAIT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// Tracks the `statement_timeout` that the statements of one SQL session inherit.
 #[derive(Debug)]
@@ -30,13 +30,16 @@ struct InheritedTimeouts {
 
 impl Default for Deadline {
     fn default() -> Self {
-        Self(Mutex::new(InheritedTimeouts { session: USUAL, open_transaction: Duration::ZERO }))
+        Self(Mutex::new(InheritedTimeouts {
+            session: DEFAULT_STATEMENT_TIMEOUT,
+            open_transaction: Duration::ZERO,
+        }))
     }
 }
 
 impl Deadline {
     /// Returns how long to wait for each response to a statement with these limits.
-    pub(super) fn of(&self, limits: Limits) -> Duration {
+    pub(super) fn response_timeout(&self, limits: Limits) -> Duration {
         let inherited = self.0.lock();
         longest_timeout(inherited.session.max(inherited.open_transaction), limits) + GRACE
     }
@@ -59,7 +62,7 @@ impl Deadline {
 }
 
 fn longest_timeout(inherited: Duration, limits: Limits) -> Duration {
-    let or_unlimited = |timeout: Duration| if timeout.is_zero() { UNLIMITED } else { timeout };
+    let or_unlimited = |timeout: Duration| if timeout.is_zero() { UNLIMITED_WAIT } else { timeout };
     limits.statement_timeouts().map(or_unlimited).fold(inherited, Duration::max)
 }
 
@@ -70,7 +73,7 @@ mod tests {
     #[test]
     fn the_deadline_follows_the_statement_timeout() {
         let deadline = Deadline::default();
-        let wait_seconds = |limits| (deadline.of(limits) - GRACE).as_secs();
+        let wait_seconds = |limits| (deadline.response_timeout(limits) - GRACE).as_secs();
         let timeout = |seconds| Limits::INHERITED.with_statement(Duration::from_secs(seconds));
 
         // A statement's own timeouts can lengthen the default of 30 s, but not shorten it.
@@ -85,6 +88,6 @@ mod tests {
         assert_eq!(wait_seconds(Limits::INHERITED), 3600);
         deadline.on_transaction_end();
         assert_eq!(wait_seconds(Limits::INHERITED), 90);
-        assert_eq!(wait_seconds(timeout(0)), UNLIMITED.as_secs());
+        assert_eq!(wait_seconds(timeout(0)), UNLIMITED_WAIT.as_secs());
     }
 }

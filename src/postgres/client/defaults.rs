@@ -45,7 +45,7 @@ const VARIABLES: [(&str, &str); 29] = [
 ///
 /// A later pair overrides an earlier one, so the result has the environment first, then the service, and then `explicit`.
 /// Default TLS files follow for the keys that are still unset.
-pub(super) fn complete(
+pub(super) fn with_defaults(
     explicit: Pairs,
     environment: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Pairs, Failure> {
@@ -71,23 +71,23 @@ pub(super) fn complete(
         let user_file =
             effective_value("servicefile").or_else(|| file_in("HOME", ".pg_service.conf"));
         let system_file = file_in("PGSYSCONFDIR", "pg_service.conf");
-        pairs.extend(service(&name, &[user_file, system_file])?);
+        pairs.extend(read_service(&name, &[user_file, system_file])?);
     }
 
     pairs.extend(explicit);
     if let Some(home) = environment("HOME") {
-        pairs.extend(usual_files(&pairs, &home));
+        pairs.extend(default_tls_files(&pairs, &home));
     }
     Ok(pairs)
 }
 
 /// The environment variable that sets `key`.
-pub(super) fn variable(key: &str) -> Option<&'static str> {
+pub(super) fn variable_for_key(key: &str) -> Option<&'static str> {
     VARIABLES.iter().find(|(_, it)| *it == key).map(|(name, _)| *name)
 }
 
 /// Returns a pair for each default TLS file in `~/.postgresql` that exists, unless `pairs` already sets its key.
-fn usual_files(pairs: &Pairs, home: &str) -> Pairs {
+fn default_tls_files(pairs: &Pairs, home: &str) -> Pairs {
     let configured = |key: &str| {
         let pair = pairs.iter().rfind(|(known, _)| known == key);
         pair.map(|(_, value)| value.clone()).filter(|value| !value.is_empty())
@@ -122,11 +122,11 @@ fn usual_files(pairs: &Pairs, home: &str) -> Pairs {
 }
 
 /// Reads the service `name` from the first of `files` that defines it. A file is `None` if its location is unknown.
-fn service(name: &str, files: &[Option<String>]) -> Result<Pairs, Failure> {
+fn read_service(name: &str, files: &[Option<String>]) -> Result<Pairs, Failure> {
     for file in files.iter().flatten() {
         match fs::read_to_string(file) {
             Ok(text) => {
-                if let Some(pairs) = section(&text, name) {
+                if let Some(pairs) = parse_service_section(&text, name) {
                     return Ok(pairs);
                 }
             }
@@ -145,7 +145,7 @@ fn service(name: &str, files: &[Option<String>]) -> Result<Pairs, Failure> {
 }
 
 /// Returns the `key=value` lines of the section `[name]` of a service file, or `None` if there is no such section.
-pub(super) fn section(text: &str, name: &str) -> Option<Pairs> {
+pub(super) fn parse_service_section(text: &str, name: &str) -> Option<Pairs> {
     let mut lines = text.lines().map(str::trim);
     // Advance to the line after the section's header.
     lines.find(|line| {
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_string_overrides_its_service_and_that_the_environment() {
+    fn the_connection_string_overrides_the_service_which_overrides_the_environment() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(".pg_service.conf");
         fs::write(&file, "# ours\n[other]\nhost=x\n\n[shop]\n#port=9\nhost=db\nuser=u\n[last]\n")
@@ -177,12 +177,13 @@ mod tests {
             "PGPORT" => Some(String::new()),
             _ => None,
         };
-        let found = complete(pairs(&[("service", "shop"), ("user", "me")]), &environment).unwrap();
+        let found =
+            with_defaults(pairs(&[("service", "shop"), ("user", "me")]), &environment).unwrap();
         let expected =
             [("host", "away"), ("host", "db"), ("user", "u"), ("service", "shop"), ("user", "me")];
         assert_eq!(found, pairs(&expected));
 
-        let missing = complete(pairs(&[("service", "shops")]), &environment).unwrap_err();
+        let missing = with_defaults(pairs(&[("service", "shops")]), &environment).unwrap_err();
         assert!(missing.to_string().contains("service `shops` not found"), "{missing}");
         assert!(missing.to_string().contains(home), "{missing}");
     }
@@ -195,7 +196,7 @@ mod tests {
         let environment =
             |name: &str| (name == "HOME").then(|| home.path().to_str().unwrap().to_owned());
         let keys = || {
-            let found = complete(Vec::new(), &environment).unwrap();
+            let found = with_defaults(Vec::new(), &environment).unwrap();
             found.into_iter().map(|(key, _)| key).collect::<Vec<_>>()
         };
         assert!(keys().is_empty());

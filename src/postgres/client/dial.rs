@@ -33,7 +33,7 @@ pub fn dial(
     let dial_tcp = |address: SocketAddr, time_left: Duration| {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
         prepare(&socket);
-        settings.keepalive.set_on(&socket)?;
+        settings.keepalive.apply_to(&socket)?;
         socket.connect_timeout(&address.into(), time_left)?;
         socket.set_tcp_nodelay(true)?;
         Ok(socket)

@@ -12,12 +12,12 @@ use tokio_postgres::error::SqlState;
 
 use super::server_error::ServerError;
 use super::tls;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 
 /// The first two characters of the SQLSTATEs of internal errors.
-pub const INTERNAL: &str = "XX";
+pub const INTERNAL_ERROR_CLASS: &str = "XX";
 /// The SQLSTATE of `lock_timeout`.
-pub const LOCKED: &str = "55P03";
+pub const LOCK_NOT_AVAILABLE: &str = "55P03";
 /// The SQLSTATE of exceeding a configured limit, such as `temp_file_limit`.
 pub const LIMIT_EXCEEDED: &str = "53400";
 /// The SQLSTATE of `statement_timeout` and of a cancel request.
@@ -36,7 +36,7 @@ pub trait HasSqlState {
 
 impl HasSqlState for Failure {
     fn is_any(&self, states: &[SqlState]) -> bool {
-        states.iter().any(|state| self.peer_code() == Some(state.code()))
+        states.iter().any(|state| self.error_code() == Some(state.code()))
     }
 }
 
@@ -44,27 +44,28 @@ impl HasSqlState for Failure {
 /// needs an operator, and a `Definite` one cannot be overcome by retrying.
 ///
 /// An unknown code is `Fixable`, because it may never clear without help, so an operator must see it.
-fn classify(sqlstate: &str) -> Class {
+fn classify(sqlstate: &str) -> FailureClass {
     match sqlstate {
         // The database was dropped. Unlike the rest of class 57, that is permanent.
-        "57P04" => Class::Fixable,
+        "57P04" => FailureClass::Fixable,
         // WAL that a slot needs was removed.
-        "58P01" => Class::Definite,
+        "58P01" => FailureClass::Definite,
         // Another client holds a lock or the slot.
-        LOCKED | "55006" => Class::Transient,
+        LOCK_NOT_AVAILABLE | "55006" => FailureClass::Transient,
         _ => match sqlstate.get(..2).unwrap_or_default() {
             // These classes are connection errors (08), rollbacks such as deadlocks (40), a lack of resources such as slots or
             // walsenders (53), shutdowns, startups and cancellations (57), system errors (58) and internal errors.
-            "08" | "40" | "53" | "57" | "58" | INTERNAL => Class::Transient,
-            _ => Class::Fixable,
+            "08" | "40" | "53" | "57" | "58" | INTERNAL_ERROR_CLASS => FailureClass::Transient,
+            _ => FailureClass::Fixable,
         },
     }
 }
 
 /// Returns whether a retry would fail in the same way, because the cause is in the data or in the server itself.
-pub fn is_lasting(failure: &Failure) -> bool {
-    let is_internal = failure.peer_code().is_some_and(|code| code.starts_with(INTERNAL));
-    is_internal || failure.class() == Class::Fixable
+pub fn is_persistent(failure: &Failure) -> bool {
+    let is_internal =
+        failure.error_code().is_some_and(|code| code.starts_with(INTERNAL_ERROR_CLASS));
+    is_internal || failure.class() == FailureClass::Fixable
 }
 
 /// Converts an ErrorResponse to a failure with the text `doing: message: detail`. The SQLSTATE becomes its code, and the
@@ -80,7 +81,7 @@ pub fn from_server(doing: &str, error: &ServerError<'_>) -> Failure {
 }
 
 /// Converts an error of an SQL connection to a failure, if no statement is known to have caused it.
-pub fn failure(doing: &str, error: &tokio_postgres::Error) -> Failure {
+pub fn sql_failure(doing: &str, error: &tokio_postgres::Error) -> Failure {
     statement_failure(doing, None, error)
 }
 
@@ -104,7 +105,7 @@ pub(super) fn statement_failure(
     }
 
     let failure = Failure::new(class_without_sqlstate(error), text);
-    match tls::fix(error) {
+    match tls::rejection_fix(error) {
         Some(fix) => failure.fix(fix),
         None => failure,
     }
@@ -112,12 +113,12 @@ pub(super) fn statement_failure(
 
 /// Classifies an error that the client has detected. A lost connection is transient. Anything else needs an operator, such as
 /// a rejected client certificate or a missing password.
-fn class_without_sqlstate(error: &tokio_postgres::Error) -> Class {
-    if tls::fix(error).is_some() {
-        return Class::Fixable;
+fn class_without_sqlstate(error: &tokio_postgres::Error) -> FailureClass {
+    if tls::rejection_fix(error).is_some() {
+        return FailureClass::Fixable;
     }
     let is_io = error.source().is_some_and(<dyn StdError>::is::<io::Error>);
-    if error.is_closed() || is_io { Class::Transient } else { Class::Fixable }
+    if error.is_closed() || is_io { FailureClass::Transient } else { FailureClass::Fixable }
 }
 
 #[cfg(test)]
@@ -127,16 +128,16 @@ mod tests {
     #[test]
     fn classes_follow_the_sqlstate() {
         for transient in ["57P01", "57P03", "53300", "53400", "08006", "55006", "55P03", "40P01"] {
-            assert_eq!(classify(transient), Class::Transient, "{transient}");
+            assert_eq!(classify(transient), FailureClass::Transient, "{transient}");
         }
         for fixable in ["28P01", "28000", "42501", "3D000", "42P01", "57P04", "55000", "", "9"] {
-            assert_eq!(classify(fixable), Class::Fixable, "{fixable}");
+            assert_eq!(classify(fixable), FailureClass::Fixable, "{fixable}");
         }
-        assert_eq!(classify("58P01"), Class::Definite);
+        assert_eq!(classify("58P01"), FailureClass::Definite);
     }
 
     #[test]
-    fn fields_become_one_sentence() {
+    fn a_server_error_becomes_a_message_a_code_and_a_fix() {
         let error = ServerError {
             sqlstate: "53300",
             message: "too many clients",
@@ -147,6 +148,6 @@ mod tests {
         let failure = from_server("starting", &error);
         assert_eq!(failure.to_string(), "starting: too many clients: 100 (53300)");
         assert_eq!(failure.known_fix(), Some("wait"));
-        assert_eq!(failure.peer_code(), Some("53300"));
+        assert_eq!(failure.error_code(), Some("53300"));
     }
 }

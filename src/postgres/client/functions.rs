@@ -6,16 +6,16 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::parse_duration;
 
-const SNAPSHOT: &str = "SELECT coalesce($1::text::pg_snapshot, pg_current_snapshot())::text";
+const SNAPSHOT_SQL: &str = "SELECT coalesce($1::text::pg_snapshot, pg_current_snapshot())::text";
 
 /// The SQLSTATE class of invalid values.
 const DATA_EXCEPTION: &str = "22";
 
-const END: &str = "SELECT pg_terminate_backend($1)";
+const TERMINATE_BACKEND_SQL: &str = "SELECT pg_terminate_backend($1)";
 
 /// Returns the text of the `given` snapshot after the server has validated it, or of the current snapshot if none is given.
 pub async fn snapshot(session: &SqlSession, given: Option<&str>) -> Result<String, Failure> {
-    Ok(session.query_one("reading a snapshot", SNAPSHOT, &[&given]).await?.get(0))
+    Ok(session.query_one("reading a snapshot", SNAPSHOT_SQL, &[&given]).await?.get(0))
 }
 
 /// Returns the server's current time in PostgreSQL's text format.
@@ -42,7 +42,7 @@ pub async fn timeline(session: &SqlSession) -> Result<u32, Failure> {
 
 /// Terminates the server process `pid`. `doing` describes the operation, and begins the message of a failure.
 pub async fn terminate_backend(session: &SqlSession, doing: &str, pid: i32) -> Result<(), Failure> {
-    session.query(doing, END, &[&pid]).await.map(drop)
+    session.query(doing, TERMINATE_BACKEND_SQL, &[&pid]).await.map(drop)
 }
 
 /// Parses a time that the user has given: an age such as `2h`, or any timestamp that PostgreSQL accepts. Returns `None` only
@@ -61,7 +61,7 @@ pub async fn parse_time(
     let result = session.query_one(&format!("parsing the time `{text}`"), sql, &[&text]).await;
     let row = result.map_err(|failure| {
         // The client redacts every data exception, in case it quotes a row, so an invalid time needs a message of its own.
-        if !failure.peer_code().is_some_and(|code| code.starts_with(DATA_EXCEPTION)) {
+        if !failure.error_code().is_some_and(|code| code.starts_with(DATA_EXCEPTION)) {
             return failure;
         }
         Failure::fixable(format!("`{text}` is not a time"))

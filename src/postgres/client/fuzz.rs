@@ -6,7 +6,7 @@ use std::slice;
 
 use tokio::time::Instant;
 
-use super::conninfo::url::is_parameter;
+use super::conninfo::url::is_known_parameter;
 use super::settings::Settings;
 use super::{conninfo, defaults, passfile};
 use crate::primitives::failure::Failure;
@@ -15,21 +15,21 @@ use crate::primitives::failure::Failure;
 pub fn connection_string(bytes: &[u8]) {
     for line in String::from_utf8_lossy(bytes).lines() {
         if let Some(Ok(settings)) = parse(line) {
-            is_understood(&settings);
+            assert_round_trip(&settings);
         }
-        hides_password(line);
+        assert_password_is_hidden(line);
     }
 }
 
 /// Parses `text` with an empty environment. Returns `None` if it names a service, because that would read a file.
 fn parse(text: &str) -> Option<Result<Settings, Failure>> {
-    let pairs = conninfo::pairs(text).unwrap_or_default();
+    let pairs = conninfo::parse_pairs(text).unwrap_or_default();
     let names_file = pairs.iter().any(|(key, _)| key == "service");
-    (!names_file).then(|| Settings::complete(text, None, &|_| None))
+    (!names_file).then(|| Settings::parse_with_environment(text, None, &|_| None))
 }
 
 /// Asserts that `settings` survive conversion to a URL and back, except for passwords, and that their timeout cannot overflow.
-fn is_understood(settings: &Settings) {
+fn assert_round_trip(settings: &Settings) {
     let url = settings.url();
     let reparsed =
         parse(&url).expect("no service").unwrap_or_else(|error| panic!("{url}: {error}"));
@@ -43,7 +43,7 @@ fn is_understood(settings: &Settings) {
 
 /// Uses `text` as an unescaped password in a URL, with the marker `hush` in its middle. Asserts that the marker appears neither
 /// in the printed settings nor in an error.
-fn hides_password(text: &str) {
+fn assert_password_is_hidden(text: &str) {
     if text.contains("hush") {
         return;
     }
@@ -54,7 +54,7 @@ fn hides_password(text: &str) {
 
     // With `?user=` or the like in the password, this is a valid URL that means something else.
     let is_known =
-        |parameter: &str| parameter.split_once('=').is_some_and(|(key, _)| is_parameter(key));
+        |parameter: &str| parameter.split_once('=').is_some_and(|(key, _)| is_known_parameter(key));
     if url.split_once('?').is_some_and(|(_, query)| query.split('&').all(is_known)) {
         return;
     }
@@ -70,7 +70,8 @@ fn hides_password(text: &str) {
 /// Parses `bytes` as a password file and as a service file. Each value that is found must survive being written and parsed again.
 pub fn libpq_files(bytes: &[u8]) {
     let text = &*String::from_utf8_lossy(bytes);
-    let settings = Settings::complete("host=db user=relay dbname=shop", None, &|_| None);
+    let settings =
+        Settings::parse_with_environment("host=db user=relay dbname=shop", None, &|_| None);
     let settings = settings.expect("a connection string");
     if let Some(password) = passfile::find(text, &settings) {
         let escaped = password.expose().replace('\\', r"\\");
@@ -78,9 +79,9 @@ pub fn libpq_files(bytes: &[u8]) {
         assert_eq!(passfile::find(&line, &settings), Some(password), "{line}");
     }
 
-    for (key, value) in defaults::section(text, "shop").unwrap_or_default() {
+    for (key, value) in defaults::parse_service_section(text, "shop").unwrap_or_default() {
         let line = format!("[shop]\n{key}={value}");
-        let reparsed = defaults::section(&line, "shop");
+        let reparsed = defaults::parse_service_section(&line, "shop");
         assert_eq!(reparsed.as_deref(), Some(slice::from_ref(&(key, value))), "{line}");
     }
 }

@@ -12,7 +12,7 @@ use super::settings::Host;
 use crate::primitives::sabotage;
 
 /// How long a rejected password is retried, so that its file or command can catch up with a rotation.
-const ROTATION: Duration = Duration::from_secs(60);
+const PASSWORD_ROTATION_GRACE: Duration = Duration::from_secs(60);
 
 /// A server's host and port.
 pub(super) type Address = (Host, u16);
@@ -40,7 +40,7 @@ impl LoginHistory {
         self.last_server.borrow().clone()
     }
 
-    pub(super) fn logged_in(&self, server: Address) {
+    pub(super) fn record_login(&self, server: Address) {
         *self.rejected_since.lock() = None;
         self.last_server.send_if_modified(|last| {
             let has_changed = last.as_ref() != Some(&server);
@@ -50,7 +50,7 @@ impl LoginHistory {
     }
 
     /// Returns once a login has succeeded on another server than `server`.
-    pub(super) async fn moved_from(&self, server: &Address) {
+    pub(super) async fn wait_for_login_elsewhere(&self, server: &Address) {
         let is_other = |last: &Option<Address>| last.as_ref().is_some_and(|last| last != server);
         drop(self.last_server.subscribe().wait_for(is_other).await);
     }
@@ -60,7 +60,7 @@ impl LoginHistory {
         let since = *self.rejected_since.lock().get_or_insert_with(Instant::now);
         let has_logged_in = self.last_server().is_some();
         // Tests can shorten the grace period through `max_wait`.
-        has_logged_in && since.elapsed() < ROTATION.min(sabotage::max_wait())
+        has_logged_in && since.elapsed() < PASSWORD_ROTATION_GRACE.min(sabotage::max_wait())
     }
 }
 
@@ -72,9 +72,9 @@ mod tests {
     async fn only_a_password_that_has_worked_is_retried_and_only_for_a_while() {
         let history = LoginHistory::default();
         assert!(!history.may_be_rotating());
-        history.logged_in((Host::Tcp("db".into()), 1));
+        history.record_login((Host::Tcp("db".into()), 1));
         assert!(history.may_be_rotating());
-        tokio::time::advance(ROTATION).await;
+        tokio::time::advance(PASSWORD_ROTATION_GRACE).await;
         assert!(!history.may_be_rotating());
     }
 }

@@ -18,12 +18,12 @@ pub struct Limits {
     /// The `statement_timeout` to which the SQL text itself switches partway through. See [`Limits::followed_by`].
     later_statement_millis: Option<u32>,
     /// The settings to apply, with one bit for each [`QuerySetting`].
-    switches: u16,
+    setting_bits: u16,
 }
 
 /// A planner or row security setting, together with the value that a statement needs.
 #[derive(Clone, Copy, Debug)]
-pub enum Switch {
+pub enum QuerySetting {
     /// Makes the statement fail if a policy would hide rows from it.
     NoRowSecurity,
     NoSeqScan,
@@ -36,19 +36,19 @@ pub enum Switch {
     GenericPlan,
 }
 
-const ASSIGNMENTS: [(Switch, &str); 9] = [
-    (Switch::NoRowSecurity, "row_security = off"),
-    (Switch::NoSeqScan, "enable_seqscan = off"),
-    (Switch::NoIndexScan, "enable_indexscan = off"),
-    (Switch::NoBitmapScan, "enable_bitmapscan = off"),
-    (Switch::NoSort, "enable_sort = off"),
-    (Switch::NoParallelWorkers, "max_parallel_workers_per_gather = 0"),
-    (Switch::TidScan, "enable_tidscan = on"),
-    (Switch::PartitionPruning, "enable_partition_pruning = on"),
-    (Switch::GenericPlan, "plan_cache_mode = force_generic_plan"),
+const ASSIGNMENTS: [(QuerySetting, &str); 9] = [
+    (QuerySetting::NoRowSecurity, "row_security = off"),
+    (QuerySetting::NoSeqScan, "enable_seqscan = off"),
+    (QuerySetting::NoIndexScan, "enable_indexscan = off"),
+    (QuerySetting::NoBitmapScan, "enable_bitmapscan = off"),
+    (QuerySetting::NoSort, "enable_sort = off"),
+    (QuerySetting::NoParallelWorkers, "max_parallel_workers_per_gather = 0"),
+    (QuerySetting::TidScan, "enable_tidscan = on"),
+    (QuerySetting::PartitionPruning, "enable_partition_pruning = on"),
+    (QuerySetting::GenericPlan, "plan_cache_mode = force_generic_plan"),
 ];
 
-impl Switch {
+impl QuerySetting {
     const fn bit(self) -> u16 {
         1 << (self as u16)
     }
@@ -61,13 +61,13 @@ impl Limits {
         lock_millis: None,
         idle_in_transaction_millis: None,
         later_statement_millis: None,
-        switches: 0,
+        setting_bits: 0,
     };
 
     /// The limits for a statement that must use an index, if there is one, instead of reading a whole table.
     pub const LOOKUP: Self = Self::INHERITED
-        .with(Switch::NoRowSecurity)
-        .with(Switch::NoSeqScan)
+        .with(QuerySetting::NoRowSecurity)
+        .with(QuerySetting::NoSeqScan)
         .with_statement(Duration::from_secs(30));
 
     /// The limits for reading one page of rows. The lock timeout is short, so that one locked table does not delay the others.
@@ -75,7 +75,7 @@ impl Limits {
 
     /// The limits for a statement that may read a whole table.
     pub const SCAN: Self = Self::INHERITED
-        .with(Switch::NoRowSecurity)
+        .with(QuerySetting::NoRowSecurity)
         .with_statement(Duration::from_secs(10 * 60))
         .with_lock(Duration::from_millis(200));
 
@@ -84,21 +84,21 @@ impl Limits {
 
     /// Sets `statement_timeout`.
     pub const fn with_statement(self, timeout: Duration) -> Self {
-        Self { statement_millis: Some(millis(timeout)), ..self }
+        Self { statement_millis: Some(clamped_millis(timeout)), ..self }
     }
 
     /// Sets `lock_timeout`.
     pub const fn with_lock(self, timeout: Duration) -> Self {
-        Self { lock_millis: Some(millis(timeout)), ..self }
+        Self { lock_millis: Some(clamped_millis(timeout)), ..self }
     }
 
     /// Sets `idle_in_transaction_session_timeout`.
     pub const fn with_idle_in_transaction(self, timeout: Duration) -> Self {
-        Self { idle_in_transaction_millis: Some(millis(timeout)), ..self }
+        Self { idle_in_transaction_millis: Some(clamped_millis(timeout)), ..self }
     }
 
-    pub const fn with(self, setting: Switch) -> Self {
-        Self { switches: self.switches | setting.bit(), ..self }
+    pub const fn with(self, setting: QuerySetting) -> Self {
+        Self { setting_bits: self.setting_bits | setting.bit(), ..self }
     }
 
     /// Declares that a string of several statements changes to the limits `later` partway through. The caller must put their
@@ -127,7 +127,7 @@ impl Limits {
     fn assignments(self, command: &str) -> String {
         let mut sql = String::new();
         for (setting, assignment) in ASSIGNMENTS {
-            if self.switches & setting.bit() != 0 {
+            if self.setting_bits & setting.bit() != 0 {
                 sql.push_str(&format!("{command} {assignment}; "));
             }
         }
@@ -146,7 +146,7 @@ impl Limits {
     }
 }
 
-const fn millis(timeout: Duration) -> u32 {
+const fn clamped_millis(timeout: Duration) -> u32 {
     let millis = timeout.as_millis();
     if millis > MAX_TIMEOUT_MILLIS as u128 { MAX_TIMEOUT_MILLIS } else { millis as u32 }
 }

@@ -8,10 +8,10 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_postgres::AsyncMessage;
 
-use super::connect::late;
+use super::connect::connect_timeout_failure;
 use super::login::log_in;
 use super::password;
-use super::pooler::{self, MARK, NEED_MARK};
+use super::pooler::{self, DIRECT_OPTION, REQUIRE_DIRECT_SQL};
 use super::servers::Servers;
 use super::session::SqlSession;
 use super::settings::Settings;
@@ -25,13 +25,15 @@ pub async fn listen(
     channel: &str,
     notified: Arc<Notify>,
 ) -> Result<Option<SqlSession>, Failure> {
-    let settings = &password::renewed(settings).await?;
-    let mut servers = Servers::of(settings);
+    let settings = &password::with_current_password(settings).await?;
+    let mut servers = Servers::new(settings);
     loop {
         let server = servers.try_next()?;
         match listen_on(&server, application_name, channel, Arc::clone(&notified)).await {
-            Ok(session) => return Ok(session.map(|session| session.following(settings, &server))),
-            Err(failure) => servers.pass_over(&server, failure)?,
+            Ok(session) => {
+                return Ok(session.map(|session| session.close_on_failover(settings, &server)));
+            }
+            Err(failure) => servers.record_failure(&server, failure)?,
         }
     }
 }
@@ -46,7 +48,8 @@ async fn listen_on(
     let doing = format!("listening on `{settings}`");
     let listening = async {
         // No pooler forwards this startup option, so the check before `LISTEN` fails behind one.
-        let (client, mut connection) = log_in(settings, application_name, MARK, &doing).await?;
+        let (client, mut connection) =
+            log_in(settings, application_name, DIRECT_OPTION, &doing).await?;
         let session = SqlSession::start(client, async move {
             while let Some(message) = poll_fn(|context| connection.poll_message(context)).await {
                 if let AsyncMessage::Notification(_) = message? {
@@ -56,16 +59,17 @@ async fn listen_on(
             Ok(())
         });
 
-        session.check_role(&doing, settings).await?;
+        session.check_server_role(&doing, settings).await?;
         let channel = escape_identifier(channel);
-        let listen = format!("{NEED_MARK}; SET idle_session_timeout = 0; LISTEN {channel}");
+        let listen =
+            format!("{REQUIRE_DIRECT_SQL}; SET idle_session_timeout = 0; LISTEN {channel}");
         session.batch(&doing, &listen).await?;
         Ok(Some(session))
     };
 
     let result = timeout(settings.connect_timeout, listening).await;
-    match result.unwrap_or_else(|_| Err(late(settings, &doing))) {
-        Err(failure) if pooler::is_behind(&failure) => Ok(None),
+    match result.unwrap_or_else(|_| Err(connect_timeout_failure(settings, &doing))) {
+        Err(failure) if pooler::is_caused_by_pooler(&failure) => Ok(None),
         result => result,
     }
 }

@@ -21,11 +21,11 @@ use tokio_postgres::{Client, Config, Connection};
 use tokio_util::either::Either;
 
 use super::dial::dial;
-use super::error::failure;
+use super::error::sql_failure;
 use super::settings::{Host, Settings};
 use super::tls::{self, Fallback};
 use crate::primitives::failure::Failure;
-use stream::{Negotiated, SqlSocket, SqlStream};
+use stream::{NoopTlsConnector, SqlSocket, SqlStream};
 
 /// The error text of tokio-postgres if the server asks for a password and none is configured.
 const PASSWORD_MISSING: &str = "password missing";
@@ -33,20 +33,19 @@ const PASSWORD_MISSING: &str = "password missing";
 type LoggedIn = (Client, Connection<SqlStream, SqlStream>);
 
 /// The stage at which an attempt failed. It determines whether a second attempt is made with the other choice of encryption.
-enum Failed {
+enum AttemptFailure {
     Handshake(Failure),
     Login {
         was_encrypted: bool,
         failure: Failure,
     },
     /// The attempt failed before the TLS handshake or the login, so no second one follows.
-    Otherwise(Failure),
+    Setup(Failure),
 }
 
-impl Failed {
+impl AttemptFailure {
     fn into_failure(self) -> Failure {
-        let (Self::Handshake(failure) | Self::Login { failure, .. } | Self::Otherwise(failure)) =
-            self;
+        let (Self::Handshake(failure) | Self::Login { failure, .. } | Self::Setup(failure)) = self;
         failure
     }
 }
@@ -61,23 +60,23 @@ pub(super) async fn log_in(
     doing: &str,
 ) -> Result<LoggedIn, Failure> {
     settings.warnings.log();
-    let config = config(settings, application_name, options);
+    let config = client_config(settings, application_name, options);
     let deadline = Instant::now() + settings.connect_timeout;
 
     // The constructors of `Fallback` return the failure if it permits no second attempt.
-    let fallback = match Box::pin(attempt(settings, &config, deadline, doing)).await {
+    let fallback = match Box::pin(attempt_login(settings, &config, deadline, doing)).await {
         Ok(logged_in) => return Ok(logged_in),
-        Err(Failed::Handshake(failure)) => Fallback::after_handshake(settings, failure)?,
-        Err(Failed::Login { was_encrypted, failure }) => {
+        Err(AttemptFailure::Handshake(failure)) => Fallback::after_handshake(settings, failure)?,
+        Err(AttemptFailure::Login { was_encrypted, failure }) => {
             Fallback::after_login(settings, was_encrypted, failure)?
         }
-        Err(Failed::Otherwise(failure)) => return Err(failure),
+        Err(AttemptFailure::Setup(failure)) => return Err(failure),
     };
-    let second = Box::pin(attempt(&fallback.settings, &config, deadline, doing)).await;
-    second.map_err(|failed| fallback.failure(failed.into_failure()))
+    let second = Box::pin(attempt_login(&fallback.settings, &config, deadline, doing)).await;
+    second.map_err(|failed| fallback.failure_to_report(failed.into_failure()))
 }
 
-fn config(settings: &Settings, application_name: &str, options: &str) -> Config {
+fn client_config(settings: &Settings, application_name: &str, options: &str) -> Config {
     let options = [settings.options.as_deref().unwrap_or_default(), options].join(" ");
     let mut config = Config::new();
     config
@@ -99,36 +98,42 @@ fn config(settings: &Settings, application_name: &str, options: &str) -> Config 
     config
 }
 
-async fn attempt(
+async fn attempt_login(
     settings: &Settings,
     config: &Config,
     deadline: Instant,
     doing: &str,
-) -> Result<LoggedIn, Failed> {
-    let setup_failure = |failure: Failure| Failed::Otherwise(failure.while_doing(doing));
-    let mut socket = socket(settings, deadline, doing).await.map_err(Failed::Otherwise)?;
+) -> Result<LoggedIn, AttemptFailure> {
+    let setup_failure = |failure: Failure| AttemptFailure::Setup(failure.while_doing(doing));
+    let mut socket = open_socket(settings, deadline, doing).await.map_err(AttemptFailure::Setup)?;
     let is_encrypted = request_tls(settings, &mut socket).await.map_err(setup_failure)?;
     let transport = if is_encrypted {
         let owned_settings = settings.clone();
         let session =
-            blocking(move || tls::session(&owned_settings)).await.map_err(setup_failure)?;
+            run_blocking(move || tls::new_session(&owned_settings)).await.map_err(setup_failure)?;
         let encrypted = handshake(settings, session, socket).await;
-        Either::Right(encrypted.map_err(|failure| Failed::Handshake(failure.while_doing(doing)))?)
+        Either::Right(
+            encrypted.map_err(|failure| AttemptFailure::Handshake(failure.while_doing(doing)))?,
+        )
     } else {
         Either::Left(socket)
     };
 
     let stream = SqlStream::new(transport, settings.require_auth);
-    config.connect_raw(stream, Negotiated).await.map_err(|error| Failed::Login {
+    config.connect_raw(stream, NoopTlsConnector).await.map_err(|error| AttemptFailure::Login {
         was_encrypted: is_encrypted,
         failure: login_failure(settings, doing, &error),
     })
 }
 
-async fn socket(settings: &Settings, deadline: Instant, doing: &str) -> Result<SqlSocket, Failure> {
+async fn open_socket(
+    settings: &Settings,
+    deadline: Instant,
+    doing: &str,
+) -> Result<SqlSocket, Failure> {
     let owned_settings = settings.clone();
     let socket =
-        blocking(move || dial(&owned_settings, deadline, |_unconnected_socket| ())).await?;
+        run_blocking(move || dial(&owned_settings, deadline, |_unconnected_socket| ())).await?;
     let async_socket = socket.set_nonblocking(true).and_then(|()| match settings.host {
         Host::Tcp(_) => TcpStream::from_std(socket.into()).map(Either::Left),
         Host::Unix(_) => UnixStream::from_std(socket.into()).map(Either::Right),
@@ -140,7 +145,7 @@ async fn socket(settings: &Settings, deadline: Instant, doing: &str) -> Result<S
 
 /// Sends an SSLRequest if the settings call for one, which direct TLS does not. Returns whether a TLS handshake must follow.
 async fn request_tls(settings: &Settings, socket: &mut SqlSocket) -> Result<bool, Failure> {
-    if !tls::is_wanted(settings) || settings.encryption.is_direct {
+    if !tls::should_request(settings) || settings.encryption.is_direct {
         return Ok(settings.encryption.is_direct);
     }
     let io_failure = |error: io::Error| Failure::transient("cannot request TLS").cause(error);
@@ -148,7 +153,7 @@ async fn request_tls(settings: &Settings, socket: &mut SqlSocket) -> Result<bool
     frontend::ssl_request(&mut request);
     socket.write_all(&request).await.map_err(io_failure)?;
     // Read exactly one byte. Any plaintext that follows it must not be buffered and mistaken for encrypted data.
-    tls::is_granted(settings, socket.read_u8().await.map_err(io_failure)?)
+    tls::is_request_accepted(settings, socket.read_u8().await.map_err(io_failure)?)
 }
 
 /// Performs the TLS handshake, and verifies the server as `sslmode` requires.
@@ -162,24 +167,24 @@ async fn handshake(
         .map_err(|error| tls::handshake_interrupted(settings, error.into()))?;
     let result = Pin::new(&mut stream).connect().await;
     result.map_err(|error| tls::handshake_failed(settings, stream.ssl(), error))?;
-    tls::accept(settings, stream.ssl())?;
+    tls::verify_server(settings, stream.ssl())?;
     Ok(stream)
 }
 
 fn login_failure(settings: &Settings, doing: &str, error: &tokio_postgres::Error) -> Failure {
-    let Some(cause) = error.source() else { return failure(doing, error) };
+    let Some(cause) = error.source() else { return sql_failure(doing, error) };
     // `SqlStream` reports a violation of `require_auth` as a `Failure` inside an I/O error.
     let inner = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
     match inner.and_then(|inner| inner.downcast_ref::<Failure>()) {
         Some(refusal) => refusal.clone().while_doing(doing),
         None if cause.to_string() == PASSWORD_MISSING => {
-            settings.lacks_password().while_doing(doing)
+            settings.missing_password_failure().while_doing(doing)
         }
-        None => failure(doing, error),
+        None => sql_failure(doing, error),
     }
 }
 
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
     spawn_blocking(work).await.map_err(|_| Failure::transient("connecting was interrupted"))?

@@ -24,7 +24,7 @@ const PARAMETERS: [(&str, &str); 13] = [
 ];
 
 /// Returns whether the server is a standby, and whether it has the setting `transaction_timeout`.
-const SERVER: &str = "\
+const SERVER_PROPERTIES_SQL: &str = "\
 SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('transaction_timeout', true) IS NOT NULL";
 
 /// The properties of a server that determine which parameters can be set on it.
@@ -37,14 +37,14 @@ pub(super) struct Parameters {
 
 impl Parameters {
     /// Queries the properties of the connected server. `doing` begins the message of a failure.
-    pub(super) async fn of(session: &SqlSession, doing: &str) -> Result<Self, Failure> {
-        let rows = session.texts(doing, Limits::INHERITED, SERVER).await?;
+    pub(super) async fn detect(session: &SqlSession, doing: &str) -> Result<Self, Failure> {
+        let rows = session.query_text_rows(doing, Limits::INHERITED, SERVER_PROPERTIES_SQL).await?;
         let is_true = |column: usize| rows.first().and_then(|row| row.get(column)) == Some("t");
         Ok(Self { is_standby: is_true(0), has_transaction_timeout: is_true(1) })
     }
 
     /// Returns the statements that set the parameters once, for a connection that does not go through a pooler.
-    pub(super) fn for_session(self) -> String {
+    pub(super) fn session_sql(self) -> String {
         format!(
             "SET default_transaction_isolation = 'read committed'; SET default_transaction_read_only = off; \
              SET idle_session_timeout = 0; {}",
@@ -56,7 +56,7 @@ impl Parameters {
     ///
     /// They select READ COMMITTED. A stricter level would keep its snapshot during a lock wait, and a table that was rewritten
     /// meanwhile would appear empty. SERIALIZABLE would also make the application's transactions fail.
-    pub(super) fn for_transaction(self) -> String {
+    pub(super) fn transaction_sql(self) -> String {
         let access = if self.is_standby { "" } else { ", READ WRITE" };
         format!(
             "SET LOCAL TRANSACTION ISOLATION LEVEL READ COMMITTED{access}; {}",

@@ -12,7 +12,7 @@ use crate::config::Secret;
 use crate::primitives::shell;
 
 /// The default directories of the server's Unix socket. A connection through one of them matches `localhost` in the file.
-const USUAL_DIRECTORIES: [&str; 2] = ["/var/run/postgresql", "/tmp"];
+const DEFAULT_SOCKET_DIRECTORIES: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 
 /// The permission bits that give the group or other users access to a file.
 const GROUP_AND_WORLD_ACCESS: u32 = 0o077;
@@ -25,7 +25,7 @@ const FIELDS_BEFORE_PASSWORD: usize = 4;
 pub(super) fn password(settings: &Settings) -> Option<Secret> {
     let default_path = || Some(env::home_dir()?.join(".pgpass"));
     let path = settings.passfile.clone().or_else(default_path)?;
-    match read(&path) {
+    match read_private_file(&path) {
         Ok(text) => find(&text, settings),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => {
@@ -36,7 +36,7 @@ pub(super) fn password(settings: &Settings) -> Option<Secret> {
     }
 }
 
-fn read(path: &Path) -> io::Result<String> {
+fn read_private_file(path: &Path) -> io::Result<String> {
     let metadata = fs::metadata(path)?;
     if !metadata.is_file() {
         return Err(io::Error::other("not a regular file"));
@@ -55,14 +55,16 @@ fn read(path: &Path) -> io::Result<String> {
 pub(super) fn find(text: &str, settings: &Settings) -> Option<Secret> {
     let host = match &settings.host {
         Host::Unix(path)
-            if USUAL_DIRECTORIES.iter().any(|default_path| path == Path::new(default_path)) =>
+            if DEFAULT_SOCKET_DIRECTORIES
+                .iter()
+                .any(|default_path| path == Path::new(default_path)) =>
         {
             "localhost".to_owned()
         }
         host => host.to_string(),
     };
     let wanted = [&host, &settings.port.to_string(), &settings.dbname, &settings.user];
-    let lines = text.lines().filter(|line| !line.starts_with('#')).map(fields);
+    let lines = text.lines().filter(|line| !line.starts_with('#')).map(split_fields);
     let mut passwords = lines.filter_map(|mut fields| {
         let password = fields.pop()?;
         let is_match = fields.len() == wanted.len()
@@ -73,7 +75,7 @@ pub(super) fn find(text: &str, settings: &Settings) -> Option<Secret> {
 }
 
 /// Splits a line at its colons into at most five fields. A backslash escapes the next character.
-fn fields(line: &str) -> Vec<String> {
+fn split_fields(line: &str) -> Vec<String> {
     let mut fields = Vec::new();
     let mut field = String::new();
     let mut chars = line.chars();
@@ -92,27 +94,27 @@ fn fields(line: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn found(text: &str, url: &str) -> Option<String> {
+    fn password_for(text: &str, url: &str) -> Option<String> {
         let settings = Settings::parse(url, None).unwrap();
         find(text, &settings).map(|password| password.expose().to_owned())
     }
 
     #[test]
-    fn the_first_line_that_fits_has_the_password() {
+    fn the_first_matching_line_supplies_the_password() {
         let file = "# a:5432:d:u:no\nbroken\na:5433:d:u:one\n*:5432:d:u:t\\:w\\\\o:\na:*:*:*:three\n\
                     \\:\\:1:5432:d:u:six\nlocalhost:5432:d:v:local";
-        assert_eq!(found(file, "postgres://u@a:5433/d").as_deref(), Some("one"));
-        assert_eq!(found(file, "postgres://u@a/d").as_deref(), Some("t:w\\o:"));
-        assert_eq!(found(file, "postgres://u@a/e").as_deref(), Some("three"));
+        assert_eq!(password_for(file, "postgres://u@a:5433/d").as_deref(), Some("one"));
+        assert_eq!(password_for(file, "postgres://u@a/d").as_deref(), Some("t:w\\o:"));
+        assert_eq!(password_for(file, "postgres://u@a/e").as_deref(), Some("three"));
         assert_eq!(
-            found(file, "postgres://v@/d?host=/var/run/postgresql").as_deref(),
+            password_for(file, "postgres://v@/d?host=/var/run/postgresql").as_deref(),
             Some("local")
         );
-        assert_eq!(found(file, "postgres://u@b/e"), None);
+        assert_eq!(password_for(file, "postgres://u@b/e"), None);
     }
 
     #[test]
-    fn a_file_that_others_may_read_does_not_count() {
+    fn a_file_that_other_users_can_read_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("passwords");
         fs::write(&file, "*:*:*:*:hush").unwrap();

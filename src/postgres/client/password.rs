@@ -13,11 +13,11 @@ use crate::net::{aws, password};
 use crate::primitives::failure::Failure;
 
 /// The section of the configuration that has the password settings. Error messages name it.
-const OWNER: &str = "source.postgres";
+const CONFIG_SECTION: &str = "source.postgres";
 
 impl Settings {
     /// Builds the failure for a server that asks for a password although none is configured.
-    pub fn lacks_password(&self) -> Failure {
+    pub fn missing_password_failure(&self) -> Failure {
         Failure::fixable(format!(
             "role `{}` requires a password, but none is configured",
             self.user
@@ -26,13 +26,16 @@ impl Settings {
     }
 
     /// Returns a copy of the settings with the current password. This blocks while a password command runs or AWS responds.
-    pub fn renewed(&self) -> Result<Self, Failure> {
+    pub fn with_current_password_blocking(&self) -> Result<Self, Failure> {
         match &self.password_source {
             None => Ok(self.clone()),
-            Some(PasswordSource::RdsIam { iam, .. }) => wait(signed(self, iam)),
-            Some(source) => {
-                Ok(Self { password: Some(password::look_up(source, OWNER)?), ..self.clone() })
+            Some(PasswordSource::RdsIam { iam, .. }) => {
+                block_on_own_thread(with_iam_tokens(self, iam))
             }
+            Some(source) => Ok(Self {
+                password: Some(password::look_up_blocking(source, CONFIG_SECTION)?),
+                ..self.clone()
+            }),
         }
     }
 
@@ -47,23 +50,23 @@ impl Settings {
 }
 
 /// Returns a copy of `settings` with the current password from their password source, if they have one.
-pub(super) async fn renewed(settings: &Settings) -> Result<Settings, Failure> {
+pub(super) async fn with_current_password(settings: &Settings) -> Result<Settings, Failure> {
     match &settings.password_source {
         None => Ok(settings.clone()),
-        Some(PasswordSource::RdsIam { iam, .. }) => Box::pin(signed(settings, iam)).await,
+        Some(PasswordSource::RdsIam { iam, .. }) => Box::pin(with_iam_tokens(settings, iam)).await,
         Some(source) => {
-            let password = password::wait_for(source, OWNER).await?;
+            let password = password::look_up_async(source, CONFIG_SECTION).await?;
             Ok(Settings { password: Some(password), ..settings.clone() })
         }
     }
 }
 
 /// Returns a copy of `settings` with a new token for each server, since a token is valid for one host, port and user.
-async fn signed(settings: &Settings, iam: &AwsIam) -> Result<Settings, Failure> {
+async fn with_iam_tokens(settings: &Settings, iam: &AwsIam) -> Result<Settings, Failure> {
     let servers = settings.servers().map(|(host, port)| match host {
         Host::Tcp(host) => Ok((host.as_str(), port)),
         Host::Unix(_) => Err(Failure::configuration(format!(
-            "`{OWNER}.aws_iam` cannot be used with a Unix socket"
+            "`{CONFIG_SECTION}.aws_iam` cannot be used with a Unix socket"
         ))
         .fix("use the database's endpoint as the host")),
     });
@@ -77,7 +80,7 @@ async fn signed(settings: &Settings, iam: &AwsIam) -> Result<Settings, Failure> 
 }
 
 /// Runs `signing` on a thread and runtime of its own: the caller may or may not be inside another runtime.
-fn wait(
+fn block_on_own_thread(
     signing: impl Future<Output = Result<Settings, Failure>> + Send,
 ) -> Result<Settings, Failure> {
     let interrupted = || Failure::transient("signing the IAM token was interrupted");

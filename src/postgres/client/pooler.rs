@@ -7,45 +7,53 @@ use super::settings::{Host, Settings};
 use crate::primitives::failure::Failure;
 
 /// A startup option that sets a custom parameter without any effect. A pooler either rejects it or does not forward it.
-pub const MARK: &str = "-c pgoutbox.direct=on";
+pub const DIRECT_OPTION: &str = "-c pgoutbox.direct=on";
 /// Divides by zero unless [`DIRECT_OPTION`] has reached the server. That aborts the rest of the batch, whose `SET` statements
 /// would otherwise affect the pooler's other clients.
-pub const NEED_MARK: &str = "\
+pub const REQUIRE_DIRECT_SQL: &str = "\
 SELECT 1 / (pg_catalog.current_setting('pgoutbox.direct', true) IS NOT NULL)::integer";
 
 /// The SQLSTATE with which [`REQUIRE_DIRECT_SQL`] fails. Nothing else in a login can cause it.
-const NO_MARK: &str = "22012";
+const DIVISION_BY_ZERO: &str = "22012";
 /// The SQLSTATEs with which poolers reject the login. PgBouncer uses `08P01` for all its errors, and RDS Proxy uses `0A000` for
 /// startup options. PostgreSQL itself has no reason to answer the relay's login with either.
-const REFUSALS: [&str; 2] = ["08P01", "0A000"];
+const POOLER_REJECTION_CODES: [&str; 2] = ["08P01", "0A000"];
 
 /// Returns whether a login with [`DIRECT_OPTION`], or [`REQUIRE_DIRECT_SQL`], failed because of a pooler.
-pub fn is_behind(failure: &Failure) -> bool {
-    failure.peer_code().is_some_and(|code| code == NO_MARK || REFUSALS.contains(&code))
+pub fn is_caused_by_pooler(failure: &Failure) -> bool {
+    failure
+        .error_code()
+        .is_some_and(|code| code == DIVISION_BY_ZERO || POOLER_REJECTION_CODES.contains(&code))
 }
 
 impl Settings {
     /// Explains a `failure` to connect if a pooler has caused it and the connection must be direct. Otherwise returns it unchanged.
-    pub fn explained(&self, failure: Failure) -> Failure {
-        if self.may_be_pooled || !is_behind(&failure) {
+    pub fn explain_if_pooler(&self, failure: Failure) -> Failure {
+        if self.may_be_pooled || !is_caused_by_pooler(&failure) {
             return failure;
         }
         // The division by zero would only confuse the user, so it is not shown as the cause.
-        let is_division_by_zero = failure.peer_code() == Some(NO_MARK);
-        if is_division_by_zero { self.is_pooler() } else { self.is_pooler().cause(failure) }
+        let is_division_by_zero = failure.error_code() == Some(DIVISION_BY_ZERO);
+        if is_division_by_zero {
+            self.pooler_failure()
+        } else {
+            self.pooler_failure().cause(failure)
+        }
     }
 
     /// Builds the failure which says that these settings lead to a pooler.
-    pub fn is_pooler(&self) -> Failure {
+    pub fn pooler_failure(&self) -> Failure {
         let message = format!(
             "replication requires a direct connection, but `{self}` is a connection pooler"
         );
-        Failure::fixable(message).fix(self.way_around())
+        Failure::fixable(message).fix(self.direct_connection_fix())
     }
 
     /// Returns instructions for bypassing the pooler. They are specific if the host name belongs to a known cloud service.
-    fn way_around(&self) -> String {
-        let Self { host: Host::Tcp(host), user, .. } = self else { return ELSEWHERE.to_owned() };
+    fn direct_connection_fix(&self) -> String {
+        let Self { host: Host::Tcp(host), user, .. } = self else {
+            return GENERIC_POOLER_FIX.to_owned();
+        };
         let (name, domain) = host.split_once('.').unwrap_or((host, ""));
         // Neon appends this suffix to the name of the direct endpoint.
         if let Some(endpoint) = name.strip_suffix("-pooler") {
@@ -68,11 +76,11 @@ impl Settings {
                     describe-db-instances`, or on Aurora `aws rds describe-db-clusters`"
                 .to_owned();
         }
-        ELSEWHERE.to_owned()
+        GENERIC_POOLER_FIX.to_owned()
     }
 }
 
-const ELSEWHERE: &str = "connect directly to the PostgreSQL host and port; a pooler supports only \
+const GENERIC_POOLER_FIX: &str = "connect directly to the PostgreSQL host and port; a pooler supports only \
                          polling (`mode: table` or `run --poll`)";
 
 #[cfg(test)]
@@ -80,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_poolers_have_a_known_way_around() {
+    fn the_fix_names_the_direct_endpoint_of_a_known_pooler() {
         for (url, fix) in [
             (
                 "postgres://u@ep-dry-sea-1-pooler.eu-west-2.aws.neon.tech/d",
@@ -97,15 +105,15 @@ mod tests {
             ("postgres:///d?host=/run/pgbouncer&user=u", "the PostgreSQL host and port"),
         ] {
             let refused = Failure::transient("refused").code("08P01");
-            let failure = Settings::parse(url, None).unwrap().explained(refused);
+            let failure = Settings::parse(url, None).unwrap().explain_if_pooler(refused);
             assert!(failure.known_fix().unwrap().contains(fix), "{failure:?}");
         }
     }
 
     #[test]
-    fn what_a_server_says_stays() {
+    fn an_error_from_postgres_itself_is_unchanged() {
         let settings = Settings::parse("postgres://u@h/d", None).unwrap();
-        let failure = settings.explained(Failure::fixable("wrong password").code("28P01"));
+        let failure = settings.explain_if_pooler(Failure::fixable("wrong password").code("28P01"));
         assert_eq!(failure.to_string(), "wrong password (28P01)");
     }
 }

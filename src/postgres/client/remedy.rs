@@ -4,7 +4,7 @@
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::{Managed, Manager};
+use super::{HostingPlatform, ManagedServer};
 use crate::primitives::advice::RECOVER;
 use crate::report::finding::{Finding, Remedy};
 
@@ -23,9 +23,9 @@ impl Remedy {
     }
 
     /// Returns the instructions for the `managed` server, or those for a self-managed one if it is `None`.
-    pub fn render(&self, managed: Option<&Managed>) -> String {
+    pub fn render(&self, managed: Option<&ManagedServer>) -> String {
         let instructions_to_set = |name: &str, value: &str| match managed {
-            Some(managed) => managed.set(name, value),
+            Some(managed) => managed.instructions_to_set(name, value),
             None => alter_system(name, value),
         };
         match self {
@@ -45,8 +45,8 @@ impl Remedy {
             }
             Self::GrantReplication(role) => {
                 let role = escape_identifier(role);
-                match managed.map(|managed| managed.by) {
-                    Some(Manager::Rds) => format!("`GRANT rds_replication TO {role}`"),
+                match managed.map(|managed| managed.platform) {
+                    Some(HostingPlatform::Rds) => format!("`GRANT rds_replication TO {role}`"),
                     _ => format!("`ALTER ROLE {role} REPLICATION`"),
                 }
             }
@@ -66,34 +66,34 @@ fn alter_system(name: &str, value: &str) -> String {
 mod tests {
     use super::*;
 
-    fn managed(platform: Manager) -> Managed {
-        Managed { by: platform, cluster: "my shop".to_owned() }
+    fn managed(platform: HostingPlatform) -> ManagedServer {
+        ManagedServer { platform, cluster: "my shop".to_owned() }
     }
 
     #[test]
-    fn a_manager_replaces_the_statement_and_the_reload() {
+    fn a_platform_command_replaces_alter_system_and_the_reload() {
         let remedy = Remedy::set("max_slot_wal_keep_size", "5GB", "one day");
         assert_eq!(
             remedy.render(None),
             "`ALTER SYSTEM SET max_slot_wal_keep_size = '5GB'` (one day), `SELECT pg_reload_conf()`"
         );
         assert_eq!(
-            remedy.render(Some(&managed(Manager::Patroni))),
+            remedy.render(Some(&managed(HostingPlatform::Patroni))),
             "`patronictl edit-config 'my shop' --pg max_slot_wal_keep_size=5GB` (one day)"
         );
     }
 
     #[test]
-    fn the_standby_list_of_patroni_is_in_the_members_own_file() {
+    fn patroni_sets_synchronized_standby_slots_in_the_members_own_file() {
         let fix = Remedy::set("synchronized_standby_slots", "", "")
-            .render(Some(&managed(Manager::Patroni)));
+            .render(Some(&managed(HostingPlatform::Patroni)));
         assert!(fix.contains("own Patroni file") && !fix.contains("edit-config"), "{fix}");
     }
 
     #[test]
     fn a_list_value_is_one_shell_argument() {
         let remedy = Remedy::set("synchronized_standby_slots", "a, b", "");
-        let fix = remedy.render(Some(&managed(Manager::Azure)));
+        let fix = remedy.render(Some(&managed(HostingPlatform::Azure)));
         assert!(fix.ends_with(" --value 'a, b'`"), "{fix}");
     }
 
@@ -101,7 +101,7 @@ mod tests {
     fn rds_grants_replication_to_a_role_of_any_name() {
         let remedy = Remedy::GrantReplication("my relay".to_owned());
         let fix_on = |platform| remedy.render(Some(&managed(platform)));
-        assert_eq!(fix_on(Manager::Rds), "`GRANT rds_replication TO \"my relay\"`");
-        assert_eq!(fix_on(Manager::Azure), "`ALTER ROLE \"my relay\" REPLICATION`");
+        assert_eq!(fix_on(HostingPlatform::Rds), "`GRANT rds_replication TO \"my relay\"`");
+        assert_eq!(fix_on(HostingPlatform::Azure), "`ALTER ROLE \"my relay\" REPLICATION`");
     }
 }

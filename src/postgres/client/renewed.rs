@@ -33,7 +33,7 @@ pub fn renew_after(wal_sender_timeout: Option<Duration>) -> Duration {
 #[derive(Clone, Debug)]
 pub struct Connector {
     settings: Settings,
-    relay: String,
+    relay_name: String,
     max_age: Duration,
 }
 
@@ -41,14 +41,14 @@ impl Connector {
     pub fn new(config: &Config<PostgresConfig>, settings: &Settings) -> Self {
         Self {
             settings: settings.clone(),
-            relay: config.name.clone(),
+            relay_name: config.name.clone(),
             max_age: renew_after(config.source.wal_sender_timeout),
         }
     }
 
     /// Creates a session that connects on first use. `purpose` completes the application name, as in `pgoutbox:orders monitor`.
     pub fn session(&self, purpose: &str) -> RenewedSession {
-        let application_name = format!("pgoutbox:{} {purpose}", self.relay);
+        let application_name = format!("pgoutbox:{} {purpose}", self.relay_name);
         RenewedSession::new(self.settings.clone(), application_name, self.max_age)
     }
 }
@@ -131,7 +131,7 @@ impl RenewedSession {
                 self.generation += 1;
                 Ok(OpenConnection { session, renew_at, renewal_failure: None })
             }
-            (Err(failure), Some(old)) if failure.peer_code() != Some(CANNOT_CONNECT_NOW) => {
+            (Err(failure), Some(old)) if failure.error_code() != Some(CANNOT_CONNECT_NOW) => {
                 Ok(OpenConnection {
                     session: old.session,
                     renew_at,

@@ -1,7 +1,7 @@
 //! Redacts PostgreSQL's errors, so that no row data reaches a log or a failure. Every server error passes through here.
 //!
 //! A message that may quote a row is replaced by the name of its error condition. The decision uses the SQLSTATE and the
-//! error's origin, because texts differ between versions and languages. A *frame* is a line of the error's `CONTEXT` that
+//! error's origin, because texts differ between versions and languages. A *frame* is a line of the error's `DEBEZIUM_CONTEXT_PREFIX` that
 //! names a running function. The parameter `doing` is the relay's own description of the operation that failed.
 
 use tokio_postgres::error::{DbError, Severity};
@@ -17,7 +17,8 @@ const ROUTINES_WITHOUT_DATA: [&str; 3] = ["aclcheck_error", "ProcessInterrupts",
 
 /// The SQLSTATEs for a name that is malformed, undefined or ambiguous. The name can be row data, because a cast or a function
 /// can look up a column's value, as in `(payload ->> 'language')::regconfig`.
-const LOOKUPS: [&str; 8] = ["42601", "42602", "42622", "42703", "42704", "42725", "42883", "42P01"];
+const NAME_LOOKUP_ERRORS: [&str; 8] =
+    ["42601", "42602", "42622", "42703", "42704", "42725", "42883", "42P01"];
 
 /// The quotation marks in the server's messages, including translated ones.
 const QUOTES: [char; 6] = ['"', '«', '»', '“', '”', '„'];
@@ -148,7 +149,7 @@ impl<'a> ServerError<'a> {
             // constraint, and only the detail has the values.
             ("21" | "23" | "27" | "44", _) => return Disclosure::MessageOnly,
             // A syntax or access error is about the statement itself, unless a name was looked up during execution.
-            ("42", code) if self.has_position || !LOOKUPS.contains(&code) => true,
+            ("42", code) if self.has_position || !NAME_LOOKUP_ERRORS.contains(&code) => true,
             // Without a statement, only a publication's row filter evaluates rows. It cannot look up names, so an unsupported
             // feature (0A), an unknown database (3D), schema (3F) or object (42) and an internal error (XX) are safe. It can parse
             // a value, however, which a syntax error (42601) would quote.
@@ -201,8 +202,8 @@ mod tests {
 
     // In these tests, `alice` stands for row data, which must not be shown.
 
-    const TRIGGER: &str = "PL/pgSQL function audit() line 3 at RAISE";
-    const BLOCK: &str = "PL/pgSQL function inline_code_block line 9 at EXECUTE";
+    const APPLICATION_TRIGGER_FRAME: &str = "PL/pgSQL function audit() line 3 at RAISE";
+    const OWN_DO_BLOCK_FRAME: &str = "PL/pgSQL function inline_code_block line 9 at EXECUTE";
 
     fn error(sqlstate: &'static str, message: &'static str) -> ServerError<'static> {
         let statement = Some(r#"UPDATE "public"."outbox" SET sent = true"#);
@@ -260,15 +261,17 @@ mod tests {
     }
 
     #[test]
-    fn a_function_in_an_unknown_language_may_not_raise_a_message() {
+    fn a_message_from_a_function_in_an_unknown_language_is_withheld() {
         let context = Some("In PL/R function audit");
         let raised = ServerError { context, ..error("55000", "alice") };
         assert_eq!(raised.disclosure(""), Nothing);
     }
 
     #[test]
-    fn only_the_relays_own_code_may_raise_a_message() {
-        let nested = format!("{TRIGGER}\nSQL statement \"SELECT 'alice'\"\n{BLOCK}");
+    fn a_raised_message_is_shown_only_if_the_relays_own_code_raised_it() {
+        let nested = format!(
+            "{APPLICATION_TRIGGER_FRAME}\nSQL statement \"SELECT 'alice'\"\n{OWN_DO_BLOCK_FRAME}"
+        );
         let raised = ServerError {
             routine: Some("exec_stmt_raise"),
             context: Some(&nested),
@@ -276,10 +279,13 @@ mod tests {
             ..error("55P03", "alice")
         };
         let (text, hint) = raised.redacted("");
-        assert!(text.starts_with(&format!("lock timeout in {TRIGGER};")), "{text}");
+        assert!(
+            text.starts_with(&format!("lock timeout in {APPLICATION_TRIGGER_FRAME};")),
+            "{text}"
+        );
         assert!(!text.contains("alice") && hint == Some(WITHHELD_FIX), "{text}");
 
-        let own = ServerError { context: Some(BLOCK), sqlstate: "P0001", ..raised };
+        let own = ServerError { context: Some(OWN_DO_BLOCK_FRAME), sqlstate: "P0001", ..raised };
         assert_eq!(own.disclosure(""), Everything);
 
         // The server's own permission error has no data, even inside the application's trigger.

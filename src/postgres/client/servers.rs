@@ -8,20 +8,20 @@ use super::passfile;
 use super::settings::{Host, Settings};
 use super::target::SessionTarget;
 use crate::config::PasswordSource;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 
 /// SQLSTATE invalid_password.
 const WRONG_PASSWORD: &str = "28P01";
 
 impl Settings {
     /// Returns whether `target_session_attrs` restricts the server's role, so that it must be queried after the login.
-    pub fn is_choosy(&self) -> bool {
+    pub fn needs_role_check(&self) -> bool {
         self.target != SessionTarget::Any
     }
 
     /// Returns whether there are several servers, of which only the primary is suitable.
     pub fn follows_primary(&self) -> bool {
-        !self.others.is_empty()
+        !self.other_hosts.is_empty()
             && matches!(self.target, SessionTarget::Primary | SessionTarget::ReadWrite)
     }
 
@@ -35,24 +35,31 @@ impl Settings {
         let others = self.servers().filter(|(host, port)| Some(((*host).clone(), *port)) != last);
         let separate_settings = |(host, port)| Self {
             history: LoginHistory::default(),
-            ..self.only(host, port, SessionTarget::Any)
+            ..self.for_single_server(host, port, SessionTarget::Any)
         };
         others.map(separate_settings).collect()
     }
 
     /// Returns a copy of the settings that names only this server. TLS is disabled for a Unix socket.
-    fn only(&self, host: &Host, port: u16, target: SessionTarget) -> Self {
+    fn for_single_server(&self, host: &Host, port: u16, target: SessionTarget) -> Self {
         let encryption = match host {
             Host::Tcp(_) => self.encryption.clone(),
-            Host::Unix(_) => self.encryption.none(),
+            Host::Unix(_) => self.encryption.without_tls(),
         };
-        Self { host: host.clone(), port, others: Vec::new(), target, encryption, ..self.clone() }
+        Self {
+            host: host.clone(),
+            port,
+            other_hosts: Vec::new(),
+            target,
+            encryption,
+            ..self.clone()
+        }
     }
 
     /// Fails unless the server matches `target_session_attrs`. The failure is transient, because a failover can change the role.
     ///
     /// The arguments are the server's `pg_is_in_recovery()` and `default_transaction_read_only`, as text.
-    pub fn accept(
+    pub fn check_server_role(
         &self,
         is_standby: Option<&str>,
         is_read_only: Option<&str>,
@@ -72,7 +79,7 @@ impl Settings {
 #[derive(Debug)]
 pub struct Servers {
     /// The settings of each untried server, in reverse order, so that `pop` yields the next one.
-    left: Vec<Settings>,
+    untried: Vec<Settings>,
     /// The name and the latest failure of each server that was tried.
     failures: Vec<(String, Failure)>,
     /// The name of the server of the last successful login.
@@ -80,9 +87,12 @@ pub struct Servers {
 }
 
 impl Servers {
-    pub fn of(settings: &Settings) -> Self {
-        let servers_with_target =
-            |target| settings.servers().map(move |(host, port)| settings.only(host, port, target));
+    pub fn new(settings: &Settings) -> Self {
+        let servers_with_target = |target| {
+            settings
+                .servers()
+                .map(move |(host, port)| settings.for_single_server(host, port, target))
+        };
         let mut untried: Vec<_> = match settings.target {
             SessionTarget::PreferStandby => servers_with_target(SessionTarget::Standby)
                 .chain(servers_with_target(SessionTarget::Any))
@@ -98,23 +108,24 @@ impl Servers {
         }
         untried.reverse();
 
-        let name = |(host, port)| settings.only(&host, port, settings.target).to_string();
+        let name =
+            |(host, port)| settings.for_single_server(&host, port, settings.target).to_string();
         let last_used = settings.history.last_server().map(name);
-        Self { left: untried, failures: Vec::new(), last_used }
+        Self { untried, failures: Vec::new(), last_used }
     }
 
     pub fn has_next(&self) -> bool {
-        !self.left.is_empty()
+        !self.untried.is_empty()
     }
 
     /// Ends the search, and records in the shared history that the login on `server` has succeeded.
-    pub fn accept(self, server: &Settings) {
-        server.history.logged_in((server.host.clone(), server.port));
+    pub fn record_success(self, server: &Settings) {
+        server.history.record_login((server.host.clone(), server.port));
     }
 
     /// Returns the settings of the next server, with its password. If none is left, returns the combined failure of all servers.
     pub fn try_next(&mut self) -> Result<Settings, Failure> {
-        let mut server = self.left.pop().ok_or_else(|| self.failure())?;
+        let mut server = self.untried.pop().ok_or_else(|| self.combined_failure())?;
         server.password = server.iam_token().or(server.password);
         if server.password.is_none() {
             server.password = passfile::password(&server);
@@ -124,19 +135,19 @@ impl Servers {
 
     /// Records that `server` has failed. Returns an error if the search must end: as in libpq, a failure that an operator must
     /// fix, such as a wrong password, is not hidden by trying the next server.
-    pub fn pass_over(&mut self, server: &Settings, failure: Failure) -> Result<(), Failure> {
+    pub fn record_failure(&mut self, server: &Settings, failure: Failure) -> Result<(), Failure> {
         let can_password_change = server
             .password_source
             .as_ref()
             .is_some_and(|source| !matches!(source, PasswordSource::Fixed(_)));
-        if failure.peer_code() == Some(WRONG_PASSWORD)
+        if failure.error_code() == Some(WRONG_PASSWORD)
             && can_password_change
             && server.history.may_be_rotating()
         {
             return Err(Failure::transient("the password may be rotating").cause(failure));
         }
 
-        if failure.class() != Class::Transient {
+        if failure.class() != FailureClass::Transient {
             return Err(failure);
         }
         self.failures.retain(|(name, _)| *name != server.to_string());
@@ -144,7 +155,7 @@ impl Servers {
         Ok(())
     }
 
-    fn failure(&mut self) -> Failure {
+    fn combined_failure(&mut self) -> Failure {
         if let [(_, failure)] = self.failures.as_slice() {
             return failure.clone();
         }
@@ -163,10 +174,10 @@ impl Servers {
         let of_last_used =
             self.failures.iter().find(|(name, _)| Some(name) == self.last_used.as_ref());
         if let Some((_, failure)) = of_last_used {
-            return failure.peer_code();
+            return failure.error_code();
         }
         // Rejecting a standby for its role produces no SQLSTATE, so if there is just one code, it is the primary's.
-        let mut codes = self.failures.iter().filter_map(|(_, failure)| failure.peer_code());
+        let mut codes = self.failures.iter().filter_map(|(_, failure)| failure.error_code());
         match (codes.next(), codes.next()) {
             (Some(code), None) => Some(code),
             _ => None,
@@ -179,11 +190,11 @@ mod tests {
     use super::*;
 
     fn servers(text: &str) -> Servers {
-        Servers::of(&Settings::parse(text, None).unwrap())
+        Servers::new(&Settings::parse(text, None).unwrap())
     }
 
     #[test]
-    fn servers_are_tried_in_their_order_and_all_are_named() {
+    fn servers_are_tried_in_order_and_the_failure_names_them_all() {
         let mut servers = servers("postgres://u@a:1,b:2/d");
         for name in ["a:1/d", "b:2/d"] {
             let server = servers.try_next().unwrap();
@@ -191,7 +202,7 @@ mod tests {
                 (server.to_string().as_str(), server.target),
                 (name, SessionTarget::Primary)
             );
-            servers.pass_over(&server, Failure::transient("away")).unwrap();
+            servers.record_failure(&server, Failure::transient("away")).unwrap();
         }
         let failure = servers.try_next().unwrap_err().to_string();
         assert_eq!(failure, "no suitable server in the host list: `a:1/d`: away; `b:2/d`: away");
@@ -200,26 +211,26 @@ mod tests {
     #[test]
     fn only_the_last_used_server_can_report_a_shutdown() {
         let settings = Settings::parse("postgres://u@a:1,b:2/d", None).unwrap();
-        settings.history.logged_in((Host::Tcp("a".into()), 1));
+        settings.history.record_login((Host::Tcp("a".into()), 1));
         let stopping = Failure::transient("stopping").code("57P03");
         let full = Failure::transient("full").code("53300");
         let silent = Failure::transient("timed out");
         for (primary, standby) in [(&stopping, &stopping), (&stopping, &full), (&silent, &stopping)]
         {
-            let mut servers = Servers::of(&settings);
+            let mut servers = Servers::new(&settings);
             for failure in [primary, standby] {
                 let server = servers.try_next().unwrap();
-                servers.pass_over(&server, failure.clone()).unwrap();
+                servers.record_failure(&server, failure.clone()).unwrap();
             }
-            assert_eq!(servers.try_next().unwrap_err().peer_code(), primary.peer_code());
+            assert_eq!(servers.try_next().unwrap_err().error_code(), primary.error_code());
         }
     }
 
     #[test]
     fn the_last_primary_is_tried_first() {
         let settings = Settings::parse("postgres://u@a:1,b:2,c:3/d", None).unwrap();
-        settings.history.logged_in((Host::Tcp("b".into()), 2));
-        let mut servers = Servers::of(&settings.clone());
+        settings.history.record_login((Host::Tcp("b".into()), 2));
+        let mut servers = Servers::new(&settings.clone());
         let ports: [u16; 3] = std::array::from_fn(|_| servers.try_next().unwrap().port);
         assert_eq!(ports, [2, 1, 3]);
         assert_eq!(Vec::from_iter(settings.other_servers().iter().map(|it| it.port)), [1, 3]);
@@ -232,15 +243,15 @@ mod tests {
             Settings { password_source: Some(PasswordSource::File("f".into())), ..settings };
         let class_of_rejection = || {
             let rejected = Failure::fixable("wrong").code(WRONG_PASSWORD);
-            Servers::of(&settings).pass_over(&settings, rejected).unwrap_err().class()
+            Servers::new(&settings).record_failure(&settings, rejected).unwrap_err().class()
         };
-        assert_eq!(class_of_rejection(), Class::Fixable);
-        Servers::of(&settings).accept(&settings);
-        assert_eq!(class_of_rejection(), Class::Transient);
+        assert_eq!(class_of_rejection(), FailureClass::Fixable);
+        Servers::new(&settings).record_success(&settings);
+        assert_eq!(class_of_rejection(), FailureClass::Transient);
     }
 
     #[test]
-    fn any_server_will_do_where_no_standby_is_left() {
+    fn prefer_standby_tries_all_servers_as_standbys_and_then_in_any_role() {
         let mut servers = servers("postgres://u@a:1,b:2/d?target_session_attrs=prefer-standby");
         let targets: [SessionTarget; 4] =
             std::array::from_fn(|_| servers.try_next().unwrap().target);
@@ -259,6 +270,6 @@ mod tests {
     fn a_wrong_password_is_not_hidden_by_the_next_server() {
         let mut servers = servers("postgres://u@a,b/d");
         let server = servers.try_next().unwrap();
-        servers.pass_over(&server, Failure::fixable("wrong password")).unwrap_err();
+        servers.record_failure(&server, Failure::fixable("wrong password")).unwrap_err();
     }
 }

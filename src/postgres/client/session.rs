@@ -26,18 +26,19 @@ use tokio_postgres::{
 };
 use tracing::debug;
 
-use super::bind::typed;
-use super::connect::probe;
-use super::deadline::{Deadline, UNLIMITED};
-use super::error::{failure, is_lasting, statement_failure};
-use super::limits::{Limits, Switch};
+use super::bind::with_inferred_types;
+use super::connect::probe_primary;
+use super::deadline::{Deadline, UNLIMITED_WAIT};
+use super::error::{is_persistent, sql_failure, statement_failure};
+use super::limits::{Limits, QuerySetting};
 use super::settings::Settings;
-use super::target::ROLE;
-use crate::primitives::backoff::Pauses;
+use super::target::SERVER_ROLE_SQL;
+use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 
 /// The backoff between searches for a new primary while a query gets no response.
-const PROBES: Pauses = Pauses { first: Duration::from_secs(2), longest: Duration::from_secs(8) };
+const PRIMARY_PROBE_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_secs(2), longest: Duration::from_secs(8) };
 
 /// An SQL connection to PostgreSQL. Dropping it closes the socket.
 #[derive(Debug)]
@@ -71,7 +72,7 @@ impl SqlSession {
             let why = tokio::select! {
                 result = connection => match result {
                     Ok(()) => Failure::transient("the SQL connection was closed"),
-                    Err(error) => failure("the SQL connection was lost", &error),
+                    Err(error) => sql_failure("the SQL connection was lost", &error),
                 },
                 _ = close_requested.changed() => return,
             };
@@ -99,7 +100,7 @@ impl SqlSession {
 
     /// Prefixes `sql` with the preamble, if it is due, and with the statements that apply `limits`. The result is for the simple
     /// query protocol, in which one message is one transaction.
-    fn simple<'a>(&self, limits: Limits, sql: &'a str) -> Cow<'a, str> {
+    fn prefix_settings<'a>(&self, limits: Limits, sql: &'a str) -> Cow<'a, str> {
         let preamble = self.due_preamble().unwrap_or_default();
         let settings = limits.local_sql();
         if preamble.is_empty() && settings.is_empty() {
@@ -113,20 +114,20 @@ impl SqlSession {
         if self.is_in_transaction.load(Ordering::Relaxed) {
             self.deadline.on_set_for_transaction(limits);
         }
-        self.deadline.of(limits)
+        self.deadline.response_timeout(limits)
     }
 
     /// Runs a query of the extended protocol, after the preamble if that is due.
-    fn extended<T>(
+    fn run_extended<T>(
         &self,
         query: impl Future<Output = Result<T, Error>>,
     ) -> impl Future<Output = Result<T, Error>> {
-        self.extended_after(self.due_preamble(), query)
+        self.run_extended_after(self.due_preamble(), query)
     }
 
     /// Runs `query`, in one transaction with the statements of `preamble` if there are any. The first poll queues all three requests,
     /// so cancellation leaves no transaction open.
-    fn extended_after<T>(
+    fn run_extended_after<T>(
         &self,
         preamble: Option<&str>,
         query: impl Future<Output = Result<T, Error>>,
@@ -146,14 +147,14 @@ impl SqlSession {
     }
 
     /// Makes the session on `server` end once another server of `cluster` is found to be the primary.
-    pub(super) fn following(mut self, cluster: &Settings, server: &Settings) -> Self {
+    pub(super) fn close_on_failover(mut self, cluster: &Settings, server: &Settings) -> Self {
         if cluster.follows_primary() {
             let history = cluster.history.clone();
             let closed = self.closed.clone();
             let address = (server.host.clone(), server.port);
             let name = server.to_string();
             self.tasks.spawn(async move {
-                history.moved_from(&address).await;
+                history.wait_for_login_elsewhere(&address).await;
                 close(&closed, Failure::transient(format!("`{name}` is no longer the primary")));
             });
             self.cluster = Some(Box::new(cluster.clone()));
@@ -162,17 +163,22 @@ impl SqlSession {
     }
 
     /// Waits for one response to `sql`, with the deadline of a statement that overrides no limits.
-    fn answer<T>(
+    fn await_response<T>(
         &self,
         doing: &str,
         sql: &str,
         response: impl Future<Output = Result<T, Error>>,
     ) -> impl Future<Output = Result<T, Failure>> {
-        self.answer_within(doing, sql, self.deadline.of(Limits::INHERITED), response)
+        self.await_response_within(
+            doing,
+            sql,
+            self.deadline.response_timeout(Limits::INHERITED),
+            response,
+        )
     }
 
     /// Waits for one response to `sql`, and closes the connection if none arrives within `limit`. `sql` serves only to redact errors.
-    async fn answer_within<T>(
+    async fn await_response_within<T>(
         &self,
         doing: &str,
         sql: &str,
@@ -183,8 +189,8 @@ impl SqlSession {
         let look_for_primary = async {
             let Some(cluster) = &self.cluster else { return pending::<()>().await };
             for attempt in (0..u32::MAX).cycle() {
-                sleep(PROBES.after(attempt)).await;
-                probe(cluster).await;
+                sleep(PRIMARY_PROBE_BACKOFF.jittered_delay(attempt)).await;
+                probe_primary(cluster).await;
             }
         };
 
@@ -205,7 +211,7 @@ impl SqlSession {
         // "Connection closed" says little, so prefer a reason that the client has recorded, such as a failover.
         let close_reason = self.closed.borrow().clone();
         match close_reason {
-            Some(reason) if error.is_closed() && reason.peer_code().is_none() => {
+            Some(reason) if error.is_closed() && reason.error_code().is_none() => {
                 Err(reason.while_doing(doing))
             }
             _ => Err(statement_failure(doing, Some(sql), &error)),
@@ -214,15 +220,19 @@ impl SqlSession {
 
     /// Fails unless the server matches `target_session_attrs`. Call this before the session's parameters are set, because they
     /// override `default_transaction_read_only`.
-    pub(super) async fn check_role(&self, doing: &str, settings: &Settings) -> Result<(), Failure> {
-        if !settings.is_choosy() {
+    pub(super) async fn check_server_role(
+        &self,
+        doing: &str,
+        settings: &Settings,
+    ) -> Result<(), Failure> {
+        if !settings.needs_role_check() {
             return Ok(());
         }
-        let rows = self.texts(doing, Limits::INHERITED, ROLE).await?;
+        let rows = self.query_text_rows(doing, Limits::INHERITED, SERVER_ROLE_SQL).await?;
         let field = |index| rows.first().and_then(|row| row.get(index));
         let is_standby = field(0);
         let is_read_only = field(1);
-        settings.accept(is_standby, is_read_only)
+        settings.check_server_role(is_standby, is_read_only)
     }
 
     pub fn is_closed(&self) -> bool {
@@ -246,9 +256,9 @@ impl SqlSession {
         sql: &str,
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<Row>, Failure> {
-        let parameters = typed(parameters);
-        let rows = self.extended(self.client.query_typed(sql, &parameters));
-        self.answer(doing, sql, rows).await
+        let parameters = with_inferred_types(parameters);
+        let rows = self.run_extended(self.client.query_typed(sql, &parameters));
+        self.await_response(doing, sql, rows).await
     }
 
     /// Like [`query`](Self::query), but an `ORDER BY` follows an index wherever one has that order. With outdated statistics, the
@@ -262,10 +272,11 @@ impl SqlSession {
         if self.is_in_transaction.load(Ordering::Relaxed) {
             return self.query(doing, sql, parameters).await;
         }
-        let preamble = self.simple(Limits::INHERITED.with(Switch::NoSort), "");
-        let parameters = typed(parameters);
-        let rows = self.extended_after(Some(&preamble), self.client.query_typed(sql, &parameters));
-        self.answer(doing, sql, rows).await
+        let preamble = self.prefix_settings(Limits::INHERITED.with(QuerySetting::NoSort), "");
+        let parameters = with_inferred_types(parameters);
+        let rows =
+            self.run_extended_after(Some(&preamble), self.client.query_typed(sql, &parameters));
+        self.await_response(doing, sql, rows).await
     }
 
     pub async fn query_opt(
@@ -274,9 +285,9 @@ impl SqlSession {
         sql: &str,
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Option<Row>, Failure> {
-        let parameters = typed(parameters);
-        let row = self.extended(self.client.query_typed_opt(sql, &parameters));
-        self.answer(doing, sql, row).await
+        let parameters = with_inferred_types(parameters);
+        let row = self.run_extended(self.client.query_typed_opt(sql, &parameters));
+        self.await_response(doing, sql, row).await
     }
 
     pub async fn query_one(
@@ -285,9 +296,9 @@ impl SqlSession {
         sql: &str,
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Row, Failure> {
-        let parameters = typed(parameters);
-        let row = self.extended(self.client.query_typed_one(sql, &parameters));
-        self.answer(doing, sql, row).await
+        let parameters = with_inferred_types(parameters);
+        let row = self.run_extended(self.client.query_typed_one(sql, &parameters));
+        self.await_response(doing, sql, row).await
     }
 
     /// Runs `sql`, and deserializes each row from JSON into a `T`, whose fields have the names of the columns.
@@ -300,10 +311,10 @@ impl SqlSession {
         let sql = as_json_rows(sql);
         let rows = async {
             // There may be many rows, so each is deserialized as it arrives.
-            let rows = self.client.query_typed_raw(&sql, typed(parameters)).await?;
+            let rows = self.client.query_typed_raw(&sql, with_inferred_types(parameters)).await?;
             rows.map_ok(|row| serde_json::from_str(row.get(0))).try_collect::<Vec<_>>().await
         };
-        let found = self.answer(doing, &sql, self.extended(rows)).await?;
+        let found = self.await_response(doing, &sql, self.run_extended(rows)).await?;
         found
             .into_iter()
             .collect::<Result<_, _>>()
@@ -320,7 +331,7 @@ impl SqlSession {
         limits: Limits,
         sql: &str,
     ) -> Result<Vec<T>, Failure> {
-        let rows = self.texts(doing, limits, &as_json_rows(sql)).await?;
+        let rows = self.query_text_rows(doing, limits, &as_json_rows(sql)).await?;
         let parse = |row: &SimpleQueryRow| {
             let json = row.get(0).unwrap_or_default();
             serde_json::from_str(json).map_err(|error| unexpected_result(doing).cause(error))
@@ -341,21 +352,22 @@ impl SqlSession {
 
     /// Whether `sql` returns any row.
     pub async fn has_rows(&self, doing: &str, limits: Limits, sql: &str) -> Result<bool, Failure> {
-        let rows = self.texts(doing, limits, sql).await?;
+        let rows = self.query_text_rows(doing, limits, sql).await?;
         Ok(!rows.is_empty())
     }
 
     /// Runs one or more statements as one transaction, and returns the rows of all of them with their values in text format.
-    pub async fn texts(
+    pub async fn query_text_rows(
         &self,
         doing: &str,
         limits: Limits,
         sql: &str,
     ) -> Result<Vec<SimpleQueryRow>, Failure> {
         let deadline = self.deadline_for(limits);
-        let sql = self.simple(limits, sql);
-        let answer =
-            self.answer_within(doing, &sql, deadline, self.client.simple_query(&sql)).await?;
+        let sql = self.prefix_settings(limits, sql);
+        let answer = self
+            .await_response_within(doing, &sql, deadline, self.client.simple_query(&sql))
+            .await?;
         let as_row = |message| match message {
             SimpleQueryMessage::Row(as_row) => Some(as_row),
             _ => None,
@@ -364,7 +376,7 @@ impl SqlSession {
     }
 
     /// Runs `sql` like [`query_text_rows`](Self::query_text_rows), but passes each row to `on_row` instead of collecting them.
-    pub async fn each_text(
+    pub async fn for_each_text_row(
         &self,
         doing: &str,
         limits: Limits,
@@ -372,11 +384,13 @@ impl SqlSession {
         mut on_row: impl FnMut(&SimpleQueryRow) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let deadline = self.deadline_for(limits);
-        let sql = self.simple(limits, sql);
+        let sql = self.prefix_settings(limits, sql);
         let mut rows = pin!(
-            self.answer_within(doing, &sql, deadline, self.client.simple_query_raw(&sql)).await?
+            self.await_response_within(doing, &sql, deadline, self.client.simple_query_raw(&sql))
+                .await?
         );
-        while let Some(message) = self.answer_within(doing, &sql, deadline, rows.try_next()).await?
+        while let Some(message) =
+            self.await_response_within(doing, &sql, deadline, rows.try_next()).await?
         {
             if let SimpleQueryMessage::Row(row) = message {
                 on_row(&row)?;
@@ -387,19 +401,24 @@ impl SqlSession {
 
     /// Counts the rows of `sql` that arrive before one that the server cannot send, as with an invalid encoding. Returns `None` if
     /// all rows arrive. An error that a retry could avoid, such as a lost connection, is returned as a failure.
-    pub async fn sent_before_error(&self, doing: &str, sql: &str) -> Result<Option<u64>, Failure> {
-        let deadline = self.deadline.of(Limits::INHERITED);
-        let sql = self.simple(Limits::INHERITED, sql);
+    pub async fn count_rows_before_error(
+        &self,
+        doing: &str,
+        sql: &str,
+    ) -> Result<Option<u64>, Failure> {
+        let deadline = self.deadline.response_timeout(Limits::INHERITED);
+        let sql = self.prefix_settings(Limits::INHERITED, sql);
         let mut rows = pin!(
-            self.answer_within(doing, &sql, deadline, self.client.simple_query_raw(&sql)).await?
+            self.await_response_within(doing, &sql, deadline, self.client.simple_query_raw(&sql))
+                .await?
         );
         let mut sent = 0;
         loop {
-            match self.answer_within(doing, &sql, deadline, rows.try_next()).await {
+            match self.await_response_within(doing, &sql, deadline, rows.try_next()).await {
                 Ok(None) => return Ok(None),
                 Ok(Some(SimpleQueryMessage::Row(_))) => sent += 1,
                 Ok(Some(_)) => {}
-                Err(failure) if is_lasting(&failure) => return Ok(Some(sent)),
+                Err(failure) if is_persistent(&failure) => return Ok(Some(sent)),
                 Err(failure) => return Err(failure),
             }
         }
@@ -413,8 +432,8 @@ impl SqlSession {
     /// Like [`batch`](Self::batch), with limits.
     pub async fn execute(&self, doing: &str, limits: Limits, sql: &str) -> Result<(), Failure> {
         let deadline = self.deadline_for(limits);
-        let script = self.simple(limits, sql);
-        self.answer_within(doing, sql, deadline, self.client.batch_execute(&script)).await
+        let script = self.prefix_settings(limits, sql);
+        self.await_response_within(doing, sql, deadline, self.client.batch_execute(&script)).await
     }
 
     /// Applies `limits` to all later statements. Do not call this behind a pooler, where they would affect other clients.
@@ -426,35 +445,35 @@ impl SqlSession {
     /// Runs a statement that PostgreSQL rejects inside a transaction, and waits as long as it takes. No preamble can precede it,
     /// so behind a pooler it runs with whatever parameters the server session has.
     pub async fn outside_transaction(&self, doing: &str, sql: &str) -> Result<(), Failure> {
-        self.answer_within(doing, sql, UNLIMITED, self.client.batch_execute(sql)).await
+        self.await_response_within(doing, sql, UNLIMITED_WAIT, self.client.batch_execute(sql)).await
     }
 
     /// Opens a transaction with the statements `sql`. After a failure, drop the session to roll it back.
     pub async fn begin(&self, doing: &str, limits: Limits, sql: &str) -> Result<(), Failure> {
-        let begin = format!("BEGIN; {}", self.simple(limits, sql));
+        let begin = format!("BEGIN; {}", self.prefix_settings(limits, sql));
         self.deadline.on_set_for_transaction(limits);
         self.is_in_transaction.store(true, Ordering::Relaxed);
         self.batch(doing, &begin).await
     }
 
     pub async fn commit(&self, doing: &str) -> Result<(), Failure> {
-        self.end(doing, "COMMIT").await
+        self.end_transaction(doing, "COMMIT").await
     }
 
     pub async fn rollback(&self, doing: &str) -> Result<(), Failure> {
-        self.end(doing, "ROLLBACK").await
+        self.end_transaction(doing, "ROLLBACK").await
     }
 
-    async fn end(&self, doing: &str, sql: &str) -> Result<(), Failure> {
+    async fn end_transaction(&self, doing: &str, sql: &str) -> Result<(), Failure> {
         self.is_in_transaction.store(false, Ordering::Relaxed);
-        let ended = self.answer(doing, sql, self.client.batch_execute(sql)).await;
+        let ended = self.await_response(doing, sql, self.client.batch_execute(sql)).await;
         self.deadline.on_transaction_end();
         ended
     }
 
     /// Prepares a named statement. Do not call this behind a pooler.
     pub async fn prepare(&self, doing: &str, sql: &str) -> Result<Statement, Failure> {
-        self.answer(doing, sql, self.client.prepare(sql)).await
+        self.await_response(doing, sql, self.client.prepare(sql)).await
     }
 
     /// Runs a prepared statement that returns exactly one row.
@@ -465,7 +484,7 @@ impl SqlSession {
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Row, Failure> {
         let unknown_sql = "";
-        self.answer(doing, unknown_sql, self.client.query_one(statement, parameters)).await
+        self.await_response(doing, unknown_sql, self.client.query_one(statement, parameters)).await
     }
 }
 

@@ -3,12 +3,12 @@
 //! The keys have libpq's meaning. No error quotes a part of the string that could be a password.
 
 mod auth;
-mod inherited;
+mod environment;
 mod keepalive;
 mod keys;
 mod ssl;
 mod warnings;
-mod written;
+mod display;
 
 use std::collections::BTreeMap;
 use std::env;
@@ -21,7 +21,7 @@ use crate::config::{Config, PasswordSource, PostgresConfig, Secret, SourceMode};
 use crate::primitives::failure::Failure;
 pub use auth::{AuthMethod, AuthMethods};
 pub use keepalive::Keepalive;
-pub(super) use keys::is_key;
+pub(super) use keys::is_libpq_key;
 pub use ssl::{ClientIdentity, Encryption, SslMode, TlsVersion};
 use warnings::Warnings;
 
@@ -35,7 +35,7 @@ pub struct Settings {
     /// TCP port, or the number in the socket file's name.
     pub port: u16,
     /// The hosts and ports to try after `host`, in this order.
-    pub others: Vec<(Host, u16)>,
+    pub other_hosts: Vec<(Host, u16)>,
     /// The role that a server must have (`target_session_attrs`). Servers in another role are skipped.
     pub target: SessionTarget,
     pub user: String,
@@ -72,7 +72,7 @@ pub enum Host {
 
 impl Settings {
     /// Builds the settings from the relay's configuration.
-    pub fn of(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
+    pub fn from_config(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
         let url = config.source.url.expose();
         let settings = Self::parse(url, None).map_err(|failure| {
             if url.starts_with('$') {
@@ -91,7 +91,7 @@ impl Settings {
     /// A failure is of class `Configuration`, and names the key at fault but never any part of the string
     /// that may be secret.
     pub fn parse(text: &str, password: Option<&Secret>) -> Result<Self, Failure> {
-        Self::complete(text, password, &|name| {
+        Self::parse_with_environment(text, password, &|name| {
             // As in libpq, the home directory comes from the system's user database if `HOME` is unset.
             let value = if name == "HOME" { env::home_dir()?.into() } else { env::var_os(name)? };
             Some(value.to_string_lossy().into_owned())
@@ -99,26 +99,27 @@ impl Settings {
     }
 
     /// Parses like [`parse`](Self::parse), but looks up environment variables with the function `environment`.
-    pub fn complete(
+    pub fn parse_with_environment(
         text: &str,
         password: Option<&Secret>,
         environment: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, Failure> {
-        let explicit = conninfo::pairs(text)
+        let explicit = conninfo::parse_pairs(text)
             .map_err(|error| Failure::configuration("invalid connection string").cause(error))?;
         if let Some(key) = conninfo::printable_unknown_key(&explicit) {
             let is_printable = true;
-            return Err(keys::unknown(key, is_printable));
+            return Err(keys::unknown_key_failure(key, is_printable));
         }
 
         // Apply the defaults twice: first to find the environment variables that the relay cannot honor, and then without them.
-        let unfiltered = defaults::complete(explicit.clone(), environment)?.into_iter().collect();
-        let ignored_variables = inherited::unusable(&unfiltered, environment);
+        let unfiltered =
+            defaults::with_defaults(explicit.clone(), environment)?.into_iter().collect();
+        let ignored_variables = environment::unusable_variables(&unfiltered, environment);
         let usable_environment = |name: &str| {
             if ignored_variables.contains_key(name) { None } else { environment(name) }
         };
         let values: BTreeMap<_, _> =
-            defaults::complete(explicit, &usable_environment)?.into_iter().collect();
+            defaults::with_defaults(explicit, &usable_environment)?.into_iter().collect();
         for (key, value) in &values {
             keys::check(key, value)?;
         }
@@ -132,14 +133,14 @@ impl Settings {
         };
 
         let connect_timeout =
-            value("connect_timeout").map_or(Ok(DEFAULT_CONNECT_TIMEOUT), seconds)?;
+            value("connect_timeout").map_or(Ok(DEFAULT_CONNECT_TIMEOUT), parse_connect_timeout)?;
         let host = required("host")?;
-        let mut servers = servers(host, value("port").unwrap_or_default())?.into_iter();
+        let mut servers = parse_servers(host, value("port").unwrap_or_default())?.into_iter();
         let (host, port) = servers.next().unwrap_or((Host::Tcp(String::new()), DEFAULT_PORT));
         let other_hosts: Vec<_> = servers.collect();
         let user = required("user")?;
         let target = value("target_session_attrs").map(SessionTarget::parse).transpose()?;
-        let default_target = SessionTarget::usual(!other_hosts.is_empty());
+        let default_target = SessionTarget::default_for(!other_hosts.is_empty());
         let encryption = Encryption::parse(value)?;
 
         let warnings = Warnings::default();
@@ -150,7 +151,7 @@ impl Settings {
         Ok(Self {
             host,
             port,
-            others: other_hosts,
+            other_hosts,
             target: target.unwrap_or(default_target),
             user: user.to_owned(),
             password: password.cloned().or_else(|| value("password").map(Secret::new)),
@@ -171,8 +172,8 @@ impl Settings {
 }
 
 /// Pairs the comma-separated hosts with the comma-separated ports. There must be one port per host, or one for all hosts.
-fn servers(host: &str, ports: &str) -> Result<Vec<(Host, u16)>, Failure> {
-    let ports = ports.split(',').map(port).collect::<Result<Vec<_>, _>>()?;
+fn parse_servers(host: &str, ports: &str) -> Result<Vec<(Host, u16)>, Failure> {
+    let ports = ports.split(',').map(parse_port).collect::<Result<Vec<_>, _>>()?;
     let hosts: Vec<_> = host.split(',').collect();
     if ports.len() != 1 && ports.len() != hosts.len() {
         let message =
@@ -191,7 +192,7 @@ fn servers(host: &str, ports: &str) -> Result<Vec<(Host, u16)>, Failure> {
 }
 
 /// Parses a port. The error does not quote the value, which is part of the password if that has an unescaped `/`.
-fn port(value: &str) -> Result<u16, Failure> {
+fn parse_port(value: &str) -> Result<u16, Failure> {
     if value.is_empty() {
         return Ok(DEFAULT_PORT);
     }
@@ -204,7 +205,7 @@ fn port(value: &str) -> Result<u16, Failure> {
 
 /// Parses `connect_timeout`, in seconds. For libpq, zero or less means no limit. The relay would then wait forever for a frozen
 /// server, so it uses its default instead.
-fn seconds(value: &str) -> Result<Duration, Failure> {
+fn parse_connect_timeout(value: &str) -> Result<Duration, Failure> {
     // An `i32` has libpq's range, and cannot overflow when it is added to the current time.
     match value.parse::<i32>() {
         Ok(..=0) => Ok(DEFAULT_CONNECT_TIMEOUT),
@@ -217,25 +218,25 @@ fn seconds(value: &str) -> Result<Duration, Failure> {
 mod tests {
     use super::super::servers::Servers;
     use super::*;
-    use crate::primitives::failure::Class;
+    use crate::primitives::failure::FailureClass;
 
     /// Parses `text` without a separate password, and with an empty environment.
     fn parse(text: &str) -> Settings {
-        Settings::complete(text, None, &|_| None).unwrap()
+        Settings::parse_with_environment(text, None, &|_| None).unwrap()
     }
 
     /// Asserts that `text` fails with `expected` in the message or the fix, and that the secret `hush` appears in neither.
     #[track_caller]
-    fn is_refused(text: &str, expected: &str) {
-        let failure = Settings::complete(text, None, &|_| None).unwrap_err();
-        assert_eq!(failure.class(), Class::Configuration);
+    fn assert_rejected(text: &str, expected: &str) {
+        let failure = Settings::parse_with_environment(text, None, &|_| None).unwrap_err();
+        assert_eq!(failure.class(), FailureClass::Configuration);
         let message = format!("{failure} {}", failure.known_fix().unwrap_or_default());
         assert!(message.contains(expected), "{message}");
         assert!(!format!("{failure:?} {message}").contains("hush"), "{message}");
     }
 
     #[test]
-    fn what_is_not_said_has_a_default() {
+    fn omitted_and_empty_keys_have_their_defaults() {
         let settings = parse("postgres://relay@db");
         assert_eq!(settings.host, Host::Tcp("db".to_owned()));
         assert_eq!((settings.port, &*settings.dbname), (5432, "relay"));
@@ -248,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_mean_the_same() {
+    fn the_url_and_keyword_forms_are_equivalent() {
         assert_eq!(
             parse("postgres://relay:a%20b@[::1]:5433/shop?sslmode=verify-full&connect_timeout=3"),
             parse(
@@ -258,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_says_all_but_the_password() {
+    fn settings_round_trip_through_a_url_except_for_the_password() {
         for text in [
             "postgres://relay@db",
             "postgres://re%40lay:hush%24@[::1]:5433/my%20shop?sslmode=disable&connect_timeout=3",
@@ -285,7 +286,7 @@ mod tests {
     #[test]
     fn a_unix_socket_has_no_tls() {
         let settings = parse("postgres:///shop?host=/run/pg&user=relay&port=5433&sslmode=require");
-        let settings = Servers::of(&settings).try_next().unwrap();
+        let settings = Servers::new(&settings).try_next().unwrap();
         assert_eq!(settings.encryption.mode, SslMode::Disable);
         assert_eq!((settings.host, settings.port), (Host::Unix("/run/pg".into()), 5433));
     }
@@ -296,8 +297,8 @@ mod tests {
         assert_eq!(shown("postgres://u@a:1,b:2/d"), "a:1,b:2/d");
         assert_eq!(shown("postgres://u@a,[::1]:2/d"), "a:5432,[::1]:2/d");
         assert_eq!(shown("host=a,b port=7 user=u"), "a:7,b:7/u");
-        is_refused("host=a,b,c port=1,2 user=u", "2 `port` values to 3 `host` values");
-        is_refused("host=a,,c user=u", "`host` contains an empty entry");
+        assert_rejected("host=a,b,c port=1,2 user=u", "2 `port` values to 3 `host` values");
+        assert_rejected("host=a,,c user=u", "`host` contains an empty entry");
     }
 
     /// The manual has a table whose rows list libpq's keys, and then whether they are supported. It must match the code.
@@ -325,7 +326,7 @@ mod tests {
             sorted(keys::UNSUPPORTED.split_whitespace().collect())
         );
         for key in keys_documented_as("not supported") {
-            is_refused(&format!("host=h user=u {key}=hush"), "is not supported");
+            assert_rejected(&format!("host=h user=u {key}=hush"), "is not supported");
         }
     }
 
@@ -333,55 +334,58 @@ mod tests {
     fn harmless_keys_change_nothing() {
         let harmless = "gssencmode=disable&sslsni=1&client_encoding=utf8&connect_timeout=0";
         assert_eq!(parse(&format!("postgres://u@h/d?{harmless}")), parse("postgres://u@h/d"));
-        is_refused("host=h user=u client_encoding=hush", "supported only as UTF8");
+        assert_rejected("host=h user=u client_encoding=hush", "supported only as UTF8");
     }
 
     #[test]
-    fn the_separate_password_wins() {
+    fn a_separate_password_overrides_that_of_the_string() {
         let password = Secret::new("other");
         let settings = Settings::parse("postgres://u:own@h/d", Some(&password)).unwrap();
         assert_eq!(settings.password, Some(password));
     }
 
     #[test]
-    fn a_root_file_makes_require_verify_as_in_libpq() {
+    fn sslrootcert_turns_on_verification_as_in_libpq() {
         let mode = |rest: &str| parse(&format!("host=h user=u {rest}")).encryption.mode;
         assert_eq!(mode("sslmode=require sslrootcert=/ca.pem"), SslMode::VerifyCa);
         assert_eq!(mode("sslmode=require"), SslMode::Require);
         assert_eq!(mode("sslrootcert=system"), SslMode::VerifyFull);
-        is_refused(
+        assert_rejected(
             "host=h user=u sslmode=require sslrootcert=system",
             "requires `sslmode=verify-full`",
         );
     }
 
     #[test]
-    fn wrong_strings_name_the_key_and_never_the_password() {
-        is_refused("postgres://u:hush@h/d?ssl_mode=require", "did you mean `sslmode`?");
-        is_refused(
+    fn errors_name_the_key_and_never_the_password() {
+        assert_rejected("postgres://u:hush@h/d?ssl_mode=require", "did you mean `sslmode`?");
+        assert_rejected(
             "postgres://u:hush@h/d?target_session_attrs=hush",
             "`target_session_attrs` must be one of any, read-write",
         );
-        is_refused("postgres://u:hush@h/d?sslnegotiation=direct", "requires `sslmode=require`");
-        is_refused(
+        assert_rejected(
+            "postgres://u:hush@h/d?sslnegotiation=direct",
+            "requires `sslmode=require`",
+        );
+        assert_rejected(
             "postgres://u:hush@h/d?keepalives_idle=-1",
             "`keepalives_idle` must be a non-negative integer",
         );
-        is_refused("postgres://u:hush@h/d?sslcert=/a", "must be set together");
-        is_refused(
+        assert_rejected("postgres://u:hush@h/d?sslcert=/a", "must be set together");
+        assert_rejected(
             "postgres://u:hush@h/d?channel_binding=hush",
             "`channel_binding` must be one of",
         );
         let huge_timeout = format!("postgres://u:hush@h/d?connect_timeout={}", u64::MAX);
-        is_refused(&huge_timeout, "`connect_timeout` must be a number");
-        is_refused("postgres://u:hush@h/d?sslmode=maybe", "`sslmode` must be one of");
-        is_refused("postgres://u:hush@h:70000/d", "`port` must be a number");
-        is_refused("postgres://u:hu/sh@h/d", "`@`");
-        is_refused("postgres://u:hush/d", "`port` must be a number");
-        is_refused("postgres://u:12?HUSH=1", "unknown key");
-        is_refused("postgres://:hush@h/d", "no `user`");
-        is_refused("user=u password=hush", "no `host`");
-        is_refused("user=u password=my hush", "missing `=`");
-        is_refused("user=u password=my hush=1", "unknown key");
+        assert_rejected(&huge_timeout, "`connect_timeout` must be a number");
+        assert_rejected("postgres://u:hush@h/d?sslmode=maybe", "`sslmode` must be one of");
+        assert_rejected("postgres://u:hush@h:70000/d", "`port` must be a number");
+        assert_rejected("postgres://u:hu/sh@h/d", "`@`");
+        assert_rejected("postgres://u:hush/d", "`port` must be a number");
+        assert_rejected("postgres://u:12?HUSH=1", "unknown key");
+        assert_rejected("postgres://:hush@h/d", "no `user`");
+        assert_rejected("user=u password=hush", "no `host`");
+        assert_rejected("user=u password=my hush", "missing `=`");
+        assert_rejected("user=u password=my hush=1", "unknown key");
     }
 }

@@ -4,7 +4,7 @@
 use crate::primitives::failure::Failure;
 
 /// Returns two text columns: whether the server is a standby (`true`), and whether it is read-only by default (`on`).
-pub const ROLE: &str = "\
+pub const SERVER_ROLE_SQL: &str = "\
 SELECT pg_catalog.pg_is_in_recovery()::text, pg_catalog.current_setting('default_transaction_read_only')";
 
 /// libpq's `target_session_attrs` (PostgreSQL manual, "Parameter Key Words").
@@ -31,7 +31,7 @@ impl SessionTarget {
 
     /// Returns the target for a connection string that sets none. Among several servers, the relay needs the primary, because it
     /// cannot write its state on a standby.
-    pub(super) const fn usual(has_several_hosts: bool) -> Self {
+    pub(super) const fn default_for(has_several_hosts: bool) -> Self {
         if has_several_hosts { Self::Primary } else { Self::Any }
     }
 

@@ -19,22 +19,22 @@ use openssl::ssl::{Ssl, SslRef};
 
 use super::settings::{Settings, SslMode};
 use crate::primitives::failure::Failure;
-pub use failures::{fix, handshake_failed, handshake_interrupted};
+pub use failures::{handshake_failed, handshake_interrupted, rejection_fix};
 pub use fallback::Fallback;
 
 /// The code that a TLS failure has in place of a SQLSTATE.
-const CODE: &str = "TLS";
+const TLS_FAILURE_CODE: &str = "TLS";
 /// The name of PostgreSQL's protocol in ALPN, which direct TLS requires.
-const PROTOCOL: &[u8] = b"postgresql";
+const ALPN_PROTOCOL: &[u8] = b"postgresql";
 
 /// Returns whether to request TLS. With `sslmode=allow`, only the second attempt does, for which [`Fallback`] changes the mode.
-pub fn is_wanted(settings: &Settings) -> bool {
+pub fn should_request(settings: &Settings) -> bool {
     !matches!(settings.encryption.mode, SslMode::Disable | SslMode::Allow)
 }
 
 /// Interprets the server's `answer` to an SSLRequest (PostgreSQL manual, "SSL Session Encryption"). Returns `true` if the
 /// handshake follows, and `false` if the connection continues in plaintext.
-pub fn is_granted(settings: &Settings, answer: u8) -> Result<bool, Failure> {
+pub fn is_request_accepted(settings: &Settings, answer: u8) -> Result<bool, Failure> {
     let host = &settings.host;
     match answer {
         b'S' => Ok(true),
@@ -48,13 +48,15 @@ pub fn is_granted(settings: &Settings, answer: u8) -> Result<bool, Failure> {
 }
 
 /// Creates the OpenSSL session for one handshake. This reads the certificates, the key and the revocation lists from disk.
-pub fn session(settings: &Settings) -> Result<Ssl, Failure> {
+pub fn new_session(settings: &Settings) -> Result<Ssl, Failure> {
     let context = context::build(&settings.encryption)?;
-    let mut session = Ssl::new(&context).map_err(failures::internal)?;
+    let mut session = Ssl::new(&context).map_err(failures::initialization_failure)?;
     let host = settings.host.to_string();
     // The server name (SNI) must not be an IP address or end in a dot (RFC 6066), and a NUL would make `openssl` panic.
-    if settings.encryption.sends_name && !is_address(&host) && !host.contains('\0') {
-        session.set_hostname(host.trim_end_matches('.')).map_err(failures::internal)?;
+    if settings.encryption.sends_sni && !is_ip_address(&host) && !host.contains('\0') {
+        session
+            .set_hostname(host.trim_end_matches('.'))
+            .map_err(failures::initialization_failure)?;
     }
     // Clear OpenSSL's per-thread error queue. Even successful calls can leave entries, which would be blamed on another
     // connection's next read.
@@ -64,12 +66,14 @@ pub fn session(settings: &Settings) -> Result<Ssl, Failure> {
 
 /// Verifies the ALPN protocol, the certificate chain and the host name, as far as the settings require. Call this after the
 /// handshake, before anything is sent.
-pub fn accept(settings: &Settings, session: &SslRef) -> Result<(), Failure> {
+pub fn verify_server(settings: &Settings, session: &SslRef) -> Result<(), Failure> {
     let host = settings.host.to_string();
-    if settings.encryption.is_direct && session.selected_alpn_protocol() != Some(PROTOCOL) {
+    if settings.encryption.is_direct && session.selected_alpn_protocol() != Some(ALPN_PROTOCOL) {
         let message =
             format!("`{host}` accepted direct TLS without the ALPN protocol `postgresql`");
-        return Err(Failure::fixable(message).code(CODE).fix("use `sslnegotiation=postgres`"));
+        return Err(Failure::fixable(message)
+            .code(TLS_FAILURE_CODE)
+            .fix("use `sslnegotiation=postgres`"));
     }
 
     chain::verify(settings, session)?;
@@ -78,13 +82,14 @@ pub fn accept(settings: &Settings, session: &SslRef) -> Result<(), Failure> {
     }
 
     let certificate = session.peer_certificate();
-    let names =
-        certificate.map(|certificate| name::Names::of(&certificate, &host)).unwrap_or_default();
-    if names.include(&host) {
+    let names = certificate
+        .map(|certificate| name::CertificateNames::of(&certificate, &host))
+        .unwrap_or_default();
+    if names.match_host(&host) {
         return Ok(());
     }
     let message = format!("the server certificate for {names} does not match the host `{host}`");
-    Err(Failure::fixable(message).code(CODE).fix(
+    Err(Failure::fixable(message).code(TLS_FAILURE_CODE).fix(
         "connect with a host name that matches the certificate, or use `sslmode=verify-ca` with a \
          private CA",
     ))
@@ -94,7 +99,7 @@ pub fn accept(settings: &Settings, session: &SslRef) -> Result<(), Failure> {
 ///
 /// It is the certificate's hash under the algorithm of its signature, with SHA-256 in place of MD5 and SHA-1. The result is
 /// `None` if the signature names no hash algorithm, as with Ed25519.
-pub fn end_point(session: &SslRef) -> Option<Vec<u8>> {
+pub fn channel_binding_hash(session: &SslRef) -> Option<Vec<u8>> {
     let certificate = session.peer_certificate()?;
     let signature = certificate.signature_algorithm().object().nid();
     let digest = match signature.signature_algorithms()?.digest {
@@ -104,7 +109,7 @@ pub fn end_point(session: &SslRef) -> Option<Vec<u8>> {
     certificate.digest(digest).ok().map(|digest| digest.to_vec())
 }
 
-fn is_address(host: &str) -> bool {
+fn is_ip_address(host: &str) -> bool {
     host.contains(':') || host.parse::<IpAddr>().is_ok()
 }
 
@@ -115,11 +120,11 @@ mod tests {
     use super::*;
 
     fn session_of(text: &str) -> Result<Ssl, Failure> {
-        session(&Settings::complete(text, None, &|_| None).unwrap())
+        new_session(&Settings::parse_with_environment(text, None, &|_| None).unwrap())
     }
 
     #[test]
-    fn the_handshake_names_a_host_but_no_address() {
+    fn sni_is_sent_for_a_host_name_but_not_for_an_ip_address() {
         for (rest, name) in [
             ("host=db.example.com", Some("db.example.com")),
             ("host=db.example.com.", Some("db.example.com")),

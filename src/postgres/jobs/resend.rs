@@ -17,7 +17,7 @@ mod status;
 pub mod worker;
 
 pub use crate::postgres::store::resend_job::{
-    ResendFilter, ResendJob, SelectedRow, ask_all, cancel, read,
+    ResendFilter, ResendJob, SelectedRow, cancel, read, submit_all,
 };
 pub use force::force_cancel;
 pub use rows::{ResendTable, ResendTotals};

@@ -18,6 +18,6 @@ mod transaction;
 mod work;
 
 pub use cleaner::Cleaner;
-pub use partitions::{AHEAD, Days};
-pub use table::{CleanedTable, CleaningWay, drop_function};
+pub use partitions::{MissingPartitions, PARTITION_DAYS_AHEAD};
+pub use table::{CleanedTable, CleaningMethod, drop_partition_signature};
 pub use work::{Cleaning, CleaningStep};

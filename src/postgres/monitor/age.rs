@@ -12,7 +12,7 @@ const MAX_SAMPLES: usize = 512;
 /// The history of the WAL's end position, back to the oldest unconfirmed WAL. It reads no clock: all times are offsets
 /// from an origin that the caller chooses.
 #[derive(Debug, Default)]
-pub(super) struct Ages {
+pub(super) struct WalAges {
     /// The time at which each end position was first seen, in ascending order.
     samples: VecDeque<(Duration, Lsn)>,
     /// The position of the last sample that was dropped as confirmed. Ages are known from there on, and an earlier position
@@ -28,23 +28,23 @@ pub(super) enum Age {
     AtLeast(Duration),
 }
 
-impl Ages {
+impl WalAges {
     /// Records that the WAL has reached `position`. If the position has moved backward, as after a failover, the history is
     /// discarded.
-    pub(super) fn look(&mut self, now: Duration, position: Lsn) {
+    pub(super) fn add_sample(&mut self, now: Duration, position: Lsn) {
         match self.samples.back() {
             Some((_, last)) if *last == position => return,
             Some((_, last)) if *last > position => *self = Self::default(),
             _ => {}
         }
         if self.samples.len() == MAX_SAMPLES {
-            self.thin(now);
+            self.drop_least_useful_sample(now);
         }
         self.samples.push_back((now, position));
     }
 
     /// Returns the age of the oldest WAL after `confirmed`, or zero if there is none. Drops the samples up to `confirmed`.
-    pub(super) fn of(&mut self, now: Duration, confirmed: Lsn) -> Age {
+    pub(super) fn age_of(&mut self, now: Duration, confirmed: Lsn) -> Age {
         // The last sample stays, so that a position that goes back is noticed.
         while self.samples.len() > 1
             && let Some((_, position)) = self.samples.front()
@@ -69,7 +69,7 @@ impl Ages {
 
     /// Drops the sample whose loss causes the smallest relative error. Without a sample, a position can appear younger by up
     /// to the gap between the two neighboring samples, which matters less the older the position is.
-    fn thin(&mut self, now: Duration) {
+    fn drop_least_useful_sample(&mut self, now: Duration) {
         let samples = self.samples.make_contiguous();
         let relative_error = |window: &[(Duration, Lsn)]| match window {
             [(before, _), _, (after, _)] => {
@@ -90,66 +90,66 @@ impl Ages {
 mod tests {
     use super::*;
 
-    fn at(seconds: u64) -> Duration {
+    fn secs(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
     }
 
     /// Builds a history from pairs of a time in seconds and an LSN.
-    fn ages(samples: &[(u64, u64)]) -> Ages {
-        let mut ages = Ages::default();
+    fn ages(samples: &[(u64, u64)]) -> WalAges {
+        let mut ages = WalAges::default();
         for (seconds, position) in samples {
-            ages.look(at(*seconds), Lsn::new(*position));
+            ages.add_sample(secs(*seconds), Lsn::new(*position));
         }
         ages
     }
 
     #[test]
-    fn a_position_is_as_old_as_the_first_look_that_saw_the_wal_past_it() {
+    fn age_counts_from_the_first_sample_beyond_the_position() {
         let mut ages = ages(&[(0, 100), (10, 200), (20, 300), (30, 400)]);
-        assert_eq!(ages.of(at(35), Lsn::new(100)), Age::Known(at(25)));
-        assert_eq!(ages.of(at(36), Lsn::new(250)), Age::Known(at(16)));
-        assert_eq!(ages.of(at(60), Lsn::new(250)), Age::Known(at(40)));
+        assert_eq!(ages.age_of(secs(35), Lsn::new(100)), Age::Known(secs(25)));
+        assert_eq!(ages.age_of(secs(36), Lsn::new(250)), Age::Known(secs(16)));
+        assert_eq!(ages.age_of(secs(60), Lsn::new(250)), Age::Known(secs(40)));
     }
 
     #[test]
-    fn without_unconfirmed_wal_there_is_no_age() {
+    fn age_is_zero_without_unconfirmed_wal() {
         let mut ages = ages(&[(0, 100), (10, 200)]);
-        assert_eq!(ages.of(at(1000), Lsn::new(200)), Age::Known(at(0)));
+        assert_eq!(ages.age_of(secs(1000), Lsn::new(200)), Age::Known(secs(0)));
         // The idle time before new WAL does not count toward its age.
-        ages.look(at(2000), Lsn::new(300));
-        assert_eq!(ages.of(at(2000), Lsn::new(200)), Age::Known(at(0)));
-        assert_eq!(ages.of(at(2005), Lsn::new(200)), Age::Known(at(5)));
+        ages.add_sample(secs(2000), Lsn::new(300));
+        assert_eq!(ages.age_of(secs(2000), Lsn::new(200)), Age::Known(secs(0)));
+        assert_eq!(ages.age_of(secs(2005), Lsn::new(200)), Age::Known(secs(5)));
     }
 
     #[test]
-    fn what_was_passed_before_the_first_look_is_as_old_as_the_looks_at_least() {
+    fn a_position_before_the_first_sample_has_only_a_minimum_age() {
         let mut ages = ages(&[(10, 200), (20, 300)]);
-        assert_eq!(ages.of(at(40), Lsn::new(150)), Age::AtLeast(at(30)));
-        assert_eq!(ages.of(at(40), Lsn::new(200)), Age::Known(at(20)));
+        assert_eq!(ages.age_of(secs(40), Lsn::new(150)), Age::AtLeast(secs(30)));
+        assert_eq!(ages.age_of(secs(40), Lsn::new(200)), Age::Known(secs(20)));
         // Before PostgreSQL 17, a restart of the server can move the confirmed position backward.
-        assert_eq!(ages.of(at(40), Lsn::new(150)), Age::AtLeast(at(20)));
+        assert_eq!(ages.age_of(secs(40), Lsn::new(150)), Age::AtLeast(secs(20)));
     }
 
     #[test]
-    fn a_position_that_goes_back_starts_again() {
+    fn a_position_that_moves_backward_resets_the_history() {
         let mut ages = ages(&[(0, 1000), (10, 2000), (20, 500)]);
-        assert_eq!(ages.of(at(25), Lsn::new(500)), Age::Known(at(0)));
-        assert_eq!(ages.of(at(25), Lsn::new(400)), Age::AtLeast(at(5)));
+        assert_eq!(ages.age_of(secs(25), Lsn::new(500)), Age::Known(secs(0)));
+        assert_eq!(ages.age_of(secs(25), Lsn::new(400)), Age::AtLeast(secs(5)));
     }
 
     #[test]
     fn a_long_outage_takes_few_samples_and_has_little_error() {
-        let mut ages = Ages::default();
+        let mut ages = WalAges::default();
         // The WAL starts at LSN 100 and grows by one byte every 5 s, for 100,000 s.
         for index in 0..20_000 {
-            ages.look(at(5 * index), Lsn::new(100 + index));
+            ages.add_sample(secs(5 * index), Lsn::new(100 + index));
         }
         assert!(ages.samples.len() <= MAX_SAMPLES);
-        let now = at(100_000);
+        let now = secs(100_000);
         for position in [100, 1000, 10_000, 19_000] {
             // The true age counts from the sample that saw `position + 1`.
-            let truth = now - at(5 * (position + 1 - 100));
-            let Age::Known(found) = ages.of(now, Lsn::new(position)) else { panic!() };
+            let truth = now - secs(5 * (position + 1 - 100));
+            let Age::Known(found) = ages.age_of(now, Lsn::new(position)) else { panic!() };
             let error = found.abs_diff(truth).as_secs_f64() / truth.as_secs_f64();
             assert!(error < 0.1, "{position}: {found:?}, not {truth:?}");
         }

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_spans_all_tables_and_ends_with_the_slot() {
+    fn progress_spans_all_tables_and_ends_when_the_slot_is_created() {
         let mut meter = BackfillMeter::default();
         let start = Instant::now();
         let mut progress_at = |seconds, tables: &[(u32, TableProgress)], awaits_slot| {

@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use super::archiver::Archiver;
-use super::forecast::{Growth, HORIZON_SECONDS};
-use super::look::Look;
+use super::forecast::{MAX_FORECAST_SECONDS, WalGrowth};
+use super::look::ServerSample;
 use super::report::{SlotReport, WalHolder};
 use crate::primitives::lsn::Lsn;
 use crate::relay::report::state::{BudgetState, BudgetStatus};
@@ -19,10 +19,10 @@ const RELEASE_DELAY_SECONDS: f64 = 120.0;
 
 /// The trend of the WAL that each of the three holders retains.
 #[derive(Debug)]
-pub(super) struct Exhaustion {
-    slot: Growth,
-    other_slot: Growth,
-    archiver: Growth,
+pub(super) struct ExhaustionForecaster {
+    slot: WalGrowth,
+    other_slot: WalGrowth,
+    archiver: WalGrowth,
     /// When the relay last reported an outage that holds back the slot.
     outage_seen_at: Option<Duration>,
 }
@@ -34,7 +34,7 @@ pub(super) struct VolumeUsage {
     pub(super) free: u64,
 }
 
-impl Look {
+impl ServerSample {
     /// Returns the positions from which the relay's slot, the oldest other slot and the archiver retain WAL, in that order.
     pub(super) fn retained_from(&self) -> [Option<Lsn>; 3] {
         let slot =
@@ -47,25 +47,25 @@ impl Look {
     }
 }
 
-impl Exhaustion {
+impl ExhaustionForecaster {
     /// Creates a forecaster that receives a sample every `interval`.
     pub(super) fn new(interval: Duration) -> Self {
         Self {
-            slot: Growth::new(interval),
-            other_slot: Growth::new(interval),
-            archiver: Growth::new(interval),
+            slot: WalGrowth::new(interval),
+            other_slot: WalGrowth::new(interval),
+            archiver: WalGrowth::new(interval),
             outage_seen_at: None,
         }
     }
 
-    pub(super) fn add_sample(&mut self, now: Duration, sample: &Look) {
+    pub(super) fn add_sample(&mut self, now: Duration, sample: &ServerSample) {
         let end = sample.report.wal_position;
         let [slot, other_slot, archiver] = sample.retained_from();
         let confirmed = sample.report.slot.as_ref().and_then(|slot| slot.confirmed_flush_lsn);
-        self.slot.look(now, end, slot, confirmed);
+        self.slot.add_sample(now, end, slot, confirmed);
         // No confirmed position is known for the other two.
-        self.other_slot.look(now, end, other_slot, None);
-        self.archiver.look(now, end, archiver, None);
+        self.other_slot.add_sample(now, end, other_slot, None);
+        self.archiver.add_sample(now, end, archiver, None);
     }
 
     /// Notes the relay's budget, and returns whether an outage has just ended. The slot's trend then still describes the outage,
@@ -92,7 +92,7 @@ impl Exhaustion {
     /// assumed for another shard's slot.
     pub(super) fn forecast(
         &self,
-        sample: &mut Look,
+        sample: &mut ServerSample,
         volume: Option<VolumeUsage>,
         budget: Option<BudgetStatus>,
         expects_release: bool,
@@ -114,7 +114,7 @@ impl Exhaustion {
             budget.and_then(|it| self.seconds_to_write(it.parking_headroom? as f64));
         report.seconds_to_exhaustion = report.slot.as_ref().and_then(|slot| match slot.is_lost() {
             true => Some(0.0),
-            false => self.of_slot(report, slot.safe_wal_size?, budget),
+            false => self.seconds_until_slot_fills(report, slot.safe_wal_size?, budget),
         });
 
         // The remaining forecast is for the WAL volume.
@@ -134,7 +134,7 @@ impl Exhaustion {
 
         let mut by_own_slot = None;
         if (slots_can_fill || free == 0)
-            && let Some(seconds) = self.of_slot(report, room, budget)
+            && let Some(seconds) = self.seconds_until_slot_fills(report, room, budget)
         {
             by_own_slot = Some((seconds, WalHolder::Slot));
         }
@@ -160,13 +160,19 @@ impl Exhaustion {
     }
 
     /// Returns the seconds until the relay's slot retains `room` more bytes, or `None` if that is not foreseeable.
-    fn of_slot(&self, report: &SlotReport, room: i64, budget: Option<BudgetStatus>) -> Option<f64> {
+    fn seconds_until_slot_fills(
+        &self,
+        report: &SlotReport,
+        room: i64,
+        budget: Option<BudgetStatus>,
+    ) -> Option<f64> {
         let retained = report.slot.as_ref().and_then(|it| it.retained_wal_bytes);
         let headroom = budget
             .filter(|it| parking_releases_slot(report, retained, room, it.bytes))
             .and_then(|it| it.parking_headroom);
-        let is_parking_full = budget
-            .is_some_and(|budget| budget.state.is_pressure() && budget.parking_headroom.is_none());
+        let is_parking_full = budget.is_some_and(|budget| {
+            budget.state.is_under_pressure() && budget.parking_headroom.is_none()
+        });
         match headroom {
             Some(headroom) => self.seconds_to_write(headroom as f64 + room as f64),
             // The trend still shows the slot's last advance, but from now on the slot retains all new WAL.
@@ -178,7 +184,7 @@ impl Exhaustion {
     /// Returns how long the server takes to write this much WAL, or `None` if that is unknown or too far ahead.
     fn seconds_to_write(&self, bytes: f64) -> Option<f64> {
         let seconds = bytes / self.slot.bytes_per_second()?;
-        (seconds <= HORIZON_SECONDS).then_some(seconds)
+        (seconds <= MAX_FORECAST_SECONDS).then_some(seconds)
     }
 }
 

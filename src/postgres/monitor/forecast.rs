@@ -30,7 +30,7 @@ const FIRST_STEP_WAIT: Duration = Duration::from_secs(25);
 /// A slot that retains less than this share of new WAL counts as keeping up, because the steps alone can cause as much.
 const MIN_RETAINED_SHARE: f64 = 0.25;
 /// A forecast beyond 30 days is not reported, because the conditions will have changed by then.
-pub(super) const HORIZON_SECONDS: f64 = 30.0 * 86_400.0;
+pub(super) const MAX_FORECAST_SECONDS: f64 = 30.0 * 86_400.0;
 
 #[derive(Clone, Copy, Debug)]
 struct Sample {
@@ -38,25 +38,25 @@ struct Sample {
     /// The end of the WAL.
     position: Lsn,
     /// The start of the retained WAL, or `None` if none is retained.
-    kept_from: Option<Lsn>,
+    retained_from: Option<Lsn>,
     /// The slot's `confirmed_flush_lsn`, if it is known.
     confirmed: Option<Lsn>,
 }
 
 impl Sample {
-    fn kept(&self) -> u64 {
-        self.kept_from.map_or(0, |from| self.position.bytes_since(from))
+    fn retained_bytes(&self) -> u64 {
+        self.retained_from.map_or(0, |from| self.position.bytes_since(from))
     }
 }
 
 /// The recent samples of the WAL's growth, and of how much of it is retained.
 #[derive(Debug)]
-pub(super) struct Growth {
+pub(super) struct WalGrowth {
     interval: Duration,
     samples: VecDeque<Sample>,
 }
 
-impl Growth {
+impl WalGrowth {
     /// Creates an empty history that receives a sample every `interval`.
     pub(super) fn new(interval: Duration) -> Self {
         Self { interval, samples: VecDeque::new() }
@@ -64,7 +64,7 @@ impl Growth {
 
     /// Records that the WAL has reached `position`. `confirmed` reveals an active reader sooner than `retained_from` does.
     /// A position before the previous one comes from another server, so the history is then discarded.
-    pub(super) fn look(
+    pub(super) fn add_sample(
         &mut self,
         now: Duration,
         position: Lsn,
@@ -74,9 +74,9 @@ impl Growth {
         if self.samples.back().is_some_and(|last| last.position > position || last.at >= now) {
             self.samples.clear();
         }
-        self.samples.push_back(Sample { at: now, position, kept_from: retained_from, confirmed });
+        self.samples.push_back(Sample { at: now, position, retained_from, confirmed });
         // One sample at the window's edge or before it stays, so that the window is always full.
-        let edge = now.saturating_sub(self.span(TREND_WINDOW));
+        let edge = now.saturating_sub(self.duration_of(TREND_WINDOW));
         while self.samples.get(1).is_some_and(|second| second.at <= edge) {
             self.samples.pop_front();
         }
@@ -96,26 +96,26 @@ impl Growth {
         if room <= 0 {
             return Some(0.0);
         }
-        let share = self.share_kept()?;
+        let share = self.retained_share()?;
         let seconds = room as f64 / (self.bytes_per_second()? * share);
-        (share >= MIN_RETAINED_SHARE && seconds <= HORIZON_SECONDS).then_some(seconds)
+        (share >= MIN_RETAINED_SHARE && seconds <= MAX_FORECAST_SECONDS).then_some(seconds)
     }
 
     /// Returns the share of new WAL that stays retained, from 0 to 1, or `None` if it is too early to tell.
-    fn share_kept(&self) -> Option<f64> {
+    fn retained_share(&self) -> Option<f64> {
         let first = self.samples.front()?;
         let last = self.samples.back()?;
         // There is no share either if nothing retains WAL.
-        last.kept_from?;
+        last.retained_from?;
         let span = last.at.saturating_sub(first.at);
         let may_have_reader = last.confirmed.is_none() || last.confirmed != first.confirmed;
         if span < self.interval * (MIN_SAMPLES - 1) || (may_have_reader && span < FIRST_STEP_WAIT) {
             return None;
         }
 
-        let since = last.at.saturating_sub(self.span(STALL_PERIOD));
+        let since = last.at.saturating_sub(self.duration_of(STALL_PERIOD));
         let mut recent = self.samples.iter().filter(|sample| sample.at >= since);
-        let is_stalled = recent.all(|sample| sample.kept_from == last.kept_from);
+        let is_stalled = recent.all(|sample| sample.retained_from == last.retained_from);
         if is_stalled {
             return Some(1.0);
         }
@@ -124,18 +124,18 @@ impl Growth {
         let middle = first.at + span / 2;
         let first_half = self.samples.iter().filter(|sample| sample.at < middle);
         let second_half = self.samples.iter().filter(|sample| sample.at >= middle);
-        let before = first_half.min_by_key(|sample| sample.kept())?;
-        let after = second_half.min_by_key(|sample| sample.kept())?;
+        let before = first_half.min_by_key(|sample| sample.retained_bytes())?;
+        let after = second_half.min_by_key(|sample| sample.retained_bytes())?;
         let grown = after.position.bytes_since(before.position);
         // An advancing slot counts as keeping up until the samples cover two thirds of the window.
-        if span < self.span(TREND_WINDOW) * 2 / 3 || grown == 0 {
+        if span < self.duration_of(TREND_WINDOW) * 2 / 3 || grown == 0 {
             return Some(0.0);
         }
-        let added = after.kept().saturating_sub(before.kept());
+        let added = after.retained_bytes().saturating_sub(before.retained_bytes());
         Some((added as f64 / grown as f64).min(1.0))
     }
 
-    fn span(&self, period: SamplingPeriod) -> Duration {
+    fn duration_of(&self, period: SamplingPeriod) -> Duration {
         period.min_duration.max(self.interval * period.intervals)
     }
 }

@@ -14,16 +14,16 @@ use tokio_postgres::{Statement, ToStatement};
 
 use super::archiver::Archiver;
 use super::report::SlotReport;
-use crate::postgres::client::{self, Limits, Managed, SqlSession};
-use crate::postgres::replication::walsender::IS_BUSY;
+use crate::postgres::client::{self, Limits, ManagedServer, SqlSession};
+use crate::postgres::replication::walsender::IS_BUSY_SQL;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
 /// Names the operation in error messages.
-const DOING: &str = "querying slot status";
+const ERROR_CONTEXT: &str = "querying slot status";
 
 /// These timeouts keep a sample from occupying the server for long.
-const LIMITS: Limits =
+const SAMPLE_TIMEOUTS: Limits =
     Limits::INHERITED.with_statement(Duration::from_secs(5)).with_lock(Duration::from_secs(1));
 
 /// Returns a [`ServerSample`] as JSON. `$1` is the name of the relay's slot, and `$2` includes the other slots.
@@ -33,7 +33,7 @@ const LIMITS: Limits =
 ///   aligned one, as a tag that the next process can recognize.
 /// - `shown` has the statistics of the reported slots. It reads the columns of newer servers through JSON.
 /// - `holding` omits transactions without an xid, which do not hold a slot back, and those younger than a second.
-const LOOK: &str = "\
+const SAMPLE_SQL: &str = "\
 WITH wal AS MATERIALIZED (
     SELECT CASE WHEN pg_is_in_recovery() THEN coalesce(pg_last_wal_replay_lsn(), '0/0')
                 ELSE pg_current_wal_lsn() END AS at
@@ -133,7 +133,7 @@ SELECT json_build_object(
 
 /// Counts the duplicates that the *inbox*, the consumers' deduplication table, has detected. Returns no row if this
 /// database has no inbox.
-const INBOX_DUPLICATES: &str = "\
+const INBOX_DUPLICATES_SQL: &str = "\
 SELECT coalesce(pg_sequence_last_value(class.oid), 0)
 FROM pg_class AS class JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
 WHERE schema.nspname = 'pgoutbox' AND class.relname = 'inbox_duplicates'
@@ -143,7 +143,7 @@ WHERE schema.nspname = 'pgoutbox' AND class.relname = 'inbox_duplicates'
 ///
 /// Segments past the current one do not count as used, because new WAL fills them before it takes more disk space. The
 /// age is reduced by a second, because the server truncates modification times to whole seconds.
-const WAL_FILES: &str = "\
+const WAL_FILES_SQL: &str = "\
 SELECT json_build_object(
     'used_bytes', sum(size) FILTER (WHERE name <= pg_walfile_name(pg_current_wal_lsn())),
     'segment_age_seconds', extract(epoch FROM clock_timestamp()
@@ -154,7 +154,7 @@ WHERE name ~ '^[0-9A-F]{24}$'";
 
 /// The result of one sample. The monitor fills in the fields that serde skips.
 #[derive(Debug, Deserialize)]
-pub(super) struct Look {
+pub(super) struct ServerSample {
     /// The report, without the values that need earlier samples, such as rates and forecasts.
     #[serde(flatten)]
     pub(super) report: SlotReport,
@@ -195,31 +195,33 @@ pub(super) struct WalFiles {
 
 /// Takes samples with a prepared statement, so it is valid only on the connection that prepared it.
 #[derive(Debug)]
-pub(super) struct Looker {
-    look: Statement,
+pub(super) struct SlotSampler {
+    statement: Statement,
     /// The managed service that hosts the server, such as Amazon RDS, if any.
-    managed: Option<Managed>,
+    managed: Option<ManagedServer>,
 }
 
-impl Looker {
+impl SlotSampler {
     pub(super) async fn prepare(session: &SqlSession) -> Result<Self, Failure> {
-        session.set_limits(DOING, LIMITS).await?;
-        let sql =
-            LOOK.replace("$inbox_duplicates$", INBOX_DUPLICATES).replace("$is_busy$", IS_BUSY);
-        let statement = session.prepare(DOING, &sql).await?;
-        let managed = Managed::find(session).await?;
-        Ok(Self { look: statement, managed })
+        session.set_limits(ERROR_CONTEXT, SAMPLE_TIMEOUTS).await?;
+        let sql = SAMPLE_SQL
+            .replace("$inbox_duplicates$", INBOX_DUPLICATES_SQL)
+            .replace("$is_busy$", IS_BUSY_SQL);
+        let statement = session.prepare(ERROR_CONTEXT, &sql).await?;
+        let managed = ManagedServer::detect(session).await?;
+        Ok(Self { statement, managed })
     }
 
     /// Takes a sample. `slot` is the name of the relay's slot, if it has one yet.
-    pub(super) async fn look(
+    pub(super) async fn sample(
         &self,
         session: &SqlSession,
         slot: Option<&str>,
         include_other_slots: bool,
-    ) -> Result<Look, Failure> {
-        let mut sample: Look =
-            ask(session, DOING, &self.look, &[&slot, &include_other_slots]).await?;
+    ) -> Result<ServerSample, Failure> {
+        let mut sample: ServerSample =
+            query_json(session, ERROR_CONTEXT, &self.statement, &[&slot, &include_other_slots])
+                .await?;
         sample.report.managed.clone_from(&self.managed);
         Ok(sample)
     }
@@ -228,36 +230,36 @@ impl Looker {
 /// Measures the size of `pg_wal`, and the age of the segment that contains `position`. This requires
 /// [`ServerSample::lists_wal`], and makes the server stat every file in the directory.
 pub(super) async fn wal_files(session: &SqlSession, position: Lsn) -> Result<WalFiles, Failure> {
-    ask(session, "listing WAL files", WAL_FILES, &[&position.to_string()]).await
+    query_json(session, "listing WAL files", WAL_FILES_SQL, &[&position.to_string()]).await
 }
 
 /// Runs `statement`, which returns one JSON document, and deserializes the document.
-async fn ask<T: DeserializeOwned>(
+async fn query_json<T: DeserializeOwned>(
     session: &SqlSession,
     error_context: &str,
     statement: &(impl ToStatement + ?Sized),
     parameters: &[&(dyn ToSql + Sync)],
 ) -> Result<T, Failure> {
     let row = session.query_prepared(error_context, statement, parameters).await?;
-    let text = row.try_get(0).map_err(|error| client::failure(error_context, &error))?;
+    let text = row.try_get(0).map_err(|error| client::sql_failure(error_context, &error))?;
     serde_json::from_str(text).map_err(|error| Failure::transient(error_context).cause(error))
 }
 
 /// Returns the number of duplicates that the inbox has detected, or `None` without an inbox. A polling relay calls
 /// this, because it takes no samples of a slot.
 pub(super) async fn inbox_duplicates(session: &SqlSession) -> Result<Option<u64>, Failure> {
-    let row = session.query_opt("querying inbox statistics", INBOX_DUPLICATES, &[]).await?;
+    let row = session.query_opt("querying inbox statistics", INBOX_DUPLICATES_SQL, &[]).await?;
     Ok(row.and_then(|row| u64::try_from(row.get::<_, i64>(0)).ok()))
 }
 
 /// Returns the bytes that are available to an unprivileged process on the volume of `path`, or an error message.
 pub(super) async fn free_bytes(path: PathBuf) -> Result<u64, String> {
     // A network file system may block for a long time.
-    let joined = tokio::task::spawn_blocking(move || free_at(&path)).await;
+    let joined = tokio::task::spawn_blocking(move || free_bytes_blocking(&path)).await;
     joined.unwrap_or_else(|error| Err(error.to_string()))
 }
 
-fn free_at(path: &Path) -> Result<u64, String> {
+fn free_bytes_blocking(path: &Path) -> Result<u64, String> {
     let stat = rustix::fs::statvfs(path);
     let stat = stat.map_err(|error| format!("`{}`: {error}", path.display()))?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
@@ -268,12 +270,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_path_shows_what_is_free_there() {
+    async fn the_free_space_of_an_existing_path_is_reported() {
         assert!(free_bytes(std::env::temp_dir()).await.unwrap() > 0);
     }
 
     #[tokio::test]
-    async fn a_path_that_is_not_there_is_named() {
+    async fn the_error_for_a_missing_path_names_it() {
         let why = free_bytes("/no/such/volume".into()).await.unwrap_err();
         assert!(why.contains("/no/such/volume"), "{why}");
     }

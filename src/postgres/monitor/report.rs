@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::backfill::BackfillProgress;
-use crate::postgres::client::Managed;
+use crate::postgres::client::ManagedServer;
 use crate::postgres::jobs::resend::IncompleteStatus;
 use crate::postgres::jobs::schedule::ScheduleStatus;
 use crate::postgres::preflight::danger::Danger;
@@ -35,9 +35,9 @@ pub struct SlotReport {
     /// The server setting in bytes, or `None` if slots may retain unlimited WAL.
     pub max_slot_wal_keep_size: Option<u64>,
     /// The relay's slot. `None` if it does not exist, or the relay has none yet.
-    pub slot: Option<SlotFigures>,
+    pub slot: Option<SlotStatistics>,
     /// The server's other replication slots, if `monitor.all_slots` asks for them.
-    pub other_slots: Vec<SlotFigures>,
+    pub other_slots: Vec<SlotStatistics>,
     /// The slot's copies on the other hosts of the connection string.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub standbys: Vec<StandbySlot>,
@@ -112,19 +112,21 @@ pub struct SlotReport {
     pub warnings: Vec<String>,
     /// The managed service that hosts the server, such as Amazon RDS, if any.
     #[serde(skip)]
-    pub managed: Option<Managed>,
+    pub managed: Option<ManagedServer>,
 }
 
 impl SlotReport {
     /// Returns the conditions that currently endanger the slot or the server.
     pub(super) fn dangers(&self) -> impl Iterator<Item = Danger> {
-        [self.synchronous(), self.of_wal_status(), self.unlimited()].into_iter().flatten()
+        [self.synchronous_standby_danger(), self.wal_status_danger(), self.unlimited_wal_danger()]
+            .into_iter()
+            .flatten()
     }
 
     /// Returns the problem and its fix for each standby server that a promotion would leave without the slot.
-    pub fn unsynchronized(&self) -> Vec<Advice> {
+    pub fn unsynchronized_standbys(&self) -> Vec<Advice> {
         let name = self.slot.as_ref().map_or("", |slot| &slot.name);
-        self.standbys.iter().filter_map(|standby| standby.problem(name)).collect()
+        self.standbys.iter().filter_map(|standby| standby.failover_problem(name)).collect()
     }
 
     /// Returns the problem and its fix for each other host that is a primary too.
@@ -142,15 +144,15 @@ impl SlotReport {
     }
 
     /// Returns a danger if the server treats the relay as a synchronous standby.
-    pub fn synchronous(&self) -> Option<Danger> {
-        self.counts_as_synchronous()?.then(Danger::synchronous)
+    pub fn synchronous_standby_danger(&self) -> Option<Danger> {
+        self.counts_as_synchronous()?.then(Danger::synchronous_standby)
     }
 
     /// Returns a danger if the slot may lose WAL that it needs, or has lost it.
-    pub fn of_wal_status(&self) -> Option<Danger> {
-        let SlotFigures { name, wal_status, invalidation_reason, .. } = self.slot.as_ref()?;
+    pub fn wal_status_danger(&self) -> Option<Danger> {
+        let SlotStatistics { name, wal_status, invalidation_reason, .. } = self.slot.as_ref()?;
         let mut danger =
-            Danger::of_wal_status(name, wal_status.as_deref()?, invalidation_reason.as_deref())?;
+            Danger::from_wal_status(name, wal_status.as_deref()?, invalidation_reason.as_deref())?;
         if self.recovers_lost_slot && danger.remedy == Remedy::Recover {
             danger.remedy = Remedy::Text(
                 "none, unless the relay halts: `on_slot_lost: recover` replaces the slot",
@@ -160,12 +162,12 @@ impl SlotReport {
     }
 
     /// Returns a danger if the slot may retain unlimited WAL, so that a stopped relay would fill the disk.
-    fn unlimited(&self) -> Option<Danger> {
+    fn unlimited_wal_danger(&self) -> Option<Danger> {
         if self.max_slot_wal_keep_size.is_some() {
             return None;
         }
         let slot = self.slot.as_ref()?;
-        Some(Danger::unlimited(&slot.name))
+        Some(Danger::unlimited_wal(&slot.name))
     }
 }
 
@@ -183,7 +185,7 @@ pub enum WalHolder {
 /// One replication slot (`pg_replication_slots`, `pg_stat_replication_slots`).
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
-pub struct SlotFigures {
+pub struct SlotStatistics {
     pub name: String,
     #[serde(skip_serializing)]
     pub restart_lsn: Option<Lsn>,
@@ -222,7 +224,7 @@ pub struct SlotFigures {
     pub decoding: Option<BTreeMap<String, u64>>,
 }
 
-impl SlotFigures {
+impl SlotStatistics {
     /// Whether the server has removed WAL that the slot needs.
     pub fn is_lost(&self) -> bool {
         self.wal_status.as_deref() == Some("lost")

@@ -4,13 +4,13 @@
 
 use tokio::time::Instant;
 
-use super::report::SlotFigures;
+use super::report::SlotStatistics;
 use crate::postgres::client::SqlSession;
 
-const SIZE: &str = "SELECT coalesce(sum(size), 0)::bigint FROM pg_ls_replslotdir($1::text) WHERE name LIKE '%.spill'";
+const SPILL_BYTES_SQL: &str = "SELECT coalesce(sum(size), 0)::bigint FROM pg_ls_replslotdir($1::text) WHERE name LIKE '%.spill'";
 
 /// The minimum interval between two listings, as a multiple of the time that the first one took.
-const PAUSE_FACTOR: u32 = 20;
+const LISTING_INTERVAL_FACTOR: u32 = 20;
 
 /// Caches the total size of a slot's spill files.
 #[derive(Debug, Default)]
@@ -23,12 +23,17 @@ pub(super) struct SpillFiles {
 impl SpillFiles {
     /// Returns the total size of the spill files. A failed listing gives `None` instead of an error, because it must not
     /// hide the slot's other statistics.
-    pub(super) async fn bytes(&mut self, session: &SqlSession, slot: &SlotFigures) -> Option<u64> {
+    pub(super) async fn bytes(
+        &mut self,
+        session: &SqlSession,
+        slot: &SlotStatistics,
+    ) -> Option<u64> {
         let began = Instant::now();
         if self.next_listing.is_none_or(|at| at <= began) {
-            let row = session.query_one("listing spill files", SIZE, &[&slot.name]).await;
+            let row =
+                session.query_one("listing spill files", SPILL_BYTES_SQL, &[&slot.name]).await;
             self.bytes = row.ok().map(|row| row.get::<_, i64>(0).unsigned_abs());
-            self.next_listing = Some(began + began.elapsed() * PAUSE_FACTOR);
+            self.next_listing = Some(began + began.elapsed() * LISTING_INTERVAL_FACTOR);
         }
         self.bytes
     }

@@ -13,31 +13,31 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::jobs::resend::IncompleteStatus;
 use crate::postgres::jobs::schedule::ScheduleStatus;
 use crate::postgres::source::poll::{Backlog, BacklogCounter};
-use crate::postgres::store::Stored;
+use crate::postgres::store::StoredState;
 use crate::postgres::store::budget::SlotBudget;
 use crate::postgres::store::gap::TableGap;
 use crate::postgres::store::incomplete;
-use crate::postgres::store::receipts::{Findings, ReceiptStatus};
+use crate::postgres::store::receipts::{AuditStore, ReceiptStatus};
 use crate::postgres::store::state::{Registry, Source, State};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 
 /// Counted gaps are cached for this multiple of the time that counting took, which limits it to 5% of the time.
-const DUTY: u32 = 20;
+const GAP_RECOUNT_INTERVAL_FACTOR: u32 = 20;
 
 /// Holds the caches between samples. The `pub(super)` fields are results of the latest sample.
 #[derive(Debug, Default)]
 pub(super) struct TableMonitor {
     /// The cached table descriptions, and the table OIDs that the stored state had when they were read.
     catalog: Option<(Catalog, Vec<u32>)>,
-    counter: BacklogCounter,
-    gaps: Option<CachedGaps>,
+    backlog_counter: BacklogCounter,
+    cached_gaps: Option<CachedGaps>,
     pub(super) receipts: Option<ReceiptStatus>,
     pub(super) incomplete_keys: IncompleteStatus,
     pub(super) schedules: Vec<ScheduleStatus>,
     /// Determines the lag beyond which the relay parks waiting events.
     pub(super) budget: Option<SlotBudget>,
-    meter: BackfillMeter,
+    backfill_meter: BackfillMeter,
     pub(super) backfill: Option<BackfillProgress>,
 }
 
@@ -52,7 +52,7 @@ struct CachedGaps {
 impl TableMonitor {
     /// Updates the result fields. Returns the gaps, and the backlog if the tables are polled. `role` is the relay's
     /// database role, which fixes may name.
-    pub(super) async fn look(
+    pub(super) async fn sample(
         &mut self,
         session: &SqlSession,
         config: &Config<PostgresConfig>,
@@ -62,7 +62,7 @@ impl TableMonitor {
         let is_polling = config.source.mode == SourceMode::Table;
         let Some(slot) = &source.slot else { return Ok((Vec::new(), None)) };
         self.schedules = ScheduleStatus::read_all(session, source, &self.schedules).await;
-        let Some(stored) = Stored::read(session, slot).await? else {
+        let Some(stored) = StoredState::read(session, slot).await? else {
             self.backfill = None;
             return Ok((Vec::new(), None));
         };
@@ -70,67 +70,72 @@ impl TableMonitor {
         self.budget = Some(SlotBudget::new(config, Some(&stored)));
         self.read_receipts(session, &stored).await;
         self.incomplete_keys =
-            IncompleteStatus::of(&incomplete::read(session, stored.set()).await?);
+            IncompleteStatus::of(&incomplete::read(session, stored.set_name()).await?);
 
         // State that was restored from a dump is not trusted.
-        let may_have_gaps = stored.is_trusted && stored.current().is_some_and(State::may_have_gaps);
+        let may_have_gaps =
+            stored.is_trusted && stored.current_state().is_some_and(State::may_have_gaps);
         // A relay in WAL mode that is catching up from its tables creates its slot afterwards.
         let awaits_slot = !is_polling
-            && stored.current().is_some_and(|it| it.checkpoint.source == Source::Tables);
+            && stored.current_state().is_some_and(|it| it.checkpoint.source == Source::Tables);
         if !may_have_gaps {
             let no_backfills = BTreeMap::new();
-            self.backfill = self.meter.update(no_backfills, awaits_slot, Instant::now());
+            self.backfill = self.backfill_meter.update(no_backfills, awaits_slot, Instant::now());
         }
-        if !may_have_gaps && (!is_polling || self.counter.is_idle(session, &stored).await?) {
+        if !may_have_gaps && (!is_polling || self.backlog_counter.is_idle(session, &stored).await?)
+        {
             return Ok((Vec::new(), is_polling.then_some(Backlog::EMPTY)));
         }
 
         let (catalog, _) = match self.catalog.take() {
             Some((catalog, oids))
-                if oids == stored.oids() && !catalog.is_stale(session, source).await? =>
+                if oids == stored.table_oids() && !catalog.is_stale(session, source).await? =>
             {
                 self.catalog.insert((catalog, oids))
             }
             _ => {
-                let catalog = Catalog::read(session, source, stored.oids()).await?;
-                self.catalog.insert((catalog, stored.oids()))
+                let catalog = Catalog::read(session, source, stored.table_oids()).await?;
+                self.catalog.insert((catalog, stored.table_oids()))
             }
         };
-        let state = stored.state(catalog, Some(source));
+        let state = stored.effective_state(catalog, Some(source));
         if may_have_gaps {
-            self.backfill =
-                self.meter.update(backfills(&state, source, catalog), awaits_slot, Instant::now());
+            self.backfill = self.backfill_meter.update(
+                running_backfills(&state, source, catalog),
+                awaits_slot,
+                Instant::now(),
+            );
         }
 
-        if let Some(cached) = &self.gaps
+        if let Some(cached) = &self.cached_gaps
             && (!may_have_gaps
                 || cached.registry != *state.registry
                 || cached.expires_at <= Instant::now())
         {
-            self.gaps = None;
+            self.cached_gaps = None;
         }
-        if may_have_gaps && self.gaps.is_none() {
+        if may_have_gaps && self.cached_gaps.is_none() {
             let began = Instant::now();
             let gaps = state.gaps(session, source, catalog, role).await;
             let registry = Registry::clone(&state.registry);
-            let expires_at = began + began.elapsed() * DUTY;
-            self.gaps = Some(CachedGaps { gaps, registry, expires_at });
+            let expires_at = began + began.elapsed() * GAP_RECOUNT_INTERVAL_FACTOR;
+            self.cached_gaps = Some(CachedGaps { gaps, registry, expires_at });
         }
 
         let backlog = if is_polling {
-            Some(self.counter.count(session, &stored, &state, catalog).await?)
+            Some(self.backlog_counter.count(session, &stored, &state, catalog).await?)
         } else {
             None
         };
-        let gaps = self.gaps.as_ref().map(|cached| cached.gaps.clone()).unwrap_or_default();
+        let gaps = self.cached_gaps.as_ref().map(|cached| cached.gaps.clone()).unwrap_or_default();
         Ok((gaps, backlog))
     }
 
     /// Reads the audit's results into `self.receipts`, while receipts are enabled or some rows are known to lack one.
     /// A failure keeps the previous result, because the relay reports unusable receipt tables itself.
-    async fn read_receipts(&mut self, session: &SqlSession, stored: &Stored) {
+    async fn read_receipts(&mut self, session: &SqlSession, stored: &StoredState) {
         let has_unaccounted = self.receipts.as_ref().is_some_and(|it| it.unaccounted_rows > 0);
-        let state = match stored.current() {
+        let state = match stored.current_state() {
             Some(state) if has_unaccounted || state.registry.receipts.is_some() => state,
             _ => {
                 self.receipts = None;
@@ -138,7 +143,7 @@ impl TableMonitor {
             }
         };
 
-        let audit_findings = Findings { session, relay: stored.set() };
+        let audit_findings = AuditStore { session, relay: stored.set_name() };
         let status = audit_findings.status(state).await;
         let previous = self.receipts.take().unwrap_or_default();
         self.receipts = Some(status.unwrap_or_else(|_| previous.with_state(state)));
@@ -146,12 +151,12 @@ impl TableMonitor {
 }
 
 /// Returns the progress of each table that the relay backfills without an operator, by table OID.
-fn backfills(
+fn running_backfills(
     state: &State,
     source: &PostgresConfig,
     catalog: &Catalog,
 ) -> BTreeMap<u32, TableProgress> {
-    let tables = catalog.tables.values().filter(|table| state.backfills(source, table));
+    let tables = catalog.tables.values().filter(|table| state.will_backfill(source, table));
     let running = tables.filter_map(|table| {
         let pin = state.pin_of(table.oid).filter(|pin| pin.error.is_none())?;
         let cursor = state.checkpoint.backfill.as_ref().filter(|it| it.oid == table.oid);

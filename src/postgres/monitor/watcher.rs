@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::age::{Age, Ages};
-use super::exhaustion::{Exhaustion, VolumeUsage};
-use super::look::{Look, WalFiles};
-use super::report::{SlotFigures, SlotReport, Walsender};
+use super::age::{Age, WalAges};
+use super::exhaustion::{ExhaustionForecaster, VolumeUsage};
+use super::look::{ServerSample, WalFiles};
+use super::report::{SlotReport, SlotStatistics, Walsender};
 use crate::config::{MonitorConfig, WalVolume};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{RelayStatus, State};
 
 /// The minimum interval between listings of `pg_wal` that serve to date WAL from before the first sample.
-const FILES_AGAIN: Duration = Duration::from_secs(30);
+const MIN_WAL_LISTING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Keeps the history of the samples.
 #[derive(Debug)]
@@ -27,9 +27,9 @@ pub(super) struct Watcher {
     /// The relay's database role, which the suggested `GRANT` statements name.
     pub(super) role: String,
     /// Records when the WAL reached each position.
-    ages: Ages,
+    wal_ages: WalAges,
     /// Forecasts when the slot is lost and when the disk or the parking table is full.
-    exhaustion: Exhaustion,
+    exhaustion: ExhaustionForecaster,
     file_age: Option<FileAge>,
     /// Since when the slot has been seen without a reader.
     inactive_since: Option<Duration>,
@@ -41,13 +41,13 @@ pub(super) struct Watcher {
 #[derive(Clone, Copy, Debug)]
 struct FileAge {
     position: Lsn,
-    asked_at: Duration,
+    measured_at: Duration,
     age: Duration,
 }
 
 /// The measurements of the disk that accompany a sample. A field is `None` if it was not measured.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Disk {
+pub(super) struct DiskSample {
     pub(super) files: Option<WalFiles>,
     /// Free bytes at `monitor.wal_volume_path`, or why they are not known.
     pub(super) free: Option<Result<u64, String>>,
@@ -56,7 +56,7 @@ pub(super) struct Disk {
 /// What a report lacks, and why.
 struct ReportOmissions {
     /// One line for each reason that metrics are unavailable.
-    figures: Vec<String>,
+    metrics: Vec<String>,
     /// One line for each factor that the forecast ignores.
     forecast: Vec<String>,
 }
@@ -65,8 +65,8 @@ impl Watcher {
     pub(super) fn new(config: MonitorConfig, role: String) -> Self {
         Self {
             role,
-            ages: Ages::default(),
-            exhaustion: Exhaustion::new(config.interval),
+            wal_ages: WalAges::default(),
+            exhaustion: ExhaustionForecaster::new(config.interval),
             file_age: None,
             inactive_since: None,
             busy_since: None,
@@ -76,19 +76,20 @@ impl Watcher {
 
     /// Adds the sample's positions to the history. If the report also needs a listing of `pg_wal`, returns the position
     /// whose segment the listing should date.
-    pub(super) fn remember(&mut self, now: Duration, sample: &Look) -> Option<Lsn> {
+    pub(super) fn record_sample(&mut self, now: Duration, sample: &ServerSample) -> Option<Lsn> {
         let position = sample.report.wal_position;
         let slot = sample.report.slot.as_ref();
         let confirmed = slot.and_then(|slot| slot.confirmed_flush_lsn);
-        self.ages.look(now, position);
+        self.wal_ages.add_sample(now, position);
         self.exhaustion.add_sample(now, sample);
 
         let needs_wal_size = matches!(self.config.wal_volume, Some(WalVolume::Size(_)));
         let needs_file_age = confirmed.is_some_and(|confirmed| {
-            let predates_samples = matches!(self.ages.of(now, confirmed), Age::AtLeast(_));
+            let predates_samples = matches!(self.wal_ages.age_of(now, confirmed), Age::AtLeast(_));
             predates_samples
                 && self.file_age.is_none_or(|previous| {
-                    previous.position != confirmed && now >= previous.asked_at + FILES_AGAIN
+                    previous.position != confirmed
+                        && now >= previous.measured_at + MIN_WAL_LISTING_INTERVAL
                 })
         });
         let should_list_wal = sample.lists_wal && (needs_wal_size || needs_file_age);
@@ -99,38 +100,45 @@ impl Watcher {
     pub(super) fn report(
         &mut self,
         now: Duration,
-        mut sample: Look,
-        disk: &Disk,
+        mut sample: ServerSample,
+        disk: &DiskSample,
         relay: &RelayStatus,
     ) -> SlotReport {
-        let missing = self.missing(&sample, disk, relay);
-        let volume = self.volume(&sample, disk);
+        let missing = self.omissions(&sample, disk, relay);
+        let volume = self.volume_usage(&sample, disk);
         let has_outage_just_ended = self.exhaustion.has_outage_just_ended(now, relay.wal_budget);
         // In both cases, the slot is expected to advance although its recent trend does not show that.
-        let expects_slot_to_advance = has_outage_just_ended || leaves_slot_to_others(relay);
+        let expects_slot_to_advance = has_outage_just_ended || defers_to_other_instance(relay);
         self.exhaustion.forecast(&mut sample, volume, relay.wal_budget, expects_slot_to_advance);
 
         let mut report = sample.report;
         report.lag.looked_at = Some(Timestamp::now());
         if let Some(slot) = &mut report.slot {
-            self.note_reader(now, slot);
+            self.update_inactive_time(now, slot);
             // A relay that has received nothing is at position zero, so the unconfirmed WAL is the upper bound.
             let bytes_past_received = report.wal_position.bytes_since(relay.received.lsn());
             report.unread_wal_bytes =
                 slot.confirmed_lag_bytes.map(|lag| lag.min(bytes_past_received));
-            report.lag.lag_seconds = self.lag(now, slot, disk, relay);
+            report.lag.lag_seconds = self.lag_seconds(now, slot, disk, relay);
         }
-        self.note_work(now, report.walsender.as_mut(), relay.received.lsn());
+        self.update_busy_time(now, report.walsender.as_mut(), relay.received.lsn());
 
-        report.missing = [missing.figures, missing.forecast.clone()].concat();
+        report.missing = [missing.metrics, missing.forecast.clone()].concat();
         report.forecast_omissions = missing.forecast;
-        report.warnings =
-            report.dangers().map(|danger| danger.with_fix(report.managed.as_ref())).collect();
+        report.warnings = report
+            .dangers()
+            .map(|danger| danger.describe_with_fix(report.managed.as_ref()))
+            .collect();
         report
     }
 
     /// Sets `walsender.busy_seconds` to how long it has been decoding while the relay stayed at `received`.
-    fn note_work(&mut self, now: Duration, walsender: Option<&mut Walsender>, received: Lsn) {
+    fn update_busy_time(
+        &mut self,
+        now: Duration,
+        walsender: Option<&mut Walsender>,
+        received: Lsn,
+    ) {
         let earlier = self.busy_since.take().filter(|(position, _)| *position == received);
         // A standby instance receives nothing, so its position says nothing about the walsender.
         if let Some(walsender) = walsender
@@ -144,7 +152,7 @@ impl Watcher {
     }
 
     /// Derives `slot.inactive_seconds` from the samples, for servers before PostgreSQL 17, which do not report it.
-    fn note_reader(&mut self, now: Duration, slot: &mut SlotFigures) {
+    fn update_inactive_time(&mut self, now: Duration, slot: &mut SlotStatistics) {
         if slot.active {
             self.inactive_since = None;
         } else if slot.inactive_since.is_none() {
@@ -154,19 +162,19 @@ impl Watcher {
     }
 
     /// Returns the age of the oldest unconfirmed WAL, or `None` if the slot has no confirmed position.
-    fn lag(
+    fn lag_seconds(
         &mut self,
         now: Duration,
-        slot: &SlotFigures,
-        disk: &Disk,
+        slot: &SlotStatistics,
+        disk: &DiskSample,
         relay: &RelayStatus,
     ) -> Option<f64> {
         let confirmed = slot.confirmed_flush_lsn?;
         if let Some(age) = disk.files.and_then(|files| files.segment_age_seconds) {
             let age = Duration::try_from_secs_f64(age).unwrap_or_default();
-            self.file_age = Some(FileAge { position: confirmed, asked_at: now, age });
+            self.file_age = Some(FileAge { position: confirmed, measured_at: now, age });
         }
-        let observed_age = match self.ages.of(now, confirmed) {
+        let observed_age = match self.wal_ages.age_of(now, confirmed) {
             Age::Known(age) => return Some(age.as_secs_f64()),
             Age::AtLeast(age) => age,
         };
@@ -174,7 +182,7 @@ impl Watcher {
         // The WAL predates the first sample, so the best estimate is the greatest of three lower bounds.
         let segment_age = self
             .file_age
-            .map_or(Duration::ZERO, |known| known.age + now.saturating_sub(known.asked_at));
+            .map_or(Duration::ZERO, |known| known.age + now.saturating_sub(known.measured_at));
         let event_age_seconds = relay
             .oldest_unacknowledged
             .map_or(0.0, |commit| Timestamp::now().seconds_since(commit));
@@ -182,7 +190,7 @@ impl Watcher {
     }
 
     /// Returns the size of the WAL and the free space on its volume, or `None` if the free space is unknown.
-    fn volume(&self, sample: &Look, disk: &Disk) -> Option<VolumeUsage> {
+    fn volume_usage(&self, sample: &ServerSample, disk: &DiskSample) -> Option<VolumeUsage> {
         // Without a listing of `pg_wal`, its size is estimated from what the slots and the archiver retain.
         let oldest_retained = sample.retained_from().into_iter().flatten().min();
         let retained = oldest_retained.map(|lsn| sample.report.wal_position.bytes_since(lsn));
@@ -196,7 +204,12 @@ impl Watcher {
     }
 
     /// Explains which metrics are unavailable and how to get them, and which factors the forecast ignores.
-    fn missing(&self, sample: &Look, disk: &Disk, relay: &RelayStatus) -> ReportOmissions {
+    fn omissions(
+        &self,
+        sample: &ServerSample,
+        disk: &DiskSample,
+        relay: &RelayStatus,
+    ) -> ReportOmissions {
         let mut lines = Vec::new();
         let grant = format!("GRANT pg_monitor TO {}", escape_identifier(&self.role));
         if !sample.report.sees_others {
@@ -238,23 +251,26 @@ impl Watcher {
                     .to_owned(),
             );
         }
-        if leaves_slot_to_others(relay) && sample.wal_budget.is_some() && lacks_broker(relay) {
+        if defers_to_other_instance(relay)
+            && sample.wal_budget.is_some()
+            && has_disconnected_sink(relay)
+        {
             forecast.push("the forecast omits the limits of parking, because this relay does not read the slot".to_owned());
         }
-        ReportOmissions { figures: lines, forecast }
+        ReportOmissions { metrics: lines, forecast }
     }
 }
 
 /// Whether another instance may be reading the slot, because this one stands by or waits for a broker to start.
-fn leaves_slot_to_others(relay: &RelayStatus) -> bool {
+fn defers_to_other_instance(relay: &RelayStatus) -> bool {
     match relay.state {
         State::Standby { .. } => true,
-        State::Starting { .. } => lacks_broker(relay),
+        State::Starting { .. } => has_disconnected_sink(relay),
         _ => false,
     }
 }
 
-fn lacks_broker(relay: &RelayStatus) -> bool {
+fn has_disconnected_sink(relay: &RelayStatus) -> bool {
     relay.sinks.iter().any(|it| !it.connected)
 }
 

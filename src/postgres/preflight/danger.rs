@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use crate::postgres::client::Managed;
+use crate::postgres::client::ManagedServer;
 use crate::report::finding::{Finding, Remedy};
 
 /// A dangerous condition. `subject` and `message` together form a sentence.
@@ -31,7 +31,7 @@ pub fn retain_more_wal() -> Remedy {
 }
 
 /// The fix for a server that treats the relay as a synchronous standby, or would.
-pub fn name_standbys() -> Remedy {
+pub fn list_standbys_by_name() -> Remedy {
     Remedy::set("synchronous_standby_names", "…", "list only the standbys, by name")
 }
 
@@ -43,7 +43,7 @@ pub fn limit_wal() -> Remedy {
 }
 
 /// The fix for a failover slot that waits for an unavailable standby; `remaining` lists the other standbys' slots.
-pub fn release_standby(remaining: &str) -> Remedy {
+pub fn stop_waiting_for_standby(remaining: &str) -> Remedy {
     Remedy::Reload {
         intro: "start that standby, or remove its slot from the list: ",
         name: "synchronized_standby_slots",
@@ -60,16 +60,16 @@ impl From<Danger> for Finding {
 
 impl Danger {
     /// The server treats the relay as a synchronous standby.
-    pub fn synchronous() -> Self {
+    pub fn synchronous_standby() -> Self {
         Self {
             subject: "`synchronous_standby_names`".to_owned(),
             message: "matches the relay, so it disconnects: commits wait for a real standby, and must not succeed without one".to_owned(),
-            remedy: name_standbys(),
+            remedy: list_standbys_by_name(),
         }
     }
 
     /// The server lets the slot retain unlimited WAL.
-    pub fn unlimited(slot: &str) -> Self {
+    pub fn unlimited_wal(slot: &str) -> Self {
         Self {
             subject: "`max_slot_wal_keep_size`".to_owned(),
             message: format!(
@@ -81,7 +81,7 @@ impl Danger {
 
     /// Returns a danger if the slot may lose WAL that it needs, or has lost it, and `None` if `wal_status` is
     /// `reserved`. `reason` is the slot's `invalidation_reason`.
-    pub fn of_wal_status(slot: &str, wal_status: &str, reason: Option<&str>) -> Option<Self> {
+    pub fn from_wal_status(slot: &str, wal_status: &str, reason: Option<&str>) -> Option<Self> {
         let (meaning, remedy) = match wal_status {
             "extended" => ("retains more WAL than `max_wal_size`", retain_more_wal()),
             "unreserved" => {
@@ -96,7 +96,7 @@ impl Danger {
     }
 
     /// Formats the danger and its fix as one line. `managed` is the service that hosts the server, if any.
-    pub fn with_fix(&self, managed: Option<&Managed>) -> String {
+    pub fn describe_with_fix(&self, managed: Option<&ManagedServer>) -> String {
         format!("{self}; fix: {}", self.remedy.render(managed))
     }
 }

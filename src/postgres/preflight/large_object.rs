@@ -8,7 +8,7 @@ use crate::postgres::table::{Catalog, Table};
 use crate::report::finding::Finding;
 
 /// Returns a warning for each outbox table whose payload column has the type `oid`.
-pub fn payloads(catalog: &Catalog) -> Vec<Finding> {
+pub fn check_payload_columns(catalog: &Catalog) -> Vec<Finding> {
     let check_table = |table: &Table| {
         let RoleSource::Column(index) = table.shape.role(Role::Payload) else { return None };
         let column = table.shape.columns.get(*index).filter(|it| it.type_oid == types::OID)?;

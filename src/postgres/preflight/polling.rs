@@ -11,17 +11,17 @@ use crate::postgres::client::{SqlSession, listen};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::source::poll::WakeupTrigger;
-use crate::postgres::store::{self, Decision, StateFormat, Stored, View, relays};
-use crate::postgres::table::{Catalog, Mark, Table, mark_grant_sql};
+use crate::postgres::store::{self, Decision, RelayView, StateFormat, StoredState, relays};
+use crate::postgres::table::{Catalog, StatusColumn, Table, mark_grant_sql};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
 use crate::routing::Router;
 
-const MAY_MARK: &str = "SELECT has_column_privilege($1, $2, 'UPDATE') IS NOT FALSE";
+const MAY_UPDATE_COLUMN_SQL: &str = "SELECT has_column_privilege($1, $2, 'UPDATE') IS NOT FALSE";
 
 /// Checks the outbox tables and the stored state, and records in `preflight` whether the relay can start.
-pub async fn ask(
+pub async fn check(
     context: &Context<'_>,
     router: &Router,
     preflight: &mut Preflight,
@@ -30,12 +30,12 @@ pub async fn ask(
     let source = &config.source;
     let name = config.source.slot.as_deref().unwrap_or_default();
     StateFormat::require_current(session, name).await?;
-    let state_table_error = slot::own_tables(context).await?;
+    let state_table_error = slot::check_state_tables(context).await?;
     let mut relays = Vec::new();
     if state_table_error.is_none() {
-        preflight.view = View::read(session, source).await?;
+        preflight.view = RelayView::read(session, source).await?;
         // Another relay's state may have a newer, unreadable format, which must not keep this relay from starting.
-        relays = Stored::all(session).await.unwrap_or_default();
+        relays = StoredState::all(session).await.unwrap_or_default();
     }
     let catalog = match &preflight.view {
         Some(view) => view.catalog.clone(),
@@ -45,9 +45,9 @@ pub async fn ask(
     for configured in source.tables.iter().map(TableName::from) {
         let exists = catalog.tables.values().any(|table| table.name == configured);
         if !exists {
-            preflight
-                .findings
-                .push(Finding::of(&relays::missing_table(session, &configured).await?));
+            preflight.findings.push(Finding::from_failure_with_leading_subject(
+                &relays::missing_table_failure(session, &configured).await?,
+            ));
         }
     }
 
@@ -55,7 +55,7 @@ pub async fn ask(
         // The row filter in the stored state takes precedence over the publication's current one.
         let entry = preflight.view.as_ref().and_then(|view| view.state.entry(table.oid));
         let filter = entry.map_or(&table.filter, |entry| &entry.filter).as_ref();
-        for mut finding in of_table(context, router, table, filter, &relays).await? {
+        for mut finding in check_table(context, router, table, filter, &relays).await? {
             // A table that only matches a pattern, such as one tenant's, must not keep the relay from starting.
             if finding.severity == Level::Error && !table.is_named {
                 finding.severity = Level::Warning;
@@ -67,10 +67,10 @@ pub async fn ask(
         if table.shard_key.is_none()
             && let Some(filter) = filter
         {
-            let finding = row_filter(table, filter, &source.publication);
+            let finding = row_filter_finding(table, filter, &source.publication);
             preflight.findings.push(finding.clone());
             if finding.severity == Level::Ok {
-                preflight.restricted.push(finding);
+                preflight.restrictions.push(finding);
             }
         }
     }
@@ -81,25 +81,26 @@ pub async fn ask(
     }
     preflight.slot = preflight.view.as_ref().and_then(|view| view.slot.clone());
     let decision =
-        store::judge(session, source, preflight.view.as_ref(), preflight.slot.is_some()).await?;
-    if let Decision::NeverMade(failure) | Decision::Stop(failure) = &decision {
-        preflight.findings.push(Finding::of(failure));
+        store::decide_start(session, source, preflight.view.as_ref(), preflight.slot.is_some())
+            .await?;
+    if let Decision::NotInitialized(failure) | Decision::Stop(failure) = &decision {
+        preflight.findings.push(Finding::from_failure_with_leading_subject(failure));
     }
     preflight.decision = Some(decision);
     Ok(())
 }
 
 /// Checks that one table can be polled. `filter` is its row filter, and `relays` are all relays of the database.
-async fn of_table(
+async fn check_table(
     context: &Context<'_>,
     router: &Router,
     table: &Table,
     filter: Option<&String>,
-    relays: &[Stored],
+    relays: &[StoredState],
 ) -> Result<Vec<Finding>, Failure> {
     let subject = table::subject(&table.config);
     let role = &context.settings.user;
-    let checked_columns = table.polling_mark().and_then(|status_column| {
+    let checked_columns = table.polling_status_column().and_then(|status_column| {
         router.check_columns(&table.shape)?;
         Ok(status_column)
     });
@@ -108,40 +109,41 @@ async fn of_table(
         Err(failure) => return Ok(vec![Finding::from_failure(subject, &failure)]),
     };
     if !table.may_select() {
-        if let Some(denied) = table::select_denied(context, &table.config).await? {
+        if let Some(denied) = table::check_select_privilege(context, &table.config).await? {
             return Ok(vec![denied]);
         }
-        if table.hides_rows {
+        if table.has_row_security {
             let message = format!("has row-level security that role `{role}` does not bypass");
             return Ok(vec![Finding::error(subject, message).fix(table.select_fix(role))]);
         }
     }
 
     let mut findings =
-        Vec::from_iter(without_index(context.session, table, status_column.as_ref()).await?);
+        Vec::from_iter(check_polling_index(context.session, table, status_column.as_ref()).await?);
     let polling_method = match &status_column {
         Some(status_column) => {
-            findings.extend(may_mark(context, table, filter, status_column, relays).await?);
+            findings
+                .extend(check_status_column(context, table, filter, status_column, relays).await?);
             format!("by status column `{}`, which the relay updates", status_column.column)
         }
         None => format!(
             "by `{}`, ordered by `{}`",
-            table.xid.as_deref().unwrap_or_default(),
-            table.order.as_deref().unwrap_or_default()
+            table.xid_column.as_deref().unwrap_or_default(),
+            table.order_column.as_deref().unwrap_or_default()
         ),
     };
 
     if findings.is_empty() {
         findings.push(Finding::ok(subject, format!("is polled {polling_method}")));
     }
-    if table.order.is_none() {
-        findings.push(unordered(table));
+    if table.order_column.is_none() {
+        findings.push(missing_order_column_warning(table));
     }
-    findings.extend(unordered_sequence(table, "events"));
+    findings.extend(check_sequence_order(table, "events"));
     Ok(findings)
 }
 
-fn unordered(table: &Table) -> Finding {
+fn missing_order_column_warning(table: &Table) -> Finding {
     let how = match table.created_at_sql() {
         Some(_) => "by their timestamps, which can differ from the order of their commits",
         None => "by their IDs, and so in random order unless the IDs ascend",
@@ -154,15 +156,15 @@ fn unordered(table: &Table) -> Finding {
 
 /// Warns if the sequence of the order column may hand out values out of insertion order. `events` is the message's
 /// phrase for the affected events, such as "backfilled events".
-pub fn unordered_sequence(table: &Table, events: &str) -> Option<Finding> {
+pub fn check_sequence_order(table: &Table, events: &str) -> Option<Finding> {
     let sequence = table.unordered_sequence.as_ref()?;
-    let (cause, fix) = sequence.problem(&table.name, table.has_column("seq"));
+    let (cause, fix) = sequence.cause_and_fix(&table.name, table.has_column("seq"));
     let message = format!("may deliver {events} of one aggregate out of order: {cause}");
     Some(Finding::warning(table::subject(&table.config), message).fix(fix))
 }
 
 /// Reports that only the rows matching `filter` are read. That is a warning if the publication has lost the filter.
-fn row_filter(table: &Table, filter: &str, publication: &str) -> Finding {
+fn row_filter_finding(table: &Table, filter: &str, publication: &str) -> Finding {
     let subject = table::subject(&table.config);
     if table.filter.is_some() {
         return Finding::ok(
@@ -175,22 +177,28 @@ fn row_filter(table: &Table, filter: &str, publication: &str) -> Finding {
 }
 
 /// Returns an error finding if another relay depends on the status column, or the role may not update it.
-async fn may_mark(
+async fn check_status_column(
     context: &Context<'_>,
     table: &Table,
     filter: Option<&String>,
-    status_column: &Mark,
-    relays: &[Stored],
+    status_column: &StatusColumn,
+    relays: &[StoredState],
 ) -> Result<Option<Finding>, Failure> {
     let subject = table::subject(&table.config);
     let role = &context.settings.user;
     let slot = context.config.source.slot.as_deref().unwrap_or_default();
-    if let Some(conflict) = relays::mark_conflict(relays, slot, table, filter, status_column) {
+    if let Some(conflict) =
+        relays::status_column_conflict(relays, slot, table, filter, status_column)
+    {
         return Ok(Some(Finding::from_failure(subject, &conflict)));
     }
     let row = context
         .session
-        .query_one("checking privileges", MAY_MARK, &[&table.oid, &status_column.column])
+        .query_one(
+            "checking privileges",
+            MAY_UPDATE_COLUMN_SQL,
+            &[&table.oid, &status_column.column],
+        )
         .await?;
     let may_update: bool = row.get(0);
     if may_update {
@@ -206,15 +214,15 @@ async fn may_mark(
 
 /// Checks that a relay in WAL mode can set its status columns. All findings are warnings, because the events are
 /// delivered even if their rows cannot be marked.
-pub async fn marks(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+pub async fn check_status_columns(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let session = context.session;
     let source = &context.config.source;
     let mut findings = Vec::new();
-    let relays = Stored::all(session).await.unwrap_or_default();
+    let relays = StoredState::all(session).await.unwrap_or_default();
     let catalog = Catalog::read(session, source, Vec::new()).await?;
     for table in catalog.tables.values().filter(|table| table.config.mark.is_some()) {
         let subject = table::subject(&table.config);
-        match Mark::of(table) {
+        match StatusColumn::of(table) {
             _ if source.slot.is_none() => {
                 let message =
                     "has a status column (`mark`), but the relay updates it only if `slot` is set";
@@ -225,10 +233,16 @@ pub async fn marks(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
             }
             Ok(Some(status_column)) => {
                 findings.extend(
-                    may_mark(context, table, table.filter.as_ref(), &status_column, &relays)
-                        .await?,
+                    check_status_column(
+                        context,
+                        table,
+                        table.filter.as_ref(),
+                        &status_column,
+                        &relays,
+                    )
+                    .await?,
                 );
-                findings.extend(without_index(session, table, Some(&status_column)).await?);
+                findings.extend(check_polling_index(session, table, Some(&status_column)).await?);
             }
             Ok(None) => {}
             Err(failure) => findings.push(Finding::from_failure(subject, &failure)),
@@ -238,12 +252,12 @@ pub async fn marks(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
 }
 
 /// Warns if the table lacks the index for polling by `status_column`, or by transaction ID if that is `None`.
-async fn without_index(
+async fn check_polling_index(
     session: &SqlSession,
     table: &Table,
-    status_column: Option<&Mark>,
+    status_column: Option<&StatusColumn>,
 ) -> Result<Option<Finding>, Failure> {
-    let Some(index) = table.index(status_column) else { return Ok(None) };
+    let Some(index) = table.polling_index(status_column) else { return Ok(None) };
     if table.has_index(session, &index.column).await? {
         return Ok(None);
     }
@@ -251,18 +265,20 @@ async fn without_index(
     // A single statement would block the writers of a partitioned table.
     let fix = match table.is_partitioned {
         true => format!("`{INIT}`"),
-        false => format!("`CREATE INDEX CONCURRENTLY ON {} {}`", table.name.sql(), index.keys),
+        false => {
+            format!("`CREATE INDEX CONCURRENTLY ON {} {}`", table.name.sql(), index.definition)
+        }
     };
     Ok(Some(Finding::warning(table::subject(&table.config), message).fix(fix)))
 }
 
 /// Checks the wakeup trigger, if it is installed: that it wakes the relay, and does not break two-phase commit.
-pub async fn wakeup(context: &Context<'_>) -> Vec<Finding> {
+pub async fn check_wakeup_trigger(context: &Context<'_>) -> Vec<Finding> {
     let trigger =
-        WakeupTrigger::of(context.config.source.sharding.set.as_deref().unwrap_or_default());
+        WakeupTrigger::of(context.config.source.sharding.set_name.as_deref().unwrap_or_default());
     let subject = format!("trigger {}", trigger.name());
-    let notifications = hears(context, &trigger, &subject).await;
-    let two_phase = breaks_two_phase_commit(context.session, &trigger).await;
+    let notifications = check_notifications(context, &trigger, &subject).await;
+    let two_phase = check_two_phase_commit(context.session, &trigger).await;
     let failure_to_finding = |failure| Some(Finding::from_failure(subject.clone(), &failure));
     [notifications, two_phase]
         .into_iter()
@@ -272,7 +288,7 @@ pub async fn wakeup(context: &Context<'_>) -> Vec<Finding> {
 
 /// Checks that every table has the trigger, and that the connection can receive notifications. Returns `None` if no
 /// table has the trigger.
-async fn hears(
+async fn check_notifications(
     context: &Context<'_>,
     trigger: &WakeupTrigger,
     subject: &str,
@@ -280,7 +296,7 @@ async fn hears(
     let Context { config, settings, session } = context;
     let tables_with_trigger = trigger.tables(session).await?;
     let Some(first) = tables_with_trigger.first() else { return Ok(None) };
-    let tables = publication::tables(session, &config.source).await?;
+    let tables = publication::configured_tables(session, &config.source).await?;
     if let Some(other) =
         tables.iter().map(TableName::from).find(|it| !tables_with_trigger.contains(it))
     {
@@ -304,7 +320,7 @@ async fn hears(
 
 /// Warns if the trigger is installed on a server that allows two-phase commit. PostgreSQL refuses to prepare a
 /// transaction that has executed NOTIFY.
-pub async fn breaks_two_phase_commit(
+pub async fn check_two_phase_commit(
     session: &SqlSession,
     trigger: &WakeupTrigger,
 ) -> Result<Option<Finding>, Failure> {

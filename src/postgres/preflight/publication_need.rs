@@ -8,17 +8,17 @@ use super::{Context, coverage};
 use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::publication;
-use crate::postgres::store::Stored;
+use crate::postgres::store::StoredState;
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 
 /// Whether the role owns the publication `$1`, or may create it if it is missing, and owns all tables with the OIDs `$2`.
-const MAY_PUBLISH: &str = "\
+const MAY_PUBLISH_SQL: &str = "\
 SELECT coalesce((SELECT pg_has_role(pubowner, 'USAGE') FROM pg_publication WHERE pubname = $1::text::name),
                 has_database_privilege(current_database(), 'CREATE'))
        AND NOT EXISTS (SELECT FROM pg_class WHERE oid = ANY ($2::bigint[]::oid[]) AND NOT pg_has_role(relowner, 'USAGE'))";
 
-const PERSISTENT_SLOTS: &str = "\
+const PERSISTENT_SLOTS_SQL: &str = "\
 SELECT slot_name::text FROM pg_replication_slots
 WHERE plugin = 'pgoutput' AND database = current_database() AND NOT temporary";
 
@@ -38,7 +38,7 @@ pub enum PublicationNeed {
 impl PublicationNeed {
     pub async fn find(context: &Context<'_>) -> Result<Self, Failure> {
         let Context { config, settings, session } = *context;
-        if coverage(session, config).await?.gaps.is_empty() {
+        if coverage(session, config).await?.omissions.is_empty() {
             return Ok(Self::Nothing);
         }
         let source = &config.source;
@@ -49,7 +49,7 @@ impl PublicationNeed {
         let catalog = Catalog::read(session, source, Vec::new()).await?;
         let oids: Vec<i64> = catalog.tables.keys().copied().map(i64::from).collect();
         let may_publish: bool =
-            session.query_one(&error_context, MAY_PUBLISH, &[name, &oids]).await?.get(0);
+            session.query_one(&error_context, MAY_PUBLISH_SQL, &[name, &oids]).await?.get(0);
         if !may_publish {
             let role = &settings.user;
             if exists {
@@ -58,10 +58,10 @@ impl PublicationNeed {
                 let fix = "run this command once with an administrator's `--url`";
                 return Ok(Self::Denied(Failure::fixable(message).fix(fix)));
             }
-            let tables = publication::tables(session, source).await?;
+            let tables = publication::configured_tables(session, source).await?;
             let sql = publication::create_sql(source, &tables, &publication::RowFilters::new());
             let message = format!("role `{role}` may not create publication `{name}`");
-            let fix = publication::create_as_administrator(&sql);
+            let fix = publication::create_as_administrator_fix(&sql);
             return Ok(Self::Denied(Failure::fixable(message).fix(fix)));
         }
 
@@ -83,10 +83,10 @@ async fn other_possible_reader(
     session: &SqlSession,
     source: &PostgresConfig,
 ) -> Result<Option<String>, Failure> {
-    let slots = session.query("listing slots", PERSISTENT_SLOTS, &[]).await?;
+    let slots = session.query("listing slots", PERSISTENT_SLOTS_SQL, &[]).await?;
     let mut names: BTreeSet<String> = slots.iter().map(|row| row.get(0)).collect();
     // A role that cannot read the relays still sees their slots.
-    let relays = Stored::all(session).await.unwrap_or_default();
+    let relays = StoredState::all(session).await.unwrap_or_default();
     names.extend(relays.into_iter().map(|relay| relay.row.slot));
     Ok(names.into_iter().find(|name| Some(name) != source.slot.as_ref()))
 }

@@ -8,9 +8,9 @@ use crate::postgres::client::{Settings, SqlSession, functions};
 use crate::postgres::replication::slot::SlotInfo;
 use crate::postgres::replication::standbys::{StandbySlot, other_primaries};
 use crate::postgres::store::members::Members;
-use crate::postgres::store::receipts::current_horizon;
+use crate::postgres::store::receipts::current_receipt_horizon;
 use crate::postgres::store::state::Source;
-use crate::postgres::store::{Edit, View};
+use crate::postgres::store::{RelayView, StateTransaction};
 use crate::postgres::table::Table;
 use crate::primitives::advice::Advice;
 use crate::primitives::failure::Failure;
@@ -18,9 +18,9 @@ use crate::primitives::timestamp::Timestamp;
 
 /// Whether the relay reads from a slot that exists but is invalidated. A missing slot does not count, because it may
 /// have been dropped on purpose. Nor does untrusted state, which was restored from a dump.
-pub fn is_invalidated(view: &View) -> bool {
+pub fn is_invalidated(view: &RelayView) -> bool {
     view.stored.is_trusted
-        && view.stored.current().is_some()
+        && view.stored.current_state().is_some()
         && view.state.checkpoint.source == Source::Slot
         && view.slot.as_ref().is_some_and(SlotInfo::is_lost)
 }
@@ -30,7 +30,7 @@ pub fn is_invalidated(view: &View) -> bool {
 pub fn table_obstacle(table: &Table, role: &str) -> Option<Advice> {
     let (problem, fix) = if !table.may_select() {
         (format!("is not fully readable by role `{role}`"), table.select_fix(role))
-    } else if table.transaction_columns().is_none() {
+    } else if table.xid_and_order_sql().is_none() {
         let fix = "while the relay is delivering, add the columns that polling by transaction needs (docs/polling.md), or set `on_slot_lost: halt`";
         ("lacks an identity column or a transaction ID column".to_owned(), fix.to_owned())
     } else if table.unordered_sequence.is_some() {
@@ -44,15 +44,15 @@ pub fn table_obstacle(table: &Table, role: &str) -> Option<Advice> {
 }
 
 /// Describes the obstacle of the first table that has one.
-pub fn obstacle_of_tables(view: &View, role: &str) -> Option<String> {
+pub fn first_table_obstacle(view: &RelayView, role: &str) -> Option<String> {
     view.catalog.tables.values().find_map(|table| {
         // Adding an identity or transaction ID column rewrites the table, after which every old row can count as
         // unprocessed. A new column is recognized by its attribute number.
-        let stored_entry = view.stored.current().and_then(|state| state.entry(table.oid));
+        let stored_entry = view.stored.current_state().and_then(|state| state.entry(table.oid));
         let has_new_columns = stored_entry.is_some_and(|entry| {
-            let has_new_identity_column = entry.order != table.order_number();
+            let has_new_identity_column = entry.order != table.order_attnum();
             has_new_identity_column
-                || entry.xid_column.is_some_and(|number| number != table.xid_number())
+                || entry.xid_column.is_some_and(|number| number != table.xid_attnum())
         });
         let changed = has_new_columns.then(|| {
             format!(
@@ -69,16 +69,16 @@ pub fn obstacle_of_tables(view: &View, role: &str) -> Option<String> {
 pub async fn obstacle(
     session: &SqlSession,
     settings: &Settings,
-    view: &View,
+    view: &RelayView,
 ) -> Result<Option<String>, Failure> {
-    let shards = Members::read(session, view.stored.set()).await?;
+    let shards = Members::read(session, view.stored.set_name()).await?;
     let unfinished_reshard = shards.status().and_then(|status| status.unfinished_reshard());
     let second_primary =
         other_primaries(session, settings).await?.iter().find_map(StandbySlot::split_brain);
     if let Some(advice) = second_primary.or(unfinished_reshard) {
         return Ok(Some(advice.cause));
     }
-    Ok(obstacle_of_tables(view, &settings.user))
+    Ok(first_table_obstacle(view, &settings.user))
 }
 
 /// Records in the stored state that the relay must backfill its tables and replace the slot. Returns `false`, and changes
@@ -88,18 +88,18 @@ pub async fn recover(
     source: &PostgresConfig,
     slot: &str,
 ) -> Result<bool, Failure> {
-    let mut transaction = Edit::begin(session, slot).await?;
-    let view = View::require(session, source).await?;
+    let mut transaction = StateTransaction::begin(session, slot).await?;
+    let view = RelayView::require(session, source).await?;
     if !is_invalidated(&view) {
         return Ok(false);
     }
 
-    let View { mut state, catalog, .. } = view;
+    let RelayView { mut state, catalog, .. } = view;
     // Tables that have no receipt horizon yet get the current one.
-    state.set_missing_horizons(current_horizon(session).await?, &catalog);
+    state.set_missing_receipt_horizons(current_receipt_horizon(session).await?, &catalog);
     state.recover_invalidated_slot(functions::wal_end(session).await?, Timestamp::now());
     // This fences any session that is still running.
-    transaction.take(&mut state, &catalog).await?;
+    transaction.take_ownership(&mut state, &catalog).await?;
     transaction.commit(&state).await?;
     Ok(true)
 }

@@ -5,31 +5,33 @@
 use super::Context;
 use crate::config::{Origin, PostgresConfig, SourceMode};
 use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::preflight::danger::{Danger, name_standbys, release_standby};
+use crate::postgres::preflight::danger::{Danger, list_standbys_by_name, stop_waiting_for_standby};
 use crate::postgres::replication::slot::{self, SlotInfo};
-use crate::postgres::replication::walsender::{can_stream, list, matching_standby_name};
-use crate::primitives::failure::{Class, Failure};
+use crate::postgres::replication::walsender::{
+    can_stream_large_transactions, matching_standby_name, parse_identifier_list,
+};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::report::finding::Finding;
 use crate::report::finding::Remedy;
 
 /// The oldest version on which the relay's pgoutput options and catalog queries work.
-const OLDEST: i32 = 140_000;
+const MIN_WORKING_VERSION: i32 = 140_000;
 /// The oldest version that both the PostgreSQL project and pgoutbox support.
-const OLDEST_SUPPORTED: i32 = 150_000;
+const MIN_SUPPORTED_VERSION: i32 = 150_000;
 /// The first version in which pgoutput has the option `origin`.
-const ORIGINS: i32 = 160_000;
+const ORIGIN_OPTION_VERSION: i32 = 160_000;
 /// The first version that this release was not tested with.
-const UNTRIED: i32 = 200_000;
+const FIRST_UNTESTED_VERSION: i32 = 200_000;
 /// The first version in which the default `wal_level = replica` suffices, because a logical slot raises the level.
-const LOGICAL_ON_DEMAND: i32 = 190_000;
+const DYNAMIC_WAL_LEVEL_VERSION: i32 = 190_000;
 
-const SERVER: &str = "\
+const SERVER_STATE_SQL: &str = "\
 SELECT current_setting('server_version_num')::integer,
        current_setting('server_version'),
        pg_is_in_recovery(),
        current_setting('wal_level')";
 
-const SETTINGS: &str = "\
+const REPLICATION_SETTINGS_SQL: &str = "\
 SELECT current_setting('max_wal_senders')::bigint,
        (SELECT count(*) FROM pg_stat_replication),
        current_setting('max_replication_slots')::bigint,
@@ -41,12 +43,12 @@ SELECT current_setting('max_wal_senders')::bigint,
        current_setting('server_version_num')::integer";
 
 /// Checks that the server is a primary with a suitable version and `wal_level`. If not, the finding is an error.
-pub async fn suitable_server(
+pub async fn check_server(
     session: &SqlSession,
     settings: &Settings,
     mode: SourceMode,
 ) -> Result<Finding, Failure> {
-    let row = session.query_one("reading the server's state", SERVER, &[]).await?;
+    let row = session.query_one("reading the server's state", SERVER_STATE_SQL, &[]).await?;
     let subject = format!("server `{settings}`");
     let version_number = row.get(0);
     let version = row.get(1);
@@ -71,15 +73,15 @@ fn suitability(
             "is a standby (in recovery); the relay requires the primary",
         )
         .fix("connect to the primary")
-        .class(Class::Transient);
+        .class(FailureClass::Transient);
     }
-    if version_number < OLDEST {
+    if version_number < MIN_WORKING_VERSION {
         return Finding::error(subject, format!("PostgreSQL {version} is too old"))
             .fix("upgrade to PostgreSQL 15 or newer")
-            .class(Class::Definite);
+            .class(FailureClass::Definite);
     }
 
-    let needed = if version_number >= LOGICAL_ON_DEMAND { "replica" } else { "logical" };
+    let needed = if version_number >= DYNAMIC_WAL_LEVEL_VERSION { "replica" } else { "logical" };
     if mode == SourceMode::Wal && ![needed, "logical"].contains(&wal_level) {
         let message = format!("`wal_level` is `{wal_level}`; the relay requires `{needed}`");
         // With `minimal` a server has no walsenders, and would not start with any.
@@ -90,11 +92,11 @@ fn suitability(
         return Finding::error(subject, message).remedy(Remedy::Restart(changes));
     }
 
-    if version_number < OLDEST_SUPPORTED {
+    if version_number < MIN_SUPPORTED_VERSION {
         let message = format!("PostgreSQL {version} is out of support and not tested");
         return Finding::warning(subject, message).fix("upgrade to PostgreSQL 15 or newer");
     }
-    if version_number >= UNTRIED {
+    if version_number >= FIRST_UNTESTED_VERSION {
         let message =
             format!("PostgreSQL {version} is newer than the versions tested with this release");
         return Finding::warning(subject, message);
@@ -104,25 +106,31 @@ fn suitability(
 
 /// Checks that a walsender and a slot are available, how long the server keeps WAL for a stopped relay, and that the relay
 /// and the standby servers do not block each other. `slot` is the relay's slot, if it exists.
-pub async fn settings(
+pub async fn check_replication_settings(
     context: &Context<'_>,
     slot: Option<&SlotInfo>,
 ) -> Result<Vec<Finding>, Failure> {
     let Context { config, session, .. } = context;
-    let row = session.query_one("reading the server's settings", SETTINGS, &[]).await?;
+    let row =
+        session.query_one("reading the server's settings", REPLICATION_SETTINGS_SQL, &[]).await?;
 
     let mut findings = Vec::new();
     // If a client holds the relay's slot, its walsender becomes free when it releases the slot.
     if slot.is_none_or(|slot| slot.holder.is_none()) {
         let limit = row.get(0);
         let used = row.get(1);
-        findings.extend(used_up("max_wal_senders", limit, used, "pg_stat_replication"));
+        findings.extend(check_capacity("max_wal_senders", limit, used, "pg_stat_replication"));
     }
     // A slot has yet to be created: a temporary one by the relay, or a persistent one by `init`.
     if slot.is_none() {
         let limit = row.get(2);
         let used = row.get(3);
-        findings.extend(used_up("max_replication_slots", limit, used, "pg_replication_slots"));
+        findings.extend(check_capacity(
+            "max_replication_slots",
+            limit,
+            used,
+            "pg_replication_slots",
+        ));
     }
 
     if let Some(name) = &config.source.slot {
@@ -136,74 +144,80 @@ pub async fn settings(
         }
         let retains_unlimited_wal: bool = row.get(4);
         if retains_unlimited_wal {
-            findings.push(Danger::unlimited(name).into());
+            findings.push(Danger::unlimited_wal(name).into());
         }
     }
 
     let synchronous_standby_names: &str = row.get(6);
     let version: i32 = row.get(8);
-    findings.extend(synchronous(synchronous_standby_names, &format!("pgoutbox:{}", config.name)));
-    findings.extend(without_origins(config.source.origin, version));
-    findings.extend(without_streaming(&config.source, version));
+    findings.extend(check_synchronous_standby_names(
+        synchronous_standby_names,
+        &format!("pgoutbox:{}", config.name),
+    ));
+    findings.extend(check_origin_support(config.source.origin, version));
+    findings.extend(check_streaming_support(&config.source, version));
 
     if slot.is_some_and(|slot| slot.failover) {
         let synchronized_standby_slots: &str = row.get(7);
-        let names = list(synchronized_standby_slots);
+        let names = parse_identifier_list(synchronized_standby_slots);
         for name in &names {
             let found = slot::describe(session, name).await?;
             let others: Vec<&str> =
                 names.iter().filter(|it| *it != name).map(String::as_str).collect();
-            findings.extend(standby_slot(name, found.as_ref(), &others.join(", ")));
+            findings.extend(check_standby_slot(name, found.as_ref(), &others.join(", ")));
         }
     }
     Ok(findings)
 }
 
 /// Returns an error if `origin: none` is configured, but the server is too old to filter by origin.
-fn without_origins(origin: Origin, version: i32) -> Option<Finding> {
+fn check_origin_support(origin: Origin, version: i32) -> Option<Finding> {
     let message =
         "requires PostgreSQL 16 or newer: this server cannot filter out replicated changes";
     let finding = Finding::error("`source.postgres.origin: none`", message);
     let finding = finding.fix("upgrade the server, or remove `origin`");
-    (origin == Origin::None && version < ORIGINS).then(|| finding.class(Class::Definite))
+    (origin == Origin::None && version < ORIGIN_OPTION_VERSION)
+        .then(|| finding.class(FailureClass::Definite))
 }
 
 /// Warns if `large_transactions: stream` is configured, but is unsafe on this version.
-fn without_streaming(source: &PostgresConfig, version: i32) -> Option<Finding> {
+fn check_streaming_support(source: &PostgresConfig, version: i32) -> Option<Finding> {
     let message = "is ignored: this PostgreSQL release can omit rows from a streamed transaction after concurrent DDL";
-    (source.streams_large_transactions && !can_stream(version)).then(|| {
+    (source.streams_large_transactions && !can_stream_large_transactions(version)).then(|| {
         Finding::warning("`large_transactions: stream`", message)
             .fix("upgrade to PostgreSQL 15.14, 16.10, 17.6 or later")
     })
 }
 
 /// Returns an error if the `limit` that `setting` imposes is reached. `view` is the system view that lists the users.
-fn used_up(setting: &str, limit: i64, used: i64, view: &str) -> Option<Finding> {
+fn check_capacity(setting: &str, limit: i64, used: i64, view: &str) -> Option<Finding> {
     let fix = format!(
         "review `SELECT * FROM {view}` and free unused entries, or increase `{setting}` and \
          restart the server"
     );
     let finding = Finding::error(format!("`{setting}`"), format!("all {limit} are in use"));
-    (used >= limit).then(|| finding.fix(fix).class(Class::Transient))
+    (used >= limit).then(|| finding.fix(fix).class(FailureClass::Transient))
 }
 
 /// Returns an error if `setting`, the value of `synchronous_standby_names`, matches the relay. Every commit would then wait
 /// for the broker.
-fn synchronous(setting: &str, application_name: &str) -> Option<Finding> {
+fn check_synchronous_standby_names(setting: &str, application_name: &str) -> Option<Finding> {
     let matching_name = matching_standby_name(setting, application_name)?;
     let message = format!(
         "`{matching_name}` in `{setting}` matches the relay's `{application_name}`: commits would wait for its \
          confirmations"
     );
-    Some(Finding::error("`synchronous_standby_names`", message).remedy(name_standbys()))
+    Some(Finding::error("`synchronous_standby_names`", message).remedy(list_standbys_by_name()))
 }
 
 /// Returns an error if the slot `name` from `synchronized_standby_slots` is missing or inactive. The server streams from a
 /// failover slot only what that standby has received. `others` is the setting without `name`, for the fix.
-fn standby_slot(name: &str, found: Option<&SlotInfo>, others: &str) -> Option<Finding> {
+fn check_standby_slot(name: &str, found: Option<&SlotInfo>, others: &str) -> Option<Finding> {
     let (problem, class) = match found {
-        None => ("does not exist", Class::Fixable),
-        Some(slot) if slot.holder.is_none() => ("has no standby connected", Class::Transient),
+        None => ("does not exist", FailureClass::Fixable),
+        Some(slot) if slot.holder.is_none() => {
+            ("has no standby connected", FailureClass::Transient)
+        }
         Some(_) => return None,
     };
     let subject = format!("`synchronized_standby_slots` slot `{name}`");
@@ -211,7 +225,7 @@ fn standby_slot(name: &str, found: Option<&SlotInfo>, others: &str) -> Option<Fi
         "{problem}; the server does not stream from a failover slot until that standby \
                  has caught up"
     );
-    Some(Finding::error(subject, message).remedy(release_standby(others)).class(class))
+    Some(Finding::error(subject, message).remedy(stop_waiting_for_standby(others)).class(class))
 }
 
 #[cfg(test)]
@@ -221,7 +235,7 @@ mod tests {
     use crate::report::finding::Level;
 
     #[track_caller]
-    fn check(
+    fn assert_suitability(
         version_number: i32,
         in_recovery: bool,
         wal_level: &str,
@@ -237,28 +251,28 @@ mod tests {
 
     #[test]
     fn old_servers_are_refused_and_new_ones_are_not() {
-        check(130_012, false, "logical", Level::Error, "too old");
-        check(140_023, false, "logical", Level::Warning, "out of support");
-        check(150_020, false, "logical", Level::Ok, "PostgreSQL x.y");
-        check(180_006, false, "logical", Level::Ok, "PostgreSQL x.y");
-        check(190_000, false, "logical", Level::Ok, "PostgreSQL x.y");
-        check(200_000, false, "logical", Level::Warning, "newer");
+        assert_suitability(130_012, false, "logical", Level::Error, "too old");
+        assert_suitability(140_023, false, "logical", Level::Warning, "out of support");
+        assert_suitability(150_020, false, "logical", Level::Ok, "PostgreSQL x.y");
+        assert_suitability(180_006, false, "logical", Level::Ok, "PostgreSQL x.y");
+        assert_suitability(190_000, false, "logical", Level::Ok, "PostgreSQL x.y");
+        assert_suitability(200_000, false, "logical", Level::Warning, "newer");
     }
 
     #[test]
-    fn a_standby_is_one_refusal_whatever_else_is_wrong() {
-        check(150_020, true, "replica", Level::Error, "standby");
+    fn a_standby_is_reported_before_any_other_problem() {
+        assert_suitability(150_020, true, "replica", Level::Error, "standby");
     }
 
     #[test]
-    fn a_wal_level_that_has_no_slots_is_refused() {
-        check(180_006, false, "replica", Level::Error, "`wal_level` is `replica`");
-        check(190_000, false, "replica", Level::Ok, "wal_level replica");
-        check(190_000, false, "minimal", Level::Error, "the relay requires `replica`");
+    fn a_wal_level_without_logical_decoding_is_an_error() {
+        assert_suitability(180_006, false, "replica", Level::Error, "`wal_level` is `replica`");
+        assert_suitability(190_000, false, "replica", Level::Ok, "wal_level replica");
+        assert_suitability(190_000, false, "minimal", Level::Error, "the relay requires `replica`");
     }
 
     #[test]
-    fn every_form_of_the_setting_gives_its_names() {
+    fn every_syntax_of_synchronous_standby_names_is_parsed() {
         for (setting, names) in [
             ("", vec![]),
             ("a, \"B c\"", vec!["a", "B c"]),
@@ -272,11 +286,13 @@ mod tests {
     }
 
     #[test]
-    fn only_names_that_match_ours_are_errors() {
-        assert!(synchronous("", "pgoutbox:orders").is_none());
-        assert!(synchronous("FIRST 1 (s1, s2)", "pgoutbox:orders").is_none());
-        assert!(synchronous("FIRST 1 (s1, *)", "pgoutbox:orders").is_some());
-        assert!(synchronous("\"PgOutbox:orders\"", "pgoutbox:orders").is_some());
+    fn only_standby_names_that_match_the_relay_are_errors() {
+        assert!(check_synchronous_standby_names("", "pgoutbox:orders").is_none());
+        assert!(check_synchronous_standby_names("FIRST 1 (s1, s2)", "pgoutbox:orders").is_none());
+        assert!(check_synchronous_standby_names("FIRST 1 (s1, *)", "pgoutbox:orders").is_some());
+        assert!(
+            check_synchronous_standby_names("\"PgOutbox:orders\"", "pgoutbox:orders").is_some()
+        );
     }
 
     #[test]
@@ -284,8 +300,11 @@ mod tests {
         let idle = SlotInfo::default();
         let holder = slot::Holder::default();
         let busy = SlotInfo { holder: Some(holder), ..SlotInfo::default() };
-        assert_eq!(standby_slot("s", None, "").unwrap().class, Class::Fixable);
-        assert_eq!(standby_slot("s", Some(&idle), "").unwrap().class, Class::Transient);
-        assert!(standby_slot("s", Some(&busy), "").is_none());
+        assert_eq!(check_standby_slot("s", None, "").unwrap().class, FailureClass::Fixable);
+        assert_eq!(
+            check_standby_slot("s", Some(&idle), "").unwrap().class,
+            FailureClass::Transient
+        );
+        assert!(check_standby_slot("s", Some(&busy), "").is_none());
     }
 }

@@ -10,19 +10,19 @@ use crate::postgres::preflight::recovery;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
 use crate::postgres::store::gap::TableGap;
-use crate::postgres::store::{self, Decision, StateFormat, TableState, Unsent, View};
+use crate::postgres::store::{self, Decision, RelayView, StateFormat, TableState, UnprocessedRows};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::report::finding::{Finding, Level};
 
-const MAY_PARK: &str = "\
+const MAY_PARK_SQL: &str = "\
 SELECT bool_and(has_table_privilege('pgoutbox.parked', privilege))
 FROM unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) AS privilege";
 
 /// Checks the slot `name` and the stored state, and records the results in `preflight`. Its `decision` stays `None` if
 /// the state tables are unusable.
-pub async fn ask(
+pub async fn check(
     context: &Context<'_>,
     name: &str,
     preflight: &mut Preflight,
@@ -31,26 +31,28 @@ pub async fn ask(
     *slot = slot::describe(context.session, name).await?;
     let state_table_error = match StateFormat::read(context.session, name).await? {
         StateFormat::V0 => {
-            let finding = Finding::of(&StateFormat::migration_needed());
+            let finding =
+                Finding::from_failure_with_leading_subject(&StateFormat::migration_needed());
             findings.push(Finding { severity: Level::Warning, ..finding });
             None
         }
-        StateFormat::Current => own_tables(context).await?,
+        StateFormat::Current => check_state_tables(context).await?,
     };
 
     let start_failure = match state_table_error {
         Some(state_table_error) => {
             findings.push(state_table_error);
             let no_view = None;
-            never_usable(context, name, slot.as_ref(), no_view).await?
+            unusable_slot_failure(context, name, slot.as_ref(), no_view).await?
         }
         None => {
-            *view = View::read(context.session, &context.config.source).await?;
+            *view = RelayView::read(context.session, &context.config.source).await?;
             // Another instance may have created the slot and stored that since the first query.
             if slot.as_ref().is_none_or(SlotInfo::is_lost) {
                 *slot = slot::describe(context.session, name).await?;
             }
-            let (decided, failure) = judge(context, name, slot.as_ref(), view.as_ref()).await?;
+            let (decided, failure) =
+                decide_start(context, name, slot.as_ref(), view.as_ref()).await?;
             *decision = Some(decided);
             failure
         }
@@ -62,10 +64,12 @@ pub async fn ask(
         && let Some(view) = view.as_ref()
         && config.source.recovers_lost_slot
         && recovery::is_invalidated(view)
-        && slot.as_ref().is_some_and(|it| wrong_kind(name, it, &settings.dbname).is_none())
+        && slot
+            .as_ref()
+            .is_some_and(|it| slot_incompatibility(name, it, &settings.dbname).is_none())
     {
         let obstacle = recovery::obstacle(session, settings, view).await?;
-        let lost = Finding::of(lost);
+        let lost = Finding::from_failure_with_leading_subject(lost);
         *recovers_slot = obstacle.is_none();
         findings.push(match obstacle {
             Some(why) => Finding {
@@ -79,9 +83,9 @@ pub async fn ask(
     }
 
     match (start_failure, slot) {
-        (Some(failure), _) => findings.push(Finding::of(&failure)),
+        (Some(failure), _) => findings.push(Finding::from_failure_with_leading_subject(&failure)),
         (None, Some(slot)) if !matches!(decision, Some(Decision::RunFromTables)) => {
-            findings.push(state(&context.config.name, name, slot));
+            findings.push(slot_status_finding(&context.config.name, name, slot));
             if matches!(decision, Some(Decision::Adopt)) {
                 let message =
                     "has no relay state, so it was created outside pgoutbox; `run` adopts it";
@@ -101,27 +105,27 @@ pub async fn ask(
 
 /// Decides how the relay starts, from the slot `name` and the stored state. Also returns the failure that prevents the
 /// start, if any. `found` and `view` are `None` if the slot or the state does not exist.
-pub async fn judge(
+pub async fn decide_start(
     context: &Context<'_>,
     name: &str,
     found: Option<&SlotInfo>,
-    view: Option<&View>,
+    view: Option<&RelayView>,
 ) -> Result<(Decision, Option<Failure>), Failure> {
     let source = &context.config.source;
-    let decision = store::judge(context.session, source, view, found.is_some()).await?;
+    let decision = store::decide_start(context.session, source, view, found.is_some()).await?;
     let start_failure = match &decision {
-        Decision::NeverMade(failure) | Decision::Stop(failure) => Some(failure.clone()),
+        Decision::NotInitialized(failure) | Decision::Stop(failure) => Some(failure.clone()),
         // The relay replaces the slot after its backfill, so it does not matter whether the slot is lost.
         Decision::RunFromTables => {
-            found.and_then(|slot| wrong_kind(name, slot, &context.settings.dbname))
+            found.and_then(|slot| slot_incompatibility(name, slot, &context.settings.dbname))
         }
-        _ => never_usable(context, name, found, view).await?,
+        _ => unusable_slot_failure(context, name, found, view).await?,
     };
     Ok((decision, start_failure))
 }
 
 /// Converts a gap into a finding, which is a warning only if an operator must act.
-pub fn gap(slot: &str, TableGap { table, rows, reason, fix }: TableGap) -> Finding {
+pub fn gap_finding(slot: &str, TableGap { table, rows, reason, fix }: TableGap) -> Finding {
     let rows = rows.map_or("an unknown number of unpublished rows".to_owned(), |rows| {
         counted(rows, "unpublished row")
     });
@@ -136,13 +140,13 @@ pub fn gap(slot: &str, TableGap { table, rows, reason, fix }: TableGap) -> Findi
 }
 
 /// Returns an error finding if a state table is missing or outdated, or the role lacks privileges on it.
-pub async fn own_tables(context: &Context<'_>) -> Result<Option<Finding>, Failure> {
+pub async fn check_state_tables(context: &Context<'_>) -> Result<Option<Finding>, Failure> {
     let session = context.session;
     for (name, state) in store::table_states(session).await? {
         let problem = match state {
             TableState::Ready => continue,
             TableState::Missing => "does not exist".to_owned(),
-            TableState::Lacks(columns) => {
+            TableState::LacksColumns(columns) => {
                 format!("was created by an earlier release and lacks `{}`", columns.join("`, `"))
             }
         };
@@ -153,11 +157,11 @@ pub async fn own_tables(context: &Context<'_>) -> Result<Option<Finding>, Failur
     let written = store::check_writable(session).await;
     let role = escape_identifier(&context.settings.user);
     if let Err(failure) = written {
-        let failure = store::state_failure(failure, &context.settings.user);
+        let failure = store::explain_state_failure(failure, &context.settings.user);
         return Ok(Some(Finding::from_failure("table `pgoutbox.relay`", &failure)));
     }
 
-    let may_park: bool = session.query_one("checking privileges", MAY_PARK, &[]).await?.get(0);
+    let may_park: bool = session.query_one("checking privileges", MAY_PARK_SQL, &[]).await?.get(0);
     let denied = || {
         let message =
             format!("role `{}` lacks read or write privileges on it", context.settings.user);
@@ -168,20 +172,20 @@ pub async fn own_tables(context: &Context<'_>) -> Result<Option<Finding>, Failur
 }
 
 /// Returns a failure if the slot exists but can never be read, because it is incompatible or lost.
-async fn never_usable(
+async fn unusable_slot_failure(
     context: &Context<'_>,
     name: &str,
     slot: Option<&SlotInfo>,
-    view: Option<&View>,
+    view: Option<&RelayView>,
 ) -> Result<Option<Failure>, Failure> {
     let Some(slot) = slot else { return Ok(None) };
     let Context { config, settings, session } = context;
-    let incompatibility = wrong_kind(name, slot, &settings.dbname);
+    let incompatibility = slot_incompatibility(name, slot, &settings.dbname);
     if incompatibility.is_some() || !slot.is_lost() {
         return Ok(incompatibility);
     }
 
-    let unprocessed = Unsent::count(session, &config.source, view).await?;
+    let unprocessed = UnprocessedRows::count(session, &config.source, view).await?;
     let reason = slot.invalidation_reason.as_deref().unwrap_or("required WAL was removed");
     let position = slot.confirmed_flush_lsn.unwrap_or_default();
     let status = slot.wal_status.as_deref().unwrap_or("unknown");
@@ -193,7 +197,7 @@ async fn never_usable(
 }
 
 /// Returns a failure unless the slot is a persistent pgoutput slot of `database`, without two-phase decoding.
-pub fn wrong_kind(name: &str, slot: &SlotInfo, database: &str) -> Option<Failure> {
+pub fn slot_incompatibility(name: &str, slot: &SlotInfo, database: &str) -> Option<Failure> {
     let problem = match (&slot.plugin, &slot.database) {
         (None, _) => "is a physical slot".to_owned(),
         (Some(plugin), _) if plugin != PLUGIN => {
@@ -214,7 +218,7 @@ pub fn wrong_kind(name: &str, slot: &SlotInfo, database: &str) -> Option<Failure
 }
 
 /// Describes the usable slot `name`. The finding is a warning if a client other than the relay `relay` holds the slot.
-fn state(relay: &str, name: &str, slot: &SlotInfo) -> Finding {
+fn slot_status_finding(relay: &str, name: &str, slot: &SlotInfo) -> Finding {
     let subject = format!("slot `{name}`");
     let failover = if slot.failover { ", failover" } else { "" };
     let position = slot.confirmed_flush_lsn.unwrap_or_default();
@@ -237,7 +241,7 @@ fn state(relay: &str, name: &str, slot: &SlotInfo) -> Finding {
 mod tests {
     use super::*;
 
-    fn slot() -> SlotInfo {
+    fn compatible_slot() -> SlotInfo {
         SlotInfo {
             plugin: Some("pgoutput".to_owned()),
             database: Some("shop".to_owned()),
@@ -247,25 +251,28 @@ mod tests {
     }
 
     #[test]
-    fn only_a_persistent_pgoutput_slot_of_this_database_will_do() {
-        assert!(wrong_kind("s", &slot(), "shop").is_none());
+    fn only_a_persistent_pgoutput_slot_of_this_database_is_compatible() {
+        assert!(slot_incompatibility("s", &compatible_slot(), "shop").is_none());
         for (slot, part) in [
-            (SlotInfo { plugin: None, ..slot() }, "physical"),
-            (SlotInfo { plugin: Some("wal2json".to_owned()), ..slot() }, "`wal2json`"),
-            (SlotInfo { database: Some("other".to_owned()), ..slot() }, "`other`, not to `shop`"),
-            (SlotInfo { temporary: true, ..slot() }, "temporary"),
-            (SlotInfo { two_phase: true, ..slot() }, "two_phase"),
+            (SlotInfo { plugin: None, ..compatible_slot() }, "physical"),
+            (SlotInfo { plugin: Some("wal2json".to_owned()), ..compatible_slot() }, "`wal2json`"),
+            (
+                SlotInfo { database: Some("other".to_owned()), ..compatible_slot() },
+                "`other`, not to `shop`",
+            ),
+            (SlotInfo { temporary: true, ..compatible_slot() }, "temporary"),
+            (SlotInfo { two_phase: true, ..compatible_slot() }, "two_phase"),
         ] {
-            let failure = wrong_kind("s", &slot, "shop").unwrap();
+            let failure = slot_incompatibility("s", &slot, "shop").unwrap();
             assert!(failure.to_string().contains(part), "{failure}");
         }
     }
 
     #[test]
     fn a_slot_is_lost_by_status_or_by_reason() {
-        assert!(!slot().is_lost());
-        assert!(SlotInfo { wal_status: Some("lost".to_owned()), ..slot() }.is_lost());
+        assert!(!compatible_slot().is_lost());
+        assert!(SlotInfo { wal_status: Some("lost".to_owned()), ..compatible_slot() }.is_lost());
         let idle = Some("idle_timeout".to_owned());
-        assert!(SlotInfo { invalidation_reason: idle, ..slot() }.is_lost());
+        assert!(SlotInfo { invalidation_reason: idle, ..compatible_slot() }.is_lost());
     }
 }

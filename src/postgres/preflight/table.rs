@@ -20,35 +20,35 @@ use crate::routing::Router;
 
 /// Why the preflight runs, which decides how strictly it treats a table's current columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reading {
+pub enum PreflightPurpose {
     /// The setup is validated for future rows, as by `pgoutbox check`. A missing column is an error.
-    New,
+    Validate,
     /// A relay is starting. A missing column is only a warning, because older rows in the WAL may still have it. The
     /// first row without it cannot be delivered.
-    Old,
+    Start,
 }
 
 /// Checks every table and then the publication, and records the results in `preflight`. The publication is skipped if
 /// a table's columns do not match the configuration, because the columns that it must include are then unknown.
-pub async fn ask(
+pub async fn check(
     context: &Context<'_>,
     router: &Router,
-    purpose: Reading,
+    purpose: PreflightPurpose,
     preflight: &mut Preflight,
 ) -> Result<(), Failure> {
     let Context { config, session, .. } = context;
     let source = &config.source;
     let findings = &mut preflight.findings;
-    let tables = publication::tables(session, source).await?;
+    let tables = publication::configured_tables(session, source).await?;
     let catalog = Catalog::read(session, source, Vec::new()).await?;
 
     let mut columns_needed = Vec::new();
     for (index, table) in tables.iter().enumerate() {
-        match needed(router, table, catalog.declared_columns(table), purpose) {
+        match required_columns(router, table, catalog.declared_columns(table), purpose) {
             Ok(columns) => columns_needed.push(columns),
             Err(failure) => findings.push(Finding::from_failure(subject(table), &failure)),
         }
-        let denied = select_denied(context, table).await?;
+        let denied = check_select_privilege(context, table).await?;
         // A table that only matches a pattern, such as one tenant's, must not keep the relay from starting. Such tables
         // follow the named ones in `tables`.
         let is_named = index < source.tables.len();
@@ -70,13 +70,13 @@ pub async fn ask(
         let mut coverage =
             publication::coverage(session, source, &tables, &columns_needed, &filters).await?;
         // If a missing table was renamed, its failure should give the new name.
-        relays::explain_missing(session, &mut coverage).await?;
-        findings.extend(lines(source, &tables, &coverage));
-        preflight.restricted = coverage.restricted.iter().map(restricted).collect();
-        findings.extend(preflight.restricted.iter().cloned());
+        relays::explain_missing_tables(session, &mut coverage).await?;
+        findings.extend(coverage_findings(source, &tables, &coverage));
+        preflight.restrictions = coverage.restricted.iter().map(restriction_finding).collect();
+        findings.extend(preflight.restrictions.iter().cloned());
         preflight.coverage = Some(coverage);
     }
-    preflight.needed = tables.iter().map(TableName::from).zip(columns_needed).collect();
+    preflight.required_columns = tables.iter().map(TableName::from).zip(columns_needed).collect();
     Ok(())
 }
 
@@ -88,11 +88,11 @@ pub async fn coverage(
 ) -> Result<Coverage, Failure> {
     let router = Router::new(config);
     let mut columns_needed = Vec::new();
-    let tables = publication::tables(session, &config.source).await?;
+    let tables = publication::configured_tables(session, &config.source).await?;
     let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
     for table in &tables {
         let columns = catalog.declared_columns(table);
-        columns_needed.push(needed(&router, table, columns, Reading::New)?);
+        columns_needed.push(required_columns(&router, table, columns, PreflightPurpose::Validate)?);
     }
     let filters = catalog.shard_predicates();
     publication::coverage(session, &config.source, &tables, &columns_needed, &filters).await
@@ -100,18 +100,18 @@ pub async fn coverage(
 
 /// Returns the `existing` columns that events are built from, which must be published. A table that does not exist has
 /// none, and is reported by the coverage check.
-fn needed(
+fn required_columns(
     router: &Router,
     table: &TableConfig,
     existing: Vec<Column>,
-    purpose: Reading,
+    purpose: PreflightPurpose,
 ) -> Result<Vec<String>, Failure> {
     if existing.is_empty() {
         return Ok(Vec::new());
     }
     let shape = match Shape::resolve(table, existing) {
         Ok(shape) => shape,
-        Err(failure) if purpose == Reading::Old => {
+        Err(failure) if purpose == PreflightPurpose::Start => {
             warn!(%failure, "new rows cannot be read");
             return Ok(Vec::new());
         }
@@ -122,14 +122,19 @@ fn needed(
 }
 
 /// Reports what the publication omits, or that it covers every table. Also warns about missing replica identities.
-fn lines(source: &PostgresConfig, tables: &[TableConfig], coverage: &Coverage) -> Vec<Finding> {
+fn coverage_findings(
+    source: &PostgresConfig,
+    tables: &[TableConfig],
+    coverage: &Coverage,
+) -> Vec<Finding> {
     let publication = &source.publication;
-    let mut findings: Vec<_> = coverage.gaps.iter().map(Finding::of).collect();
+    let mut findings: Vec<_> =
+        coverage.omissions.iter().map(Finding::from_failure_with_leading_subject).collect();
     if findings.is_empty() {
         let mut named: Vec<_> = source.tables.iter().map(subject).collect();
         // The tables of a pattern are only counted, because there may be thousands.
         named.extend(source.patterns.iter().map(|pattern| {
-            let matches_pattern = |it: &&TableConfig| pattern.fits(&it.schema, &it.table);
+            let matches_pattern = |it: &&TableConfig| pattern.matches(&it.schema, &it.table);
             format!(
                 "every table matching `{}` (currently {})",
                 pattern.name(),
@@ -146,18 +151,23 @@ fn lines(source: &PostgresConfig, tables: &[TableConfig], coverage: &Coverage) -
         findings.push(Finding::ok(format!("publication `{publication}`"), message));
     }
 
-    findings.extend(coverage.endangered.iter().map(|table| endangered(source, table)));
+    findings.extend(
+        coverage
+            .without_replica_identity
+            .iter()
+            .map(|table| replica_identity_warning(source, table)),
+    );
     findings
 }
 
 /// Reports a row filter or column list. It is assumed to be deliberate, so it is not a warning.
-fn restricted((table, restriction): &(TableName, String)) -> Finding {
+fn restriction_finding((table, restriction): &(TableName, String)) -> Finding {
     Finding::ok(format!("table `{table}`"), format!("is published {restriction}"))
 }
 
 /// Warns that the application's updates or deletes on `table` will fail, because the publication publishes them.
 /// `without_identity` lists the table itself, or those of its partitions, that lack a replica identity.
-pub fn endangered(
+pub fn replica_identity_warning(
     source: &PostgresConfig,
     (table, without_identity): &(TableName, Vec<TableName>),
 ) -> Finding {
@@ -166,7 +176,7 @@ pub fn endangered(
         "has no primary key or replica identity, but publication `{publication}` publishes \
          updates or deletes: the application's UPDATE or DELETE statements will fail"
     );
-    let required_operations = publication::operations(source);
+    let required_operations = publication::required_operations(source);
     let fix =
         if required_operations.iter().any(|operation| ["update", "delete"].contains(operation)) {
             let alter =
@@ -185,7 +195,7 @@ pub fn endangered(
 
 /// Returns an error finding if the role may not read the table. It tries a `SELECT`, because a catalog query would miss
 /// some ways of granting privileges.
-pub async fn select_denied(
+pub async fn check_select_privilege(
     context: &Context<'_>,
     table: &TableConfig,
 ) -> Result<Option<Finding>, Failure> {

@@ -20,19 +20,21 @@ use postgres_protocol::message::backend::{
 use postgres_protocol::message::frontend;
 use tokio::time::Instant;
 
-use super::pacing::NEARBY;
+use super::pacing::MAX_NEARBY_ROUND_TRIP;
 use super::socket::Transport;
-use crate::postgres::client::pooler::NEED_MARK;
-use crate::postgres::client::{self, HasSqlState as _, ROLE, Servers, Settings, SqlState};
+use crate::postgres::client::pooler::REQUIRE_DIRECT_SQL;
+use crate::postgres::client::{
+    self, HasSqlState as _, SERVER_ROLE_SQL, Servers, Settings, SqlState,
+};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
 /// No response before CopyBoth comes near this size, so a larger one means that the peer is not PostgreSQL.
-const MAX_ANSWER: usize = 1024 * 1024;
+const MAX_RESPONSE_BYTES: usize = 1024 * 1024;
 /// How many round trips to measure. The shortest counts, because a busy host delays some.
-const PINGS: usize = 8;
+const ROUND_TRIP_SAMPLES: usize = 8;
 /// Bounds the memory for a result. The queries on this connection return one or two rows.
-const MAX_ROWS: usize = 100;
+const MAX_RESULT_ROWS: usize = 100;
 /// `postgres-protocol` does not know a CopyBothResponse, but it has the form of a CopyOutResponse.
 const COPY_BOTH_RESPONSE_TAG: u8 = b'W';
 /// Applies two settings that depend on the server, and so cannot be in the startup message:
@@ -40,13 +42,13 @@ const COPY_BOTH_RESPONSE_TAG: u8 = b'W';
 /// - It disables `transaction_timeout`, a name that servers before PostgreSQL 17 would reject. The walsender decodes a
 ///   large transaction in a transaction of its own, which lasts as long as the broker takes.
 /// - It turns off encoding conversion for an SQL_ASCII database, which would refuse to send bytes that are not UTF-8.
-const PIN: &str = "\
+const CONDITIONAL_SETTINGS_SQL: &str = "\
 SELECT pg_catalog.set_config(name, CASE name WHEN 'client_encoding' THEN 'SQL_ASCII' ELSE '0' END, false)
 FROM pg_catalog.pg_settings
 WHERE name = 'transaction_timeout'
    OR name = 'client_encoding' AND pg_catalog.current_setting('server_encoding') = 'SQL_ASCII'";
 /// Returns the walsender's process ID, and its `wal_sender_timeout` in milliseconds (0 if disabled).
-const SESSION: &str = "\
+const WALSENDER_INFO_SQL: &str = "\
 SELECT pg_catalog.pg_backend_pid(), setting
 FROM pg_catalog.pg_settings
 WHERE name = 'wal_sender_timeout'";
@@ -70,7 +72,7 @@ pub struct Identity {
     pub timeline: u32,
     /// End of the WAL that has been flushed.
     pub xlogpos: Lsn,
-    pub walsender: i32,
+    pub walsender_pid: i32,
     /// The effective setting. Zero means that it is disabled.
     pub wal_sender_timeout: Duration,
 }
@@ -84,17 +86,17 @@ impl Connection {
         wal_sender_timeout: Option<Duration>,
     ) -> Result<Self, Failure> {
         // This fetches the current password, which may have been rotated.
-        let settings = &settings.renewed()?;
-        let mut servers = Servers::of(settings);
+        let settings = &settings.with_current_password_blocking()?;
+        let mut servers = Servers::new(settings);
         loop {
             let server = servers.try_next()?;
             match Self::connect_to(&server, application_name, wal_sender_timeout) {
                 Ok(connection) => {
-                    servers.accept(&server);
+                    servers.record_success(&server);
                     return Ok(connection);
                 }
                 // The next host is tried, unless the failure needs an operator, as a wrong password does.
-                Err(failure) => servers.pass_over(&server, failure)?,
+                Err(failure) => servers.record_failure(&server, failure)?,
             }
         }
     }
@@ -106,11 +108,11 @@ impl Connection {
     ) -> Result<Self, Failure> {
         let deadline = Instant::now() + settings.connect_timeout;
         let transport = open::open(settings, deadline)?;
-        Self::over(transport, settings, (application_name, wal_sender_timeout), deadline)
+        Self::from_transport(transport, settings, (application_name, wal_sender_timeout), deadline)
     }
 
     /// Logs in to the server at the other end of `transport`, checks `target_session_attrs`, and configures the session.
-    pub(super) fn over(
+    pub(super) fn from_transport(
         transport: Transport,
         settings: &Settings,
         (application_name, wal_sender_timeout): (&str, Option<Duration>),
@@ -122,7 +124,7 @@ impl Connection {
         let parameters = (application_name, wal_sender_timeout);
         connection.log_in(settings, parameters, deadline).map_err(|failure| {
             let failure = failure.while_doing(&format!("connecting to `{settings}`"));
-            let failure = settings.explained(failure);
+            let failure = settings.explain_if_pooler(failure);
             if !failure.is(SqlState::INSUFFICIENT_PRIVILEGE) {
                 return failure;
             }
@@ -133,19 +135,19 @@ impl Connection {
             ))
         })?;
 
-        if settings.is_choosy() {
-            let row = connection.query("query the server role", ROLE)?.concat();
+        if settings.needs_role_check() {
+            let row = connection.query("query the server role", SERVER_ROLE_SQL)?.concat();
             let field = |index: usize| row.get(index)?.as_deref();
             let in_recovery = field(0);
             let is_read_only = field(1);
-            settings.accept(in_recovery, is_read_only)?;
+            settings.check_server_role(in_recovery, is_read_only)?;
         }
 
         // The first statement fails behind a pooler, which would leak the settings to other clients.
-        let sql = format!("{NEED_MARK}; {PIN}");
+        let sql = format!("{REQUIRE_DIRECT_SQL}; {CONDITIONAL_SETTINGS_SQL}");
         connection
             .query("set session parameters", &sql)
-            .map_err(|failure| settings.explained(failure))?;
+            .map_err(|failure| settings.explain_if_pooler(failure))?;
         Ok(connection)
     }
 
@@ -154,7 +156,7 @@ impl Connection {
         let mut fields = self.query(action, "IDENTIFY_SYSTEM")?.concat();
         // The fourth column, the database name, is not needed.
         fields.truncate(3);
-        fields.extend(self.query(action, SESSION)?.concat());
+        fields.extend(self.query(action, WALSENDER_INFO_SQL)?.concat());
 
         let field = |index: usize| fields.get(index)?.as_deref();
         let identity = || {
@@ -162,7 +164,7 @@ impl Connection {
                 system_identifier: field(0)?.to_owned(),
                 timeline: field(1)?.parse().ok()?,
                 xlogpos: field(2)?.parse().ok()?,
-                walsender: field(3)?.parse().ok()?,
+                walsender_pid: field(3)?.parse().ok()?,
                 wal_sender_timeout: Duration::from_millis(field(4)?.parse().ok()?),
             })
         };
@@ -170,19 +172,19 @@ impl Connection {
     }
 
     /// Chooses the read pacing by the round-trip time of an empty query, which unlike TCP's includes any proxy.
-    pub fn tune(&mut self) -> Result<(), Failure> {
+    pub fn tune_read_pacing(&mut self) -> Result<(), Failure> {
         let mut shortest = Duration::MAX;
-        for ping in 0..PINGS {
+        for ping in 0..ROUND_TRIP_SAMPLES {
             let sent = Instant::now();
             self.query("measure the round-trip time", "")?;
             shortest = shortest.min(sent.elapsed());
             // Two samples suffice for a distant server, where more would only delay the start.
-            let is_clearly_distant = shortest > NEARBY * 20;
+            let is_clearly_distant = shortest > MAX_NEARBY_ROUND_TRIP * 20;
             if ping > 0 && is_clearly_distant {
                 break;
             }
         }
-        self.transport.socket.tune(shortest);
+        self.transport.socket.tune_receive_window(shortest);
         Ok(())
     }
 
@@ -210,18 +212,18 @@ impl Connection {
 
     /// Runs one command or query, and returns its rows as text. A NULL value is `None`.
     pub fn query(&mut self, action: &str, sql: &str) -> Result<Vec<Vec<Option<String>>>, Failure> {
-        self.query_within(action, sql, self.timeout)
+        self.query_with_timeout(action, sql, self.timeout)
     }
 
     /// Runs a command like [`Self::query`], but with its own timeout.
-    pub fn query_within(
+    pub fn query_with_timeout(
         &mut self,
         action: &str,
         sql: &str,
         timeout: Duration,
     ) -> Result<Vec<Vec<Option<String>>>, Failure> {
         self.send(action, |out| frontend::query(sql, out))?;
-        self.until_ready(action, Instant::now() + timeout)
+        self.read_until_ready(action, Instant::now() + timeout)
     }
 
     /// Sends START_REPLICATION (`sql`) and waits for CopyBoth. The wait is not bounded by the
@@ -231,11 +233,11 @@ impl Connection {
         self.send(action, |out| frontend::query(sql, out))?;
         let deadline = Instant::now() + timeout;
         loop {
-            match self.answer(action, deadline)? {
+            match self.read_message(action, deadline)? {
                 // `read_message` presents a CopyBothResponse as this variant.
                 Message::CopyOutResponse(_) => return Ok(()),
                 Message::NoticeResponse(_) | Message::ParameterStatus(_) => {}
-                _ => return Err(unexpected(action)),
+                _ => return Err(protocol_violation(action)),
             }
         }
     }
@@ -249,24 +251,24 @@ impl Connection {
         encode_message(&mut out)
             .and_then(|()| self.transport.write_all(&out))
             .and_then(|()| self.transport.flush())
-            .map_err(|error| lost(action, error))
+            .map_err(|error| connection_failure(action, error))
     }
 
     /// Reads messages up to ReadyForQuery, and returns the rows among them.
-    fn until_ready(
+    fn read_until_ready(
         &mut self,
         action: &str,
         deadline: Instant,
     ) -> Result<Vec<Vec<Option<String>>>, Failure> {
         let mut rows = Vec::new();
         loop {
-            match self.answer(action, deadline)? {
-                Message::DataRow(row) if rows.len() < MAX_ROWS => {
+            match self.read_message(action, deadline)? {
+                Message::DataRow(row) if rows.len() < MAX_RESULT_ROWS => {
                     rows.push(text_row(&row, action)?)
                 }
                 Message::ReadyForQuery(_) => return Ok(rows),
                 Message::DataRow(_) | Message::CopyOutResponse(_) => {
-                    return Err(unexpected(action));
+                    return Err(protocol_violation(action));
                 }
                 _ => {}
             }
@@ -274,19 +276,22 @@ impl Connection {
     }
 
     /// Waits for the server's next message. An ErrorResponse is returned as a failure.
-    fn answer(&mut self, action: &str, deadline: Instant) -> Result<Message, Failure> {
+    fn read_message(&mut self, action: &str, deadline: Instant) -> Result<Message, Failure> {
         loop {
             if let Some(tag) = self.inbound.first_mut()
                 && *tag == COPY_BOTH_RESPONSE_TAG
             {
                 *tag = COPY_OUT_RESPONSE_TAG;
             }
-            let header = Header::parse(&self.inbound).map_err(|error| lost(action, error))?;
+            let header =
+                Header::parse(&self.inbound).map_err(|error| connection_failure(action, error))?;
             let length = header.map_or(0, Header::len);
-            if usize::try_from(length).is_ok_and(|length| length > MAX_ANSWER) {
-                return Err(unexpected(action));
+            if usize::try_from(length).is_ok_and(|length| length > MAX_RESPONSE_BYTES) {
+                return Err(protocol_violation(action));
             }
-            match Message::parse(&mut self.inbound).map_err(|error| lost(action, error))? {
+            match Message::parse(&mut self.inbound)
+                .map_err(|error| connection_failure(action, error))?
+            {
                 Some(Message::ErrorResponse(error)) => {
                     return Err(server_failure(action, error.fields()));
                 }
@@ -309,13 +314,13 @@ impl Connection {
         let Self { transport, inbound, .. } = self;
         match transport.socket.set_read_timeout(time_left).and_then(|()| transport.read(&mut chunk))
         {
-            Ok(0) => Err(lost(action, io::ErrorKind::UnexpectedEof.into())),
+            Ok(0) => Err(connection_failure(action, io::ErrorKind::UnexpectedEof.into())),
             Ok(read) => {
                 inbound.extend_from_slice(chunk.get(..read).unwrap_or_default());
                 Ok(())
             }
             Err(error) if is_timeout(&error) => Ok(()),
-            Err(error) => Err(lost(action, error)),
+            Err(error) => Err(connection_failure(action, error)),
         }
     }
 }
@@ -329,8 +334,8 @@ pub(super) fn is_timeout(error: &io::Error) -> bool {
 }
 
 /// Converts an I/O error into a failure. It is transient, unless it is a TLS error that an operator must fix.
-pub(super) fn lost(action: &str, error: io::Error) -> Failure {
-    let fix = client::tls::fix(&error);
+pub(super) fn connection_failure(action: &str, error: io::Error) -> Failure {
+    let fix = client::tls::rejection_fix(&error);
     let what = match is_timeout(&error) {
         true => "the server did not respond in time",
         false => "the replication connection was lost",
@@ -364,7 +369,7 @@ pub(super) fn server_failure(action: &str, mut fields: ErrorFields<'_>) -> Failu
     client::from_server(action, &error)
 }
 
-fn unexpected(action: &str) -> Failure {
+fn protocol_violation(action: &str) -> Failure {
     Failure::transient(format!("cannot {action}: the response violates the PostgreSQL protocol"))
 }
 
@@ -373,5 +378,5 @@ fn text_row(row: &DataRowBody, action: &str) -> Result<Vec<Option<String>>, Fail
     row.ranges()
         .map(|range| Ok(range.and_then(|range| row.buffer().get(range)).map(text)))
         .collect()
-        .map_err(|error| lost(action, error))
+        .map_err(|error| connection_failure(action, error))
 }

@@ -9,15 +9,15 @@ use std::ops::Range;
 use openssl::ssl::{self, ErrorCode, Ssl, SslRef, SslStream};
 
 /// The maximum size of one read from the socket.
-const INBOUND_BYTES: usize = 128 * 1024;
+const INBOUND_BUFFER_BYTES: usize = 128 * 1024;
 
 /// The TLS state of a connection. It does not own the socket, which the caller passes to each method.
 #[derive(Debug)]
-pub(super) struct Encrypted(SslStream<Records>);
+pub(super) struct BufferedTls(SslStream<Records>);
 
-impl Encrypted {
+impl BufferedTls {
     pub(super) fn new(session: Ssl) -> io::Result<Self> {
-        let inbound = vec![0; INBOUND_BYTES].into();
+        let inbound = vec![0; INBOUND_BUFFER_BYTES].into();
         Ok(Self(SslStream::new(session, Records { inbound, unread: 0..0, outbound: Vec::new() })?))
     }
 
@@ -27,12 +27,12 @@ impl Encrypted {
 
     /// Advances the handshake with the bytes received so far. Returns its result, or `None` if the caller must call
     /// [`Self::receive`] and try again. The outer error comes from the socket.
-    pub(super) fn shake_hands(
+    pub(super) fn continue_handshake(
         &mut self,
         socket: &mut impl Write,
     ) -> io::Result<Option<Result<(), ssl::Error>>> {
         let step = self.0.connect();
-        let sent = self.send(socket);
+        let sent = self.flush_outbound(socket);
         match step {
             Ok(()) => sent.map(|()| Some(Ok(()))),
             Err(error) if error.code() == ErrorCode::WANT_READ => sent.map(|()| None),
@@ -73,10 +73,10 @@ impl Encrypted {
 
     pub(super) fn write(&mut self, socket: &mut impl Write, buffer: &[u8]) -> io::Result<usize> {
         let written = self.0.write(buffer)?;
-        self.send(socket).map(|()| written)
+        self.flush_outbound(socket).map(|()| written)
     }
 
-    fn send(&mut self, socket: &mut impl Write) -> io::Result<()> {
+    fn flush_outbound(&mut self, socket: &mut impl Write) -> io::Result<()> {
         let outbound = &mut self.0.get_mut().outbound;
         let sent = socket.write_all(outbound);
         outbound.clear();
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     /// Completes a handshake, and returns the client's TLS state, the client's socket and the server's stream.
-    fn connected() -> (Encrypted, UnixStream, SslStream<UnixStream>) {
+    fn connected() -> (BufferedTls, UnixStream, SslStream<UnixStream>) {
         let self_signed = rcgen::generate_simple_self_signed(["db".to_owned()]).unwrap();
         let key = PKey::private_key_from_der(&self_signed.signing_key.serialize_der()).unwrap();
         let mut context = SslContext::builder(SslMethod::tls()).unwrap();
@@ -141,17 +141,18 @@ mod tests {
         let context = context.build();
 
         let (mut client_socket, server_socket) = UnixStream::pair().unwrap();
-        let mut client = Encrypted::new(Ssl::new(&context).unwrap()).unwrap();
+        let mut client = BufferedTls::new(Ssl::new(&context).unwrap()).unwrap();
         let server =
             thread::spawn(move || Ssl::new(&context).unwrap().accept(server_socket).unwrap());
-        while client.shake_hands(&mut client_socket).unwrap().transpose().unwrap().is_none() {
+        while client.continue_handshake(&mut client_socket).unwrap().transpose().unwrap().is_none()
+        {
             client.receive(&mut client_socket).unwrap();
         }
         (client, client_socket, server.join().unwrap())
     }
 
     #[test]
-    fn one_read_brings_all_records_that_have_come() {
+    fn one_socket_read_buffers_all_available_records() {
         let (mut client, mut socket, mut server) = connected();
         for number in 0..100 {
             server.write_all(&[number]).unwrap();

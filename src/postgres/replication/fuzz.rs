@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::connection::Connection;
 use super::socket::{Socket, Transport};
-use super::stream::{Filled, Stream};
+use super::stream::{FillOutcome, Stream};
 use crate::postgres::client::Settings;
 use crate::primitives::failure::Failure;
 use crate::primitives::window::Window;
@@ -23,39 +23,46 @@ use crate::primitives::window::Window;
 /// The `application_name`, and no override of `wal_sender_timeout`.
 const LOGIN_PARAMETERS: (&str, Option<Duration>) = ("fuzz", None);
 /// The input is truncated to this size. It fits into a socket's buffer, so writing it never blocks.
-const MOST: usize = 64 * 1024;
+const MAX_INPUT_BYTES: usize = 64 * 1024;
 /// Replaces the client's SCRAM nonce in recorded logins, because the real nonce is random.
-pub const NONCE: &str = "THE-NONCE-OF-THE-CLIENT-";
+pub const NONCE_PLACEHOLDER: &str = "THE-NONCE-OF-THE-CLIENT-";
 
 /// This timeout never expires, because the whole input and its end are in the socket before the client reads.
-const NO_WAIT: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Fuzzes the login and `IDENTIFY_SYSTEM`, and asserts that no error reveals the password.
 pub fn login(bytes: &[u8]) {
     let settings = Settings::parse("host=db user=relay password=hush-hush", None);
     let settings = settings.expect("a connection string");
-    let (_server, transport) = said(bytes);
-    let identity =
-        Connection::over(transport, &settings, LOGIN_PARAMETERS, Instant::now() + NO_WAIT)
-            .and_then(|mut connection| connection.identify());
+    let (_server, transport) = fake_server(bytes);
+    let identity = Connection::from_transport(
+        transport,
+        &settings,
+        LOGIN_PARAMETERS,
+        Instant::now() + READ_TIMEOUT,
+    )
+    .and_then(|mut connection| connection.identify());
     if let Err(failure) = identity {
         let text = format!("{failure} {failure:?} {:?}", failure.known_fix());
         assert!(!text.contains("hush-hush"), "{text}");
     }
-    scram(bytes);
+    replay_scram(bytes);
 }
 
 /// Replays the SCRAM messages in `bytes` with the client's real nonce. In [`login`], the wrong nonce ends the exchange
 /// at its first step.
-fn scram(bytes: &[u8]) {
+fn replay_scram(bytes: &[u8]) {
     let mut client = ScramSha256::new(b"hush-hush", ChannelBinding::unsupported());
     let client_first_message = String::from_utf8_lossy(client.message()).into_owned();
     let client_nonce = client_first_message.split_once("r=").map_or("", |(_, nonce)| nonce);
-    let Some(at) = bytes.windows(NONCE.len()).position(|part| part == NONCE.as_bytes()) else {
+    let Some(at) = bytes
+        .windows(NONCE_PLACEHOLDER.len())
+        .position(|part| part == NONCE_PLACEHOLDER.as_bytes())
+    else {
         return;
     };
     let mut bytes = bytes.to_vec();
-    bytes.splice(at..at + NONCE.len(), client_nonce.bytes());
+    bytes.splice(at..at + NONCE_PLACEHOLDER.len(), client_nonce.bytes());
     let mut bytes = BytesMut::from(&*bytes);
 
     // Only complete messages are parsed, because the parser would allocate whatever length a truncated one declares.
@@ -79,26 +86,32 @@ fn scram(bytes: &[u8]) {
 /// Fuzzes the replication stream, from the CopyBothResponse on. Oversized messages have their own parser, so the input
 /// is read twice: with a size limit that most messages exceed, and with one that all of them meet.
 pub fn replication(bytes: &[u8]) {
-    for max_message_bytes in [64, MOST] {
-        drop(read(bytes, max_message_bytes));
+    for max_message_bytes in [64, MAX_INPUT_BYTES] {
+        drop(read_stream_until_error(bytes, max_message_bytes));
     }
 }
 
-fn read(bytes: &[u8], max_message_bytes: usize) -> Result<(), Failure> {
-    let (_server, transport) = said(bytes);
-    let connection = Connection { transport, inbound: BytesMut::new(), timeout: NO_WAIT };
-    let mut stream = Stream::start(connection, "", NO_WAIT, Window::new(MOST), max_message_bytes)?;
+fn read_stream_until_error(bytes: &[u8], max_message_bytes: usize) -> Result<(), Failure> {
+    let (_server, transport) = fake_server(bytes);
+    let connection = Connection { transport, inbound: BytesMut::new(), timeout: READ_TIMEOUT };
+    let mut stream = Stream::start(
+        connection,
+        "",
+        READ_TIMEOUT,
+        Window::new(MAX_INPUT_BYTES),
+        max_message_bytes,
+    )?;
     loop {
         while stream.next_frame()?.is_some() {}
-        assert_eq!(stream.fill()?, Filled::Some, "nobody else holds the window");
+        assert_eq!(stream.fill()?, FillOutcome::Received, "nobody else holds the window");
     }
 }
 
 /// Returns the socket of a fake server that has sent `bytes` and an end of file, and the client's transport. The caller
 /// must keep the server's socket open, or the client's writes fail.
-fn said(bytes: &[u8]) -> (UnixStream, Transport) {
+fn fake_server(bytes: &[u8]) -> (UnixStream, Transport) {
     let (client, mut server) = UnixStream::pair().expect("two sockets");
-    let written = server.write_all(bytes.get(..MOST).unwrap_or(bytes));
+    let written = server.write_all(bytes.get(..MAX_INPUT_BYTES).unwrap_or(bytes));
     written.and_then(|()| server.shutdown(Shutdown::Write)).expect("room in the socket");
     let socket = Socket::new(client.into()).expect("a socket");
     (server, Transport::plain(socket))
@@ -109,14 +122,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_without_an_end_is_given_up() {
+    fn a_response_with_more_than_100_rows_is_a_protocol_violation() {
         let authentication_ok = b"R\0\0\0\x08\0\0\0\0";
         let empty_row = b"D\0\0\0\x06\0\0";
-        let (_server, transport) = said(&[&authentication_ok[..], &empty_row.repeat(101)].concat());
+        let (_server, transport) =
+            fake_server(&[&authentication_ok[..], &empty_row.repeat(101)].concat());
         let settings = Settings::parse("host=db user=relay", None).unwrap();
-        let deadline = Instant::now() + NO_WAIT;
-        let failure =
-            Connection::over(transport, &settings, LOGIN_PARAMETERS, deadline).unwrap_err();
+        let deadline = Instant::now() + READ_TIMEOUT;
+        let failure = Connection::from_transport(transport, &settings, LOGIN_PARAMETERS, deadline)
+            .unwrap_err();
         assert!(failure.to_string().contains("violates the PostgreSQL protocol"), "{failure}");
     }
 }

@@ -9,55 +9,55 @@
 //!
 //! For a nearby server, [`StrategySelector`] measures which is faster. A pause only follows a read that emptied the socket.
 
-mod trial;
+mod strategy;
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use self::trial::Trials;
+use self::strategy::StrategySelector;
 
 /// A read of fewer bytes has emptied the socket.
-const SHORT_READ: usize = 32 * 1024;
+const SHORT_READ_BYTES: usize = 32 * 1024;
 /// The short pause on a Unix socket. It ends before the socket's buffer (208 KiB) can fill.
-const UNIX_PAUSE: Duration = Duration::from_micros(200);
-const TCP_PAUSE: Duration = Duration::from_micros(500);
+const UNIX_SHORT_PAUSE: Duration = Duration::from_micros(200);
+const TCP_SHORT_PAUSE: Duration = Duration::from_micros(500);
 /// The pause within a transaction. It is brief, because a transaction's messages are sent back to back.
-const REST_PAUSE: Duration = Duration::from_micros(50);
+const MID_TRANSACTION_PAUSE: Duration = Duration::from_micros(50);
 const MAX_FILL_PAUSE: Duration = Duration::from_millis(20);
 /// How much the walsender should produce in one filling pause: several windows, but less than its send buffer.
-const FILL_BYTES: usize = 900 * 1024;
+const TARGET_BYTES_PER_PAUSE: usize = 900 * 1024;
 
 /// Beyond this round-trip time, a window that sustains [`WINDOW_BYTES_PER_MICROSECOND`] would hardly ever fill.
-pub(super) const NEARBY: Duration = Duration::from_micros(500);
+pub(super) const MAX_NEARBY_ROUND_TRIP: Duration = Duration::from_micros(500);
 /// The throughput that the window must allow. A walsender sends less than half of this.
-const WINDOW_RATE: usize = 400;
+const WINDOW_BYTES_PER_MICROSECOND: usize = 400;
 /// With a window near [`SHORT_READ_BYTES`], every read would appear to have emptied the socket.
-const MIN_WINDOW: usize = 96 * 1024;
+const MIN_WINDOW_BYTES: usize = 96 * 1024;
 /// The TCP maximum segment size to request, in place of loopback's default of 64 KiB.
 ///
 /// A sender whose segment does not fit into the rest of the window waits for a larger window, and a receiver announces
 /// only a window that has doubled (RFC 9293, section 3.8.6.2). With few segments per window, both would wait until the
 /// sender probes after 200 ms.
-pub(super) const MAX_SEGMENT: u32 = 8 * 1024;
-const _: () = assert!(MIN_WINDOW >= 8 * MAX_SEGMENT as usize, "few segments stall");
+pub(super) const MAX_SEGMENT_BYTES: u32 = 8 * 1024;
+const _: () = assert!(MIN_WINDOW_BYTES >= 8 * MAX_SEGMENT_BYTES as usize, "few segments stall");
 
 /// Tells the pacer what traffic the WAL reader expects next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Gathering {
+pub enum PacingMode {
     /// Data is read as soon as it arrives.
-    Nothing,
+    Immediate,
     /// The rest of a transaction is in flight.
-    Rest,
+    MidTransaction,
     /// Commits are frequent, so the next read waits this long to get several. The mode then reverts to `Immediate`.
-    Often(Duration),
+    Linger(Duration),
     /// The relay is behind, so throughput matters more than latency.
     Backlog,
 }
 
 #[derive(Debug)]
 pub(super) struct Pacer {
-    gathering: Gathering,
+    mode: PacingMode,
     /// The number of consecutive reads that emptied the socket.
     short_reads: u32,
     short_pause: Duration,
@@ -73,29 +73,29 @@ struct WindowFill {
     pause: Duration,
     /// When the last pause began, and the bytes read since.
     cycle: Option<(Instant, usize)>,
-    trials: Trials,
+    selector: StrategySelector,
 }
 
 impl Pacer {
     pub(super) fn new(is_unix: bool) -> Self {
-        let short_pause = if is_unix { UNIX_PAUSE } else { TCP_PAUSE };
-        Self { gathering: Gathering::Nothing, short_reads: 0, short_pause, fill: None }
+        let short_pause = if is_unix { UNIX_SHORT_PAUSE } else { TCP_SHORT_PAUSE };
+        Self { mode: PacingMode::Immediate, short_reads: 0, short_pause, fill: None }
     }
 
     /// Enables the filling strategy. The socket must already have the [`receive_buffer`] size for this round-trip time.
-    pub(super) fn fill_window(&mut self, round_trip: Duration) {
+    pub(super) fn enable_window_filling(&mut self, round_trip: Duration) {
         self.fill = Some(WindowFill {
             round_trip,
             // This is only a first guess, which every cycle adjusts.
             pause: MAX_FILL_PAUSE / 4,
             cycle: None,
-            trials: Trials::default(),
+            selector: StrategySelector::default(),
         });
     }
 
-    pub(super) fn set_gathering(&mut self, mode: Gathering) {
-        self.gathering = mode;
-        if mode != Gathering::Backlog
+    pub(super) fn set_mode(&mut self, mode: PacingMode) {
+        self.mode = mode;
+        if mode != PacingMode::Backlog
             && let Some(fill) = &mut self.fill
         {
             fill.cycle = None;
@@ -104,7 +104,7 @@ impl Pacer {
 
     /// Records that a read returned `bytes` bytes, into a buffer of `capacity` bytes.
     pub(super) fn on_read(&mut self, bytes: usize, capacity: usize) {
-        let is_short = bytes < SHORT_READ.min(capacity);
+        let is_short = bytes < SHORT_READ_BYTES.min(capacity);
         self.short_reads = if is_short { self.short_reads.saturating_add(1) } else { 0 };
         if let Some((_, total)) = self.fill.as_mut().and_then(|it| it.cycle.as_mut()) {
             *total = total.saturating_add(bytes);
@@ -112,21 +112,23 @@ impl Pacer {
     }
 
     /// Returns how long to sleep before the next read.
-    pub(super) fn pause(&mut self, now: Instant) -> Duration {
-        match (self.gathering, &mut self.fill) {
+    pub(super) fn next_pause(&mut self, now: Instant) -> Duration {
+        match (self.mode, &mut self.fill) {
             _ if self.short_reads == 0 => Duration::ZERO,
-            (Gathering::Nothing, _) => Duration::ZERO,
-            (Gathering::Rest, _) => REST_PAUSE,
-            (Gathering::Often(pause), _) => {
-                self.gathering = Gathering::Nothing;
+            (PacingMode::Immediate, _) => Duration::ZERO,
+            (PacingMode::MidTransaction, _) => MID_TRANSACTION_PAUSE,
+            (PacingMode::Linger(pause), _) => {
+                self.mode = PacingMode::Immediate;
                 pause
             }
-            (Gathering::Backlog, None) => self.short_pause,
+            (PacingMode::Backlog, None) => self.short_pause,
             // What waits in the server's send buffer arrives one round trip after the window opens.
-            (Gathering::Backlog, Some(fill)) if self.short_reads == 1 && fill.trials.fills() => {
+            (PacingMode::Backlog, Some(fill))
+                if self.short_reads == 1 && fill.selector.should_fill_window() =>
+            {
                 fill.round_trip
             }
-            (Gathering::Backlog, Some(fill)) => fill.next_cycle(now).unwrap_or(self.short_pause),
+            (PacingMode::Backlog, Some(fill)) => fill.next_cycle(now).unwrap_or(self.short_pause),
         }
     }
 }
@@ -136,22 +138,23 @@ impl WindowFill {
     fn next_cycle(&mut self, now: Instant) -> Option<Duration> {
         if let Some((began, bytes)) = self.cycle.replace((now, 0)) {
             let elapsed = now - began;
-            if self.trials.fills() {
+            if self.selector.should_fill_window() {
                 // The pause moves towards the one that would yield the target, by at most a factor of two per cycle.
-                let ideal = elapsed.mul_f64(FILL_BYTES as f64 / bytes.max(1) as f64);
+                let ideal = elapsed.mul_f64(TARGET_BYTES_PER_PAUSE as f64 / bytes.max(1) as f64);
                 let damped = ideal.clamp(self.pause / 2, self.pause * 2);
-                self.pause = damped.clamp(TCP_PAUSE, MAX_FILL_PAUSE);
+                self.pause = damped.clamp(TCP_SHORT_PAUSE, MAX_FILL_PAUSE);
             }
-            self.trials.record(bytes, elapsed);
+            self.selector.record(bytes, elapsed);
         }
-        self.trials.fills().then_some(self.pause)
+        self.selector.should_fill_window().then_some(self.pause)
     }
 }
 
 /// Returns the size in bytes for the socket's receive buffer, or `None` for a distant server, where the kernel chooses it.
 pub(super) fn receive_buffer(round_trip: Duration) -> Option<usize> {
-    (round_trip <= NEARBY)
-        .then(|| (round_trip.subsec_micros() as usize * WINDOW_RATE).max(MIN_WINDOW))
+    (round_trip <= MAX_NEARBY_ROUND_TRIP).then(|| {
+        (round_trip.subsec_micros() as usize * WINDOW_BYTES_PER_MICROSECOND).max(MIN_WINDOW_BYTES)
+    })
 }
 
 #[cfg(test)]
@@ -165,26 +168,27 @@ mod tests {
 
     /// Simulates 60 s of reading a backlog from a server with a send buffer of `send_buffer` bytes. Returns the average
     /// bytes per microsecond.
-    fn rate(send_buffer: usize) -> usize {
+    fn simulated_throughput(send_buffer: usize) -> usize {
         let is_unix = false;
         let mut pacer = Pacer::new(is_unix);
         let start = Instant::now();
-        pacer.fill_window(Duration::from_micros(100));
-        pacer.set_gathering(Gathering::Backlog);
+        pacer.enable_window_filling(Duration::from_micros(100));
+        pacer.set_mode(PacingMode::Backlog);
 
         let mut now = start;
         let mut queued = 0;
         let mut total = 0;
         while now < start + Duration::from_secs(60) {
             // The read itself takes one microsecond.
-            let micros = pacer.pause(now).as_micros() as usize + 1;
-            let open_micros = micros.min(MIN_WINDOW.saturating_sub(queued) / OPEN_WINDOW_RATE);
+            let micros = pacer.next_pause(now).as_micros() as usize + 1;
+            let open_micros =
+                micros.min(MIN_WINDOW_BYTES.saturating_sub(queued) / OPEN_WINDOW_RATE);
             let produced =
                 open_micros * OPEN_WINDOW_RATE + (micros - open_micros) * FULL_WINDOW_RATE;
-            queued = (queued + produced).min(MIN_WINDOW + send_buffer);
+            queued = (queued + produced).min(MIN_WINDOW_BYTES + send_buffer);
 
-            let read = queued.min(MIN_WINDOW);
-            pacer.on_read(read, MIN_WINDOW);
+            let read = queued.min(MIN_WINDOW_BYTES);
+            pacer.on_read(read, MIN_WINDOW_BYTES);
             now += Duration::from_micros(micros as u64);
             queued -= read;
             total += read;
@@ -195,18 +199,18 @@ mod tests {
     #[test]
     fn a_backlog_is_read_with_a_full_window() {
         // With a send buffer of 2 MiB, the throughput is closer to `FULL_WINDOW_RATE` than to `OPEN_WINDOW_RATE`.
-        assert!(rate(2 << 20) >= 70, "{}", rate(2 << 20));
+        assert!(simulated_throughput(2 << 20) >= 70, "{}", simulated_throughput(2 << 20));
     }
 
     #[test]
     fn a_server_with_a_small_send_buffer_is_not_throttled() {
         // With a send buffer of 64 KiB, the throughput still almost reaches `OPEN_WINDOW_RATE`.
-        assert!(rate(64 << 10) >= 28, "{}", rate(64 << 10));
+        assert!(simulated_throughput(64 << 10) >= 28, "{}", simulated_throughput(64 << 10));
     }
 
     #[test]
     fn the_window_grows_with_the_round_trip_and_is_unlimited_for_a_distant_server() {
         let buffers = [20, 400, 1000].map(|micros| receive_buffer(Duration::from_micros(micros)));
-        assert_eq!(buffers, [Some(MIN_WINDOW), Some(160_000), None]);
+        assert_eq!(buffers, [Some(MIN_WINDOW_BYTES), Some(160_000), None]);
     }
 }

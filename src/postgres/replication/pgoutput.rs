@@ -79,7 +79,7 @@ pub enum Streamed {
 
 /// A type byte that pgoutput does not use. The stream puts it in place of `M` when it discards the content of an
 /// oversized logical message, and keeps only the header and the length.
-pub const OMITTED_MESSAGE: u8 = b'm';
+pub const OMITTED_MESSAGE_TAG: u8 = b'm';
 
 /// The name and columns of a published table.
 #[derive(Clone, Debug, PartialEq, Eq)]

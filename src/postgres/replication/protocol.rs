@@ -7,20 +7,20 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use postgres_protocol::message::backend::{COPY_DATA_TAG, Message};
 
-use super::connection::{lost, server_failure};
+use super::connection::{connection_failure, server_failure};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
 /// Completes the error message "cannot …".
-pub(super) const DOING: &str = "read the replication stream";
+pub(super) const READ_ERROR_CONTEXT: &str = "read the replication stream";
 
 /// Seconds from 1970-01-01 to 2000-01-01, where PostgreSQL's clock begins.
 const POSTGRES_EPOCH: Duration = Duration::from_secs(946_684_800);
 
 /// The size of the tag and the length that start every protocol message.
-pub(super) const FRAME_HEADER: usize = 5;
+pub(super) const FRAME_HEADER_BYTES: usize = 5;
 /// The size of XLogData before its payload: type byte, start LSN, end LSN and send time.
-pub(super) const XLOG_DATA_HEADER: usize = 25;
+pub(super) const XLOG_DATA_HEADER_BYTES: usize = 25;
 /// The size of a keepalive: type byte, end LSN, send time and reply flag.
 const KEEPALIVE_BYTES: usize = 18;
 /// The length field of a status update: the field itself, type byte, three LSNs and the time, and reply flag.
@@ -44,32 +44,34 @@ pub enum Frame {
 
 impl Frame {
     /// Parses one complete message, including its header. An ErrorResponse becomes a failure, classified by SQLSTATE.
-    pub(super) fn read(tag: u8, mut message: Bytes) -> Result<Self, Failure> {
+    pub(super) fn parse(tag: u8, mut message: Bytes) -> Result<Self, Failure> {
         if tag == COPY_DATA_TAG {
-            message.advance(FRAME_HEADER);
-            return Self::copy_data(message);
+            message.advance(FRAME_HEADER_BYTES);
+            return Self::parse_copy_data(message);
         }
         let message = Message::parse(&mut BytesMut::from(&*message));
-        match message.map_err(|error| lost(DOING, error))? {
-            Some(Message::ErrorResponse(error)) => Err(server_failure(DOING, error.fields())),
+        match message.map_err(|error| connection_failure(READ_ERROR_CONTEXT, error))? {
+            Some(Message::ErrorResponse(error)) => {
+                Err(server_failure(READ_ERROR_CONTEXT, error.fields()))
+            }
             Some(Message::NoticeResponse(notice)) => {
-                Ok(Self::Notice(server_failure(DOING, notice.fields())))
+                Ok(Self::Notice(server_failure(READ_ERROR_CONTEXT, notice.fields())))
             }
             // CopyDone is followed by CommandComplete and ReadyForQuery.
             Some(Message::ReadyForQuery(_)) => Ok(Self::End),
             Some(Message::CopyDone | Message::CommandComplete(_) | Message::ParameterStatus(_)) => {
                 Ok(Self::Other)
             }
-            _ => Err(broken(&format!("unexpected message tag {:?}", char::from(tag)))),
+            _ => Err(protocol_error(&format!("unexpected message tag {:?}", char::from(tag)))),
         }
     }
 
     /// Parses the body of a CopyData message, which is XLogData (`w`) or a keepalive (`k`).
-    fn copy_data(mut bytes: Bytes) -> Result<Self, Failure> {
+    fn parse_copy_data(mut bytes: Bytes) -> Result<Self, Failure> {
         let length = bytes.len();
         match bytes.first() {
-            Some(b'w') if length >= XLOG_DATA_HEADER => {
-                bytes.advance(XLOG_DATA_HEADER);
+            Some(b'w') if length >= XLOG_DATA_HEADER_BYTES => {
+                bytes.advance(XLOG_DATA_HEADER_BYTES);
                 Ok(Self::Data(bytes))
             }
             Some(b'k') if length >= KEEPALIVE_BYTES => {
@@ -81,7 +83,7 @@ impl Frame {
             }
             kind => {
                 let kind = kind.copied().map(char::from);
-                Err(broken(&format!(
+                Err(protocol_error(&format!(
                     "unexpected replication message of kind {kind:?} and {length} bytes"
                 )))
             }
@@ -93,7 +95,9 @@ impl Frame {
 pub(super) fn sent_micros(message: &[u8]) -> Option<i64> {
     // The time is the last field of XLogData's header. In a keepalive, only the reply flag follows it.
     let up_to_time = match message {
-        [COPY_DATA_TAG, _, _, _, _, b'w', ..] => message.get(..FRAME_HEADER + XLOG_DATA_HEADER)?,
+        [COPY_DATA_TAG, _, _, _, _, b'w', ..] => {
+            message.get(..FRAME_HEADER_BYTES + XLOG_DATA_HEADER_BYTES)?
+        }
         [COPY_DATA_TAG, _, _, _, _, b'k', fields @ .., _] => fields,
         _ => return None,
     };
@@ -103,7 +107,7 @@ pub(super) fn sent_micros(message: &[u8]) -> Option<i64> {
 }
 
 /// Returns the failure for a stream that violates the protocol.
-pub(super) fn broken(what: &dyn std::fmt::Display) -> Failure {
+pub(super) fn protocol_error(what: &dyn std::fmt::Display) -> Failure {
     Failure::transient(format!("protocol error in the replication stream: {what}"))
 }
 
@@ -134,9 +138,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_keepalive_gives_the_end_and_the_wish_for_a_reply() {
+    fn a_keepalive_has_the_wal_end_and_the_reply_request() {
         let bytes = Bytes::from_static(b"k\0\0\0\x16\xB3\x74\xD8\x48\0\0\0\0\0\0\0\0\x01");
-        let Ok(Frame::Keepalive { wal_end, reply_requested: true }) = Frame::copy_data(bytes)
+        let Ok(Frame::Keepalive { wal_end, reply_requested: true }) = Frame::parse_copy_data(bytes)
         else {
             panic!("not a keepalive that wants a reply");
         };
@@ -145,15 +149,15 @@ mod tests {
 
     #[test]
     fn xlog_data_is_what_follows_its_header() {
-        let mut bytes = vec![0; XLOG_DATA_HEADER];
+        let mut bytes = vec![0; XLOG_DATA_HEADER_BYTES];
         bytes[0] = b'w';
         bytes.extend(b"B...");
-        let Ok(Frame::Data(data)) = Frame::copy_data(bytes.into()) else { panic!("no data") };
+        let Ok(Frame::Data(data)) = Frame::parse_copy_data(bytes.into()) else { panic!("no data") };
         assert_eq!(data, &b"B..."[..]);
     }
 
     #[test]
-    fn a_status_update_has_the_length_it_says() {
+    fn a_status_update_encodes_its_length_position_time_and_reply_flag() {
         let mut out = BytesMut::new();
         let now = UNIX_EPOCH + POSTGRES_EPOCH + Duration::from_micros(7);
         put_status_update(&mut out, Lsn::new(0x0102), now, true);

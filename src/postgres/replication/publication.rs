@@ -5,43 +5,46 @@
 //! (guarantee 2 in docs/internals/guarantees.md).
 
 mod family;
-mod fitting;
+mod patterns;
 mod coverage;
 mod stranger;
 
-pub use coverage::{Coverage, coverage, no_table};
+pub use coverage::{Coverage, coverage, missing_table_failure};
 pub use family::Family;
-pub use fitting::{matching, tables};
-pub use stranger::{Stranger, StreamedTable, stranger};
+pub use patterns::{configured_tables, matching_tables};
+pub use stranger::{StreamedTable, UnconfiguredTable, identify_unconfigured_table};
 
 use std::collections::HashMap;
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::quote::{TableName, fill, literal};
+use super::quote::{TableName, fill_template, literal};
 use crate::config::{OnOperation, Operation, PostgresConfig, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
 /// Whether a stream ended because the server did not find the publication at the slot's position.
 pub fn is_missing(failure: &Failure) -> bool {
-    failure.peer_code().is_some_and(|code| [UNKNOWN, SKIPPED].contains(&code))
+    failure.error_code().is_some_and(|code| {
+        [MISSING_PUBLICATION_ERROR, SKIPPED_PUBLICATION_WARNING].contains(&code)
+    })
 }
 
 /// The SQLSTATE (undefined_object) with which PostgreSQL 17 and older end a stream if the publication did not exist when
 /// the decoded change was written.
-const UNKNOWN: &str = "42704";
+const MISSING_PUBLICATION_ERROR: &str = "42704";
 
 /// The SQLSTATE (object_not_in_prerequisite_state) of the warning with which PostgreSQL 18 and later skip such a change.
-pub const SKIPPED: &str = "55000";
+pub const SKIPPED_PUBLICATION_WARNING: &str = "55000";
 
 /// Creates the publication `pgoutbox` for inserts into `public.outbox`. [`create_sql`] substitutes the configured values.
-const TEMPLATE: &str = include_str!("../../../migrations/0003_publication.sql");
+const CREATE_TEMPLATE: &str = include_str!("../../../migrations/0003_publication.sql");
 
-const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_publication WHERE pubname = $1::text::name)";
+const EXISTS_SQL: &str =
+    "SELECT EXISTS (SELECT FROM pg_publication WHERE pubname = $1::text::name)";
 
 /// An SQL expression for the row filter in a row of `pg_publication_rel`.
-const ROW_FILTER: &str = include_str!("publication/row_filter.sql");
+const ROW_FILTER_SQL: &str = include_str!("publication/row_filter.sql");
 
 /// An SQL subquery for the OIDs of a table and its descendants. The outer query must alias its `pg_class` row as `class`.
 pub const TREE_SQL: &str = include_str!("publication/tree.sql");
@@ -49,7 +52,7 @@ pub const TREE_SQL: &str = include_str!("publication/tree.sql");
 /// Returns an SQL subquery for a table's [`Family`]: its ancestors, its inheritance children and their publication entries.
 /// The outer query must alias the table's `pg_class` row as `class`.
 pub fn family_sql() -> String {
-    include_str!("publication/family.sql").replace("$row_filter$", ROW_FILTER)
+    include_str!("publication/family.sql").replace("$row_filter$", ROW_FILTER_SQL)
 }
 
 /// The row filter that each table of a shard must have.
@@ -64,13 +67,14 @@ pub fn is_same_filter(one: &str, other: &str) -> bool {
 }
 
 /// Returns a table's item in the table list of `CREATE PUBLICATION` or `ALTER PUBLICATION`, with its row filter.
-pub fn listed(table: &TableName, filter: Option<&String>) -> String {
+pub fn table_clause(table: &TableName, filter: Option<&String>) -> String {
     table.sql() + &filter.map(|filter| format!(" WHERE ({filter})")).unwrap_or_default()
 }
 
 /// The statement that replaces the tables of a shard's publication.
 pub fn set_tables_sql(publication: &str, filters: &RowFilters) -> String {
-    let tables: Vec<_> = filters.iter().map(|(name, filter)| listed(name, Some(filter))).collect();
+    let tables: Vec<_> =
+        filters.iter().map(|(name, filter)| table_clause(name, Some(filter))).collect();
     format!("ALTER PUBLICATION {} SET TABLE {}", escape_identifier(publication), tables.join(", "))
 }
 
@@ -78,25 +82,25 @@ pub fn set_tables_sql(publication: &str, filters: &RowFilters) -> String {
 pub fn create_sql(source: &PostgresConfig, tables: &[TableConfig], filters: &RowFilters) -> String {
     let publication = &source.publication;
     let names = tables.iter().map(TableName::from);
-    let names: Vec<String> = names.map(|name| listed(&name, filters.get(&name))).collect();
+    let names: Vec<String> = names.map(|name| table_clause(&name, filters.get(&name))).collect();
     // Logical messages need a publication too, though it lists nothing.
     let template = match names.is_empty() {
-        true => TEMPLATE.replace(" FOR TABLE public.outbox", ""),
-        false => TEMPLATE.to_owned(),
+        true => CREATE_TEMPLATE.replace(" FOR TABLE public.outbox", ""),
+        false => CREATE_TEMPLATE.to_owned(),
     };
-    fill(
+    fill_template(
         &template,
         &[
             ("PUBLICATION pgoutbox", &format!("PUBLICATION {}", escape_identifier(publication))),
             ("public.outbox", &names.join(", ")),
-            ("'insert'", &literal(&operations(source).join(", "))),
+            ("'insert'", &literal(&required_operations(source).join(", "))),
         ],
     )
 }
 
 /// Returns the fix for a role that may not create the publication. It quotes the `CREATE` statement in `script`, which
 /// must come from [`create_sql`].
-pub fn create_as_administrator(script: &str) -> String {
+pub fn create_as_administrator_fix(script: &str) -> String {
     let without_comments = script.find("CREATE").and_then(|at| script.get(at..));
     let first = without_comments.and_then(|sql| sql.split_once(";\n"));
     let statement = first.map_or(script, |(statement, _)| statement);
@@ -105,17 +109,19 @@ pub fn create_as_administrator(script: &str) -> String {
 
 /// Returns each table with each operation besides insert that it reacts to, because its `on_update`, `on_delete` or
 /// `on_truncate` is not `ignore`.
-fn waiting(source: &PostgresConfig) -> impl Iterator<Item = (&TableConfig, Operation)> {
+fn watched_operations(source: &PostgresConfig) -> impl Iterator<Item = (&TableConfig, Operation)> {
     let with_each_operation =
         |table| Operation::ALL.into_iter().map(move |operation| (table, operation));
-    let is_watched =
-        |(table, operation): &(&TableConfig, _)| table.on(*operation) != OnOperation::Ignore;
-    source.kinds().flat_map(with_each_operation).filter(is_watched)
+    let is_watched = |(table, operation): &(&TableConfig, _)| {
+        table.policy_for(*operation) != OnOperation::Ignore
+    };
+    source.table_configs().flat_map(with_each_operation).filter(is_watched)
 }
 
 /// Returns the operations that the publication's `publish` option must include.
-pub fn operations(source: &PostgresConfig) -> Vec<&'static str> {
-    let is_watched = |operation: &Operation| waiting(source).any(|(_, other)| other == *operation);
+pub fn required_operations(source: &PostgresConfig) -> Vec<&'static str> {
+    let is_watched =
+        |operation: &Operation| watched_operations(source).any(|(_, other)| other == *operation);
     let others = Operation::ALL.into_iter().filter(is_watched).map(Operation::name);
     std::iter::once("insert").chain(others).collect()
 }
@@ -132,5 +138,5 @@ pub fn publish_sql(publication: &str, operations: &str) -> String {
 
 pub async fn exists(session: &SqlSession, publication: &str) -> Result<bool, Failure> {
     let error_context = format!("checking for publication `{publication}`");
-    Ok(session.query_one(&error_context, EXISTS, &[&publication]).await?.get(0))
+    Ok(session.query_one(&error_context, EXISTS_SQL, &[&publication]).await?.get(0))
 }

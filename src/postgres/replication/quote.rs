@@ -78,11 +78,12 @@ pub fn dollar_quote(body: &str) -> String {
 
 /// Replaces placeholders in `template`. `values` holds `(placeholder, SQL)` pairs. Inserted text is not searched for
 /// further placeholders.
-pub fn fill(template: &str, values: &[(&str, &str)]) -> String {
+pub fn fill_template(template: &str, values: &[(&str, &str)]) -> String {
     let Some(((placeholder, sql), others)) = values.split_first() else {
         return template.to_owned();
     };
-    let parts: Vec<String> = template.split(placeholder).map(|part| fill(part, others)).collect();
+    let parts: Vec<String> =
+        template.split(placeholder).map(|part| fill_template(part, others)).collect();
     parts.join(sql)
 }
 
@@ -97,13 +98,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_literal_can_stand_in_a_printed_fix() {
+    fn a_literal_escapes_quotes_backticks_and_control_characters() {
         assert_eq!(literal("it's"), "'it''s'");
         assert_eq!(literal("`a\\\n1"), r"E'\140a\\\0121'");
     }
 
     #[test]
-    fn a_value_is_not_taken_for_a_placeholder() {
-        assert_eq!(fill("$a$, $b$, $a$", &[("$a$", "$b$"), ("$b$", "$a$")]), "$b$, $a$, $b$");
+    fn an_inserted_value_is_not_treated_as_a_placeholder() {
+        assert_eq!(
+            fill_template("$a$, $b$, $a$", &[("$a$", "$b$"), ("$b$", "$a$")]),
+            "$b$, $a$, $b$"
+        );
     }
 }

@@ -7,14 +7,14 @@ use crate::primitives::failure::Failure;
 
 /// Precedes a statement that may fire the application's triggers. It restores the role's own `search_path`, which the
 /// relay's SQL sessions override and the triggers may rely on.
-pub const TRIGGER_PATH: &str = "SET LOCAL search_path TO DEFAULT; ";
+pub const RESTORE_SEARCH_PATH_SQL: &str = "SET LOCAL search_path TO DEFAULT; ";
 
 /// Returns the columns of a unique index that identifies every row of the table `$1`.`$2`.
 ///
 /// The index must be valid, without a predicate or expressions, and its columns must be `NOT NULL`, apart from the event
 /// ID column `$3` (`is_total`). An index on `$3` alone is preferred, and then the primary key. A table with inheritance
 /// children has no such index, because a unique index does not span them.
-const UNIQUE_KEY: &str = "\
+const UNIQUE_KEY_SQL: &str = "\
 SELECT key.columns
 FROM pg_index AS index
 JOIN pg_class AS class ON class.oid = index.indrelid
@@ -31,7 +31,7 @@ LIMIT 1";
 
 /// Returns an SQL query for the number of blocks that a scan of `table` by `ctid` must cover. That is the size of the
 /// largest relation among the table, its partitions and its inheritance children.
-pub fn block_count(table: &TableName) -> String {
+pub fn block_count_sql(table: &TableName) -> String {
     format!(
         "WITH RECURSIVE tree (relid) AS (
              SELECT {}::regclass::oid UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = relid)
@@ -48,7 +48,7 @@ pub async fn unique_key(
 ) -> Result<Option<Vec<String>>, Failure> {
     let error_context = format!("reading the indexes of `{table}`");
     let row = session
-        .query_opt(&error_context, UNIQUE_KEY, &[&table.schema, &table.table, &id_column])
+        .query_opt(&error_context, UNIQUE_KEY_SQL, &[&table.schema, &table.table, &id_column])
         .await?;
     Ok(row.map(|row| row.get(0)))
 }

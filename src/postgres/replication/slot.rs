@@ -17,12 +17,12 @@ use serde::Deserialize;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, interval_at};
 
-use self::waited_for::{WaitedFor, gave_up, look_for_waited};
+use self::waited_for::{SlotCreationBlocker, creation_timeout_failure, find_and_log_blockers};
 use super::Connection;
 use super::quote::literal;
 use crate::config::{Origin, PostgresConfig};
 use crate::postgres::client::{HasSqlState as _, Limits, Settings, SqlSession, SqlState, connect};
-use crate::postgres::replication::walsender::IS_BUSY;
+use crate::postgres::replication::walsender::IS_BUSY_SQL;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
@@ -30,7 +30,7 @@ use crate::primitives::lsn::Lsn;
 pub const PLUGIN: &str = "pgoutput";
 
 /// Returns the [`SlotInfo`] of the slot `$1`.
-const DESCRIBE: &str = "\
+const DESCRIBE_SQL: &str = "\
 SELECT slot.*, coalesce(slot.database = current_database(), false) AS is_here,
        CASE WHEN slot.active_pid IS NOT NULL THEN json_build_object(
            'pid', slot.active_pid,
@@ -48,7 +48,7 @@ WHERE slot.slot_name = $1::text::name";
 /// Counts the events among the first `$4` changes of the slot `$1`, decoded with the pgoutput options `$2`. It counts
 /// inserts if `$5` is true, and logical messages with one of the prefixes `$3`. A message's NUL-terminated prefix follows
 /// a header of ten bytes.
-const EVENTS: &str = "\
+const COUNT_EVENTS_SQL: &str = "\
 SELECT count(*)
 FROM pg_logical_slot_peek_binary_changes($1::text::name, NULL, $4, VARIADIC $2::text[])
 WHERE get_byte(data, 0) = ascii('I') AND $5
@@ -57,15 +57,15 @@ WHERE get_byte(data, 0) = ascii('I') AND $5
                   WHERE position(convert_to(prefix, 'UTF8') || '\\x00'::bytea IN substr(data, 11)) = 1)";
 
 /// How often to log the transactions that block the creation of a slot.
-const NAME_EVERY: Duration = Duration::from_secs(5);
+const BLOCKER_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long the creation of a slot on a replication connection may wait for one transaction. The relay then retries.
-const PATIENCE: Duration = Duration::from_secs(60);
+const CREATE_LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// First server version with FAILOVER slots.
 const FAILOVER_VERSION: i32 = 170_000;
 
-const BEFOREHAND: &str = "\
+const PID_AND_VERSION_SQL: &str = "\
 SELECT pg_backend_pid(),
        current_setting('server_version_num')::integer";
 
@@ -131,7 +131,7 @@ impl fmt::Display for Holder {
 
 impl SlotInfo {
     /// Whether this is a pgoutput slot of the connected database, as a relay's slot must be.
-    pub fn is_local(&self) -> bool {
+    pub fn is_local_pgoutput(&self) -> bool {
         self.is_here && self.plugin.as_deref() == Some(PLUGIN)
     }
 
@@ -144,20 +144,24 @@ impl SlotInfo {
 /// Looks up the slot `name`, in any database of the cluster.
 pub async fn describe(session: &SqlSession, name: &str) -> Result<Option<SlotInfo>, Failure> {
     Ok(session
-        .read(&format!("reading slot `{name}`"), &DESCRIBE.replace("$is_busy$", IS_BUSY), &[&name])
+        .read(
+            &format!("reading slot `{name}`"),
+            &DESCRIBE_SQL.replace("$is_busy$", IS_BUSY_SQL),
+            &[&name],
+        )
         .await?
         .pop())
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Created {
+pub struct CreatedSlot {
     /// The position from which the slot streams.
     pub position: Lsn,
     pub failover: bool,
 }
 
 /// Whether the session's role may create, read and drop slots.
-pub async fn is_permitted(session: &SqlSession) -> Result<bool, Failure> {
+pub async fn has_replication_privilege(session: &SqlSession) -> Result<bool, Failure> {
     let error_context = "checking privileges";
     let sql = "SELECT rolreplication OR rolsuper FROM pg_roles WHERE rolname = current_user";
     if session.query_one(error_context, sql, &[]).await?.get(0) {
@@ -188,9 +192,9 @@ pub async fn create(
     watcher: &SqlSession,
     name: &str,
     timeout: Duration,
-) -> Result<Created, Failure> {
+) -> Result<CreatedSlot, Failure> {
     let error_context = format!("creating slot `{name}`");
-    let backend = session.query_one(&error_context, BEFOREHAND, &[]).await?;
+    let backend = session.query_one(&error_context, PID_AND_VERSION_SQL, &[]).await?;
     let pid: i32 = backend.get(0);
     let version: i32 = backend.get(1);
 
@@ -201,14 +205,14 @@ pub async fn create(
 
     let sql = create_sql(name, version);
     let mut creating = pin!(session.query_one(&error_context, &sql, &[]));
-    let mut log_timer = interval_at(Instant::now() + NAME_EVERY, NAME_EVERY);
-    let mut blockers: Vec<WaitedFor> = Vec::new();
+    let mut log_timer = interval_at(Instant::now() + BLOCKER_LOG_INTERVAL, BLOCKER_LOG_INTERVAL);
+    let mut blockers: Vec<SlotCreationBlocker> = Vec::new();
     let outcome = loop {
         tokio::select! {
             outcome = &mut creating => break outcome,
             _ = log_timer.tick() => {
                 // A failed lookup must not end the wait: the server would still create the slot, which would lack relay state.
-                let found = look_for_waited(watcher, name, pid).await.unwrap_or_default();
+                let found = find_and_log_blockers(watcher, name, pid).await.unwrap_or_default();
                 // A lookup just after the timeout finds nothing, and the error must still name the transaction.
                 if !found.is_empty() {
                     blockers = found;
@@ -218,14 +222,14 @@ pub async fn create(
     };
 
     match outcome {
-        Ok(row) => Ok(Created {
+        Ok(row) => Ok(CreatedSlot {
             position: row.get::<_, String>(0).parse().unwrap_or(Lsn::ZERO),
             failover: version >= FAILOVER_VERSION,
         }),
         Err(failure) if failure.is(SqlState::QUERY_CANCELED) => {
             // The server answers this only after it has removed the half-created slot.
             session.batch(&error_context, "SELECT 1").await?;
-            Err(gave_up(name, timeout, blockers.first()))
+            Err(creation_timeout_failure(name, timeout, blockers.first()))
         }
         Err(failure) => Err(failure),
     }
@@ -236,7 +240,7 @@ pub async fn create(
 /// The server enforces `CREATE_LOCK_TIMEOUT`, because a waiting backend does not notice that its client is gone, and
 /// would keep the half-created slot. Meanwhile, a task on `runtime` connects with `settings` and `application_name`, and
 /// logs the blocking transactions.
-pub fn create_on(
+pub fn create_on_replication_connection(
     connection: &mut Connection,
     name: &str,
     sql: &str,
@@ -246,24 +250,26 @@ pub fn create_on(
     let pid_row = connection.query(&error_context, "SELECT pg_catalog.pg_backend_pid()")?.concat();
     let pid_text = pid_row.into_iter().flatten().next();
     let pid = pid_text.and_then(|text| text.parse().ok()).unwrap_or_default();
-    connection.query(&error_context, &Limits::INHERITED.with_lock(PATIENCE).session_sql())?;
+    connection
+        .query(&error_context, &Limits::INHERITED.with_lock(CREATE_LOCK_TIMEOUT).session_sql())?;
 
     let settings = settings.clone();
     let watcher_name = application_name.to_owned();
     let slot = name.to_owned();
     let watching = runtime.spawn(async move {
-        let mut log_timer = interval_at(Instant::now() + NAME_EVERY, NAME_EVERY);
+        let mut log_timer =
+            interval_at(Instant::now() + BLOCKER_LOG_INTERVAL, BLOCKER_LOG_INTERVAL);
         loop {
             log_timer.tick().await;
             let Ok(watcher) = connect(&settings, &watcher_name).await else { continue };
-            while look_for_waited(&watcher, &slot, pid).await.is_some() {
+            while find_and_log_blockers(&watcher, &slot, pid).await.is_some() {
                 log_timer.tick().await;
             }
         }
     });
 
     // The client waits much longer, because the lock timeout applies to each blocking transaction separately.
-    let created = connection.query_within(&error_context, sql, PATIENCE * 10);
+    let created = connection.query_with_timeout(&error_context, sql, CREATE_LOCK_TIMEOUT * 10);
     watching.abort();
     Ok(created?.pop().unwrap_or_default())
 }
@@ -323,7 +329,7 @@ pub async fn count_events(
         let row = session
             .query_one(
                 error_context,
-                EVENTS,
+                COUNT_EVENTS_SQL,
                 &[&source.slot, &options, &prefixes, &max_changes, &include_inserts],
             )
             .await?;
@@ -341,5 +347,8 @@ pub async fn drop_slot(session: &SqlSession, name: &str, condition: &str) -> Res
         "SET LOCAL synchronous_commit = local; SELECT pg_drop_replication_slot({}) WHERE {condition}",
         literal(name)
     );
-    session.texts(&format!("dropping slot `{name}`"), Limits::INHERITED, &sql).await.map(drop)
+    session
+        .query_text_rows(&format!("dropping slot `{name}`"), Limits::INHERITED, &sql)
+        .await
+        .map(drop)
 }

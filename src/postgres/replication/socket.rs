@@ -11,8 +11,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::encrypted::Encrypted;
-use super::pacing::{MAX_SEGMENT, Pacer, receive_buffer};
+use super::encrypted::BufferedTls;
+use super::pacing::{MAX_SEGMENT_BYTES, Pacer, receive_buffer};
 use crate::postgres::client::tls::Fallback;
 use crate::postgres::client::{Settings, dial};
 use crate::primitives::failure::Failure;
@@ -39,7 +39,8 @@ impl Socket {
     pub(super) fn connect(settings: &Settings, deadline: Instant) -> Result<Self, Failure> {
         // The segment size must be set before the TCP handshake. An error is ignored, because `tune_receive_window`
         // checks the effective size.
-        let stream = dial(settings, deadline, |socket| drop(socket.set_tcp_mss(MAX_SEGMENT)))?;
+        let stream =
+            dial(settings, deadline, |socket| drop(socket.set_tcp_mss(MAX_SEGMENT_BYTES)))?;
         Self::new(stream)
             .map_err(|error| Failure::transient("cannot set up the socket").cause(error))
     }
@@ -51,18 +52,18 @@ impl Socket {
 
     /// Limits the TCP receive window if the server is nearby, so that the window fills during a pause and the server
     /// coalesces its messages. That permanently disables the kernel's autotuning.
-    pub(super) fn tune(&mut self, round_trip: Duration) {
+    pub(super) fn tune_receive_window(&mut self, round_trip: Duration) {
         let mut buffer = None;
         // Large segments would stall in a small window.
         if let Some(bytes) = receive_buffer(round_trip)
-            && self.stream.tcp_mss().is_ok_and(|segment_bytes| segment_bytes <= MAX_SEGMENT)
+            && self.stream.tcp_mss().is_ok_and(|segment_bytes| segment_bytes <= MAX_SEGMENT_BYTES)
             && self.stream.set_recv_buffer_size(bytes).is_ok()
         {
             buffer = Some(bytes);
         }
         debug!(?round_trip, buffer, "measured the replication connection");
         if buffer.is_some() {
-            self.pacer.fill_window(round_trip);
+            self.pacer.enable_window_filling(round_trip);
         }
     }
 
@@ -92,7 +93,7 @@ impl Read for Socket {
         reason = "the thread is dedicated, and tokio's timer is too coarse"
     )]
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        thread::sleep(self.pacer.pause(Instant::now()));
+        thread::sleep(self.pacer.next_pause(Instant::now()));
         let result = self.stream.read(buffer);
         self.pacer.on_read(result.as_ref().copied().unwrap_or(0), buffer.len());
         result
@@ -113,7 +114,7 @@ impl Write for Socket {
 #[derive(Debug)]
 pub(super) struct Transport {
     pub(super) socket: Socket,
-    pub(super) tls: Option<Encrypted>,
+    pub(super) tls: Option<BufferedTls>,
     /// Is set if this unencrypted transport replaces one whose TLS handshake failed. The login takes it, to get the
     /// settings of this second attempt and the failure of the first.
     pub(super) fallback: Option<Box<Fallback>>,
@@ -152,10 +153,10 @@ mod tests {
     use std::os::unix::net::UnixStream;
 
     use super::*;
-    use crate::postgres::replication::Gathering;
+    use crate::postgres::replication::PacingMode;
 
     #[test]
-    fn the_last_moment_of_a_wait_is_not_endless() {
+    fn a_read_timeout_below_one_microsecond_is_not_disabled() {
         let (client, _server) = UnixStream::pair().unwrap();
         let socket = Socket::new(client.into()).unwrap();
         socket.set_read_timeout(Duration::from_nanos(1)).unwrap();
@@ -163,10 +164,10 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_often_is_read_together() {
+    fn writes_during_a_linger_pause_are_read_together() {
         let (client, mut server) = UnixStream::pair().unwrap();
         let mut socket = Socket::new(client.into()).unwrap();
-        socket.pacer.set_gathering(Gathering::Often(Duration::from_millis(200)));
+        socket.pacer.set_mode(PacingMode::Linger(Duration::from_millis(200)));
         let mut read = move || {
             let mut buffer = [0; 16];
             let read = socket.read(&mut buffer).unwrap();

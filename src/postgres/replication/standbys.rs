@@ -15,11 +15,11 @@ use crate::primitives::advice::Advice;
 use crate::primitives::failure::Failure;
 
 /// Limits the whole check of one host, so that an unresponsive host delays nothing else.
-const PATIENCE: Duration = Duration::from_secs(3);
+const HOST_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns a [`ServerRow`] for the slot `$1`. It reads the slot as JSON, because PostgreSQL 16 and older lack some columns.
 /// A failover slot cannot be created on a standby, so an unsynchronized one remains from the server's time as the primary.
-const SERVER: &str = "\
+const SERVER_SQL: &str = "\
 SELECT system_identifier::text AS system, pg_is_in_recovery() AS is_standby,
        extract(epoch FROM pg_postmaster_start_time())::text AS started,
        coalesce(current_setting('sync_replication_slots', true) = 'on', false) AS synchronizes,
@@ -70,7 +70,7 @@ struct ServerRow {
 
 /// Returns the state of the primary's slot `name` on each other host. With `drop_stale`, it drops a stale slot that
 /// synchronization will replace. That is safe, because the primary's slot has all undelivered events.
-pub async fn ask(
+pub async fn check_slot_copies(
     primary: &SqlSession,
     settings: &Settings,
     name: &str,
@@ -81,9 +81,10 @@ pub async fn ask(
         return Ok(Vec::new());
     }
 
-    let primary = &describe(primary, name).await?;
+    let primary = &describe_server(primary, name).await?;
     let check_host = async |server: &Settings| {
-        let copy = timeout(PATIENCE, copy_on(server, primary, name, drop_stale)).await;
+        let copy =
+            timeout(HOST_CHECK_TIMEOUT, check_slot_copy(server, primary, name, drop_stale)).await;
         let copy = copy.ok().and_then(Result::ok).unwrap_or(SlotCopy::Unknown);
         StandbySlot { server: server.to_string(), copy }
     };
@@ -102,20 +103,20 @@ pub async fn other_primaries(
 ) -> Result<Vec<StandbySlot>, Failure> {
     let no_slot = "";
     let drop_stale = false;
-    let mut servers = ask(primary, settings, no_slot, drop_stale).await?;
+    let mut servers = check_slot_copies(primary, settings, no_slot, drop_stale).await?;
     servers.retain(|it| it.copy == SlotCopy::Primary);
     Ok(servers)
 }
 
 /// Connects to `server`, and does the work of [`check_slot_copies`] for that host.
-async fn copy_on(
+async fn check_slot_copy(
     server: &Settings,
     primary: &ServerRow,
     name: &str,
     drop_stale: bool,
 ) -> Result<SlotCopy, Failure> {
     let session = connect(server, "pgoutbox standby check").await?;
-    let found = describe(&session, name).await?;
+    let found = describe_server(&session, name).await?;
     if found.system != primary.system {
         return Ok(SlotCopy::Unknown);
     }
@@ -138,10 +139,10 @@ async fn copy_on(
     Ok(found.copy)
 }
 
-async fn describe(session: &SqlSession, name: &str) -> Result<ServerRow, Failure> {
+async fn describe_server(session: &SqlSession, name: &str) -> Result<ServerRow, Failure> {
     let error_context = "checking slot synchronization";
     session
-        .read(error_context, SERVER, &[&name])
+        .read(error_context, SERVER_SQL, &[&name])
         .await?
         .pop()
         .ok_or_else(|| Failure::transient(error_context))
@@ -161,7 +162,7 @@ impl StandbySlot {
     }
 
     /// Returns why a promotion would lose the slot `name`, and the fix. `None` if the slot would survive, or that is unknown.
-    pub fn problem(&self, name: &str) -> Option<Advice> {
+    pub fn failover_problem(&self, name: &str) -> Option<Advice> {
         let (problem, fix) = match self.copy {
             SlotCopy::Synchronized | SlotCopy::Primary | SlotCopy::Unknown => return None,
             SlotCopy::Missing => (

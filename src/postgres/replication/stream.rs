@@ -6,7 +6,7 @@
 //! it is allocated, so nothing is read while the window is full. An oversized frame is never buffered whole: an
 //! [`OversizedMessageReader`] consumes it in pieces, and discards its large values.
 
-mod skim;
+mod oversized;
 
 use std::io::{Read, Write};
 use std::time::{Duration, SystemTime};
@@ -15,20 +15,21 @@ use bytes::{Bytes, BytesMut};
 use postgres_protocol::message::backend::{COPY_DATA_TAG, Header};
 use tokio::time::Instant;
 
-use self::skim::Skim;
-use super::connection::{Connection, is_timeout, lost};
-use super::pacing::Gathering;
+use self::oversized::OversizedMessageReader;
+use super::connection::{Connection, connection_failure, is_timeout};
+use super::pacing::PacingMode;
 use super::protocol::{
-    DOING, FRAME_HEADER, Frame, XLOG_DATA_HEADER, broken, put_status_update, sent_micros,
+    FRAME_HEADER_BYTES, Frame, READ_ERROR_CONTEXT, XLOG_DATA_HEADER_BYTES, protocol_error,
+    put_status_update, sent_micros,
 };
 use super::socket::Transport;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
-use crate::primitives::window::{Share, Window};
+use crate::primitives::window::{Window, WindowReservation};
 
-const CHUNK: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 /// A chunk with less free space than this is replaced, unless the frame being received still fits.
-const MIN_ROOM: usize = 2 * 1024;
+const MIN_FREE_BYTES: usize = 2 * 1024;
 const COPY_DONE_MESSAGE: &[u8] = b"c\0\0\0\x04";
 const TERMINATE_MESSAGE: &[u8] = b"X\0\0\0\x04";
 
@@ -39,24 +40,24 @@ pub struct Stream {
     chunk: BytesMut,
     filled: usize,
     /// The window space of the current chunk. It accounts for all frames returned since the last [`Stream::fill`].
-    pub share: Share,
+    pub reservation: WindowReservation,
     window: Window,
     /// A frame above this size, including its headers, is oversized.
-    max_frame: usize,
+    max_frame_bytes: usize,
     /// Is set while an oversized frame is being read.
-    skim: Option<Skim>,
+    oversized: Option<OversizedMessageReader>,
     /// When the last message was sent, in microseconds since 1970 by the server's clock.
     pub sent_micros: i64,
 }
 
 /// The result of one attempt to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Filled {
-    Some,
+pub enum FillOutcome {
+    Received,
     /// No data arrived within the read timeout.
-    Nothing,
+    TimedOut,
     /// Nothing was read, since the window has no room for this many bytes.
-    NoRoom(usize),
+    WindowFull(usize),
 }
 
 impl Stream {
@@ -73,93 +74,103 @@ impl Stream {
         connection.start_copy_both(sql, timeout)?;
         let mut chunk = connection.inbound;
         let filled = chunk.len();
-        chunk.resize(filled.max(CHUNK), 0);
+        chunk.resize(filled.max(CHUNK_BYTES), 0);
         Ok(Self {
             transport: connection.transport,
             filled,
             // The first chunk is already allocated, so it goes without a reservation if the window is full.
-            share: window.try_take(chunk.len()).unwrap_or_default(),
+            reservation: window.try_reserve(chunk.len()).unwrap_or_default(),
             chunk,
             window,
-            max_frame: max_message_bytes.saturating_add(FRAME_HEADER + XLOG_DATA_HEADER),
-            skim: None,
+            max_frame_bytes: max_message_bytes
+                .saturating_add(FRAME_HEADER_BYTES + XLOG_DATA_HEADER_BYTES),
+            oversized: None,
             sent_micros: 0,
         })
     }
 
     /// Sets how long [`Stream::fill`] waits for data.
     pub fn set_read_timeout(&mut self, timeout: Duration) -> Result<(), Failure> {
-        self.transport.socket.set_read_timeout(timeout).map_err(|error| lost(DOING, error))
+        self.transport
+            .socket
+            .set_read_timeout(timeout)
+            .map_err(|error| connection_failure(READ_ERROR_CONTEXT, error))
     }
 
     /// Whether the server has closed the connection, though what it sent before may still be unread.
     pub fn is_closed(&self) -> Result<bool, Failure> {
-        self.transport.socket.is_closed().map_err(|error| lost(DOING, error))
+        self.transport
+            .socket
+            .is_closed()
+            .map_err(|error| connection_failure(READ_ERROR_CONTEXT, error))
     }
 
     /// Sets how the socket pauses before a read to let data accumulate.
-    pub fn set_gathering(&mut self, mode: Gathering) {
-        self.transport.socket.pacer.set_gathering(mode);
+    pub fn set_pacing_mode(&mut self, mode: PacingMode) {
+        self.transport.socket.pacer.set_mode(mode);
     }
 
     /// Reads from the socket once. The caller must first take all buffered frames with [`Stream::next_frame`].
-    pub fn fill(&mut self) -> Result<Filled, Failure> {
-        if let Some(bytes) = self.chunk_needed() {
+    pub fn fill(&mut self) -> Result<FillOutcome, Failure> {
+        if let Some(bytes) = self.next_chunk_size() {
             // The old reservation is released first, because one frame may need the whole window.
-            self.share = Share::default();
-            let Some(reservation) = self.window.try_take(bytes) else {
-                return Ok(Filled::NoRoom(bytes));
+            self.reservation = WindowReservation::default();
+            let Some(reservation) = self.window.try_reserve(bytes) else {
+                return Ok(FillOutcome::WindowFull(bytes));
             };
-            self.renew_chunk(bytes, reservation);
+            self.replace_chunk(bytes, reservation);
         }
 
         let room = self.chunk.get_mut(self.filled..).unwrap_or_default();
         match self.transport.read(room) {
-            Ok(0) => Err(lost(DOING, std::io::ErrorKind::UnexpectedEof.into())),
+            Ok(0) => Err(connection_failure(
+                READ_ERROR_CONTEXT,
+                std::io::ErrorKind::UnexpectedEof.into(),
+            )),
             Ok(read) => {
                 self.filled += read;
-                Ok(Filled::Some)
+                Ok(FillOutcome::Received)
             }
-            Err(error) if is_timeout(&error) => Ok(Filled::Nothing),
-            Err(error) => Err(lost(DOING, error)),
+            Err(error) if is_timeout(&error) => Ok(FillOutcome::TimedOut),
+            Err(error) => Err(connection_failure(READ_ERROR_CONTEXT, error)),
         }
     }
 
     /// Returns the next frame, or `None` if it has not been received completely. An ErrorResponse becomes a failure,
     /// classified by SQLSTATE.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, Failure> {
-        if let Some(reader) = &mut self.skim {
+        if let Some(reader) = &mut self.oversized {
             let filled = self.chunk.get(..self.filled).unwrap_or_default();
-            let (used, frame) = reader.feed(filled).map_err(|error| broken(&error))?;
+            let (used, frame) = reader.feed(filled).map_err(|error| protocol_error(&error))?;
             if frame.is_some() {
-                self.skim = None;
+                self.oversized = None;
             }
-            self.take(used);
+            self.consume(used);
             return Ok(frame);
         }
 
-        let Some((tag, frame_bytes)) = self.header()? else { return Ok(None) };
-        if frame_bytes > self.max_frame && tag == COPY_DATA_TAG {
-            self.take(FRAME_HEADER);
-            self.skim = Some(Skim::new(frame_bytes - FRAME_HEADER));
+        let Some((tag, frame_bytes)) = self.peek_header()? else { return Ok(None) };
+        if frame_bytes > self.max_frame_bytes && tag == COPY_DATA_TAG {
+            self.consume(FRAME_HEADER_BYTES);
+            self.oversized = Some(OversizedMessageReader::new(frame_bytes - FRAME_HEADER_BYTES));
             return self.next_frame();
         }
-        if frame_bytes > self.max_frame.max(CHUNK) {
-            return Err(broken(&format!("oversized message of {frame_bytes} bytes")));
+        if frame_bytes > self.max_frame_bytes.max(CHUNK_BYTES) {
+            return Err(protocol_error(&format!("oversized message of {frame_bytes} bytes")));
         }
         if self.filled < frame_bytes {
             return Ok(None);
         }
 
-        let message = self.take(frame_bytes);
+        let message = self.consume(frame_bytes);
         self.sent_micros = sent_micros(&message).unwrap_or(self.sent_micros);
-        Frame::read(tag, message).map(Some)
+        Frame::parse(tag, message).map(Some)
     }
 
     /// Whether the next [`Stream::fill`] continues in the current chunk, so that `reservation` still accounts for the
     /// frames that were already returned.
     pub fn keeps_chunk(&self) -> bool {
-        self.chunk_needed().is_none()
+        self.next_chunk_size().is_none()
     }
 
     pub fn send_status(&mut self, confirmed: Lsn, want_reply: bool) -> Result<(), Failure> {
@@ -177,10 +188,10 @@ impl Stream {
         self.send_status(confirmed, want_reply)?;
         self.write(COPY_DONE_MESSAGE)?;
 
-        self.set_gathering(Gathering::Nothing);
+        self.set_pacing_mode(PacingMode::Immediate);
         self.set_read_timeout(Duration::from_millis(100))?;
         // The frames in flight must be read and discarded even if the relay's window is full, so use a private window.
-        self.window = Window::new(self.max_frame.max(CHUNK));
+        self.window = Window::new(self.max_frame_bytes.max(CHUNK_BYTES));
         while Instant::now() < deadline {
             while let Some(frame) = self.next_frame()? {
                 if matches!(frame, Frame::End) {
@@ -196,55 +207,56 @@ impl Stream {
     pub fn terminate(&mut self) {
         drop(self.write(TERMINATE_MESSAGE));
         drop(self.transport.socket.shut_down());
-        self.share = Share::default();
+        self.reservation = WindowReservation::default();
     }
 
     fn write(&mut self, out: &[u8]) -> Result<(), Failure> {
         let written = self.transport.write_all(out).and_then(|()| self.transport.flush());
-        written.map_err(|error| lost("send a status update", error))
+        written.map_err(|error| connection_failure("send a status update", error))
     }
 
     /// Returns the tag and the total size of the next frame, or `None` if its header is incomplete.
-    fn header(&self) -> Result<Option<(u8, usize)>, Failure> {
+    fn peek_header(&self) -> Result<Option<(u8, usize)>, Failure> {
         let filled = self.chunk.get(..self.filled).unwrap_or_default();
-        let header = Header::parse(filled).map_err(|error| lost(DOING, error))?;
+        let header =
+            Header::parse(filled).map_err(|error| connection_failure(READ_ERROR_CONTEXT, error))?;
         // The length field does not count the tag byte.
         Ok(header.map(|header| (header.tag(), usize::try_from(header.len()).unwrap_or(0) + 1)))
     }
 
-    fn take(&mut self, bytes: usize) -> Bytes {
+    fn consume(&mut self, bytes: usize) -> Bytes {
         self.filled -= bytes;
         self.chunk.split_to(bytes).freeze()
     }
 
     /// Returns the size of the chunk to allocate before the next read, or `None` if the current chunk suffices.
-    fn chunk_needed(&self) -> Option<usize> {
+    fn next_chunk_size(&self) -> Option<usize> {
         // This many contiguous bytes are needed before parsing can continue.
-        let needed = match &self.skim {
-            Some(reader) => reader.wanted(),
-            None => match self.header() {
+        let needed = match &self.oversized {
+            Some(reader) => reader.bytes_needed(),
+            None => match self.peek_header() {
                 Ok(Some((_, frame_bytes))) => frame_bytes,
-                Ok(None) | Err(_) => FRAME_HEADER,
+                Ok(None) | Err(_) => FRAME_HEADER_BYTES,
             },
         };
         // An oversized frame is read in pieces, so only its header must fit.
-        let needed = if needed > self.max_frame { FRAME_HEADER } else { needed };
+        let needed = if needed > self.max_frame_bytes { FRAME_HEADER_BYTES } else { needed };
 
         let is_too_small = self.chunk.len() < needed;
-        let is_nearly_full = self.chunk.len() - self.filled < MIN_ROOM;
-        let is_mid_frame = needed > FRAME_HEADER && self.filled < needed;
+        let is_nearly_full = self.chunk.len() - self.filled < MIN_FREE_BYTES;
+        let is_mid_frame = needed > FRAME_HEADER_BYTES && self.filled < needed;
         let must_replace = is_too_small || (is_nearly_full && !is_mid_frame);
-        must_replace.then(|| needed.max(CHUNK))
+        must_replace.then(|| needed.max(CHUNK_BYTES))
     }
 
     /// Allocates a chunk of `bytes` bytes, and copies the incomplete frame into it.
-    fn renew_chunk(&mut self, bytes: usize, reservation: Share) {
+    fn replace_chunk(&mut self, bytes: usize, reservation: WindowReservation) {
         let mut chunk = BytesMut::zeroed(bytes);
         let incomplete_frame = self.chunk.get(..self.filled).unwrap_or_default();
         if let Some(start) = chunk.get_mut(..self.filled) {
             start.copy_from_slice(incomplete_frame);
         }
         self.chunk = chunk;
-        self.share = reservation;
+        self.reservation = reservation;
     }
 }

@@ -9,11 +9,11 @@ use crate::primitives::lsn::Lsn;
 
 /// An SQL condition on a row of `pg_stat_activity` with the alias `activity`: the walsender is decoding. Its waits for WAL,
 /// the client or a standby all have the type `Client`. A role can check its own sessions without `pg_monitor`.
-pub const IS_BUSY: &str = "(activity.state = 'active' AND coalesce(activity.wait_event_type, '') NOT IN ('Client', 'Activity'))";
+pub const IS_BUSY_SQL: &str = "(activity.state = 'active' AND coalesce(activity.wait_event_type, '') NOT IN ('Client', 'Activity'))";
 
 /// The first releases of PostgreSQL 15, 16 and 17 that pass concurrent DDL on to the transactions being decoded, without the
 /// memory leak of the releases before them.
-const INVALIDATION_FIXES: [i32; 3] = [150_014, 160_010, 170_006];
+const FIRST_STREAMING_SAFE_VERSIONS: [i32; 3] = [150_014, 160_010, 170_006];
 
 /// One sample of the walsender's state and of the server's WAL.
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +36,9 @@ impl WalsenderProbe {
         pid: Option<i32>,
     ) -> Result<Self, Failure> {
         let is_busy = pid.map(|pid| {
-            format!("EXISTS (SELECT FROM pg_stat_get_activity({pid}) AS activity WHERE {IS_BUSY})")
+            format!(
+                "EXISTS (SELECT FROM pg_stat_get_activity({pid}) AS activity WHERE {IS_BUSY_SQL})"
+            )
         });
         let sql = format!(
             "SELECT current_setting('synchronous_standby_names'), {}, (pg_current_wal_lsn() - '0/0')::bigint,
@@ -54,10 +56,11 @@ impl WalsenderProbe {
 }
 
 /// Whether `large_transactions: stream` is safe with this `server_version_num`.
-pub fn can_stream(version: i32) -> bool {
+pub fn can_stream_large_transactions(version: i32) -> bool {
     let major = |version_number: i32| version_number / 10_000;
-    let lacks_fix =
-        INVALIDATION_FIXES.iter().any(|&fixed| major(fixed) == major(version) && version < fixed);
+    let lacks_fix = FIRST_STREAMING_SAFE_VERSIONS
+        .iter()
+        .any(|&fixed| major(fixed) == major(version) && version < fixed);
     !lacks_fix
 }
 
@@ -75,11 +78,11 @@ pub(in crate::postgres) fn standby_names(setting: &str) -> Vec<String> {
         Some((head, tail)) if !head.contains('"') => tail.trim_end().trim_end_matches(')'),
         _ => setting,
     };
-    list(names)
+    parse_identifier_list(names)
 }
 
 /// Splits a comma-separated list of identifiers, and removes all double quotes. A comma within quotes is part of a name.
-pub(in crate::postgres) fn list(text: &str) -> Vec<String> {
+pub(in crate::postgres) fn parse_identifier_list(text: &str) -> Vec<String> {
     let mut names = vec![String::new()];
     let mut quoted = false;
     for char in text.chars() {
@@ -102,7 +105,9 @@ mod tests {
 
     #[test]
     fn only_releases_with_the_invalidation_fixes_can_stream() {
-        assert!([150_014, 160_010, 170_006, 180_000].into_iter().all(can_stream));
-        assert!(![150_013, 160_000, 170_005].into_iter().any(can_stream));
+        assert!(
+            [150_014, 160_010, 170_006, 180_000].into_iter().all(can_stream_large_transactions)
+        );
+        assert!(![150_013, 160_000, 170_005].into_iter().any(can_stream_large_transactions));
     }
 }

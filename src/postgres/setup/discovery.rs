@@ -6,16 +6,16 @@ use serde::Deserialize;
 
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::store::Stored;
+use crate::postgres::store::StoredState;
 use crate::postgres::store::state::DeploymentKind;
 use crate::primitives::failure::Failure;
 
-const SERVER: &str = "\
+const SERVER_SQL: &str = "\
 SELECT current_setting('server_version'), current_setting('wal_level'),
        (SELECT version FROM pg_stat_ssl WHERE pid = pg_backend_pid())";
 
 /// Returns a [`FoundOutbox`] for each table that meets `$condition`. The default table, `public.outbox`, comes first.
-const TABLES: &str = "\
+const TABLES_SQL: &str = "\
 SELECT schema.nspname AS schema, class.relname AS table, columns.names AS columns, columns.oid_columns
 FROM pg_class AS class
 JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
@@ -30,7 +30,7 @@ ORDER BY (schema.nspname, class.relname) <> ('public', 'outbox'), schema.nspname
 
 /// Selects the application's tables that have "outbox" in their name, or one of the columns `$1`. Names are compared in
 /// lowercase and without underscores.
-const CANDIDATE: &str = "\
+const CANDIDATE_CONDITION: &str = "\
 class.relpersistence = 'p'
 AND NOT class.relispartition
 AND schema.nspname !~ '^(pg_.*|information_schema|pgoutbox)$'
@@ -39,18 +39,18 @@ AND (replace(class.relname, '_', '') ILIKE '%outbox%'
                 WHERE lower(replace(name, '_', '') COLLATE \"C\") = ANY ($1::text[])))";
 
 /// Selects the tables whose `schema.table` is `$1`, ignoring double quotes.
-const NAMED: &str =
+const NAME_CONDITION: &str =
     "replace(schema.nspname || '.' || class.relname, '\"', '') = replace($1, '\"', '')";
 
 /// Lists the publications that contain only the table `$1`.`$2`, without a row filter. `pgoutbox` comes first.
-const PUBLICATION: &str = "\
+const REUSABLE_PUBLICATIONS_SQL: &str = "\
 SELECT pubname::text
 FROM pg_publication_tables
 GROUP BY pubname
 HAVING count(*) = 1 AND bool_and(schemaname = $1::text::name AND tablename = $2::text::name AND rowfilter IS NULL)
 ORDER BY pubname <> 'pgoutbox', pubname";
 
-const SLOTS: &str = "SELECT slot_name::text FROM pg_replication_slots";
+const SLOT_NAMES_SQL: &str = "SELECT slot_name::text FROM pg_replication_slots";
 
 /// Describes the connected server.
 #[derive(Debug)]
@@ -73,13 +73,13 @@ pub struct FoundOutbox {
 
 impl FoundOutbox {
     /// Whether it is the table that a configuration names by default.
-    pub fn is_usual(&self) -> bool {
+    pub fn is_default_table(&self) -> bool {
         self.name.schema == "public" && self.name.table == "outbox"
     }
 }
 
-pub async fn server(session: &SqlSession) -> Result<FoundServer, Failure> {
-    let row = session.query_one("reading the server's version", SERVER, &[]).await?;
+pub async fn describe_server(session: &SqlSession) -> Result<FoundServer, Failure> {
+    let row = session.query_one("reading the server's version", SERVER_SQL, &[]).await?;
     Ok(FoundServer { version: row.get(0), wal_level: row.get(1), tls: row.get(2) })
 }
 
@@ -88,30 +88,36 @@ pub async fn candidates(
     session: &SqlSession,
     columns: &[&str],
 ) -> Result<Vec<FoundOutbox>, Failure> {
-    let sql = TABLES.replace("$condition", CANDIDATE);
+    let sql = TABLES_SQL.replace("$condition", CANDIDATE_CONDITION);
     session.read("looking for an outbox table", &sql, &[&columns]).await
 }
 
 /// Returns the tables whose `schema.table` is `name`, whether or not it is quoted.
-pub async fn named(session: &SqlSession, name: &str) -> Result<Vec<FoundOutbox>, Failure> {
+pub async fn tables_named(session: &SqlSession, name: &str) -> Result<Vec<FoundOutbox>, Failure> {
     session
-        .read("reading the table's columns", &TABLES.replace("$condition", NAMED), &[&name])
+        .read(
+            "reading the table's columns",
+            &TABLES_SQL.replace("$condition", NAME_CONDITION),
+            &[&name],
+        )
         .await
 }
 
 /// Returns a publication that the relay can use unchanged, because it has all rows of `table` and no other table.
-pub async fn publication(
+pub async fn reusable_publication(
     session: &SqlSession,
     table: &TableName,
 ) -> Result<Option<String>, Failure> {
     let TableName { schema, table } = table;
-    let found = session.query("looking for a publication", PUBLICATION, &[schema, table]).await?;
+    let found = session
+        .query("looking for a publication", REUSABLE_PUBLICATIONS_SQL, &[schema, table])
+        .await?;
     Ok(found.first().map(|row| row.get(0)))
 }
 
 /// Returns the first default name that no slot has. Slot names are shared by all databases of a server.
-pub async fn free_slot(session: &SqlSession, dbname: &str) -> Result<String, Failure> {
-    let found = session.query("listing replication slots", SLOTS, &[]).await?;
+pub async fn free_slot_name(session: &SqlSession, dbname: &str) -> Result<String, Failure> {
+    let found = session.query("listing replication slots", SLOT_NAMES_SQL, &[]).await?;
     let taken: Vec<String> = found.iter().map(|row| row.get(0)).collect();
     Ok(free_name(&taken, dbname))
 }
@@ -120,10 +126,10 @@ pub async fn free_slot(session: &SqlSession, dbname: &str) -> Result<String, Fai
 ///
 /// That is [`free_slot_name`], unless an earlier start chose another default name. The free name changes as other
 /// databases create and drop slots, and a relay with a new name would lose its position.
-pub async fn polling_name(session: &SqlSession, dbname: &str) -> Result<String, Failure> {
-    let free = free_slot(session, dbname).await?;
+pub async fn polling_relay_name(session: &SqlSession, dbname: &str) -> Result<String, Failure> {
+    let free = free_slot_name(session, dbname).await?;
     // An error is ignored, because a role that cannot read the stored relays could not resume one either.
-    let relays = Stored::all(session).await.unwrap_or_default();
+    let relays = StoredState::all(session).await.unwrap_or_default();
     if relays.iter().any(|relay| relay.row.slot == free) {
         return Ok(free);
     }

@@ -9,19 +9,19 @@ use serde::Deserialize;
 
 use super::TRIAL_COMMENT;
 use crate::postgres::client::{
-    CANCELED, LIMIT_EXCEEDED, LOCKED, Limits, Settings, SqlSession, connect,
+    CANCELED, LIMIT_EXCEEDED, LOCK_NOT_AVAILABLE, Limits, Settings, SqlSession, connect,
 };
 use crate::postgres::replication::quote::literal;
 use crate::postgres::table::{Index, Table};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
-const DOING: &str = "creating an index";
-const DROP_INVALID: &str = "drop the index that this attempt left: `SELECT indexrelid::regclass FROM pg_index WHERE NOT indisvalid` lists it";
+const ERROR_CONTEXT: &str = "creating an index";
+const DROP_INVALID_INDEX_FIX: &str = "drop the index that this attempt left: `SELECT indexrelid::regclass FROM pg_index WHERE NOT indisvalid` lists it";
 
 /// Returns the name of the newest non-unique index of the table `$1` for the column `$2`. A partial index must have the
 /// column in its predicate, where it appears as `:varattno N`. Any other index must start with the column.
-const NEWEST: &str = "\
+const NEWEST_INDEX_SQL: &str = "\
 SELECT indexrelid::regclass::text FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attname = $2
 WHERE indrelid = $1 AND NOT indisunique
   AND coalesce(strpos(indpred::text, ':varattno ' || attnum || ' ') > 0, attnum = indkey[0])
@@ -29,7 +29,7 @@ ORDER BY indexrelid DESC LIMIT 1";
 
 /// Returns the OID of the newest invalid index of the table `$1` for the column `$2`, matched as in [`NEWEST_INDEX_SQL`].
 /// A partitioned index is invalid until every partition's index is attached.
-const INCOMPLETE: &str = "\
+const INCOMPLETE_INDEX_SQL: &str = "\
 SELECT indexrelid::bigint FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attname = $2
 WHERE indrelid = $1 AND NOT indisvalid AND NOT indisunique
   AND coalesce(strpos(indpred::text, ':varattno ' || attnum || ' ') > 0, attnum = indkey[0])
@@ -37,7 +37,7 @@ ORDER BY indexrelid DESC LIMIT 1";
 
 /// Returns the next [`UnindexedPartition`], at any depth below the partitioned index `$1`. To find an existing index that
 /// can be attached, it compares definitions from `USING` on, which the regular expression `$2` extracts.
-const NEXT_PARTITION: &str = "\
+const NEXT_PARTITION_SQL: &str = "\
 WITH RECURSIVE tree (index) AS (
     SELECT $1::oid UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = index
 ), next AS MATERIALIZED (
@@ -57,12 +57,12 @@ SELECT next.index::regclass::text AS parent, next.oid::regclass::text AS table, 
 FROM next, substring(pg_get_indexdef(next.index) FROM $2) AS method";
 
 /// Matches an index definition, and captures what follows the table's name, which may be quoted.
-const METHOD: &str =
+const USING_CLAUSE_REGEX: &str =
     r#"^CREATE INDEX (?:"[^"]*"|[^" ])+ ON (?:ONLY )?(?:"[^"]*"|[^" ])+ (USING .*)$"#;
 
 /// A partition that has no index attached to its parent's index. All names are quoted for SQL.
 #[derive(Deserialize)]
-struct Partition {
+struct UnindexedPartition {
     /// The index of its parent.
     parent: String,
     table: String,
@@ -96,7 +96,7 @@ impl IndexBuilder {
         if !is_pooled {
             let no_timeouts =
                 Limits::INHERITED.with_statement(Duration::ZERO).with_lock(Duration::ZERO);
-            session.set_limits(DOING, no_timeouts).await?;
+            session.set_limits(ERROR_CONTEXT, no_timeouts).await?;
         }
         Ok(Self { session, is_pooled, timeout })
     }
@@ -106,25 +106,29 @@ impl IndexBuilder {
         if !table.is_partitioned {
             return self.create(&table.name.sql(), index, table.is_partitioned).await;
         }
-        if self.incomplete(table, index).await?.is_none() {
+        if self.incomplete_index_oid(table, index).await?.is_none() {
             self.create(&table.name.sql(), index, table.is_partitioned).await?;
         }
         // The index of a table without partitions is valid immediately.
-        let Some(root) = self.incomplete(table, index).await? else { return Ok(()) };
+        let Some(root) = self.incomplete_index_oid(table, index).await? else { return Ok(()) };
         // A partition takes two iterations: one creates its index, and the next finds and attaches it.
         let mut last_indexed: Option<String> = None;
-        while let Some(Partition { parent, table, is_partitioned, unattached }) =
-            self.session.read(DOING, NEXT_PARTITION, &[&root, &METHOD]).await?.pop()
+        while let Some(UnindexedPartition { parent, table, is_partitioned, unattached }) = self
+            .session
+            .read(ERROR_CONTEXT, NEXT_PARTITION_SQL, &[&root, &USING_CLAUSE_REGEX])
+            .await?
+            .pop()
         {
             if let Some(partition_index) = unattached {
                 let attach = format!("ALTER INDEX {parent} ATTACH PARTITION {partition_index}");
-                self.session.ddl(DOING, &attach, self.timeout).await?;
+                self.session.ddl(ERROR_CONTEXT, &attach, self.timeout).await?;
             } else if last_indexed.as_ref() != Some(&table) {
                 self.create(&table, index, is_partitioned).await?;
                 last_indexed = Some(table);
             } else {
                 // The index that was just created does not match the parent's index.
-                let message = format!("{DOING}: the incomplete index {parent} has other columns");
+                let message =
+                    format!("{ERROR_CONTEXT}: the incomplete index {parent} has other columns");
                 let fix = format!("complete it, or `DROP INDEX {parent}`; then `{INIT}`");
                 return Err(Failure::fixable(message).fix(fix));
             }
@@ -134,14 +138,24 @@ impl IndexBuilder {
 
     /// Sets [`TRIAL_COMMENT`] on the index that [`Self::build`] has just built, so that `drop` removes it with the trial.
     pub async fn label_as_trial(&self, table: &Table, index: &Index) -> Result<(), Failure> {
-        let row = self.session.query_one(DOING, NEWEST, &[&table.oid, &index.column]).await?;
+        let row = self
+            .session
+            .query_one(ERROR_CONTEXT, NEWEST_INDEX_SQL, &[&table.oid, &index.column])
+            .await?;
         let name: &str = row.get(0);
         let comment = format!("COMMENT ON INDEX {name} IS {}", literal(TRIAL_COMMENT));
-        self.session.ddl(DOING, &comment, self.timeout).await
+        self.session.ddl(ERROR_CONTEXT, &comment, self.timeout).await
     }
 
-    async fn incomplete(&self, table: &Table, index: &Index) -> Result<Option<i64>, Failure> {
-        let row = self.session.query_opt(DOING, INCOMPLETE, &[&table.oid, &index.column]).await?;
+    async fn incomplete_index_oid(
+        &self,
+        table: &Table,
+        index: &Index,
+    ) -> Result<Option<i64>, Failure> {
+        let row = self
+            .session
+            .query_opt(ERROR_CONTEXT, INCOMPLETE_INDEX_SQL, &[&table.oid, &index.column])
+            .await?;
         Ok(row.map(|row| row.get(0)))
     }
 
@@ -152,19 +166,19 @@ impl IndexBuilder {
         index: &Index,
         is_partitioned: bool,
     ) -> Result<(), Failure> {
-        let definition = format!("{table} {}", index.keys);
+        let definition = format!("{table} {}", index.definition);
         if is_partitioned {
             let create = format!("CREATE INDEX ON ONLY {definition}");
-            return self.session.ddl(DOING, &create, self.timeout).await;
+            return self.session.ddl(ERROR_CONTEXT, &create, self.timeout).await;
         }
         let create = format!("CREATE INDEX CONCURRENTLY ON {definition}");
-        self.session.outside_transaction(DOING, &create).await.map_err(|failure| {
-            match failure.peer_code() {
-                Some(CANCELED | LOCKED) if self.is_pooled => failure.fix(
-                    format!("the role's timeouts apply behind a pooler; connect directly with `{INIT} --url ADMIN`, then {DROP_INVALID}"),
+        self.session.outside_transaction(ERROR_CONTEXT, &create).await.map_err(|failure| {
+            match failure.error_code() {
+                Some(CANCELED | LOCK_NOT_AVAILABLE) if self.is_pooled => failure.fix(
+                    format!("the role's timeouts apply behind a pooler; connect directly with `{INIT} --url ADMIN`, then {DROP_INVALID_INDEX_FIX}"),
                 ),
                 Some(LIMIT_EXCEEDED) => failure.fix(format!(
-                    "raise `maintenance_work_mem` or `temp_file_limit` for this role, run `{INIT}` again, then {DROP_INVALID}"
+                    "raise `maintenance_work_mem` or `temp_file_limit` for this role, run `{INIT}` again, then {DROP_INVALID_INDEX_FIX}"
                 )),
                 _ => failure,
             }

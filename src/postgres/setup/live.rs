@@ -2,7 +2,7 @@
 
 use tokio_postgres::types::ToSql;
 
-use super::statements::{NOTIFY, alone, partitions_sql, table_sql};
+use super::statements::{NOTIFY_FUNCTION_SQL, partition_functions_sql, table_sql, with_init_lock};
 use crate::config::{Config, PostgresConfig, TableConfig};
 use crate::postgres::client::{CANCELED, Limits, SqlSession};
 use crate::postgres::replication::quote::TableName;
@@ -13,14 +13,14 @@ use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
 /// Returns the current user, and whether the role `$1` may replicate, which is NULL if that role does not exist.
-const ROLE: &str = "\
+const ROLE_SQL: &str = "\
 SELECT current_user::text, role.rolreplication OR role.rolsuper
 FROM (SELECT) AS one
 LEFT JOIN pg_roles AS role ON role.rolname = $1::text::name";
 
 /// Returns the three fields of [`Partitioning`] for the table `$1`.`$2`. Daily partitioning is recognized by the names
 /// `TABLE_default` and `TABLE_YYYYMMDD`, because `pgoutbox drop` removes the maintenance functions but keeps the partitions.
-const PARTITIONED: &str = "\
+const PARTITIONING_SQL: &str = "\
 SELECT root.relkind = 'p',
        coalesce(bool_or(leaf.relname::text = root.relname || '_default')
                 AND bool_or(leaf.relname ~ '_[0-9]{8}$' AND left(leaf.relname::text, -9) = root.relname), false),
@@ -32,10 +32,10 @@ LEFT JOIN pg_class AS leaf ON leaf.oid = inhrelid
 WHERE root.relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1::text::name) AND root.relname = $2::text::name
 GROUP BY root.oid";
 
-const MAY_MARK: &str =
+const MAY_UPDATE_COLUMN_SQL: &str =
     "SELECT has_column_privilege($1::text::name, $2::text::regclass, $3, 'UPDATE')";
 
-const HAS_FUNCTION: &str = "SELECT to_regprocedure('pgoutbox.notify()') IS NOT NULL";
+const HAS_NOTIFY_FUNCTION_SQL: &str = "SELECT to_regprocedure('pgoutbox.notify()') IS NOT NULL";
 
 /// Describes the database role that the relay connects as.
 pub struct RelayRole {
@@ -66,8 +66,8 @@ impl Partitioning {
 }
 
 /// Looks up the role `user`. Returns `None` if it does not exist.
-pub async fn role(session: &SqlSession, user: &str) -> Result<Option<RelayRole>, Failure> {
-    let row = session.query_one("reading the role", ROLE, &[&user]).await?;
+pub async fn find_role(session: &SqlSession, user: &str) -> Result<Option<RelayRole>, Failure> {
+    let row = session.query_one("reading the role", ROLE_SQL, &[&user]).await?;
     let is_current = row.get::<_, &str>(0) == user;
     Ok(row.get::<_, Option<bool>>(1).map(|may_replicate| RelayRole { is_current, may_replicate }))
 }
@@ -83,14 +83,14 @@ pub async fn create_table(
 
 /// Runs a migration of the state tables, under the advisory lock that serializes concurrent runs of `init`.
 pub async fn migrate(session: &SqlSession, sql: &str) -> Result<(), Failure> {
-    session.batch("creating tables in `pgoutbox`", &alone(sql)).await
+    session.batch("creating tables in `pgoutbox`", &with_init_lock(sql)).await
 }
 
 /// Runs `sql`, which creates or alters the publication. It fails without committing if the application's updates or
 /// deletes would then fail on a table without a replica identity.
 ///
 /// `already_affected` lists the tables where they fail already, each with its relations that lack an identity.
-pub async fn publish(
+pub async fn change_publication(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
     error_context: &str,
@@ -98,10 +98,10 @@ pub async fn publish(
     already_affected: &[(TableName, Vec<TableName>)],
 ) -> Result<(), Failure> {
     session.begin(error_context, Limits::INHERITED, sql).await?;
-    let affected = preflight::coverage(session, config).await?.endangered;
+    let affected = preflight::coverage(session, config).await?.without_replica_identity;
     // Returning early leaves the transaction uncommitted, so the change never takes effect.
     if let Some(table) = affected.iter().find(|it| !already_affected.contains(it)) {
-        return Err(preflight::endangered(&config.source, table).failure());
+        return Err(preflight::replica_identity_warning(&config.source, table).to_failure());
     }
     session.commit(error_context).await
 }
@@ -136,7 +136,7 @@ pub async fn count_rows(
         });
     match counted {
         Ok(rows) => Ok(Some(rows)),
-        Err(failure) if failure.peer_code() == Some(CANCELED) => Ok(None),
+        Err(failure) if failure.error_code() == Some(CANCELED) => Ok(None),
         Err(failure) => Err(failure),
     }
 }
@@ -148,7 +148,7 @@ pub async fn partitioning(
 ) -> Result<Partitioning, Failure> {
     let error_context = format!("inspecting table `{table}`");
     let Some(row) =
-        session.query_opt(&error_context, PARTITIONED, &[&table.schema, &table.table]).await?
+        session.query_opt(&error_context, PARTITIONING_SQL, &[&table.schema, &table.table]).await?
     else {
         return Ok(Partitioning::default());
     };
@@ -164,7 +164,7 @@ pub async fn create_partition_functions(
     session: &SqlSession,
     table: &TableConfig,
 ) -> Result<(), Failure> {
-    session.batch("creating functions in `pgoutbox`", &partitions_sql(table)).await
+    session.batch("creating functions in `pgoutbox`", &partition_functions_sql(table)).await
 }
 
 pub async fn may_update(
@@ -174,14 +174,14 @@ pub async fn may_update(
     column: &str,
 ) -> Result<bool, Failure> {
     let parameters: [&(dyn ToSql + Sync); 3] = [&user, &table.sql(), &column];
-    Ok(session.query_one("checking privileges", MAY_MARK, &parameters).await?.get(0))
+    Ok(session.query_one("checking privileges", MAY_UPDATE_COLUMN_SQL, &parameters).await?.get(0))
 }
 
 /// Creates the trigger function that notifies a polling relay of new rows, unless it exists.
 pub async fn create_notify_function(session: &SqlSession) -> Result<(), Failure> {
     let error_context = "creating a trigger";
-    if !session.query_one(error_context, HAS_FUNCTION, &[]).await?.get::<_, bool>(0) {
-        session.batch("creating the trigger function", NOTIFY).await?;
+    if !session.query_one(error_context, HAS_NOTIFY_FUNCTION_SQL, &[]).await?.get::<_, bool>(0) {
+        session.batch("creating the trigger function", NOTIFY_FUNCTION_SQL).await?;
     }
     Ok(())
 }

@@ -4,14 +4,16 @@ use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::statements::{NOTIFY, grants, partition_grants, partitions_sql, table_sql};
+use super::statements::{
+    NOTIFY_FUNCTION_SQL, grants, partition_functions_sql, partition_grants, table_sql,
+};
 use crate::config::{Config, PostgresConfig, SourceMode, TableConfig};
 use crate::postgres::client::Settings;
-use crate::postgres::jobs::retention::AHEAD;
+use crate::postgres::jobs::retention::PARTITION_DAYS_AHEAD;
 use crate::postgres::jobs::schedule::ScheduleTable;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{
-    TableName, comment, dollar_quote, fill, literal, qualified,
+    TableName, comment, dollar_quote, fill_template, literal, qualified,
 };
 use crate::postgres::source::poll::WakeupTrigger;
 use crate::postgres::store::format;
@@ -23,10 +25,10 @@ use crate::postgres::table::mark_grant_sql;
 ///
 /// The slot is created by a top-level statement. Inside a PL/pgSQL block, the server fails if it has to wait for other
 /// transactions ("snapshot reference … is not owned by resource owner").
-const SLOT: &str = include_str!("../../../migrations/0004_slot.sql");
+const CREATE_SLOT_SQL: &str = include_str!("../../../migrations/0004_slot.sql");
 
 /// Creates the state row of a polling relay, which has no slot.
-const POLLING: &str = include_str!("../../../migrations/0006_polling.sql");
+const REGISTER_POLLING_RELAY_SQL: &str = include_str!("../../../migrations/0006_polling.sql");
 
 /// PostgreSQL truncates longer identifiers.
 const MAX_IDENTIFIER_BYTES: usize = 63;
@@ -67,10 +69,10 @@ pub fn script(
         script.extend(tables.map(|table| table_sql(table, options.partitioned) + "\n"));
     }
     if source.mode == SourceMode::Table {
-        return script + &polling(config, settings, options);
+        return script + &polling_setup_sql(config, settings, options);
     }
 
-    script.push_str(&create_publication(source));
+    script.push_str(&create_publication_sql(source));
     for pattern in &source.patterns {
         script.push_str(&comment(&format!(
             "For each table that matches `{}`, run: ALTER PUBLICATION {} ADD TABLE …;",
@@ -84,7 +86,7 @@ pub fn script(
     if source.slot.is_some() {
         // A relay with a persistent slot needs the state tables.
         script.push('\n');
-        script.push_str(format::CREATE);
+        script.push_str(format::CREATE_TABLES_SQL);
     }
 
     script.push_str(
@@ -97,12 +99,12 @@ pub fn script(
     script.extend(
         grants(config, &source.tables, settings).into_iter().map(|(grant, _)| grant + ";\n"),
     );
-    script.push_str(&mark_grants(&source.tables, settings));
+    script.push_str(&status_column_grants(&source.tables, settings));
     let receipt_tables = schema::script(source, &settings.user);
     script.push_str(&receipt_tables);
-    script.push_str(&schedules(source, settings));
+    script.push_str(&schedule_tables_sql(source, settings));
     if options.partitioned {
-        script.push_str(&partitions(&source.tables, settings));
+        script.push_str(&daily_partitions_sql(&source.tables, settings));
     }
     script.push_str("\nCOMMIT;\n");
 
@@ -110,8 +112,8 @@ pub fn script(
         // A timeout that is rounded down to zero would be disabled.
         let seconds = options.timeout.as_secs().max(1);
         let publication = literal(&source.publication);
-        let sql = fill(
-            SLOT,
+        let sql = fill_template(
+            CREATE_SLOT_SQL,
             &[
                 ("$slot$", &literal(slot)),
                 ("$publication$", &publication),
@@ -125,7 +127,7 @@ pub fn script(
 }
 
 /// Returns a block that creates the publication unless it exists.
-fn create_publication(source: &PostgresConfig) -> String {
+fn create_publication_sql(source: &PostgresConfig) -> String {
     let body = format!(
         "BEGIN\nIF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = {}) THEN\n{}END IF;\nEND",
         literal(&source.publication),
@@ -136,25 +138,26 @@ fn create_publication(source: &PostgresConfig) -> String {
 }
 
 /// Returns the part of a polling relay's script that follows the outbox tables: state tables, grants, triggers and indexes.
-fn polling(
+fn polling_setup_sql(
     config: &Config<PostgresConfig>,
     settings: &Settings,
     options: &ScriptOptions,
 ) -> String {
     let source = &config.source;
-    let mut script = format!("{}\n-- Privileges for the relay's role.\n", format::CREATE);
+    let mut script =
+        format!("{}\n-- Privileges for the relay's role.\n", format::CREATE_TABLES_SQL);
     let grants = grants(config, &source.tables, settings);
     script.extend(grants.into_iter().map(|(grant, _)| grant + ";\n"));
-    script.push_str(&mark_grants(&source.tables, settings));
+    script.push_str(&status_column_grants(&source.tables, settings));
     let receipt_tables = schema::script(source, &settings.user);
     script.push_str(&receipt_tables);
-    script.push_str(&schedules(source, settings));
+    script.push_str(&schedule_tables_sql(source, settings));
     if options.partitioned {
-        script.push_str(&partitions(&source.tables, settings));
+        script.push_str(&daily_partitions_sql(&source.tables, settings));
     }
 
     let name = literal(source.slot.as_deref().unwrap_or_default());
-    script.push_str(&POLLING.replace("$slot$", &name));
+    script.push_str(&REGISTER_POLLING_RELAY_SQL.replace("$slot$", &name));
     script.push_str(
         "\nCOMMIT;\n\n\
          -- A short lock timeout keeps writers from queueing. If it expires, run the script again.\n\
@@ -164,7 +167,7 @@ fn polling(
     if options.notify {
         let trigger = WakeupTrigger::of(source.slot.as_deref().unwrap_or_default());
         script.push_str(&format!(
-            "\n-- With these triggers, PREPARE TRANSACTION fails for transactions that write an event.\n{NOTIFY}"
+            "\n-- With these triggers, PREPARE TRANSACTION fails for transactions that write an event.\n{NOTIFY_FUNCTION_SQL}"
         ));
         script.extend(source.tables.iter().map(|it| trigger.create_sql(&qualified(it)) + ";\n"));
     }
@@ -212,13 +215,13 @@ pub(super) fn index_name(table: &str) -> String {
 }
 
 /// Returns the SQL that creates the schedule tables, in which events wait until they are due, and grants access to them.
-fn schedules(source: &PostgresConfig, settings: &Settings) -> String {
+fn schedule_tables_sql(source: &PostgresConfig, settings: &Settings) -> String {
     let tables = ScheduleTable::all(source).into_iter().map(|table| table.for_role(&settings.user));
     tables.map(|table| table.guarded_create_sql(source) + &table.grant_sql()).collect()
 }
 
 /// Returns the grants that let the relay update the status columns.
-fn mark_grants(tables: &[TableConfig], settings: &Settings) -> String {
+fn status_column_grants(tables: &[TableConfig], settings: &Settings) -> String {
     let grant = |table: &TableConfig| {
         let status_column = &table.mark.as_ref()?.column;
         let grant = mark_grant_sql(&TableName::from(table), status_column, &settings.user);
@@ -229,13 +232,15 @@ fn mark_grants(tables: &[TableConfig], settings: &Settings) -> String {
 
 /// Returns the SQL that creates each table's partition maintenance functions, lets the relay call them, and creates the
 /// partitions for the coming days.
-fn partitions(tables: &[TableConfig], settings: &Settings) -> String {
+fn daily_partitions_sql(tables: &[TableConfig], settings: &Settings) -> String {
     let sql_for_table = |table: &TableConfig| {
         let grants = partition_grants(table, settings).into_iter();
         let grants: String = grants.map(|(grant, _)| grant + ";\n").collect();
-        let functions = partitions_sql(table);
+        let functions = partition_functions_sql(table);
         let name = qualified(table);
-        format!("\n{functions}{grants}SELECT pgoutbox.make_partitions(NULL::{name}, {AHEAD});\n")
+        format!(
+            "\n{functions}{grants}SELECT pgoutbox.make_partitions(NULL::{name}, {PARTITION_DAYS_AHEAD});\n"
+        )
     };
     tables.iter().map(sql_for_table).collect()
 }
@@ -264,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_timeout_is_not_an_endless_one() {
+    fn a_timeout_below_one_second_is_rounded_up() {
         let text = "source: {postgres: {url: postgres://relay@db/shop, slot: orders}}";
         let config = Config::parse(text, None, &|_| None).unwrap().postgres().unwrap();
         let settings = Settings::parse(config.source.url.expose(), None).unwrap();

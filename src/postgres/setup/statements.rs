@@ -6,31 +6,31 @@ use postgres_protocol::escape::escape_identifier;
 
 use crate::config::{Config, PostgresConfig, TableConfig};
 use crate::postgres::client::Settings;
-use crate::postgres::jobs::retention::drop_function;
-use crate::postgres::replication::quote::{TableName, fill, literal, qualified};
+use crate::postgres::jobs::retention::drop_partition_signature;
+use crate::postgres::replication::quote::{TableName, fill_template, literal, qualified};
 
 /// The key of the advisory lock of `init`. It spells `pgoutbox`, so no other application is likely to use it.
-const INIT_LOCK: i64 = i64::from_be_bytes(*b"pgoutbox");
+const INIT_LOCK_KEY: i64 = i64::from_be_bytes(*b"pgoutbox");
 
-const OUTBOX: &str = include_str!("../../../migrations/0001_outbox.sql");
+const OUTBOX_TABLE_TEMPLATE: &str = include_str!("../../../migrations/0001_outbox.sql");
 
-const PARTITIONS: &str = include_str!("../../../migrations/0009_partitions.sql");
+const PARTITION_FUNCTIONS_TEMPLATE: &str = include_str!("../../../migrations/0009_partitions.sql");
 
 /// Creates the trigger function that notifies polling relays of new rows.
-pub const NOTIFY: &str = include_str!("../../../migrations/0007_notify.sql");
+pub const NOTIFY_FUNCTION_SQL: &str = include_str!("../../../migrations/0007_notify.sql");
 
 /// Returns the SQL that creates the outbox table, and its default partition if it is partitioned.
 pub fn table_sql(table: &TableConfig, is_partitioned: bool) -> String {
     let name = qualified(table);
     if !is_partitioned {
-        return OUTBOX.replace("public.outbox", &name);
+        return OUTBOX_TABLE_TEMPLATE.replace("public.outbox", &name);
     }
 
     let default_partition =
         TableName { table: format!("{}_default", table.table), ..TableName::from(table) };
     // The primary key of a partitioned table must include the partition key, so it becomes `(id, created_at)`.
-    let create_table = fill(
-        OUTBOX,
+    let create_table = fill_template(
+        OUTBOX_TABLE_TEMPLATE,
         &[
             ("public.outbox", &name),
             (" PRIMARY KEY DEFAULT", " NOT NULL DEFAULT"),
@@ -46,8 +46,8 @@ pub fn table_sql(table: &TableConfig, is_partitioned: bool) -> String {
 }
 
 /// Returns the SQL that creates the functions with which the relay creates and drops the table's daily partitions.
-pub fn partitions_sql(table: &TableConfig) -> String {
-    PARTITIONS.replace("public.outbox", &qualified(table))
+pub fn partition_functions_sql(table: &TableConfig) -> String {
+    PARTITION_FUNCTIONS_TEMPLATE.replace("public.outbox", &qualified(table))
 }
 
 /// Returns the grants that let the relay call the partition functions, as pairs like those of [`grants`]. The relay may
@@ -57,7 +57,7 @@ pub fn partition_grants(table: &TableConfig, settings: &Settings) -> Vec<(String
     let role = escape_identifier(&settings.user);
     let mut functions = vec![format!("pgoutbox.make_partitions({name}, integer)")];
     if table.retention.is_some() {
-        functions.push(drop_function(&name));
+        functions.push(drop_partition_signature(&name));
     }
 
     let grant = |function: String| {
@@ -120,8 +120,8 @@ pub fn grants(
 
 /// Prefixes `sql` with an advisory lock that serializes concurrent runs of `init`, and suppresses the notices about
 /// objects that already exist.
-pub fn alone(sql: &str) -> String {
+pub fn with_init_lock(sql: &str) -> String {
     format!(
-        "SET LOCAL client_min_messages = warning; SELECT pg_advisory_xact_lock({INIT_LOCK});\n{sql}"
+        "SET LOCAL client_min_messages = warning; SELECT pg_advisory_xact_lock({INIT_LOCK_KEY});\n{sql}"
     )
 }

@@ -6,11 +6,11 @@
 //! them if a later step fails. The other objects are dropped in one transaction, with the slot last, because a ROLLBACK
 //! does not restore a dropped slot.
 
-mod leaving;
+mod target;
 mod privileges;
 mod leftovers;
 mod steps;
 mod undelivered;
 
-pub use leaving::Leaving;
-pub use steps::{execute, steps};
+pub use steps::{execute, plan_steps};
+pub use target::DropTarget;

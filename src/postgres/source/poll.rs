@@ -52,8 +52,8 @@ use crate::config::PostgresConfig;
 use crate::outbox::Position;
 use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::source::wal::Remains;
-use crate::postgres::store::Owner;
+use crate::postgres::source::wal::EndedSession;
+use crate::postgres::store::StateOwner;
 use crate::postgres::store::parked::CopyFilter;
 use crate::postgres::table::Catalog;
 use crate::primitives::clock::Now;
@@ -64,11 +64,11 @@ use crate::relay::source::{Batch, Health};
 use crate::routing::Router;
 
 /// How many batches may wait in the channel to the relay.
-const BATCHES: usize = 4;
+const BATCH_CHANNEL_CAPACITY: usize = 4;
 
 /// The inputs of a session that reads the tables. A *digest* is a hash by which an event is recognized if it is read again.
 #[derive(Clone, Debug)]
-pub struct Polling {
+pub struct PollingSetup {
     pub settings: Settings,
     pub application_name: String,
     pub source: PostgresConfig,
@@ -78,7 +78,7 @@ pub struct Polling {
     /// failure. This session must not read them.
     pub uncompared: HashMap<TableName, Failure>,
     /// Each table's parked events, by table OID, if they were read when the session started.
-    pub kept_copies: HashMap<u32, CopyFilter>,
+    pub parked_digests: HashMap<u32, CopyFilter>,
 }
 
 /// The handle to a running poller. The events arrive separately, on the channel that [`Self::start`] returns.
@@ -92,25 +92,25 @@ pub struct TableSource {
     /// Receives the poller's result. `None` once that has been received.
     ended: Option<oneshot::Receiver<Result<(), Failure>>>,
     /// Whether the poller failed at a row that the server cannot send.
-    is_unsendable: bool,
+    failed_at_unsendable_row: bool,
 }
 
 impl TableSource {
     /// Spawns the poller, and returns its handle and its batches. The events get positions from `start` on. `owner` is the
     /// session's exclusive right to write the stored state.
     pub fn start(
-        polling: Polling,
+        polling: PollingSetup,
         session: SqlSession,
-        owner: Owner,
+        owner: StateOwner,
         catalog: Catalog,
         start: Position,
         window: Window,
         router: Router,
     ) -> (Self, mpsc::Receiver<Batch>) {
-        let (batch_sender, batches) = mpsc::channel(BATCHES);
+        let (batch_sender, batches) = mpsc::channel(BATCH_CHANNEL_CAPACITY);
         let (confirmed, confirmed_receiver) = watch::channel(start);
         let (result_sender, ended) = oneshot::channel();
-        let health = Arc::new(Mutex::new(Health { heard: start, ..Health::default() }));
+        let health = Arc::new(Mutex::new(Health { server_position: start, ..Health::default() }));
         let owned_until = owner.owned_until();
 
         let ledger = Ledger::new(owner, start, polling.overlap.clone());
@@ -133,7 +133,7 @@ impl TableSource {
             owned_until,
             confirmed: Some(confirmed),
             ended: Some(ended),
-            is_unsendable: false,
+            failed_at_unsendable_row: false,
         };
         (source, batches)
     }
@@ -172,27 +172,27 @@ impl TableSource {
     /// Waits until the poller exits, and returns the reason.
     pub async fn ended(&mut self) -> Failure {
         let failure =
-            self.outcome().await.err().unwrap_or_else(|| Failure::transient("polling stopped"));
-        self.is_unsendable = is_unsendable(&failure);
+            self.join_poller().await.err().unwrap_or_else(|| Failure::transient("polling stopped"));
+        self.failed_at_unsendable_row = is_unsendable(&failure);
         failure
     }
 
     /// Stops the poller, and waits for its result.
     pub async fn finish(mut self) -> Result<(), Failure> {
         self.confirmed = None;
-        self.outcome().await
+        self.join_poller().await
     }
 
     /// Stops the poller and ignores its result. The next session resumes from the stored state, so the return value only
     /// tells it whether an unsendable row ended this one.
-    pub async fn abandon(self) -> Remains {
+    pub async fn abandon(self) -> EndedSession {
         // The field holds the commit LSN of the row. A polled row has none, so zero stands in for it.
-        let unsendable = self.is_unsendable.then_some(Lsn::ZERO);
+        let unsendable = self.failed_at_unsendable_row.then_some(Lsn::ZERO);
         drop(self.finish().await);
-        Remains { unsendable, ..Remains::default() }
+        EndedSession { unsendable, ..EndedSession::default() }
     }
 
-    async fn outcome(&mut self) -> Result<(), Failure> {
+    async fn join_poller(&mut self) -> Result<(), Failure> {
         let Some(ended) = &mut self.ended else { return Ok(()) };
         let outcome = ended.await.unwrap_or(Ok(()));
         self.ended = None;
@@ -203,13 +203,13 @@ impl TableSource {
 /// Whether the server failed to send a value because of its encoding (SQLSTATE class 22), its size (54) or an internal
 /// error (XX).
 fn is_unsendable(failure: &Failure) -> bool {
-    let Some(code) = failure.peer_code() else { return false };
+    let Some(code) = failure.error_code() else { return false };
     ["22", "54", "XX"].iter().any(|class| code.starts_with(class))
 }
 
 /// Whether a statement failed because of its table, so that the connection and other tables are unaffected.
-pub(in crate::postgres) fn is_of_table(failure: &Failure) -> bool {
+pub(in crate::postgres) fn is_table_specific(failure: &Failure) -> bool {
     // Class 08 is a connection error, and 57P a shutdown or termination. Fencing means that another instance took over.
     let ends_session = |code: &str| code.starts_with("08") || code.starts_with("57P");
-    !Owner::is_fenced(failure) && failure.peer_code().is_some_and(|code| !ends_session(code))
+    !StateOwner::is_fenced(failure) && failure.error_code().is_some_and(|code| !ends_session(code))
 }

@@ -39,7 +39,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 pub struct Preview {
     health: Arc<Mutex<Health>>,
     /// The reader and the liveness heartbeat.
-    task: JoinSet<Failure>,
+    tasks: JoinSet<Failure>,
 }
 
 impl Preview {
@@ -58,7 +58,7 @@ impl Preview {
         let mut task = JoinSet::new();
         task.spawn(Box::pin(reader.run()));
         task.spawn(report_liveness(Arc::clone(&health)));
-        Ok((Self { health, task }, batches))
+        Ok((Self { health, tasks: task }, batches))
     }
 
     pub fn health(&self) -> Health {
@@ -67,7 +67,7 @@ impl Preview {
 
     /// Waits for the failure that ends the preview. Safe to cancel.
     pub async fn ended(&mut self) -> Failure {
-        match self.task.join_next().await {
+        match self.tasks.join_next().await {
             Some(Ok(failure)) => failure,
             _ => Failure::transient("the preview stopped unexpectedly"),
         }
@@ -78,7 +78,7 @@ impl Preview {
 /// deadline. It never returns, and has its return type only to share a `JoinSet` with the reader.
 async fn report_liveness(health: Arc<Mutex<Health>>) -> Failure {
     loop {
-        health.lock().turns += 1;
+        health.lock().reader_iterations += 1;
         sleep(HEARTBEAT_INTERVAL).await;
     }
 }

@@ -45,16 +45,16 @@ use self::protocol::Fallbacks;
 pub use self::protocol::SlotSample;
 use self::schedule::Schedule;
 pub use self::stream::StreamState;
-pub use self::survey::{Goal, Outcome, Survey, SurveyRequest, SurveyStep, Writer};
+pub use self::survey::{Survey, SurveyGoal, SurveyOutcome, SurveyRequest, SurveyStep, Writer};
 use crate::postgres::client::CANNOT_CONNECT_NOW;
 use crate::postgres::store::state::State;
-use crate::postgres::store::{OwnTransactions, Owner, state_failure};
+use crate::postgres::store::{OwnTransactions, StateOwner, explain_state_failure};
 use crate::postgres::table::{Catalog, PgSnapshot};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::lsn::Lsn;
 
 /// A lock or a shortage of connections is reported as a problem only after this time.
-const TRANSIENT_GRACE: Duration = Duration::from_secs(60);
+const TRANSIENT_FAILURE_GRACE: Duration = Duration::from_secs(60);
 
 /// The steps of a clean stop. Its last write has to be confirmed too: `pg_upgrade` refuses a slot with pending changes.
 ///
@@ -104,7 +104,7 @@ pub struct Tracker {
     check: Option<Check>,
     closing: Option<Closing>,
     /// The number of failures since the last complete check.
-    failures: u32,
+    consecutive_failures: u32,
     failing_since: Option<Instant>,
 }
 
@@ -113,7 +113,7 @@ impl Tracker {
     pub fn new(config: TrackerConfig, owned: Option<OwnedState>) -> Self {
         let mut permit = Permit::new(owned.is_some(), config.drain.as_ref().map(|it| it.wal_end));
         let OwnedState { state, own_transactions, catalog, overlap } =
-            owned.unwrap_or_else(OwnedState::none);
+            owned.unwrap_or_else(OwnedState::empty);
         if permit.has_state {
             permit.stored = state.checkpoint.position;
             // These are the events that a backfill has settled, and that the reader suppresses if the slot repeats them.
@@ -137,7 +137,7 @@ impl Tracker {
             schedule: Schedule::default(),
             check: None,
             closing: None,
-            failures: 0,
+            consecutive_failures: 0,
             failing_since: None,
         }
     }
@@ -148,7 +148,7 @@ impl Tracker {
             !matches!(input, Input::Report(_) | Input::Confirmed(_) | Input::CheckRequested(_));
         match input {
             Input::Report(mut report) => {
-                self.pinned.witness(std::mem::take(&mut report.witnessed));
+                self.pinned.record_streamed(std::mem::take(&mut report.watched_digests));
                 self.report = report;
             }
             Input::Confirmed(position) => self.confirmed = self.confirmed.max(position),
@@ -191,7 +191,7 @@ impl Tracker {
 
     fn on_tick(&mut self, now: Instant, effects: &mut Effects) {
         match self.closing {
-            Some(Closing::AwaitingStream { end }) if self.report.idle >= end => {
+            Some(Closing::AwaitingStream { end }) if self.report.idle_position >= end => {
                 self.closing = Some(Closing::Verifying { end, stored: self.permit.stored });
                 self.begin_check(now, effects);
             }
@@ -209,25 +209,26 @@ impl Tracker {
         self.check = None;
         self.schedule = Schedule::default();
         effects.query = None;
-        if Owner::is_fenced(&failure) {
+        if StateOwner::is_fenced(&failure) {
             self.permit.fenced = Some(failure);
             return;
         }
 
         debug!(%failure, "the source health check failed");
-        self.failures += 1;
+        self.consecutive_failures += 1;
         let since = *self.failing_since.get_or_insert(now);
-        let failure = state_failure(failure, &self.config.role);
-        let is_stopping = failure.peer_code() == Some(CANNOT_CONNECT_NOW);
-        let is_recurring = self.failures > 1 && self.permit.has_state && !is_stopping;
+        let failure = explain_state_failure(failure, &self.config.role);
+        let is_stopping = failure.error_code() == Some(CANNOT_CONNECT_NOW);
+        let is_recurring = self.consecutive_failures > 1 && self.permit.has_state && !is_stopping;
         // Warn only at the first recurrence.
-        if is_recurring && self.failures == 2 {
+        if is_recurring && self.consecutive_failures == 2 {
             warn!(%failure, fix = failure.known_fix(), "cannot write `pgoutbox.relay`; rows stay unpublished, and delivery may stop");
         }
 
-        let is_lasting = failure.class() != Class::Transient || now >= since + TRANSIENT_GRACE;
+        let is_lasting =
+            failure.class() != FailureClass::Transient || now >= since + TRANSIENT_FAILURE_GRACE;
         self.permit.state_error = (is_recurring && is_lasting).then(|| failure.clone());
-        self.permit.is_unwritable = self.failures > 1;
+        self.permit.is_unwritable = self.consecutive_failures > 1;
         self.permit.failure = Some(failure);
     }
 }
@@ -243,7 +244,7 @@ mod tests {
         let source = Config::parse(text, None, &|_| None).unwrap().postgres().unwrap().source;
         let config =
             TrackerConfig { source, role: String::new(), interval: Duration::ZERO, drain: None };
-        let mut tracker = Tracker::new(config, Some(OwnedState::none()));
+        let mut tracker = Tracker::new(config, Some(OwnedState::empty()));
         let start = Instant::now();
         let is_reported_after_seconds = |seconds| {
             let input = Input::Failed(Failure::transient("too many connections"));

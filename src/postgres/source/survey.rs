@@ -16,17 +16,17 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use crate::postgres::client::Settings;
-use crate::postgres::source::progress::{Goal, Outcome, SurveyRequest};
+use crate::postgres::source::progress::{SurveyGoal, SurveyOutcome, SurveyRequest};
 use crate::postgres::store::state::State;
-use crate::postgres::table::{Incarnation, Table};
+use crate::postgres::table::{ServerRun, Table};
 
 /// How long to wait before a failed survey is repeated.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The surveys of one session. Dropping it cancels them.
 #[derive(Debug)]
 pub struct Surveys {
-    server: task::Server,
+    runner: task::SurveyRunner,
     /// The surveys that are wanted, by table OID. A task abandons a job that is no longer in this map.
     jobs: HashMap<u32, Arc<SurveyJob>>,
     tasks: JoinSet<()>,
@@ -36,7 +36,7 @@ pub struct Surveys {
 #[derive(Debug)]
 struct SurveyJob {
     request: SurveyRequest,
-    outcome: Mutex<Outcome>,
+    outcome: Mutex<SurveyOutcome>,
 }
 
 impl Surveys {
@@ -44,17 +44,17 @@ impl Surveys {
     pub fn new(
         settings: &Settings,
         application_name: &str,
-        server_run: &Incarnation,
+        server_run: &ServerRun,
         changed: Arc<Notify>,
     ) -> Self {
         let name = format!("{application_name} backfill");
-        let runner = task::Server {
+        let runner = task::SurveyRunner {
             settings: settings.clone(),
-            name,
-            incarnation: server_run.clone(),
+            application_name: name,
+            server_run: server_run.clone(),
             changed,
         };
-        Self { server: runner, jobs: HashMap::new(), tasks: JoinSet::new() }
+        Self { runner, jobs: HashMap::new(), tasks: JoinSet::new() }
     }
 
     /// Starts or continues the `wanted` surveys, cancels all others, and returns the outcomes so far. A survey starts over if
@@ -62,8 +62,8 @@ impl Surveys {
     pub fn sync(
         &mut self,
         state: &State,
-        wanted: Vec<(Arc<Table>, Goal)>,
-    ) -> Vec<(Arc<Table>, Outcome)> {
+        wanted: Vec<(Arc<Table>, SurveyGoal)>,
+    ) -> Vec<(Arc<Table>, SurveyOutcome)> {
         // Remove the tasks that have finished.
         while self.tasks.try_join_next().is_some() {}
 
@@ -72,16 +72,20 @@ impl Surveys {
         let mut outcomes = Vec::new();
         for (table, goal) in wanted {
             let request = SurveyRequest::new(state, table, goal);
-            let existing =
-                earlier_jobs.remove(&request.table.oid).filter(|job| job.request.answers(&request));
+            let existing = earlier_jobs
+                .remove(&request.table.oid)
+                .filter(|job| job.request.is_equivalent_to(&request));
             let outcome =
-                existing.as_ref().map_or(Outcome::Running, |job| job.outcome.lock().clone());
-            let is_retry_due = matches!(&outcome, Outcome::Failed(_, at) if at.elapsed() >= RETRY);
+                existing.as_ref().map_or(SurveyOutcome::Running, |job| job.outcome.lock().clone());
+            let is_retry_due =
+                matches!(&outcome, SurveyOutcome::Failed(_, at) if at.elapsed() >= RETRY_DELAY);
             let job = match existing {
                 Some(job) if !is_retry_due => job,
                 _ => {
-                    let job =
-                        Arc::new(SurveyJob { request, outcome: Mutex::new(Outcome::Running) });
+                    let job = Arc::new(SurveyJob {
+                        request,
+                        outcome: Mutex::new(SurveyOutcome::Running),
+                    });
                     new_jobs.push(Arc::clone(&job));
                     job
                 }
@@ -91,7 +95,7 @@ impl Surveys {
         }
 
         if !new_jobs.is_empty() {
-            self.tasks.spawn(self.server.clone().run(new_jobs));
+            self.tasks.spawn(self.runner.clone().run(new_jobs));
         }
         outcomes
     }

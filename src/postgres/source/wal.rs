@@ -29,7 +29,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use self::feedback::Timeouts;
+use self::feedback::TimeoutHistory;
 use self::guard::Guard;
 use self::link::Link;
 pub use self::queries::read_snapshot;
@@ -43,7 +43,7 @@ use crate::postgres::source::progress::{
     BackfillOverlap, Permit, Protocol, StreamState, WalSnapshot,
 };
 use crate::postgres::store::budget::SlotBudget;
-use crate::postgres::store::{Owner, StateFormat};
+use crate::postgres::store::{StateFormat, StateOwner};
 use crate::postgres::table::Catalog;
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
@@ -54,10 +54,10 @@ use crate::relay::source::{Batch, Health};
 
 /// How many batches may wait for the relay. The window already bounds their size, and more would only let the reader run
 /// ahead of a busy relay.
-const BATCHES: usize = 32;
+const BATCH_CHANNEL_CAPACITY: usize = 32;
 
 /// If the reader has not run for this long, nothing is sent until it has checked its connection.
-const MAX_PAUSE: Duration = Duration::from_secs(2);
+const MAX_READER_PAUSE: Duration = Duration::from_secs(2);
 
 /// The inputs of a streaming session: the server, the slot and the tables to read.
 #[derive(Clone, Debug)]
@@ -68,23 +68,23 @@ pub struct Subscription {
     /// If this names no slot, a temporary one is created.
     pub source: PostgresConfig,
     /// The slot at whose position a temporary slot begins. With `None`, it begins at the end of the WAL.
-    pub copied: Option<String>,
+    pub slot_to_copy: Option<String>,
     /// The columns that must stay published, for each table that existed at the start. A missing column of a newer table is
     /// noticed when its rows arrive.
-    pub needed: HashMap<TableName, Vec<String>>,
+    pub required_columns: HashMap<TableName, Vec<String>>,
     /// Maps each partition of a configured table to that table.
     pub partitions: HashMap<TableName, TableName>,
     /// The names of the configured tables at the start, by OID. It is filled only in sessions that end when a table is renamed.
-    pub names: HashMap<u32, TableName>,
+    pub table_names: HashMap<u32, TableName>,
     /// How often the guard checks the catalog while nothing else requires a check.
-    pub interval: Duration,
+    pub check_interval: Duration,
     /// The version of the stored state. With the legacy `V0`, no progress is stored.
     pub format: StateFormat,
     pub budget: SlotBudget,
     /// If this is set, the session streams only up to this snapshot, and the relay then switches to polling.
     pub drain: Option<WalSnapshot>,
     /// How often the preceding sessions timed out waiting for the walsender, which extends this session's timeout.
-    pub timeouts: Timeouts,
+    pub timeouts: TimeoutHistory,
     /// The protocol of the session's first connection.
     pub protocol: Protocol,
 }
@@ -103,7 +103,7 @@ impl Subscription {
 
 /// The way in which the reader is asked to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ending {
+enum ReaderStop {
     /// Report the confirmed position for the last time, end the stream, and close.
     Finish,
     /// Drop the connection without a last report.
@@ -112,18 +112,18 @@ enum Ending {
 
 /// The facts about an ended session that the next one needs, to resume or to explain a failure.
 #[derive(Clone, Debug, Default)]
-pub struct Remains {
+pub struct EndedSession {
     /// The server that it read from.
     pub server: Identity,
     /// Its fencing epoch and the last position that it stored. It is `None` if the session stored no state.
     pub written: Option<(i64, Lsn)>,
     /// The newest position that it received from the server.
-    pub heard: Lsn,
+    pub received: Lsn,
     /// The end of the newest transaction with events that it read.
-    pub eventful: Lsn,
+    pub last_event_end: Lsn,
     /// The commit LSN of the transaction with a row that the server cannot send, if that ended the session.
     pub unsendable: Option<Lsn>,
-    pub timeouts: Timeouts,
+    pub timeouts: TimeoutHistory,
     /// Whether it was using pgoutput protocol 1, or was about to fall back to it.
     pub has_fallen_back: bool,
 }
@@ -137,14 +137,14 @@ pub struct Wal {
     server: Identity,
     /// The state that is shared with the reader and the guard.
     link: Arc<Link>,
-    /// The guard and the background tasks. The set is empty before [`Wal::start_guard`] and after [`Wal::close`].
-    guard: JoinSet<()>,
+    /// The guard and the background tasks. The set is empty before [`Wal::start_guard`] and after [`Wal::close_request`].
+    tasks: JoinSet<()>,
     /// Asks the guard for a clean stop, and passes it the channel on which it returns the final position.
-    close: Option<oneshot::Sender<oneshot::Sender<Position>>>,
+    close_request: Option<oneshot::Sender<oneshot::Sender<Position>>>,
     /// The session's fencing epoch, if it owns stored state.
     epoch: Option<i64>,
     confirmed: watch::Sender<Position>,
-    ending: watch::Sender<Option<Ending>>,
+    stop_request: watch::Sender<Option<ReaderStop>>,
     /// Receives the reader's result. It is `None` once that was received.
     ended: Option<oneshot::Receiver<Result<(), Failure>>>,
 }
@@ -159,7 +159,7 @@ impl Wal {
         metrics: Arc<Metrics>,
     ) -> Result<(Self, mpsc::Receiver<Batch>), Failure> {
         let subscription = Arc::new(subscription);
-        let (changes_sender, changes) = mpsc::channel(BATCHES);
+        let (changes_sender, changes) = mpsc::channel(BATCH_CHANNEL_CAPACITY);
         let (confirmed, confirmed_receiver) = watch::channel(Position::default());
         let (stop_sender, stop_receiver) = watch::channel(None);
         let (started_sender, started) = oneshot::channel();
@@ -170,7 +170,7 @@ impl Wal {
         let channels = Channels {
             changes: changes_sender,
             confirmed: confirmed_receiver,
-            ending: stop_receiver,
+            stop_request: stop_receiver,
             permit: link.permit.subscribe(),
             link: Arc::clone(&link),
             runtime: tokio::runtime::Handle::current(),
@@ -191,7 +191,7 @@ impl Wal {
                 reader_subscription.protocol,
                 Arc::clone(&channels.permit.borrow()),
             );
-            channels.link.publish_report(&mut progress);
+            channels.link.share_report(&mut progress);
             // The send fails if the caller has stopped waiting, and then nobody needs the changes.
             if started_sender.send(Ok((server.clone(), start))).is_ok() {
                 let reader = Reader::new(
@@ -217,11 +217,11 @@ impl Wal {
             subscription,
             server,
             link,
-            guard: JoinSet::new(),
-            close: None,
+            tasks: JoinSet::new(),
+            close_request: None,
             epoch: None,
             confirmed,
-            ending: stop_sender,
+            stop_request: stop_sender,
             ended: Some(ended),
         };
         Ok((source, changes))
@@ -231,26 +231,30 @@ impl Wal {
     ///
     /// `owned` is `None` if the session stores no state. It has the right to write the state, the catalog that the state
     /// reflects, and the events of an earlier backfill that the slot may stream again.
-    pub fn watch(&mut self, session: SqlSession, owned: Option<(Owner, Catalog, BackfillOverlap)>) {
+    pub fn start_guard(
+        &mut self,
+        session: SqlSession,
+        owned: Option<(StateOwner, Catalog, BackfillOverlap)>,
+    ) {
         self.epoch = owned.as_ref().map(|(owner, ..)| owner.holder.epoch);
         if let Some((owner, ..)) = &owned {
-            self.link.discarded.get_or_init(|| owner.discarded.clone());
+            self.link.discarded_receipts.get_or_init(|| owner.discarded_receipts.clone());
         }
 
         let subscription = Arc::clone(&self.subscription);
         let link = Arc::clone(&self.link);
         let guard = Guard::new(subscription, link, self.confirmed.subscribe(), owned);
         let (close, closing) = oneshot::channel();
-        self.close = Some(close);
-        self.guard.spawn(guard.run(session, closing));
+        self.close_request = Some(close);
+        self.tasks.spawn(guard.run(session, closing));
     }
 
     /// Runs a task for as long as the slot is read, and notifies it whenever more rows may have become processed.
-    pub fn accompany<T>(&mut self, task: impl FnOnce(Arc<Notify>) -> T)
+    pub fn spawn_background_task<T>(&mut self, task: impl FnOnce(Arc<Notify>) -> T)
     where
         T: Future<Output = ()> + Send + 'static,
     {
-        self.guard.spawn(task(Arc::clone(&self.link.published)));
+        self.tasks.spawn(task(Arc::clone(&self.link.rows_processed)));
     }
 
     /// Returns the server that the slot is read from.
@@ -278,22 +282,22 @@ impl Wal {
 
         let report = self.link.report.lock();
         Health {
-            heard: report.received.into(),
+            server_position: report.received.into(),
             // No position is reported while the publication omits a table, so parking events would free no WAL.
-            log: if permit.gap.is_none() { *self.link.log.lock() } else { None },
-            gap: permit.gap.clone(),
+            log: if permit.coverage_gap.is_none() { *self.link.retained_wal.lock() } else { None },
+            gap: permit.coverage_gap.clone(),
             stall: permit.stall(Instant::now(), &report).or(silence),
             state_error: permit.state_error.clone(),
             needs_reopen: permit.reopen.is_some(),
             is_exhausted: permit.is_exhausted(&report),
-            turns: self.link.turns.load(Ordering::Relaxed),
+            reader_iterations: self.link.reader_iterations.load(Ordering::Relaxed),
         }
     }
 
     /// Returns the time from which the core must stop sending, because another instance may hold the slot by then.
     /// Returns `None` until the reader has first checked its connection.
     pub fn owned_until(&self) -> Option<Now> {
-        let until = (*self.link.alive_at.lock())? + MAX_PAUSE;
+        let until = (*self.link.alive_at.lock())? + MAX_READER_PAUSE;
         let instant =
             self.contact_deadline().map_or(until.instant, |deadline| deadline.min(until.instant));
         Some(Now { instant, ..until })
@@ -306,13 +310,13 @@ impl Wal {
     }
 
     /// Waits until the server has been shutting down for `grace`.
-    pub async fn server_stops(&self, grace: Duration) {
-        self.link.server_stops(grace).await;
+    pub async fn wait_for_server_shutdown(&self, grace: Duration) {
+        self.link.wait_for_server_shutdown(grace).await;
     }
 
     /// Waits until the reader exits, and returns the reason.
     pub async fn ended(&mut self) -> Failure {
-        match self.outcome().await {
+        match self.wait_for_reader().await {
             Err(failure) => failure,
             Ok(()) => Failure::transient("the replication stream ended"),
         }
@@ -321,44 +325,44 @@ impl Wal {
     /// Has the guard store its final progress, and stops the tasks. Returns the last position to confirm, if there is one.
     pub async fn close(&mut self) -> Option<Position> {
         let (reply_sender, final_position) = oneshot::channel();
-        self.close.take()?.send(reply_sender).ok()?;
+        self.close_request.take()?.send(reply_sender).ok()?;
         let final_position = final_position.await.ok();
-        self.guard.shutdown().await;
+        self.tasks.shutdown().await;
         final_position
     }
 
     /// Has the reader report the confirmed position and end the stream, and waits for its result.
     pub async fn finish(mut self) -> Result<(), Failure> {
-        self.ending.send_replace(Some(Ending::Finish));
-        self.outcome().await
+        self.stop_request.send_replace(Some(ReaderStop::Finish));
+        self.wait_for_reader().await
     }
 
     /// Stops the reader without a last report, and returns what the next session needs to know.
-    pub async fn abandon(mut self) -> Remains {
-        self.ending.send_replace(Some(Ending::Abandon));
+    pub async fn abandon(mut self) -> EndedSession {
+        self.stop_request.send_replace(Some(ReaderStop::Abandon));
         // The session is abandoned, so the reader's result does not matter.
-        drop(self.outcome().await);
+        drop(self.wait_for_reader().await);
 
         let stored_position = self.link.permit.borrow().stored;
         let written = self.epoch.map(|epoch| (epoch, stored_position));
         let report = self.link.report.lock().take();
         let received = report.received;
         let last_event_end = report.last_event_end;
-        Remains {
+        EndedSession {
             server: self.server,
             written,
-            heard: received,
-            eventful: last_event_end,
+            received,
+            last_event_end,
             timeouts: self
                 .subscription
                 .timeouts
-                .after(received, self.link.has_timed_out.load(Ordering::Relaxed)),
+                .after_session(received, self.link.has_timed_out.load(Ordering::Relaxed)),
             has_fallen_back: report.protocol == Protocol::V1,
-            unsendable: self.link.unsendable.get().copied(),
+            unsendable: self.link.unsendable_commit.get().copied(),
         }
     }
 
-    async fn outcome(&mut self) -> Result<(), Failure> {
+    async fn wait_for_reader(&mut self) -> Result<(), Failure> {
         let Some(ended) = &mut self.ended else { return Ok(()) };
         let outcome = ended.await.unwrap_or(Ok(()));
         self.ended = None;

@@ -8,7 +8,7 @@ use crate::primitives::failure::Failure;
 
 /// Adds a fix to the failure of a statement on the state table. `role` is the relay's database role. A missing table
 /// becomes a *definite* failure, one that retrying cannot resolve.
-pub fn state_failure(failure: Failure, role: &str) -> Failure {
+pub fn explain_state_failure(failure: Failure, role: &str) -> Failure {
     let role = escape_identifier(role);
     if failure.is_any(&[SqlState::UNDEFINED_TABLE, SqlState::INVALID_SCHEMA_NAME]) {
         Failure::definite("the relay state does not exist")

@@ -5,7 +5,7 @@
 use crate::config::{Config, PostgresConfig, WalBudget, WalVolume};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::walsender::WalsenderProbe;
-use crate::postgres::store::{Stored, View};
+use crate::postgres::store::{RelayView, StoredState};
 use crate::primitives::failure::Failure;
 use crate::relay::source::RetainedLog;
 
@@ -24,7 +24,7 @@ pub struct SlotBudget {
 impl SlotBudget {
     /// `stored` is the relay's state, if it has one. An *adopted* slot, which another client created, gets no automatic
     /// budget: if the user went back to that client, it would miss the parked events.
-    pub fn new(config: &Config<PostgresConfig>, stored: Option<&Stored>) -> Self {
+    pub fn new(config: &Config<PostgresConfig>, stored: Option<&StoredState>) -> Self {
         // The state has a creation time only if the relay created the slot.
         let is_adopted = stored.is_none_or(|it| it.row.created_at.is_none());
         let setting = match config.source.wal_budget {
@@ -50,7 +50,7 @@ impl SlotBudget {
     }
 
     /// Returns the probed end of the WAL together with the budget, or `None` if the budget is disabled.
-    pub(in crate::postgres) fn log(self, probe: WalsenderProbe) -> Option<RetainedLog> {
+    pub(in crate::postgres) fn retained_wal(self, probe: WalsenderProbe) -> Option<RetainedLog> {
         Some(RetainedLog { end: probe.wal_end.into(), budget: self.bytes(probe.slot_limit)? })
     }
 }
@@ -60,7 +60,7 @@ pub async fn is_exceeded(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
 ) -> Result<bool, Failure> {
-    let view = View::read(session, &config.source).await?;
+    let view = RelayView::read(session, &config.source).await?;
     let slot =
         view.as_ref().and_then(|view| view.slot.as_ref()).filter(|slot| slot.holder.is_none());
     let Some(confirmed) = slot.and_then(|it| it.confirmed_flush_lsn) else { return Ok(false) };
@@ -68,7 +68,9 @@ pub async fn is_exceeded(
     let budget = SlotBudget::new(config, view.as_ref().map(|view| &view.stored));
     // Only the WAL's end and limit are needed, so the probe gets no walsender's application name or process ID.
     let probe = WalsenderProbe::read(session, "", None).await?;
-    Ok(budget.log(probe).is_some_and(|wal| wal.end.distance_from(confirmed.into()) > wal.budget))
+    Ok(budget
+        .retained_wal(probe)
+        .is_some_and(|wal| wal.end.distance_from(confirmed.into()) > wal.budget))
 }
 
 #[cfg(test)]
@@ -76,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_default_follows_the_limits() {
+    fn only_the_automatic_budget_is_capped_at_a_quarter_of_each_limit() {
         let bytes = |setting, volume_size, limit| SlotBudget { setting, volume_size }.bytes(limit);
         assert_eq!(bytes(WalBudget::Auto, None, Some(100 << 30)), Some(1 << 30));
         assert_eq!(bytes(WalBudget::Auto, Some(800), Some(400)), Some(100));

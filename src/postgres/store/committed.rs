@@ -13,22 +13,22 @@ use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::table::{Progress, Table};
 use crate::primitives::failure::Failure;
 
-const DOING: &str = "checking for undelivered rows";
+const ERROR_CONTEXT: &str = "checking for undelivered rows";
 /// Without an order column, the rows are recorded once the backlog has at most this many.
-const MAX_IDS: usize = 10_000;
+const MAX_RECORDED_IDS: usize = 10_000;
 
 /// The rows that one relay or shard must settle to reach the cutoff.
 #[derive(Debug)]
 pub struct CommittedRows {
     /// The server's snapshot at the cutoff.
-    then: Progress,
+    cutoff: Progress,
     /// An SQL condition for each table's recorded rows. The key is the table's OID and the `attnum` of its order column.
     recorded: HashMap<(u32, Option<i16>), String>,
 }
 
 impl CommittedRows {
     pub fn new(cutoff: Progress) -> Self {
-        Self { then: cutoff, recorded: HashMap::new() }
+        Self { cutoff, recorded: HashMap::new() }
     }
 
     /// Whether `table` may have a row from before the cutoff that is not settled yet.
@@ -39,27 +39,27 @@ impl CommittedRows {
         table: &Table,
     ) -> Result<bool, Failure> {
         // The table's last backfill may have to be repeated, which would send old rows again.
-        if state.pending_repeat(table.oid).is_some() {
+        if state.backfill_that_may_repeat(table.oid).is_some() {
             return Ok(true);
         }
 
         let progress = state.progress(table.oid);
-        let cutoff = &self.then;
+        let cutoff = &self.cutoff;
         // Unless a status column defines what is processed, progress beyond the cutoff needs no query. Its snapshot covers
         // the rows with a transaction ID column, and its progress horizon, a bound on `xmin`, covers the others.
-        if state.mark(table).is_none()
+        if state.polled_status_column(table).is_none()
             && progress.snapshot.covers(&cutoff.snapshot)
             && progress.horizon >= cutoff.horizon
         {
             return Ok(false);
         }
 
-        let from_pending = format!("FROM {} WHERE {}", table.name.sql(), state.pending(table));
-        let key = (table.oid, table.order_number());
+        let from_pending = format!("FROM {} WHERE {}", table.name.sql(), state.pending_sql(table));
+        let key = (table.oid, table.order_attnum());
         let Some(is_recorded) = self.recorded.get(&key) else {
             let (has_rows, condition) = match table.order_sql() {
-                Some(order) => by_order(session, &order, &from_pending).await?,
-                None => by_id(session, table, &from_pending).await?,
+                Some(order) => record_by_order(session, &order, &from_pending).await?,
+                None => record_by_id(session, table, &from_pending).await?,
             };
             if let Some(condition) = condition {
                 self.recorded.insert(key, condition);
@@ -69,37 +69,38 @@ impl CommittedRows {
 
         // A gap or a recovery can make further rows pending, so also count any row whose `xmin` precedes the cutoff.
         // `is_later` is an SQL condition for an `xmin` from the cutoff's `xmax` on.
-        let is_later = Progress { horizon: cutoff.snapshot.xmax, ..cutoff.clone() }.is_recent();
+        let is_later =
+            Progress { horizon: cutoff.snapshot.xmax, ..cutoff.clone() }.past_horizon_sql();
         let sql = format!("SELECT {from_pending} AND ({is_recorded} OR NOT {is_later}) LIMIT 1");
-        session.has_rows(DOING, Limits::SCAN, &sql).await
+        session.has_rows(ERROR_CONTEXT, Limits::SCAN, &sql).await
     }
 }
 
 /// Returns whether the `FROM … WHERE` clause `from_pending` selects any row, and an SQL condition on the column `order`
 /// that includes all those rows.
-async fn by_order(
+async fn record_by_order(
     session: &SqlSession,
     order: &str,
     from_pending: &str,
 ) -> Result<(bool, Option<String>), Failure> {
     let sql = format!("SELECT max({order}) {from_pending} HAVING count(*) > 0");
-    let found = session.texts(DOING, Limits::SCAN, &sql).await?.pop();
+    let found = session.query_text_rows(ERROR_CONTEXT, Limits::SCAN, &sql).await?.pop();
     let last = found.as_ref().and_then(|row| row.get(0)).unwrap_or("NULL");
     Ok((found.is_some(), Some(format!("{order} IS NULL OR {order} <= {last}"))))
 }
 
 /// Returns whether `from_pending` selects any row, and an SQL condition for their event IDs. The condition is `None` if
 /// there are more than [`MAX_RECORDED_IDS`].
-async fn by_id(
+async fn record_by_id(
     session: &SqlSession,
     table: &Table,
     from_pending: &str,
 ) -> Result<(bool, Option<String>), Failure> {
-    let id = escape_identifier(&table.id);
-    let sql = format!("SELECT {id} {from_pending} LIMIT {}", MAX_IDS + 1);
-    let rows = session.texts(DOING, Limits::SCAN, &sql).await?;
+    let id = escape_identifier(&table.id_column);
+    let sql = format!("SELECT {id} {from_pending} LIMIT {}", MAX_RECORDED_IDS + 1);
+    let rows = session.query_text_rows(ERROR_CONTEXT, Limits::SCAN, &sql).await?;
     let ids: Vec<_> = rows.iter().filter_map(|row| row.get(0).map(str::to_owned)).collect();
-    let condition =
-        (rows.len() <= MAX_IDS).then(|| format!("{id} IS NULL OR {}", table.has_id_in(&ids)));
+    let condition = (rows.len() <= MAX_RECORDED_IDS)
+        .then(|| format!("{id} IS NULL OR {}", table.id_in_sql(&ids)));
     Ok((!rows.is_empty(), condition))
 }

@@ -4,7 +4,7 @@
 //! skip events (docs/internals/guarantees.md, 12 and 13).
 
 use super::state::Source;
-use super::{Stored, Unsent, View};
+use super::{RelayView, StoredState, UnprocessedRows};
 use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::client::{SqlSession, functions};
 use crate::primitives::advice::{INIT, RUN};
@@ -19,27 +19,27 @@ pub enum Decision {
     /// The relay reads its tables, and in WAL mode creates its slot afterwards.
     RunFromTables,
     /// There is neither a slot nor state.
-    NeverMade(Failure),
+    NotInitialized(Failure),
     /// The slot is lost or the state cannot be trusted, so an operator must recover the relay.
     Stop(Failure),
 }
 
 /// Decides how the relay starts. `view` is its stored state with its tables, or `None` if it has no state.
-pub async fn judge(
+pub async fn decide_start(
     session: &SqlSession,
     source: &PostgresConfig,
-    view: Option<&View>,
+    view: Option<&RelayView>,
     has_slot: bool,
 ) -> Result<Decision, Failure> {
     let name = source.slot.as_deref().unwrap_or_default();
     let Some(view) = view else {
         return Ok(match source.mode {
             SourceMode::Wal if has_slot => Decision::Adopt,
-            SourceMode::Wal => Decision::NeverMade(
+            SourceMode::Wal => Decision::NotInitialized(
                 Failure::fixable(format!("slot `{name}` does not exist and was never created"))
                     .fix(format!("create it with `{INIT}`, or start with `{RUN} --init`")),
             ),
-            SourceMode::Table => Decision::NeverMade(
+            SourceMode::Table => Decision::NotInitialized(
                 Failure::fixable(format!(
                     "`pgoutbox.relay` has no stored position for relay `{name}`"
                 ))
@@ -49,18 +49,18 @@ pub async fn judge(
     };
 
     // This future is awaited only for a failure message, so a normal start counts no rows.
-    let unprocessed = Unsent::count(session, source, Some(view));
+    let unprocessed = UnprocessedRows::count(session, source, Some(view));
     Ok(match view.state.checkpoint.source {
         _ if !view.stored.is_trusted => {
             // Also count the rows that would remain if the operator accepted the stored progress.
             let mut accepted = view.clone();
-            accepted.accept(source);
-            let accepted = Unsent::count(session, source, Some(&accepted)).await?;
-            Decision::Stop(copied(&view.stored, &unprocessed.await?, &accepted))
+            accepted.trust_stored_state(source);
+            let accepted = UnprocessedRows::count(session, source, Some(&accepted)).await?;
+            Decision::Stop(untrusted_state_failure(&view.stored, &unprocessed.await?, &accepted))
         }
         Source::Tables => Decision::RunFromTables,
         Source::Slot if has_slot || source.mode == SourceMode::Table => Decision::Run,
-        Source::Slot => Decision::Stop(gone(
+        Source::Slot => Decision::Stop(lost_slot_failure(
             &view.stored,
             functions::timeline(session).await?,
             &unprocessed.await?,
@@ -70,11 +70,15 @@ pub async fn judge(
 
 /// Builds the failure for state that was copied or edited. `unprocessed` are the rows that `recover` would send, and
 /// `accepted` those that `recover --accept` would send.
-fn copied(stored: &Stored, unprocessed: &Unsent, accepted: &Unsent) -> Failure {
+fn untrusted_state_failure(
+    stored: &StoredState,
+    unprocessed: &UnprocessedRows,
+    accepted: &UnprocessedRows,
+) -> Failure {
     let name = &stored.row.slot;
     let stored_system = &stored.row.system_identifier;
-    let current_system = &stored.system;
-    let (cause, harmless_cause) = match stored.has_moved() {
+    let current_system = &stored.server_identifier;
+    let (cause, harmless_cause) = match stored.has_new_system_identifier() {
         true => (
             format!("was created on system {stored_system}, but this is system {current_system}: a copy of the database or a different server"),
             "the server was only upgraded with `pg_upgrade`",
@@ -87,14 +91,18 @@ fn copied(stored: &Stored, unprocessed: &Unsent, accepted: &Unsent) -> Failure {
     Failure::definite(format!("slot `{name}` {cause}; {unprocessed}")).fix(format!(
         "connect to the original server; to continue on this one and send {}: {}; if {harmless_cause}, add `--accept` to keep the \
          stored progress and send {}",
-        unprocessed.rows(),
+        unprocessed.describe_count(),
         unprocessed.fix(),
-        accepted.rows()
+        accepted.describe_count()
     ))
 }
 
 /// Builds the failure for a slot that no longer exists. `timeline` is the server's current one.
-fn gone(Stored { row, .. }: &Stored, timeline: u32, unprocessed: &Unsent) -> Failure {
+fn lost_slot_failure(
+    StoredState { row, .. }: &StoredState,
+    timeline: u32,
+    unprocessed: &UnprocessedRows,
+) -> Failure {
     let origin = match &row.created_at {
         Some(time) => format!("created at {time}, position {},", row.created_lsn),
         None => format!("adopted at position {}", row.created_lsn),

@@ -11,25 +11,26 @@ use tracing::warn;
 use super::receipts::latest_sink_names;
 use super::receipts::schema::ReceiptAccess;
 use super::state::{Deployment, DeploymentKind, State};
-use super::{Edit, SkipNotice, SkippedRows, Stored, View, lease};
+use super::{RelayView, SkipNotice, SkippedRows, StateTransaction, StoredState, lease};
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{HasSqlState as _, SqlSession, SqlState};
 use crate::postgres::replication::slot;
 use crate::primitives::failure::Failure;
 
-impl Stored {
+impl StoredState {
     /// Returns the recorded deployment. An earlier release recorded none, so it is then inferred from receipts.
     pub async fn deployment(&self, session: &SqlSession) -> Result<Deployment, Failure> {
         if let Some(recorded) = self.recorded_deployment() {
             return Ok(recorded.clone());
         }
         // With `receipts: off`, the newest receipts are those of an earlier deployment.
-        let writes_receipts = self.current().is_some_and(|state| state.registry.receipts.is_some());
+        let writes_receipts =
+            self.current_state().is_some_and(|state| state.registry.receipts.is_some());
         let access = ReceiptAccess::read(session, /* role */ None).await?;
         if !writes_receipts || matches!(access, ReceiptAccess::Missing | ReceiptAccess::Denied) {
             return Ok(Deployment::unknown());
         }
-        Ok(Deployment::inferred_from_receipts(latest_sink_names(session, self.set()).await?))
+        Ok(Deployment::inferred_from_receipts(latest_sink_names(session, self.set_name()).await?))
     }
 
     /// Whether another process holds the relay's slot or polling lease.
@@ -42,15 +43,15 @@ impl Stored {
 
     /// Returns the deployment that the state records, or `None` if an earlier release wrote the state last.
     pub fn recorded_deployment(&self) -> Option<&Deployment> {
-        self.documents.as_ref()?.registry.deployment.as_ref()
+        self.saved_state.as_ref()?.registry.deployment.as_ref()
     }
 }
 
 /// Fails if this process is a printing trial, and the stored relay belongs to any other deployment.
-pub async fn refuse_foreign_state(
+pub async fn check_trial_may_use_state(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
-    stored: &Stored,
+    stored: &StoredState,
 ) -> Result<(), Failure> {
     if !Deployment::of(config).is_printing_trial() {
         return Ok(());
@@ -72,7 +73,7 @@ pub async fn refuse_foreign_state(
 pub async fn record_takeover(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
-    stored: &Stored,
+    stored: &StoredState,
     state: &mut State,
 ) -> Result<(), Failure> {
     let mut own = Deployment::of(config);
@@ -93,14 +94,14 @@ pub async fn record_takeover(
 }
 
 /// Whether this process delivers to a broker, and the stored relay has only printed so far.
-pub async fn succeeds_printing_trial(
+pub async fn replaces_printing_trial(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
-    stored: &Stored,
+    stored: &StoredState,
 ) -> Result<bool, Failure> {
     let is_from_dump = !stored.is_trusted;
     // After a downgrade, an earlier release runs without updating the state of the current format.
-    let is_outdated_by_rollback = stored.current().is_none();
+    let is_outdated_by_rollback = stored.current_state().is_none();
     if is_from_dump || is_outdated_by_rollback || !Deployment::of(config).delivers() {
         return Ok(false);
     }
@@ -126,23 +127,23 @@ pub async fn claim_from_printing_trial(
     position: TrialPosition,
 ) -> Result<(), Failure> {
     let mut transaction =
-        Edit::begin(session, config.source.slot.as_deref().unwrap_or_default()).await?;
-    let View { stored, catalog, .. } = View::require(session, &config.source).await?;
+        StateTransaction::begin(session, config.source.slot.as_deref().unwrap_or_default()).await?;
+    let RelayView { stored, catalog, .. } = RelayView::require(session, &config.source).await?;
     // Another instance may have claimed the relay before its row was locked.
-    if !succeeds_printing_trial(session, config, &stored).await? {
-        return transaction.end().await;
+    if !replaces_printing_trial(session, config, &stored).await? {
+        return transaction.commit_without_saving().await;
     }
 
-    let mut state = stored.state(&catalog, Some(&config.source));
+    let mut state = stored.effective_state(&catalog, Some(&config.source));
     record_takeover(session, config, &stored, &mut state).await?;
     if position == TrialPosition::Forget {
         state.registry_mut().names.clear();
         state.registry_mut().patterns.clear();
-        for oid in state.oids() {
-            state.forget(oid);
+        for oid in state.table_oids() {
+            state.remove_table(oid);
         }
     }
-    transaction.take(&mut state, &catalog).await?;
+    transaction.take_ownership(&mut state, &catalog).await?;
     transaction.commit(&state).await
 }
 
@@ -151,11 +152,11 @@ pub async fn claim_from_printing_trial(
 pub async fn rows_passed_by_trial(
     session: &SqlSession,
     source: &PostgresConfig,
-    View { state, catalog, .. }: &View,
+    RelayView { state, catalog, .. }: &RelayView,
 ) -> Option<SkipNotice> {
     let tables = catalog.tables.values();
     let rows: Vec<_> =
-        tables.map(|it| SkippedRows::existing(it, state.published(it).as_str())).collect();
+        tables.map(|it| SkippedRows::existing(it, state.processed_sql(it).as_str())).collect();
     let reason = ", because a trial of this name has printed or skipped them";
     SkipNotice::count(session, source, catalog, &rows, reason).await
 }
@@ -168,20 +169,20 @@ pub enum NamedRelay {
     Unreadable(Failure),
     /// For a set of shards, `stored` is its first member.
     Found {
-        stored: Box<Stored>,
+        stored: Box<StoredState>,
         deployment: Deployment,
     },
 }
 
 impl NamedRelay {
     pub async fn find(session: &SqlSession, name: &str) -> Result<Self, Failure> {
-        let relays = match Stored::all(session).await {
+        let relays = match StoredState::all(session).await {
             Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {
                 return Ok(Self::Unreadable(failure));
             }
             relays => relays?,
         };
-        let has_name = |relay: &Stored| relay.row.slot == name || relay.set() == name;
+        let has_name = |relay: &StoredState| relay.row.slot == name || relay.set_name() == name;
         let Some(stored) = relays.into_iter().find(has_name) else { return Ok(Self::Absent) };
         let mut deployment = stored.deployment(session).await?;
         // A running relay of an earlier release may have replaced a printing trial, and may just

@@ -10,14 +10,14 @@ use tokio::time::Instant;
 
 use crate::outbox::Position;
 use crate::postgres::client::SqlSession;
-use crate::postgres::table::Incarnation;
-use crate::primitives::backoff::Pauses;
+use crate::postgres::table::ServerRun;
+use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
 /// The time between two checks. It grows while the durable position stands still, for example because a standby is down.
-const CHECK_INTERVAL: Pauses =
-    Pauses { first: Duration::from_millis(50), longest: Duration::from_secs(2) };
+const CHECK_INTERVAL: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_millis(50), longest: Duration::from_secs(2) };
 
 /// Selects the lowest position that the standbys in `synchronized_standby_slots` have flushed, and no row if one of them has no
 /// usable physical slot. If none is listed, it selects the end of the WAL, because every write of parked events has already
@@ -40,7 +40,7 @@ HAVING count(*) = count(slot.restart_lsn)"#;
 /// server has restarted or failed over since `server_run`, in which the writes were made.
 pub(super) async fn durable_position(
     session: &SqlSession,
-    server_run: &Incarnation,
+    server_run: &ServerRun,
 ) -> Result<Option<Position>, Failure> {
     let context = "checking whether the standbys have the parked events";
     let sql = format!("{DURABLE_POSITION} AND {}", server_run.condition());
@@ -88,7 +88,7 @@ impl DurabilityChecks {
         } else {
             self.checks_without_progress = self.checks_without_progress.saturating_add(1);
         }
-        self.next_check = Instant::now() + CHECK_INTERVAL.whole(self.checks_without_progress);
+        self.next_check = Instant::now() + CHECK_INTERVAL.delay(self.checks_without_progress);
         advanced
     }
 }

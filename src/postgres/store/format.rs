@@ -17,22 +17,22 @@ use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
 /// The newest format that this binary can read.
-pub(super) const NEWEST: u32 = 2;
+pub(super) const NEWEST_FORMAT: u32 = 2;
 
 /// Creates the schema and the relay's tables, or adds what tables of an earlier release lack.
-pub const CREATE: &str = concat!(
+pub const CREATE_TABLES_SQL: &str = concat!(
     include_str!("../../../migrations/0002_relay.sql"),
     include_str!("../../../migrations/0005_parked.sql"),
     include_str!("../../../migrations/0010_format.sql")
 );
 
 /// Adds the version column. Formats 1 and 2 work without it.
-pub const ADD_VERSION: &str = include_str!("../../../migrations/0010_format.sql");
+pub const ADD_VERSION_SQL: &str = include_str!("../../../migrations/0010_format.sql");
 
 /// Selects a [`VersionedRow`] for each row of the relay `$1`. The first row has its version in the column `format`, and
 /// the second in the JSON of `polled`. An `epoch` of 0 without `published_to` means that the relay has not run since
 /// the migration. Rows are converted to JSON, because older formats lack some of these columns.
-const ROWS: &str = "\
+const ROW_VERSIONS_SQL: &str = "\
 SELECT CASE WHEN slot = $1 THEN coalesce((state ->> 'format')::integer, 1)
             ELSE coalesce(((state ->> 'polled')::json ->> 'version')::integer, 1) END AS format,
        coalesce(state ->> 'epoch' = '0' AND state ->> 'published_to' IS NULL
@@ -59,7 +59,8 @@ struct VersionedRow {
 impl StateFormat {
     /// Reads the format of the relay with this `slot`. Fails if it is newer than this binary supports.
     pub async fn read(session: &SqlSession, slot: &str) -> Result<Self, Failure> {
-        let awaits_grants = supported_rows(session, slot).await?.iter().any(|it| it.awaits_grants);
+        let awaits_grants =
+            read_row_versions(session, slot).await?.iter().any(|it| it.awaits_grants);
         if awaits_grants { Ok(Self::V0) } else { Self::of_table(session).await }
     }
 
@@ -68,7 +69,7 @@ impl StateFormat {
         // The table has format 0 if it lacks all the columns that later releases added.
         let [(relay_table, added_columns), _parked_table] = TABLES;
         Ok(match table_state(session, relay_table, added_columns).await? {
-            TableState::Lacks(columns) if columns.len() == added_columns.len() => Self::V0,
+            TableState::LacksColumns(columns) if columns.len() == added_columns.len() => Self::V0,
             _ => Self::Current,
         })
     }
@@ -82,7 +83,7 @@ impl StateFormat {
     }
 
     /// Whether `pgoutbox.relay` has both columns that [`ADD_VERSION_SQL`] adds.
-    pub async fn is_recorded(session: &SqlSession) -> Result<bool, Failure> {
+    pub async fn has_version_column(session: &SqlSession) -> Result<bool, Failure> {
         Ok(table_state(session, "relay", &["format", "probe_epoch"]).await? == TableState::Ready)
     }
 
@@ -97,12 +98,12 @@ impl StateFormat {
 }
 
 /// Reads the versions of the relay's rows, and fails if one is too new. A missing or unreadable table has no rows.
-async fn supported_rows(session: &SqlSession, slot: &str) -> Result<Vec<VersionedRow>, Failure> {
+async fn read_row_versions(session: &SqlSession, slot: &str) -> Result<Vec<VersionedRow>, Failure> {
     if table_state(session, "relay", /* required_columns */ &[]).await? == TableState::Missing {
         return Ok(Vec::new());
     }
     let rows: Vec<VersionedRow> =
-        match session.read("reading the state format", ROWS, &[&slot]).await {
+        match session.read("reading the state format", ROW_VERSIONS_SQL, &[&slot]).await {
             // The caller cannot use the state either, and reports the missing privilege with its fix.
             Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => Vec::new(),
             rows => rows?,
@@ -112,11 +113,11 @@ async fn supported_rows(session: &SqlSession, slot: &str) -> Result<Vec<Versione
 }
 
 pub(super) fn require_supported(slot: &str, format: u32) -> Result<(), Failure> {
-    if format <= NEWEST {
+    if format <= NEWEST_FORMAT {
         return Ok(());
     }
     Err(Failure::definite(format!(
-        "slot `{slot}` has state format {format}, but pgoutbox {} supports formats up to {NEWEST}",
+        "slot `{slot}` has state format {format}, but pgoutbox {} supports formats up to {NEWEST_FORMAT}",
         env!("CARGO_PKG_VERSION")
     ))
     .fix("upgrade pgoutbox to the release that wrote this state, or a later one"))

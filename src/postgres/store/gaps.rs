@@ -15,16 +15,16 @@ use crate::postgres::table::{Catalog, Table};
 use crate::primitives::advice::{CHECK, INIT, RECOVER};
 use crate::primitives::timestamp::Timestamp;
 
-const MOST: u64 = 100_000;
+const MAX_COUNTED_ROWS: u64 = 100_000;
 /// After this time, the remaining tables are reported without a count.
-const BUDGET: Duration = Duration::from_secs(3);
+const COUNT_TIME_BUDGET: Duration = Duration::from_secs(3);
 /// How long a replaced slot is reported, although its tables are backfilled sooner.
-const REPLACED_SECONDS: f64 = 3600.0;
+const REPLACED_SLOT_REPORT_SECONDS: f64 = 3600.0;
 
 impl State {
     /// Whether [`State::gaps`] can report anything.
     pub fn may_have_gaps(&self) -> bool {
-        self.replaced_slot().is_some()
+        self.replaced_slot_gap().is_some()
             || self.registry.tables.values().any(|entry| entry.pin.is_some())
     }
 
@@ -38,18 +38,20 @@ impl State {
         role: &str,
     ) -> Vec<TableGap> {
         let began = Instant::now();
-        let mut gaps = Vec::from_iter(self.replaced_slot());
+        let mut gaps = Vec::from_iter(self.replaced_slot_gap());
         for (oid, entry) in &self.registry.tables {
             let Some((pin, table)) = entry.pin.as_ref().zip(catalog.get(*oid)) else { continue };
-            let rows = if began.elapsed() < BUDGET {
-                count_rows(session, table, self.pending(table).as_str(), Some(MOST)).await.ok()
+            let rows = if began.elapsed() < COUNT_TIME_BUDGET {
+                count_rows(session, table, self.pending_sql(table).as_str(), Some(MAX_COUNTED_ROWS))
+                    .await
+                    .ok()
             } else {
                 None
             };
 
             let is_configured = catalog.tables.contains_key(oid);
             let (reason, fix) = match is_configured {
-                true => self.explain(source, table, pin, role),
+                true => self.explain_pin(source, table, pin, role),
                 false => (
                     "it is not in this relay's configuration".to_owned(),
                     Some(format!(
@@ -66,9 +68,9 @@ impl State {
     }
 
     /// Returns a gap for the whole slot if the relay found it invalidated, recreated or advanced within the last hour.
-    pub fn replaced_slot(&self) -> Option<TableGap> {
+    pub fn replaced_slot_gap(&self) -> Option<TableGap> {
         let detected_at = self.checkpoint.replaced_at.filter(|detected_at| {
-            Timestamp::now().seconds_since(*detected_at) < REPLACED_SECONDS
+            Timestamp::now().seconds_since(*detected_at) < REPLACED_SLOT_REPORT_SECONDS
         })?;
         let cause = match self.checkpoint.was_invalidated {
             true => "invalidated by PostgreSQL and recovered automatically",
@@ -77,7 +79,7 @@ impl State {
         let reason = format!(
             "the slot was {cause} (detected at {}); rows are backfilled, but deleted rows and \
              logical messages that it skipped are lost",
-            detected_at.second()
+            detected_at.format_time_of_day()
         );
         Some(TableGap {
             reason,
@@ -87,7 +89,7 @@ impl State {
     }
 
     /// Returns why the table is pinned, and the fix. The fix is `None` if the relay repairs the gap automatically.
-    pub fn explain(
+    pub fn explain_pin(
         &self,
         source: &PostgresConfig,
         table: &Table,
@@ -110,7 +112,7 @@ impl State {
             (failure.to_string(), failure.known_fix().unwrap_or(&format!("`{CHECK}`")).to_owned())
         } else if let Some(last_read_error_and_fix) = &pin.error {
             last_read_error_and_fix.clone()
-        } else if !is_streamed || self.backfills(source, table) {
+        } else if !is_streamed || self.will_backfill(source, table) {
             return (pin.reason.clone(), None);
         } else if source.origin == Origin::None {
             (

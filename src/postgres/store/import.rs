@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 
-use super::state::{Checkpoint, Entry, Pin, Repair, Selection, Source, State};
+use super::state::{Checkpoint, Pin, Repair, Selection, Source, State, TableEntry};
 use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{Catalog, PgSnapshot, Progress, Table};
@@ -21,7 +21,7 @@ use crate::primitives::lsn::Lsn;
 
 /// A running format 1 relay keeps [`RelayRow::slot_limit`] at least this far ahead of the slot's position. A clean stop
 /// sets the limit to the exact position.
-const LIMIT_AHEAD: u64 = 512 << 10;
+const MIN_SLOT_LIMIT_LEAD_BYTES: u64 = 512 << 10;
 
 /// The row of `pgoutbox.relay` that is named after a relay's slot. Format 0 has only the first five columns.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -47,7 +47,7 @@ pub struct RelayRow {
     published_of: Option<BTreeMap<String, String>>,
     /// The state of polling, or `None` if the relay streams.
     #[serde(deserialize_with = "json_text")]
-    polled: Option<Polled>,
+    polled: Option<LegacyPollingState>,
     /// The position up to which a format 1 relay may have confirmed. A slot beyond it was moved by another client.
     slot_limit: Option<Lsn>,
     /// The `xmin` of this row. It and the following fields are not columns, but are added by the query.
@@ -61,7 +61,7 @@ pub struct RelayRow {
 /// The state of a polling relay in format 1. It identifies tables by their quoted SQL names.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-struct Polled {
+struct LegacyPollingState {
     /// The position that polling had reached in numbering its events.
     lsn: Lsn,
     /// The round that was in progress, if any.
@@ -69,7 +69,7 @@ struct Polled {
     /// This is set if the relay owns a slot although it polls. The content is ignored.
     slot: Option<serde_json::Value>,
     /// The backfill that was in progress, if any.
-    once: Option<Once>,
+    once: Option<LegacyBackfill>,
     /// The tables that are behind the others, each with the snapshot up to which it is processed.
     held: BTreeMap<String, PgSnapshot>,
     /// The polled tables, or `None` if the relay selects tables by patterns.
@@ -89,7 +89,7 @@ struct PolledRound {
 
 /// A backfill, which format 1 ran as a single round.
 #[derive(Clone, Debug, Deserialize)]
-struct Once {
+struct LegacyBackfill {
     /// The snapshot at which that round starts.
     from: PgSnapshot,
     /// The SQL condition for the rows to send, by table. It applies only to that round.
@@ -106,9 +106,10 @@ impl RelayRow {
         }
 
         // A partition or child of a configured table needs no entry of its own.
-        let is_child =
-            |table: &Table| catalog.tables.values().any(|root| root.members.contains(&table.oid));
-        let unconfigured_tables = catalog.others.values().filter(|table| !is_child(table));
+        let is_child = |table: &Table| {
+            catalog.tables.values().any(|root| root.member_oids.contains(&table.oid))
+        };
+        let unconfigured_tables = catalog.unconfigured.values().filter(|table| !is_child(table));
         for table in catalog.tables.values().chain(unconfigured_tables) {
             let entry = match &self.polled {
                 Some(polled) => self.polled_entry(polled, table, config),
@@ -123,15 +124,16 @@ impl RelayRow {
 
     /// Whether `slot_limit` is so far ahead of the slot that a recreated slot would go unnoticed, as it is after a crash.
     /// The result is meaningful only while no format 1 relay is running.
-    pub(super) fn doubts_slot(&self) -> bool {
+    pub(super) fn may_hide_recreated_slot(&self) -> bool {
         let positions = self.slot_limit.zip(self.confirmed);
         self.polled.is_none()
-            && positions
-                .is_some_and(|(limit, confirmed)| limit.bytes_since(confirmed) >= LIMIT_AHEAD)
+            && positions.is_some_and(|(limit, confirmed)| {
+                limit.bytes_since(confirmed) >= MIN_SLOT_LIMIT_LEAD_BYTES
+            })
     }
 
     /// Returns the stored name and the OID of each streamed table.
-    pub(super) fn streamed(&self) -> impl Iterator<Item = (&str, u32)> {
+    pub(super) fn streamed_tables(&self) -> impl Iterator<Item = (&str, u32)> {
         self.published_of.iter().flatten().filter_map(|(name, fingerprint)| {
             let table_oid = fingerprint.split('/').next()?.parse().ok()?;
             Some((&**name, table_oid))
@@ -139,7 +141,7 @@ impl RelayRow {
     }
 
     /// Returns the OID of the publication, which is the second part of any stored fingerprint.
-    pub(super) fn publication(&self) -> Option<u32> {
+    pub(super) fn publication_oid(&self) -> Option<u32> {
         let fingerprint = self.published_of.as_ref()?.values().next()?;
         fingerprint.split('/').nth(1)?.parse().ok()
     }
@@ -175,7 +177,7 @@ impl RelayRow {
     /// Converts a stored snapshot to a progress, whose horizon makes all rows with an earlier `xmin` count as processed.
     /// Polling did not read rows with a NULL `xid`, so its progress horizon stays where polling began.
     fn progress(&self, snapshot: PgSnapshot) -> Progress {
-        let progress = Progress::of(snapshot);
+        let progress = Progress::from_snapshot(snapshot);
         let Some(polled) = &self.polled else { return progress };
         let start_snapshot =
             polled.once.as_ref().map(|backfill| &backfill.from).or(self.published_from.as_ref());
@@ -185,35 +187,36 @@ impl RelayRow {
     }
 
     /// Returns a snapshot that sees all transactions up to the one that last wrote this row.
-    fn last_write(&self) -> PgSnapshot {
-        PgSnapshot::before(self.now.whole(self.row_version) + 1)
+    fn snapshot_at_last_write(&self) -> PgSnapshot {
+        PgSnapshot::before(self.now.widen_xid(self.row_version) + 1)
     }
 
     /// Builds a table's entry for a streaming relay, and pins it unless the publication has covered it without interruption.
     /// Returns `None` if the relay is known not to have streamed the table.
-    fn streamed_entry(&self, table: &Table) -> Option<Entry> {
-        let mut entry = Entry::new(table, self.checkpoint().progress, /* pin */ None);
+    fn streamed_entry(&self, table: &Table) -> Option<TableEntry> {
+        let mut entry = TableEntry::new(table, self.checkpoint().progress, /* pin */ None);
 
         // Without a snapshot, nothing counts as processed until the slot has been drained.
         // Such a relay may have discarded the rows of a table that was published after its last write.
-        let snapshot = self.published_to.clone().unwrap_or_else(|| self.last_write());
+        let snapshot = self.published_to.clone().unwrap_or_else(|| self.snapshot_at_last_write());
         // These transactions wrote the catalog rows that publish the table. An ID that seems to be in the future is from
         // before a wraparound.
-        let mut coverage_xids = table.covered_by.iter().map(|xid| self.now.whole(*xid));
+        let mut coverage_xids = table.coverage_xids.iter().map(|xid| self.now.widen_xid(*xid));
         let coverage_predates_snapshot =
             coverage_xids.all(|xid| snapshot.sees(xid) || !self.now.sees(xid));
         let mut was_always_covered = coverage_predates_snapshot;
 
         if let Some(fingerprints) = &self.published_of {
             // A renamed table keeps its old name in the entry, because its events are parked under that name.
-            let (stored_name, _) = self.streamed().find(|(_, oid)| *oid == table.oid)?;
+            let (stored_name, _) = self.streamed_tables().find(|(_, oid)| *oid == table.oid)?;
             if let Some((schema, old_name)) = stored_name.split_once('.')
                 && stored_name != table.name.to_string()
             {
                 entry.name = TableName { schema: schema.to_owned(), table: old_name.to_owned() };
             }
 
-            let mut members = self.streamed().filter(|(_, oid)| table.members.contains(oid));
+            let mut members =
+                self.streamed_tables().filter(|(_, oid)| table.member_oids.contains(oid));
             let is_doubtful = members.any(|(name, _)| {
                 fingerprints.get(name).is_some_and(|fingerprint| fingerprint.ends_with('?'))
             });
@@ -237,10 +240,10 @@ impl RelayRow {
     /// not poll the table.
     fn polled_entry(
         &self,
-        polled: &Polled,
+        polled: &LegacyPollingState,
         table: &Table,
         config: Option<&PostgresConfig>,
-    ) -> Option<Entry> {
+    ) -> Option<TableEntry> {
         let name = table.name.sql();
         if polled.tables.as_ref().is_some_and(|tables| !tables.contains(&name)) {
             return None;
@@ -248,9 +251,12 @@ impl RelayRow {
 
         // A polled status column replaces the snapshot, except during the backfill of a relay in WAL mode.
         if config.is_some_and(|source| polled.once.is_none() || source.mode == SourceMode::Table)
-            && let Ok(mark @ Some(_)) = table.polling_mark()
+            && let Ok(mark @ Some(_)) = table.polling_status_column()
         {
-            return Some(Entry { mark, ..Entry::new(table, Progress::default(), /* pin */ None) });
+            return Some(TableEntry {
+                mark,
+                ..TableEntry::new(table, Progress::default(), /* pin */ None)
+            });
         }
 
         let table_snapshot = polled.held.get(&name);
@@ -263,11 +269,14 @@ impl RelayRow {
                 let scope = polled
                     .round
                     .as_ref()
-                    .map_or_else(|| self.last_write(), |round| round.to.clone());
-                Selection { condition: condition.clone(), scope: Some(Progress::of(scope)) }
+                    .map_or_else(|| self.snapshot_at_last_write(), |round| round.to.clone());
+                Selection {
+                    condition: condition.clone(),
+                    scope: Some(Progress::from_snapshot(scope)),
+                }
             });
         let unread_rows = match &polled.round {
-            Some(round) if table_snapshot.is_none() => round.unread(table),
+            Some(round) if table_snapshot.is_none() => round.unread_rows(table),
             _ => None,
         };
         let selections: Vec<_> = requested_rows.into_iter().chain(unread_rows).collect();
@@ -277,14 +286,14 @@ impl RelayRow {
             selections,
             ..Pin::new(Repair::Requested, "an earlier release had not finished reading it")
         };
-        Some(Entry::new(table, self.progress(snapshot), is_behind.then_some(pin)))
+        Some(TableEntry::new(table, self.progress(snapshot), is_behind.then_some(pin)))
     }
 }
 
 impl PolledRound {
     /// Selects the rows of `table` that the round has not settled. The round read the tables in the order of their names, and
     /// missed rows with a NULL order value or `xid`. Returns `None` if it had not reached the table, or that has no order column.
-    fn unread(&self, table: &Table) -> Option<Selection> {
+    fn unread_rows(&self, table: &Table) -> Option<Selection> {
         let name = table.name.sql();
         let order = table.order_sql()?;
         let mut condition = match self.after {
@@ -292,10 +301,10 @@ impl PolledRound {
             Some(after) if name == self.table => format!("{order} IS NULL OR {order} > {after}"),
             _ => format!("{order} IS NULL"),
         };
-        if let Some((xid, _)) = table.transaction_columns() {
+        if let Some((xid, _)) = table.xid_and_order_sql() {
             condition += &format!(" OR pg_visible_in_snapshot({xid}, '{}') IS NOT TRUE", self.to);
         }
-        Some(Selection { condition, scope: Some(Progress::of(self.to.clone())) })
+        Some(Selection { condition, scope: Some(Progress::from_snapshot(self.to.clone())) })
     }
 }
 

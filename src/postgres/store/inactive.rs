@@ -9,7 +9,7 @@ use crate::primitives::failure::Failure;
 ///
 /// `inactive_since` exists from PostgreSQL 17 on. A relay updates its row in `pgoutbox.relay` when it stops, so on older
 /// servers `updated_at` is nearly as good.
-const LEFT_BEHIND: &str = "\
+const INACTIVE_SLOTS_SQL: &str = "\
 SELECT slot.slot_name AS slot,
        (pg_current_wal_lsn() - slot.restart_lsn)::bigint AS kept,
        coalesce(to_jsonb(slot) ->> 'inactive_since', relay.updated_at::text) AS since,
@@ -23,7 +23,7 @@ WHERE slot.database = current_database()
 ORDER BY slot.restart_lsn";
 
 #[derive(Debug, Deserialize)]
-pub struct LeftBehind {
+pub struct InactiveSlot {
     pub slot: String,
     /// The number of bytes of WAL that the slot retains.
     pub kept: u64,
@@ -33,12 +33,12 @@ pub struct LeftBehind {
     pub may_drop: bool,
 }
 
-impl LeftBehind {
+impl InactiveSlot {
     /// Lists the inactive slots of this database other than `excluded_slot`. The one that retains the most WAL is first.
     pub async fn all_except(
         session: &SqlSession,
         excluded_slot: Option<&String>,
     ) -> Result<Vec<Self>, Failure> {
-        session.read("listing inactive slots", LEFT_BEHIND, &[&excluded_slot]).await
+        session.read("listing inactive slots", INACTIVE_SLOTS_SQL, &[&excluded_slot]).await
     }
 }

@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
-use crate::primitives::terminal::{cut, escape};
+use crate::primitives::terminal::{escape, truncate_with_ellipsis};
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, ResendTarget};
 
-const DOING: &str = "accessing the incomplete keys in `pgoutbox.relay`";
+const ERROR_CONTEXT: &str = "accessing the incomplete keys in `pgoutbox.relay`";
 
 /// Once the list has this many entries, a further key is recorded by an entry that stands for its whole table.
 pub const MAX_ENTRIES: usize = 1000;
@@ -132,8 +132,9 @@ impl IncompleteEntry {
 
     /// Describes the entry in one line that is safe to print. The key is truncated to 100 characters.
     pub fn describe(&self) -> String {
-        let key =
-            self.key_name().map_or("any key".to_owned(), |it| format!("key `{}`", cut(&it, 100)));
+        let key = self.key_name().map_or("any key".to_owned(), |it| {
+            format!("key `{}`", truncate_with_ellipsis(&it, 100))
+        });
         let destination = self
             .missing
             .destination
@@ -150,7 +151,7 @@ impl IncompleteEntry {
 
     /// Whether both entries concern the same key and destination. Each shard has its own entry for a whole table.
     /// Tables are compared by OID, because one may have been renamed since its entry was stored.
-    fn has_subject_of(&self, other: &Self) -> bool {
+    fn has_same_key_and_destination(&self, other: &Self) -> bool {
         (self.oid, &self.key, &self.database, &self.to, &self.missing.destination)
             == (other.oid, &other.key, &other.database, &other.to, &other.missing.destination)
             && self.is_rerouted() == other.is_rerouted()
@@ -162,14 +163,14 @@ impl IncompleteEdit {
     pub fn apply(&self, list: &mut Vec<IncompleteEntry>) {
         match self {
             Self::Remove(entry) => list.retain(|listed| {
-                let is_same = listed.has_subject_of(entry)
+                let is_same = listed.has_same_key_and_destination(entry)
                     && listed.asked_at == entry.asked_at
                     && listed.missing.cause == entry.missing.cause;
                 !is_same
             }),
             Self::Add(entry) => {
                 let is_full = list.len() >= MAX_ENTRIES && entry.key.is_some();
-                match list.iter_mut().find(|it| it.has_subject_of(entry)) {
+                match list.iter_mut().find(|it| it.has_same_key_and_destination(entry)) {
                     // The listed entry lacks a newer event, whose row may since have been deleted. That event is still missing.
                     Some(known) if known.missing.place > entry.missing.place => {
                         known.asked_at = entry.asked_at;
@@ -194,17 +195,17 @@ impl IncompleteEdit {
 /// Returns an identifier of the database that changes whenever its OIDs may have, for example after a restore.
 pub async fn database_id(session: &SqlSession) -> Result<String, Failure> {
     let sql = "SELECT concat(system_identifier, '/', to_regclass('pgoutbox.relay')::oid) FROM pg_control_system()";
-    Ok(session.query_one(DOING, sql, &[]).await?.get(0))
+    Ok(session.query_one(ERROR_CONTEXT, sql, &[]).await?.get(0))
 }
 
 /// Reads the list, with the current names of its tables. `set_name` is the configured slot name, which shards share.
 pub async fn read(session: &SqlSession, set_name: &str) -> Result<Vec<IncompleteEntry>, Failure> {
     // The row is converted to JSON, because the table of an earlier release may lack the column.
     let sql = "SELECT nullif(to_jsonb(relay) ->> 'polled', '[]') FROM pgoutbox.relay WHERE slot = $1 || '/keys/state'";
-    let row = session.query_opt(DOING, sql, &[&set_name]).await?;
+    let row = session.query_opt(ERROR_CONTEXT, sql, &[&set_name]).await?;
     let Some(text) = row.as_ref().and_then(|row| row.get(0)) else { return Ok(Vec::new()) };
-    let mut list: Vec<IncompleteEntry> =
-        serde_json::from_str(text).map_err(|error| Failure::definite(DOING).cause(error))?;
+    let mut list: Vec<IncompleteEntry> = serde_json::from_str(text)
+        .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
 
     let database = database_id(session).await?;
     let oids = BTreeSet::from_iter(list.iter().map(|it| i64::from(it.oid)));
@@ -213,7 +214,7 @@ pub async fn read(session: &SqlSession, set_name: &str) -> Result<Vec<Incomplete
                FROM unnest($1::bigint[]::oid[]) AS known (oid)
                JOIN pg_class AS class ON class.oid IN (known.oid, pg_partition_root(known.oid)::oid)
                JOIN pg_namespace AS schema ON schema.oid = relnamespace ORDER BY class.oid <> known.oid";
-    let rows = session.query(DOING, sql, &[&Vec::from_iter(oids)]).await?;
+    let rows = session.query(ERROR_CONTEXT, sql, &[&Vec::from_iter(oids)]).await?;
     for entry in list.iter_mut().filter(|it| it.database == database) {
         let table_rows = rows.iter().filter(|row| row.get::<_, u32>(0) == entry.oid);
         let names: Vec<_> =
@@ -229,7 +230,7 @@ pub async fn read(session: &SqlSession, set_name: &str) -> Result<Vec<Incomplete
 }
 
 /// Applies the edits in the caller's transaction.
-pub async fn edit(
+pub async fn apply_edits(
     session: &SqlSession,
     set_name: &str,
     edits: &[IncompleteEdit],
@@ -241,21 +242,21 @@ pub async fn edit(
     // This creates the list's row if necessary, and locks it against other shards.
     let lock = "INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, home)
                 VALUES ($1 || '/keys/state', '', 0, '0/0', NULL) ON CONFLICT (slot) DO UPDATE SET updated_at = now()";
-    session.query(DOING, lock, &[&set_name]).await?;
+    session.query(ERROR_CONTEXT, lock, &[&set_name]).await?;
 
     let mut list = read(session, set_name).await?;
     for edit in edits {
         edit.apply(&mut list);
     }
-    let json =
-        serde_json::to_string(&list).map_err(|error| Failure::definite(DOING).cause(error))?;
+    let json = serde_json::to_string(&list)
+        .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
     let sql = "UPDATE pgoutbox.relay SET polled = $2 WHERE slot = $1 || '/keys/state'";
-    session.query(DOING, sql, &[&set_name, &to_ascii(&json)]).await.map(drop)
+    session.query(ERROR_CONTEXT, sql, &[&set_name, &to_ascii(&json)]).await.map(drop)
 }
 
 /// Returns an SQL condition for the rows of `pgoutbox.relay` that hold a list which no relay uses any more. Relays that
 /// meet the SQL condition `is_leaving` are about to be dropped, and do not count.
-pub(super) fn is_orphaned(is_leaving: &str) -> String {
+pub(super) fn orphaned_lists_sql(is_leaving: &str) -> String {
     // A shard's set name is stored in the JSON of its `resend` column. Any other relay's is its slot.
     format!(
         "CASE WHEN slot LIKE '%/keys/state' THEN NOT EXISTS (
@@ -266,11 +267,11 @@ pub(super) fn is_orphaned(is_leaving: &str) -> String {
 
 /// Empties the lists that the `drop` of an earlier release has left behind, so that a new relay does not inherit one.
 pub(super) async fn clear_orphans(session: &SqlSession) -> Result<(), Failure> {
-    let is_orphan = is_orphaned(/* is_leaving */ "false");
+    let is_orphan = orphaned_lists_sql(/* is_leaving */ "false");
     let select = format!("SELECT slot FROM pgoutbox.relay WHERE {is_orphan}");
     let clear = "UPDATE pgoutbox.relay SET polled = NULL WHERE slot = $1";
-    for row in session.query(DOING, &select, &[]).await? {
-        session.query(DOING, clear, &[&row.get::<_, &str>(0)]).await?;
+    for row in session.query(ERROR_CONTEXT, &select, &[]).await? {
+        session.query(ERROR_CONTEXT, clear, &[&row.get::<_, &str>(0)]).await?;
     }
     Ok(())
 }

@@ -11,20 +11,20 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::debug;
 
-use super::parked::ParkingHolder;
-use super::process::{NUMBERS, ThisProcess};
+use super::parked::EpochHolder;
+use super::process::{IDENTITY_SEPARATOR, ThisProcess};
 use crate::postgres::client::{Limits, Settings, SqlSession, connect};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 
 /// How long the lease is valid after a renewal, and so how long a standby instance waits for a crashed holder.
-pub const LEASE: Duration = Duration::from_secs(15);
+pub const LEASE_DURATION: Duration = Duration::from_secs(15);
 
 /// Sending stops this long before the lease expires, so that requests in flight can complete.
-const MARGIN: Duration = Duration::from_secs(2);
+const SEND_MARGIN: Duration = Duration::from_secs(2);
 /// Separates the processes in `held_by`. There are several if a new shard has inherited their leases.
-const AND: &str = "; ";
+const HOLDER_SEPARATOR: &str = "; ";
 
 /// How often the background task checks whether the lease needs renewing.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,9 +35,9 @@ pub async fn other_holder(session: &SqlSession, name: &str) -> Result<Option<Str
     let sql = "SELECT held_by FROM pgoutbox.relay WHERE slot = $1 AND held_by IS NOT NULL AND held_until > clock_timestamp()";
     let me = ThisProcess::new();
     let row = session.query_opt("reading the polling lease", sql, &[&name]).await?;
-    let mut holders = row.iter().flat_map(|row| row.get::<_, &str>(0).split(AND));
-    let holder = holders.find(|process| *process != me.name && !me.knows_ended(process));
-    Ok(holder.and_then(|process| process.split(NUMBERS).next()).map(str::to_owned))
+    let mut holders = row.iter().flat_map(|row| row.get::<_, &str>(0).split(HOLDER_SEPARATOR));
+    let holder = holders.find(|process| *process != me.name && !me.can_prove_exit_of(process));
+    Ok(holder.and_then(|process| process.split(IDENTITY_SEPARATOR).next()).map(str::to_owned))
 }
 
 /// Makes `new_slot`'s relay wait for the leases of `old_slots`, which it replaces. Their holders may still be sending.
@@ -48,7 +48,7 @@ pub async fn inherit(
 ) -> Result<(), Failure> {
     let sql = format!(
         "UPDATE pgoutbox.relay SET (held_by, held_until) = (
-             SELECT string_agg(held_by, '{AND}'), max(held_until) FROM pgoutbox.relay
+             SELECT string_agg(held_by, '{HOLDER_SEPARATOR}'), max(held_until) FROM pgoutbox.relay
              WHERE slot = ANY ($2) AND held_by IS NOT NULL AND held_until > clock_timestamp())
          WHERE slot = $1"
     );
@@ -69,20 +69,20 @@ impl LeaseRenewal {
     pub(super) fn start(
         settings: Settings,
         application_name: String,
-        holder: &ParkingHolder,
+        holder: &EpochHolder,
         leased_at: Now,
     ) -> Self {
-        let owned_until = watch::Sender::new(leased_at + (LEASE - MARGIN));
+        let owned_until = watch::Sender::new(leased_at + (LEASE_DURATION - SEND_MARGIN));
         let mut task = JoinSet::new();
         // This extends the lease unless it was released, the epoch has changed, or the server has restarted.
         let sql = format!(
             "SET LOCAL synchronous_commit = local;
              UPDATE pgoutbox.relay SET held_until = clock_timestamp() + interval '{} seconds'
              WHERE slot = {} AND epoch = {} AND held_by IS NOT NULL AND {} RETURNING slot",
-            LEASE.as_secs(),
+            LEASE_DURATION.as_secs(),
             literal(&holder.slot),
             holder.epoch,
-            holder.incarnation.condition()
+            holder.server_run.condition()
         );
 
         let deadline = owned_until.clone();
@@ -91,7 +91,8 @@ impl LeaseRenewal {
                 sleep(CHECK_INTERVAL).await;
                 let now = Now::read();
                 // The holder's own writes usually renew the lease, so this task waits until half of it has elapsed.
-                let is_half_elapsed = (now + (LEASE / 2 - MARGIN)).has_reached(*deadline.borrow());
+                let is_half_elapsed =
+                    (now + (LEASE_DURATION / 2 - SEND_MARGIN)).has_reached(*deadline.borrow());
                 if !is_half_elapsed {
                     continue;
                 }
@@ -103,7 +104,7 @@ impl LeaseRenewal {
                 match renew.await {
                     // No row was updated, so this process no longer holds the lease.
                     Ok(false) => return,
-                    Ok(true) => drop(deadline.send_replace(now + (LEASE - MARGIN))),
+                    Ok(true) => drop(deadline.send_replace(now + (LEASE_DURATION - SEND_MARGIN))),
                     Err(failure) => debug!(%failure, "cannot renew the polling lease"),
                 }
             }
@@ -112,8 +113,8 @@ impl LeaseRenewal {
     }
 
     /// Extends the deadline after the holder has renewed the lease with a write of its own.
-    pub(super) fn renewed(&self, write_began_at: Now) {
-        self.owned_until.send_replace(write_began_at + (LEASE - MARGIN));
+    pub(super) fn record_renewal(&self, write_began_at: Now) {
+        self.owned_until.send_replace(write_began_at + (LEASE_DURATION - SEND_MARGIN));
     }
 }
 

@@ -14,7 +14,7 @@ use crate::primitives::failure::Failure;
 
 /// Selects a [`Member`] for each relay of the set `$1`. The membership is in the JSON column `resend` of the relay's second
 /// row, `<slot>/state`. Rows are converted to JSON, because the table of an earlier release may lack some columns.
-const MEMBERS: &str = "\
+const MEMBERS_SQL: &str = "\
 SELECT relay.slot, shard,
        coalesce((to_jsonb(relay) ->> 'held_until')::timestamptz > clock_timestamp(), false)
        OR EXISTS (SELECT FROM pg_replication_slots
@@ -52,7 +52,7 @@ pub struct SetStatus {
 
 impl Member {
     pub fn shard(&self) -> Shard {
-        self.shard.as_ref().map_or(Shard::WHOLE, |it| Shard { index: it.index, of: it.of })
+        self.shard.as_ref().map_or(Shard::UNSHARDED, |it| Shard { index: it.index, count: it.of })
     }
 
     pub fn is_pending(&self) -> bool {
@@ -66,17 +66,17 @@ impl Members {
         if table_state(session, "relay", /* required_columns */ &[]).await? == TableState::Missing {
             return Ok(Self::default());
         }
-        session.read("reading `pgoutbox.relay`", MEMBERS, &[&set]).await.map(Self)
+        session.read("reading `pgoutbox.relay`", MEMBERS_SQL, &[&set]).await.map(Self)
     }
 
     /// Returns the number of shards that the outbox is divided into now, or `None` if no such shard is stored.
     pub fn count(&self) -> Option<u32> {
-        self.0.iter().filter(|it| !it.is_pending()).map(|it| it.shard().of).max()
+        self.0.iter().filter(|it| !it.is_pending()).map(|it| it.shard().count).max()
     }
 
     /// Returns the number of shards after the handover, or `None` if no shard is pending.
     pub fn pending_count(&self) -> Option<u32> {
-        self.0.iter().find(|it| it.is_pending()).map(|it| it.shard().of)
+        self.0.iter().find(|it| it.is_pending()).map(|it| it.shard().count)
     }
 
     /// Returns the previous set, if its slots and publications remain to be dropped.
@@ -109,7 +109,7 @@ impl Members {
 
 impl SetStatus {
     /// Describes the inactive shards and the fix, if there are any.
-    pub fn inactivity(&self) -> Option<Advice> {
+    pub fn inactive_shards_advice(&self) -> Option<Advice> {
         let first = self.inactive.first()?;
         let shard_count = self.of;
         let indexes: Vec<_> = self.inactive.iter().map(u32::to_string).collect();

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use crate::postgres::table::PgSnapshot;
 
-const REMEMBERED: usize = 32;
+const MAX_REMEMBERED_XIDS: usize = 32;
 
 /// The IDs of the latest transactions that this relay session has committed, newest first.
 #[derive(Clone, Debug, Default)]
@@ -16,11 +16,11 @@ pub struct OwnTransactions(VecDeque<u64>);
 impl OwnTransactions {
     pub fn remember(&mut self, xid: u64) {
         self.0.push_front(xid);
-        self.0.truncate(REMEMBERED);
+        self.0.truncate(MAX_REMEMBERED_XIDS);
     }
 
     /// Whether any other transaction has ended between the snapshots. If none has, no table has changed.
-    pub fn sees_activity(&self, earlier: &PgSnapshot, now: &PgSnapshot) -> bool {
-        earlier.ended_until(now).any(|xid| !self.0.contains(&xid))
+    pub fn has_other_activity_between(&self, earlier: &PgSnapshot, now: &PgSnapshot) -> bool {
+        earlier.newly_visible_in(now).any(|xid| !self.0.contains(&xid))
     }
 }

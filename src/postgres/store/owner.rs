@@ -9,11 +9,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::lease::LeaseRenewal;
-use super::parked::{OTHER_HOLDER, ParkingHolder};
-use super::receipts::{DiscardedReceipts, current_horizon};
+use super::parked::{EPOCH_LOST, EpochHolder};
+use super::receipts::{DiscardedReceipts, current_receipt_horizon};
 use super::state::State;
-use super::write::{Save, WRITING};
-use super::{Edit, OwnTransactions, Stored};
+use super::write::{StateWrite, WRITING};
+use super::{OwnTransactions, StateTransaction, StoredState};
 use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::table::{Catalog, RESTARTED};
 use crate::primitives::clock::Now;
@@ -21,40 +21,40 @@ use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
 
 #[derive(Debug)]
-pub struct Owner {
+pub struct StateOwner {
     /// The slot, the epoch and the server run that every write checks.
-    pub holder: ParkingHolder,
+    pub holder: EpochHolder,
     /// How long each write extends the lease. It is zero while streaming, because the slot then keeps other processes out.
     pub lease: Duration,
     /// Receipts that could not be stored. The next write of the state exempts their rows from the audit.
-    pub discarded: DiscardedReceipts,
+    pub discarded_receipts: DiscardedReceipts,
     state: State,
     /// The ID of the transaction that wrote `state`. If the stored one differs, `state` is outdated.
-    writer: i64,
+    writer_xid: i64,
     /// The latest transactions that this owner has committed.
     transactions: OwnTransactions,
     renewal: Option<LeaseRenewal>,
 }
 
-impl Owner {
+impl StateOwner {
     /// Takes ownership by raising the epoch, and commits `state`, which must have been read in `transaction`.
     pub async fn take(
-        mut transaction: Edit<'_>,
+        mut transaction: StateTransaction<'_>,
         mut state: State,
         catalog: &Catalog,
         lease: Duration,
         discarded: DiscardedReceipts,
     ) -> Result<Self, Failure> {
-        let holder = transaction.take(&mut state, catalog).await?;
+        let holder = transaction.take_ownership(&mut state, catalog).await?;
         let writer_xid = transaction.commit_with_lease(&state, Some(lease)).await?;
         let mut transactions = OwnTransactions::default();
         transactions.remember(writer_xid.unsigned_abs());
         Ok(Self {
             holder,
             lease,
-            discarded,
+            discarded_receipts: discarded,
             state,
-            writer: writer_xid,
+            writer_xid,
             transactions,
             renewal: None,
         })
@@ -96,20 +96,20 @@ impl Owner {
         loop {
             let mut state = self.state.clone();
             change(&mut state);
-            let exemptions = self.discarded.pending();
+            let exemptions = self.discarded_receipts.pending();
             if exemptions.affects(&state) {
-                exemptions.apply(&self.state, &mut state, current_horizon(session).await?);
+                exemptions.apply(&self.state, &mut state, current_receipt_horizon(session).await?);
             }
 
-            let ParkingHolder { slot, epoch, incarnation: server_run, .. } = &self.holder;
+            let EpochHolder { slot, epoch, server_run, .. } = &self.holder;
             let has_new_registry = state.registry != self.state.registry;
-            let save = Save {
+            let save = StateWrite {
                 slot,
                 epoch: *epoch,
-                incarnation: server_run,
-                writer: Some(self.writer),
+                server_run,
+                last_writer_xid: Some(self.writer_xid),
                 has_new_registry,
-                has_epoch: true,
+                owns_epoch: true,
                 lease: Some(self.lease),
             };
 
@@ -117,11 +117,11 @@ impl Owner {
             match save.run(session, &state).await? {
                 Some(writer_xid) => {
                     if let Some(renewal) = &self.renewal {
-                        renewal.renewed(began);
+                        renewal.record_renewal(began);
                     }
                     self.state = state;
-                    self.writer = writer_xid;
-                    self.discarded.remove(&exemptions);
+                    self.writer_xid = writer_xid;
+                    self.discarded_receipts.clear_stored(&exemptions);
                     self.transactions.remember(writer_xid.unsigned_abs());
                     return Ok(());
                 }
@@ -133,16 +133,16 @@ impl Owner {
 
     /// Commits a fenced transaction, which flushes the WAL: otherwise a crash could undo an asynchronous commit whose
     /// event was delivered. Unlike `pg_current_wal_flush_lsn` and the like, this is available on every server.
-    pub async fn flush(&mut self, session: &SqlSession) -> Result<(), Failure> {
+    pub async fn flush_wal(&mut self, session: &SqlSession) -> Result<(), Failure> {
         if sabotage::active(Fault::SkipFlush) {
             return Ok(());
         }
         let sql = format!(
             "SELECT pg_current_xact_id()::text::bigint, set_config('synchronous_commit', 'local', true) WHERE {}",
-            self.holder.locks_epoch()
+            self.holder.lock_epoch_sql()
         );
         let Some(row) = session.query_opt(WRITING, &sql, &[]).await? else {
-            return Err(self.fenced(session).await);
+            return Err(self.fencing_failure(session).await);
         };
         self.transactions.remember(row.get::<_, i64>(0).unsigned_abs());
         Ok(())
@@ -154,36 +154,36 @@ impl Owner {
 
     /// Whether `failure` means that another session has raised the epoch, or that the server has restarted or failed over.
     pub fn is_fenced(failure: &Failure) -> bool {
-        matches!(failure.peer_code(), Some(OTHER_HOLDER | RESTARTED))
+        matches!(failure.error_code(), Some(EPOCH_LOST | RESTARTED))
     }
 
     /// Returns the failure that explains why a fenced statement found no row: a server restart, or else a takeover.
-    pub async fn fenced(&self, session: &SqlSession) -> Failure {
-        self.holder.incarnation.verify(session).await.err().unwrap_or_else(|| {
+    pub async fn fencing_failure(&self, session: &SqlSession) -> Failure {
+        self.holder.server_run.verify(session).await.err().unwrap_or_else(|| {
             let message =
                 format!("another process has taken over or changed relay `{}`", self.holder.slot);
-            Failure::transient(message).code(OTHER_HOLDER)
+            Failure::transient(message).code(EPOCH_LOST)
         })
     }
 
     /// Adopts the state that another transaction has written under this epoch. Fails if this session is fenced.
     async fn reload(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        let stored = Stored::read(session, &self.holder.slot).await?;
-        self.holder.incarnation.verify(session).await?;
+        let stored = StoredState::read(session, &self.holder.slot).await?;
+        self.holder.server_run.verify(session).await?;
 
         // State is not trusted if it was restored from a dump.
         let newer = stored.filter(|stored| {
             stored.is_trusted
                 && stored.row.epoch == self.holder.epoch
-                && stored.writer != Some(self.writer)
+                && stored.writer_xid != Some(self.writer_xid)
         });
         let Some((state, writer_xid)) =
-            newer.and_then(|stored| stored.current().cloned().zip(stored.writer))
+            newer.and_then(|stored| stored.current_state().cloned().zip(stored.writer_xid))
         else {
-            return Err(self.fenced(session).await);
+            return Err(self.fencing_failure(session).await);
         };
         self.state = state;
-        self.writer = writer_xid;
+        self.writer_xid = writer_xid;
         Ok(())
     }
 }

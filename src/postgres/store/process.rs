@@ -7,7 +7,7 @@ use rustix::process::{Pid, test_kill_process};
 use crate::primitives::host;
 
 /// Separates the human-readable part of [`ThisProcess::name`] from the part that identifies the process uniquely.
-pub(super) const NUMBERS: &str = ", process ";
+pub(super) const IDENTITY_SEPARATOR: &str = ", process ";
 
 #[derive(Clone, Debug)]
 pub(super) struct ThisProcess {
@@ -15,7 +15,7 @@ pub(super) struct ThisProcess {
     pub(super) name: String,
     /// The prefix `<boot ID>/<PID namespace>/`, within which PIDs can be compared. It is `None` if either part is unreadable,
     /// because the namespace alone can be the same on different hosts.
-    system: Option<String>,
+    pid_scope: Option<String>,
 }
 
 impl ThisProcess {
@@ -31,19 +31,19 @@ impl ThisProcess {
             .zip(namespace)
             .map(|(boot, namespace)| format!("{boot}/{}/", namespace.display()));
         let name = format!(
-            "pid {pid} on {}{NUMBERS}{}{pid}/{}",
+            "pid {pid} on {}{IDENTITY_SEPARATOR}{}{pid}/{}",
             host::name(),
             pid_scope.as_deref().unwrap_or("unknown/"),
             start_time(pid).unwrap_or_default()
         );
-        Self { name, system: pid_scope }
+        Self { name, pid_scope }
     }
 
     /// Whether the process with the name `other` ran in the same PID scope as this one, and has certainly exited.
-    pub(super) fn knows_ended(&self, other: &str) -> bool {
+    pub(super) fn can_prove_exit_of(&self, other: &str) -> bool {
         let parse_local_process = || {
-            let (_, identity) = other.split_once(NUMBERS)?;
-            let pid_and_start = identity.strip_prefix(self.system.as_ref()?)?;
+            let (_, identity) = other.split_once(IDENTITY_SEPARATOR)?;
+            let pid_and_start = identity.strip_prefix(self.pid_scope.as_ref()?)?;
             let (pid, started) = pid_and_start.split_once('/')?;
             Some((pid.parse::<u32>().ok()?, started))
         };
@@ -82,17 +82,18 @@ mod tests {
     #[test]
     fn only_a_process_of_this_system_is_known_to_have_ended() {
         let me = ThisProcess::with_boot_id(Some("here"));
-        assert!(!me.knows_ended(&me.name), "{me:?}");
-        assert!(me.knows_ended(&predecessor(&me)));
-        let unused_pid = format!("{NUMBERS}{}{}/1", me.system.as_ref().unwrap(), i32::MAX);
-        assert!(me.knows_ended(&unused_pid));
-        assert!(!me.knows_ended(&predecessor(&ThisProcess::with_boot_id(Some("elsewhere")))));
-        assert!(!me.knows_ended(""));
+        assert!(!me.can_prove_exit_of(&me.name), "{me:?}");
+        assert!(me.can_prove_exit_of(&predecessor(&me)));
+        let unused_pid =
+            format!("{IDENTITY_SEPARATOR}{}{}/1", me.pid_scope.as_ref().unwrap(), i32::MAX);
+        assert!(me.can_prove_exit_of(&unused_pid));
+        assert!(!me.can_prove_exit_of(&predecessor(&ThisProcess::with_boot_id(Some("elsewhere")))));
+        assert!(!me.can_prove_exit_of(""));
     }
 
     #[test]
-    fn a_hidden_boot_id_proves_nothing() {
+    fn without_a_boot_id_no_process_is_known_to_have_exited() {
         let me = ThisProcess::with_boot_id(None);
-        assert!(!me.knows_ended(&predecessor(&me)));
+        assert!(!me.can_prove_exit_of(&predecessor(&me)));
     }
 }

@@ -17,10 +17,10 @@ mod discarded;
 mod writer;
 
 pub use discarded::DiscardedReceipts;
-pub use findings::{AuditProgress, Findings, MAX_UNACCOUNTED, UnaccountedRow};
+pub use findings::{AuditProgress, AuditStore, MAX_UNACCOUNTED, UnaccountedRow};
 pub use latest::{WantedReceipt, latest_receipts};
-pub use read::{ReceiptFilter, ReceiptSource, is_foreign, may_be_table};
+pub use read::{ReceiptFilter, ReceiptSource, is_retired_or_message, may_be_table};
 pub use sinks::latest_sink_names;
 pub use status::ReceiptStatus;
-pub use write::{current_horizon, expire, insert};
+pub use write::{current_receipt_horizon, expire, insert};
 pub use writer::{FailingSince, ReceiptWriter};

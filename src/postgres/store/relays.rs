@@ -7,59 +7,60 @@
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::Stored;
+use super::StoredState;
 use super::incomplete;
-use super::state::{Entry, Membership, Source};
+use super::state::{Membership, Source, TableEntry};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::publication::{self, Coverage};
 use crate::postgres::replication::quote::{TableName, literal, text_array};
-use crate::postgres::table::{Mark, Table};
+use crate::postgres::table::{StatusColumn, Table};
 use crate::primitives::advice::DROP;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
 
-const NAMES: &str = "\
+const TABLE_NAMES_SQL: &str = "\
 SELECT schema.nspname AS schema, class.relname AS table
 FROM pg_class AS class JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
 WHERE class.oid = ANY ($1::bigint[]::oid[])";
 
 /// An SQL expression that combines the epoch and registry of all relays. It changes when a relay is added, starts a session,
 /// is recovered or registers a table, but not when one merely advances.
-const REVISION: &str = "\
+const REVISION_SQL: &str = "\
 (SELECT string_agg(concat(slot, ':', CASE WHEN slot LIKE '%/state' THEN hashtextextended(resend::text, 0) ELSE epoch END), ',' ORDER BY slot)
  FROM pgoutbox.relay)";
 
 /// Returns an SQL condition that holds only as long as no processed row can have become unprocessed for any relay.
 /// Call this before reading the state that the condition is meant to guard.
-pub async fn unchanged(session: &SqlSession) -> Result<String, Failure> {
+pub async fn unchanged_condition(session: &SqlSession) -> Result<String, Failure> {
     let row = session
-        .query_one("reading `pgoutbox.relay`", &format!("SELECT coalesce({REVISION}, '')"), &[])
+        .query_one("reading `pgoutbox.relay`", &format!("SELECT coalesce({REVISION_SQL}, '')"), &[])
         .await?;
-    Ok(format!("{REVISION} = {}", literal(row.get(0))))
+    Ok(format!("{REVISION_SQL} = {}", literal(row.get(0))))
 }
 
 /// Returns the failure to report if a relay other than `slot` polls rows of `table` by the same status column.
 ///
 /// `filter` is this relay's row filter. Different filters are taken to be disjoint, unless either relay is a shard.
-pub fn mark_conflict(
-    relays: &[Stored],
+pub fn status_column_conflict(
+    relays: &[StoredState],
     slot: &str,
     table: &Table,
     filter: Option<&String>,
-    status_column: &Mark,
+    status_column: &StatusColumn,
 ) -> Option<Failure> {
-    let competes = |entry: &Entry| {
+    let competes = |entry: &TableEntry| {
         let is_sharded = entry.key.is_some() || table.shard_key.is_some();
         let is_disjoint = !is_sharded
             && entry.filter.as_ref().zip(filter).is_some_and(|(theirs, ours)| theirs != ours);
         entry.mark.as_ref().is_some_and(|it| it.column == status_column.column) && !is_disjoint
     };
-    let polls_same_rows = |relay: &&Stored| relay.entry(table).is_some_and(competes);
+    let polls_same_rows = |relay: &&StoredState| relay.entry(table).is_some_and(competes);
 
     // The shards of a set divide the rows, and `reshard` runs only one set at a time.
-    let set = relays.iter().find(|it| it.row.slot == slot).map_or(slot, Stored::set);
-    let other = relays.iter().filter(|relay| relay.set() != set).find(polls_same_rows)?.set();
+    let set = relays.iter().find(|it| it.row.slot == slot).map_or(slot, StoredState::set_name);
+    let other =
+        relays.iter().filter(|relay| relay.set_name() != set).find(polls_same_rows)?.set_name();
     if sabotage::active(Fault::ShareMark) {
         return None;
     }
@@ -73,57 +74,69 @@ pub fn mark_conflict(
         "`ALTER TABLE {} ADD COLUMN {} timestamptz`, and set `mark: {suggested_column}` for this table; or remove the other relay: `{}`",
         table.name.sql(),
         escape_identifier(&suggested_column),
-        DROP.with(["--slot", other])
+        DROP.with_args(["--slot", other])
     )))
 }
 
 /// Builds the failure for a configured table that does not exist. It suggests the table's new name if it was renamed, or
 /// else a name that differs only in case. `Err` means that a lookup failed.
-pub async fn missing_table(session: &SqlSession, name: &TableName) -> Result<Failure, Failure> {
-    const OTHER_CASE: &str = "\
+pub async fn missing_table_failure(
+    session: &SqlSession,
+    name: &TableName,
+) -> Result<Failure, Failure> {
+    const CASE_INSENSITIVE_LOOKUP: &str = "\
         SELECT format('%I.%I', nspname, relname)
         FROM pg_class JOIN pg_namespace AS schema ON schema.oid = relnamespace
         WHERE lower(nspname) = lower($1::text) AND lower(relname) = lower($2::text)
           AND relkind IN ('r', 'p') LIMIT 1";
-    if let Some(new_name) = renamed(session, name).await? {
-        return Ok(publication::no_table(name, Some(new_name)));
+    if let Some(new_name) = current_table_name(session, name).await? {
+        return Ok(publication::missing_table_failure(name, Some(new_name)));
     }
     let similar = session
-        .query_opt("looking for the table", OTHER_CASE, &[&name.schema, &name.table])
+        .query_opt("looking for the table", CASE_INSENSITIVE_LOOKUP, &[&name.schema, &name.table])
         .await?;
     Ok(match similar.map(|row| row.get::<_, String>(0)) {
         Some(similar) => Failure::fixable(format!("table `{name}` does not exist"))
             .fix(format!("names are case-sensitive: list `{similar}` in `source.postgres.tables`")),
-        None => publication::no_table(name, /* new name */ None),
+        None => publication::missing_table_failure(name, /* new name */ None),
     })
 }
 
 /// Returns the current name of the table that some relay has recorded as `name`, if it still exists.
-pub async fn renamed(session: &SqlSession, name: &TableName) -> Result<Option<TableName>, Failure> {
+pub async fn current_table_name(
+    session: &SqlSession,
+    name: &TableName,
+) -> Result<Option<TableName>, Failure> {
     // The state may be unreadable, which is reported elsewhere.
-    let relays = Stored::all(session).await.unwrap_or_default();
-    let tables = relays.iter().filter(|relay| relay.is_trusted).flat_map(Stored::tables);
+    let relays = StoredState::all(session).await.unwrap_or_default();
+    let tables = relays.iter().filter(|relay| relay.is_trusted).flat_map(StoredState::tables);
     let oids: Vec<u32> = tables.filter(|(_, known)| known == name).map(|(oid, _)| oid).collect();
-    Ok(names(session, &oids).await?.pop())
+    Ok(table_names(session, &oids).await?.pop())
 }
 
 /// Replaces each failure in `coverage` that reports a missing table with the more helpful [`missing_table_failure`].
-pub async fn explain_missing(session: &SqlSession, coverage: &mut Coverage) -> Result<(), Failure> {
+pub async fn explain_missing_tables(
+    session: &SqlSession,
+    coverage: &mut Coverage,
+) -> Result<(), Failure> {
     for (index, name) in &coverage.missing {
-        if let Some(failure) = coverage.gaps.get_mut(*index) {
-            *failure = missing_table(session, name).await?;
+        if let Some(failure) = coverage.omissions.get_mut(*index) {
+            *failure = missing_table_failure(session, name).await?;
         }
     }
     Ok(())
 }
 
 /// Returns the current names of the tables that a relay has read, or that its stored names and patterns select.
-pub async fn tables_of(session: &SqlSession, relay: &Stored) -> Result<Vec<TableName>, Failure> {
-    let mut tables = names(session, &relay.oids()).await?;
-    if let Some(registry) = relay.documents.as_ref().map(|state| &state.registry) {
+pub async fn tables_of(
+    session: &SqlSession,
+    relay: &StoredState,
+) -> Result<Vec<TableName>, Failure> {
+    let mut tables = table_names(session, &relay.table_oids()).await?;
+    if let Some(registry) = relay.saved_state.as_ref().map(|state| &state.registry) {
         tables.extend(registry.names.iter().cloned());
         for (schema, table) in &registry.patterns {
-            tables.extend(publication::matching(session, schema, table).await?);
+            tables.extend(publication::matching_tables(session, schema, table).await?);
         }
     }
     Ok(tables)
@@ -132,7 +145,7 @@ pub async fn tables_of(session: &SqlSession, relay: &Stored) -> Result<Vec<Table
 /// Plans the removal of the relay `slot` from `pgoutbox.<table>`. `leaving` has the slots of all relays being dropped.
 ///
 /// Returns the number of this relay's rows, the number of rows of relays that stay, and the `DELETE` for this relay's rows.
-pub async fn removal(
+pub async fn plan_removal(
     session: &SqlSession,
     table: &str,
     slot: &str,
@@ -149,7 +162,7 @@ pub async fn removal(
 
     // `pgoutbox.relay` also has each set's list of incomplete keys, which is deleted with the set's last member.
     let is_orphaned_list =
-        if table == "relay" { incomplete::is_orphaned(&is_own) } else { "false".to_owned() };
+        if table == "relay" { incomplete::orphaned_lists_sql(&is_own) } else { "false".to_owned() };
     Ok((
         count(0),
         count(1),
@@ -180,7 +193,10 @@ pub async fn last_skipped(session: &SqlSession, slot: &str) -> Result<Lsn, Failu
 
 /// Returns the time up to which the relay `slot` has processed rows, if that is within the last hour. Returns `None` for a
 /// polling relay, which is one whose column `polled` is set.
-pub async fn published_lately(session: &SqlSession, slot: &str) -> Result<Option<String>, Failure> {
+pub async fn recently_processed_at(
+    session: &SqlSession,
+    slot: &str,
+) -> Result<Option<String>, Failure> {
     let sql = "SELECT published_at::text FROM pgoutbox.relay
                WHERE slot = $1 AND polled IS NULL AND published_at > greatest(now() - interval '1 hour', created_at)";
     Ok(session
@@ -190,25 +206,25 @@ pub async fn published_lately(session: &SqlSession, slot: &str) -> Result<Option
 }
 
 /// Returns the current names of the tables with these OIDs.
-async fn names(session: &SqlSession, oids: &[u32]) -> Result<Vec<TableName>, Failure> {
+async fn table_names(session: &SqlSession, oids: &[u32]) -> Result<Vec<TableName>, Failure> {
     let oids: Vec<i64> = oids.iter().copied().map(i64::from).collect();
-    session.read("looking up table names", NAMES, &[&oids]).await
+    session.read("looking up table names", TABLE_NAMES_SQL, &[&oids]).await
 }
 
-impl Stored {
+impl StoredState {
     /// Returns the relay's membership in a set of shards, or `None` if it has never been sharded.
     pub fn membership(&self) -> Option<&Membership> {
-        self.documents.as_ref()?.registry.shard.as_ref()
+        self.saved_state.as_ref()?.registry.shard.as_ref()
     }
 
     /// Returns the slot name in the relay's configuration, which all shards of a set have in common.
-    pub fn set(&self) -> &str {
+    pub fn set_name(&self) -> &str {
         self.membership().map_or(&self.row.slot, |it| &it.set)
     }
 
     /// Returns the relay's entry for `table`. It is found by OID, or by name if the state is not trusted.
-    pub fn entry(&self, table: &Table) -> Option<&Entry> {
-        let tables = &self.documents.as_ref()?.registry.tables;
+    pub fn entry(&self, table: &Table) -> Option<&TableEntry> {
+        let tables = &self.saved_state.as_ref()?.registry.tables;
         match self.is_trusted {
             true => tables.get(&table.oid),
             false => tables.values().find(|entry| entry.name == table.name),
@@ -217,7 +233,7 @@ impl Stored {
 
     /// Returns the OID and the stored name of each table that the relay is known to read.
     pub fn tables(&self) -> Vec<(u32, TableName)> {
-        if let Some(state) = self.current() {
+        if let Some(state) = self.current_state() {
             return state
                 .registry
                 .tables
@@ -231,29 +247,29 @@ impl Stored {
             let (schema, table) = name.split_once('.')?;
             Some((oid, TableName { schema: schema.to_owned(), table: table.to_owned() }))
         };
-        self.row.streamed().filter_map(parse_name).collect()
+        self.row.streamed_tables().filter_map(parse_name).collect()
     }
 
     /// Returns the name of the publication that the relay reads, if that is recorded.
     pub async fn publication(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
-        if let Some(state) = self.current() {
+        if let Some(state) = self.current_state() {
             return Ok(Some(state.registry.publication.clone()));
         }
-        let Some(oid) = self.row.publication() else { return Ok(None) };
+        let Some(oid) = self.row.publication_oid() else { return Ok(None) };
         let sql = "SELECT pubname::text FROM pg_publication WHERE oid = $1";
         Ok(session.query_opt("looking up a publication", sql, &[&oid]).await?.map(|row| row.get(0)))
     }
 
     /// Whether a slot with the relay's name can belong to it. A polling relay usually has none, so it would be another client's.
     pub fn may_own_slot(&self) -> bool {
-        self.current().is_none_or(|state| {
+        self.current_state().is_none_or(|state| {
             state.checkpoint.source == Source::Slot || state.checkpoint.owns_slot
         })
     }
 
     /// Returns the ID of the transaction that last wrote the row `<slot>/state`, if that exists.
-    pub fn writer(&self) -> Option<u64> {
-        self.writer.map(i64::unsigned_abs)
+    pub fn writer_xid(&self) -> Option<u64> {
+        self.writer_xid.map(i64::unsigned_abs)
     }
 }
 
@@ -263,10 +279,10 @@ pub async fn other_reader(
     slot: &str,
     publication: &str,
 ) -> Result<Option<String>, Failure> {
-    if Stored::read(session, slot).await?.is_some() {
+    if StoredState::read(session, slot).await?.is_some() {
         return Ok(None);
     }
-    let relays = Stored::all(session).await?;
+    let relays = StoredState::all(session).await?;
     let streaming_relays =
         relays.iter().filter(|relay| relay.source() == Source::Slot && relay.row.has_slot());
     for relay in streaming_relays {

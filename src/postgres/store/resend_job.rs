@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use super::incomplete::{
     self, IncompleteCause, IncompleteEdit, IncompleteEntry, IncompleteKey, MissingEvents,
 };
-use super::parked::{OTHER_HOLDER, ParkingHolder};
-use super::write::Edit;
+use super::parked::{EPOCH_LOST, EpochHolder};
+use super::write::StateTransaction;
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::table::Table;
@@ -25,7 +25,7 @@ use crate::primitives::timestamp::Timestamp;
 use crate::report::resend::{ResendCursor, ResendProgress};
 use crate::routing::ResendTarget;
 
-const DOING: &str = "writing to `pgoutbox.relay`";
+const ERROR_CONTEXT: &str = "writing to `pgoutbox.relay`";
 
 /// Selects the events to resend. An event must meet every condition that is set, so an empty filter selects all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -146,7 +146,7 @@ impl SelectedRow {
         // An unknown time on either side makes the comparison NULL, so such a row is selected by its ID alone.
         format!(
             "((concat({}), {}::timestamptz) IN (VALUES {})) IS NOT FALSE",
-            escape_identifier(&table.id),
+            escape_identifier(&table.id_column),
             time_column.map_or("NULL".to_owned(), |it| it.sql),
             values.join(", ")
         )
@@ -166,7 +166,7 @@ impl ResendJob {
     }
 
     /// Whether a key at or after the cursor may have received only some of its events.
-    pub fn has_open_range(&self) -> bool {
+    pub fn may_have_partial_keys(&self) -> bool {
         let ResendProgress { cursor, started, .. } = &self.progress;
         let Some(cursor) = cursor else { return started.is_some() };
         // The cursor's place is `i64::MAX` once its key is complete.
@@ -178,7 +178,7 @@ impl ResendJob {
     }
 
     /// Returns the entry for the list of incomplete keys which says that this job may have left any key of `table` incomplete.
-    pub fn table_entry(
+    pub fn incomplete_table_entry(
         &self,
         table: &TableLayout,
         database: &str,
@@ -221,34 +221,34 @@ fn parse(text: &str) -> Result<ResendJob, Failure> {
     })
 }
 
-fn json(value: &impl Serialize) -> Result<String, Failure> {
-    serde_json::to_string(value).map_err(|error| Failure::definite(DOING).cause(error))
+fn to_json(value: &impl Serialize) -> Result<String, Failure> {
+    serde_json::to_string(value).map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))
 }
 
 /// Submits each job to the relay with the given slot, in one transaction, and returns `None`. If one of the relays still has
 /// an open job, it submits nothing and returns that relay's slot.
-pub async fn ask_all<'a>(
+pub async fn submit_all<'a>(
     session: &SqlSession,
     jobs: &'a [(String, ResendJob)],
 ) -> Result<Option<&'a str>, Failure> {
-    session.begin(DOING, Limits::INHERITED, /* no initial statement */ "").await?;
+    session.begin(ERROR_CONTEXT, Limits::INHERITED, /* no initial statement */ "").await?;
     for (slot, job) in jobs {
-        if !ask(session, slot, job).await? {
-            session.rollback(DOING).await?;
+        if !submit(session, slot, job).await? {
+            session.rollback(ERROR_CONTEXT).await?;
             return Ok(Some(&**slot));
         }
     }
-    session.commit(DOING).await?;
+    session.commit(ERROR_CONTEXT).await?;
     Ok(None)
 }
 
 /// Stores a new job for the relay. Returns `false` if its previous job is still open.
-async fn ask(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<bool, Failure> {
+async fn submit(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<bool, Failure> {
     // The commit is local, because one that waited for an unavailable standby would keep the relay's row locked.
     let sql = "UPDATE pgoutbox.relay SET resend = $2::text::jsonb
                WHERE slot = $1 AND (resend IS NULL OR resend ->> 'ended_at' IS NOT NULL)
                RETURNING set_config('synchronous_commit', 'local', true)";
-    Ok(session.query_opt(DOING, sql, &[&slot, &json(job)?]).await?.is_some())
+    Ok(session.query_opt(ERROR_CONTEXT, sql, &[&slot, &to_json(job)?]).await?.is_some())
 }
 
 /// Asks the relay to end its job as soon as the keys that it has started are complete. Returns `false` if no job is open.
@@ -257,7 +257,7 @@ pub async fn cancel(session: &SqlSession, slot: &str) -> Result<bool, Failure> {
     let sql = "UPDATE pgoutbox.relay SET resend = resend || '{\"is_canceled\": true}'
                WHERE slot = $1 AND resend ->> 'ended_at' IS NULL AND resend IS NOT NULL
                RETURNING set_config('synchronous_commit', 'local', true)";
-    Ok(session.query_opt(DOING, sql, &[&slot]).await?.is_some())
+    Ok(session.query_opt(ERROR_CONTEXT, sql, &[&slot]).await?.is_some())
 }
 
 /// Stores the progress of `job` unless it has ended or was replaced, and returns the state that the stored job had.
@@ -268,36 +268,36 @@ pub async fn save(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<J
                RETURNING resend @> '{\"is_canceled\": true}'";
     let saved = session
         .query_opt(
-            DOING,
+            ERROR_CONTEXT,
             sql,
-            &[&slot, &json(&job.progress)?, &json(&job.layout)?, &json(&job.asked_at)?],
+            &[&slot, &to_json(&job.progress)?, &to_json(&job.layout)?, &to_json(&job.asked_at)?],
         )
         .await?;
-    Ok(JobState::of(saved.map(|row| row.get(0))))
+    Ok(JobState::from_canceled_flag(saved.map(|row| row.get(0))))
 }
 
 /// Saves `job`, if one is given, and applies `edits` to the incomplete keys of `set`, in one transaction. Fails if `holder`
 /// no longer owns the relay. After a failure, drop the SQL session to roll back.
 pub async fn save_fenced(
     session: &SqlSession,
-    holder: &ParkingHolder,
+    holder: &EpochHolder,
     set: &str,
     job: Option<&ResendJob>,
     edits: &[IncompleteEdit],
 ) -> Result<JobState, Failure> {
-    let transaction = Edit::begin(session, &holder.slot).await?;
-    let ownership_check = format!("SELECT WHERE {}", holder.has_epoch());
-    let is_owner = session.query_opt(DOING, &ownership_check, &[]).await?.is_some();
+    let transaction = StateTransaction::begin(session, &holder.slot).await?;
+    let ownership_check = format!("SELECT WHERE {}", holder.has_epoch_sql());
+    let is_owner = session.query_opt(ERROR_CONTEXT, &ownership_check, &[]).await?.is_some();
     if !is_owner {
-        return Err(Failure::transient("another relay holds the slot").code(OTHER_HOLDER));
+        return Err(Failure::transient("another relay holds the slot").code(EPOCH_LOST));
     }
 
     let state = match job {
         Some(job) => save(session, &holder.slot, job).await?,
         None => JobState::Ended,
     };
-    incomplete::edit(session, set, edits).await?;
-    transaction.end().await?;
+    incomplete::apply_edits(session, set, edits).await?;
+    transaction.commit_without_saving().await?;
     Ok(state)
 }
 
@@ -312,7 +312,7 @@ pub enum JobState {
 
 impl JobState {
     /// Converts the `is_canceled` flag of an open job. `None` means that no open job was found.
-    pub fn of(is_canceled: Option<bool>) -> Self {
+    pub fn from_canceled_flag(is_canceled: Option<bool>) -> Self {
         match is_canceled {
             Some(false) => Self::Open,
             Some(true) => Self::Canceled,
@@ -323,7 +323,7 @@ impl JobState {
 
 /// Returns an SQL condition that any relay's open job has begun to resend `table`, one of its partitions or one of its parents.
 /// A job with `--only` does not count, because it need not complete its keys.
-pub fn is_resending(table: &Table) -> String {
+pub fn is_resending_sql(table: &Table) -> String {
     // The rows named `…/state` use the column `resend` for other data. `started` is stored as `[table, key]`, and its key is
     // `i64::MIN` until an event may have been sent. The job's table is compared both by name and by OID.
     format!(
@@ -335,7 +335,7 @@ pub fn is_resending(table: &Table) -> String {
                                 = ANY (ARRAY{:?}::oid[] || ARRAY(SELECT relid::oid FROM pg_partition_ancestors({}::oid)))) END)",
         i64::MIN,
         literal(&table.name.sql()),
-        table.members,
+        table.member_oids,
         table.oid
     )
 }

@@ -25,7 +25,7 @@ pub const TABLES: [(&str, &[&str]); 2] = [
 ];
 
 /// Selects those of the columns `$1` that the table `pgoutbox.$2` lacks. It returns no row if the table does not exist.
-const LACKING: &str = "\
+const MISSING_COLUMNS_SQL: &str = "\
 SELECT ARRAY(
     SELECT name FROM unnest($1::text[]) AS name
     WHERE NOT EXISTS (SELECT FROM pg_attribute
@@ -40,7 +40,7 @@ pub enum TableState {
     Ready,
     Missing,
     /// An earlier release created the table, and it lacks these columns.
-    Lacks(Vec<String>),
+    LacksColumns(Vec<String>),
 }
 
 /// Returns the name and state of each of the [`TABLES`].
@@ -61,9 +61,11 @@ pub(super) async fn table_state(
     required_columns: &[&str],
 ) -> Result<TableState, Failure> {
     let context = format!("checking for `pgoutbox.{name}`");
-    let Some(row) = session.query_opt(&context, LACKING, &[&required_columns, &name]).await? else {
+    let Some(row) =
+        session.query_opt(&context, MISSING_COLUMNS_SQL, &[&required_columns, &name]).await?
+    else {
         return Ok(TableState::Missing);
     };
     let lacking: Vec<String> = row.get(0);
-    Ok(if lacking.is_empty() { TableState::Ready } else { TableState::Lacks(lacking) })
+    Ok(if lacking.is_empty() { TableState::Ready } else { TableState::LacksColumns(lacking) })
 }

@@ -14,7 +14,7 @@ pub use self::transition::{
 };
 use crate::config::{PostgresConfig, Shard};
 use crate::postgres::client::{HasSqlState as _, SqlSession, SqlState};
-use crate::postgres::store::Stored;
+use crate::postgres::store::StoredState;
 use crate::postgres::store::members::Members;
 use crate::postgres::store::state::State;
 use crate::postgres::table::{Catalog, ShardKey, Table};
@@ -25,20 +25,21 @@ use crate::primitives::failure::Failure;
 /// Returns the stored members of the set.
 pub async fn verify(session: &SqlSession, source: &PostgresConfig) -> Result<Members, Failure> {
     let members = verify_count(session, source).await?;
-    if source.sharding.is_split() {
+    if source.sharding.has_multiple_shards() {
         let catalog = Catalog::read(session, source, /* no other table OIDs */ Vec::new()).await?;
-        let relays = if members.0.is_empty() { Vec::new() } else { Stored::all(session).await? };
-        let is_peer = |relay: &&Stored| {
-            Some(relay.set()) == source.sharding.set.as_deref()
+        let relays =
+            if members.0.is_empty() { Vec::new() } else { StoredState::all(session).await? };
+        let is_peer = |relay: &&StoredState| {
+            Some(relay.set_name()) == source.sharding.set_name.as_deref()
                 && relay
                     .membership()
-                    .is_some_and(|membership| membership.of == source.sharding.own.of)
+                    .is_some_and(|membership| membership.of == source.sharding.own_shard.count)
         };
 
         for table in catalog.tables.values() {
             // A table without a usable shard key is an error if the configuration names it. One that only matches a pattern must not
             // keep an existing shard from starting, but a new shard could not add it to its publication.
-            let is_new_shard = members.get(source.sharding.own).is_none();
+            let is_new_shard = members.get(source.sharding.own_shard).is_none();
             if (table.is_named || is_new_shard)
                 && let Some(Err(failure)) = &table.shard_key
             {
@@ -48,7 +49,8 @@ pub async fn verify(session: &SqlSession, source: &PostgresConfig) -> Result<Mem
             for peer in relays.iter().filter(is_peer) {
                 let key = peer.entry(table).and_then(|entry| entry.key.clone());
                 // Untrusted state comes from a dump, so its key must first be adapted to the restored table.
-                let key = key.map(|key| if peer.is_trusted { key } else { key.in_copy(table) });
+                let key =
+                    key.map(|key| if peer.is_trusted { key } else { key.for_logical_copy(table) });
                 verify_key(table, key)?;
             }
         }
@@ -62,9 +64,9 @@ pub async fn verify_member(
     source: &PostgresConfig,
 ) -> Result<Members, Failure> {
     let members = verify(session, source).await?;
-    let needs_state = source.sharding.is_split() && source.slot.is_some();
-    if needs_state && members.get(source.sharding.own).is_none() {
-        return Err(no_state(source));
+    let needs_state = source.sharding.has_multiple_shards() && source.slot.is_some();
+    if needs_state && members.get(source.sharding.own_shard).is_none() {
+        return Err(missing_state_failure(source));
     }
     Ok(members)
 }
@@ -74,13 +76,13 @@ pub async fn verify_count(
     session: &SqlSession,
     source: &PostgresConfig,
 ) -> Result<Members, Failure> {
-    let Some(set) = &source.sharding.set else { return Ok(Members::default()) };
+    let Some(set) = &source.sharding.set_name else { return Ok(Members::default()) };
     let members = match Members::read(session, set).await {
         // The caller cannot use the state either, and reports the missing privilege with its fix.
         Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => Members::default(),
         members => members?,
     };
-    let wanted = source.sharding.own.of;
+    let wanted = source.sharding.own_shard.count;
     match members.count() {
         Some(stored) if stored != wanted && members.pending_count() != Some(wanted) => {
             let stored_shards =
@@ -128,9 +130,9 @@ fn verify_key(table: &Table, stored: Option<ShardKey>) -> Result<(), Failure> {
 
 /// Returns the failure for a shard whose state does not exist. Unlike an ordinary relay, a shard never creates its state
 /// from an existing slot.
-pub fn no_state(source: &PostgresConfig) -> Failure {
-    let Shard { index, of } = source.sharding.own;
-    let set = source.sharding.set.as_deref();
+pub fn missing_state_failure(source: &PostgresConfig) -> Failure {
+    let Shard { index, count: of } = source.sharding.own_shard;
+    let set = source.sharding.set_name.as_deref();
     Failure::fixable(format!(
         "shard {index} of {of} of `{}` has no relay state",
         set.unwrap_or_default()
@@ -141,13 +143,14 @@ pub fn no_state(source: &PostgresConfig) -> Failure {
 /// Returns the name of a set in which some rows of `table` may belong to no stored shard, so that retention must not delete
 /// them. `readers` are those of `all_relays` that read the table.
 pub fn incomplete_set<'a>(
-    readers: &[&'a Stored],
-    all_relays: &[Stored],
+    readers: &[&'a StoredState],
+    all_relays: &[StoredState],
     table: &Table,
 ) -> Option<&'a str> {
-    let has_complete_set = |reader: &Stored| {
+    let has_complete_set = |reader: &StoredState| {
         let Some(membership) = reader.membership().filter(|it| it.of > 1) else { return true };
-        let shard_key = |relay| Stored::entry(relay, table).and_then(|entry| entry.key.as_ref());
+        let shard_key =
+            |relay| StoredState::entry(relay, table).and_then(|entry| entry.key.as_ref());
         // Every shard of the reader's set must exist, read the table, and agree on the shard key.
         Shard::all(membership.of).all(|shard| {
             let peer =
@@ -160,5 +163,5 @@ pub fn incomplete_set<'a>(
                     .is_none_or(|(theirs, ours)| theirs.agrees_with(ours))
         })
     };
-    readers.iter().find(|reader| !has_complete_set(reader)).map(|reader| reader.set())
+    readers.iter().find(|reader| !has_complete_set(reader)).map(|reader| reader.set_name())
 }

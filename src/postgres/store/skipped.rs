@@ -11,12 +11,12 @@ use tokio::time::Instant;
 use super::state::State;
 use crate::config::PostgresConfig;
 use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::table::{Catalog, Mark, PgSnapshot, Table};
+use crate::postgres::table::{Catalog, PgSnapshot, StatusColumn, Table};
 use crate::primitives::advice::{RECOVER, RESEND};
 use crate::primitives::unit::counted;
 
 /// After this time, the remaining tables are reported without a count.
-const BUDGET: Duration = Duration::from_secs(10);
+const COUNT_TIME_BUDGET: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
 pub struct SkipNotice {
@@ -39,10 +39,10 @@ enum Selector {
     /// `recover` sends the whole table.
     All,
     /// `recover` sends the rows that are unmarked in this status column, which the relay does not write.
-    Unsent(Mark),
+    Unmarked(StatusColumn),
     /// `recover` starts at the first skipped row, by the table's identity or serial column. The status column cannot identify
     /// the rows, because the relay will mark them.
-    FromFirst,
+    FromFirstSkippedRow,
     /// `recover` sends the rows committed after this snapshot.
     NotVisibleIn(PgSnapshot),
     /// `resend` is needed, because no backfill reads the marked rows of a table that is polled by its status column.
@@ -75,7 +75,11 @@ impl SkipNotice {
         let mut tables_by_arguments = BTreeMap::<_, Vec<_>>::new();
         let mut resend_start_times = Vec::new();
         for rows in skipped {
-            let found = if began.elapsed() < BUDGET { rows.measure(session).await } else { None };
+            let found = if began.elapsed() < COUNT_TIME_BUDGET {
+                rows.measure(session).await
+            } else {
+                None
+            };
             let found = found.unwrap_or_default();
             if found.rows == Some(0) {
                 continue;
@@ -97,7 +101,7 @@ impl SkipNotice {
                     arguments.extend(["--table".to_owned(), table.name.to_string()]);
                 }
             }
-            RECOVER.with(arguments)
+            RECOVER.with_args(arguments)
         });
         // One `resend` covers all tables, from the earliest time on. An unknown time is the minimum, and resends all rows.
         let resend = resend_start_times
@@ -105,8 +109,12 @@ impl SkipNotice {
             .min()
             .map(|since| resend_command(catalog, since.as_deref()));
 
-        let shard =
-            source.sharding.own.label().map(|it| format!(" --shard {it}")).unwrap_or_default();
+        let shard = source
+            .sharding
+            .own_shard
+            .label()
+            .map(|it| format!(" --shard {it}"))
+            .unwrap_or_default();
         let commands: Vec<_> =
             backfills.chain(resend).map(|command| format!("`{command}{shard}`")).collect();
         (!counts.is_empty()).then(|| Self {
@@ -139,13 +147,14 @@ impl fmt::Display for SkipNotice {
 impl<'a> SkippedRows<'a> {
     /// Selects the rows of a new table that meet the SQL `condition`, unless its status column says that they were sent.
     pub fn existing(table: &'a Table, condition: &str) -> Self {
-        let status_column = Mark::of(table).ok().flatten();
-        let is_unmarked = status_column.as_ref().map_or("true".to_owned(), Mark::is_unsent);
+        let status_column = StatusColumn::of(table).ok().flatten();
+        let is_unmarked =
+            status_column.as_ref().map_or("true".to_owned(), StatusColumn::is_unmarked_sql);
         let row_filter = table.filter.as_deref().unwrap_or("true");
         let relay_marks_rows = table.config.mark.is_some();
         let selector = match status_column {
-            Some(_) if relay_marks_rows => Selector::FromFirst,
-            Some(status_column) => Selector::Unsent(status_column),
+            Some(_) if relay_marks_rows => Selector::FromFirstSkippedRow,
+            Some(status_column) => Selector::Unmarked(status_column),
             None => Selector::All,
         };
         Self {
@@ -157,18 +166,18 @@ impl<'a> SkippedRows<'a> {
 
     /// Declares that the table is polled by its status column, so that the notice suggests `resend` instead of `recover`.
     #[must_use]
-    pub fn polled_by_mark(self) -> Self {
+    pub fn polled_by_status_column(self) -> Self {
         Self { selector: Selector::Resend, ..self }
     }
 
     /// Selects the rows that remain to be sent in the state `before`, but are processed in the state `after`.
     pub fn between(table: &'a Table, before: &State, after: &State) -> Self {
         let selector = match before.progress(table.oid).snapshot {
-            _ if before.mark(table).is_some() => Selector::Resend,
+            _ if before.polled_status_column(table).is_some() => Selector::Resend,
             snapshot if snapshot.is_empty() => Selector::All,
             snapshot => Selector::NotVisibleIn(snapshot),
         };
-        let condition = format!("{} AND {}", before.pending(table), after.published(table));
+        let condition = format!("{} AND {}", before.pending_sql(table), after.processed_sql(table));
         Self { table, condition, selector }
     }
 
@@ -198,8 +207,8 @@ impl<'a> SkippedRows<'a> {
                 return Some(vec!["--from".to_owned(), snapshot.to_string()]);
             }
             Selector::All => None,
-            Selector::Unsent(status_column) => Some(status_column.is_unsent()),
-            Selector::FromFirst => {
+            Selector::Unmarked(status_column) => Some(status_column.is_unmarked_sql()),
+            Selector::FromFirstSkippedRow => {
                 let bound = self.table.order_sql().zip(found.first_order.as_ref());
                 bound.map(|(order, first)| format!("{order} >= {first}"))
             }
@@ -218,11 +227,11 @@ fn resend_command(catalog: &Catalog, since: Option<&str>) -> String {
     let is_unordered = catalog
         .tables
         .values()
-        .any(|table| table.order.is_none() && table.created_at_sql().is_none());
+        .any(|table| table.order_column.is_none() && table.created_at_sql().is_none());
     // `resend` normally adds the later events of each key, which requires an order. `--only` does without them.
     if is_unordered && since.is_none() {
         arguments.push("--only");
     }
     arguments.push("--no-wait");
-    RESEND.with(arguments)
+    RESEND.with_args(arguments)
 }

@@ -28,13 +28,14 @@ mod tests;
 
 use std::sync::Arc;
 
-pub use self::action::Action;
-pub use self::checkpoint::{BackfillCursor, Checkpoint, Phase, RoundCursor, Source};
+pub use self::action::SessionAction;
+pub use self::checkpoint::{BackfillCursor, BackfillPhase, Checkpoint, RoundCursor, Source};
 pub use self::deployment::{Deployment, DeploymentKind};
-pub use self::exemption::{CLOCK_SKEW, CreatedRange, Exemption, LossCause, ReceiptLoss};
-pub use self::horizon::{Horizon, ReceiptPeriod, TableHorizon};
+pub use self::exemption::{CreatedRange, Exemption, LossCause, MAX_CLOCK_SKEW_MICROS, ReceiptLoss};
+pub use self::horizon::{ReceiptHorizon, ReceiptPeriod, TableHorizon};
 pub use self::registry::{
-    Entry, Inherited, Membership, Partitions, Pin, Registry, Repair, ReplacedSet, Selection, Target,
+    BackfillTarget, InheritedProgress, Membership, Partitions, Pin, Registry, Repair, ReplacedSet,
+    Selection, TableEntry,
 };
 pub use self::repeat::{ClosedGap, GapStage};
 use crate::config::{PostgresConfig, SourceMode};
@@ -54,7 +55,7 @@ pub struct State {
 }
 
 impl State {
-    pub fn entry(&self, oid: u32) -> Option<&Entry> {
+    pub fn entry(&self, oid: u32) -> Option<&TableEntry> {
         self.registry.tables.get(&oid)
     }
 
@@ -63,11 +64,11 @@ impl State {
     }
 
     /// Whether the relay must wait for `reshard` to hand the outbox over.
-    pub fn is_pending(&self) -> bool {
+    pub fn is_pending_shard(&self) -> bool {
         self.registry.shard.as_ref().is_some_and(|it| it.is_pending)
     }
 
-    pub fn oids(&self) -> Vec<u32> {
+    pub fn table_oids(&self) -> Vec<u32> {
         self.registry.tables.keys().copied().collect()
     }
 
@@ -76,7 +77,7 @@ impl State {
     }
 
     /// Changes the table's entry, if it has one.
-    pub fn edit(&mut self, oid: u32, change: impl FnOnce(&mut Entry)) {
+    pub fn edit_entry(&mut self, oid: u32, change: impl FnOnce(&mut TableEntry)) {
         if let Some(entry) = self.registry_mut().tables.get_mut(&oid) {
             change(entry);
         }
@@ -84,7 +85,7 @@ impl State {
 
     /// Changes the table's pin, if it has one.
     pub fn edit_pin(&mut self, oid: u32, change: impl FnOnce(&mut Pin)) {
-        self.edit(oid, |entry| {
+        self.edit_entry(oid, |entry| {
             if let Some(pin) = &mut entry.pin {
                 change(pin);
             }
@@ -108,9 +109,9 @@ impl State {
             return;
         }
         let progress = self.progress(oid);
-        self.edit(oid, |entry| {
+        self.edit_entry(oid, |entry| {
             let pin = entry.pin.get_or_insert_with(|| Pin::new(repair, reason));
-            if pin.reason == observe::RENAMED {
+            if pin.reason == observe::REASON_RENAMED {
                 reason.clone_into(&mut pin.reason);
             }
             pin.repair = pin.repair.max(repair);
@@ -121,13 +122,13 @@ impl State {
     }
 
     /// Starts a table's backfill over with only the selected rows.
-    pub fn narrow(&mut self, oid: u32, selection: &Selection) {
+    pub fn narrow_backfill(&mut self, oid: u32, selection: &Selection) {
         self.pin(oid, Repair::Backfill, "its backfill is incomplete");
         self.edit_pin(oid, |pin| pin.selections.push(selection.clone()));
     }
 
     /// Removes a table with its cursors.
-    pub fn forget(&mut self, oid: u32) {
+    pub fn remove_table(&mut self, oid: u32) {
         self.registry_mut().tables.remove(&oid);
         self.drop_cursors(oid);
     }
@@ -138,8 +139,8 @@ impl State {
     }
 
     /// Records why a pinned table cannot be read.
-    pub fn set_error(&mut self, oid: u32, failure: &Failure) {
-        let failure = self.with_condition_fix(oid, failure.clone());
+    pub fn set_read_error(&mut self, oid: u32, failure: &Failure) {
+        let failure = self.with_undefined_column_fix(oid, failure.clone());
         let fix = failure.known_fix().map_or_else(
             || format!("the relay retries; if this persists, run `{CHECK}`"),
             str::to_owned,
@@ -148,7 +149,7 @@ impl State {
     }
 
     pub fn pin_all(&mut self, repair: Repair, reason: &str) {
-        for oid in self.oids() {
+        for oid in self.table_oids() {
             self.pin(oid, repair, reason);
         }
     }
@@ -160,8 +161,8 @@ impl State {
     }
 
     /// Removes a table's pin. The table must have been read up to `progress`, and the source must deliver everything later.
-    pub fn rejoin(&mut self, oid: u32, progress: &Progress) {
-        self.edit(oid, |entry| {
+    pub fn unpin(&mut self, oid: u32, progress: &Progress) {
+        self.edit_entry(oid, |entry| {
             entry.progress = entry.progress.max(progress);
             entry.pin = None;
             // This read may have missed a partition, so the record of the polled partitions no longer holds.
@@ -170,10 +171,10 @@ impl State {
     }
 
     /// Records that the backfill of a table up to `progress` is settled.
-    pub fn backfilled(&mut self, oid: u32, progress: &Progress) {
+    pub fn complete_backfill(&mut self, oid: u32, progress: &Progress) {
         let source = self.checkpoint.source;
         self.checkpoint.backfill.take_if(|cursor| cursor.oid == oid);
-        self.edit(oid, |entry| {
+        self.edit_entry(oid, |entry| {
             entry.progress = entry.progress.max(progress);
             // The progress alone now says which rows are processed, so what polling has recorded is obsolete.
             entry.mark = None;
@@ -182,7 +183,9 @@ impl State {
 
             // Tables that became partitions of this one left their progress in the pin. Their baselines, which keep old rows processed
             // after an update, now apply to the whole table, because every row that they could match is processed.
-            for Inherited { progress, .. } in entry.pin.iter().flat_map(|pin| &pin.inherited) {
+            for InheritedProgress { progress, .. } in
+                entry.pin.iter().flat_map(|pin| &pin.inherited)
+            {
                 let baseline =
                     Progress { baseline: progress.baseline.clone(), ..Progress::default() };
                 entry.progress = entry.progress.max(&baseline);
@@ -235,11 +238,11 @@ impl State {
     /// Those events are in commit order, and no slot will send them again.
     ///
     /// Returns `None` unless the backfill replaces a lost slot, and sends only unprocessed rows.
-    pub fn keeps_parked_before(&self, source: &PostgresConfig, table: &Table) -> Option<Lsn> {
+    pub fn parked_kept_before(&self, source: &PostgresConfig, table: &Table) -> Option<Lsn> {
         let replaces_slot =
             source.mode == SourceMode::Wal && self.checkpoint.source == Source::Tables;
-        let repeats_keys = self.target(source, table).is_some_and(|it| it.repeats_keys);
-        (replaces_slot && self.backfills(source, table) && !repeats_keys)
+        let repeats_keys = self.backfill_target(source, table).is_some_and(|it| it.repeats_keys);
+        (replaces_slot && self.will_backfill(source, table) && !repeats_keys)
             .then_some(self.checkpoint.position)
     }
 }

@@ -14,18 +14,18 @@ use serde_json::value::RawValue;
 
 use super::format::require_supported;
 use super::import::RelayRow;
-use super::state::{Entry, Repair, Source, State};
+use super::state::{Repair, Source, State, TableEntry};
 use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::store::schema::{TableState, table_state};
 use crate::postgres::table::{Catalog, precedes_rewrite};
 use crate::primitives::failure::Failure;
 
-const DOING: &str = "reading `pgoutbox.relay`";
+const ERROR_CONTEXT: &str = "reading `pgoutbox.relay`";
 
 /// Selects the [`JoinedRows`] of the relay `$1`, or of all relays if that is NULL. The rows are converted to JSON, because
 /// older formats lack some columns. `$is_original$` is replaced with [`is_original_sql`].
-const READ: &str = "\
+const READ_RELAYS_SQL: &str = "\
 SELECT first || jsonb_build_object(
            'created_at', relay.created_at::text, 'published_at', (first ->> 'published_at')::timestamptz::text,
            'row_version', relay.xmin::text::bigint, 'now', pg_current_snapshot()::text,
@@ -47,7 +47,7 @@ ORDER BY relay.slot";
 /// The row's `xmin` must be the lower 32 bits of `writer`. It survives freezing, VACUUM FULL and `pg_upgrade`, but not a dump
 /// and restore. An online repack changes it too. So a row that a rewrite has copied is also accepted, if the relay's first row
 /// (`head`) has this server's identifier and, in `home`, this table's OID.
-pub(super) fn is_original(row: &str, writer: &str) -> String {
+pub(super) fn is_original_sql(row: &str, writer: &str) -> String {
     format!(
         "({row}.xmin::text::bigint = {writer} & 4294967295
           OR {writer} < pg_snapshot_xmax(pg_current_snapshot())::text::bigint AND {}
@@ -60,17 +60,17 @@ pub(super) fn is_original(row: &str, writer: &str) -> String {
 
 /// The content of one relay's rows.
 #[derive(Clone, Debug)]
-pub struct Stored {
+pub struct StoredState {
     /// The first row.
     pub row: RelayRow,
     /// Whether the state was written in this database. If it came from a dump, its OIDs, snapshots and positions mean nothing.
     pub is_trusted: bool,
     /// The system identifier of the connected server.
-    pub system: String,
+    pub server_identifier: String,
     /// The content of the state row, if there is one. It is outdated if an earlier release has run since.
-    pub(super) documents: Option<State>,
+    pub(super) saved_state: Option<State>,
     /// The ID of the transaction that wrote the state row, if there is one.
-    pub(super) writer: Option<i64>,
+    pub(super) writer_xid: Option<i64>,
 }
 
 /// A relay's rows as JSON, which is parsed only after the format is known to be supported.
@@ -99,7 +99,7 @@ struct Header {
     version: u32,
 }
 
-impl Stored {
+impl StoredState {
     pub async fn read(session: &SqlSession, slot: &str) -> Result<Option<Self>, Failure> {
         Ok(Self::select(session, Some(slot)).await?.pop())
     }
@@ -113,30 +113,39 @@ impl Stored {
         if table_state(session, "relay", /* required_columns */ &[]).await? == TableState::Missing {
             return Ok(Vec::new());
         }
-        let sql =
-            READ.replace("$is_original$", &is_original("state", "(second ->> 'epoch')::bigint"));
-        session.read(DOING, &sql, &[&slot]).await?.into_iter().map(JoinedRows::parse).collect()
+        let sql = READ_RELAYS_SQL
+            .replace("$is_original$", &is_original_sql("state", "(second ->> 'epoch')::bigint"));
+        session
+            .read(ERROR_CONTEXT, &sql, &[&slot])
+            .await?
+            .into_iter()
+            .map(JoinedRows::parse)
+            .collect()
     }
 
     /// Returns the content of the state row, unless a format 1 release has run since it was written.
-    pub fn current(&self) -> Option<&State> {
-        self.documents.as_ref().filter(|state| state.checkpoint.epoch == Some(self.row.epoch))
+    pub fn current_state(&self) -> Option<&State> {
+        self.saved_state.as_ref().filter(|state| state.checkpoint.epoch == Some(self.row.epoch))
     }
 
     /// Returns the state to use for the tables of `catalog`, whichever format was written last. Untrusted state loses its
     /// progress. `config` is the relay's configuration, if it is known.
-    pub fn state(&self, catalog: &Catalog, config: Option<&PostgresConfig>) -> State {
-        let state = self.unverified(catalog, config);
-        if self.is_trusted { state } else { state.in_copy(catalog) }
+    pub fn effective_state(&self, catalog: &Catalog, config: Option<&PostgresConfig>) -> State {
+        let state = self.state_assuming_trusted(catalog, config);
+        if self.is_trusted { state } else { state.for_logical_copy(catalog) }
     }
 
     /// Like [`Self::effective_state`], but keeps the progress even if the state is not trusted.
-    pub fn unverified(&self, catalog: &Catalog, config: Option<&PostgresConfig>) -> State {
-        if let Some(state) = self.current() {
+    pub fn state_assuming_trusted(
+        &self,
+        catalog: &Catalog,
+        config: Option<&PostgresConfig>,
+    ) -> State {
+        if let Some(state) = self.current_state() {
             return state.clone();
         }
         let mut state = self.row.import(catalog, config);
-        let Some(before_downgrade) = &self.documents else { return state };
+        let Some(before_downgrade) = &self.saved_state else { return state };
 
         // A format 1 release has run after a downgrade. It forgets the tables that it does not read, so the result starts from the
         // registry before the downgrade, with every table pinned.
@@ -170,7 +179,7 @@ impl Stored {
             } else {
                 entry.progress.max(&before_downgrade.progress(*oid))
             };
-            tables.insert(*oid, Entry { filter, name, progress, ..entry.clone() });
+            tables.insert(*oid, TableEntry { filter, name, progress, ..entry.clone() });
         }
 
         // The earlier release stored no receipts.
@@ -179,10 +188,10 @@ impl Stored {
     }
 
     /// Returns the OIDs of the tables in the state row, and of those in the mirror if a format 1 release wrote last.
-    pub fn oids(&self) -> Vec<u32> {
-        let mut oids = self.documents.as_ref().map(State::oids).unwrap_or_default();
-        if self.current().is_none() {
-            oids.extend(self.row.streamed().map(|(_, oid)| oid));
+    pub fn table_oids(&self) -> Vec<u32> {
+        let mut oids = self.saved_state.as_ref().map(State::table_oids).unwrap_or_default();
+        if self.current_state().is_none() {
+            oids.extend(self.row.streamed_tables().map(|(_, oid)| oid));
         }
         oids
     }
@@ -190,19 +199,20 @@ impl Stored {
     /// Returns whether the relay currently reads the slot or the tables.
     pub fn source(&self) -> Source {
         let mirrored = if self.row.polls() { Source::Tables } else { Source::Slot };
-        self.current().map_or(mirrored, |state| state.checkpoint.source)
+        self.current_state().map_or(mirrored, |state| state.checkpoint.source)
     }
 
     /// Whether the server has another system identifier than the stored one, after `pg_upgrade` or in a logical copy.
-    pub fn has_moved(&self) -> bool {
-        self.row.system_identifier != self.system
+    pub fn has_new_system_identifier(&self) -> bool {
+        self.row.system_identifier != self.server_identifier
     }
 }
 
 impl JoinedRows {
-    fn parse(self) -> Result<Stored, Failure> {
-        let invalid =
-            |error| Failure::definite(format!("{DOING}: the stored state is invalid")).cause(error);
+    fn parse(self) -> Result<StoredState, Failure> {
+        let invalid = |error| {
+            Failure::definite(format!("{ERROR_CONTEXT}: the stored state is invalid")).cause(error)
+        };
         let header = |text: &str| serde_json::from_str::<Header>(text).unwrap_or_default();
         let version = self.checkpoint.as_deref().map_or(0, |it| header(it).version);
         require_supported(&header(self.row.get()).slot, version.max(self.format))?;
@@ -226,12 +236,12 @@ impl JoinedRows {
             None => row.system_identifier == self.system,
         };
         let is_trusted = State::is_trusted(is_original && self.is_home);
-        Ok(Stored {
+        Ok(StoredState {
             row,
             is_trusted,
-            system: self.system,
-            documents: saved_state,
-            writer: self.writer,
+            server_identifier: self.system,
+            saved_state,
+            writer_xid: self.writer,
         })
     }
 }

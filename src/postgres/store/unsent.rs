@@ -10,7 +10,7 @@ use std::sync::Arc;
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 
-use super::View;
+use super::RelayView;
 use super::state::State;
 use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::client::{Limits, SqlSession};
@@ -27,11 +27,11 @@ struct CountedRows {
 }
 
 /// How many unsendable rows a suggested `recover` command excludes at most.
-const MOST: usize = 20;
+const MAX_EXCLUDED_EVENTS: usize = 20;
 
 /// A summary of one relay's unprocessed rows.
 #[derive(Clone, Debug)]
-pub struct Unsent {
+pub struct UnprocessedRows {
     /// Each table, with the SQL condition for its unprocessed rows.
     tables: Vec<(Arc<Table>, String)>,
     /// Whether the relay also reads logical messages, which no backfill can recover.
@@ -43,12 +43,12 @@ pub struct Unsent {
     extent: Option<String>,
 }
 
-impl Unsent {
+impl UnprocessedRows {
     /// Counts the unprocessed rows of all configured tables. Without stored state (`view`), that is every row.
     pub async fn count(
         session: &SqlSession,
         source: &PostgresConfig,
-        view: Option<&View>,
+        view: Option<&RelayView>,
     ) -> Result<Self, Failure> {
         let (state, tables) = match view {
             Some(view) => (view.state.clone(), view.catalog.tables.clone()),
@@ -73,7 +73,7 @@ impl Unsent {
             tables.iter().all(|table| {
                 let is_uniform = state.pin_of(table.oid).is_none_or(|pin| pin.inherited.is_empty());
                 is_uniform
-                    && state.mark(table).is_none()
+                    && state.polled_status_column(table).is_none()
                     && test(&state.progress(table.oid).snapshot)
             })
         };
@@ -90,7 +90,7 @@ impl Unsent {
 
         let tables: Vec<_> = tables
             .iter()
-            .map(|table| (Arc::clone(table), state.pending(table).to_string()))
+            .map(|table| (Arc::clone(table), state.pending_sql(table).to_string()))
             .collect();
         let mut count = Ok(0);
         for (table, condition) in &tables {
@@ -104,17 +104,17 @@ impl Unsent {
     }
 
     /// Whether the rows could be counted, and there are none.
-    pub fn is_none(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         matches!(self.count, Ok(0))
     }
 
     /// Formats the count for a message, as in `12 rows`.
-    pub fn rows(&self) -> String {
+    pub fn describe_count(&self) -> String {
         self.count.as_ref().map_or("an unknown number of rows".to_owned(), |it| counted(*it, "row"))
     }
 
     /// Returns a warning about lost logical messages to append to a fix. It is empty if the relay reads none.
-    fn lost_messages(&self) -> &'static str {
+    fn lost_messages_warning(&self) -> &'static str {
         match self.has_messages {
             true => {
                 "; logical messages that the slot has not yet streamed are lost because they are \
@@ -125,7 +125,7 @@ impl Unsent {
     }
 
     /// Describes the events that a backfill cannot recover. Returns `None` if the relay reads neither tables nor messages.
-    pub fn lost(&self) -> Option<String> {
+    pub fn describe_unrecoverable(&self) -> Option<String> {
         let messages = match self.has_messages {
             true => {
                 ", and logical messages that the slot has not streamed, which are not stored \
@@ -142,13 +142,13 @@ impl Unsent {
         let source = if self.mode == SourceMode::Wal { "on a new slot" } else { "polling" };
         format!(
             "`{RECOVER}` backfills unpublished rows and resumes {source}{}",
-            self.lost_messages()
+            self.lost_messages_warning()
         )
     }
 
     /// Builds the failure to report after a session has ended with `cause` at an unsendable row. The fix excludes further such
     /// rows too, because the recovery would otherwise stop at the next one. `Err` means that the search failed.
-    pub async fn unsendable(
+    pub async fn unsendable_row_failure(
         &self,
         session: &SqlSession,
         cause: &Failure,
@@ -156,21 +156,21 @@ impl Unsent {
         let mut events = Vec::new();
         for (table, condition) in &self.tables {
             let mut remaining_rows = condition.clone();
-            while events.len() < MOST
+            while events.len() < MAX_EXCLUDED_EVENTS
                 && let Some(id) = first_unsendable(session, table, &remaining_rows).await?
             {
-                remaining_rows = format!("{remaining_rows} AND {}", table.other_than(&id));
+                remaining_rows = format!("{remaining_rows} AND {}", table.id_differs_sql(&id));
                 events.push((&table.name, id));
             }
         }
 
-        let lost = self.lost_messages();
+        let lost = self.lost_messages_warning();
         let Some((table, id)) = events.first() else {
             return Ok(Failure::definite(format!("{cause}; the row is no longer in its table"))
                 .fix(format!("`{RECOVER}` backfills the remaining rows{lost}")));
         };
         let without = events.iter().flat_map(|(_, id)| ["--without", id.as_str()]);
-        let recover = RECOVER.with(without);
+        let recover = RECOVER.with_args(without);
         Ok(Failure::definite(format!("event `{id}` of `{table}`: {cause}")).fix(format!(
             "`{recover}` backfills all other rows; correct the excluded events and insert them \
              again{lost}"
@@ -179,7 +179,7 @@ impl Unsent {
 }
 
 /// Formats a sentence such as `12 rows are not known to be published (committed after 2026-12-17 …)`.
-impl fmt::Display for Unsent {
+impl fmt::Display for UnprocessedRows {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.count {
             Ok(0) => return f.write_str("every row is known to be published"),
@@ -216,7 +216,7 @@ pub async fn count_rows(
 /// Tables can share IDs, so those in which the row is unsendable take precedence. Otherwise several matches are an error.
 pub async fn tables_with_event(
     session: &SqlSession,
-    view: &View,
+    view: &RelayView,
     id: &str,
 ) -> Result<Vec<u32>, Failure> {
     let mut found = Vec::new();
@@ -227,7 +227,8 @@ pub async fn tables_with_event(
         .values()
         .filter(|table| table.may_select() && table.check_shape().is_ok());
     for table in readable_tables {
-        let condition = format!("{} AND NOT {}", view.state.unsent(table), table.other_than(id));
+        let condition =
+            format!("{} AND NOT {}", view.state.unprocessed_sql(table), table.id_differs_sql(id));
         let sql = format!("SELECT FROM {} WHERE {condition} LIMIT 1", table.name.sql());
         if session.has_rows(&format!("reading `{}`", table.name), Limits::SCAN, &sql).await? {
             found.push(table);
@@ -261,24 +262,24 @@ async fn first_unsendable(
     let order = table.order_sql().unwrap_or("ctid".to_owned());
     let clauses = format!("FROM {} WHERE {condition} ORDER BY {order}", table.name.sql());
     let Some(sent_count) =
-        session.sent_before_error(&context, &format!("SELECT * {clauses}")).await?
+        session.count_rows_before_error(&context, &format!("SELECT * {clauses}")).await?
     else {
         return Ok(None);
     };
     let sql = format!(
         "SELECT {}::text {clauses} OFFSET {sent_count} LIMIT 1",
-        escape_identifier(&table.id)
+        escape_identifier(&table.id_column)
     );
     Ok(session.query_opt(&context, &sql, &[]).await?.and_then(|row| row.get(0)))
 }
 
 /// Returns the failure to report if the stream says that the publication does not exist, although the catalog has it.
 /// That happens if it was created after the slot's position.
-pub fn made_after_slot(
+pub fn publication_newer_than_slot(
     publication: &str,
     slot: &str,
     position: Lsn,
-    unprocessed: &Unsent,
+    unprocessed: &UnprocessedRows,
 ) -> Failure {
     Failure::definite(format!(
         "publication `{publication}` was created after the position of slot `{slot}` \

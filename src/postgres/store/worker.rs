@@ -13,39 +13,39 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{debug, warn};
 
 use super::durability::{DurabilityChecks, durable_position};
-use super::parked::{self, ParkedWrite, ParkingHolder};
+use super::parked::{self, EpochHolder, ParkedWrite};
 use super::receipts::ReceiptWriter;
 use crate::config::PostgresConfig;
 use crate::outbox::{Place, Position};
 use crate::postgres::client::{CANCELED, Connector, RenewedSession, SqlSession};
-use crate::primitives::backoff::Pauses;
+use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::control::ParkedRequest;
 use crate::relay::parked::{ParkedEvent, Refusal};
 use crate::relay::receipt::{Disposition, FinalOutcome};
-use crate::relay::store::{ParkReceipt, Store, StoreAnswer, StoreContent, StoreJob};
+use crate::relay::store::{ParkOutcome, Store, StoreAnswer, StoreContent, StoreJob};
 
 /// How long the connection stays open without a job, unless receipts are stored.
-const IDLE: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The backoff between attempts to park or to remove events.
-const RETRY: Pauses =
-    Pauses { first: Duration::from_millis(250), longest: Duration::from_secs(10) };
+const RETRY_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_millis(250), longest: Duration::from_secs(10) };
 /// The total size of the events that one job loads. A single event may exceed it.
-const BYTES: usize = 4 << 20;
+const MAX_LOAD_BYTES: usize = 4 << 20;
 
 /// Reads the summary of the stored events that a session starts with. `position` is where its source begins.
-pub async fn content(
+pub async fn read_content(
     session: &SqlSession,
-    holder: &ParkingHolder,
+    holder: &EpochHolder,
     position: Lsn,
 ) -> Result<StoreContent, Failure> {
     let slot = &holder.slot;
     Ok(StoreContent {
-        units: parked::units(session, slot).await?,
+        queues: parked::queues(session, slot).await?,
         totals: parked::totals(session, slot).await?,
-        kept: parked::kept_since(session, slot, position).await?,
+        kept: parked::settled_since(session, slot, position).await?,
         barrier: Some(holder.barrier(session).await?.into()),
         ..StoreContent::default()
     })
@@ -55,7 +55,7 @@ pub async fn content(
 pub fn start(
     connector: &Connector,
     source: PostgresConfig,
-    holder: ParkingHolder,
+    holder: EpochHolder,
     position: Lsn,
     content: &StoreContent,
     receipts: Option<ReceiptWriter>,
@@ -65,16 +65,17 @@ pub fn start(
     if let Some(barrier) = awaited_barrier(content) {
         durability.on_barrier(barrier);
     }
-    let worker = Work { source, holder, position, session, receipts, durability };
+    let worker =
+        StoreWorker { source, holder, start_position: position, session, receipts, durability };
     Store::spawn(|jobs, answers| worker.run(jobs, answers))
 }
 
-struct Work {
+struct StoreWorker {
     source: PostgresConfig,
     /// The proof that this session owns the relay, which every write of parked events checks.
-    holder: ParkingHolder,
+    holder: EpochHolder,
     /// Where the slot was at the session's start.
-    position: Lsn,
+    start_position: Lsn,
     session: RenewedSession,
     receipts: Option<ReceiptWriter>,
     durability: DurabilityChecks,
@@ -86,11 +87,11 @@ enum Task {
     CheckDurability,
 }
 
-impl Work {
+impl StoreWorker {
     async fn run(mut self, mut jobs: mpsc::Receiver<StoreJob>, answers: mpsc::Sender<StoreAnswer>) {
         while let Some(task) = self.next_task(&mut jobs).await {
             let answer = match task {
-                Task::Job(job) => self.work(job).await,
+                Task::Job(job) => self.run_job(job).await,
                 Task::CheckDurability => self.check_durability().await,
             };
             let Some(answer) = answer else { continue };
@@ -122,7 +123,7 @@ impl Work {
     /// the relay also learns this when its stream passes their barriers.
     async fn check_durability(&mut self) -> Option<StoreAnswer> {
         let checked =
-            async { durable_position(self.session.get().await?, &self.holder.incarnation).await };
+            async { durable_position(self.session.get().await?, &self.holder.server_run).await };
         let found = checked.await.unwrap_or_else(|failure| {
             debug!(%failure, "cannot check whether the parked events are durable");
             None
@@ -135,7 +136,7 @@ impl Work {
         // There is a renewal time only while the connection is open.
         while let Some(renew_at) = self.session.renew_at() {
             let stays_open = self.receipts.is_some();
-            let deadline = if stays_open { renew_at } else { Instant::now() + IDLE };
+            let deadline = if stays_open { renew_at } else { Instant::now() + IDLE_TIMEOUT };
             match timeout_at(deadline, jobs.recv()).await {
                 Ok(job) => return job,
                 // `get` renews the connection. If that fails, the next job tries again.
@@ -147,7 +148,7 @@ impl Work {
     }
 
     /// Runs one job, and returns its answer if that kind of job has one.
-    async fn work(&mut self, job: StoreJob) -> Option<StoreAnswer> {
+    async fn run_job(&mut self, job: StoreJob) -> Option<StoreAnswer> {
         let answer = match job {
             StoreJob::Park(events) => self.park(&events).await,
             StoreJob::Load(page_starts, max_events_per_page) => {
@@ -155,23 +156,33 @@ impl Work {
                     let slot = self.holder.slot.clone();
                     let source = self.source.clone();
                     let session = self.session.get().await?;
-                    parked::load(session, &slot, &source, &page_starts, max_events_per_page, BYTES)
-                        .await
+                    parked::load(
+                        session,
+                        &slot,
+                        &source,
+                        &page_starts,
+                        max_events_per_page,
+                        MAX_LOAD_BYTES,
+                    )
+                    .await
                 };
                 StoreAnswer::Loaded(loaded.await)
             }
             StoreJob::Remove(places, dead) => return Some(self.remove(&places, &dead).await),
-            StoreJob::Refuse(place, refusal) => {
+            StoreJob::RecordRejection(place, refusal) => {
                 let holder = self.holder.clone();
                 let recorded = async {
-                    parked::refuse(self.session.get().await?, &holder, place, &refusal).await
+                    parked::record_rejection(self.session.get().await?, &holder, place, &refusal)
+                        .await
                 };
                 if let Err(failure) = recorded.await {
                     debug!(%failure, "cannot record another rejection of a parked event");
                 }
                 return None;
             }
-            StoreJob::Ask(request) => StoreAnswer::Asked(self.ask(request).await),
+            StoreJob::ApplyRequest(request) => {
+                StoreAnswer::RequestApplied(self.apply_request(request).await)
+            }
             StoreJob::Record(batches) => {
                 if let Some(writer) = &mut self.receipts {
                     writer.write(&mut self.session, &batches).await;
@@ -182,7 +193,7 @@ impl Work {
 
         let (StoreAnswer::Parked(Err(failure))
         | StoreAnswer::Loaded(Err(failure))
-        | StoreAnswer::Asked(Err(failure))) = &answer
+        | StoreAnswer::RequestApplied(Err(failure))) = &answer
         else {
             return Some(answer);
         };
@@ -197,28 +208,25 @@ impl Work {
     /// Parks `events`, and retries until it is certain whether they are stored. If they were stored without the relay knowing, a
     /// later session would send them after newer events of their keys.
     async fn park(&mut self, events: &[ParkedEvent]) -> StoreAnswer {
-        sabotage::die_at(Fault::DieBeforeParking);
+        sabotage::abort_if_active(Fault::DieBeforeParking);
         let mut tries = 0;
         loop {
             let holder = self.holder.clone();
             let parked = async { parked::park(self.session.get().await?, &holder, events).await };
             match parked.await {
-                Err(failure) if !is_certain(&failure) => {
+                Err(failure) if !is_certainly_rolled_back(&failure) => {
                     debug!(%failure, "the outcome of parking events is unknown; retrying");
                     self.session.close();
-                    sleep(RETRY.after(tries)).await;
+                    sleep(RETRY_BACKOFF.jittered_delay(tries)).await;
                     tries += 1;
                 }
                 // An earlier attempt may have committed. `Fenced` ends the session, and the next one reads what the table has.
                 Err(failure) if tries > 0 => return StoreAnswer::Fenced(failure),
                 parked => {
-                    sabotage::die_at(Fault::DieAfterParking);
-                    return StoreAnswer::Parked(parked.map(
-                        |ParkedWrite { position: barrier, missing }| ParkReceipt {
-                            missing,
-                            barrier: Some(barrier.into()),
-                        },
-                    ));
+                    sabotage::abort_if_active(Fault::DieAfterParking);
+                    return StoreAnswer::Parked(parked.map(|ParkedWrite { barrier, missing }| {
+                        ParkOutcome { missing, barrier: Some(barrier.into()) }
+                    }));
                 }
             }
         }
@@ -233,7 +241,7 @@ impl Work {
         let is_delivered = |place: &Place| dead.iter().all(|(dead_place, _)| dead_place != place);
         let delivered: Vec<_> = places.iter().copied().filter(is_delivered).collect();
         let delivered_count = delivered.len();
-        sabotage::die_at(Fault::DieBeforeReturn);
+        sabotage::abort_if_active(Fault::DieBeforeReturn);
         if sabotage::active(Fault::ReturnEarly) {
             return StoreAnswer::Removed { events: delivered_count, barrier: None };
         }
@@ -248,13 +256,13 @@ impl Work {
                 }
                 // Dead letters come first. Otherwise a crash could leave them queued, to be retried after later events were delivered.
                 for (place, refusal) in dead {
-                    parked::bury(session, &holder, *place, refusal).await?;
+                    parked::make_dead_letter(session, &holder, *place, refusal).await?;
                 }
                 parked::remove(session, &holder, &delivered).await
             };
             match removed.await {
                 Ok(position) => {
-                    sabotage::die_at(Fault::DieAfterReturn);
+                    sabotage::abort_if_active(Fault::DieAfterReturn);
                     if let Some(writer) = &mut self.receipts {
                         writer.after_removal();
                     }
@@ -271,7 +279,7 @@ impl Work {
                         warn!(%failure, "cannot remove delivered events from `pgoutbox.parked`; retrying");
                     }
                     self.session.close();
-                    sleep(RETRY.after(tries)).await;
+                    sleep(RETRY_BACKOFF.jittered_delay(tries)).await;
                     tries += 1;
                 }
             }
@@ -280,13 +288,16 @@ impl Work {
 
     /// Applies an operator's request. Returns the places of the skipped events or of the heads of the queues to retry, and the
     /// store's content afterwards.
-    async fn ask(&mut self, request: ParkedRequest) -> Result<(Vec<Place>, StoreContent), Failure> {
+    async fn apply_request(
+        &mut self,
+        request: ParkedRequest,
+    ) -> Result<(Vec<Place>, StoreContent), Failure> {
         let holder = self.holder.clone();
-        let position = self.position;
+        let position = self.start_position;
         let session = self.session.get().await?;
         let places = match request {
             ParkedRequest::Refresh | ParkedRequest::Resend | ParkedRequest::Locate(_) => Vec::new(),
-            ParkedRequest::Retry(filter) => parked::revive(session, &holder, &filter).await?,
+            ParkedRequest::Retry(filter) => parked::requeue(session, &holder, &filter).await?,
             ParkedRequest::Skip { filter, reason, by } => {
                 let places = parked::skip(session, &holder, &filter, &reason, &by).await?;
                 if let Some(writer) = &mut self.receipts
@@ -298,7 +309,7 @@ impl Work {
                 places
             }
         };
-        Ok((places, content(self.session.get().await?, &holder, position).await?))
+        Ok((places, read_content(self.session.get().await?, &holder, position).await?))
     }
 }
 
@@ -307,7 +318,7 @@ fn barrier_of(answer: &StoreAnswer) -> Option<Position> {
     match answer {
         StoreAnswer::Parked(Ok(outcome)) => outcome.barrier,
         StoreAnswer::Removed { barrier, .. } => *barrier,
-        StoreAnswer::Asked(Ok((_, content))) => awaited_barrier(content),
+        StoreAnswer::RequestApplied(Ok((_, content))) => awaited_barrier(content),
         _ => None,
     }
 }
@@ -319,16 +330,16 @@ fn awaited_barrier(content: &StoreContent) -> Option<Position> {
 }
 
 /// Whether the write certainly had no effect: the server reported an error other than the end of the connection.
-fn is_certain(failure: &Failure) -> bool {
+fn is_certainly_rolled_back(failure: &Failure) -> bool {
     // SQLSTATE class 08 is "connection exception", and 57 is "operator intervention", such as a shutdown.
     let ends_connection = |code: &str| code.starts_with("08") || code.starts_with("57");
     // A statement timeout is in class 57 too, but was rolled back. A retry may time out again, so it must be reported.
-    failure.peer_code().is_some_and(|code| code == CANCELED || !ends_connection(code))
+    failure.error_code().is_some_and(|code| code == CANCELED || !ends_connection(code))
 }
 
 /// Whether another session has taken ownership of the relay.
 fn is_superseded(failure: &Failure) -> bool {
-    failure.peer_code() == Some(parked::OTHER_HOLDER)
+    failure.error_code() == Some(parked::EPOCH_LOST)
 }
 
 #[cfg(test)]
@@ -336,8 +347,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_answer_of_the_server_says_that_nothing_was_written() {
-        let proves_rollback = |code| is_certain(&Failure::transient("no").code(code));
+    fn only_a_statement_error_proves_that_a_write_was_rolled_back() {
+        let proves_rollback = |code| is_certainly_rolled_back(&Failure::transient("no").code(code));
         let disk_full = "53100";
         let read_only = "25006";
         assert!(
@@ -347,6 +358,6 @@ mod tests {
         let admin_shutdown = "57P01";
         let connection_failure = "08006";
         assert!(!proves_rollback(admin_shutdown) && !proves_rollback(connection_failure));
-        assert!(!is_certain(&Failure::transient("the connection is gone")));
+        assert!(!is_certainly_rolled_back(&Failure::transient("the connection is gone")));
     }
 }

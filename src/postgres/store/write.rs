@@ -17,15 +17,15 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio_postgres::types::ToSql;
 
-use super::format::NEWEST;
+use super::format::NEWEST_FORMAT;
 use super::incomplete;
 use super::mirror::{mirrored_fingerprints, mirrored_polling, mirrored_snapshot};
-use super::parked::{self, ParkingHolder};
+use super::parked::{self, EpochHolder};
 use super::process::ThisProcess;
 use super::state::{Checkpoint, State};
-use super::stored::{Stored, is_original};
+use super::stored::{StoredState, is_original_sql};
 use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::table::{Catalog, Incarnation, PgSnapshot};
+use crate::postgres::table::{Catalog, PgSnapshot, ServerRun};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
@@ -33,13 +33,13 @@ use crate::primitives::lsn::Lsn;
 pub(super) const WRITING: &str = "writing `pgoutbox.relay`";
 
 /// The timeouts of a [`StateTransaction`]. They keep a frozen process from holding the row lock.
-const EDIT_LIMITS: Limits = Limits::INHERITED
+const TRANSACTION_LIMITS: Limits = Limits::INHERITED
     .with_idle_in_transaction(Duration::from_secs(10))
     .with_lock(Duration::from_secs(15));
 /// Keeps the commit from waiting for a synchronous standby, which may be down.
 const LOCAL_COMMIT: &str = "SET LOCAL synchronous_commit = local";
 
-const LOCK: &str = "SELECT FROM pgoutbox.relay WHERE slot = $1 FOR NO KEY UPDATE";
+const LOCK_RELAY_ROW: &str = "SELECT FROM pgoutbox.relay WHERE slot = $1 FOR NO KEY UPDATE";
 
 /// Inserts the relay row. It sets only the columns that even the oldest version of the table (format 0) has.
 /// The timeline is informational, and is corrected when the relay first streams.
@@ -55,7 +55,7 @@ INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, home
 VALUES ($1 || '/state', '', 0, '0/0', NULL) ON CONFLICT DO NOTHING";
 
 /// Records the server's identifier and, in `home`, the OID of `pgoutbox.relay`, so that a restored dump is recognized.
-const CLAIM: &str = "\
+const BIND_TO_SERVER: &str = "\
 UPDATE pgoutbox.relay
 SET system_identifier = (SELECT system_identifier::text FROM pg_control_system()), home = tableoid
 WHERE slot = $1";
@@ -67,7 +67,7 @@ WHERE slot = $1";
 /// 3. `mirror` updates the mirror and the lease in the relay row, if the caller owns the epoch.
 ///
 /// [`StateWrite::run`] lists the parameters, and replaces each `$name$` with a condition.
-const SAVE: &str = "\
+const WRITE_STATE: &str = "\
 WITH owner AS MATERIALIZED (
     SELECT FROM pgoutbox.relay WHERE slot = $1 AND epoch = $2 AND $incarnation$ FOR NO KEY UPDATE
 ), state AS (
@@ -87,32 +87,33 @@ WITH owner AS MATERIALIZED (
 SELECT epoch, set_config('synchronous_commit', 'local', true) FROM state";
 
 /// The preconditions and options for one write of the state.
-pub(super) struct Save<'a> {
+pub(super) struct StateWrite<'a> {
     pub(super) slot: &'a str,
     /// The epoch that the relay row must still have.
     pub(super) epoch: i64,
     /// The run of the server from which the state was read. Nothing is written after a restart or failover.
-    pub(super) incarnation: &'a Incarnation,
+    pub(super) server_run: &'a ServerRun,
     /// The ID of the transaction that must have written the state row last. `None` skips this check, for a caller that
     /// holds the row lock.
-    pub(super) writer: Option<i64>,
+    pub(super) last_writer_xid: Option<i64>,
     /// Whether to write the registry as well as the checkpoint.
     pub(super) has_new_registry: bool,
     /// Whether the caller has taken ownership of the relay. Only the owner writes the mirror and the lease.
-    pub(super) has_epoch: bool,
+    pub(super) owns_epoch: bool,
     /// How long this process holds the lease from now on. Zero releases the lease, and `None` leaves it unchanged.
     /// Commands pass `None`, because a fenced poller may still be sending.
     pub(super) lease: Option<Duration>,
 }
 
-impl Save<'_> {
+impl StateWrite<'_> {
     /// Writes `state`, and returns the ID of the writing transaction. Returns `None` if a precondition does not hold.
     pub(super) async fn run(
         self,
         session: &SqlSession,
         state: &State,
     ) -> Result<Option<i64>, Failure> {
-        let checkpoint = to_json(&Checkpoint { version: NEWEST, ..state.checkpoint.clone() })?;
+        let checkpoint =
+            to_json(&Checkpoint { version: NEWEST_FORMAT, ..state.checkpoint.clone() })?;
         let registry = self.has_new_registry.then(|| to_json(&*state.registry)).transpose()?;
         let fingerprints =
             self.has_new_registry.then(|| to_json(&mirrored_fingerprints(state))).transpose()?;
@@ -123,12 +124,12 @@ impl Save<'_> {
             // $1 to $3 are the preconditions.
             &self.slot,
             &self.epoch,
-            &self.writer,
+            &self.last_writer_xid,
             // $4 and $5 are the state.
             &checkpoint,
             &registry,
             // $6 says whether to update the relay row, and $7 to $10 are the mirror.
-            &self.has_epoch,
+            &self.owns_epoch,
             &mirrored_snapshot(state).map(ToString::to_string),
             &state.checkpoint.at,
             &fingerprints,
@@ -138,56 +139,56 @@ impl Save<'_> {
             &lease_seconds,
         ];
         // `is_original` requires that transaction $3 wrote the row in this database, which rules out a restored dump.
-        let sql = SAVE
-            .replace("$incarnation$", self.incarnation.condition())
-            .replace("$is_original$", &is_original("state", "$3"));
+        let sql = WRITE_STATE
+            .replace("$incarnation$", self.server_run.condition())
+            .replace("$is_original$", &is_original_sql("state", "$3"));
         Ok(session.query_opt(WRITING, &sql, &parameters).await?.map(|row| row.get(0)))
     }
 }
 
 /// A transaction that has locked the relay row. After a failure, drop the SQL session to roll it back.
-pub struct Edit<'a> {
+pub struct StateTransaction<'a> {
     session: &'a SqlSession,
     slot: &'a str,
-    incarnation: Incarnation,
+    server_run: ServerRun,
     /// The proof of ownership, with the new epoch. It is set by [`Self::take_ownership`].
-    holder: Option<ParkingHolder>,
+    holder: Option<EpochHolder>,
 }
 
-impl<'a> Edit<'a> {
+impl<'a> StateTransaction<'a> {
     pub async fn begin(session: &'a SqlSession, slot: &'a str) -> Result<Self, Failure> {
-        let server_run = Incarnation::read(session).await?;
-        session.begin(WRITING, EDIT_LIMITS, LOCAL_COMMIT).await?;
-        session.query(WRITING, LOCK, &[&slot]).await?;
-        Ok(Self { session, slot, incarnation: server_run, holder: None })
+        let server_run = ServerRun::read(session).await?;
+        session.begin(WRITING, TRANSACTION_LIMITS, LOCAL_COMMIT).await?;
+        session.query(WRITING, LOCK_RELAY_ROW, &[&slot]).await?;
+        Ok(Self { session, slot, server_run, holder: None })
     }
 
     /// Locks another relay's row in the same transaction.
-    pub async fn also<'b>(&self, slot: &'b str) -> Result<Edit<'b>, Failure>
+    pub async fn lock_other_relay<'b>(&self, slot: &'b str) -> Result<StateTransaction<'b>, Failure>
     where
         'a: 'b,
     {
         let session = self.session;
-        let server_run = self.incarnation.clone();
-        session.query(WRITING, LOCK, &[&slot]).await?;
-        Ok(Edit { session, slot, incarnation: server_run, holder: None })
+        let server_run = self.server_run.clone();
+        session.query(WRITING, LOCK_RELAY_ROW, &[&slot]).await?;
+        Ok(StateTransaction { session, slot, server_run, holder: None })
     }
 
     /// Raises the epoch, which fences any running session, binds the state to this server, and applies table renames.
     /// Returns the proof of ownership, which is required to write parked events.
-    pub async fn take(
+    pub async fn take_ownership(
         &mut self,
         state: &mut State,
         catalog: &Catalog,
-    ) -> Result<ParkingHolder, Failure> {
+    ) -> Result<EpochHolder, Failure> {
         let holder =
-            ParkingHolder::take_on(self.session, self.slot, self.incarnation.clone()).await?;
-        self.session.query(WRITING, CLAIM, &[&self.slot]).await?;
+            EpochHolder::raise_epoch(self.session, self.slot, self.server_run.clone()).await?;
+        self.session.query(WRITING, BIND_TO_SERVER, &[&self.slot]).await?;
         state.checkpoint.epoch = Some(holder.epoch);
 
         let mut renames = Vec::new();
         for (oid, old, new) in state.renames(catalog) {
-            state.edit(oid, |entry| entry.name = new.clone());
+            state.edit_entry(oid, |entry| entry.name = new.clone());
             renames.push((old, new));
         }
         parked::rename_tables(self.session, &holder, &renames).await?;
@@ -195,7 +196,7 @@ impl<'a> Edit<'a> {
     }
 
     /// Records that the rows visible in `snapshot` were never meant to be sent.
-    pub async fn set_origin(&self, snapshot: Option<&PgSnapshot>) -> Result<(), Failure> {
+    pub async fn set_start_snapshot(&self, snapshot: Option<&PgSnapshot>) -> Result<(), Failure> {
         let sql =
             "UPDATE pgoutbox.relay SET published_from = $2::text::pg_snapshot WHERE slot = $1";
         self.session
@@ -209,7 +210,7 @@ impl<'a> Edit<'a> {
         self.commit_with_lease(state, None).await.map(drop)
     }
 
-    pub async fn end(self) -> Result<(), Failure> {
+    pub async fn commit_without_saving(self) -> Result<(), Failure> {
         self.session.commit(WRITING).await
     }
 
@@ -220,7 +221,7 @@ impl<'a> Edit<'a> {
         lease: Option<Duration>,
     ) -> Result<i64, Failure> {
         let writer_xid = self.write(state, lease).await?;
-        self.end().await?;
+        self.commit_without_saving().await?;
         Ok(writer_xid)
     }
 
@@ -245,43 +246,43 @@ impl<'a> Edit<'a> {
 
     /// Writes `state`, creating the state row if necessary, and returns the ID of this transaction.
     async fn write(&self, state: &State, lease: Option<Duration>) -> Result<i64, Failure> {
-        let Self { session, slot, incarnation: server_run, holder } = self;
+        let Self { session, slot, server_run, holder } = self;
         session.query(WRITING, CREATE_STATE, &[&slot]).await?;
         let epoch = session
             .query_one(WRITING, "SELECT epoch FROM pgoutbox.relay WHERE slot = $1", &[&slot])
             .await?
             .get(0);
 
-        let save = Save {
+        let save = StateWrite {
             slot,
             epoch,
-            incarnation: server_run,
-            writer: None,
+            server_run,
+            last_writer_xid: None,
             has_new_registry: true,
-            has_epoch: holder.is_some(),
+            owns_epoch: holder.is_some(),
             lease,
         };
         let writer_xid = save.run(session, state).await?;
         // The row is locked, so the only precondition that can fail is that of the server run.
-        Incarnation::check(writer_xid.is_some())?;
+        ServerRun::require_same(writer_xid.is_some())?;
         Ok(writer_xid.unwrap_or_default())
     }
 }
 
 /// Applies `change` to the stored state, without fencing the relay session that owns `epoch`. That session merges the
 /// change at its next write. Fails if the epoch has changed. After a failure, drop the SQL session to roll back.
-pub async fn amend(
+pub async fn amend_state(
     session: &SqlSession,
     slot: &str,
     epoch: i64,
     change: impl FnOnce(&mut State),
 ) -> Result<(), Failure> {
-    let transaction = Edit::begin(session, slot).await?;
-    let stored = Stored::read(session, slot).await?;
+    let transaction = StateTransaction::begin(session, slot).await?;
+    let stored = StoredState::read(session, slot).await?;
     // State is not trusted if it was copied, for example from a dump.
     let stored = stored.filter(|it| it.is_trusted && it.row.epoch == epoch);
-    let mut state = stored.and_then(|it| it.current().cloned()).ok_or_else(|| {
-        Failure::transient("another session has taken over the relay").code(parked::OTHER_HOLDER)
+    let mut state = stored.and_then(|it| it.current_state().cloned()).ok_or_else(|| {
+        Failure::transient("another session has taken over the relay").code(parked::EPOCH_LOST)
     })?;
     change(&mut state);
     transaction.commit(&state).await

@@ -30,7 +30,7 @@ pub struct Baseline {
 
 /// The result of the query in [`Baseline::measure`], which aggregates the rows with a NULL or foreign `xid`.
 #[derive(Deserialize)]
-struct Measured {
+struct BaselineRow {
     /// Whether the table's name still resolves to the same OID.
     is_same: bool,
     /// The highest order value of a processed row.
@@ -46,7 +46,7 @@ struct Measured {
 }
 
 /// The SQL expressions for the columns that a baseline bounds.
-struct Columns {
+struct BaselineColumns {
     xid: String,
     /// The order column as a `bigint`, with NULL as the lowest value.
     order: String,
@@ -56,12 +56,12 @@ struct Columns {
 impl Baseline {
     /// Returns an SQL condition for the processed rows that need a baseline, but are outside that of `progress`.
     /// `xmax` is the server's next transaction ID. Returns `None` if the table lacks an `xid` or order column.
-    pub fn missing_rows(table: &Table, progress: &Progress, xmax: u64) -> Option<String> {
-        let current_bounds = progress.baseline.as_ref().and_then(|it| it.bounds(table));
+    pub fn missing_rows_sql(table: &Table, progress: &Progress, xmax: u64) -> Option<String> {
+        let current_bounds = progress.baseline.as_ref().and_then(|it| it.bounds_sql(table));
         Some(format!(
             "{} AND NOT {} AND ({}) IS NOT TRUE",
-            Columns::of(table)?.candidates(xmax),
-            progress.unpublished(table),
+            BaselineColumns::of(table)?.needs_baseline_sql(xmax),
+            progress.unprocessed_sql(table),
             current_bounds.as_deref().unwrap_or("false")
         ))
     }
@@ -76,11 +76,12 @@ impl Baseline {
         progress: &Progress,
         xmax: u64,
     ) -> Result<Option<Self>, Failure> {
-        let Some((columns, order_attnum)) = Columns::of(table).zip(table.order_number()) else {
+        let Some((columns, order_attnum)) = BaselineColumns::of(table).zip(table.order_attnum())
+        else {
             return Ok(None);
         };
 
-        let Columns { xid, order, created_at } = &columns;
+        let BaselineColumns { xid, order, created_at } = &columns;
         // The subquery classifies each row as processed (`is_published`) or not. `OFFSET 0` keeps it from being inlined.
         let sql = format!(
             "SELECT {} AS is_same, max(place) FILTER (WHERE is_published) AS last,
@@ -89,14 +90,14 @@ impl Baseline {
                     min(writer) FILTER (WHERE is_published) AS lowest, max(writer) FILTER (WHERE is_published) AS highest
              FROM (SELECT {order} AS place, {} AS created_at, {xid}::text::numeric AS writer, NOT {} AS is_published
                    FROM {} WHERE {} OFFSET 0) AS found",
-            table.is_same(),
+            table.has_same_oid_sql(),
             created_at.as_deref().unwrap_or("NULL::timestamptz"),
-            progress.unpublished(table),
+            progress.unprocessed_sql(table),
             table.name.sql(),
-            columns.candidates(xmax)
+            columns.needs_baseline_sql(xmax)
         );
         let doing = format!("reading the published rows of `{}`", table.name);
-        let Measured { is_same, last, first_unpublished, created_at, lowest, highest } =
+        let BaselineRow { is_same, last, first_unpublished, created_at, lowest, highest } =
             session.fetch_one(&doing, Limits::SCAN, &sql).await?;
         if !is_same {
             return Ok(None);
@@ -116,9 +117,10 @@ impl Baseline {
 
     /// Returns an SQL condition for the rows that this baseline proves processed. The condition may evaluate to NULL.
     /// Returns `None` if one of the baseline's columns is gone.
-    pub(super) fn covers(&self, table: &Table) -> Option<String> {
-        let was_rewritten = precedes_rewrite("xmin", &format!("ARRAY{:?}::oid[]", table.members));
-        let xid = Columns::of(table)?.xid;
+    pub(super) fn covered_rows_sql(&self, table: &Table) -> Option<String> {
+        let was_rewritten =
+            precedes_rewrite("xmin", &format!("ARRAY{:?}::oid[]", table.member_oids));
+        let xid = BaselineColumns::of(table)?.xid;
         // A new row can be within the bounds too, because this server will eventually reach the foreign IDs. But the
         // `xid` of a new row never exceeds its `xmin`. Without a creation time, an updated row cannot be distinguished
         // from a new one, so only the rows that a table rewrite has copied count as old.
@@ -131,7 +133,7 @@ impl Baseline {
             }
             None => was_rewritten,
         };
-        Some(format!("{} AND {is_old}", self.bounds(table)?))
+        Some(format!("{} AND {is_old}", self.bounds_sql(table)?))
     }
 
     /// Returns a sort key that is greater for a baseline that covers more rows.
@@ -140,9 +142,9 @@ impl Baseline {
     }
 
     /// Returns an SQL condition for the rows within the recorded bounds, or `None` if one of their columns is gone.
-    fn bounds(&self, table: &Table) -> Option<String> {
-        let Columns { xid, order, created_at } = Columns::of(table)?;
-        if table.order_number() != Some(self.order) {
+    fn bounds_sql(&self, table: &Table) -> Option<String> {
+        let BaselineColumns { xid, order, created_at } = BaselineColumns::of(table)?;
+        if table.order_attnum() != Some(self.order) {
             return None;
         }
 
@@ -160,10 +162,10 @@ impl Baseline {
     }
 }
 
-impl Columns {
+impl BaselineColumns {
     /// Returns `None` if the table lacks an `xid` or order column.
     fn of(table: &Table) -> Option<Self> {
-        let (xid, order) = table.transaction_columns()?;
+        let (xid, order) = table.xid_and_order_sql()?;
         let created_at_column = table.shape.created_at.and_then(|index| table.columns.get(index));
         let is_timestamp = created_at_column
             .is_some_and(|it| [types::TIMESTAMPTZ, types::TIMESTAMP].contains(&it.type_oid));
@@ -176,7 +178,7 @@ impl Columns {
 
     /// Returns an SQL condition for the rows whose `xid` is NULL, or foreign because it is at least `xmax`. It excludes
     /// rows dated in the future, because a baseline with such a time would also cover rows that are inserted later.
-    fn candidates(&self, xmax: u64) -> String {
+    fn needs_baseline_sql(&self, xmax: u64) -> String {
         let Self { xid, created_at, .. } = self;
         let is_past = created_at.as_ref().map(|it| format!(" AND {it} < now()"));
         format!("({xid} IS NULL OR {xid} >= '{xmax}'){}", is_past.unwrap_or_default())

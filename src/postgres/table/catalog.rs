@@ -22,7 +22,7 @@ use crate::postgres::replication::quote::{TableName, literal, text_array};
 use crate::primitives::failure::Failure;
 
 /// Describes the operation in error messages.
-const DOING: &str = "reading the catalog";
+const ERROR_CONTEXT: &str = "reading the catalog";
 const DESCRIBE: &str = include_str!("describe.sql");
 const SIGNATURE: &str = include_str!("signature.sql");
 
@@ -36,7 +36,7 @@ pub struct Catalog {
     /// The configured tables that exist, by OID.
     pub tables: BTreeMap<u32, Arc<Table>>,
     /// The known tables that this configuration does not match, by OID.
-    pub others: BTreeMap<u32, Arc<Table>>,
+    pub unconfigured: BTreeMap<u32, Arc<Table>>,
     /// The OIDs of the known tables that no longer exist.
     pub dropped: Vec<u32>,
     pub signature: String,
@@ -45,7 +45,7 @@ pub struct Catalog {
 
 /// One row of `describe.sql`.
 #[derive(Deserialize)]
-struct Described {
+struct TableDescription {
     oid: u32,
     is_configured: bool,
     name: TableName,
@@ -76,10 +76,12 @@ impl Catalog {
         known: Vec<u32>,
     ) -> Result<Self, Failure> {
         // The signature is read first, so that a concurrent change makes the result stale.
-        let signature = signature(session, source, &known).await?;
+        let signature = read_signature(session, source, &known).await?;
         let mut catalog = Self { signature, ..Self::of([]) };
         let limits = Limits::INHERITED.with_lock(Duration::from_secs(1));
-        for row in session.texts(DOING, limits, &describe_sql(source, &known)).await? {
+        for row in
+            session.query_text_rows(ERROR_CONTEXT, limits, &describe_sql(source, &known)).await?
+        {
             catalog.add(source, row.get(0).unwrap_or_default())?;
         }
         catalog.dropped = known.into_iter().filter(|oid| catalog.get(*oid).is_none()).collect();
@@ -88,10 +90,10 @@ impl Catalog {
 
     /// Adds the table that a row of `describe.sql` describes in JSON.
     pub fn add(&mut self, source: &PostgresConfig, description: &str) -> Result<(), Failure> {
-        let found: Described = serde_json::from_str(description)
-            .map_err(|error| Failure::definite(DOING).cause(error))?;
-        let list = if found.is_configured { &mut self.tables } else { &mut self.others };
-        list.insert(found.oid, Arc::new(found.table(source)));
+        let found: TableDescription = serde_json::from_str(description)
+            .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
+        let list = if found.is_configured { &mut self.tables } else { &mut self.unconfigured };
+        list.insert(found.oid, Arc::new(found.into_table(source)));
         Ok(())
     }
 
@@ -100,7 +102,7 @@ impl Catalog {
         let tables = tables.into_iter().map(|table| (table.oid, table)).collect();
         Self {
             tables,
-            others: BTreeMap::new(),
+            unconfigured: BTreeMap::new(),
             dropped: Vec::new(),
             signature: String::new(),
             read_at: Instant::now(),
@@ -108,7 +110,7 @@ impl Catalog {
     }
 
     /// Describes one table, if it exists.
-    pub async fn table(
+    pub async fn read_table(
         session: &SqlSession,
         source: &PostgresConfig,
         table: &TableConfig,
@@ -120,7 +122,7 @@ impl Catalog {
 
     /// Returns `shape` with the column declarations (type modifier, `NOT NULL`, default and enum labels) that its table
     /// has now. If the table was dropped, they come from a configured table with the same columns, such as another tenant's.
-    pub async fn declare(
+    pub async fn add_declarations(
         session: &SqlSession,
         source: &PostgresConfig,
         shape: &Shape,
@@ -128,7 +130,7 @@ impl Catalog {
         let schema = shape.schema.clone();
         let table = shape.table.clone();
         let name = TableConfig { schema, table, ..TableConfig::default() };
-        let mut current = Self::table(session, source, &name).await?;
+        let mut current = Self::read_table(session, source, &name).await?;
         // An empty schema name stands for a logical message, which never had a table.
         if current.is_none() && !shape.schema.is_empty() {
             let mut tables = Self::read(session, source, Vec::new()).await?.tables.into_values();
@@ -141,7 +143,7 @@ impl Catalog {
         }
 
         let declaring_shape = current.as_ref().map_or(shape, |table| &table.shape);
-        Ok(Arc::new(shape.clone().declared_as(declaring_shape)))
+        Ok(Arc::new(shape.clone().with_declarations_from(declaring_shape)))
     }
 
     /// Returns whether the catalog must be read again, because it is too old or its signature has changed.
@@ -150,9 +152,9 @@ impl Catalog {
         session: &SqlSession,
         source: &PostgresConfig,
     ) -> Result<bool, Failure> {
-        let known = Vec::from_iter(self.others.keys().copied());
+        let known = Vec::from_iter(self.unconfigured.keys().copied());
         Ok(self.read_at.elapsed() >= MAX_AGE
-            || signature(session, source, &known).await? != self.signature)
+            || read_signature(session, source, &known).await? != self.signature)
     }
 
     /// Reads the predicate that selects this shard's rows in each table. An unsharded relay has none.
@@ -160,7 +162,7 @@ impl Catalog {
         session: &SqlSession,
         source: &PostgresConfig,
     ) -> Result<publication::RowFilters, Failure> {
-        if !source.sharding.is_split() {
+        if !source.sharding.has_multiple_shards() {
             return Ok(publication::RowFilters::new());
         }
         Ok(Self::read(session, source, Vec::new()).await?.shard_predicates())
@@ -187,19 +189,19 @@ impl Catalog {
     }
 
     pub fn get(&self, oid: u32) -> Option<&Arc<Table>> {
-        self.tables.get(&oid).or(self.others.get(&oid))
+        self.tables.get(&oid).or(self.unconfigured.get(&oid))
     }
 
     /// Fails if a table that the configuration lists by name does not exist.
     pub fn require_named(&self, source: &PostgresConfig) -> Result<(), Failure> {
         let exists = |name: &TableName| self.tables.values().any(|table| table.name == *name);
         let missing = source.tables.iter().map(TableName::from).find(|name| !exists(name));
-        missing.map_or(Ok(()), |name| Err(publication::no_table(&name, None)))
+        missing.map_or(Ok(()), |name| Err(publication::missing_table_failure(&name, None)))
     }
 
     /// Returns the configured tables, sorted by name, for a command that must read all of them. A table that lacks the
     /// columns of an event is an error if it is listed by name, and is skipped with a warning if it matches a pattern.
-    pub fn readable(&self, source: &PostgresConfig) -> Result<Vec<Arc<Table>>, Failure> {
+    pub fn readable_tables(&self, source: &PostgresConfig) -> Result<Vec<Arc<Table>>, Failure> {
         self.require_named(source)?;
         let mut tables: Vec<_> = self.tables.values().cloned().collect();
         tables.sort_by_cached_key(|table| table.name.sql());
@@ -217,8 +219,8 @@ impl Catalog {
     }
 }
 
-impl Described {
-    fn table(self, source: &PostgresConfig) -> Table {
+impl TableDescription {
+    fn into_table(self, source: &PostgresConfig) -> Table {
         let Self {
             oid,
             name,
@@ -236,7 +238,7 @@ impl Described {
 
         // The fingerprint is present only while the publication covers the table.
         let mut fingerprint = family.as_ref().and_then(Family::fingerprint);
-        let covered_by = family.as_ref().map(Family::covered_by).unwrap_or_default();
+        let covered_by = family.as_ref().map(Family::catalog_writer_xids).unwrap_or_default();
         let mut filter = family.and_then(|family| family.row_filter);
 
         let config = source.table(&name.schema, &name.table).unwrap_or_default();
@@ -248,14 +250,15 @@ impl Described {
         let order = sequence_columns.min_by_key(|column| unordered_sequence_of(column).is_some());
         let shape = Arc::new(Shape {
             declarations: columns.iter().map(TableColumn::declaration).collect(),
-            ..Shape::of(&config, columns.iter().map(column).collect())
+            ..Shape::resolve_lenient(&config, columns.iter().map(column).collect())
         });
 
         let sharding = &source.sharding;
-        let shard_key =
-            sharding.is_split().then(|| ShardKey::of(sharding, &config, &shape, &columns));
+        let shard_key = sharding
+            .has_multiple_shards()
+            .then(|| ShardKey::of(sharding, &config, &shape, &columns));
         if let Some(key) = &shard_key {
-            let predicate = key.as_ref().ok().map(|key| key.predicate(sharding.own));
+            let predicate = key.as_ref().ok().map(|key| key.predicate(sharding.own_shard));
             // A shard's publication covers the table only if its row filter is the shard's predicate.
             let filters_agree = match (&filter, &predicate) {
                 (Some(row_filter), Some(predicate)) => {
@@ -276,31 +279,31 @@ impl Described {
                 .iter()
                 .any(|it| it.schema == name.schema && it.table == name.table),
             shape,
-            id: match config.columns.get(Role::Id.name()) {
+            id_column: match config.columns.get(Role::Id.name()) {
                 Some(ColumnConfig::Name(column)) => column.clone(),
                 _ => Role::Id.name().to_owned(),
             },
-            order: order.map(|it| it.name.clone()),
+            order_column: order.map(|it| it.name.clone()),
             unordered_sequence: order.and_then(unordered_sequence_of).cloned(),
-            xid: columns.iter().find(|it| it.is_writer()).map(|it| it.name.clone()),
+            xid_column: columns.iter().find(|it| it.is_xid_column()).map(|it| it.name.clone()),
             oid,
             name,
             config,
             columns,
-            key,
-            members,
+            unique_key: key,
+            member_oids: members,
             matching_partitions,
             is_partitioned,
-            is_granted,
-            hides_rows,
+            has_select_privilege: is_granted,
+            has_row_security: hides_rows,
             filter,
             fingerprint,
-            covered_by,
+            coverage_xids: covered_by,
         }
     }
 }
 
-async fn signature(
+async fn read_signature(
     session: &SqlSession,
     source: &PostgresConfig,
     known: &[u32],
@@ -316,7 +319,7 @@ async fn signature(
     // A pattern can match thousands of tables, whose columns would be too expensive to include.
     let includes_columns = source.patterns.is_empty();
     Ok(session
-        .query_one(DOING, &sql, &[&names, &known, &source.publication, &includes_columns])
+        .query_one(ERROR_CONTEXT, &sql, &[&names, &known, &source.publication, &includes_columns])
         .await?
         .get(0))
 }

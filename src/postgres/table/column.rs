@@ -76,13 +76,13 @@ impl TableColumn {
     }
 
     /// Whether it is an `xid8` column that defaults to the ID of the inserting transaction.
-    pub(super) fn is_writer(&self) -> bool {
+    pub(super) fn is_xid_column(&self) -> bool {
         self.type_oid == XID8 && self.default.as_deref() == Some("pg_current_xact_id()")
     }
 
     /// Fails unless this column can be a status column without configured values. It must accept `now()`, and start as
     /// NULL, because every row would otherwise look delivered.
-    pub(super) fn check_null_means_unsent(&self, table: &TableName) -> Result<(), Failure> {
+    pub(super) fn check_null_means_unprocessed(&self, table: &TableName) -> Result<(), Failure> {
         let problem = match self {
             Self { is_nullable: false, .. } => "is NOT NULL",
             Self { default: Some(default), .. }

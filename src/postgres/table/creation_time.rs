@@ -10,11 +10,11 @@ use super::column::TableColumn;
 use crate::outbox::types;
 use crate::primitives::timestamp::Timestamp;
 
-const TIMES: [u32; 2] = [types::TIMESTAMPTZ, types::TIMESTAMP];
+const TIMESTAMP_TYPES: [u32; 2] = [types::TIMESTAMPTZ, types::TIMESTAMP];
 /// The fractional digits of a timestamp column that declares no precision.
 const DEFAULT_TIMESTAMP_PRECISION: i32 = 6;
 /// How far a local time can be ahead of UTC: 14 hours.
-const LARGEST_OFFSET: i64 = 14 * 3_600_000_000;
+const MAX_UTC_OFFSET_MICROS: i64 = 14 * 3_600_000_000;
 
 /// The column that says when a row was inserted.
 #[derive(Clone, Debug)]
@@ -22,7 +22,7 @@ pub struct CreationTime {
     /// The quoted name of the column.
     pub sql: String,
     /// How far its values can be ahead of the real time, because a `timestamp` without time zone may hold local time.
-    pub lead: i64,
+    pub max_lead_micros: i64,
 }
 
 impl Table {
@@ -30,7 +30,11 @@ impl Table {
         let column = self.creation_column()?;
         Some(CreationTime {
             sql: escape_identifier(&column.name),
-            lead: if column.type_oid == types::TIMESTAMP { LARGEST_OFFSET } else { 0 },
+            max_lead_micros: if column.type_oid == types::TIMESTAMP {
+                MAX_UTC_OFFSET_MICROS
+            } else {
+                0
+            },
         })
     }
 
@@ -38,9 +42,9 @@ impl Table {
     ///
     /// Returns `None` if rows cannot be compared with receipts. Either there is no creation time to distinguish an updated
     /// old row from a new one, or the ID column is missing or is a timestamp, which `pgoutbox.parked` formats differently.
-    pub fn receipt_columns(&self) -> Option<String> {
-        let id_column = self.column(&self.id)?;
-        if TIMES.contains(&id_column.type_oid) {
+    pub fn receipt_signature(&self) -> Option<String> {
+        let id_column = self.column(&self.id_column)?;
+        if TIMESTAMP_TYPES.contains(&id_column.type_oid) {
             return None;
         }
 
@@ -54,18 +58,18 @@ impl Table {
     /// Returns the signature of the ID column, which changes whenever the text of a row's ID may have changed.
     pub fn id_signature(&self) -> String {
         // Widening the type keeps the text, so it must keep the signature. A missing column has the type OID 0.
-        let widest_type = match self.column(&self.id).map_or(0, |it| it.type_oid) {
+        let widest_type = match self.column(&self.id_column).map_or(0, |it| it.type_oid) {
             types::INT2 | types::INT4 => types::INT8,
             types::VARCHAR => types::TEXT,
             other => other,
         };
-        format!("{}:{widest_type}", self.id)
+        format!("{}:{widest_type}", self.id_column)
     }
 
     /// Returns the SQL type to which an ID that a user typed, such as an uppercase UUID, is cast to get the spelling in
     /// its receipt. Returns `None` if the ID is compared as it is.
-    pub fn id_type(&self) -> Option<&'static str> {
-        match self.column(&self.id)?.type_oid {
+    pub fn id_cast_type(&self) -> Option<&'static str> {
+        match self.column(&self.id_column)?.type_oid {
             types::UUID => Some("uuid"),
             types::INT2 | types::INT4 | types::INT8 | types::NUMERIC => Some("numeric"),
             types::BYTEA => Some("bytea"),
@@ -81,6 +85,6 @@ impl Table {
 impl CreationTime {
     /// Returns the lowest value of the column that proves that a row was inserted at or after `time`.
     pub fn surely_after(&self, time: Timestamp) -> Timestamp {
-        Timestamp::from_micros(time.as_micros().saturating_add(self.lead))
+        Timestamp::from_micros(time.as_micros().saturating_add(self.max_lead_micros))
     }
 }

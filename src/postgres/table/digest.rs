@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use super::page::KEPT_VALUE;
+use super::page::MAX_KEPT_VALUE_BYTES;
 use crate::outbox::{OutboxEvent, RoleSource, Shape, Value};
 
 /// A multiset of digests, which maps each to its number of occurrences. Digests are never persisted.
@@ -30,7 +30,7 @@ impl Digests {
     }
 
     /// Removes one occurrence of the digest of `event`. Returns whether there was one.
-    pub fn take(&mut self, event: &OutboxEvent) -> bool {
+    pub fn remove_event(&mut self, event: &OutboxEvent) -> bool {
         !self.0.is_empty() && self.remove(digest(event))
     }
 
@@ -38,7 +38,7 @@ impl Digests {
         self.0.contains_key(&digest(event))
     }
 
-    pub fn distinct(&self) -> usize {
+    pub fn distinct_count(&self) -> usize {
         self.0.len()
     }
 }
@@ -68,7 +68,7 @@ pub fn digest(event: &OutboxEvent) -> u64 {
     (&event.shape.schema, &event.shape.table).hash(&mut hasher);
     for index in digest_columns(&event.shape) {
         match event.tuple.value(index) {
-            Some(Value::Text(text)) if text.len() <= KEPT_VALUE => text.hash(&mut hasher),
+            Some(Value::Text(text)) if text.len() <= MAX_KEPT_VALUE_BYTES => text.hash(&mut hasher),
             Some(Value::Text(text)) => hasher.write_u64(text.len() as u64),
             Some(Value::Omitted(length)) => hasher.write_u64(length.into()),
             // A NULL or absent value is hashed as an impossible length.

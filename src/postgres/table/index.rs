@@ -2,7 +2,7 @@
 //!
 //! `init` creates a missing index, and `check` recommends it.
 
-use super::{Mark, Table};
+use super::{StatusColumn, Table};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
@@ -22,7 +22,7 @@ pub struct Index {
     /// The column to pass to [`Table::has_index`] to find out whether such an index exists.
     pub column: String,
     /// The text after the table's name in `CREATE INDEX`.
-    pub keys: String,
+    pub definition: String,
 }
 
 impl Table {
@@ -36,23 +36,29 @@ impl Table {
 
     /// Returns the index that finds new rows by `status_column`, or else by their transaction ID and identity columns.
     /// Returns `None` if the table lacks those two.
-    pub fn index(&self, status_column: Option<&Mark>) -> Option<Index> {
+    pub fn polling_index(&self, status_column: Option<&StatusColumn>) -> Option<Index> {
         let Some(status_column) = status_column else {
-            let (xid, order) = self.transaction_columns()?;
-            return Some(Index { column: self.xid.clone()?, keys: format!("({xid}, {order})") });
+            let (xid, order) = self.xid_and_order_sql()?;
+            return Some(Index {
+                column: self.xid_column.clone()?,
+                definition: format!("({xid}, {order})"),
+            });
         };
 
         // All shards use one index, so it must not include the row filter of one of them.
         let filter = if self.shard_key.is_none() { self.filter.as_ref() } else { None };
         let filter = filter.map(|it| format!(" AND {it}")).unwrap_or_default();
-        let order = self.mark_index_order();
-        let is_unmarked = status_column.is_unsent();
+        let order = self.unmarked_index_keys();
+        let is_unmarked = status_column.is_unmarked_sql();
         let keys = format!("({order}) WHERE {is_unmarked}{filter}");
-        Some(Index { column: status_column.column.clone(), keys })
+        Some(Index { column: status_column.column.clone(), definition: keys })
     }
 
     /// Returns the index on the identity or serial column, which speeds up a long backfill.
     pub fn order_index(&self) -> Option<Index> {
-        Some(Index { column: self.order.clone()?, keys: format!("({})", self.order_sql()?) })
+        Some(Index {
+            column: self.order_column.clone()?,
+            definition: format!("({})", self.order_sql()?),
+        })
     }
 }

@@ -8,7 +8,7 @@
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
-use super::{Mark, OtherStatus, Progress, Table};
+use super::{OtherStatus, Progress, StatusColumn, Table};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{literal, text_array};
 use crate::primitives::failure::Failure;
@@ -20,17 +20,17 @@ struct LeftoversRow {
 }
 
 /// With this many leftovers, the highest value of the order (identity or serial) column is recorded instead of their IDs.
-const LISTED_WITH_ORDER: usize = 1000;
+const ID_LIMIT_WITH_ORDER_COLUMN: usize = 1000;
 /// With this many leftovers and no order column, their latest creation time is recorded instead of their IDs. That bound
 /// is less reliable, because a reset may change the creation time as well.
-const LISTED_WITH_TIME: usize = 50_000;
+const ID_LIMIT_WITH_CREATION_TIME: usize = 50_000;
 
 /// One record of a table's leftovers.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Leftovers {
-    rows: Rows,
+    rows: LeftoverRows,
     /// The status column when the record was made, for relays that are configured without it.
-    mark: Mark,
+    mark: StatusColumn,
     /// A transaction ID. An `unsent` row with an earlier `xmin` was sent or skipped, and any other counts as reset.
     horizon: u64,
 }
@@ -38,7 +38,7 @@ pub struct Leftovers {
 /// Identifies the leftovers by a list, or by the upper bound of a column if they are too many.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Rows {
+enum LeftoverRows {
     /// The event IDs. They are in lower case, so that they still match after the column is converted to `uuid`.
     Ids(Vec<String>),
     /// The highest value of the order column, as text. It is `None` if no row has one.
@@ -57,7 +57,8 @@ impl Leftovers {
         table: &Table,
         earlier: &[Self],
     ) -> Result<Option<Self>, Failure> {
-        let Some((other_status, status_column)) = OtherStatus::of(table).zip(Mark::of(table)?)
+        let Some((other_status, status_column)) =
+            OtherStatus::of(table).zip(StatusColumn::of(table)?)
         else {
             return Ok(None);
         };
@@ -65,8 +66,9 @@ impl Leftovers {
         let obsolete_records = earlier.iter().filter(|record| !record.applies_to(table));
         let inherited_horizon = obsolete_records.map(|record| record.horizon).min();
         let possibly_reset =
-            if inherited_horizon.is_some() { Some(status_column.is_unsent()) } else { None };
-        let record = Self::of_rows(table, &status_column, &other_status.with_reset(possibly_reset));
+            if inherited_horizon.is_some() { Some(status_column.is_unmarked_sql()) } else { None };
+        let record =
+            Self::record_sql(table, &status_column, &other_status.with_reset_rows(possibly_reset));
 
         let doing = format!("reading the status values of `{}`", table.name);
         let sql = format!("SELECT {record} AS record");
@@ -76,9 +78,9 @@ impl Leftovers {
 
     /// Returns an SQL expression for the table's leftovers as JSON. It is NULL without configured status values.
     pub fn sql(table: &Table) -> String {
-        match (OtherStatus::of(table), Mark::of(table)) {
+        match (OtherStatus::of(table), StatusColumn::of(table)) {
             (Some(other_status), Ok(Some(status_column))) => {
-                Self::of_rows(table, &status_column, &other_status)
+                Self::record_sql(table, &status_column, &other_status)
             }
             _ => "NULL".to_owned(),
         }
@@ -87,18 +89,24 @@ impl Leftovers {
     /// Whether the table still has the column that identifies the rows.
     pub fn applies_to(&self, table: &Table) -> bool {
         match self.rows {
-            Rows::Ids(_) => true,
-            Rows::MaxOrder(_) => table.order.is_some(),
-            Rows::MaxCreatedAt(_) => table.created_at_sql().is_some(),
+            LeftoverRows::Ids(_) => true,
+            LeftoverRows::MaxOrder(_) => table.order_column.is_some(),
+            LeftoverRows::MaxCreatedAt(_) => table.created_at_sql().is_some(),
         }
     }
 
     /// Returns an SQL expression that builds the JSON form of a record for the rows that `other_status` selects.
-    fn of_rows(table: &Table, status_column: &Mark, other_status: &OtherStatus) -> String {
+    fn record_sql(
+        table: &Table,
+        status_column: &StatusColumn,
+        other_status: &OtherStatus,
+    ) -> String {
         let rows = format!("FROM {} WHERE {}", table.name.sql(), other_status.condition());
-        let order_bound = table.order_sql().map(|order| ("max_order", order, LISTED_WITH_ORDER));
-        let time_bound =
-            table.created_at_sql().map(|time| ("max_created_at", time, LISTED_WITH_TIME));
+        let order_bound =
+            table.order_sql().map(|order| ("max_order", order, ID_LIMIT_WITH_ORDER_COLUMN));
+        let time_bound = table
+            .created_at_sql()
+            .map(|time| ("max_created_at", time, ID_LIMIT_WITH_CREATION_TIME));
         let (limit, when_too_many) = match order_bound.or(time_bound) {
             Some((variant, column, id_limit)) => {
                 let bound =
@@ -116,18 +124,18 @@ impl Leftovers {
                   'horizon', {} -> 'horizon', 'mark', {}::json,
                   'rows', CASE WHEN false THEN NULL {when_too_many} ELSE json_build_object('ids', coalesce(array_agg(id), '{{}}')) END)
               FROM (SELECT lower(concat({})) AS id {rows} {limit}) AS found)",
-            Progress::NOW,
+            Progress::CURRENT_SQL,
             literal(&serde_json::json!(status_column).to_string()),
-            escape_identifier(&table.id)
+            escape_identifier(&table.id_column)
         )
     }
 
     /// Returns an SQL condition, which is never NULL, for the leftovers that have been reset. Returns `None` if the record
     /// is empty or the table has no valid status column.
     pub fn reset_rows(&self, table: &Table) -> Option<String> {
-        let Ok(Some(status_column)) = Mark::of(table) else { return None };
-        let is_reset = self.is_reset(&status_column);
-        Some(format!("(({} AND {is_reset}) IS TRUE)", self.includes(table)?))
+        let Ok(Some(status_column)) = StatusColumn::of(table) else { return None };
+        let is_reset = self.is_reset_sql(&status_column);
+        Some(format!("(({} AND {is_reset}) IS TRUE)", self.recorded_rows_sql(table)?))
     }
 
     /// Returns an SQL condition, which is never NULL, for the leftovers that still have another status or were reset. It
@@ -138,38 +146,42 @@ impl Leftovers {
             return None;
         }
 
-        let is_other =
-            format!("({} OR {}) IS NOT TRUE", status_column.is_sent(), status_column.is_unsent());
+        let is_other = format!(
+            "({} OR {}) IS NOT TRUE",
+            status_column.is_marked_sql(),
+            status_column.is_unmarked_sql()
+        );
         Some(format!(
             "(({} AND ({is_other} OR {})) IS TRUE)",
-            self.includes(table)?,
-            self.is_reset(status_column)
+            self.recorded_rows_sql(table)?,
+            self.is_reset_sql(status_column)
         ))
     }
 
     /// Returns an SQL condition for the `unsent` rows that were written at or after `horizon`.
-    fn is_reset(&self, status_column: &Mark) -> String {
-        let is_updated = Progress { horizon: self.horizon, ..Progress::default() }.is_recent();
-        format!("{} AND {is_updated}", status_column.is_unsent())
+    fn is_reset_sql(&self, status_column: &StatusColumn) -> String {
+        let is_updated =
+            Progress { horizon: self.horizon, ..Progress::default() }.past_horizon_sql();
+        format!("{} AND {is_updated}", status_column.is_unmarked_sql())
     }
 
     /// Returns an SQL condition for the recorded rows, or `None` if there are none. If the bounding column was dropped,
     /// any row may be a leftover, so the condition is `true`.
-    fn includes(&self, table: &Table) -> Option<String> {
+    fn recorded_rows_sql(&self, table: &Table) -> Option<String> {
         let up_to = |column: Option<String>, max: &Option<String>| {
             let max = max.as_deref().map_or("NULL".to_owned(), literal);
             column.map_or("true".to_owned(), |name| format!("({name} <= {max} OR {name} IS NULL)"))
         };
         match &self.rows {
-            Rows::Ids(ids) => (!ids.is_empty()).then(|| {
+            LeftoverRows::Ids(ids) => (!ids.is_empty()).then(|| {
                 format!(
                     "lower(concat({})) = ANY ({})",
-                    escape_identifier(&table.id),
+                    escape_identifier(&table.id_column),
                     text_array(ids)
                 )
             }),
-            Rows::MaxOrder(max) => Some(up_to(table.order_sql(), max)),
-            Rows::MaxCreatedAt(max) => Some(up_to(table.created_at_sql(), max)),
+            LeftoverRows::MaxOrder(max) => Some(up_to(table.order_sql(), max)),
+            LeftoverRows::MaxCreatedAt(max) => Some(up_to(table.created_at_sql(), max)),
         }
     }
 
@@ -182,7 +194,7 @@ impl Leftovers {
     }
 
     /// Adapts the record to a logical copy of the database. Transaction IDs differ there, so any `unsent` leftover counts as reset.
-    pub fn in_copy(&self) -> Self {
+    pub fn for_logical_copy(&self) -> Self {
         Self { horizon: 0, ..self.clone() }
     }
 }

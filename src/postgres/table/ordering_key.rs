@@ -7,24 +7,24 @@ use postgres_protocol::escape::escape_identifier;
 use super::Table;
 use crate::outbox::{Role, RoleSource, Shape, types};
 use crate::postgres::replication::quote::literal;
-use crate::routing::{KeyColumns, KeyPart, Ordering};
+use crate::routing::{KeyColumns, KeyExtractor, KeyPart};
 
 impl Table {
     /// Returns the rule that derives the ordering key from a row of this table.
-    pub fn ordering(&self) -> Ordering {
-        Ordering::new(&self.shape, &self.config.order_by)
+    pub fn ordering(&self) -> KeyExtractor {
+        KeyExtractor::new(&self.shape, &self.config.order_by)
     }
 
     /// Returns an SQL expression for a 64-bit hash of the columns of `key`. A row without an ordering key gets the hash of
     /// its event ID, with a different seed, so that it forms a group of its own.
-    pub fn key_hash(&self, key: &KeyColumns) -> String {
+    pub fn key_hash_sql(&self, key: &KeyColumns) -> String {
         let list = |parts: &[KeyPart]| {
-            parts.iter().map(|it| key_part(&self.shape, it)).collect::<Vec<_>>().join(", ")
+            parts.iter().map(|it| key_part_sql(&self.shape, it)).collect::<Vec<_>>().join(", ")
         };
         let key_hash = format!("hashtextextended(ROW({})::text, 0)", list(&key.parts));
-        let id_hash = format!("hashtextextended({}, 1)", self.id_text());
+        let id_hash = format!("hashtextextended({}, 1)", self.id_text_sql());
         // A row has no ordering key if all the parts in this list are NULL. Without a list, every row has one.
-        match key.needed.as_deref() {
+        match key.sufficient_parts.as_deref() {
             None => key_hash,
             Some([]) => id_hash,
             Some(needed) => {
@@ -44,14 +44,14 @@ impl Table {
             part.path.is_empty()
                 || self.columns.get(part.column).is_some_and(|it| it.type_oid == types::JSONB)
         };
-        key.parts.iter().all(is_safe).then(|| self.key_hash(&key))
+        key.parts.iter().all(is_safe).then(|| self.key_hash_sql(&key))
     }
 
     /// Returns an SQL expression for the event ID as pgoutput sends it.
-    pub fn id_text(&self) -> String {
+    pub fn id_text_sql(&self) -> String {
         match self.shape.role(Role::Id) {
             &RoleSource::Column(column) => {
-                output_text(&key_part(&self.shape, &KeyPart { column, path: Vec::new() }))
+                output_text(&key_part_sql(&self.shape, &KeyPart { column, path: Vec::new() }))
             }
             RoleSource::Literal(value) => literal(&String::from_utf8_lossy(value)),
             RoleSource::Null | RoleSource::Missing => "NULL::text".to_owned(),
@@ -60,7 +60,7 @@ impl Table {
 }
 
 /// Returns an SQL expression for one part of a key: a column, or the text of the JSON member at `path` in it.
-pub fn key_part(shape: &Shape, KeyPart { column, path }: &KeyPart) -> String {
+pub fn key_part_sql(shape: &Shape, KeyPart { column, path }: &KeyPart) -> String {
     let column = escape_identifier(shape.columns.get(*column).map_or("", |it| &it.name));
     if path.is_empty() {
         return column;

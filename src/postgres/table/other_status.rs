@@ -9,11 +9,11 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 
-use super::{Mark, Table};
+use super::{StatusColumn, Table};
 use crate::config::SourceMode;
-use crate::postgres::client::{CANCELED, LOCKED, Limits, SqlSession};
+use crate::postgres::client::{CANCELED, LOCK_NOT_AVAILABLE, Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
-use crate::postgres::replication::rows::TRIGGER_PATH;
+use crate::postgres::replication::rows::RESTORE_SEARCH_PATH_SQL;
 use crate::primitives::advice::RESEND;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
@@ -28,7 +28,7 @@ struct StatusValue {
 }
 
 /// How many distinct status values a message lists.
-const LISTED: usize = 5;
+const MAX_LISTED_VALUES: usize = 5;
 
 /// Selects one table's rows with an other status. All names and values are already quoted for SQL.
 #[derive(Clone, Debug)]
@@ -39,27 +39,29 @@ pub struct OtherStatus {
     sent: String,
     /// SQL conditions for further rows to include. These had an other status, and were reset to `unsent` while the relay
     /// was not polling by the status column, so the reset did not send them.
-    reset: Vec<String>,
+    reset_conditions: Vec<String>,
 }
 
 impl OtherStatus {
     /// Returns `None` unless the table has a status column with configured values.
     pub fn of(table: &Table) -> Option<Self> {
-        let Ok(Some(Mark { column, values })) = Mark::of(table) else { return None };
+        let Ok(Some(StatusColumn { column, values })) = StatusColumn::of(table) else {
+            return None;
+        };
         let [unsent, sent] = values?.map(|value| literal(&value));
         let table = table.name.sql();
         let column = escape_identifier(&column);
-        Some(Self { table, column, unsent, sent, reset: Vec::new() })
+        Some(Self { table, column, unsent, sent, reset_conditions: Vec::new() })
     }
 
     /// Also selects the reset rows that meet one of these conditions, which come from [`super::Leftovers::reset_rows`].
-    pub fn with_reset(self, reset: impl IntoIterator<Item = String>) -> Self {
-        Self { reset: reset.into_iter().collect(), ..self }
+    pub fn with_reset_rows(self, reset: impl IntoIterator<Item = String>) -> Self {
+        Self { reset_conditions: reset.into_iter().collect(), ..self }
     }
 
     /// Returns an SQL condition for the selected rows. It is never NULL.
     pub fn condition(&self) -> String {
-        let Self { column, unsent, sent, reset, .. } = self;
+        let Self { column, unsent, sent, reset_conditions: reset, .. } = self;
         let mut condition = format!("({column} IN ({unsent}, {sent})) IS NOT TRUE");
         for is_reset in reset {
             condition = format!("({condition} OR {is_reset})");
@@ -74,18 +76,20 @@ impl OtherStatus {
         // The query returns the most frequent values. Its window functions also count those beyond the `LIMIT`.
         let sql = format!(
             "SELECT quote_nullable(left({column}::text, 40)) AS quoted, (sum(count(*)) OVER ())::bigint AS total_rows,
-                    count(*) OVER () > {LISTED} AS has_more_values
-             FROM {table} WHERE {} GROUP BY 1 ORDER BY count(*) DESC, 1 LIMIT {LISTED}",
+                    count(*) OVER () > {MAX_LISTED_VALUES} AS has_more_values
+             FROM {table} WHERE {} GROUP BY 1 ORDER BY count(*) DESC, 1 LIMIT {MAX_LISTED_VALUES}",
             self.condition()
         );
         let limits = Limits::SCAN.with_statement(Duration::from_secs(3));
-        let rows: Vec<StatusValue> =
-            match session.fetch("reading status values", limits, &sql).await {
-                Err(failure) if matches!(failure.peer_code(), Some(CANCELED | LOCKED)) => {
-                    return Ok(None);
-                }
-                rows => rows?,
-            };
+        let rows: Vec<StatusValue> = match session
+            .fetch("reading status values", limits, &sql)
+            .await
+        {
+            Err(failure) if matches!(failure.error_code(), Some(CANCELED | LOCK_NOT_AVAILABLE)) => {
+                return Ok(None);
+            }
+            rows => rows?,
+        };
 
         let Some(first) = rows.first() else { return Ok(None) };
         let mut values: Vec<_> = rows.iter().map(|row| row.quoted.as_str()).collect();
@@ -102,18 +106,18 @@ impl OtherStatus {
     /// Sets the status of the rows to `unsent`.
     pub async fn reset(&self, session: &SqlSession) -> Result<(), Failure> {
         // The prefix restores the role's own `search_path`, on which the application's triggers may rely.
-        let sql = format!("{TRIGGER_PATH}{}", self.update(&self.unsent));
+        let sql = format!("{RESTORE_SEARCH_PATH_SQL}{}", self.set_status_sql(&self.unsent));
         session.execute("resetting status values", Limits::SCAN, &sql).await
     }
 
     /// Returns the fix that tells an operator how to send the rows, or to accept them as sent.
     pub fn fix(&self, mode: SourceMode) -> String {
-        let accept = self.update(&self.sent);
+        let accept = self.set_status_sql(&self.sent);
         match mode {
             SourceMode::Table => {
                 format!(
                     "to send them: `{}`; to treat them as sent: `{accept}`",
-                    self.update(&self.unsent)
+                    self.set_status_sql(&self.unsent)
                 )
             }
             // The WAL source sends only inserts, so updating the status would not send the rows.
@@ -124,7 +128,7 @@ impl OtherStatus {
         }
     }
 
-    fn update(&self, value: &str) -> String {
+    fn set_status_sql(&self, value: &str) -> String {
         format!("UPDATE {} SET {} = {value} WHERE {}", self.table, self.column, self.condition())
     }
 }

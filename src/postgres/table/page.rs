@@ -17,20 +17,20 @@ use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
 use super::column::{TableColumn, ValueLength};
-use super::{Incarnation, Table};
+use super::{ServerRun, Table};
 use crate::outbox::{OutboxEvent, Tuple, Value};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::primitives::failure::Failure;
 
 /// The size up to which the values of an oversized event are kept. Only the length of a larger value is read.
-pub const KEPT_VALUE: usize = 8 * 1024;
+pub const MAX_KEPT_VALUE_BYTES: usize = 8 * 1024;
 
 /// The code of the failure when a table no longer matches its description.
 pub const CHANGED: &str = "changed";
 
 /// How many columns the *check row* has, which follows the rows of a page. It says whether the server run and the table
 /// are unchanged, and holds [`PageQuery::extra`]. Every other row has more columns.
-const CHECK_COLUMNS: usize = 3;
+const CHECK_ROW_COLUMNS: usize = 3;
 
 /// The index of the table's first column in a result row. It follows the place and the transaction ID.
 const FIRST_VALUE_INDEX: usize = 2;
@@ -56,14 +56,14 @@ pub struct PageLimits {
     pub rows: usize,
     pub bytes: usize,
     /// The size above which an event is oversized, and keeps only its small values.
-    pub event: usize,
+    pub max_event_bytes: usize,
 }
 
 #[derive(Debug, Default)]
 pub struct RowPage {
     pub rows: Vec<PolledRow>,
     /// How many rows the query selected, before the page was cut to the byte limit.
-    pub found: usize,
+    pub selected_count: usize,
     /// The value of [`PageQuery::extra`].
     pub extra: String,
 }
@@ -72,13 +72,13 @@ impl RowPage {
     /// Returns the place of the last row, if the byte limit cut off later rows.
     pub fn cut_at(&self) -> Option<i128> {
         let last = self.rows.last()?;
-        let was_cut = self.rows.len() < self.found;
+        let was_cut = self.rows.len() < self.selected_count;
         was_cut.then_some(last.place)
     }
 
     /// Returns the place of the last row, if more rows may follow because the page is full or was cut.
     pub fn continues_after(&self, limits: PageLimits) -> Option<i128> {
-        let is_full = self.found >= limits.rows;
+        let is_full = self.selected_count >= limits.rows;
         if is_full { self.rows.last().map(|row| row.place) } else { self.cut_at() }
     }
 }
@@ -105,7 +105,7 @@ impl PageQuery {
         self,
         session: &SqlSession,
         table: &Table,
-        server_run: Option<&Incarnation>,
+        server_run: Option<&ServerRun>,
         limits: PageLimits,
     ) -> Result<RowPage, Failure> {
         let Self { rows, extra, statement_limits } = self;
@@ -120,9 +120,9 @@ impl PageQuery {
             "{};
              SELECT {}, {} AND string_agg(concat(attnum, ':', atttypid), ',' ORDER BY attnum) = '{}', {extra}
              FROM pg_attribute WHERE attrelid = '{}' AND attnum > 0 AND NOT attisdropped",
-            statement(table, &rows, limits),
-            server_run.map_or("true", Incarnation::condition),
-            table.is_same(),
+            page_sql(table, &rows, limits),
+            server_run.map_or("true", ServerRun::condition),
+            table.has_same_oid_sql(),
             expected_types.join(","),
             table.oid
         );
@@ -134,26 +134,27 @@ impl PageQuery {
         let mut checks = None;
         let mut all_rows_parsed = true;
         let on_row = |row: &SimpleQueryRow| {
-            if row.len() == CHECK_COLUMNS {
+            if row.len() == CHECK_ROW_COLUMNS {
                 let is_same_run = row.get(0) == Some("t");
                 let is_same_table = row.get(1) == Some("t");
                 checks = Some((is_same_run, is_same_table));
                 row.get(2).unwrap_or_default().clone_into(&mut page.extra);
-            } else if let Some(polled) = polled_row(table, row) {
+            } else if let Some(polled) = parse_row(table, row) {
                 let selected_count = row.get(table.columns.len() + SELECTED_COUNT_OFFSET);
-                page.found = selected_count.and_then(|count| count.parse().ok()).unwrap_or(0);
+                page.selected_count =
+                    selected_count.and_then(|count| count.parse().ok()).unwrap_or(0);
                 page.rows.push(polled);
             } else {
                 all_rows_parsed = false;
             }
             Ok(())
         };
-        session.each_text(&doing, statement_limits, &sql, on_row).await?;
+        session.for_each_text_row(&doing, statement_limits, &sql, on_row).await?;
 
         let unexpected_result =
             || Failure::fixable(format!("{doing}: unexpected query result")).code(CHANGED);
         let (is_same_run, is_same_table) = checks.ok_or_else(unexpected_result)?;
-        Incarnation::check(is_same_run)?;
+        ServerRun::require_same(is_same_run)?;
         if !is_same_table {
             return Err(changed());
         }
@@ -166,11 +167,11 @@ impl PageQuery {
 
 /// Returns the `SELECT … FROM table` of a [`PageQuery`], which names the table's columns `c0`, `c1` and so on.
 /// `place` and `identity` are SQL expressions for those fields of [`PolledRow`].
-pub fn select(table: &Table, place: &str, identity: Option<&str>) -> String {
+pub fn select_rows_sql(table: &Table, place: &str, identity: Option<&str>) -> String {
     let columns = table.columns.iter().enumerate();
     let columns: Vec<_> =
         columns.map(|(n, column)| format!("{} AS c{n}", escape_identifier(&column.name))).collect();
-    let writer = table.xid.as_deref().map_or("xmin".to_owned(), |xid| {
+    let writer = table.xid_column.as_deref().map_or("xmin".to_owned(), |xid| {
         format!("coalesce({}::xid, xmin)", escape_identifier(xid))
     });
     format!(
@@ -182,7 +183,7 @@ pub fn select(table: &Table, place: &str, identity: Option<&str>) -> String {
 }
 
 /// Converts a result row of [`page_sql`]. Returns `None` if its place or transaction ID is not a number.
-fn polled_row(table: &Table, row: &SimpleQueryRow) -> Option<PolledRow> {
+fn parse_row(table: &Table, row: &SimpleQueryRow) -> Option<PolledRow> {
     let column_count = table.shape.columns.len();
     // Only an oversized event has the lengths of its values, as an array such as `{12,NULL,90000}`.
     let lengths = row
@@ -208,8 +209,8 @@ fn polled_row(table: &Table, row: &SimpleQueryRow) -> Option<PolledRow> {
 }
 
 /// Wraps `rows_query` in the statement that applies the size limits.
-fn statement(table: &Table, rows_query: &str, limits: PageLimits) -> String {
-    let PageLimits { bytes: max_page_bytes, event: max_event_bytes, .. } = limits;
+fn page_sql(table: &Table, rows_query: &str, limits: PageLimits) -> String {
+    let PageLimits { bytes: max_page_bytes, max_event_bytes, .. } = limits;
     let select_list = |expression_for: &dyn Fn(usize, ValueLength) -> String| {
         let columns = table.columns.iter().map(TableColumn::length).enumerate();
         columns.map(|(n, length)| expression_for(n, length)).collect::<Vec<_>>().join(", ")
@@ -234,7 +235,7 @@ fn statement(table: &Table, rows_query: &str, limits: PageLimits) -> String {
         ValueLength::Short => format!("c{n}"),
         ValueLength::Stored | ValueLength::Printed => {
             format!(
-                "CASE WHEN size <= {max_event_bytes} OR octet_length(c{n}) <= {KEPT_VALUE} THEN c{n} END"
+                "CASE WHEN size <= {max_event_bytes} OR octet_length(c{n}) <= {MAX_KEPT_VALUE_BYTES} THEN c{n} END"
             )
         }
     });

@@ -34,7 +34,7 @@ impl Progress {
     ///
     /// The horizon is the oldest running transaction, or else the snapshot's `xmax`. Transactions of other databases cannot
     /// write to an outbox table, so they do not hold it back.
-    pub const NOW: &str = "\
+    pub const CURRENT_SQL: &str = "\
 (SELECT json_build_object('snapshot', now::text, 'horizon', coalesce(
      (SELECT min(running::text::bigint) FROM pg_snapshot_xip(now) AS running
       WHERE running::xid <> ALL (ARRAY(
@@ -46,12 +46,13 @@ impl Progress {
     /// Reads the progress of the server's current snapshot, which sees everything committed so far.
     pub async fn now(session: &SqlSession) -> Result<Self, Failure> {
         let doing = "reading a snapshot";
-        let row = session.query_one(doing, &format!("SELECT {}::text", Self::NOW), &[]).await?;
+        let row =
+            session.query_one(doing, &format!("SELECT {}::text", Self::CURRENT_SQL), &[]).await?;
         serde_json::from_str(row.get(0)).map_err(|error| Failure::definite(doing).cause(error))
     }
 
     /// Returns the progress of a read of all rows that `snapshot` sees. Its horizon is the snapshot's `xmin`.
-    pub fn of(snapshot: PgSnapshot) -> Self {
+    pub fn from_snapshot(snapshot: PgSnapshot) -> Self {
         let horizon = if snapshot.is_empty() { 0 } else { snapshot.xmin() };
         Self { horizon, ..Self::polled(snapshot) }
     }
@@ -80,24 +81,24 @@ impl Progress {
     }
 
     /// Returns an SQL condition for the rows that are not covered. It is never NULL, and can use an index on the `xid` column.
-    pub fn unpublished(&self, table: &Table) -> String {
-        let xid = match &table.xid {
+    pub fn unprocessed_sql(&self, table: &Table) -> String {
+        let xid = match &table.xid_column {
             Some(xid) if !self.snapshot.is_empty() => xid,
-            _ => return self.is_new(table),
+            _ => return self.past_horizon_and_baseline_sql(table),
         };
         let xid = escape_identifier(xid);
         format!(
             "(({} OR {xid} IS NULL) AND {})",
-            self.snapshot.unseen(&xid).join(" OR "),
-            self.is_new(table)
+            self.snapshot.unseen_conditions(&xid).join(" OR "),
+            self.past_horizon_and_baseline_sql(table)
         )
     }
 
     /// Returns an SQL condition for the rows that neither the horizon nor the baseline covers.
-    pub fn is_new(&self, table: &Table) -> String {
-        match self.baseline.as_ref().and_then(|baseline| baseline.covers(table)) {
-            Some(is_old) => format!("({} AND ({is_old}) IS NOT TRUE)", self.is_recent()),
-            None => self.is_recent(),
+    pub fn past_horizon_and_baseline_sql(&self, table: &Table) -> String {
+        match self.baseline.as_ref().and_then(|baseline| baseline.covered_rows_sql(table)) {
+            Some(is_old) => format!("({} AND ({is_old}) IS NOT TRUE)", self.past_horizon_sql()),
+            None => self.past_horizon_sql(),
         }
     }
 
@@ -108,18 +109,18 @@ impl Progress {
 
     /// Returns an SQL condition for the rows whose `xmin` is between the horizon and the server's next transaction ID.
     /// After a wraparound, it also holds for some very old rows.
-    pub fn is_recent(&self) -> String {
+    pub fn past_horizon_sql(&self) -> String {
         match self.effective_horizon() {
             0 => "true".to_owned(),
             horizon => format!(
                 "({} < (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint - {horizon}))",
-                self.version()
+                self.xmin_distance_sql()
             ),
         }
     }
 
     /// Returns an SQL expression for the number of transactions from the horizon to a row's `xmin`, modulo 2^32.
-    pub fn version(&self) -> String {
+    pub fn xmin_distance_sql(&self) -> String {
         format!("((xmin::text::bigint - {}) & {})", self.horizon, u32::MAX)
     }
 }

@@ -17,25 +17,25 @@ use tokio_postgres::SimpleQueryRow;
 
 pub use self::files::{FileVersion, REWRITTEN, TableFile};
 use super::sql::{Condition, Expression};
-use crate::postgres::client::{Limits, SqlSession, Switch};
+use crate::postgres::client::{Limits, QuerySetting, SqlSession};
 use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 
-const MIN_BLOCKS: u64 = 8;
-const FIRST_BLOCKS: u64 = 64;
+const MIN_RANGE_BLOCKS: u64 = 8;
+const INITIAL_RANGE_BLOCKS: u64 = 64;
 /// The range doubles after a step that took less than this.
 const FAST_STEP_TIME: Duration = Duration::from_millis(50);
 /// The range is halved after a step that took longer than this.
 const SLOW_STEP_TIME: Duration = Duration::from_millis(200);
 
 /// The settings that force a TID range scan, the only plan that reads just the requested blocks.
-const PLAN: Limits = Limits::INHERITED
-    .with(Switch::NoRowSecurity)
-    .with(Switch::TidScan)
-    .with(Switch::PartitionPruning)
-    .with(Switch::NoSeqScan)
-    .with(Switch::NoIndexScan)
-    .with(Switch::NoBitmapScan);
+const TID_SCAN_SETTINGS: Limits = Limits::INHERITED
+    .with(QuerySetting::NoRowSecurity)
+    .with(QuerySetting::TidScan)
+    .with(QuerySetting::PartitionPruning)
+    .with(QuerySetting::NoSeqScan)
+    .with(QuerySetting::NoIndexScan)
+    .with(QuerySetting::NoBitmapScan);
 
 /// The limits of each statement.
 #[derive(Clone, Copy, Debug)]
@@ -54,8 +54,8 @@ pub struct BlockScan {
     /// The segments that remain to be read. The first one is in progress.
     segments: VecDeque<ScanSegment>,
     /// The first block of the current range.
-    start: u64,
-    length: u64,
+    range_start: u64,
+    range_blocks: u64,
     /// When the current range was first read. It is `None` until then.
     step_began: Option<Instant>,
     total_bytes: u64,
@@ -77,7 +77,7 @@ impl BlockScan {
         rows: Condition,
         limits: ScanLimits,
     ) -> Self {
-        Self::of(table, vec![ScanSegment { files, rows }], limits)
+        Self::from_segments(table, vec![ScanSegment { files, rows }], limits)
     }
 
     /// Scans the files for which `select` returns a condition, one partition after the other. `filter` applies to all.
@@ -102,7 +102,7 @@ impl BlockScan {
         }
 
         let oids: Vec<_> = selected.iter().map(|(file, _)| file.oid).collect();
-        let segments = match files::constraints(session, table, &oids).await? {
+        let segments = match files::partition_constraints(session, table, &oids).await? {
             Some(constraints) => selected
                 .into_iter()
                 .zip(constraints)
@@ -116,16 +116,23 @@ impl BlockScan {
                 vec![ScanSegment { files: files.to_vec(), rows }]
             }
         };
-        Ok(Self::of(table, segments, limits))
+        Ok(Self::from_segments(table, segments, limits))
     }
 
-    fn of(table: &Arc<Table>, segments: Vec<ScanSegment>, limits: ScanLimits) -> Self {
+    fn from_segments(table: &Arc<Table>, segments: Vec<ScanSegment>, limits: ScanLimits) -> Self {
         let total_bytes = segments.iter().flat_map(|it| &it.files).map(|it| it.bytes).sum();
         let table = Arc::clone(table);
         let segments = segments.into();
-        let mut scan =
-            Self { table, limits, segments, start: 0, length: 0, step_began: None, total_bytes };
-        scan.set_length(FIRST_BLOCKS);
+        let mut scan = Self {
+            table,
+            limits,
+            segments,
+            range_start: 0,
+            range_blocks: 0,
+            step_began: None,
+            total_bytes,
+        };
+        scan.resize_range(INITIAL_RANGE_BLOCKS);
         scan
     }
 
@@ -141,7 +148,7 @@ impl BlockScan {
         let mut bytes = 0;
         for (index, segment) in self.segments.iter().enumerate() {
             // Only the first segment is partly read.
-            let next_block = if index == 0 { self.start } else { 0 };
+            let next_block = if index == 0 { self.range_start } else { 0 };
             for file in &segment.files {
                 bytes += file.bytes_from(next_block);
             }
@@ -157,13 +164,13 @@ impl BlockScan {
     /// Returns the timeouts and planner settings for a statement that uses [`BlockScan::current_rows`].
     pub fn statement_limits(&self) -> Limits {
         let ScanLimits { lock_timeout, statement_timeout, .. } = self.limits;
-        PLAN.with_lock(lock_timeout).with_statement(statement_timeout)
+        TID_SCAN_SETTINGS.with_lock(lock_timeout).with_statement(statement_timeout)
     }
 
     /// Returns the condition for the selected rows of the current range. It is false once the scan is done.
     pub fn current_rows(&self) -> Condition {
-        let start = self.start;
-        let end = self.start + self.length;
+        let start = self.range_start;
+        let end = self.range_start + self.range_blocks;
         let range = Condition::from_sql(format!("ctid >= '({start},0)' AND ctid < '({end},0)'"));
         let rows_in_range = self.segments.front().map(|segment| range.and(&segment.rows));
         // Without a segment, this is an empty disjunction, which is false.
@@ -181,38 +188,40 @@ impl BlockScan {
         let name = &self.table.name;
         let columns = Expression::list(columns);
         let sql = format!("SELECT {columns} FROM {} WHERE {}", name.sql(), self.current_rows());
-        session.each_text(&format!("reading `{name}`"), self.statement_limits(), &sql, on_row).await
+        session
+            .for_each_text_row(&format!("reading `{name}`"), self.statement_limits(), &sql, on_row)
+            .await
     }
 
     /// Shortens the current range by `factor`, but at least by half. Returns false if it is already the shortest.
     pub fn shrink(&mut self, factor: u64) -> bool {
-        let before = self.length;
-        self.set_length(before / factor.max(2));
-        self.length < before
+        let before = self.range_blocks;
+        self.resize_range(before / factor.max(2));
+        self.range_blocks < before
     }
 
     /// Moves to the next range. Fails with [`REWRITTEN`] if rows may have been missed.
     pub async fn advance(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let Some(ScanSegment { files, .. }) = self.segments.front() else { return Ok(()) };
         let took = self.step_began.take().map(|it| it.elapsed()).unwrap_or_default();
-        self.start += self.length;
-        let is_segment_done = files.iter().all(|file| file.bytes_from(self.start) == 0);
+        self.range_start += self.range_blocks;
+        let is_segment_done = files.iter().all(|file| file.bytes_from(self.range_start) == 0);
         if is_segment_done {
-            files::check_unmoved(session, &self.table, files).await?;
+            files::check_not_rewritten(session, &self.table, files).await?;
             self.segments.pop_front();
-            self.start = 0;
+            self.range_start = 0;
         } else if took < FAST_STEP_TIME {
-            self.set_length(self.length * 2);
+            self.resize_range(self.range_blocks * 2);
         } else if took > SLOW_STEP_TIME {
-            self.set_length(self.length / 2);
+            self.resize_range(self.range_blocks / 2);
         }
         Ok(())
     }
 
     /// Sets the length of the range to `blocks`, within the limits, and resets the timing of the step.
-    fn set_length(&mut self, blocks: u64) {
+    fn resize_range(&mut self, blocks: u64) {
         let file_count = self.segments.front().map_or(0, |it| it.files.len() as u64).max(1);
-        self.length = blocks.min(self.limits.max_blocks / file_count).max(MIN_BLOCKS);
+        self.range_blocks = blocks.min(self.limits.max_blocks / file_count).max(MIN_RANGE_BLOCKS);
         self.step_began = None;
     }
 }

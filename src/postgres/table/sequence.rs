@@ -20,7 +20,7 @@ pub struct UnorderedSequence {
 impl UnorderedSequence {
     /// Returns what is wrong with the sequence, and the fix. `has_seq_column` says that the table already has a column
     /// named `seq`, so that a new one needs another name.
-    pub fn problem(&self, table: &TableName, has_seq_column: bool) -> (String, String) {
+    pub fn cause_and_fix(&self, table: &TableName, has_seq_column: bool) -> (String, String) {
         let Self { name, increment, cache, .. } = self;
         // The fix adds a column instead of changing the increment, because an application that allocates blocks of IDs
         // depends on the increment.

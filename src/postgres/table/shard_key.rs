@@ -38,10 +38,10 @@ impl ShardKey {
             match role.map(|role| shape.role(role)) {
                 Some(RoleSource::Column(index)) => Some(*index),
                 Some(RoleSource::Literal(_) | RoleSource::Null) => None,
-                Some(RoleSource::Missing) | None => shape.column(name),
+                Some(RoleSource::Missing) | None => shape.column_index(name),
             }
         };
-        let shard_column = sharding.column_of(config);
+        let shard_column = sharding.hash_column(config);
         let table = TableName::from(config);
         let invalid_column = |problem: &str| {
             Failure::fixable(format!("shard column `{shard_column}` of table `{table}` {problem}")).fix(
@@ -73,7 +73,7 @@ impl ShardKey {
 
     /// Returns the SQL condition for the rows of one shard. Every row meets that of exactly one shard: the mask, 2^31 - 1,
     /// avoids negative remainders, and NULL belongs to shard 0.
-    pub fn predicate(&self, Shard { index, of: shard_count }: Shard) -> String {
+    pub fn predicate(&self, Shard { index, count: shard_count }: Shard) -> String {
         let function = &self.function;
         let column = escape_identifier(&self.column);
         format!("(COALESCE({function}({column}, 0), 0) & 2147483647) % {shard_count} = {index}")
@@ -88,7 +88,7 @@ impl ShardKey {
     /// Adapts the key to `table` in a logical copy of the database, which keeps column names but not their numbers.
     /// A missing column gets the number 0, which matches no column.
     #[must_use]
-    pub fn in_copy(&self, table: &Table) -> Self {
+    pub fn for_logical_copy(&self, table: &Table) -> Self {
         Self { number: table.column(&self.column).map_or(0, |it| it.number), ..self.clone() }
     }
 }
@@ -103,7 +103,8 @@ mod tests {
         let key = ShardKey { column: "key".into(), number: 1, function: "hashtextextended".into() };
         let printed = "((COALESCE(hashtextextended((key)::text, (0)::bigint), (0)::bigint) & \
                        (2147483647)::bigint) % (4)::bigint) = 1";
-        let matches = |index, of| is_same_filter(printed, &key.predicate(Shard { index, of }));
+        let matches =
+            |index, of| is_same_filter(printed, &key.predicate(Shard { index, count: of }));
         assert_eq!([matches(1, 4), matches(2, 4), matches(1, 3)], [true, false, false]);
     }
 }

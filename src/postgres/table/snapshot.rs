@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-const FIRST: u64 = 3;
+const FIRST_NORMAL_XID: u64 = 3;
 
 /// A snapshot, whose text form is `xmin:xmax:running,…`. It sees every transaction before `xmax`, except those that were
 /// running. The default sees none.
@@ -29,7 +29,7 @@ impl PgSnapshot {
 
     /// Whether the snapshot sees no normal transaction.
     pub fn is_empty(&self) -> bool {
-        self.xmax <= FIRST
+        self.xmax <= FIRST_NORMAL_XID
     }
 
     pub fn xmin(&self) -> u64 {
@@ -37,7 +37,7 @@ impl PgSnapshot {
     }
 
     /// Widens a 32-bit transaction ID to 64 bits. The transaction must be from about the time of this snapshot.
-    pub fn whole(&self, xid: u32) -> u64 {
+    pub fn widen_xid(&self, xid: u32) -> u64 {
         // IDs that are in use at the same time differ by less than 2^31, so the signed difference is their distance.
         let xmax_low_bits = u32::try_from(self.xmax & u64::from(u32::MAX)).unwrap_or_default();
         let distance = xid.wrapping_sub(xmax_low_bits).cast_signed();
@@ -49,13 +49,13 @@ impl PgSnapshot {
     }
 
     /// Returns the transactions that this snapshot lists as running, and that have ended according to `later`.
-    pub fn ended_by(&self, later: &Self) -> Vec<u64> {
+    pub fn running_ended_by(&self, later: &Self) -> Vec<u64> {
         self.running.iter().copied().filter(|xid| later.sees(*xid)).collect()
     }
 
     /// Whether it sees everything that `other` does.
     pub fn covers(&self, other: &Self) -> bool {
-        self.ended_until(other).next().is_none()
+        self.newly_visible_in(other).next().is_none()
     }
 
     /// Returns the snapshot that sees only the transactions that both see.
@@ -67,7 +67,7 @@ impl PgSnapshot {
 
     /// Returns SQL conditions that together select the rows whose transaction, in the quoted column `xid_column`, this
     /// snapshot does not see. No row meets two of them, and each can use an index.
-    pub fn unseen(&self, xid_column: &str) -> Vec<String> {
+    pub fn unseen_conditions(&self, xid_column: &str) -> Vec<String> {
         let mut conditions = vec![format!("{xid_column} >= '{}'", self.xmax)];
         if !self.running.is_empty() {
             let running: Vec<_> = self.running.iter().map(u64::to_string).collect();
@@ -77,14 +77,14 @@ impl PgSnapshot {
     }
 
     /// Returns the transactions that `later` sees and this snapshot does not.
-    pub fn ended_until(&self, later: &Self) -> impl Iterator<Item = u64> {
+    pub fn newly_visible_in(&self, later: &Self) -> impl Iterator<Item = u64> {
         self.running.iter().copied().chain(self.xmax..later.xmax).filter(|xid| later.sees(*xid))
     }
 }
 
 impl Default for PgSnapshot {
     fn default() -> Self {
-        Self::before(FIRST)
+        Self::before(FIRST_NORMAL_XID)
     }
 }
 
@@ -138,12 +138,12 @@ mod tests {
     fn a_transaction_is_seen_once_it_has_ended() {
         let early = snapshot("7:10:7,9");
         assert_eq!([6, 7, 8, 9, 10].map(|xid| early.sees(xid)), [true, false, true, false, false]);
-        assert_eq!(early.ended_by(&snapshot("9:12:9,11")), [7]);
+        assert_eq!(early.running_ended_by(&snapshot("9:12:9,11")), [7]);
         assert_eq!(early.to_string(), "7:10:7,9");
     }
 
     #[test]
-    fn a_snapshot_covers_another_once_all_that_it_sees_has_ended() {
+    fn a_snapshot_covers_another_only_if_it_sees_every_transaction_that_the_other_sees() {
         let other = snapshot("7:10:7");
         assert!(!snapshot("7:10:7,8").covers(&other));
         assert!(!snapshot("7:9:7").covers(&other));
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_refused() {
+    fn malformed_snapshots_are_rejected() {
         for text in ["", "1", "1:2", "1:x:", "1:2:x"] {
             assert!(text.parse::<PgSnapshot>().is_err(), "{text}");
         }

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use super::{Class, Failure};
+use super::{Failure, FailureClass};
 
 /// The error code of an event that has not failed itself, but waits behind an earlier event of its ordering key.
-pub const BEHIND: &str = "behind";
+pub const BEHIND_EARLIER_EVENT: &str = "behind";
 
 /// What is at fault for a failed delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,23 +80,23 @@ impl Failure {
 
     /// Records that the event was transmitted but got no valid response, so that its delivery is in doubt.
     #[must_use]
-    pub fn unconfirmed(self) -> Self {
+    pub fn unacknowledged(self) -> Self {
         self.code("unconfirmed").with_kind(FailureKind::TimedOut).in_doubt()
     }
 
     pub fn scope(&self) -> FailureScope {
-        self.parts.delivery.scope.unwrap_or_else(|| self.defaults().0)
+        self.parts.delivery.scope.unwrap_or_else(|| self.default_scope_and_kind().0)
     }
 
     pub fn kind(&self) -> FailureKind {
-        self.parts.delivery.kind.unwrap_or_else(|| self.defaults().1)
+        self.parts.delivery.kind.unwrap_or_else(|| self.default_scope_and_kind().1)
     }
 
     pub fn is_in_doubt(&self) -> bool {
         self.parts.delivery.is_in_doubt
     }
 
-    pub fn is_of_event(&self) -> bool {
+    pub fn is_caused_by_event(&self) -> bool {
         self.scope() == FailureScope::Event
     }
 
@@ -105,15 +105,17 @@ impl Failure {
         self.kind() != FailureKind::Rejected
     }
 
-    fn defaults(&self) -> (FailureScope, FailureKind) {
-        match (self.class(), self.peer_code()) {
+    fn default_scope_and_kind(&self) -> (FailureScope, FailureKind) {
+        match (self.class(), self.error_code()) {
             // A timestamp that Kafka rejects today may be accepted tomorrow. The event is at fault, but is not poison.
-            (Class::Poison, _) | (_, Some("INVALID_TIMESTAMP")) => {
+            (FailureClass::Poison, _) | (_, Some("INVALID_TIMESTAMP")) => {
                 (FailureScope::Event, FailureKind::Rejected)
             }
             // The Kafka sink reports `maybe_too_large` if it only suspects that an event exceeds a size limit.
-            (_, Some("maybe_too_large" | BEHIND)) => (FailureScope::Unknown, FailureKind::Rejected),
-            (Class::Transient, _) => (FailureScope::Destination, FailureKind::Unavailable),
+            (_, Some("maybe_too_large" | BEHIND_EARLIER_EVENT)) => {
+                (FailureScope::Unknown, FailureKind::Rejected)
+            }
+            (FailureClass::Transient, _) => (FailureScope::Destination, FailureKind::Unavailable),
             _ => (FailureScope::Destination, FailureKind::Rejected),
         }
     }

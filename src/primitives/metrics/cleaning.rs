@@ -6,8 +6,8 @@ use super::register;
 
 #[derive(Debug)]
 pub struct CleaningMetrics {
-    pub rows: IntCounter,
-    pub partitions: IntCounter,
+    pub rows_deleted: IntCounter,
+    pub partitions_dropped: IntCounter,
     /// The number of rows that are kept past their retention period, because they may be unprocessed or cannot be deleted.
     pub overdue_rows: IntGauge,
     /// The number of tables with daily partitions that lack a partition for tomorrow.
@@ -19,8 +19,11 @@ impl CleaningMetrics {
         let counter = |name: &str, help: &str| register(registry, IntCounter::new(name, help)?);
         let gauge = |name: &str, help: &str| register(registry, IntGauge::new(name, help)?);
         Ok(Self {
-            rows: counter("rows_cleaned_total", "Rows deleted by `retention`")?,
-            partitions: counter("partitions_dropped_total", "Partitions dropped by `retention`")?,
+            rows_deleted: counter("rows_cleaned_total", "Rows deleted by `retention`")?,
+            partitions_dropped: counter(
+                "partitions_dropped_total",
+                "Partitions dropped by `retention`",
+            )?,
             overdue_rows: gauge(
                 "overdue_rows",
                 "Rows kept past their `retention` because they are not known to be published or cannot be deleted",

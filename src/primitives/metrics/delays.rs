@@ -1,19 +1,19 @@
 //! Estimates percentiles of the delivery latency, so that pgoutbox can show them without a Prometheus server. The histogram
 //! has the same buckets as the metric `delivery_seconds`.
 
-use super::DELIVERY_SECONDS;
+use super::LATENCY_BOUNDS_SECONDS;
 
 /// There is one bucket for each upper bound, and an overflow bucket for the latencies above all bounds.
-const BUCKETS: usize = DELIVERY_SECONDS.len() + 1;
+const BUCKET_COUNT: usize = LATENCY_BOUNDS_SECONDS.len() + 1;
 
 /// The number of deliveries in each latency bucket. Unlike Prometheus' counts, these are not cumulative.
 #[derive(Clone, Debug, Default)]
-pub struct Delays([u64; BUCKETS]);
+pub struct LatencyHistogram([u64; BUCKET_COUNT]);
 
-impl Delays {
+impl LatencyHistogram {
     /// Converts a Prometheus histogram, given the `cumulative` count of each bound and the `total` number of samples.
-    pub(super) fn of(cumulative: impl Iterator<Item = u64>, total: u64) -> Self {
-        let mut counts = [0; BUCKETS];
+    pub(super) fn from_cumulative(cumulative: impl Iterator<Item = u64>, total: u64) -> Self {
+        let mut counts = [0; BUCKET_COUNT];
         let mut previous = 0;
         for (count, cumulative) in counts.iter_mut().zip(cumulative.chain([total])) {
             *count = cumulative.saturating_sub(previous);
@@ -24,7 +24,7 @@ impl Delays {
 
     /// Counts one delivery that took `seconds`.
     pub fn add(&mut self, seconds: f64) {
-        let bucket = DELIVERY_SECONDS.partition_point(|bound| *bound < seconds);
+        let bucket = LATENCY_BOUNDS_SECONDS.partition_point(|bound| *bound < seconds);
         if let Some(count) = self.0.get_mut(bucket) {
             *count += 1;
         }
@@ -32,7 +32,7 @@ impl Delays {
 
     /// Returns the sum of the two histograms.
     #[must_use]
-    pub fn with(mut self, other: &Self) -> Self {
+    pub fn merged_with(mut self, other: &Self) -> Self {
         for (count, other_count) in self.0.iter_mut().zip(other.0) {
             *count += other_count;
         }
@@ -61,9 +61,10 @@ impl Delays {
     /// within a bucket. Returns `None` if the histogram is empty.
     pub fn quantile(&self, fraction: f64) -> Option<f64> {
         let rank = self.count() as f64 * fraction;
-        let lower_bounds = [0.0].into_iter().chain(DELIVERY_SECONDS);
+        let lower_bounds = [0.0].into_iter().chain(LATENCY_BOUNDS_SECONDS);
         // The overflow bucket has no upper bound, so its latencies are reported as the highest bound.
-        let upper_bounds = DELIVERY_SECONDS.into_iter().chain(DELIVERY_SECONDS.last().copied());
+        let upper_bounds =
+            LATENCY_BOUNDS_SECONDS.into_iter().chain(LATENCY_BOUNDS_SECONDS.last().copied());
 
         let mut count_below = 0.0;
         for ((lower, upper), count) in lower_bounds.zip(upper_bounds).zip(self.0) {
@@ -86,7 +87,7 @@ mod tests {
 
     #[test]
     fn a_quantile_is_within_its_bucket() {
-        let mut histogram = Delays::default();
+        let mut histogram = LatencyHistogram::default();
         assert_eq!(histogram.quantile(0.5), None);
 
         // Of 100 deliveries, 98 are fast, one is slow, and one exceeds the highest bound of 600 s.
@@ -103,14 +104,14 @@ mod tests {
     }
 
     #[test]
-    fn only_what_came_since_counts() {
+    fn histograms_can_be_subtracted_and_merged() {
         // There are five deliveries, all in the second bucket.
-        let mut histogram = Delays::of([0, 5, 5].into_iter(), 5);
+        let mut histogram = LatencyHistogram::from_cumulative([0, 5, 5].into_iter(), 5);
         let before = histogram.clone();
         histogram.add(0.2);
         assert_eq!(histogram.since(&before).count(), 1);
         // A total that has decreased is taken for a counter reset.
         assert_eq!(before.since(&histogram).count(), 5, "counted anew");
-        assert_eq!(before.clone().with(&histogram).count(), 11);
+        assert_eq!(before.clone().merged_with(&histogram).count(), 11);
     }
 }

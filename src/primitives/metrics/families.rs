@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use prometheus::core::Collector;
 
 /// Every family that was ever registered in this process, by its name.
-static KNOWN: Mutex<BTreeMap<String, Family>> = Mutex::new(BTreeMap::new());
+static REGISTERED_FAMILIES: Mutex<BTreeMap<String, Family>> = Mutex::new(BTreeMap::new());
 
 /// One metric family.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,12 +22,12 @@ pub struct Family {
 
 /// Returns all families that were registered so far, sorted by name.
 pub fn families() -> Vec<Family> {
-    KNOWN.lock().values().cloned().collect()
+    REGISTERED_FAMILIES.lock().values().cloned().collect()
 }
 
 /// Adds the families of `collector` to the list.
-pub(super) fn note(collector: &impl Collector) {
-    let mut known = KNOWN.lock();
+pub(super) fn record(collector: &impl Collector) {
+    let mut known = REGISTERED_FAMILIES.lock();
     // A collector has one description for each of its families, in the same order.
     for (description, family) in collector.desc().into_iter().zip(collector.collect()) {
         let name = format!("{}_{}", super::PREFIX, description.fq_name);

@@ -10,24 +10,24 @@
 //!
 //! Intake registers events and positions here, and parking settles the events. The module has no clock and no I/O.
 
-mod book;
+mod bitmap;
 
 use std::collections::VecDeque;
 
-use self::book::Book;
+use self::bitmap::SettledBitmap;
 use crate::outbox::Position;
 
 /// Beyond this many pending positions, every second one is dropped. This bounds the memory while one event is stuck.
-const POSITIONS: usize = 64 * 1024;
+const MAX_PENDING_POSITIONS: usize = 64 * 1024;
 
 /// Tracks which events of one session are settled, and derives the position that may be confirmed.
 #[derive(Debug)]
-pub struct Marks {
-    book: Book,
+pub struct AckTracker {
+    events: SettledBitmap,
     /// The positions that cannot be confirmed yet, oldest first.
-    waiting: VecDeque<Mark>,
+    pending: VecDeque<PendingPosition>,
     /// Each entry is an event number and a barrier. Nothing past that event is confirmed until the barrier is durable.
-    writes: Vec<(u64, Position)>,
+    barriers: Vec<(u64, Position)>,
     /// Every write up to here is known to be durable. This can be far ahead of `received`.
     durable: Position,
     /// The latest position that the source has sent.
@@ -38,18 +38,18 @@ pub struct Marks {
 
 /// `position` may be confirmed once every event numbered below `next_event` is settled.
 #[derive(Clone, Copy, Debug)]
-struct Mark {
-    before: u64,
+struct PendingPosition {
+    next_event: u64,
     position: Position,
 }
 
-impl Marks {
+impl AckTracker {
     /// Starts tracking a stream in which everything up to `confirmed` is settled.
     pub fn new(confirmed: Position) -> Self {
         Self {
-            book: Book::default(),
-            waiting: VecDeque::new(),
-            writes: Vec::new(),
+            events: SettledBitmap::default(),
+            pending: VecDeque::new(),
+            barriers: Vec::new(),
             durable: confirmed,
             received: confirmed,
             in_transaction: false,
@@ -58,18 +58,18 @@ impl Marks {
     }
 
     /// Opens a transaction, to which all events belong until [`Self::commit`].
-    pub fn begin(&mut self) {
+    pub fn begin_transaction(&mut self) {
         self.in_transaction = true;
     }
 
     /// Registers the next event as unsettled, and returns its number.
-    pub fn event(&mut self) -> u64 {
-        self.book.add()
+    pub fn register_event(&mut self) -> u64 {
+        self.events.add()
     }
 
     /// Records that the event with this number is settled.
     pub fn settle(&mut self, event: u64) {
-        self.book.settle(event);
+        self.events.settle(event);
     }
 
     /// Confirms nothing past the event with this number until `barrier` is [durable](Self::on_durable). The event, or an
@@ -77,51 +77,51 @@ impl Marks {
     ///
     /// The confirmed position need not reach the barrier itself. Each event is parked after its own commit, so such a
     /// rule would freeze the position for as long as events keep being parked.
-    pub fn depends(&mut self, event: u64, barrier: Position) {
+    pub fn add_barrier(&mut self, event: u64, barrier: Position) {
         // An entry is redundant if another one has the same or an earlier event, and the same or a later barrier.
-        self.writes.retain(|(known_event, known_barrier)| {
+        self.barriers.retain(|(known_event, known_barrier)| {
             *known_event < event || *known_barrier > barrier
         });
         let is_redundant = self
-            .writes
+            .barriers
             .iter()
             .any(|(known_event, known_barrier)| *known_event <= event && *known_barrier >= barrier);
         if !is_redundant {
-            self.writes.push((event, barrier));
+            self.barriers.push((event, barrier));
         }
     }
 
     /// Confirms no event that is registered from now on until `barrier` is durable.
-    pub fn depends_from_here(&mut self, barrier: Position) {
-        self.depends(self.book.next(), barrier);
+    pub fn add_barrier_for_future_events(&mut self, barrier: Position) {
+        self.add_barrier(self.events.next_number(), barrier);
     }
 
     /// Closes the open transaction, which ends before `position`.
     pub fn commit(&mut self, position: Position) {
         self.in_transaction = false;
-        self.progress(position);
+        self.on_position(position);
     }
 
     /// Records that every event up to `position` has been registered. A call within a transaction is ignored.
-    pub fn progress(&mut self, position: Position) {
+    pub fn on_position(&mut self, position: Position) {
         if !self.in_transaction {
             self.received = self.received.max(position);
             // A walsender sends nothing that the standbys in `synchronized_standby_slots` lack.
             self.on_durable(position);
 
-            let next_event = self.book.next();
-            match self.waiting.back_mut() {
+            let next_event = self.events.next_number();
+            match self.pending.back_mut() {
                 // If no event lies between two positions, only the later one is needed.
-                Some(last) if last.before == next_event => {
+                Some(last) if last.next_event == next_event => {
                     last.position = last.position.max(position)
                 }
-                _ => self.waiting.push_back(Mark { before: next_event, position }),
+                _ => self.pending.push_back(PendingPosition { next_event, position }),
             }
         }
 
-        if self.waiting.len() > POSITIONS {
+        if self.pending.len() > MAX_PENDING_POSITIONS {
             let mut is_kept = false;
-            self.waiting.retain(|_| {
+            self.pending.retain(|_| {
                 is_kept = !is_kept;
                 is_kept
             });
@@ -136,28 +136,28 @@ impl Marks {
     /// Whether the oldest pending position has all its events settled. After [`Self::advance`], this means that only an
     /// unmet barrier keeps it from being confirmed.
     pub fn awaits_barrier(&self) -> bool {
-        self.waiting
-            .front()
-            .is_some_and(|pending| pending.before <= self.oldest().unwrap_or(self.book.next()))
+        self.pending.front().is_some_and(|pending| {
+            pending.next_event <= self.oldest_unsettled().unwrap_or(self.events.next_number())
+        })
     }
 
     /// Moves the confirmed position as far as it may go.
     pub fn advance(&mut self) {
-        let first_unsettled = self.oldest().unwrap_or(self.book.next());
-        while let Some(pending) = self.waiting.front()
-            && pending.before <= first_unsettled
+        let first_unsettled = self.oldest_unsettled().unwrap_or(self.events.next_number());
+        while let Some(pending) = self.pending.front()
+            && pending.next_event <= first_unsettled
         {
             let has_unmet_barrier = self
-                .writes
+                .barriers
                 .iter()
-                .any(|(event, barrier)| *event < pending.before && *barrier > self.durable);
+                .any(|(event, barrier)| *event < pending.next_event && *barrier > self.durable);
             if has_unmet_barrier {
                 break;
             }
             self.confirmed = self.confirmed.max(pending.position);
-            self.waiting.pop_front();
+            self.pending.pop_front();
         }
-        self.writes.retain(|(_, barrier)| *barrier > self.durable);
+        self.barriers.retain(|(_, barrier)| *barrier > self.durable);
     }
 
     /// The position before which everything is settled. It never decreases.
@@ -176,13 +176,13 @@ impl Marks {
     }
 
     /// The number of the first event that is not settled.
-    pub fn oldest(&self) -> Option<u64> {
-        self.book.oldest()
+    pub fn oldest_unsettled(&self) -> Option<u64> {
+        self.events.oldest_unsettled()
     }
 
     /// Counts the oldest unsettled event and all later events, settled or not. A restart would read these again.
-    pub fn again(&self) -> u64 {
-        self.oldest().map_or(0, |oldest| self.book.next() - oldest)
+    pub fn events_since_oldest_unsettled(&self) -> u64 {
+        self.oldest_unsettled().map_or(0, |oldest| self.events.next_number() - oldest)
     }
 }
 
@@ -198,11 +198,11 @@ mod tests {
 
     #[test]
     fn nothing_inside_a_transaction_is_confirmed() {
-        let mut acks = Marks::new(at(1));
-        acks.begin();
-        let event = acks.event();
+        let mut acks = AckTracker::new(at(1));
+        acks.begin_transaction();
+        let event = acks.register_event();
         acks.settle(event);
-        acks.progress(at(5));
+        acks.on_position(at(5));
         acks.advance();
         assert_eq!(acks.confirmed(), at(1));
         acks.commit(at(10));
@@ -212,54 +212,58 @@ mod tests {
 
     #[test]
     fn a_commit_waits_for_the_slowest_delivery() {
-        let mut acks = Marks::new(at(1));
-        acks.begin();
-        let events = [(); 3].map(|()| acks.event());
+        let mut acks = AckTracker::new(at(1));
+        acks.begin_transaction();
+        let events = [(); 3].map(|()| acks.register_event());
         acks.commit(at(10));
         for (event, confirmed, redeliveries) in [(2, 1, 3), (1, 1, 3), (0, 10, 0)] {
             acks.settle(events[event]);
             acks.advance();
-            assert_eq!((acks.confirmed(), acks.again()), (at(confirmed), redeliveries), "{event}");
+            assert_eq!(
+                (acks.confirmed(), acks.events_since_oldest_unsettled()),
+                (at(confirmed), redeliveries),
+                "{event}"
+            );
         }
     }
 
     #[test]
-    fn what_a_write_has_settled_is_confirmed_only_from_that_write_on() {
-        let mut acks = Marks::new(at(1));
+    fn a_parked_event_is_confirmed_only_once_its_barrier_is_durable() {
+        let mut acks = AckTracker::new(at(1));
         for end in [10, 20, 30] {
-            acks.begin();
-            acks.event();
+            acks.begin_transaction();
+            acks.register_event();
             acks.commit(at(end));
         }
         // Event 1 was parked by a write whose barrier is 35, so only the commit of event 0 may be confirmed until then.
         (0..3).for_each(|event| acks.settle(event));
-        acks.depends(1, at(35));
+        acks.add_barrier(1, at(35));
         acks.advance();
         assert_eq!(acks.confirmed(), at(10));
-        acks.progress(at(34));
+        acks.on_position(at(34));
         acks.advance();
         assert_eq!(acks.confirmed(), at(10));
-        acks.progress(at(35));
+        acks.on_position(at(35));
         acks.advance();
         assert_eq!(acks.confirmed(), at(35));
 
         // A barrier for future events does not hold back a position that precedes them.
-        acks.depends_from_here(at(50));
-        acks.progress(at(40));
+        acks.add_barrier_for_future_events(at(50));
+        acks.on_position(at(40));
         acks.advance();
         assert_eq!(acks.confirmed(), at(40));
     }
 
     #[test]
-    fn events_that_are_parked_without_a_pause_do_not_hold_the_position() {
-        let mut acks = Marks::new(at(1));
+    fn the_position_advances_while_events_are_parked_continuously() {
+        let mut acks = AckTracker::new(at(1));
         for event in 0..100 {
-            acks.begin();
-            acks.event();
+            acks.begin_transaction();
+            acks.register_event();
             acks.commit(at(10 * event + 10));
             // Each event is parked five commits after its own, with a barrier just past the latest commit.
             if let Some(parked) = event.checked_sub(5) {
-                acks.depends(parked, at(10 * event + 15));
+                acks.add_barrier(parked, at(10 * event + 15));
                 acks.settle(parked);
             }
             acks.advance();
@@ -269,20 +273,20 @@ mod tests {
     }
 
     #[test]
-    fn one_event_that_waits_for_long_does_not_fill_the_memory() {
-        let mut acks = Marks::new(at(1));
+    fn a_stuck_event_does_not_make_pending_positions_grow_without_limit() {
+        let mut acks = AckTracker::new(at(1));
         let end = 1_000_000;
         for event in 0..end {
-            acks.begin();
-            acks.event();
+            acks.begin_transaction();
+            acks.register_event();
             acks.commit(at(event + 2));
             if event > 0 {
                 acks.settle(event);
             }
         }
         acks.advance();
-        assert_eq!((acks.confirmed(), acks.again()), (at(1), end));
-        assert!(acks.waiting.len() <= POSITIONS);
+        assert_eq!((acks.confirmed(), acks.events_since_oldest_unsettled()), (at(1), end));
+        assert!(acks.pending.len() <= MAX_PENDING_POSITIONS);
 
         // The result is approximate, because some positions were dropped.
         acks.settle(0);
@@ -321,7 +325,7 @@ mod tests {
         /// The model keeps the whole history, and recomputes the confirmed position from it after each step.
         #[test]
         fn generated_histories_agree_with_the_model(steps in steps()) {
-            let mut acks = Marks::new(at(1));
+            let mut acks = AckTracker::new(at(1));
             // Each event has `None` while it is unsettled, and then its barrier, which is 0 if it was delivered.
             let mut settled = Vec::<Option<u64>>::new();
             // Each entry has the number of events before a position, and that position.
@@ -332,9 +336,9 @@ mod tests {
             for step in steps {
                 match step {
                     Step::Transaction(events) => {
-                        acks.begin();
+                        acks.begin_transaction();
                         for _ in 0..events {
-                            prop_assert_eq!(acks.event(), settled.len() as u64);
+                            prop_assert_eq!(acks.register_event(), settled.len() as u64);
                             settled.push(None);
                         }
                         end += 10;
@@ -343,7 +347,7 @@ mod tests {
                     }
                     Step::Progress => {
                         end += 1;
-                        acks.progress(at(end));
+                        acks.on_position(at(end));
                         positions.push((settled.len(), end));
                     }
                     Step::Settle(which) if !settled.is_empty() => {
@@ -355,7 +359,7 @@ mod tests {
                         let which = which % settled.len();
                         if settled[which].is_none() {
                             settled[which] = Some(end + after);
-                            acks.depends(which as u64, at(end + after));
+                            acks.add_barrier(which as u64, at(end + after));
                             acks.settle(which as u64);
                         }
                     }
@@ -376,7 +380,7 @@ mod tests {
                 confirmed = confirmed.max(safe.unwrap_or(1));
                 prop_assert_eq!(acks.confirmed(), at(confirmed));
                 let oldest = settled.iter().position(Option::is_none).map(|it| it as u64);
-                prop_assert_eq!(acks.oldest(), oldest);
+                prop_assert_eq!(acks.oldest_unsettled(), oldest);
             }
         }
     }

@@ -29,7 +29,7 @@ impl RetryBudget {
     }
 
     /// Takes a token if there is one, and returns whether it did.
-    pub(super) fn take(&mut self, now: Instant) -> bool {
+    pub(super) fn try_take_token(&mut self, now: Instant) -> bool {
         let has_token = self.has_token(now);
         if has_token {
             let refill_starts_at = self.full_at.unwrap_or(now).max(now);
@@ -57,7 +57,7 @@ mod tests {
         let drain = |budget: &mut RetryBudget, seconds| {
             let mut taken = 0;
             for _ in 0..100 {
-                if budget.take(start + Duration::from_secs(seconds)) {
+                if budget.try_take_token(start + Duration::from_secs(seconds)) {
                     taken += 1;
                 }
             }

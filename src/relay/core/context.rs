@@ -1,6 +1,6 @@
 //! Bundles the state of a session that intake, parking and resend all use. They pass it around as `cx`.
 
-use super::ack::Marks;
+use super::ack::AckTracker;
 use super::interface::Now;
 use super::pipeline::Pipeline;
 use super::recorder::Recorder;
@@ -19,7 +19,7 @@ pub(super) struct Context<'a> {
     /// The routes, sinks and memory budgets, which outlive the session.
     pub(super) pipeline: &'a mut Pipeline,
     /// Tracks which events are settled, and so which position may be confirmed.
-    pub(super) marks: Marks,
+    pub(super) acks: AckTracker,
     /// Collects receipts until the store has them.
     pub(super) receipts: Recorder,
     /// The state of an operator's resend, including the new events that wait for it.
@@ -40,7 +40,7 @@ impl<'a> Context<'a> {
             now,
             owned_until: None,
             pipeline,
-            marks: Marks::new(start),
+            acks: AckTracker::new(start),
             receipts: Recorder::new(stores_receipts, start, now.instant),
             resending: Resending::default(),
             shutdown: Shutdown::default(),

@@ -22,15 +22,15 @@ use rand::rngs::SmallRng;
 use tokio::time::Instant;
 
 pub(super) use self::batching::Load;
-pub(super) use self::outgoing::{Outcomes, Outgoing};
-use self::rate::Rate;
+pub(super) use self::outgoing::{Outcomes, SinkDispatcher};
+use self::rate::RateLimiter;
 use self::spans::SinkSpans;
 use super::interface::Now;
 use super::recorder::Recorder;
 use crate::config::RouteConfig;
 use crate::primitives::metrics::SinkMetrics;
 use crate::primitives::span::SpanQueue;
-use crate::relay::report::board::Board;
+use crate::relay::report::board::TrafficBoard;
 use crate::relay::report::journal::Journal;
 use crate::relay::report::state::SinkStatus;
 use crate::routing::{Router, SinkIndex};
@@ -39,7 +39,7 @@ use crate::sink::{Mailbox, Recoveries, Sink};
 #[derive(Debug)]
 pub struct Dispatch {
     /// The dispatchers, indexed by [`SinkIndex`].
-    sinks: Vec<Outgoing>,
+    sinks: Vec<SinkDispatcher>,
     /// The most events per second that each sink is handed, or `None` for no limit.
     max_rate: Option<usize>,
     /// Receives the traffic statistics for the web UI.
@@ -64,9 +64,9 @@ impl Dispatch {
     ) {
         // The configuration limits the number of sinks, so the index fits into a byte.
         let index = SinkIndex(u8::try_from(self.sinks.len()).unwrap_or(u8::MAX));
-        let rate = self.max_rate.map(|rate| Rate::new(rate, now));
-        let traffic_statistics = Board::new(self.journal.clone(), now);
-        self.sinks.push(Outgoing::new(
+        let rate = self.max_rate.map(|rate| RateLimiter::new(rate, now));
+        let traffic_statistics = TrafficBoard::new(self.journal.clone(), now);
+        self.sinks.push(SinkDispatcher::new(
             index,
             name,
             sink,
@@ -102,13 +102,13 @@ impl Dispatch {
 
     /// The status of each sink while no session is running.
     pub fn statuses(&self) -> Vec<SinkStatus> {
-        self.sinks().map(Outgoing::idle_status).collect()
+        self.sinks().map(SinkDispatcher::status_between_sessions).collect()
     }
 
     /// Applies changed partition counts. This moves keys to other lanes, so it may be called only after a session has
     /// drained, and the next one must start at the stored position.
-    pub fn take_new_lanes(&mut self) {
-        self.sinks_mut().for_each(|dispatcher| dispatcher.sink.take_new_lanes());
+    pub fn apply_new_lanes(&mut self) {
+        self.sinks_mut().for_each(|dispatcher| dispatcher.sink.adopt_new_lanes());
     }
 
     /// Whether a topic's partition count has changed, and [`Self::apply_new_lanes`] has not applied that yet.
@@ -128,19 +128,19 @@ impl Dispatch {
         for dispatcher in self.sinks_mut() {
             dispatcher.sink.set_recoveries(recoveries);
         }
-        self.sinks_mut().for_each(Outgoing::begin_session);
+        self.sinks_mut().for_each(SinkDispatcher::begin_session);
     }
 
-    pub(super) fn sinks(&self) -> slice::Iter<'_, Outgoing> {
+    pub(super) fn sinks(&self) -> slice::Iter<'_, SinkDispatcher> {
         self.sinks.iter()
     }
 
-    pub(super) fn sinks_mut(&mut self) -> slice::IterMut<'_, Outgoing> {
+    pub(super) fn sinks_mut(&mut self) -> slice::IterMut<'_, SinkDispatcher> {
         self.sinks.iter_mut()
     }
 
     #[expect(clippy::indexing_slicing, reason = "the router has its sinks from the same list")]
-    pub(super) fn sink_mut(&mut self, sink: SinkIndex) -> &mut Outgoing {
+    pub(super) fn sink_mut(&mut self, sink: SinkIndex) -> &mut SinkDispatcher {
         &mut self.sinks[usize::from(sink.0)]
     }
 
@@ -149,17 +149,17 @@ impl Dispatch {
         (0..=u8::MAX).take(self.sinks.len()).map(SinkIndex)
     }
 
-    pub(super) fn name(&self, sink: SinkIndex) -> Option<String> {
+    pub(super) fn sink_name(&self, sink: SinkIndex) -> Option<String> {
         self.sinks.get(usize::from(sink.0)).map(|dispatcher| dispatcher.name.clone())
     }
 
     pub(super) fn is_any_reachable(&self) -> bool {
-        self.sinks().any(|dispatcher| !dispatcher.is_away())
+        self.sinks().any(|dispatcher| !dispatcher.is_unreachable())
     }
 
     /// How many events are queued for any sink or in flight.
-    pub(super) fn unsettled(&self) -> usize {
-        self.sinks().map(Outgoing::unsettled).sum()
+    pub(super) fn unsettled_count(&self) -> usize {
+        self.sinks().map(SinkDispatcher::unsettled_count).sum()
     }
 
     /// Handles the reports in all mailboxes, and adds the settled and rejected events to `outcomes`, for parking.
@@ -171,7 +171,7 @@ impl Dispatch {
         now: Now,
     ) {
         for dispatcher in &mut self.sinks {
-            dispatcher.take_reports(router, outcomes, receipts, now, &mut self.jitter);
+            dispatcher.handle_reports(router, outcomes, receipts, now, &mut self.jitter);
         }
     }
 
@@ -179,16 +179,16 @@ impl Dispatch {
     /// the rate limit releases an event, if any of them delays one.
     pub(super) fn flush(&mut self, load: Load, now: Instant) -> Option<Instant> {
         self.sinks_mut().for_each(|dispatcher| dispatcher.dispatch(load, now));
-        self.sinks().filter_map(Outgoing::next_due).min()
+        self.sinks().filter_map(SinkDispatcher::next_due).min()
     }
 
     /// Updates the per-destination statistics of the web UI, which are collected only while somebody has it open.
-    pub(super) fn publish_traffic(&mut self, now: Instant) {
+    pub(super) fn update_traffic_statistics(&mut self, now: Instant) {
         if self.journal.is_watched() {
             let traffic = self.sinks_mut().flat_map(|dispatcher| dispatcher.traffic(now)).collect();
-            self.journal.show_traffic(traffic);
+            self.journal.set_traffic(traffic);
         } else {
-            self.sinks_mut().for_each(Outgoing::is_unwatched);
+            self.sinks_mut().for_each(SinkDispatcher::stop_traffic_statistics);
         }
     }
 }

@@ -13,37 +13,37 @@ use super::unsettled::Unsettled;
 use crate::outbox::{OutboxEvent, Place};
 
 /// When this many places are stored individually, they are merged into one range.
-const MAX_EXACT: usize = 32 * 1024;
+const MAX_EXACT_PLACES: usize = 32 * 1024;
 
 /// A set of places with bounded memory. It can have false positives, but no false negatives.
 #[derive(Debug, Default)]
-pub(super) struct Doubts {
+pub(super) struct InDoubtEvents {
     exact: HashSet<Place, FixedState>,
     /// Every place in this range counts as in doubt, in addition to those in `exact`.
     range: Option<RangeInclusive<Place>>,
     /// A Bloom filter of table names and event IDs. It maps the index of each nonzero word to its 64 bits.
-    ids: HashMap<u16, u64, FixedState>,
+    id_filter: HashMap<u16, u64, FixedState>,
 }
 
-impl Doubts {
+impl InDoubtEvents {
     pub(super) fn add(&mut self, unsettled: &Unsettled) {
         let routed = &unsettled.event;
         let (word_index, mask) = filter_bit(&routed.event, &String::from_utf8_lossy(&routed.id));
-        *self.ids.entry(word_index).or_default() |= mask;
+        *self.id_filter.entry(word_index).or_default() |= mask;
         self.add_place(unsettled.place);
     }
 
     /// Adds `place` if an event with this table and ID is already in doubt. Polling and backfills give a row a new place
     /// each time that they read it.
-    pub(super) fn relocate(&mut self, row: &OutboxEvent, id: &str, place: Place) {
+    pub(super) fn add_place_if_in_doubt(&mut self, row: &OutboxEvent, id: &str, place: Place) {
         let (word_index, mask) = filter_bit(row, id);
-        if self.ids.get(&word_index).is_some_and(|bits| bits & mask != 0) {
+        if self.id_filter.get(&word_index).is_some_and(|bits| bits & mask != 0) {
             self.add_place(place);
         }
     }
 
     pub(super) fn add_place(&mut self, place: Place) {
-        if self.exact.len() >= MAX_EXACT {
+        if self.exact.len() >= MAX_EXACT_PLACES {
             for place in std::mem::take(&mut self.exact) {
                 self.add_range(place, place);
             }
@@ -78,10 +78,10 @@ mod tests {
     #[test]
     fn no_event_is_lost_when_the_set_overflows() {
         let place = |ordinal| Place { ordinal, ..Place::default() };
-        let mut doubts = Doubts::default();
-        let last = 3 * u32::try_from(MAX_EXACT).unwrap();
+        let mut doubts = InDoubtEvents::default();
+        let last = 3 * u32::try_from(MAX_EXACT_PLACES).unwrap();
         (1..=last).for_each(|ordinal| doubts.add_place(place(ordinal)));
-        assert!(doubts.exact.len() <= MAX_EXACT);
+        assert!(doubts.exact.len() <= MAX_EXACT_PLACES);
         assert!((1..=last).all(|ordinal| doubts.contains(place(ordinal))));
         assert!(!doubts.contains(place(0)) && !doubts.contains(place(last + 1)));
     }

@@ -22,14 +22,14 @@ use crate::outbox::{OutboxEvent, Place, Position, Transaction};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
 use crate::primitives::timestamp::Timestamp;
-use crate::primitives::window::Share;
-use crate::relay::report::journal::SeenOutcome;
+use crate::primitives::window::WindowReservation;
+use crate::relay::report::journal::SampledOutcome;
 use crate::relay::source::{Batch, Change};
 use crate::routing::{RouteIndex, Routed, RoutedEvent};
 
 /// A transaction that arrives this long after its commit shows a backlog. The backlog counts as over when a transaction
 /// arrives in time, or when none has arrived for this long.
-const LATE: Duration = Duration::from_millis(250);
+const BACKLOG_THRESHOLD: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
 pub(super) struct Intake {
@@ -38,7 +38,7 @@ pub(super) struct Intake {
     /// The index of the next event within that transaction.
     ordinal: u32,
     /// Why the source cannot read any further, if it has halted.
-    halt: Option<Failure>,
+    halt_reason: Option<Failure>,
     /// Changes were left for the next session, so no later position may be confirmed.
     has_discarded: bool,
     /// Intake has stopped at a backfilled event that an operator may have skipped. Only a new session, which reads the
@@ -52,12 +52,12 @@ pub(super) struct Intake {
 }
 
 impl Intake {
-    pub(super) fn halt(&self) -> Option<&Failure> {
-        self.halt.as_ref()
+    pub(super) fn halt_reason(&self) -> Option<&Failure> {
+        self.halt_reason.as_ref()
     }
 
     pub(super) fn has_backlog(&self, now: Instant) -> bool {
-        self.late_at.is_some_and(|at| now < at + LATE)
+        self.late_at.is_some_and(|at| now < at + BACKLOG_THRESHOLD)
     }
 
     pub(super) fn has_discarded(&self) -> bool {
@@ -73,7 +73,7 @@ impl Intake {
     }
 
     pub(super) fn start_lookahead(&mut self, cx: &Context<'_>) {
-        if self.lookahead.is_none() && self.halt.is_none() && !self.needs_reopen {
+        if self.lookahead.is_none() && self.halt_reason.is_none() && !self.needs_reopen {
             info!("the window is full during an outage; reading ahead to probe other destinations");
             self.lookahead = Some(Lookahead::new(cx));
             self.has_discarded = true;
@@ -94,8 +94,8 @@ impl Intake {
         if let Some(lookahead) = &self.lookahead {
             return cx.shutdown.is_running() && lookahead.wants_changes();
         }
-        let finishes_transaction = cx.shutdown.is_connected() && cx.marks.in_transaction();
-        self.halt.is_none()
+        let finishes_transaction = cx.shutdown.is_connected() && cx.acks.in_transaction();
+        self.halt_reason.is_none()
             && !self.needs_reopen
             && (cx.shutdown.is_running() || finishes_transaction)
     }
@@ -103,7 +103,7 @@ impl Intake {
     /// Handles the changes of a batch in order. If intake stops partway, the rest of the batch is discarded.
     pub(super) fn accept(&mut self, cx: &mut Context<'_>, parker: &mut Parker, batch: Batch) {
         if self.is_looking_ahead() {
-            return self.pass_over(cx, parker, batch);
+            return self.feed_lookahead(cx, parker, batch);
         }
         for change in batch.changes {
             if !self.wants_changes(cx) {
@@ -115,45 +115,46 @@ impl Intake {
                     self.transaction = transaction;
                     self.ordinal = ordinal;
                     let committed = Timestamp::from_micros(transaction.commit_time_micros);
-                    let is_late = cx.now.wall.seconds_since(committed) > LATE.as_secs_f64();
+                    let is_late =
+                        cx.now.wall.seconds_since(committed) > BACKLOG_THRESHOLD.as_secs_f64();
                     self.late_at = is_late.then_some(cx.now.instant);
                     cx.resending.on_transaction(transaction.id(), read_from);
-                    cx.marks.begin();
+                    cx.acks.begin_transaction();
                 }
                 Change::Event(event) => self.route(cx, parker, event, &batch.share),
                 // A backfill has read this part of the stream too. An event that it has settled is left out, unless the stream
                 // has sent an earlier event of the same key since. It is then repeated, so that the key ends on its newest event.
                 Change::Overlap { event, is_backfilled } => {
                     let key = cx.pipeline.router.ordering_key(&event);
-                    if is_backfilled && !cx.pipeline.repeated.contains(key) {
+                    if is_backfilled && !cx.pipeline.repeated_keys.contains(key) {
                         self.ordinal += 1;
                     } else if is_backfilled && parker.has_skipped() {
                         self.needs_reopen = true;
                         self.has_discarded = true;
                     } else {
-                        cx.pipeline.repeated.insert(key);
+                        cx.pipeline.repeated_keys.insert(key);
                         self.route(cx, parker, event, &batch.share);
                     }
                 }
                 Change::Commit(position) => {
-                    cx.marks.commit(position);
-                    reached(cx, parker, position);
+                    cx.acks.commit(position);
+                    on_position_reached(cx, parker, position);
                 }
                 Change::Progress(position) => {
-                    cx.marks.progress(position);
-                    reached(cx, parker, position);
+                    cx.acks.on_position(position);
+                    on_position_reached(cx, parker, position);
                 }
                 Change::Halt(failure) => {
                     let fix = failure.known_fix().unwrap_or("");
                     error!(%failure, fix, "halted: cannot read the next change");
-                    self.halt = Some(failure);
+                    self.halt_reason = Some(failure);
                 }
             }
         }
     }
 
     /// Shows the events to the lookahead, and ignores the positions.
-    fn pass_over(&mut self, cx: &mut Context<'_>, parker: &Parker, batch: Batch) {
+    fn feed_lookahead(&mut self, cx: &mut Context<'_>, parker: &Parker, batch: Batch) {
         let Some(lookahead) = &mut self.lookahead else { return };
         for change in batch.changes {
             match change {
@@ -169,7 +170,7 @@ impl Intake {
                     lookahead.on_event(cx, parker, routed, place, &batch.share);
                 }
                 Change::Commit(_) | Change::Progress(_) => {}
-                Change::Halt(_) => return lookahead.finish(),
+                Change::Halt(_) => return lookahead.stop_reading(),
             }
         }
     }
@@ -180,13 +181,13 @@ impl Intake {
         for change in batch.changes {
             match change {
                 Change::Progress(position) | Change::Commit(position)
-                    if !self.has_discarded && !cx.marks.in_transaction() =>
+                    if !self.has_discarded && !cx.acks.in_transaction() =>
                 {
-                    cx.marks.progress(position);
+                    cx.acks.on_position(position);
                 }
                 Change::Progress(position) | Change::Commit(position) => {
                     self.has_discarded = true;
-                    cx.marks.on_durable(position);
+                    cx.acks.on_durable(position);
                 }
                 _ => self.has_discarded = true,
             }
@@ -199,20 +200,20 @@ impl Intake {
         cx: &mut Context<'_>,
         parker: &mut Parker,
         event: OutboxEvent,
-        reservation: &Share,
+        reservation: &WindowReservation,
     ) {
         let pipeline = &mut *cx.pipeline;
         pipeline.metrics.events_received.inc();
         let place = Place::new(&self.transaction, self.ordinal);
         self.ordinal += 1;
         match pipeline.router.route(event, &self.transaction) {
-            Routed::Deliver(event) if sabotage::IS_POSSIBLE => {
+            Routed::Deliver(event) if sabotage::IS_COMPILED_IN => {
                 // A deliberate bug may replace the event with any number of events.
-                for event in self.saboteur.instead_of(event) {
-                    deliver(cx, parker, event, place, reservation);
+                for event in self.saboteur.tamper_with(event) {
+                    send_or_hold(cx, parker, event, place, reservation);
                 }
             }
-            Routed::Deliver(event) => deliver(cx, parker, event, place, reservation),
+            Routed::Deliver(event) => send_or_hold(cx, parker, event, place, reservation),
             Routed::Dropped(event, route) => {
                 pipeline.metrics.events_dropped.inc();
                 settle_dropped(cx, &event, Some(route));
@@ -222,7 +223,7 @@ impl Intake {
                 settle_dropped(cx, &event, None);
             }
             Routed::Undeliverable(event) => {
-                let number = cx.marks.event();
+                let number = cx.acks.register_event();
                 if parker.settle_if_stored(cx, number, place, event.id.as_bytes()) {
                     return;
                 }
@@ -245,21 +246,21 @@ impl Intake {
 }
 
 /// Records that the source has sent everything up to `position`.
-fn reached(cx: &mut Context<'_>, parker: &mut Parker, position: Position) {
+fn on_position_reached(cx: &mut Context<'_>, parker: &mut Parker, position: Position) {
     // A failure that has kept the relay halted across sessions is over once the stream passes its position.
     cx.pipeline.setback.take_if(|setback| setback.position < position);
     parker.on_position(position);
 }
 
 /// Numbers a routed event and queues it for its sink, unless it is already parked or has to wait.
-fn deliver(
+fn send_or_hold(
     cx: &mut Context<'_>,
     parker: &mut Parker,
     event: RoutedEvent,
     place: Place,
-    reservation: &Share,
+    reservation: &WindowReservation,
 ) {
-    let number = cx.marks.event();
+    let number = cx.acks.register_event();
     if parker.settle_if_stored(cx, number, place, &event.id) {
         return;
     }
@@ -281,9 +282,9 @@ fn deliver(
 fn settle_dropped(cx: &mut Context<'_>, event: &OutboxEvent, route: Option<RouteIndex>) {
     let why = if route.is_some() { "by its route" } else { "no route matches it" };
     let error_code = None;
-    cx.receipts.discarded(event, cx.now, || dropped_by(route, error_code));
+    cx.receipts.add_discarded(event, cx.now, || dropped_by(route, error_code));
     let no_destination = "";
-    cx.pipeline.journal.see(event, no_destination, SeenOutcome::Dropped, why);
-    let number = cx.marks.event();
-    cx.marks.settle(number);
+    cx.pipeline.journal.sample_event(event, no_destination, SampledOutcome::Dropped, why);
+    let number = cx.acks.register_event();
+    cx.acks.settle(number);
 }

@@ -56,12 +56,12 @@ pub struct Effects {
     /// When to send [`Input::Wake`].
     pub wake_at: Option<Instant>,
     /// Why the session is over, or `None` while it continues.
-    pub end: Option<End>,
+    pub end: Option<SessionEnd>,
 }
 
 /// Why a session is over.
 #[derive(Debug)]
-pub enum End {
+pub enum SessionEnd {
     /// The session has drained after [`Input::Stop`].
     Stopped,
     /// The session has drained so that a new one can start, for example because a topic's partition count has changed

@@ -13,17 +13,17 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::context::Context;
-use super::dispatch::Outgoing;
-use super::parking::{Parker, prefix_key, unroutable_key};
+use super::dispatch::SinkDispatcher;
+use super::parking::{Parker, message_prefix_key, unroutable_key};
 use super::unsettled::{Origin, Unsettled};
 use crate::outbox::Place;
 use crate::primitives::sabotage;
-use crate::primitives::window::Share;
+use crate::primitives::window::WindowReservation;
 use crate::routing::{Destination, Routed, RoutedEvent, SinkIndex};
 use crate::sink::Lane;
 
 /// Reading pauses while this many probes are outstanding.
-const MAX_PROBES: usize = 64;
+const MAX_OUTSTANDING_PROBES: usize = 64;
 /// Each target gets this many probes per [`PROBE_INTERVAL`]. One is not enough, because the event itself may be invalid.
 const PROBES_PER_TARGET: u8 = 3;
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
@@ -36,52 +36,54 @@ const MAX_KEYS: usize = 200_000;
 const STARVED_AFTER: Duration = Duration::from_secs(2);
 
 /// The unit that is probed, because it can fail on its own: a sink, a destination and, for Kafka, a partition.
-type Target = (SinkIndex, Destination, Option<Lane>);
+type ProbeTarget = (SinkIndex, Destination, Option<Lane>);
 
 #[derive(Debug)]
 pub(super) struct Lookahead {
     /// The sink and ordering key of every event that was read. The sink is `None` for an event without a route.
-    keys: HashSet<(Option<SinkIndex>, u64)>,
+    seen_keys: HashSet<(Option<SinkIndex>, u64)>,
     /// How many probes each target has been sent in the current interval.
-    targets: HashMap<Target, u8>,
+    probes_per_target: HashMap<ProbeTarget, u8>,
     /// At most one rejected probe per target, which is sent again in the next interval. No later event of its key may be a
     /// probe, so a target with a single key could otherwise never be probed again.
-    retries: Vec<(Target, Unsettled)>,
-    counted_since: Instant,
+    retries: Vec<(ProbeTarget, Unsettled)>,
+    interval_started_at: Instant,
     /// How many probes are queued or in flight. The count is exact after a tick, and an upper bound between ticks.
-    probes: usize,
+    outstanding_probes: usize,
     /// How many more events may be read. It starts at the store's capacity, because the next session can reach a healthy
     /// destination only by parking all the events before it.
     events_left: u64,
-    read_at: Instant,
+    last_read_at: Instant,
 }
 
 impl Lookahead {
     pub(super) fn new(cx: &Context<'_>) -> Self {
         Self {
-            keys: HashSet::new(),
-            targets: HashMap::new(),
+            seen_keys: HashSet::new(),
+            probes_per_target: HashMap::new(),
             retries: Vec::new(),
-            counted_since: cx.now.instant,
-            probes: 0,
+            interval_started_at: cx.now.instant,
+            outstanding_probes: 0,
             events_left: cx.pipeline.limits.parked.events,
-            read_at: cx.now.instant,
+            last_read_at: cx.now.instant,
         }
     }
 
     pub(super) fn wants_changes(&self) -> bool {
-        self.events_left > 0 && self.keys.len() < MAX_KEYS && self.probes < MAX_PROBES
+        self.events_left > 0
+            && self.seen_keys.len() < MAX_KEYS
+            && self.outstanding_probes < MAX_OUTSTANDING_PROBES
     }
 
     /// Whether the lookahead wants to read on, but the source seems to be waiting for window memory.
     pub(super) fn is_starved(&self, cx: &Context<'_>) -> bool {
         self.wants_changes()
             && cx.pipeline.is_out_of_memory()
-            && cx.now.instant >= self.read_at + STARVED_AFTER
+            && cx.now.instant >= self.last_read_at + STARVED_AFTER
     }
 
     /// Stops reading, because the source has halted. Rejected probes are still retried.
-    pub(super) fn finish(&mut self) {
+    pub(super) fn stop_reading(&mut self) {
         self.events_left = 0;
     }
 
@@ -92,7 +94,8 @@ impl Lookahead {
         parker: &Parker,
         rejected: Vec<Unsettled>,
     ) {
-        self.probes = cx.pipeline.dispatch.sinks().map(Outgoing::probes).sum();
+        self.outstanding_probes =
+            cx.pipeline.dispatch.sinks().map(SinkDispatcher::lookahead_probe_count).sum();
         for probe in rejected {
             let target = target_of(cx, &probe.event);
             let has_retry = self.retries.iter().any(|(known_target, _)| *known_target == target);
@@ -108,12 +111,12 @@ impl Lookahead {
         }
 
         // Tests can shorten the interval.
-        if cx.now.instant >= self.counted_since + PROBE_INTERVAL.min(sabotage::max_wait()) {
-            self.targets.clear();
-            self.counted_since = cx.now.instant;
+        if cx.now.instant >= self.interval_started_at + PROBE_INTERVAL.min(sabotage::max_wait()) {
+            self.probes_per_target.clear();
+            self.interval_started_at = cx.now.instant;
             for (target, probe) in std::mem::take(&mut self.retries) {
                 if is_unblocked(cx, parker, &probe.event, probe.place)
-                    && self.take_probe(cx, &probe.event)
+                    && self.try_reserve_probe(cx, &probe.event)
                 {
                     cx.send(probe);
                 } else {
@@ -130,24 +133,24 @@ impl Lookahead {
         parker: &Parker,
         routed: Routed,
         place: Place,
-        reservation: &Share,
+        reservation: &WindowReservation,
     ) {
         self.events_left = self.events_left.saturating_sub(1);
-        self.read_at = cx.now.instant;
+        self.last_read_at = cx.now.instant;
         match routed {
             Routed::Deliver(event) => {
                 let is_first_of_key =
-                    !self.follows_passed_event(&event) && is_unblocked(cx, parker, &event, place);
+                    !self.follows_seen_event(&event) && is_unblocked(cx, parker, &event, place);
                 if let Some(key) = event.ordering_key {
-                    self.keys.insert((Some(event.sink), key));
+                    self.seen_keys.insert((Some(event.sink), key));
                 }
-                if is_first_of_key && self.take_probe(cx, &event) {
+                if is_first_of_key && self.try_reserve_probe(cx, &event) {
                     cx.send(Unsettled::new(event, place, Origin::Probe, reservation.clone()));
                 }
             }
             Routed::Undeliverable(event) => {
                 if let Some(key) = unroutable_key(&event) {
-                    self.keys.insert((event.sink, key));
+                    self.seen_keys.insert((event.sink, key));
                 }
             }
             Routed::Dropped(..) | Routed::Unmatched(_) => {}
@@ -156,34 +159,35 @@ impl Lookahead {
 
     /// Whether an event that was read earlier must precede this one. Such an event has the same sink or no route. It also
     /// has the same key, or is an unreadable logical message with the same prefix, whose key could be any.
-    fn follows_passed_event(&self, event: &RoutedEvent) -> bool {
-        let mut keys = [event.ordering_key, prefix_key(event)].into_iter().flatten();
+    fn follows_seen_event(&self, event: &RoutedEvent) -> bool {
+        let mut keys = [event.ordering_key, message_prefix_key(event)].into_iter().flatten();
         keys.any(|key| {
-            self.keys.contains(&(None, key)) || self.keys.contains(&(Some(event.sink), key))
+            self.seen_keys.contains(&(None, key))
+                || self.seen_keys.contains(&(Some(event.sink), key))
         })
     }
 
     /// Counts a probe if the sink is reachable and the event's target has one left in this interval. Returns whether it did.
-    fn take_probe(&mut self, cx: &mut Context<'_>, event: &RoutedEvent) -> bool {
-        if cx.pipeline.dispatch.sink_mut(event.sink).is_away() {
+    fn try_reserve_probe(&mut self, cx: &mut Context<'_>, event: &RoutedEvent) -> bool {
+        if cx.pipeline.dispatch.sink_mut(event.sink).is_unreachable() {
             return false;
         }
-        let sent = self.targets.entry(target_of(cx, event)).or_default();
+        let sent = self.probes_per_target.entry(target_of(cx, event)).or_default();
         if *sent == PROBES_PER_TARGET {
             return false;
         }
         *sent += 1;
-        self.probes += 1;
+        self.outstanding_probes += 1;
         true
     }
 }
 
-fn target_of(cx: &mut Context<'_>, event: &RoutedEvent) -> Target {
+fn target_of(cx: &mut Context<'_>, event: &RoutedEvent) -> ProbeTarget {
     let partition = cx.pipeline.dispatch.sink_mut(event.sink).partition(event);
     (event.sink, event.destination.clone(), partition)
 }
 
 /// Whether the event can be sent without overtaking one that waits in parking, or that a resend holds back.
 fn is_unblocked(cx: &Context<'_>, parker: &Parker, event: &RoutedEvent, place: Place) -> bool {
-    parker.blocking_group(event, place).is_none() && cx.resending.held() == 0
+    parker.blocking_group(event, place).is_none() && cx.resending.held_count() == 0
 }

@@ -29,21 +29,21 @@ use foldhash::fast::FixedState;
 use tokio::time::Instant;
 
 use self::lane::LaneState;
-use crate::sink::{DeliveryId, Lane, Lanes, Pace};
+use crate::sink::{DeliveryId, Lane, LaneLimit, Pace};
 
 /// When `DeliveryQueue::deliveries` spans more IDs than this, its oldest delivery moves to `stragglers`.
-const SPAN: usize = 16 * 1024;
+const MAX_ID_SPAN: usize = 16 * 1024;
 
 /// The deliveries of one sink that are not settled, each with its event.
 #[derive(Debug)]
-pub struct Order<E> {
+pub struct DeliveryQueue<E> {
     /// The ID of the first entry of `deliveries`.
-    first: u64,
+    first_id: u64,
     /// Has one entry for each ID from `first_id` on. A settled delivery leaves `None`, which is dropped at the front.
     deliveries: VecDeque<Option<Delivery<E>>>,
     /// Old deliveries, by ID. They are kept apart so that a stuck one cannot make `deliveries` grow without limit.
-    late: BTreeMap<u64, Delivery<E>>,
-    unsettled: usize,
+    stragglers: BTreeMap<u64, Delivery<E>>,
+    unsettled_count: usize,
     lanes: HashMap<Lane, LaneState, FixedState>,
     /// Lanes that are paused, by the end of their pause.
     pauses: BTreeSet<(Instant, Lane)>,
@@ -52,7 +52,7 @@ pub struct Order<E> {
     /// Says whether the sink has temporarily restricted every lane to one event at a time.
     pace: Pace,
     /// How many events of one lane the sink normally accepts at once.
-    limits: Lanes,
+    lane_limit: LaneLimit,
 }
 
 /// One event that is queued or in flight. If the event is pushed again after it was settled here, that is a new delivery.
@@ -60,73 +60,73 @@ pub struct Order<E> {
 pub struct Delivery<E> {
     pub event: E,
     /// How often the sink has returned this delivery as failed. A reset does not count.
-    pub returns: u16,
+    pub failed_attempts: u16,
     pub lane: Lane,
-    stage: Stage,
+    state: DeliveryState,
 }
 
 impl<E> Delivery<E> {
     pub fn is_in_flight(&self) -> bool {
-        self.stage == Stage::Out
+        self.state == DeliveryState::InFlight
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum DeliveryState {
     /// The delivery is in its lane's queue.
     Waiting,
     /// Its lane has admitted the delivery, which may now be sent.
     Ready,
     /// The sink has taken the delivery.
-    Out,
+    InFlight,
 }
 
-impl<E> Order<E> {
-    pub fn new(lane_limit: Lanes) -> Self {
+impl<E> DeliveryQueue<E> {
+    pub fn new(lane_limit: LaneLimit) -> Self {
         Self {
-            first: 0,
+            first_id: 0,
             deliveries: VecDeque::new(),
-            late: BTreeMap::new(),
-            unsettled: 0,
+            stragglers: BTreeMap::new(),
+            unsettled_count: 0,
             lanes: HashMap::default(),
             pauses: BTreeSet::new(),
             ready: VecDeque::new(),
             pace: Pace::SlowStart,
-            limits: lane_limit,
+            lane_limit,
         }
     }
 
     /// Forgets everything but the pace. IDs are never reused, so a late report about a forgotten delivery has no effect.
     pub fn clear(&mut self) {
-        let first = self.first + self.deliveries.len() as u64;
-        *self = Self { first, pace: self.pace, ..Self::new(self.limits) };
+        let first = self.first_id + self.deliveries.len() as u64;
+        *self = Self { first_id: first, pace: self.pace, ..Self::new(self.lane_limit) };
     }
 
     /// Queues an event at the end of `lane`, and records whether that lane is open.
     pub fn push(&mut self, event: E, lane: Lane, is_lane_open: bool, now: Instant) -> DeliveryId {
-        let id = self.first + self.deliveries.len() as u64;
-        let delivery = Delivery { event, returns: 0, lane, stage: Stage::Waiting };
+        let id = self.first_id + self.deliveries.len() as u64;
+        let delivery = Delivery { event, failed_attempts: 0, lane, state: DeliveryState::Waiting };
         self.deliveries.push_back(Some(delivery));
-        self.unsettled += 1;
-        if self.deliveries.len() > SPAN
+        self.unsettled_count += 1;
+        if self.deliveries.len() > MAX_ID_SPAN
             && let Some(Some(straggler)) = self.deliveries.pop_front()
         {
-            self.late.insert(self.first, straggler);
-            self.first += 1;
-            self.trim();
+            self.stragglers.insert(self.first_id, straggler);
+            self.first_id += 1;
+            self.drop_settled_prefix();
         }
-        self.admit(id, lane, is_lane_open, now);
+        self.append_to_lane(id, lane, is_lane_open, now);
         DeliveryId(id)
     }
 
     /// Returns the next ready delivery with its lane and event, without removing it.
-    pub fn next(&self) -> Option<(DeliveryId, Lane, &E)> {
+    pub fn peek_ready(&self) -> Option<(DeliveryId, Lane, &E)> {
         let id = DeliveryId(*self.ready.front()?);
         self.get(id).map(|delivery| (id, delivery.lane, &delivery.event))
     }
 
     /// Groups the ready deliveries by lane, keeping each lane's order. The lanes that batching delays go last.
-    pub fn group_ready(&mut self, is_delayed: impl Fn(Lane) -> bool) {
+    pub fn group_ready_by_lane(&mut self, is_delayed: impl Fn(Lane) -> bool) {
         let mut ready = std::mem::take(&mut self.ready);
         let sort_key = |id: u64| {
             let lane = self.get(DeliveryId(id))?.lane;
@@ -145,9 +145,9 @@ impl<E> Order<E> {
 
     /// Records that the sink has taken the delivery that [`Self::peek_ready`] returned.
     #[cfg(any(test, feature = "internals"))]
-    pub fn sent(&mut self) {
+    pub fn record_next_sent(&mut self) {
         if let Some(id) = self.pop_ready() {
-            self.mark_sent(id);
+            self.record_sent(id);
         }
     }
 
@@ -157,9 +157,9 @@ impl<E> Order<E> {
         self.ready.pop_front().map(DeliveryId)
     }
 
-    pub fn mark_sent(&mut self, id: DeliveryId) {
+    pub fn record_sent(&mut self, id: DeliveryId) {
         if let Some(delivery) = self.get_mut(id.0) {
-            delivery.stage = Stage::Out;
+            delivery.state = DeliveryState::InFlight;
         }
     }
 
@@ -172,19 +172,19 @@ impl<E> Order<E> {
         now: Instant,
     ) -> Option<Delivery<E>> {
         let delivery = self.remove(id.0)?;
-        if delivery.stage == Stage::Ready {
+        if delivery.state == DeliveryState::Ready {
             self.ready.retain(|ready| *ready != id.0);
         }
         if let Some(lane) = self.lanes.get_mut(&delivery.lane) {
-            match delivery.stage {
-                Stage::Waiting => lane.waiting.retain(|waiting| *waiting != id.0),
-                Stage::Ready | Stage::Out => lane.admitted -= 1,
+            match delivery.state {
+                DeliveryState::Waiting => lane.waiting.retain(|waiting| *waiting != id.0),
+                DeliveryState::Ready | DeliveryState::InFlight => lane.admitted -= 1,
             }
             if acknowledged {
                 lane.last_ack = Some(now);
             }
         }
-        self.promote(delivery.lane, now);
+        self.admit_waiting(delivery.lane, now);
         Some(delivery)
     }
 
@@ -202,38 +202,39 @@ impl<E> Order<E> {
         let mut were_in_flight = 0;
         for id in self.ids() {
             let Some(delivery) = self.get_mut(id) else { continue };
-            if delivery.stage == Stage::Out {
+            if delivery.state == DeliveryState::InFlight {
                 were_in_flight += 1;
             }
-            delivery.stage = Stage::Waiting;
+            delivery.state = DeliveryState::Waiting;
             let lane = delivery.lane;
             self.lanes.entry(lane).or_default().waiting.push_back(id);
-            self.promote(lane, now);
+            self.admit_waiting(lane, now);
         }
         were_in_flight
     }
 
     /// Puts a failed delivery back into its lane, ahead of later ones, and pauses the lane until `until`. The lane's
     /// other deliveries in flight are not affected. Returns false, and does nothing, if the delivery was not in flight.
-    pub fn give_back(&mut self, id: DeliveryId, until: Instant) -> bool {
-        let Some(delivery) = self.get_mut(id.0).filter(|delivery| delivery.stage == Stage::Out)
+    pub fn requeue(&mut self, id: DeliveryId, until: Instant) -> bool {
+        let Some(delivery) =
+            self.get_mut(id.0).filter(|delivery| delivery.state == DeliveryState::InFlight)
         else {
             return false;
         };
-        delivery.stage = Stage::Waiting;
-        delivery.returns = delivery.returns.saturating_add(1);
+        delivery.state = DeliveryState::Waiting;
+        delivery.failed_attempts = delivery.failed_attempts.saturating_add(1);
         let lane = delivery.lane;
         let Some(state) = self.lanes.get_mut(&lane) else { return false };
-        state.take_back(id.0);
+        state.requeue(id.0);
 
-        if state.paused.is_none_or(|paused| paused < until) {
-            if let Some(earlier) = state.paused.replace(until) {
+        if state.paused_until.is_none_or(|paused| paused < until) {
+            if let Some(earlier) = state.paused_until.replace(until) {
                 self.pauses.remove(&(earlier, lane));
             }
             self.pauses.insert((until, lane));
         }
         if state.admitted > 0 {
-            self.call_back(lane);
+            self.demote_ready(lane);
         }
         true
     }
@@ -244,15 +245,15 @@ impl<E> Order<E> {
     }
 
     /// Ends the pauses that are over.
-    pub fn wake(&mut self, now: Instant) {
+    pub fn resume_due_lanes(&mut self, now: Instant) {
         while let Some((due, lane)) = self.pauses.first().copied()
             && due <= now
         {
             self.pauses.remove(&(due, lane));
             if let Some(state) = self.lanes.get_mut(&lane) {
-                state.paused = None;
+                state.paused_until = None;
             }
-            self.promote(lane, now);
+            self.admit_waiting(lane, now);
         }
     }
 
@@ -266,18 +267,19 @@ impl<E> Order<E> {
         let mut taken = Vec::new();
         let mut affected_lanes = BTreeSet::new();
         for id in self.ids() {
-            let Some(delivery) = self.get(DeliveryId(id)).filter(|it| it.stage != Stage::Out)
+            let Some(delivery) =
+                self.get(DeliveryId(id)).filter(|it| it.state != DeliveryState::InFlight)
             else {
                 continue;
             };
             let lane = delivery.lane;
-            let stage = delivery.stage;
-            let is_closed = self.lanes.get(&lane).is_some_and(|lane| lane.closed);
+            let stage = delivery.state;
+            let is_closed = self.lanes.get(&lane).is_some_and(|lane| lane.is_closed);
             if !is_selected(&delivery.event, is_closed) {
                 continue;
             }
             taken.extend(self.remove(id).map(|delivery| delivery.event));
-            if stage == Stage::Ready
+            if stage == DeliveryState::Ready
                 && let Some(state) = self.lanes.get_mut(&lane)
             {
                 state.admitted -= 1;
@@ -299,20 +301,20 @@ impl<E> Order<E> {
             if let Some(state) = self.lanes.get_mut(&lane) {
                 state.waiting = waiting;
             }
-            self.promote(lane, now);
+            self.admit_waiting(lane, now);
         }
         taken
     }
 
     /// Moves each unsent event of `lane` to the lane that `assign_lane` returns for it, along with whether that is open.
     /// An event that moves to another lane goes ahead of the later events that wait there.
-    pub fn relane(
+    pub fn reassign_lane(
         &mut self,
         lane: Lane,
         now: Instant,
         mut assign_lane: impl FnMut(&E) -> (Lane, bool),
     ) {
-        self.call_back(lane);
+        self.demote_ready(lane);
         let Some(state) = self.lanes.get_mut(&lane) else { return };
         let mut targets = BTreeSet::new();
         let mut merged_lanes = Vec::new();
@@ -324,16 +326,16 @@ impl<E> Order<E> {
             if is_new_target && self.lanes.get(&target).is_some_and(|it| !it.is_empty()) {
                 merged_lanes.push(target);
             }
-            self.admit(id, target, open, now);
+            self.append_to_lane(id, target, open, now);
         }
 
         // These lanes already had deliveries. Sorting by ID restores the order in which all of them were pushed.
         for merged in merged_lanes {
-            self.call_back(merged);
+            self.demote_ready(merged);
             if let Some(state) = self.lanes.get_mut(&merged) {
                 state.waiting.make_contiguous().sort_unstable();
             }
-            self.promote(merged, now);
+            self.admit_waiting(merged, now);
         }
     }
 
@@ -344,101 +346,102 @@ impl<E> Order<E> {
         self.ids().into_iter().map(DeliveryId).filter(is_wanted).collect()
     }
 
-    pub fn out(&self) -> Vec<DeliveryId> {
-        let is_in_flight =
-            |id: &DeliveryId| self.get(*id).is_some_and(|delivery| delivery.stage == Stage::Out);
+    pub fn in_flight_ids(&self) -> Vec<DeliveryId> {
+        let is_in_flight = |id: &DeliveryId| {
+            self.get(*id).is_some_and(|delivery| delivery.state == DeliveryState::InFlight)
+        };
         self.ids().into_iter().map(DeliveryId).filter(is_in_flight).collect()
     }
 
     /// Whether an event that satisfies `predicate` is in flight.
-    pub fn is_any_out(&self, predicate: impl Fn(&E) -> bool) -> bool {
-        let deliveries = self.late.values().chain(self.deliveries.iter().flatten());
+    pub fn is_any_in_flight(&self, predicate: impl Fn(&E) -> bool) -> bool {
+        let deliveries = self.stragglers.values().chain(self.deliveries.iter().flatten());
         deliveries
-            .filter(|delivery| delivery.stage == Stage::Out)
+            .filter(|delivery| delivery.state == DeliveryState::InFlight)
             .any(|delivery| predicate(&delivery.event))
     }
 
     /// The events that are queued or in flight, in order.
     pub fn events(&self) -> impl Iterator<Item = &E> {
-        let deliveries = self.late.values().chain(self.deliveries.iter().flatten());
+        let deliveries = self.stragglers.values().chain(self.deliveries.iter().flatten());
         deliveries.map(|delivery| &delivery.event)
     }
 
     /// How many deliveries are queued or in flight.
-    pub fn unsettled(&self) -> usize {
-        self.unsettled
+    pub fn unsettled_count(&self) -> usize {
+        self.unsettled_count
     }
 
     /// The delivery `id`, unless it is settled.
     pub fn get(&self, id: DeliveryId) -> Option<&Delivery<E>> {
-        match index(self.first, id.0) {
+        match index(self.first_id, id.0) {
             Some(index) => self.deliveries.get(index)?.as_ref(),
-            None => self.late.get(&id.0),
+            None => self.stragglers.get(&id.0),
         }
     }
 
     fn get_mut(&mut self, id: u64) -> Option<&mut Delivery<E>> {
-        match index(self.first, id) {
+        match index(self.first_id, id) {
             Some(index) => self.deliveries.get_mut(index)?.as_mut(),
-            None => self.late.get_mut(&id),
+            None => self.stragglers.get_mut(&id),
         }
     }
 
     fn remove(&mut self, id: u64) -> Option<Delivery<E>> {
-        let delivery = match index(self.first, id) {
+        let delivery = match index(self.first_id, id) {
             Some(index) => self.deliveries.get_mut(index)?.take()?,
-            None => self.late.remove(&id)?,
+            None => self.stragglers.remove(&id)?,
         };
-        self.unsettled -= 1;
-        self.trim();
+        self.unsettled_count -= 1;
+        self.drop_settled_prefix();
         Some(delivery)
     }
 
-    fn trim(&mut self) {
+    fn drop_settled_prefix(&mut self) {
         while self.deliveries.front().is_some_and(Option::is_none) {
             self.deliveries.pop_front();
-            self.first += 1;
+            self.first_id += 1;
         }
     }
 
     /// The IDs of all deliveries, in ascending order.
     fn ids(&self) -> Vec<u64> {
-        let deliveries = (self.first..).zip(&self.deliveries);
+        let deliveries = (self.first_id..).zip(&self.deliveries);
         let recent_ids = deliveries.filter_map(|(id, delivery)| delivery.as_ref().map(|_| id));
-        self.late.keys().copied().chain(recent_ids).collect()
+        self.stragglers.keys().copied().chain(recent_ids).collect()
     }
 
     /// Puts `id` last in `lane`, and makes it ready if there is room.
-    fn admit(&mut self, id: u64, lane: Lane, is_lane_open: bool, now: Instant) {
+    fn append_to_lane(&mut self, id: u64, lane: Lane, is_lane_open: bool, now: Instant) {
         let state = self.lanes.entry(lane).or_default();
-        state.closed = !is_lane_open;
+        state.is_closed = !is_lane_open;
         state.waiting.push_back(id);
-        self.promote(lane, now);
+        self.admit_waiting(lane, now);
     }
 
     /// Makes the waiting deliveries of `lane` ready, as far as it has room. An empty lane with a fixed limit is forgotten,
     /// because such a sink has a lane for every ordering key.
-    fn promote(&mut self, lane: Lane, now: Instant) {
+    fn admit_waiting(&mut self, lane: Lane, now: Instant) {
         let Some(state) = self.lanes.get_mut(&lane) else { return };
-        while state.has_room(self.pace, self.limits, now)
+        while state.has_room(self.pace, self.lane_limit, now)
             && let Some(id) = state.waiting.pop_front()
         {
-            let delivery = match index(self.first, id) {
+            let delivery = match index(self.first_id, id) {
                 Some(index) => self.deliveries.get_mut(index).and_then(Option::as_mut),
-                None => self.late.get_mut(&id),
+                None => self.stragglers.get_mut(&id),
             };
             let Some(delivery) = delivery else { continue };
-            delivery.stage = Stage::Ready;
+            delivery.state = DeliveryState::Ready;
             state.admitted += 1;
             self.ready.push_back(id);
         }
-        if state.is_empty() && matches!(self.limits, Lanes::Fixed(_)) {
+        if state.is_empty() && matches!(self.lane_limit, LaneLimit::Fixed(_)) {
             self.lanes.remove(&lane);
         }
     }
 
     /// Makes the ready deliveries of `lane` wait again. Those in flight are not affected.
-    fn call_back(&mut self, lane: Lane) {
+    fn demote_ready(&mut self, lane: Lane) {
         let is_in_lane =
             |id: &u64| self.get(DeliveryId(*id)).is_some_and(|delivery| delivery.lane == lane);
         let (demoted, ready): (VecDeque<u64>, _) = self.ready.iter().copied().partition(is_in_lane);
@@ -446,12 +449,12 @@ impl<E> Order<E> {
         // In reverse order, each is inserted at the front of the lane's queue.
         for id in demoted.into_iter().rev() {
             if let Some(delivery) = self.get_mut(id)
-                && delivery.stage == Stage::Ready
+                && delivery.state == DeliveryState::Ready
             {
-                delivery.stage = Stage::Waiting;
+                delivery.state = DeliveryState::Waiting;
             }
             if let Some(state) = self.lanes.get_mut(&lane) {
-                state.take_back(id);
+                state.requeue(id);
             }
         }
     }

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_overflow_ends_suppression_until_the_next_overlap() {
+    fn a_full_set_contains_every_key_until_the_overlap_ends() {
         let mut keys = RepeatedKeys::default();
         (1..=2 * MAX_KEYS as u64).for_each(|key| keys.insert(Some(key)));
         assert!(keys.contains(Some(0)) && keys.0.len() == MAX_KEYS);

@@ -35,13 +35,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::warn;
 
-pub(super) use self::convert::{prefix_key, unroutable_key};
+pub(super) use self::convert::{message_prefix_key, unroutable_key};
 use self::outage::OutageState;
 use self::rejection::FailureOrigin;
-use self::requests::PendingRequest;
+use self::requests::ActiveRequest;
 use super::context::Context;
-use super::dispatch::{Outcomes, Outgoing};
-use super::doubts::Doubts;
+use super::dispatch::{Outcomes, SinkDispatcher};
+use super::doubts::InDoubtEvents;
 use super::interface::Effects;
 use super::queues::{Flush, GroupId, LoadCapacity, QueueId, Queues};
 use super::resent;
@@ -50,9 +50,9 @@ use crate::outbox::{Place, Position};
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::backend::Storage;
-use crate::relay::parked::{Fate, ParkedTotals, Refusal};
-use crate::relay::report::journal::SeenOutcome;
-use crate::relay::store::{ParkReceipt, StoreAnswer, StoreJob};
+use crate::relay::parked::{ParkedState, ParkedTotals, Refusal};
+use crate::relay::report::journal::SampledOutcome;
+use crate::relay::store::{ParkOutcome, StoreAnswer, StoreJob};
 use crate::routing::{RoutedEvent, SinkIndex};
 
 /// Limits the warnings about waiting events that changed routes now drop.
@@ -66,14 +66,14 @@ pub(super) struct Parker {
     /// The store jobs that the current step has created.
     jobs: Vec<StoreJob>,
     /// Stored events that were permanently rejected. The next removal job turns them into dead letters.
-    dead: Vec<(Place, Refusal)>,
+    new_dead_letters: Vec<(Place, Refusal)>,
     /// The operator's request that is being served, or a refresh that the parker has requested itself.
-    request: Option<PendingRequest>,
+    request: Option<ActiveRequest>,
     /// The store must be read again, because it has given new dead letters their own queues, which `queues` lacks.
     must_reconcile: bool,
     /// Stored events that a broker may already have, so that skipping them may come too late. An earlier session may have
     /// transmitted them, or they were delivered while the skip was running.
-    stored_doubts: Doubts,
+    stored_in_doubt: InDoubtEvents,
     /// Something has changed that may allow a retry.
     may_retry: bool,
     /// An operator may have skipped events in this session.
@@ -107,10 +107,10 @@ impl Parker {
             queues: Queues::new(limits, capacity, cx.now.instant),
             storage,
             jobs: Vec::new(),
-            dead: Vec::new(),
+            new_dead_letters: Vec::new(),
             request: None,
             must_reconcile: false,
-            stored_doubts: convert::doubts(&content, start),
+            stored_in_doubt: convert::stored_events_in_doubt(&content, start),
             may_retry: true,
             has_skipped: false,
             deferred_tables,
@@ -140,8 +140,10 @@ impl Parker {
     }
 
     /// Counts all events in memory: those held here, those that a resend holds back, and those queued for a sink or in flight.
-    pub(super) fn unsettled(&self, cx: &Context<'_>) -> usize {
-        self.queues.held_count() + cx.resending.held() + cx.pipeline.dispatch.unsettled()
+    pub(super) fn unsettled_count(&self, cx: &Context<'_>) -> usize {
+        self.queues.held_count()
+            + cx.resending.held_count()
+            + cx.pipeline.dispatch.unsettled_count()
     }
 
     /// Whether `window.events` is reached. Events that were loaded from the store count toward at most half of it. They have a limit of
@@ -149,14 +151,14 @@ impl Parker {
     pub(super) fn is_at_event_limit(&self, cx: &Context<'_>) -> bool {
         let limit = cx.pipeline.limits.window_events;
         let uncounted = self.queues.loaded_count().saturating_sub(limit / 2);
-        self.unsettled(cx).saturating_sub(uncounted) >= limit
+        self.unsettled_count(cx).saturating_sub(uncounted) >= limit
     }
 
     /// Whether the window is half full, so that waiting events are stored without delay.
     pub(super) fn is_half_full(&self, cx: &Context<'_>) -> bool {
         let limits = &cx.pipeline.limits;
-        self.unsettled(cx) >= limits.window_events / 2
-            || cx.pipeline.window().held() >= limits.window_bytes / 2
+        self.unsettled_count(cx) >= limits.window_events / 2
+            || cx.pipeline.window().reserved_bytes() >= limits.window_bytes / 2
     }
 
     pub(super) fn is_window_full(&self, cx: &Context<'_>) -> bool {
@@ -178,7 +180,7 @@ impl Parker {
         let queues = &self.queues;
         self.has_store()
             && (queues.has_store_job()
-                || queues.delivered().len() > 0
+                || queues.rows_awaiting_removal().len() > 0
                 || queues.has_unwritten(self.outage_allowance(cx), cx.now.instant))
     }
 
@@ -201,8 +203,8 @@ impl Parker {
         id: &[u8],
     ) -> bool {
         let Some(barrier) = self.queues.replay.on_event(place, id) else { return false };
-        cx.marks.depends(number, barrier);
-        cx.marks.settle(number);
+        cx.acks.add_barrier(number, barrier);
+        cx.acks.settle(number);
         self.queues.keep_stored_row(number);
         true
     }
@@ -212,7 +214,8 @@ impl Parker {
         if self.queues.is_empty() {
             return None;
         }
-        let of_destination = || self.queues.groups.blocking(event.sink, &event.destination);
+        let of_destination =
+            || self.queues.groups.group_blocking_destination(event.sink, &event.destination);
         self.group_of_key(event, place).or_else(of_destination)
     }
 
@@ -222,7 +225,12 @@ impl Parker {
         // An event also waits for earlier ones that have no route, and for unreadable logical messages with its prefix.
         self.queues.group_of(id).or_else(|| {
             let ignored_queue = id;
-            self.queues.predecessor(ignored_queue, id, convert::prefix_key(event), place)
+            self.queues.predecessor_group(
+                ignored_queue,
+                id,
+                convert::message_prefix_key(event),
+                place,
+            )
         })
     }
 
@@ -236,10 +244,15 @@ impl Parker {
         let id = event.queue();
         let RoutedEvent { event: row, destination, .. } = &event.event;
         let no_reason = "";
-        cx.pipeline.journal.see(row, &destination.name(), SeenOutcome::Waits, no_reason);
+        cx.pipeline.journal.sample_event(
+            row,
+            &destination.name(),
+            SampledOutcome::Waits,
+            no_reason,
+        );
         self.queues.on_recalled(event.origin, event.place);
         let own_rejection = None;
-        let held = convert::held(cx, event, number, own_rejection, Fate::Parked);
+        let held = convert::to_held_event(cx, event, number, own_rejection, ParkedState::Parked);
         self.queues.hold_behind(id, held, group);
     }
 
@@ -254,9 +267,11 @@ impl Parker {
     /// Records that an event was delivered or discarded.
     fn settle(&mut self, cx: &mut Context<'_>, origin: Origin, place: Place) {
         match origin {
-            Origin::Live { number } | Origin::Held { number, .. } => self.settle_number(cx, number),
+            Origin::Live { number } | Origin::Held { number, .. } => {
+                self.settle_source_event(cx, number)
+            }
             // The source is not waiting for a stored event. A test can crash the process here, before the row is removed.
-            Origin::Stored { .. } => sabotage::die_at(Fault::DieWhileDraining),
+            Origin::Stored { .. } => sabotage::abort_if_active(Fault::DieWhileDraining),
             Origin::Resent(_) | Origin::Probe => {}
         }
         if origin.retry().is_some() {
@@ -266,8 +281,8 @@ impl Parker {
     }
 
     /// Settles an event from the source that was delivered or discarded, rather than stored.
-    fn settle_number(&mut self, cx: &mut Context<'_>, number: u64) {
-        cx.marks.settle(number);
+    fn settle_source_event(&mut self, cx: &mut Context<'_>, number: u64) {
+        cx.acks.settle(number);
         self.queues.schedule_copy_removal(number);
     }
 
@@ -279,15 +294,16 @@ impl Parker {
         for (origin, place) in outcomes.settled.drain(..) {
             self.settle(cx, origin, place);
         }
-        for destination in outcomes.took.drain(..) {
+        for destination in outcomes.accepting_destinations.drain(..) {
             self.queues.groups.clear_rejections(&destination);
         }
-        for (sink, name) in outcomes.freed.drain(..) {
+        for (sink, name) in outcomes.recovered_destinations.drain(..) {
             self.retry_destination(cx, sink, &name);
         }
 
-        let must_recall = std::mem::take(&mut outcomes.has_returns) || !outcomes.refused.is_empty();
-        for (event, failure, attempts) in outcomes.refused.drain(..) {
+        let must_recall =
+            std::mem::take(&mut outcomes.has_requeued_events) || !outcomes.rejected.is_empty();
+        for (event, failure, attempts) in outcomes.rejected.drain(..) {
             self.on_rejected(cx, event, failure, FailureOrigin::OwnAttempts(attempts));
         }
         if must_recall {
@@ -329,7 +345,9 @@ impl Parker {
                 self.queues.on_load_failed(cx.now.instant);
             }
             StoreAnswer::Removed { events, barrier } => self.on_removed(cx, events, barrier),
-            StoreAnswer::Asked(result) => effects.reply = self.complete_request(cx, result),
+            StoreAnswer::RequestApplied(result) => {
+                effects.reply = self.complete_request(cx, result)
+            }
             // The core handles these.
             StoreAnswer::Fenced(_) | StoreAnswer::Recorded | StoreAnswer::Durable(_) => return,
         }
@@ -338,16 +356,16 @@ impl Parker {
     }
 
     /// Settles the events that the store has written, behind the write's barrier, and starts the next write.
-    fn on_parked(&mut self, cx: &mut Context<'_>, receipt: &ParkReceipt) {
+    fn on_parked(&mut self, cx: &mut Context<'_>, receipt: &ParkOutcome) {
         let (settled, bytes) = self.queues.on_written(&receipt.missing, cx.now.instant);
         cx.pipeline.pressure.on_parked(ParkedTotals { events: settled.len() as u64, bytes });
         if let Some(first) = settled.iter().min()
             && let Some(barrier) = receipt.barrier
         {
-            cx.marks.depends(*first, barrier);
+            cx.acks.add_barrier(*first, barrier);
         }
         for number in settled {
-            cx.marks.settle(number);
+            cx.acks.settle(number);
         }
         self.write_held(cx, self.flush_mode(cx));
     }
@@ -371,7 +389,9 @@ impl Parker {
         self.advance_request(cx);
 
         self.queues.groups.remove_unused();
-        if self.queues.delivered().len() > 0 || self.queues.has_due_retry(cx.now.instant) {
+        if self.queues.rows_awaiting_removal().len() > 0
+            || self.queues.has_due_retry(cx.now.instant)
+        {
             self.may_retry = true;
         }
     }
@@ -380,7 +400,7 @@ impl Parker {
     fn flush_mode(&self, cx: &Context<'_>) -> Flush {
         // The source reads nothing more until its events are settled, and those of an unreachable sink are being evicted.
         let is_source_waiting = self.outage.is_source_exhausted
-            && cx.pipeline.dispatch.sinks().any(Outgoing::is_emptied);
+            && cx.pipeline.dispatch.sinks().any(SinkDispatcher::is_evicting);
         if cx.shutdown.is_stopping() {
             Flush::ForStop
         } else if self.has_request() {
@@ -402,7 +422,7 @@ impl Parker {
         if !events.is_empty() {
             let events = events
                 .into_iter()
-                .map(|(queue, event, state)| convert::parked(cx, queue, event, state));
+                .map(|(queue, event, state)| convert::to_parked_event(cx, queue, event, state));
             self.jobs.push(StoreJob::Park(events.collect()));
         }
     }
@@ -413,16 +433,16 @@ impl Parker {
             && let Some(places) = self.queues.begin_removal()
         {
             // A dead letter that is still to be sent to a dead-letter destination gets its own queue in the store.
-            if self.dead.iter().any(|(_, rejection)| rejection.letter.is_some()) {
+            if self.new_dead_letters.iter().any(|(_, rejection)| rejection.letter.is_some()) {
                 self.must_reconcile = true;
             }
-            self.jobs.push(StoreJob::Remove(places, std::mem::take(&mut self.dead)));
+            self.jobs.push(StoreJob::Remove(places, std::mem::take(&mut self.new_dead_letters)));
         }
     }
 
     /// Whether a job may change the store now. The store answers a request with its content, which is then compared with
     /// the queues, so nothing may be written between the request and its answer.
     fn may_write(&self) -> bool {
-        self.has_store() && !self.request.as_ref().is_some_and(PendingRequest::is_submitted)
+        self.has_store() && !self.request.as_ref().is_some_and(ActiveRequest::is_submitted)
     }
 }

@@ -12,13 +12,13 @@ use crate::config::{Config, OnHalt};
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::window::Window;
-use crate::relay::backend::Setback;
+use crate::relay::backend::RecurringFailure;
 use crate::relay::parked::ParkedTotals;
 use crate::relay::report::journal::Journal;
 use crate::routing::Router;
 
 /// In addition to the window, copies of held events may use the window's size divided by this.
-const HELD_DIVISOR: usize = 4;
+const HELD_WINDOW_DIVISOR: usize = 4;
 
 #[derive(Debug)]
 pub struct Pipeline {
@@ -26,7 +26,7 @@ pub struct Pipeline {
     pub dispatch: Dispatch,
     /// A failure at a certain position that keeps the relay halted across sessions. The core clears it once the stream has
     /// passed that position.
-    pub setback: Option<Setback>,
+    pub setback: Option<RecurringFailure>,
     /// Why the relay's only sink could not connect at startup. The core clears it once the sink reports its own state.
     pub startup_failure: Option<Failure>,
     /// Decides whether events are parked during an outage, to release the WAL.
@@ -37,11 +37,11 @@ pub struct Pipeline {
     /// Records recent events and notices for the web UI.
     pub(super) journal: Journal,
     /// The event IDs from `run --skip`. These events are discarded if they are undeliverable.
-    pub(super) skip: Vec<String>,
+    pub(super) skip_event_ids: Vec<String>,
     /// The memory for copies of held events, which would otherwise pin the whole buffer that they were read into.
     pub(super) held_window: Window,
     /// The keys whose events are sent again where the stream overlaps a backfill, so that each ends on its newest event.
-    pub(super) repeated: RepeatedKeys,
+    pub(super) repeated_keys: RepeatedKeys,
     window: Window,
 }
 
@@ -88,14 +88,14 @@ impl Pipeline {
             setback: None,
             startup_failure: None,
             pressure: WalPressure::default(),
-            repeated: RepeatedKeys::default(),
+            repeated_keys: RepeatedKeys::default(),
             router: Router::new(config),
-            held_window: Window::new(limits.window_bytes / HELD_DIVISOR),
+            held_window: Window::new(limits.window_bytes / HELD_WINDOW_DIVISOR),
             window: Window::new(limits.window_bytes),
             limits,
             metrics,
             journal,
-            skip: skip_event_ids,
+            skip_event_ids,
         }
     }
 
@@ -107,7 +107,7 @@ impl Pipeline {
     /// Whether the source may be unable to reserve another buffer. The window counts as full at seven eighths, because the
     /// remainder may be too small for a buffer.
     pub(super) fn is_out_of_memory(&self) -> bool {
-        self.window.held() >= self.limits.window_bytes - self.limits.window_bytes / 8
+        self.window.reserved_bytes() >= self.limits.window_bytes - self.limits.window_bytes / 8
     }
 
     /// Sets the metrics that show whether this instance is reading the source.

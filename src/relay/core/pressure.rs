@@ -25,11 +25,11 @@ use crate::relay::source::RetainedLog;
 use crate::routing::SinkIndex;
 
 /// Pressure begins only after an outage of this length, even if the lag already exceeds the budget. Most outages end sooner.
-const MIN_WAIT: Duration = Duration::from_secs(30);
+const MIN_OUTAGE_DURATION: Duration = Duration::from_secs(30);
 /// The state is discarded after this long without a session, because the outage may have ended under another instance.
 const MAX_SESSION_GAP: Duration = Duration::from_secs(60);
 /// The bytes of a stored row besides its event, including the indexes.
-const ROW_OVERHEAD: u64 = 600;
+const ROW_OVERHEAD_BYTES: u64 = 600;
 /// The cap is the released WAL divided by this. Without a cap, parking would fill the disk of a server that writes mostly
 /// events even sooner than the WAL does.
 const CAP_DIVISOR: u64 = 10;
@@ -49,16 +49,16 @@ pub(super) struct WalPressure {
     /// The allowance covers all events in memory, and the store has room.
     pub(super) fits_cap: bool,
     /// The end of the log when [`Self::try_abandon_lookahead`] last returned true.
-    reopened_at: Option<Position>,
+    lookahead_abandoned_at: Option<Position>,
 }
 
 #[derive(Debug)]
 struct PressurePeriod {
     /// The event that started the pressure.
     event: WaitingEvent,
-    began: Instant,
+    began_at: Instant,
     /// The confirmed position when the pressure began.
-    from: Position,
+    start_position: Position,
     /// What has been parked since then.
     parked: ParkedTotals,
 }
@@ -89,16 +89,16 @@ pub(super) struct ParkingDemand {
 
 /// Estimates how many bytes parking this event adds to the database.
 pub(super) fn parking_cost(event: &OutboxEvent) -> u64 {
-    event.tuple.size() as u64 + ROW_OVERHEAD
+    event.tuple.size() as u64 + ROW_OVERHEAD_BYTES
 }
 
 fn total_cost(totals: ParkedTotals) -> u64 {
-    totals.bytes + totals.events * ROW_OVERHEAD
+    totals.bytes + totals.events * ROW_OVERHEAD_BYTES
 }
 
 impl WalPressure {
     /// Whether events must be withdrawn from unavailable destinations.
-    pub(super) fn evicts(&self) -> bool {
+    pub(super) fn requires_eviction(&self) -> bool {
         self.allowance > 0
     }
 
@@ -106,11 +106,11 @@ impl WalPressure {
         if self.observed_at.is_some_and(|at| now > at + MAX_SESSION_GAP) {
             *self = Self::default();
         }
-        self.pause();
+        self.clear_allowance();
     }
 
     /// Withdraws the allowance until the next [`Self::update`], without ending the pressure.
-    pub(super) fn pause(&mut self) {
+    pub(super) fn clear_allowance(&mut self) {
         self.status = None;
         self.allowance = 0;
         self.fits_cap = false;
@@ -119,7 +119,7 @@ impl WalPressure {
     /// Ends the pressure if `has_recovered` says so, given the event that started it and the time at which it began. A lower
     /// lag does not end it, because the slot releases WAL only after repeated confirmations.
     pub(super) fn end_if(&mut self, has_recovered: impl FnOnce(&WaitingEvent, Instant) -> bool) {
-        if self.period.take_if(|period| has_recovered(&period.event, period.began)).is_some() {
+        if self.period.take_if(|period| has_recovered(&period.event, period.began_at)).is_some() {
             info!("WAL pressure has ended");
         }
     }
@@ -149,7 +149,7 @@ impl WalPressure {
         let lag = log.end.distance_from(confirmed);
         let outage_duration = known_outage.max(now - *since);
         // Tests can shorten the wait.
-        let has_waited = outage_duration >= MIN_WAIT.min(sabotage::max_wait());
+        let has_waited = outage_duration >= MIN_OUTAGE_DURATION.min(sabotage::max_wait());
         if lag > log.budget && has_waited && !sabotage::active(Fault::IgnoreWalBudget) {
             warn!(
                 lag,
@@ -159,8 +159,8 @@ impl WalPressure {
             );
             self.period = Some(PressurePeriod {
                 event,
-                began: now,
-                from: confirmed,
+                began_at: now,
+                start_position: confirmed,
                 parked: ParkedTotals::default(),
             });
         }
@@ -181,7 +181,7 @@ impl WalPressure {
             return;
         };
         let (start_position, parked) = match &self.period {
-            Some(period) => (period.from, period.parked),
+            Some(period) => (period.start_position, period.parked),
             None => (confirmed, ParkedTotals::default()),
         };
 
@@ -230,11 +230,11 @@ impl WalPressure {
 
     /// Decides whether to replace a session whose lookahead is running, and records it if so. Such a session cannot confirm
     /// anything, so it releases no WAL. A new session decodes the WAL again, so this happens at most once per budget of WAL.
-    pub(super) fn abandons_lookahead(&mut self, log: RetainedLog) -> bool {
+    pub(super) fn try_abandon_lookahead(&mut self, log: RetainedLog) -> bool {
         let is_due = self.fits_cap
-            && self.reopened_at.is_none_or(|at| log.end.distance_from(at) >= log.budget);
+            && self.lookahead_abandoned_at.is_none_or(|at| log.end.distance_from(at) >= log.budget);
         if is_due {
-            self.reopened_at = Some(log.end);
+            self.lookahead_abandoned_at = Some(log.end);
         }
         is_due
     }

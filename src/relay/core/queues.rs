@@ -49,7 +49,7 @@ pub use self::capacity::LoadCapacity;
 use self::catch_up::CatchUpObserver;
 use self::copies::StoredCopy;
 use self::groups::FailureGroups;
-pub use self::groups::{Cause, GroupId, behind};
+pub use self::groups::{Cause, GroupId, waiting_behind_failure};
 pub use self::held::HeldEvent;
 use self::held::HeldEvents;
 pub use self::key::QueueId;
@@ -58,8 +58,8 @@ pub use self::reconcile::StoredQueue;
 use self::replay::Replay;
 use self::retries::Retries;
 pub use self::retries::RetryId;
-use self::schedule::Budgets;
-pub use self::schedule::MAX_PROBES;
+use self::schedule::KeyRetryBudgets;
+pub use self::schedule::MAX_PROBES_PER_SINK;
 pub use self::schema_wait::SCHEMA_REFRESH;
 pub use self::writes::Flush;
 use self::writes::StoreWrites;
@@ -86,7 +86,7 @@ pub struct Queues {
     /// The retries that are running.
     retries: Retries,
     /// Limits the rate at which failing keys are retried.
-    budgets: Budgets,
+    budgets: KeyRetryBudgets,
     /// Limits the memory of loaded events.
     capacity: LoadCapacity,
     /// How many pages were loaded in this session for groups whose destination has recovered. It orders their turns.
@@ -127,7 +127,7 @@ impl Queues {
     }
 
     /// All held events, in no particular order.
-    pub fn held(&self) -> impl Iterator<Item = &HeldEvent> {
+    pub fn held_events(&self) -> impl Iterator<Item = &HeldEvent> {
         self.held.values().flat_map(|it| &it.events)
     }
 
@@ -156,8 +156,8 @@ impl Queues {
         let backoff = self.backoff(&cause, now);
         let group = self.groups.record_failure(cause, now);
         if let Some(key) = self.keys.get(&id).copied() {
-            let is_first = key.stored == 0
-                && self.head(id).is_some_and(|first_place| event.place < first_place);
+            let is_first = key.stored_count == 0
+                && self.first_place(id).is_some_and(|first_place| event.place < first_place);
             match key.state {
                 // A key belongs to the group of its first event's failure, so it moves to the new group.
                 KeyState::Waiting if is_first => {
@@ -177,7 +177,7 @@ impl Queues {
     }
 
     /// Holds a dead letter until it is stored. Its key continues.
-    pub fn hold_dead(&mut self, id: QueueId, event: HeldEvent) {
+    pub fn hold_dead_letter(&mut self, id: QueueId, event: HeldEvent) {
         // Without an ordering key, the event gets a queue of its own.
         let own_queue = QueueId::new(id.sink, None, event.place);
         self.push_held(own_queue, event);
@@ -204,7 +204,7 @@ impl Queues {
 
     /// The backoff of a key that has just failed with this cause.
     fn backoff(&self, cause: &Cause, now: Instant) -> KeyBackoff {
-        KeyBackoff::new(cause.age, cause.pauses(), self.ticks(now))
+        KeyBackoff::new(cause.age, cause.backoff_policy(), self.ticks(now))
     }
 
     /// Sets a key's state and group like [`Self::set_state`], but keeps its backoff.
@@ -217,7 +217,7 @@ impl Queues {
     /// Every change of state or group goes through here. The caller must have taken the key off its previous list.
     fn set_state(&mut self, id: QueueId, group: GroupId, state: KeyState, backoff: KeyBackoff) {
         if let Some(key) = self.keys.get_mut(&id) {
-            self.groups.get_mut(key.group).keys -= 1;
+            self.groups.get_mut(key.group).key_count -= 1;
             key.group = group;
             key.state = state;
             key.backoff = backoff;
@@ -225,14 +225,14 @@ impl Queues {
             // `Place::MAX` means that the key has no page to load.
             self.keys.insert(
                 id,
-                BlockedKey { state, group, backoff, stored: 0, next_stored: Place::MAX },
+                BlockedKey { state, group, backoff, stored_count: 0, next_page_start: Place::MAX },
             );
         }
 
         let group = self.groups.get_mut(group);
-        group.keys += 1;
+        group.key_count += 1;
         match state {
-            KeyState::Waiting => group.waiting.list(backoff).push_back(id),
+            KeyState::Waiting => group.waiting.list_for(backoff).push_back(id),
             KeyState::Due => self.due.push_back(id),
             KeyState::Stale => self.stale.push(id),
             _ => {}
@@ -240,7 +240,7 @@ impl Queues {
     }
 
     /// Takes these keys off the lists of their states, in one pass.
-    fn unlist(&mut self, ids: &[QueueId]) {
+    fn remove_from_lists(&mut self, ids: &[QueueId]) {
         if ids.is_empty() {
             return;
         }
@@ -255,7 +255,7 @@ impl Queues {
     /// Removes a key that is on no list and has no stored events, and returns its held events.
     fn unblock(&mut self, id: QueueId) -> VecDeque<HeldEvent> {
         if let Some(key) = self.keys.remove(&id) {
-            self.groups.get_mut(key.group).keys -= 1;
+            self.groups.get_mut(key.group).key_count -= 1;
         }
         let events = self.held.remove(&id).unwrap_or_default().events;
         self.held_count -= events.len();
@@ -265,8 +265,8 @@ impl Queues {
     /// Applies `change` to a key's record of its stored events, and adjusts the total of parked events to match.
     fn update_stored(&mut self, id: QueueId, change: impl FnOnce(&mut BlockedKey)) {
         let Some(key) = self.keys.get_mut(&id) else { return };
-        self.store.parked -= u64::from(key.stored);
+        self.store.parked_events -= u64::from(key.stored_count);
         change(key);
-        self.store.parked += u64::from(key.stored);
+        self.store.parked_events += u64::from(key.stored_count);
     }
 }

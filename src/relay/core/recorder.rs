@@ -22,14 +22,14 @@ use crate::routing::{Destination, RouteIndex, RoutedEvent};
 use crate::sink::{ClusterIdentity, RecordOffset};
 
 /// The longest interval between two writes of receipts. It also bounds the duplicates after a crash.
-const INTERVAL: Duration = Duration::from_millis(250);
+const MAX_WRITE_INTERVAL: Duration = Duration::from_millis(250);
 /// The write interval at the start of a session. It is short, so that a relay in a crash loop still confirms what it
 /// has sent. It grows by an eighth with each write.
-const FIRST_INTERVAL: Duration = Duration::from_millis(20);
+const INITIAL_WRITE_INTERVAL: Duration = Duration::from_millis(20);
 /// This many receipts are written without waiting for the interval.
-const FULL_BATCH: usize = 5000;
+const EARLY_WRITE_RECEIPTS: usize = 5000;
 /// With this many unwritten receipts, the relay stops reading.
-const MAX_PENDING: usize = 200_000;
+const MAX_PENDING_RECEIPTS: usize = 200_000;
 
 #[derive(Debug)]
 pub(super) struct Recorder {
@@ -43,7 +43,7 @@ pub(super) struct Recorder {
     next_write: Instant,
     interval: Duration,
     /// The disposition of the latest acknowledged event. It is overwritten in place to avoid allocations per event.
-    delivery: Disposition,
+    disposition_buffer: Disposition,
 }
 
 impl Recorder {
@@ -56,14 +56,14 @@ impl Recorder {
             writes: VecDeque::new(),
             recorded: start,
             next_write: now,
-            interval: FIRST_INTERVAL,
-            delivery,
+            interval: INITIAL_WRITE_INTERVAL,
+            disposition_buffer: delivery,
         }
     }
 
     /// Adds a receipt for an event, or its dead letter, that a broker has acknowledged. `created` is the row's creation
     /// time, if the caller knows it. `cluster` and `record` say where Kafka stored the event.
-    pub(super) fn acknowledged(
+    pub(super) fn add_acknowledged(
         &mut self,
         event: &RoutedEvent,
         created: Option<Timestamp>,
@@ -79,7 +79,7 @@ impl Recorder {
         // The receipt omits RabbitMQ's routing key, which can differ for every event, so that events share a disposition.
         let (Destination::Topic(name) | Destination::Exchange { exchange: name, .. }) =
             &event.destination;
-        let disposition = &mut self.delivery;
+        let disposition = &mut self.disposition_buffer;
         disposition.outcome = match event.route {
             RouteIndex::DEAD_LETTER => FinalOutcome::DeadLettered,
             _ => FinalOutcome::Delivered,
@@ -96,7 +96,7 @@ impl Recorder {
     }
 
     /// Adds a receipt for an event that will not be delivered. `disposition` is called only if receipts are enabled.
-    pub(super) fn discarded(
+    pub(super) fn add_discarded(
         &mut self,
         event: &OutboxEvent,
         now: Now,
@@ -129,7 +129,9 @@ impl Recorder {
         }
 
         let is_due = self.writes.is_empty()
-            && (is_draining || now >= self.next_write || self.pending.count() >= FULL_BATCH);
+            && (is_draining
+                || now >= self.next_write
+                || self.pending.count() >= EARLY_WRITE_RECEIPTS);
         if self.pending.count() > 0 && (is_due || first_removal.is_some()) {
             let batches: Arc<[_]> = std::mem::take(&mut self.pending).into_batches().into();
             jobs.insert(
@@ -138,7 +140,7 @@ impl Recorder {
             );
             self.writes.push_back((batches, settled));
             self.next_write = now + self.interval;
-            self.interval = (self.interval + self.interval / 8).min(INTERVAL);
+            self.interval = (self.interval + self.interval / 8).min(MAX_WRITE_INTERVAL);
         }
 
         // With no receipt pending, `settled` waits only for the newest write, if there is one.
@@ -168,7 +170,7 @@ impl Recorder {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.pending.count() >= MAX_PENDING
+        self.pending.count() >= MAX_PENDING_RECEIPTS
     }
 
     /// Returns the receipts that are not known to be stored: those of unanswered writes, and the pending ones.
@@ -202,7 +204,7 @@ mod tests {
     use super::*;
 
     /// Adds receipts at a steady rate, with a store that answers immediately. Returns the time of each write in ms.
-    fn writes(receipts_per_ms: usize, duration_ms: u64) -> Vec<u64> {
+    fn write_times_ms(receipts_per_ms: usize, duration_ms: u64) -> Vec<u64> {
         let start = Instant::now();
         let position = Position::default();
         let mut recorder = Recorder::new(true, position, start);
@@ -217,7 +219,7 @@ mod tests {
                     ("s", "t"),
                     key,
                     created,
-                    &recorder.delivery,
+                    &recorder.disposition_buffer,
                     Timestamp::from_micros(0),
                 );
             }
@@ -235,10 +237,10 @@ mod tests {
     #[test]
     fn writes_are_frequent_only_at_the_start_and_in_a_backlog() {
         // The first two intervals are 20 ms and 22.5 ms.
-        assert_eq!(writes(1, 50), [0, 20, 43]);
+        assert_eq!(write_times_ms(1, 50), [0, 20, 43]);
         // In the fifth second, the interval has reached its maximum of 250 ms.
-        assert_eq!(writes(1, 5000).iter().filter(|at| **at >= 4000).count(), 4);
+        assert_eq!(write_times_ms(1, 5000).iter().filter(|at| **at >= 4000).count(), 4);
         // At 1,000 receipts per ms, `EARLY_WRITE_RECEIPTS` triggers a write every 5 ms.
-        assert_eq!(writes(1000, 12), [0, 5, 10]);
+        assert_eq!(write_times_ms(1000, 12), [0, 5, 10]);
     }
 }

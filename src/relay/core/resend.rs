@@ -14,7 +14,7 @@ use super::resent;
 use super::unsettled::{Origin, Unsettled};
 use crate::outbox::Place;
 use crate::primitives::failure::Failure;
-use crate::primitives::window::Share;
+use crate::primitives::window::WindowReservation;
 use crate::relay::resend::{
     FailedAttempt, ResendOrder, ResendOutcome, ResendPage, ResendRejection, ResendReport,
     ResendResult, ResendTicket, ResentEvent, WatchRequest, WatchedKeys,
@@ -40,7 +40,9 @@ pub(super) fn execute(cx: &mut Context<'_>, parker: &mut Parker, order: ResendOr
 
             let held = cx.resending.watch(keys);
             parker.release_live(cx, held);
-            reply.send(WatchedKeys { recent: cx.resending.recent_transactions(), parked }).ok();
+            reply
+                .send(WatchedKeys { recent_xids: cx.resending.recent_transactions(), parked })
+                .ok();
         }
         ResendOrder::Send(page) => send_page(cx, parker, page),
     }
@@ -53,7 +55,7 @@ fn send_page(cx: &mut Context<'_>, parker: &mut Parker, mut page: ResendPage) {
     }
     for event in std::mem::take(&mut page.events) {
         cx.resending.reporter.on_accepted(event.ticket);
-        route(cx, parker, &page, event);
+        route_and_send(cx, parker, &page, event);
     }
 
     // All known rows of these keys have been sent, so the resender needs their noted live events next.
@@ -70,7 +72,7 @@ fn send_page(cx: &mut Context<'_>, parker: &mut Parker, mut page: ResendPage) {
 }
 
 /// Routes a resent event and sends it. If it cannot be sent, its outcome is reported immediately.
-fn route(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, event: ResentEvent) {
+fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, event: ResentEvent) {
     let ResentEvent { ticket, event, transaction, is_omitted } = event;
     let key = cx.pipeline.router.ordering_key(&event);
     let discarded = || {
@@ -81,32 +83,39 @@ fn route(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, event: Resent
     // The arms that do not return yield the details of a rejection.
     let (rejection, failure, destination) = match cx.pipeline.router.route(event, &transaction) {
         // The event gets a header with the time of the resend request, and any other destination that was requested.
-        Routed::Deliver(event) => match event.again(&page.asked_at, page.to.as_ref()) {
-            // An omitted event is routed only to learn which destination lacks it.
-            Some(event) if is_omitted => (
-                ResendRejection::Other,
-                Failure::definite("this resend has already failed for the event or its key"),
-                Some(event.destination.name().into_owned()),
-            ),
-            Some(event) => {
-                // A resent event has no position in the stream, and reserves no window space.
-                let place = Place::new(&transaction, cx.resending.next_number());
-                let event = Unsettled::new(event, place, Origin::Resent(ticket), Share::default());
-                send(cx, parker, ticket, event);
-                return;
+        Routed::Deliver(event) => {
+            match event.into_resent(&page.requested_at, page.redirect_to.as_ref()) {
+                // An omitted event is routed only to learn which destination lacks it.
+                Some(event) if is_omitted => (
+                    ResendRejection::Other,
+                    Failure::definite("this resend has already failed for the event or its key"),
+                    Some(event.destination.name().into_owned()),
+                ),
+                Some(event) => {
+                    // A resent event has no position in the stream, and reserves no window space.
+                    let place = Place::new(&transaction, cx.resending.next_number());
+                    let event = Unsettled::new(
+                        event,
+                        place,
+                        Origin::Resent(ticket),
+                        WindowReservation::default(),
+                    );
+                    send(cx, parker, ticket, event);
+                    return;
+                }
+                None => {
+                    let reason = "an event cannot be redirected between an exchange and a topic, subject or path";
+                    (ResendRejection::Discarded, Failure::definite(reason), None)
+                }
             }
-            None => {
-                let reason = "an event cannot be redirected between an exchange and a topic, subject or path";
-                (ResendRejection::Discarded, Failure::definite(reason), None)
-            }
-        },
+        }
         Routed::Dropped(event, route) => {
             cx.receipts
-                .discarded(&event, cx.now, || dropped_by(Some(route), /* reason */ None));
+                .add_discarded(&event, cx.now, || dropped_by(Some(route), /* reason */ None));
             discarded()
         }
         Routed::Unmatched(event) => {
-            cx.receipts.discarded(&event, cx.now, || {
+            cx.receipts.add_discarded(&event, cx.now, || {
                 dropped_by(/* route */ None, /* reason */ None)
             });
             discarded()
@@ -130,14 +139,14 @@ fn route(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, event: Resent
         }
         Routed::Undeliverable(event) => {
             // An earlier schema may have accepted the event, whatever the route does with it now.
-            let error_code = event.word;
+            let error_code = event.code;
             let rejection = if SCHEMA_CODES.contains(&error_code) {
                 ResendRejection::SchemaViolation
             } else {
-                resent::rejection(cx, event.route, &event.reason)
+                resent::classify_rejection(cx, event.route, &event.reason)
             };
             // The route's destination does not apply if the resend is redirected.
-            let is_destination_known = !event.destination.is_empty() && page.to.is_none();
+            let is_destination_known = !event.destination.is_empty() && page.redirect_to.is_none();
             (rejection, event.reason, is_destination_known.then_some(event.destination))
         }
     };
@@ -159,12 +168,12 @@ fn send(cx: &mut Context<'_>, parker: &Parker, ticket: ResendTicket, event: Unse
     // A group consists of the held and parked events that wait for the same cause.
     let groups = &parker.queues().groups;
     let routed = &event.event;
-    if let Some(group) = groups.blocking(routed.sink, &routed.destination)
+    if let Some(group) = groups.group_blocking_destination(routed.sink, &routed.destination)
         && let Some(cause) = groups.cause(group)
     {
         let attempt =
             FailedAttempt { failure: cause.failure.clone(), healthy_at: None, is_blocked: true };
-        resent::report(cx, ticket, &event, ResendResult::Failed(attempt));
+        resent::report_undelivered(cx, ticket, &event, ResendResult::Failed(attempt));
     } else if parker.blocking_group(routed, event.place).is_some()
         || cx.resending.reporter.must_withhold(ticket, routed.ordering_key)
     {

@@ -29,25 +29,25 @@ use crate::routing::RoutedEvent;
 
 /// How many streamed transaction IDs are remembered. The stream can deliver a transaction before queries see it, but
 /// each database connection has at most one transaction in that state.
-const MAX_RECENT: usize = 10_000;
+const MAX_RECENT_TRANSACTIONS: usize = 10_000;
 /// A key starts to hold its live events only if at most this many noted events remain to be resent.
-const MAX_NOTED_AT_END: usize = 500;
+const MAX_NOTED_EVENTS_FOR_HOLD: usize = 500;
 /// The limit on the noted events of all keys, which bounds the memory of a slow resend with busy keys.
-const MAX_NOTED: usize = 50_000;
+const MAX_NOTED_EVENTS: usize = 50_000;
 /// How long a key may hold its live events.
 const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub struct Resending {
     /// The IDs of the latest streamed transactions. A session that reads tables has none.
-    recent: VecDeque<u32>,
+    recent_xids: VecDeque<u32>,
     /// The watched keys, by the hash of the ordering key.
     watched: HashMap<u64, WatchedKey, FixedState>,
     pub reporter: ResendReporter,
     /// The last number that `next_number` returned.
     sequence: u32,
-    held: usize,
-    noted: usize,
+    held_count: usize,
+    noted_count: usize,
     /// Whether `MAX_NOTED_EVENTS` was exceeded. Events are then no longer noted, so no key can end until the next `watch`.
     has_overflowed: bool,
 }
@@ -66,19 +66,19 @@ impl Resending {
         if read_from == ReadFrom::Table && !sabotage::active(Fault::AwaitPolledXids) {
             return;
         }
-        if self.recent.len() == MAX_RECENT {
-            self.recent.pop_front();
+        if self.recent_xids.len() == MAX_RECENT_TRANSACTIONS {
+            self.recent_xids.pop_front();
         }
-        self.recent.push_back(xid);
+        self.recent_xids.push_back(xid);
     }
 
     pub fn recent_transactions(&self) -> Vec<u32> {
-        self.recent.iter().copied().collect()
+        self.recent_xids.iter().copied().collect()
     }
 
     /// Returns the number of live events that are held, over all keys.
-    pub fn held(&self) -> usize {
-        self.held
+    pub fn held_count(&self) -> usize {
+        self.held_count
     }
 
     /// Replaces the watched keys, and returns the events that were held. A key that stays watched keeps its noted
@@ -91,14 +91,14 @@ impl Resending {
         }
         self.watched =
             keys.into_iter().map(|key| (key, earlier.remove(&key).unwrap_or_default())).collect();
-        self.noted = self.watched.values().map(|it| it.noted.len()).sum();
+        self.noted_count = self.watched.values().map(|it| it.noted.len()).sum();
         held
     }
 
     /// Stops watching a key, forgets its noted events, and returns the events that it held.
     pub fn unwatch(&mut self, key: u64) -> Vec<Unsettled> {
         let held = self.release_key(Some(key));
-        self.noted -= self.watched.remove(&key).map_or(0, |it| it.noted.len());
+        self.noted_count -= self.watched.remove(&key).map_or(0, |it| it.noted.len());
         held
     }
 
@@ -114,11 +114,11 @@ impl Resending {
             && let Some(watched) = self.watched.get_mut(&key)
         {
             let id = String::from_utf8_lossy(id).into_owned();
-            let is_streaming = !self.recent.is_empty();
+            let is_streaming = !self.recent_xids.is_empty();
             let xid = is_streaming.then(|| transaction.id());
             watched.noted.push(NotedEvent { id, xid });
-            self.noted += 1;
-            self.has_overflowed = self.noted > MAX_NOTED;
+            self.noted_count += 1;
+            self.has_overflowed = self.noted_count > MAX_NOTED_EVENTS;
         }
     }
 
@@ -129,7 +129,7 @@ impl Resending {
         let Some(watched) = watched else { return Some(event) };
         if let Some((_, held)) = &mut watched.held {
             held.push(event);
-            self.held += 1;
+            self.held_count += 1;
             return None;
         }
         self.note(&event.event);
@@ -150,12 +150,12 @@ impl Resending {
         };
 
         let noted = std::mem::take(&mut watched.noted);
-        self.noted -= noted.len();
+        self.noted_count -= noted.len();
         if noted.is_empty() || sabotage::active(Fault::EndStale) {
             return (Some(Vec::new()), self.release_key(Some(key)));
         }
 
-        if noted.len() <= MAX_NOTED_AT_END {
+        if noted.len() <= MAX_NOTED_EVENTS_FOR_HOLD {
             watched.held.get_or_insert((now, Vec::new()));
         }
         (Some(noted), Vec::new())
@@ -168,7 +168,7 @@ impl Resending {
 
     /// Ends the holds that have timed out, and returns their events. Does nothing while no event is held.
     pub fn release_overdue(&mut self, now: Instant) -> Vec<Unsettled> {
-        let has_held = self.held > 0;
+        let has_held = self.held_count > 0;
         self.release_if(|since| has_held && now - since >= HOLD_TIMEOUT)
     }
 
@@ -190,7 +190,7 @@ impl Resending {
 
     /// Notes events that were held, and returns them in commit order.
     fn release(&mut self, mut events: Vec<Unsettled>) -> Vec<Unsettled> {
-        self.held -= events.len();
+        self.held_count -= events.len();
         events.sort_by_key(|event| event.origin.number());
         for event in &events {
             self.note(&event.event);
@@ -208,8 +208,8 @@ impl Resending {
     #[cfg(feature = "internals")]
     pub fn check_invariants(&self, origins: &[super::unsettled::Origin]) {
         let held = self.watched.values().flat_map(|it| &it.held).flat_map(|(_, events)| events);
-        assert_eq!(self.held, held.count());
-        assert_eq!(self.noted, self.watched.values().flat_map(|it| &it.noted).count());
+        assert_eq!(self.held_count, held.count());
+        assert_eq!(self.noted_count, self.watched.values().flat_map(|it| &it.noted).count());
         assert_eq!(self.reporter.in_flight(), origins.iter().filter_map(|it| it.ticket()).count());
     }
 }

@@ -45,14 +45,14 @@ pub(super) fn on_failure(
     event: &Unsettled,
     failure: Failure,
 ) {
-    let result = if failure.is_of_event() {
-        ResendResult::Rejected(rejection(cx, Some(event.event.route), &failure), failure)
+    let result = if failure.is_caused_by_event() {
+        ResendResult::Rejected(classify_rejection(cx, Some(event.event.route), &failure), failure)
     } else {
         let healthy_at =
             cx.pipeline.dispatch.sink_mut(event.event.sink).breakers.healthy_at(&event.event);
         ResendResult::Failed(FailedAttempt { failure, healthy_at, is_blocked: false })
     };
-    report(cx, ticket, event, result);
+    report_undelivered(cx, ticket, event, result);
 }
 
 /// Reports that an event was not sent, because its key is paused or has held or parked events.
@@ -63,7 +63,7 @@ pub(super) fn on_blocked(
     event: &Unsettled,
 ) {
     if cx.resending.reporter.must_withhold(ticket, event.event.ordering_key) {
-        return report(cx, ticket, event, ResendResult::Withheld);
+        return report_undelivered(cx, ticket, event, ResendResult::Withheld);
     }
 
     if parker.waits_behind_outage(cx, event) {
@@ -73,11 +73,11 @@ pub(super) fn on_blocked(
         .fix(format!("the resend then continues automatically; `{STATUS}` shows their progress"));
         // Without `healthy_at`, the attempt does not count against the key.
         let attempt = FailedAttempt { failure, healthy_at: None, is_blocked: true };
-        return report(cx, ticket, event, ResendResult::Failed(attempt));
+        return report_undelivered(cx, ticket, event, ResendResult::Failed(attempt));
     }
 
     let sink = cx.pipeline.dispatch.sink_mut(event.event.sink);
-    let is_healthy = !sink.is_away() && sink.breakers.why_open(&event.event, None).is_none();
+    let is_healthy = !sink.is_unreachable() && sink.breakers.why_open(&event.event, None).is_none();
     let failure = Failure::transient(
         "an ordering key being resent has parked events, which must be delivered first",
     )
@@ -87,17 +87,21 @@ pub(super) fn on_blocked(
         healthy_at: is_healthy.then_some(cx.now.instant),
         is_blocked: true,
     };
-    report(cx, ticket, event, ResendResult::Failed(attempt));
+    report_undelivered(cx, ticket, event, ResendResult::Failed(attempt));
 }
 
 /// Classifies a rejection. It is `Discarded` if the route's policy would drop or dead-letter the event for this failure.
-pub(super) fn rejection(
+pub(super) fn classify_rejection(
     cx: &Context<'_>,
     route: Option<RouteIndex>,
     failure: &Failure,
 ) -> ResendRejection {
-    let policy = cx.pipeline.router.refused(route);
-    if policy.gives_up(failure) { ResendRejection::Discarded } else { ResendRejection::Other }
+    let policy = cx.pipeline.router.rejection_policy(route);
+    if policy.drops_or_dead_letters(failure) {
+        ResendRejection::Discarded
+    } else {
+        ResendRejection::Other
+    }
 }
 
 /// Whether the receivers of `sink`, or with `None` of any sink, may discard a repeated event. Those of webhooks and
@@ -109,7 +113,7 @@ pub(super) fn may_deduplicate(cx: &Context<'_>, sink: Option<SinkIndex>) -> bool
 }
 
 /// Reports the outcome of a resent event that was not acknowledged.
-pub(super) fn report(
+pub(super) fn report_undelivered(
     cx: &mut Context<'_>,
     ticket: ResendTicket,
     event: &Unsettled,
@@ -119,7 +123,7 @@ pub(super) fn report(
     let outcome = ResendOutcome {
         destination: Some(event.destination.name().into_owned()),
         // A sink's doubts are the events that it has transmitted without learning the outcome.
-        may_have_arrived: cx.pipeline.dispatch.sink_mut(event.sink).doubts.contains(*place),
+        may_have_arrived: cx.pipeline.dispatch.sink_mut(event.sink).in_doubt.contains(*place),
         // A key continues past a rejected event, unless the receiver deduplicates. The rejection must then be stored
         // first: after a restart, the receiver could accept this event, and discard its successors as duplicates.
         pauses_key: !matches!(result, ResendResult::Rejected(..))

@@ -9,14 +9,14 @@ use crate::routing::RoutedEvent;
 #[derive(Debug, Default)]
 pub struct Saboteur {
     /// The event that `Fault::Reorder` holds back until the next event of its key.
-    late: Option<RoutedEvent>,
+    delayed: Option<RoutedEvent>,
 }
 
 impl Saboteur {
     /// Returns the events to deliver in place of `event`.
-    pub fn instead_of(&mut self, event: RoutedEvent) -> Vec<RoutedEvent> {
+    pub fn tamper_with(&mut self, event: RoutedEvent) -> Vec<RoutedEvent> {
         if sabotage::active(Fault::Reorder) {
-            return self.swapped(event);
+            return self.swap_with_next(event);
         }
         if sabotage::active(Fault::ChangeCopy) {
             // The event is followed by a duplicate whose payload differs by a trailing space.
@@ -25,21 +25,21 @@ impl Saboteur {
             return vec![event, copy];
         }
         if sabotage::active(Fault::InventEvent) {
-            return vec![invented(event.clone()), event];
+            return vec![with_invented_id(event.clone()), event];
         }
         vec![event]
     }
 
     /// Holds one event back, and returns it after the next event of the same key. Events of other keys pass meanwhile.
-    fn swapped(&mut self, event: RoutedEvent) -> Vec<RoutedEvent> {
-        match self.late.take() {
+    fn swap_with_next(&mut self, event: RoutedEvent) -> Vec<RoutedEvent> {
+        match self.delayed.take() {
             Some(delayed) if delayed.ordering_key == event.ordering_key => vec![event, delayed],
             Some(delayed) => {
-                self.late = Some(delayed);
+                self.delayed = Some(delayed);
                 vec![event]
             }
             None => {
-                self.late = Some(event);
+                self.delayed = Some(event);
                 Vec::new()
             }
         }
@@ -47,7 +47,7 @@ impl Saboteur {
 }
 
 /// Gives the event an ID that no row has, also in every header that carries the ID.
-fn invented(mut event: RoutedEvent) -> RoutedEvent {
+fn with_invented_id(mut event: RoutedEvent) -> RoutedEvent {
     let id = Bytes::from_static(b"00000000-0000-4000-8000-000000000000");
     for (_, value) in &mut event.headers.values {
         if value.as_ref() == Some(&event.id) {

@@ -8,7 +8,7 @@
 
 use tokio::time::Instant;
 
-use super::interface::End;
+use super::interface::SessionEnd;
 use crate::primitives::failure::Failure;
 
 /// Why a session drains.
@@ -52,12 +52,16 @@ impl Shutdown {
     }
 
     /// Returns how the session ends once it has drained or its deadline has passed, and `None` until then.
-    pub(super) fn end(&self, now: Instant, is_drained: impl FnOnce() -> bool) -> Option<End> {
+    pub(super) fn end(
+        &self,
+        now: Instant,
+        is_drained: impl FnOnce() -> bool,
+    ) -> Option<SessionEnd> {
         let (reason, deadline) = self.draining.as_ref()?;
         (now >= *deadline || is_drained()).then(|| match reason {
-            Drain::Stop => End::Stopped,
-            Drain::Reopen => End::Reopen,
-            Drain::SourceLost(failure) => End::SourceLost(failure.clone()),
+            Drain::Stop => SessionEnd::Stopped,
+            Drain::Reopen => SessionEnd::Reopen,
+            Drain::SourceLost(failure) => SessionEnd::SourceLost(failure.clone()),
         })
     }
 }

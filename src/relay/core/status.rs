@@ -3,14 +3,15 @@
 use tracing::debug;
 
 use super::context::Context;
-use super::dispatch::Outgoing;
+use super::dispatch::SinkDispatcher;
 use super::parking::Parker;
 use super::shutdown::Drain;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::snapshot::SessionSnapshot;
 use crate::relay::report::state::{
-    BlockedDestination, HoldsBack, PublicationGap, SinkStatus, State, StateError, combine,
+    BlockedDestination, OldestUnsettledEvent, PublicationGap, SinkStatus, State, StateError,
+    combine,
 };
 use crate::relay::source::Health;
 
@@ -34,7 +35,7 @@ impl StatusView<'_> {
         // The stored state counts as lost if its error stalls the source, and retrying cannot help.
         let lost_state = state_error
             .as_ref()
-            .filter(|error| stall.is_some() && error.class() == Class::Definite);
+            .filter(|error| stall.is_some() && error.class() == FailureClass::Definite);
         let halts = [self.source_halt, setback, gap.as_ref(), lost_state].into_iter().flatten();
         let stall = stall.as_ref().map(|failure| State::Blocked {
             reason: failure
@@ -56,7 +57,7 @@ impl StatusView<'_> {
     fn outage(&self) -> Option<State> {
         let dispatch = &self.cx.pipeline.dispatch;
         if !dispatch.is_any_reachable() {
-            return Some(combine(dispatch.sinks().filter_map(Outgoing::state)));
+            return Some(combine(dispatch.sinks().filter_map(SinkDispatcher::state)));
         }
 
         let startup_failure = self.cx.pipeline.startup_failure.as_ref();
@@ -73,22 +74,23 @@ impl StatusView<'_> {
     pub(super) fn snapshot(&self) -> SessionSnapshot {
         let pipeline = &self.cx.pipeline;
         let queues = self.parker.queues();
-        let unsettled = self.parker.unsettled(self.cx);
-        let confirmed = self.cx.marks.confirmed();
+        let unsettled = self.parker.unsettled_count(self.cx);
+        let confirmed = self.cx.acks.confirmed();
         debug!(unsettled, %confirmed, "tick");
 
         let describe_gap = |gap: &Failure| {
             PublicationGap::new(gap.to_string(), gap.known_fix().map(str::to_owned))
         };
-        let sink_name = |index| pipeline.dispatch.name(index).unwrap_or_default();
-        let is_reachable =
-            |index| pipeline.dispatch.sinks().any(|sink| sink.index == index && !sink.is_away());
+        let sink_name = |index| pipeline.dispatch.sink_name(index).unwrap_or_default();
+        let is_reachable = |index| {
+            pipeline.dispatch.sinks().any(|sink| sink.index == index && !sink.is_unreachable())
+        };
         SessionSnapshot {
             state: self.state(),
             confirmed,
-            received: self.health.heard.max(confirmed),
+            received: self.health.server_position.max(confirmed),
             window_events: unsettled as u64,
-            window_bytes: pipeline.window().held() as u64,
+            window_bytes: pipeline.window().reserved_bytes() as u64,
             window_full: self.window_stalled().is_some(),
             can_deliver: self.can_deliver(),
             blocked_by: self.oldest_unsettled(),
@@ -123,8 +125,8 @@ impl StatusView<'_> {
             Drain::Reopen => None,
             Drain::SourceLost(failure) => Some(State::Starting { reason: failure.to_string() }),
             Drain::Stop => {
-                let reason = match self.parker.unsettled(self.cx) {
-                    0 if self.cx.marks.in_transaction() => {
+                let reason = match self.parker.unsettled_count(self.cx) {
+                    0 if self.cx.acks.in_transaction() => {
                         "reading the rest of the current transaction".to_owned()
                     }
                     0 => "confirming acknowledged events".to_owned(),
@@ -137,7 +139,7 @@ impl StatusView<'_> {
     }
 
     /// Returns a sink's own status, completed with the destinations that held or parked events wait for.
-    fn sink_status(&self, sink: &Outgoing) -> SinkStatus {
+    fn sink_status(&self, sink: &SinkDispatcher) -> SinkStatus {
         let mut status = sink.status();
         if let Some(failure) = &self.cx.pipeline.startup_failure {
             let whole_sink = None;
@@ -146,12 +148,13 @@ impl StatusView<'_> {
         status.throttled = sink.throttling(self.cx.now.instant);
 
         // A breaker whose events were all skipped stays open, but affects nothing.
-        let has_failing_events = self.parker.queues().groups.failing(sink.index).next().is_some();
+        let has_failing_events =
+            self.parker.queues().groups.failing_causes(sink.index).next().is_some();
         if has_failing_events || !status.blocked.is_empty() {
             status.open_breakers = sink.open_breakers();
         }
 
-        for blocked in self.parker.queues().blocked(sink.index) {
+        for blocked in self.parker.queues().blocked_destinations(sink.index) {
             if !status.blocked.iter().any(|it| it.destination == blocked.destination) {
                 status.blocked.push(blocked);
             }
@@ -173,7 +176,7 @@ impl StatusView<'_> {
             && self.parker.has_store()
             && queues.halted_state().is_none()
             && (!self.parker.is_outage(self.cx) || pipeline.pressure.fits_cap);
-        if can_park || pipeline.dispatch.sinks().any(Outgoing::is_moving) {
+        if can_park || pipeline.dispatch.sinks().any(SinkDispatcher::has_deliverable_events) {
             return None;
         }
 
@@ -189,16 +192,17 @@ impl StatusView<'_> {
     }
 
     /// Describes the event that holds back the confirmed position. A sink has it, or else it is held in memory.
-    fn oldest_unsettled(&self) -> Option<HoldsBack> {
-        let number = self.cx.marks.oldest()?;
+    fn oldest_unsettled(&self) -> Option<OldestUnsettledEvent> {
+        let number = self.cx.acks.oldest_unsettled()?;
         let dispatch = &self.cx.pipeline.dispatch;
-        if let Some(event) = dispatch.sinks().find_map(|sink| sink.holds_back(number)) {
+        if let Some(event) = dispatch.sinks().find_map(|sink| sink.describe_unsettled_event(number))
+        {
             return Some(event);
         }
         let (event, sink, reason) = self.parker.queues().find_held(number)?;
-        Some(HoldsBack {
+        Some(OldestUnsettledEvent {
             event: event.id.clone(),
-            sink: sink.and_then(|sink| dispatch.name(sink)).unwrap_or_default(),
+            sink: sink.and_then(|sink| dispatch.sink_name(sink)).unwrap_or_default(),
             destination: event.destination.clone(),
             committed_at: Timestamp::from_micros(event.transaction.commit_time_micros),
             reason: Some(reason),

@@ -3,7 +3,7 @@
 
 use super::queues::{QueueId, RetryId};
 use crate::outbox::Place;
-use crate::primitives::window::Share;
+use crate::primitives::window::WindowReservation;
 use crate::relay::parked::Refusal;
 use crate::relay::resend::ResendTicket;
 use crate::routing::RoutedEvent;
@@ -16,7 +16,7 @@ pub struct Unsettled {
     /// The record of the event's earlier rejections, if it has one.
     pub refusal: Option<Box<Refusal>>,
     /// The window space of the source buffer that holds the event. It stays reserved while the event is in memory.
-    pub share: Share,
+    pub share: WindowReservation,
 }
 
 /// Where an event came from, which determines what waits for its outcome.
@@ -57,7 +57,7 @@ impl Origin {
 }
 
 impl Unsettled {
-    pub fn new(event: RoutedEvent, place: Place, origin: Origin, share: Share) -> Self {
+    pub fn new(event: RoutedEvent, place: Place, origin: Origin, share: WindowReservation) -> Self {
         Self { origin, place, event, refusal: None, share }
     }
 

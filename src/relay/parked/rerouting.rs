@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::{Fate, ParkedEvent};
+use super::{ParkedEvent, ParkedState};
 use crate::config::Config;
 use crate::primitives::sabotage::{self, Fault};
 use crate::routing::{Routed, Router};
@@ -42,7 +42,7 @@ impl Rerouter {
 
         let ParkedEvent { event, transaction, .. } = stored;
         let (sink, destination) =
-            match self.router.reroute(event.clone(), transaction, stored.letter()) {
+            match self.router.reroute(event.clone(), transaction, stored.dead_letter_cause()) {
                 Routed::Deliver(it) => (Some(it.sink), it.destination.name().into_owned()),
                 Routed::Undeliverable(it) => (it.sink, it.destination),
                 // The core will drop the event, and count it as dropped, at its next retry.
@@ -52,14 +52,14 @@ impl Rerouter {
         let is_table_row = !event.shape.schema.is_empty();
         Assignment {
             sink: sink.and_then(|sink| self.sinks.get(usize::from(sink.0))).cloned(),
-            destination: match stored.fate {
-                Fate::Parked | Fate::Halted => destination,
+            destination: match stored.state {
+                ParkedState::Parked | ParkedState::Halted => destination,
                 // The stored destination records where the event was rejected.
-                Fate::Dead | Fate::Skipped => stored.destination.clone(),
+                ParkedState::Dead | ParkedState::Skipped => stored.destination.clone(),
             },
             key: match self.router.key_parts(event, transaction) {
                 // A dead letter has no key, because the events of its original key no longer wait for it.
-                _ if stored.letter().is_some() => None,
+                _ if stored.dead_letter_cause().is_some() => None,
                 // The configuration no longer describes the row, so the stored key is all that is known.
                 Some(parts) if parts.is_empty() && is_table_row => stored.key.clone(),
                 key => key,

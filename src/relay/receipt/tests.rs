@@ -33,7 +33,7 @@ fn a_batch_has_one_table_and_a_bounded_size() {
         Disposition::new(FinalOutcome::Accepted, /* by */ None, /* reason */ None);
     let created = None;
     // The first batch of table `a` is filled, so that the table's last receipt needs a new one.
-    for table in std::iter::repeat_n("a", BATCH_EVENTS).chain(["b", "a"]) {
+    for table in std::iter::repeat_n("a", MAX_BATCH_EVENTS).chain(["b", "a"]) {
         receipts.add_key(
             ("public", table),
             ReceiptKey::new(b"1", created),
@@ -44,7 +44,7 @@ fn a_batch_has_one_table_and_a_bounded_size() {
     }
     let sizes: Vec<_> =
         receipts.batches().iter().map(|it| (&*it.table, it.receipts().count())).collect();
-    assert_eq!(sizes, [("a", BATCH_EVENTS), ("b", 1), ("a", 1)]);
+    assert_eq!(sizes, [("a", MAX_BATCH_EVENTS), ("b", 1), ("a", 1)]);
 }
 
 proptest! {

@@ -7,27 +7,27 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::journal::{Happening, Journal, SeenOutcome, Tone, Traffic};
+use super::journal::{ActivityEntry, Journal, SampledOutcome, Tone, Traffic};
 use crate::primitives::failure::Failure;
-use crate::primitives::metrics::Delays;
+use crate::primitives::metrics::LatencyHistogram;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, RoutedEvent};
 
 /// The most destinations that have a row of their own. The others count only in the sink's total.
-const LISTED: usize = 20;
+const MAX_LISTED_DESTINATIONS: usize = 20;
 
 /// The length of a counting period. Rates and delays cover the current period and the previous one.
-const SPAN: Duration = Duration::from_secs(5);
+const PERIOD: Duration = Duration::from_secs(5);
 
 /// A rate is computed over at least this time, so that it does not spike just after counting has begun.
 const MIN_RATE_SECONDS: f64 = 0.25;
 
 #[derive(Debug)]
-pub struct Board {
+pub struct TrafficBoard {
     journal: Journal,
     /// Whether the web UI is open, so that acknowledgements are counted.
     is_watched: bool,
-    all: BoardRow,
+    total: BoardRow,
     rows: Vec<(Destination, BoardRow)>,
     current_period_start: Instant,
     previous_period_start: Instant,
@@ -36,21 +36,21 @@ pub struct Board {
 #[derive(Debug, Default)]
 struct BoardRow {
     /// The histogram of delays in the current period.
-    current_delays: Delays,
-    previous_delays: Delays,
-    last_error: Option<Happening>,
+    current_delays: LatencyHistogram,
+    previous_delays: LatencyHistogram,
+    last_error: Option<ActivityEntry>,
     /// The number of events that are not acknowledged yet.
     waiting: u64,
     /// The commit time of the oldest waiting event.
-    oldest: Option<i64>,
+    oldest_commit_micros: Option<i64>,
 }
 
-impl Board {
+impl TrafficBoard {
     pub fn new(journal: Journal, now: Instant) -> Self {
         Self {
             journal,
             is_watched: false,
-            all: BoardRow::default(),
+            total: BoardRow::default(),
             rows: Vec::new(),
             current_period_start: now,
             previous_period_start: now,
@@ -58,14 +58,19 @@ impl Board {
     }
 
     /// Counts an acknowledged event, and offers it to the journal's sample of recent events.
-    pub fn acknowledged(&mut self, event: &RoutedEvent, delay_seconds: f64) {
-        if self.journal.wants(SeenOutcome::Acknowledged) {
+    pub fn on_acknowledged(&mut self, event: &RoutedEvent, delay_seconds: f64) {
+        if self.journal.would_sample(SampledOutcome::Acknowledged) {
             let destination = event.destination.name();
             let no_reason = "";
-            self.journal.see(&event.event, &destination, SeenOutcome::Acknowledged, no_reason);
+            self.journal.sample_event(
+                &event.event,
+                &destination,
+                SampledOutcome::Acknowledged,
+                no_reason,
+            );
         }
         if self.is_watched {
-            self.all.current_delays.add(delay_seconds);
+            self.total.current_delays.add(delay_seconds);
             if let Some(row) = self.row(&event.destination) {
                 row.current_delays.add(delay_seconds);
             }
@@ -73,19 +78,19 @@ impl Board {
     }
 
     /// Records a failure as the last error of its destination and of the sink.
-    pub fn failed(&mut self, destination: &Destination, failure: &Failure) {
-        let error = Happening::now(Tone::Warning, failure.to_string());
+    pub fn on_failed(&mut self, destination: &Destination, failure: &Failure) {
+        let error = ActivityEntry::now(Tone::Warning, failure.to_string());
         if let Some(row) = self.row(destination) {
             row.last_error = Some(error.clone());
         }
-        self.all.last_error = Some(error);
+        self.total.last_error = Some(error);
     }
 
     /// Returns the destination's row, and adds it if necessary. Returns `None` if there is no room for another row.
     fn row(&mut self, destination: &Destination) -> Option<&mut BoardRow> {
         let known = self.rows.iter().position(|(it, _)| it == destination);
         let index = known.unwrap_or(self.rows.len());
-        if known.is_none() && index < LISTED {
+        if known.is_none() && index < MAX_LISTED_DESTINATIONS {
             self.rows.push((destination.clone(), BoardRow::default()));
         }
         self.rows.get_mut(index).map(|(_, row)| row)
@@ -104,55 +109,56 @@ impl Board {
         if starts_counting {
             self.current_period_start = now;
         }
-        if starts_counting || now - self.current_period_start >= SPAN {
-            self.turn(starts_counting, now);
+        if starts_counting || now - self.current_period_start >= PERIOD {
+            self.start_period(starts_counting, now);
         }
-        self.count(unsettled);
+        self.recount_waiting(unsettled);
 
         let seconds = (now - self.previous_period_start).as_secs_f64();
         let traffic_of = |destination, row: &BoardRow| {
-            let delays = row.current_delays.clone().with(&row.previous_delays);
+            let delays = row.current_delays.clone().merged_with(&row.previous_delays);
             Traffic {
                 sink: sink.to_owned(),
                 destination,
                 rate: delays.count() as f64 / seconds.max(MIN_RATE_SECONDS),
                 waiting: row.waiting,
-                oldest: row.oldest.map(Timestamp::from_micros),
+                oldest: row.oldest_commit_micros.map(Timestamp::from_micros),
                 p99: delays.quantile(0.99),
                 last_error: row.last_error.clone(),
             }
         };
         let rows =
             self.rows.iter().map(|(name, row)| traffic_of(Some(name.name().into_owned()), row));
-        let total = traffic_of(None, &self.all);
+        let total = traffic_of(None, &self.total);
         std::iter::once(total).chain(rows).collect()
     }
 
     /// Stops counting acknowledgements, because the web UI is no longer open.
-    pub fn rest(&mut self) {
+    pub fn stop_counting(&mut self) {
         self.is_watched = false;
     }
 
     /// Starts the next period. The current counts become the previous ones, unless `discard_counts` is set.
-    fn turn(&mut self, discard_counts: bool, now: Instant) {
+    fn start_period(&mut self, discard_counts: bool, now: Instant) {
         self.previous_period_start = self.current_period_start;
         self.current_period_start = now;
-        for row in self.rows.iter_mut().map(|(_, row)| row).chain([&mut self.all]) {
+        for row in self.rows.iter_mut().map(|(_, row)| row).chain([&mut self.total]) {
             let current = std::mem::take(&mut row.current_delays);
-            row.previous_delays = if discard_counts { Delays::default() } else { current };
+            row.previous_delays =
+                if discard_counts { LatencyHistogram::default() } else { current };
         }
     }
 
-    fn count<'a>(&mut self, unsettled: impl Iterator<Item = &'a RoutedEvent>) {
-        for row in self.rows.iter_mut().map(|(_, row)| row).chain([&mut self.all]) {
+    fn recount_waiting<'a>(&mut self, unsettled: impl Iterator<Item = &'a RoutedEvent>) {
+        for row in self.rows.iter_mut().map(|(_, row)| row).chain([&mut self.total]) {
             row.waiting = 0;
-            row.oldest = None;
+            row.oldest_commit_micros = None;
         }
         for event in unsettled {
             let commit_micros = event.transaction.commit_time_micros;
-            self.all.add(commit_micros);
+            self.total.add_waiting(commit_micros);
             if let Some(row) = self.row(&event.destination) {
-                row.add(commit_micros);
+                row.add_waiting(commit_micros);
             }
         }
     }
@@ -160,8 +166,10 @@ impl Board {
 
 impl BoardRow {
     /// Counts one more waiting event.
-    fn add(&mut self, commit_micros: i64) {
+    fn add_waiting(&mut self, commit_micros: i64) {
         self.waiting += 1;
-        self.oldest = Some(self.oldest.map_or(commit_micros, |oldest| oldest.min(commit_micros)));
+        self.oldest_commit_micros = Some(
+            self.oldest_commit_micros.map_or(commit_micros, |oldest| oldest.min(commit_micros)),
+        );
     }
 }

@@ -16,21 +16,21 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use self::hour::Hour;
+use self::hour::HourHistory;
 pub use self::hour::HourPoint;
-use self::seen::Shelf;
-pub use self::seen::{SeenEvent, SeenOutcome};
+use self::seen::EventSample;
+pub use self::seen::{SampledEvent, SampledOutcome};
 use crate::outbox::OutboxEvent;
 use crate::primitives::timestamp::Timestamp;
 
 /// How many of the latest entries the activity log keeps.
-const HAPPENINGS: usize = 200;
+const MAX_ACTIVITY_ENTRIES: usize = 200;
 
 /// The text of an activity entry is truncated to this length.
-const LONGEST: usize = 500;
+const MAX_ENTRY_CHARS: usize = 500;
 
 /// How long after its last poll the web UI counts as open. Traffic statistics expire after the same time.
-const LOOKS_SECONDS: f64 = 10.0;
+const UI_TIMEOUT_SECONDS: f64 = 10.0;
 
 /// The severity of a message, which determines its colour.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -45,7 +45,7 @@ pub enum Tone {
 
 /// An entry of the activity log, such as a change of state or a lost connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Happening {
+pub struct ActivityEntry {
     #[serde(skip)]
     number: u64,
     pub at: Timestamp,
@@ -68,39 +68,39 @@ pub struct Traffic {
     /// The 99th percentile of the time from commit to acknowledgement, in seconds.
     pub p99: Option<f64>,
     /// The most recent failure, which stays here after it is resolved.
-    pub last_error: Option<Happening>,
+    pub last_error: Option<ActivityEntry>,
 }
 
 /// A shared handle to the relay's recent history. It is cheap to clone, and survives a reload.
 #[derive(Clone, Debug)]
-pub struct Journal(Arc<Books>);
+pub struct Journal(Arc<JournalState>);
 
 #[derive(Debug)]
-struct Books {
+struct JournalState {
     /// The next sequence number. It starts at the current time in µs, so that numbers keep rising across restarts.
-    next: AtomicU64,
+    next_number: AtomicU64,
     /// When the web UI last polled.
-    looked_at: AtomicI64,
-    has_payloads: AtomicBool,
-    delivered: Shelf,
+    last_poll_micros: AtomicI64,
+    keeps_payloads: AtomicBool,
+    delivered: EventSample,
     /// The sample of undelivered events. It is separate, so that the many delivered events do not evict them.
-    others: Shelf,
-    happenings: Mutex<VecDeque<Happening>>,
+    undelivered: EventSample,
+    activity: Mutex<VecDeque<ActivityEntry>>,
     /// The latest traffic statistics, with the time at which they were set.
     traffic: Mutex<(Timestamp, Vec<Traffic>)>,
-    hour: Mutex<Hour>,
+    hour: Mutex<HourHistory>,
 }
 
 impl Default for Journal {
     fn default() -> Self {
         let first_number = u64::try_from(Timestamp::now().as_micros()).unwrap_or_default();
-        Self(Arc::new(Books {
-            next: AtomicU64::new(first_number),
-            looked_at: AtomicI64::new(0),
-            has_payloads: AtomicBool::new(false),
-            delivered: Shelf::default(),
-            others: Shelf::default(),
-            happenings: Mutex::default(),
+        Self(Arc::new(JournalState {
+            next_number: AtomicU64::new(first_number),
+            last_poll_micros: AtomicI64::new(0),
+            keeps_payloads: AtomicBool::new(false),
+            delivered: EventSample::default(),
+            undelivered: EventSample::default(),
+            activity: Mutex::default(),
             traffic: Mutex::default(),
             hour: Mutex::default(),
         }))
@@ -110,76 +110,89 @@ impl Default for Journal {
 impl Journal {
     /// Sets whether the events that are sampled from now on include the start of their payload.
     pub fn allow_payloads(&self, are_allowed: bool) {
-        self.0.has_payloads.store(are_allowed, Ordering::Relaxed);
+        self.0.keeps_payloads.store(are_allowed, Ordering::Relaxed);
     }
 
     /// Adds an event to the sample if the quota allows it. `why` explains the outcome, and may be empty.
-    pub fn see(&self, event: &OutboxEvent, destination: &str, outcome: SeenOutcome, why: &str) {
-        let sample = self.shelf(outcome);
-        if sample.takes_one() {
-            let has_payload = self.0.has_payloads.load(Ordering::Relaxed);
-            let event = SeenEvent::new(event, destination, outcome, why, has_payload);
-            sample.put(SeenEvent { number: self.number(), ..event });
+    pub fn sample_event(
+        &self,
+        event: &OutboxEvent,
+        destination: &str,
+        outcome: SampledOutcome,
+        why: &str,
+    ) {
+        let sample = self.sample_for(outcome);
+        if sample.try_take_quota() {
+            let has_payload = self.0.keeps_payloads.load(Ordering::Relaxed);
+            let event = SampledEvent::new(event, destination, outcome, why, has_payload);
+            sample.put(SampledEvent { number: self.take_number(), ..event });
         }
     }
 
     /// Whether [`Self::sample_event`] would keep an event with this outcome, so that a caller can avoid costly arguments.
-    pub fn wants(&self, outcome: SeenOutcome) -> bool {
-        self.shelf(outcome).has_room()
+    pub fn would_sample(&self, outcome: SampledOutcome) -> bool {
+        self.sample_for(outcome).has_quota()
     }
 
-    fn shelf(&self, outcome: SeenOutcome) -> &Shelf {
+    fn sample_for(&self, outcome: SampledOutcome) -> &EventSample {
         match outcome {
-            SeenOutcome::Acknowledged => &self.0.delivered,
-            SeenOutcome::Refused | SeenOutcome::Waits | SeenOutcome::Dropped => &self.0.others,
+            SampledOutcome::Acknowledged => &self.0.delivered,
+            SampledOutcome::Refused | SampledOutcome::Waits | SampledOutcome::Dropped => {
+                &self.0.undelivered
+            }
         }
     }
 
     /// Appends an entry to the activity log.
-    pub fn note(&self, tone: Tone, text: impl Into<String>) {
-        let number = self.number();
+    pub fn log_activity(&self, tone: Tone, text: impl Into<String>) {
+        let number = self.take_number();
         let at = Timestamp::now();
-        let text = shortened(text.into());
-        push(&self.0.happenings, Happening { number, at, tone, text }, HAPPENINGS);
+        let text = truncate_text(text.into());
+        push_bounded(
+            &self.0.activity,
+            ActivityEntry { number, at, tone, text },
+            MAX_ACTIVITY_ENTRIES,
+        );
     }
 
     /// Returns the log entries with a sequence number above `number`, oldest first.
-    pub fn happenings(&self, number: u64) -> Vec<Happening> {
-        self.0.happenings.lock().iter().filter(|it| it.number > number).cloned().collect()
+    pub fn activity_after(&self, number: u64) -> Vec<ActivityEntry> {
+        self.0.activity.lock().iter().filter(|it| it.number > number).cloned().collect()
     }
 
     /// Returns the sampled events with a sequence number above `number`, oldest first.
-    pub fn events(&self, number: u64) -> Vec<SeenEvent> {
-        let mut events = [self.0.delivered.after(number), self.0.others.after(number)].concat();
+    pub fn events_after(&self, number: u64) -> Vec<SampledEvent> {
+        let mut events =
+            [self.0.delivered.after(number), self.0.undelivered.after(number)].concat();
         events.sort_by_key(|event| event.number);
         events
     }
 
     /// Returns the sequence number of the newest event or log entry.
-    pub fn last(&self) -> u64 {
-        self.0.next.load(Ordering::Relaxed) - 1
+    pub fn last_number(&self) -> u64 {
+        self.0.next_number.load(Ordering::Relaxed) - 1
     }
 
     /// Records that the web UI has polled, and refills the quota so that its next poll finds more events.
-    pub fn look(&self) {
-        self.0.looked_at.store(Timestamp::now().as_micros(), Ordering::Relaxed);
-        self.make_room(seen::FOR_A_LOOK);
+    pub fn on_ui_poll(&self) {
+        self.0.last_poll_micros.store(Timestamp::now().as_micros(), Ordering::Relaxed);
+        self.refill_quota(seen::QUOTA_PER_UI_POLL);
     }
 
     /// Whether the web UI has polled recently.
     pub fn is_watched(&self) -> bool {
-        let looked_at = Timestamp::from_micros(self.0.looked_at.load(Ordering::Relaxed));
-        Timestamp::now().seconds_since(looked_at) < LOOKS_SECONDS
+        let looked_at = Timestamp::from_micros(self.0.last_poll_micros.load(Ordering::Relaxed));
+        Timestamp::now().seconds_since(looked_at) < UI_TIMEOUT_SECONDS
     }
 
-    fn make_room(&self, events: u32) {
-        self.0.delivered.make_room(events);
-        self.0.others.make_room(events);
+    fn refill_quota(&self, events: u32) {
+        self.0.delivered.refill_quota(events);
+        self.0.undelivered.refill_quota(events);
     }
 
     /// Adds a point to the last hour's statistics, and refills the quota. It is called about once a second.
-    pub fn remember(&self, point: HourPoint) {
-        self.make_room(seen::FOR_A_SECOND);
+    pub fn record_statistics(&self, point: HourPoint) {
+        self.refill_quota(seen::QUOTA_PER_SECOND);
         self.0.hour.lock().push(point);
     }
 
@@ -189,31 +202,31 @@ impl Journal {
     }
 
     /// Replaces the traffic statistics of all sinks.
-    pub fn show_traffic(&self, traffic: Vec<Traffic>) {
+    pub fn set_traffic(&self, traffic: Vec<Traffic>) {
         *self.0.traffic.lock() = (Timestamp::now(), traffic);
     }
 
     /// Returns the traffic statistics, or nothing if they have not been updated recently.
     pub fn traffic(&self) -> Vec<Traffic> {
         let (at, traffic) = &*self.0.traffic.lock();
-        let is_old = Timestamp::now().seconds_since(*at) > LOOKS_SECONDS;
+        let is_old = Timestamp::now().seconds_since(*at) > UI_TIMEOUT_SECONDS;
         if is_old { Vec::new() } else { traffic.clone() }
     }
 
-    fn number(&self) -> u64 {
-        self.0.next.fetch_add(1, Ordering::Relaxed)
+    fn take_number(&self) -> u64 {
+        self.0.next_number.fetch_add(1, Ordering::Relaxed)
     }
 }
 
-impl Happening {
+impl ActivityEntry {
     /// Creates an entry with the current time for use outside the log, so it has no sequence number.
     pub fn now(tone: Tone, text: String) -> Self {
-        Self { number: 0, at: Timestamp::now(), tone, text: shortened(text) }
+        Self { number: 0, at: Timestamp::now(), tone, text: truncate_text(text) }
     }
 }
 
 /// Appends `item`, and evicts the oldest item if the list is full.
-fn push<T>(list: &Mutex<VecDeque<T>>, item: T, max_len: usize) {
+fn push_bounded<T>(list: &Mutex<VecDeque<T>>, item: T, max_len: usize) {
     let mut list = list.lock();
     if list.len() >= max_len {
         list.pop_front();
@@ -221,8 +234,8 @@ fn push<T>(list: &Mutex<VecDeque<T>>, item: T, max_len: usize) {
     list.push_back(item);
 }
 
-fn shortened(text: String) -> String {
-    match text.char_indices().nth(LONGEST) {
+fn truncate_text(text: String) -> String {
+    match text.char_indices().nth(MAX_ENTRY_CHARS) {
         Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
         None => text,
     }

@@ -10,8 +10,8 @@ use tokio::time::{Instant, timeout};
 
 /// A loop without a heartbeat for this long is considered stuck.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
-/// How often [`Liveness::while_waiting`] records a heartbeat.
-const BEAT: Duration = Duration::from_secs(5);
+/// How often [`Liveness::beat_while`] records a heartbeat.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A shared handle to the relay's heartbeat. It is cheap to clone.
 ///
@@ -23,7 +23,7 @@ pub struct Liveness {
     /// The time of the last heartbeat, in milliseconds since `origin`.
     last_beat_millis: Arc<AtomicU64>,
     /// The loop count of the source's reader when it was last checked.
-    reader_turns: Arc<AtomicU64>,
+    reader_iterations: Arc<AtomicU64>,
 }
 
 impl Liveness {
@@ -32,7 +32,7 @@ impl Liveness {
         Self {
             origin: Instant::now(),
             last_beat_millis: Arc::default(),
-            reader_turns: Arc::default(),
+            reader_iterations: Arc::default(),
         }
     }
 
@@ -43,8 +43,8 @@ impl Liveness {
 
     /// Records a heartbeat only if the loop count of the source's reader has changed since the last call. The reader is
     /// a separate thread, which iterates ten times a second even while it waits, so an unchanged count means it is stuck.
-    pub fn beat_with(&self, reader_iterations: u64) {
-        let previous = self.reader_turns.swap(reader_iterations, Ordering::Relaxed);
+    pub fn beat_if_reader_advanced(&self, reader_iterations: u64) {
+        let previous = self.reader_iterations.swap(reader_iterations, Ordering::Relaxed);
         if previous != reader_iterations {
             self.beat();
         }
@@ -52,11 +52,11 @@ impl Liveness {
 
     /// Awaits a future, and records heartbeats meanwhile. Use it only for long waits that have a bound of their own, such
     /// as a backoff, or a server that reads much WAL before it answers.
-    pub async fn while_waiting<T>(&self, waiting: impl Future<Output = T>) -> T {
+    pub async fn beat_while<T>(&self, waiting: impl Future<Output = T>) -> T {
         let mut waiting = pin!(waiting);
         loop {
             self.beat();
-            if let Ok(outcome) = timeout(BEAT, &mut waiting).await {
+            if let Ok(outcome) = timeout(HEARTBEAT_INTERVAL, &mut waiting).await {
                 return outcome;
             }
         }
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_loop_is_alive_until_it_has_not_beaten_for_30_seconds() {
+    async fn a_relay_is_alive_for_30_seconds_after_a_heartbeat() {
         let liveness = Liveness::new();
         tokio::time::advance(Duration::from_secs(30)).await;
         assert!(liveness.is_alive());
@@ -89,13 +89,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_relay_whose_reader_is_stuck_is_not_alive_until_it_turns() {
+    async fn a_relay_is_not_alive_until_its_stuck_reader_advances() {
         let liveness = Liveness::new();
-        liveness.beat_with(1);
+        liveness.beat_if_reader_advanced(1);
         tokio::time::advance(2 * STALLED_AFTER).await;
-        liveness.beat_with(1);
+        liveness.beat_if_reader_advanced(1);
         assert!(!liveness.is_alive());
-        liveness.beat_with(2);
+        liveness.beat_if_reader_advanced(2);
         assert!(liveness.is_alive());
     }
 
@@ -113,7 +113,7 @@ mod tests {
         tokio::select! {
             biased;
             () = watch => {}
-            () = liveness.while_waiting(tokio::time::sleep(2 * STALLED_AFTER)) => {}
+            () = liveness.beat_while(tokio::time::sleep(2 * STALLED_AFTER)) => {}
         }
     }
 }

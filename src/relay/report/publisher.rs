@@ -35,7 +35,7 @@ impl Publisher {
         self.status.subscribe()
     }
 
-    pub fn state(&self, state: State) {
+    pub fn set_state(&self, state: State) {
         self.update(|status| status.state = state);
     }
 
@@ -45,8 +45,8 @@ impl Publisher {
             let old_state = status.state.clone();
             let old_sinks = status.sinks.clone();
             change(status);
-            self.note_sinks(&old_sinks, &status.sinks);
-            note_rejection(&old_sinks, status);
+            self.log_connection_changes(&old_sinks, &status.sinks);
+            record_sink_error(&old_sinks, status);
             if status.state == old_state {
                 return;
             }
@@ -62,7 +62,7 @@ impl Publisher {
             );
             if !stays_blocked {
                 let colon = if reason.is_empty() { "" } else { ": " };
-                self.journal.note(status.state.tone(), format!("{name}{colon}{reason}"));
+                self.journal.log_activity(status.state.tone(), format!("{name}{colon}{reason}"));
             }
 
             if name != old_state.name() {
@@ -79,14 +79,14 @@ impl Publisher {
     }
 
     /// Adds a journal entry for each sink that has connected or lost its connection.
-    fn note_sinks(&self, before: &[SinkStatus], now: &[SinkStatus]) {
+    fn log_connection_changes(&self, before: &[SinkStatus], now: &[SinkStatus]) {
         for (before, now) in before.iter().zip(now).filter(|(a, b)| a.connected != b.connected) {
             let (tone, verb) = match now.connected {
                 true => (Tone::Good, "is connected"),
                 false => (Tone::Warning, "lost its connection"),
             };
             if before.name == now.name {
-                self.journal.note(tone, format!("sink `{}` {verb}", now.name));
+                self.journal.log_activity(tone, format!("sink `{}` {verb}", now.name));
             }
         }
     }
@@ -94,7 +94,7 @@ impl Publisher {
 
 /// Sets `last_error` to the newest failure of a sink or destination. Such a failure leaves the relay streaming, so no
 /// change of state records it.
-fn note_rejection(before: &[SinkStatus], status: &mut RelayStatus) {
+fn record_sink_error(before: &[SinkStatus], status: &mut RelayStatus) {
     if status.state != State::Streaming {
         return;
     }
@@ -123,10 +123,11 @@ mod tests {
         let publisher = Publisher::new(None, None, Journal::default());
         let blocked = |reason: &str| State::Blocked { reason: reason.to_owned() };
         for state in [blocked("refused"), blocked("timed out"), State::Streaming] {
-            publisher.state(state);
+            publisher.set_state(state);
         }
         // Every entry has a sequence number above 0.
-        let texts = Vec::from_iter(publisher.journal.happenings(0).into_iter().map(|it| it.text));
+        let texts =
+            Vec::from_iter(publisher.journal.activity_after(0).into_iter().map(|it| it.text));
         assert_eq!(texts, ["blocked: refused", "streaming"]);
     }
 }

@@ -2,8 +2,8 @@
 //! and the driver copies it into the published [`RelayStatus`].
 
 use super::state::{
-    BudgetStatus, HaltedEvent, HoldsBack, ParkedStatus, PublicationGap, RelayStatus, SinkStatus,
-    State, StateError,
+    BudgetStatus, HaltedEvent, OldestUnsettledEvent, ParkedStatus, PublicationGap, RelayStatus,
+    SinkStatus, State, StateError,
 };
 use crate::outbox::Position;
 
@@ -23,7 +23,7 @@ pub struct SessionSnapshot {
     /// Whether a new event would be read and sent, even if others are blocked or halted.
     pub can_deliver: bool,
     /// The oldest unsettled event, which holds back the confirmed position.
-    pub blocked_by: Option<HoldsBack>,
+    pub blocked_by: Option<OldestUnsettledEvent>,
     pub sinks: Vec<SinkStatus>,
     pub parked: ParkedStatus,
     /// Whether events are being parked to free the WAL. It is `None` without a WAL budget.

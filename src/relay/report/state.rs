@@ -19,7 +19,7 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
 pub use budget::{BudgetState, BudgetStatus};
-pub use parked::{ObstacleStatus, ParkedStatus, decide};
+pub use parked::{ObstacleStatus, ParkedStatus, show_or_skip_fix};
 
 /// The state of one relay.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -108,14 +108,14 @@ impl State {
     fn merge(self, other: Self) -> Self {
         match (self, other) {
             (Self::Blocked { reason: one }, Self::Blocked { reason: other }) => {
-                Self::Blocked { reason: join(one, &other) }
+                Self::Blocked { reason: join_distinct(one, &other) }
             }
             (Self::Halted { reason: one, fix }, Self::Halted { reason: other, fix: other_fix }) => {
                 let fix = match (fix, other_fix) {
-                    (Some(one), Some(other)) => Some(join(one, &other)),
+                    (Some(one), Some(other)) => Some(join_distinct(one, &other)),
                     (one, other) => one.or(other),
                 };
-                Self::Halted { reason: join(one, &other), fix }
+                Self::Halted { reason: join_distinct(one, &other), fix }
             }
             (one, other) if other.rank() > one.rank() => other,
             (one, _) => one,
@@ -129,7 +129,7 @@ pub fn combine(states: impl IntoIterator<Item = State>) -> State {
 }
 
 /// Appends `other` to a list that is separated by semicolons, unless the list already has it.
-fn join(mut list: String, other: &str) -> String {
+fn join_distinct(mut list: String, other: &str) -> String {
     // Two destinations can be blocked by one cause; it is named once.
     if !list.split("; ").any(|reason| reason == other) {
         list.push_str("; ");
@@ -167,7 +167,7 @@ pub struct RelayStatus {
     /// Commit time of the oldest unsettled event.
     pub oldest_unacknowledged: Option<Timestamp>,
     /// The event that holds back the confirmed position; `None` if nothing is unsettled.
-    pub blocked_by: Option<HoldsBack>,
+    pub blocked_by: Option<OldestUnsettledEvent>,
     /// The sinks, in the order of the configuration.
     pub sinks: Vec<SinkStatus>,
     /// What could not be delivered, and why.
@@ -286,12 +286,12 @@ impl RelayStatus {
 
     /// Whether the sink reports itself or a destination as blocked, or has [`Self::blocking_obstacles`].
     pub fn is_blocked(&self, sink: &SinkStatus) -> bool {
-        !sink.blocked.is_empty() || self.holding(sink).next().is_some()
+        !sink.blocked.is_empty() || self.blocking_obstacles(sink).next().is_some()
     }
 
     /// Returns the sink's obstacles that have `refused: halt` events, but only while the relay is `Blocked`, which means
     /// that they may clear without an operator.
-    pub fn holding(&self, sink: &SinkStatus) -> impl Iterator<Item = &ObstacleStatus> {
+    pub fn blocking_obstacles(&self, sink: &SinkStatus) -> impl Iterator<Item = &ObstacleStatus> {
         let is_blocked = matches!(self.state, State::Blocked { .. });
         let name = &sink.name;
         let obstacles = self.parked.obstacles.iter();
@@ -302,7 +302,7 @@ impl RelayStatus {
 /// The oldest event that is not settled: nothing past it is confirmed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
-pub struct HoldsBack {
+pub struct OldestUnsettledEvent {
     /// The row's id as text.
     pub event: String,
     /// The name of the event's sink, which is empty if the event has none.
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn the_weightiest_state_wins_whatever_the_order() {
+    fn the_highest_ranking_state_wins_in_any_order() {
         let by_rank = [
             State::Streaming,
             State::default(),
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn every_reason_of_the_state_in_force_is_named_once() {
+    fn a_combined_state_lists_each_reason_once() {
         let states = [blocked("topic `a`"), blocked("topic `b`"), blocked("topic `a`")];
         assert_eq!(combine(states), blocked("topic `a`; topic `b`"));
         let states = [halted("event `1`", None), halted("no grant", Some("GRANT …"))];

@@ -11,7 +11,7 @@ use crate::primitives::failure::FailureScope;
 use crate::primitives::sabotage;
 
 /// If more keys than this are failing, and the destination is not known to work, the failures count as an outage.
-pub const FEW_FAILURES: usize = 10;
+pub const MAX_ISOLATED_FAILING_KEYS: usize = 10;
 /// The resend gives up on a key after this many key-specific failures.
 const MAX_ATTEMPTS: u32 = 4;
 /// While the receiver seems unavailable, retries continue for at least this long. Tests shorten it through `sabotage`.
@@ -24,13 +24,13 @@ pub struct Attempts {
     pub total: u32,
     /// Whether the latest failure is attributed to an outage, and not to the key.
     pub is_outage: bool,
-    counted: u32,
-    since: Instant,
+    key_specific_failures: u32,
+    first_failed_at: Instant,
 }
 
 impl Attempts {
     pub fn new(now: Instant) -> Self {
-        Self { total: 0, is_outage: false, counted: 0, since: now }
+        Self { total: 0, is_outage: false, key_specific_failures: 0, first_failed_at: now }
     }
 
     /// Records a failed attempt, and returns whether to give up. `total_keys` are being resent, of which `failing_keys`
@@ -43,8 +43,9 @@ impl Attempts {
         now: Instant,
     ) -> bool {
         let FailedAttempt { failure, healthy_at, is_blocked } = attempt;
-        let few_keys_fail = failing_keys <= FEW_FAILURES;
-        let destination_works = healthy_at.is_some_and(|healthy_at| healthy_at >= self.since);
+        let few_keys_fail = failing_keys <= MAX_ISOLATED_FAILING_KEYS;
+        let destination_works =
+            healthy_at.is_some_and(|healthy_at| healthy_at >= self.first_failed_at);
         let is_key_specific = if *is_blocked {
             // The event was not sent, because it waits behind parked events.
             destination_works
@@ -63,12 +64,12 @@ impl Attempts {
 
         self.total += 1;
         if is_key_specific {
-            self.counted += 1;
+            self.key_specific_failures += 1;
         }
         self.is_outage = !is_key_specific;
 
         let may_recover = failure.is_unavailability()
-            && now < self.since + RECOVERY_TIME.min(sabotage::max_wait());
-        is_key_specific && self.counted >= MAX_ATTEMPTS && !may_recover
+            && now < self.first_failed_at + RECOVERY_TIME.min(sabotage::max_wait());
+        is_key_specific && self.key_specific_failures >= MAX_ATTEMPTS && !may_recover
     }
 }

@@ -13,7 +13,7 @@ use crate::relay::report::state::StaleSchemas;
 
 impl<B> Relay<B> {
     /// Starts the refresh task if any route follows a registry's new versions. Dropping the result ends the task.
-    pub(super) fn refresh_schemas(&self) -> JoinSet<()> {
+    pub(super) fn spawn_schema_refresh(&self) -> JoinSet<()> {
         let routes = self.config.routes.clone();
         let metrics = Arc::clone(&self.metrics);
         let publisher = self.publisher.clone();

@@ -25,11 +25,11 @@ impl<B: Backend> Relay<B> {
     ///
     /// Returns the first failure. A sink's failure is ignored if the `running` configuration has it too, because an
     /// existing problem must not block an unrelated change.
-    pub async fn try_start(&mut self, running: &Config) -> Result<(), Failure> {
+    pub async fn check_reload(&mut self, running: &Config) -> Result<(), Failure> {
         self.backend.preflight(&self.config).await?;
-        let faults = start::faults(&self.config).await?;
+        let faults = start::probe_for_faults(&self.config).await?;
         if !faults.is_empty() {
-            let known_faults = start::faults(running).await?;
+            let known_faults = start::probe_for_faults(running).await?;
             for fault in faults {
                 if !known_faults.iter().any(|known| known.is_same_as(&fault)) {
                     return Err(fault.failure);
@@ -43,14 +43,14 @@ impl<B: Backend> Relay<B> {
     /// for an unreachable one. A sink without a broker keeps connecting in the background.
     pub async fn connect_early(&mut self) -> Result<(), Failure> {
         if self.config.sinks.len() > 1 {
-            self.start_sinks(StartMode::Regardless).await?;
+            self.start_sinks(StartMode::ConnectInBackground).await?;
         }
         Ok(())
     }
 
     /// Keeps reporting an outage of the previous relay until this one has a status of its own.
     pub fn inherit_outage(&mut self, mut previous: RelayStatus) {
-        self.resumes_pressure = previous.wal_budget.is_some_and(|it| it.state.is_pressure());
+        self.resumes_pressure = previous.wal_budget.is_some_and(|it| it.state.is_under_pressure());
         previous.sinks.retain(|sink| self.config.sinks.iter().any(|(name, _)| *name == sink.name));
         for sink in &mut previous.sinks {
             sink.delivered = 0;
@@ -69,9 +69,11 @@ impl<B: Backend> Relay<B> {
     /// delivery.
     async fn load_schemas(&mut self) -> Result<(), Failure> {
         if self.schemas.get().is_none() {
-            let loaded =
-                Box::pin(registry::ask(&mut self.config.routes, registry::LoadPurpose::Relay))
-                    .await?;
+            let loaded = Box::pin(registry::resolve_route_schemas(
+                &mut self.config.routes,
+                registry::LoadPurpose::Relay,
+            ))
+            .await?;
             self.schemas.get_or_init(|| loaded);
         }
         Ok(())
@@ -107,7 +109,8 @@ impl<B: Backend> Relay<B> {
         };
         let has_single_sink = self.config.sinks.len() == 1;
         let needs_broker = has_single_sink && startup_failure.is_none();
-        let mode = if needs_broker { StartMode::WithBroker } else { StartMode::Regardless };
+        let mode =
+            if needs_broker { StartMode::RequireBroker } else { StartMode::ConnectInBackground };
         self.start_sinks(mode).await?;
 
         let seed = rand::random();

@@ -7,8 +7,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use num_bigint::BigInt;
 
-use super::java::{float, write_string};
-use super::types::{ConnectType, Unit};
+use super::java::{format_float, write_string};
+use super::types::{ConnectType, TimeEncoding};
 use crate::config::Converter;
 use crate::outbox::time_micros;
 
@@ -20,7 +20,7 @@ pub(super) enum Datum<'a> {
     /// A string, which is quoted in JSON.
     Text(Cow<'a, str>),
     /// A number or boolean, which is the same in JSON and as text.
-    Bare(Cow<'a, str>),
+    Unquoted(Cow<'a, str>),
     /// Binary data, which is a Base64 string in JSON.
     Bytes(Cow<'a, [u8]>),
     /// A value of a Kafka Connect logical type, such as a decimal or a date, whose JSON differs from its text.
@@ -36,20 +36,22 @@ impl<'a> Datum<'a> {
         let is_finite = text.ends_with(|c: char| c.is_ascii_digit());
         Some(match kind {
             ConnectType::Boolean => {
-                Self::Bare(if text.starts_with('t') { "true" } else { "false" }.into())
+                Self::Unquoted(if text.starts_with('t') { "true" } else { "false" }.into())
             }
             ConnectType::Integer(_) => {
                 // The number is parsed only to validate it.
                 text.parse::<i64>().ok()?;
-                Self::Bare(text.into())
+                Self::Unquoted(text.into())
             }
-            ConnectType::Float if is_finite => Self::Bare(float(text.parse::<f32>().ok()?).into()),
+            ConnectType::Float if is_finite => {
+                Self::Unquoted(format_float(text.parse::<f32>().ok()?).into())
+            }
             ConnectType::Double if is_finite => {
                 let number = text.parse::<f64>().ok().filter(|it| it.is_finite())?;
-                Self::Bare(float(number).into())
+                Self::Unquoted(format_float(number).into())
             }
             ConnectType::Decimal { scale, .. } => {
-                let json = format!("\"{}\"", unscaled(text, *scale)?);
+                let json = format!("\"{}\"", unscaled_base64(text, *scale)?);
                 Self::Logical { json, text: text.to_owned() }
             }
             ConnectType::VariableDecimal => {
@@ -57,25 +59,30 @@ impl<'a> Datum<'a> {
                 let fraction = text.split_once('.').map_or("", |(_, fraction)| fraction);
                 let fraction = fraction.trim_end_matches('0');
                 let scale = i32::try_from(fraction.len()).ok()?;
-                let json = format!(r#"{{"scale":{scale},"value":"{}"}}"#, unscaled(text, scale)?);
+                let json =
+                    format!(r#"{{"scale":{scale},"value":"{}"}}"#, unscaled_base64(text, scale)?);
                 Self::Logical { json, text: text.to_owned() }
             }
             ConnectType::ZonedTimestamp(digits) => match text.strip_suffix("+00") {
                 Some(time) => Self::Text(iso_8601(time, *digits).into()),
                 None => Self::Text(text.into()),
             },
-            ConnectType::Timestamp(unit) => Self::time(time_micros(text.as_bytes())?, *unit, text),
+            ConnectType::Timestamp(unit) => {
+                Self::from_micros(time_micros(text.as_bytes())?, *unit, text)
+            }
             ConnectType::Time(unit) => {
                 let micros_since_midnight = time_micros(format!("1970-01-01 {text}").as_bytes())?;
-                Self::time(micros_since_midnight, *unit, text)
+                Self::from_micros(micros_since_midnight, *unit, text)
             }
             ConnectType::Date(unit) => {
                 let micros = time_micros(format!("{text} 00:00:00").as_bytes())?;
                 let days = (micros / MICROS_PER_DAY).to_string();
                 match unit {
-                    Unit::Connect => Self::Logical { json: days, text: text.to_owned() },
+                    TimeEncoding::ConnectLogical => {
+                        Self::Logical { json: days, text: text.to_owned() }
+                    }
                     // Debezium's own date type is a number of days, whatever the precision of times.
-                    Unit::Millis | Unit::Micros => Self::Bare(days.into()),
+                    TimeEncoding::Millis | TimeEncoding::Micros => Self::Unquoted(days.into()),
                 }
             }
             _ => Self::Text(text.into()),
@@ -84,13 +91,15 @@ impl<'a> Datum<'a> {
 
     /// Converts a timestamp or a time of day. `micros` counts from the Unix epoch or from midnight, and `text` is the same
     /// value in PostgreSQL's format.
-    fn time(micros: i64, unit: Unit, text: &str) -> Self {
+    fn from_micros(micros: i64, unit: TimeEncoding, text: &str) -> Self {
         let millis = || micros.div_euclid(1000).to_string();
         match unit {
-            Unit::Micros => Self::Bare(micros.to_string().into()),
-            Unit::Millis => Self::Bare(millis().into()),
+            TimeEncoding::Micros => Self::Unquoted(micros.to_string().into()),
+            TimeEncoding::Millis => Self::Unquoted(millis().into()),
             // Kafka Connect's own types have millisecond precision, so their text has three fractional digits.
-            Unit::Connect => Self::Logical { json: millis(), text: iso_8601(text, 3) },
+            TimeEncoding::ConnectLogical => {
+                Self::Logical { json: millis(), text: iso_8601(text, 3) }
+            }
         }
     }
 
@@ -98,7 +107,7 @@ impl<'a> Datum<'a> {
     pub(super) fn write_json(&self, into: &mut String) {
         match self {
             Self::Text(text) => write_string(text, into),
-            Self::Bare(json) => into.push_str(json),
+            Self::Unquoted(json) => into.push_str(json),
             Self::Logical { json, .. } => into.push_str(json),
             Self::Bytes(bytes) => write_string(&STANDARD.encode(bytes), into),
         }
@@ -110,10 +119,12 @@ impl<'a> Datum<'a> {
     pub(super) fn into_text(self, converter: Converter) -> Cow<'a, [u8]> {
         let is_simple = converter == Converter::Simple;
         match self {
-            Self::Text(Cow::Borrowed(text)) | Self::Bare(Cow::Borrowed(text)) => {
+            Self::Text(Cow::Borrowed(text)) | Self::Unquoted(Cow::Borrowed(text)) => {
                 text.as_bytes().into()
             }
-            Self::Text(Cow::Owned(text)) | Self::Bare(Cow::Owned(text)) => text.into_bytes().into(),
+            Self::Text(Cow::Owned(text)) | Self::Unquoted(Cow::Owned(text)) => {
+                text.into_bytes().into()
+            }
             // SimpleHeaderConverter writes a struct as JSON. The only struct is a decimal of variable scale.
             Self::Logical { json, .. } if is_simple && json.starts_with('{') => {
                 json.into_bytes().into()
@@ -135,7 +146,7 @@ fn iso_8601(time: &str, digits: usize) -> String {
 
 /// Encodes a decimal as Kafka Connect does: `number` × 10^`scale` in big-endian two's complement, and then in Base64.
 /// Returns `None` if that product is not an integer.
-fn unscaled(number: &str, scale: i32) -> Option<String> {
+fn unscaled_base64(number: &str, scale: i32) -> Option<String> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits: BigInt = format!("{whole}{fraction}").parse().ok()?;
     let exponent = scale.checked_sub(i32::try_from(fraction.len()).ok()?)?;
@@ -157,16 +168,16 @@ mod tests {
     #[test]
     fn a_decimal_is_never_rounded_to_its_scale() {
         // `eA==` is the byte 120, and `DA==` is the byte 12.
-        assert_eq!(unscaled("1.2", 2).as_deref(), Some("eA=="));
-        assert_eq!(unscaled("1200", -2).as_deref(), Some("DA=="));
-        assert_eq!(unscaled("1.234", 2), None);
+        assert_eq!(unscaled_base64("1.2", 2).as_deref(), Some("eA=="));
+        assert_eq!(unscaled_base64("1200", -2).as_deref(), Some("DA=="));
+        assert_eq!(unscaled_base64("1.234", 2), None);
     }
 
     #[test]
-    fn a_value_outside_the_type_is_refused() {
+    fn a_value_that_the_type_cannot_represent_is_rejected() {
         let decimal = ConnectType::Decimal { precision: 5, scale: 2 };
         assert_eq!(Datum::parse(&decimal, "NaN"), None);
-        assert_eq!(Datum::parse(&ConnectType::Timestamp(Unit::Micros), "infinity"), None);
-        assert_eq!(Datum::parse(&ConnectType::Date(Unit::Micros), "0044-03-15 BC"), None);
+        assert_eq!(Datum::parse(&ConnectType::Timestamp(TimeEncoding::Micros), "infinity"), None);
+        assert_eq!(Datum::parse(&ConnectType::Date(TimeEncoding::Micros), "0044-03-15 BC"), None);
     }
 }

@@ -8,7 +8,7 @@ use super::types::ConnectType;
 /// Debezium evaluates nothing. For a function call such as `now()`, it takes the zero value of the type. For any other
 /// expression, it takes the first quoted literal, or else the whole text. The caller must discard a result that is not
 /// valid for the type `kind`.
-pub(super) fn value(expression: &str, kind: &ConnectType) -> Option<String> {
+pub(super) fn from_expression(expression: &str, kind: &ConnectType) -> Option<String> {
     if expression.starts_with("NULL") || *kind == ConnectType::Bytes {
         return None;
     }
@@ -24,17 +24,17 @@ pub(super) fn value(expression: &str, kind: &ConnectType) -> Option<String> {
     let text = first_literal.unwrap_or(expression);
     match kind {
         ConnectType::Enum(_) => None,
-        _ if is_call(expression) => Some(zero(kind).to_owned()),
+        _ if is_function_call(expression) => Some(zero_value(kind).to_owned()),
         ConnectType::Boolean => Some((text == "true").to_string()),
         // The caller accepts any string for a UUID, so text of the wrong length is discarded here.
-        ConnectType::Uuid if text.len() != zero(kind).len() => None,
+        ConnectType::Uuid if text.len() != zero_value(kind).len() => None,
         _ => Some(text.to_owned()),
     }
 }
 
 /// Returns whether `expression` begins with a function call, optionally after one opening parenthesis, or is an SQL
 /// keyword for the current date or time.
-fn is_call(expression: &str) -> bool {
+fn is_function_call(expression: &str) -> bool {
     const CURRENT_TIME_KEYWORDS: [&str; 5] =
         ["CURRENT_TIMESTAMP", "CURRENT_TIME", "CURRENT_DATE", "LOCALTIME", "LOCALTIMESTAMP"];
     let is_identifier_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.');
@@ -45,7 +45,7 @@ fn is_call(expression: &str) -> bool {
 }
 
 /// Returns the placeholder that Debezium uses for a computed default of this type, in PostgreSQL's text format.
-fn zero(kind: &ConnectType) -> &'static str {
+fn zero_value(kind: &ConnectType) -> &'static str {
     match kind {
         ConnectType::String => "",
         ConnectType::Uuid => "00000000-0000-0000-0000-000000000000",
@@ -65,7 +65,7 @@ mod tests {
     use crate::routing::connect::datum::Datum;
 
     #[test]
-    fn only_a_leading_function_call_counts_as_zero() {
+    fn only_a_leading_function_call_gives_the_zero_value() {
         let number = ConnectType::Integer(64);
         let text = ConnectType::String;
         for (expression, kind, expected) in [
@@ -77,7 +77,8 @@ mod tests {
             ("(gen_random_uuid())::text", &text, Some("")),
             ("('a'::text || md5('b'::text))", &text, Some("a")),
         ] {
-            let found = value(expression, kind).filter(|it| Datum::parse(kind, it).is_some());
+            let found =
+                from_expression(expression, kind).filter(|it| Datum::parse(kind, it).is_some());
             assert_eq!(found.as_deref(), expected, "{expression}");
         }
     }

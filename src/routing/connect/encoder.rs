@@ -9,8 +9,8 @@ use super::field::Field;
 use super::java::write_string;
 use crate::config::{Converter, ConvertersConfig, JsonConfig, TemplateText};
 use crate::outbox::Shape;
-use crate::routing::json::utf8;
-use crate::routing::obstacle::Obstacle;
+use crate::routing::error::RoutingError;
+use crate::routing::json::require_utf8;
 use crate::routing::row::Row;
 use crate::routing::template::Template;
 
@@ -20,15 +20,15 @@ pub(in crate::routing) enum Encoder {
     /// No converter is configured, so the rendered template is sent as it is.
     Plain(Template),
     /// The field or envelope is sent in the converter's format.
-    Converted(Converter, Node),
+    Converted(Converter, ConverterInput),
 }
 
 /// The input of a converter. This wrapper only keeps [`FieldTree`] private to the module.
 #[derive(Debug)]
-pub(in crate::routing) struct Node(Tree);
+pub(in crate::routing) struct ConverterInput(FieldTree);
 
 #[derive(Debug)]
-enum Tree {
+enum FieldTree {
     /// A single template with its Kafka Connect type.
     Field(Box<Field>),
     /// An envelope or an object within it. It has the named members, and the template for its schema's name, if any.
@@ -43,7 +43,7 @@ impl Encoder {
         config: &ConvertersConfig,
         shape: &Shape,
     ) -> Self {
-        let field = || Node(Tree::Field(Field::bind(text, shape, config).into()));
+        let field = || ConverterInput(FieldTree::Field(Field::bind(text, shape, config).into()));
         match converter {
             Some(converter) => Self::Converted(converter, field()),
             None => Self::Plain(Template::bind(text, shape)),
@@ -61,12 +61,15 @@ impl Encoder {
         let converter = config.value.filter(|it| it.is_json() || is_single_field)?;
         let schema_name =
             config.schema_name.as_ref().map(|schema_name| Template::bind(schema_name, shape));
-        Some(Self::Converted(converter, Node(Tree::bind(value, schema_name, config, shape))))
+        Some(Self::Converted(
+            converter,
+            ConverterInput(FieldTree::bind(value, schema_name, config, shape)),
+        ))
     }
 
     /// If `is_enabled` and the input is a single binary column, makes the encoder send its bytes unchanged.
     pub(in crate::routing) fn with_raw_bytes(mut self, is_enabled: bool) -> Self {
-        if let Self::Converted(converter, Node(Tree::Field(field))) = &mut self
+        if let Self::Converted(converter, ConverterInput(FieldTree::Field(field))) = &mut self
             && is_enabled
             && field.is_bytes()
         {
@@ -77,15 +80,18 @@ impl Encoder {
     }
 
     /// Encodes the key, value or header of `row`. `Ok(None)` stands for null.
-    pub(in crate::routing) fn encode(&self, row: &Row<'_>) -> Result<Option<Bytes>, Obstacle> {
+    pub(in crate::routing) fn encode(&self, row: &Row<'_>) -> Result<Option<Bytes>, RoutingError> {
         match self {
-            Self::Plain(template) => template.share(row),
-            Self::Converted(converter, Node(Tree::Field(field))) if !converter.is_json() => field
-                .with_datum(row, |datum| {
+            Self::Plain(template) => template.evaluate(row),
+            Self::Converted(converter, ConverterInput(FieldTree::Field(field)))
+                if !converter.is_json() =>
+            {
+                field.with_datum(row, |datum| {
                     let text = datum?.into_text(*converter);
                     Some(Bytes::from(text.into_owned()))
-                }),
-            Self::Converted(Converter::JsonWithSchema, Node(content)) => {
+                })
+            }
+            Self::Converted(Converter::JsonWithSchema, ConverterInput(content)) => {
                 let mut json = String::new();
                 let mut document = r#"{"schema":{"#.to_owned();
                 content.write(row, &mut json, Some(&mut document))?;
@@ -93,7 +99,7 @@ impl Encoder {
                 Ok(Some(document.into()))
             }
             // The remaining case is JSON without a schema.
-            Self::Converted(_, Node(content)) => {
+            Self::Converted(_, ConverterInput(content)) => {
                 let mut json = String::new();
                 content.write(row, &mut json, None)?;
                 Ok(Some(json.into()))
@@ -102,7 +108,7 @@ impl Encoder {
     }
 }
 
-impl Tree {
+impl FieldTree {
     /// Resolves the templates in `value` for `shape`. Only the outermost object gets `schema_name`.
     fn bind(
         value: &JsonConfig,
@@ -113,7 +119,7 @@ impl Tree {
         match value {
             JsonConfig::Value(text) => {
                 let field = Field::bind(text, shape, config);
-                Self::Field(field.expanding(config.expand_payload, shape).into())
+                Self::Field(field.with_expansion(config.expand_payload, shape).into())
             }
             JsonConfig::Object(members) => {
                 let bind_member = |(name, value): &(String, JsonConfig)| {
@@ -135,7 +141,7 @@ impl Tree {
         row: &Row<'_>,
         json: &mut String,
         mut schema: Option<&mut String>,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), RoutingError> {
         let (members, schema_name) = match self {
             Self::Field(field) => return field.write(row, json, schema),
             Self::Struct(members, schema_name) => (members, schema_name),
@@ -165,10 +171,10 @@ impl Tree {
         let Some(schema) = schema else { return Ok(()) };
         schema.push_str(r#"],"optional":false"#);
         if let Some(template) = schema_name
-            && let Some(name) = template.share(row)?
+            && let Some(name) = template.evaluate(row)?
         {
             schema.push_str(r#","name":"#);
-            write_string(utf8(&name)?, schema);
+            write_string(require_utf8(&name)?, schema);
         }
         Ok(())
     }

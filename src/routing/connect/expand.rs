@@ -6,17 +6,17 @@
 use indexmap::IndexMap;
 use serde_json::value::RawValue;
 
-use super::java::{exact_double, write_string};
+use super::java::{reformat_double_losslessly, write_string};
 use crate::config::Expansion;
 
 /// Limits the nesting of a payload. That bounds the stack, and also the time, because each level parses its content again.
 const MAX_DEPTH: usize = 100;
 /// Limits the name of a struct's schema. Each name includes its parent's, so a schema could otherwise grow quadratically.
-const MAX_NAME: usize = 1024;
+const MAX_SCHEMA_NAME_BYTES: usize = 1024;
 
 /// The inferred type of a JSON value.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Inferred {
+pub(super) enum InferredType {
     Null,
     /// A primitive type, given by its name in Kafka Connect, such as `int32`.
     Primitive(&'static str),
@@ -30,13 +30,13 @@ pub(super) enum Inferred {
 ///
 /// Returns `None` and appends nothing if the payload must be sent as a string. As in Debezium, that is the case if it is
 /// not an object or has an array of mixed types. It is also the case if it is nested too deeply.
-pub(super) fn write(text: &str, expansion: Expansion, into: &mut String) -> Option<Inferred> {
+pub(super) fn write(text: &str, expansion: Expansion, into: &mut String) -> Option<InferredType> {
     if !text.starts_with('{') {
         return None;
     }
     let start = into.len();
     let depth = 0;
-    let inferred = value(text, expansion, depth, into);
+    let inferred = write_value(text, expansion, depth, into);
     if inferred.is_none() {
         into.truncate(start);
     }
@@ -44,32 +44,42 @@ pub(super) fn write(text: &str, expansion: Expansion, into: &mut String) -> Opti
 }
 
 /// Appends any JSON value, and returns its type. If it cannot be expanded, returns `None`, and may leave partial output.
-fn value(json: &str, expansion: Expansion, depth: usize, into: &mut String) -> Option<Inferred> {
+fn write_value(
+    json: &str,
+    expansion: Expansion,
+    depth: usize,
+    into: &mut String,
+) -> Option<InferredType> {
     if depth >= MAX_DEPTH {
         return None;
     }
     // The first byte tells the type: `n` begins `null`, and `t` or `f` a boolean.
     Some(match json.bytes().next()? {
-        b'{' => object(json, expansion, depth, into)?,
-        b'[' => array(json, expansion, depth, into)?,
+        b'{' => write_object(json, expansion, depth, into)?,
+        b'[' => write_array(json, expansion, depth, into)?,
         b'"' => {
             write_string(&serde_json::from_str::<String>(json).ok()?, into);
-            Inferred::Primitive("string")
+            InferredType::Primitive("string")
         }
         b'n' => {
             into.push_str(json);
-            Inferred::Null
+            InferredType::Null
         }
         b't' | b'f' => {
             into.push_str(json);
-            Inferred::Primitive("boolean")
+            InferredType::Primitive("boolean")
         }
-        _ => Inferred::Primitive(number(json, into)),
+        _ => InferredType::Primitive(write_number(json, into)),
     })
 }
 
 /// Appends a JSON object, and returns its type. A member that `expansion` excludes is first written, and then removed.
-fn object(json: &str, expansion: Expansion, depth: usize, into: &mut String) -> Option<Inferred> {
+fn write_object(
+    json: &str,
+    expansion: Expansion,
+    depth: usize,
+    into: &mut String,
+) -> Option<InferredType> {
     let members: IndexMap<String, &RawValue> = serde_json::from_str(json).ok()?;
     let mut fields = IndexMap::new();
     into.push('{');
@@ -78,9 +88,9 @@ fn object(json: &str, expansion: Expansion, depth: usize, into: &mut String) -> 
         into.push_str(if fields.is_empty() { "" } else { "," });
         write_string(&name, into);
         into.push(':');
-        match value(member.get(), expansion, depth + 1, into)? {
-            Inferred::Null if !expansion.keeps_nulls => into.truncate(member_start),
-            Inferred::Array(_) if !expansion.keeps_empty_arrays && into.ends_with(":[]") => {
+        match write_value(member.get(), expansion, depth + 1, into)? {
+            InferredType::Null if !expansion.keeps_nulls => into.truncate(member_start),
+            InferredType::Array(_) if !expansion.keeps_empty_arrays && into.ends_with(":[]") => {
                 into.truncate(member_start);
             }
             inferred => {
@@ -89,34 +99,39 @@ fn object(json: &str, expansion: Expansion, depth: usize, into: &mut String) -> 
         }
     }
     into.push('}');
-    Some(Inferred::Struct(fields))
+    Some(InferredType::Struct(fields))
 }
 
 /// Appends a JSON array, and returns its type. Returns `None` if the items have no common type.
-fn array(json: &str, expansion: Expansion, depth: usize, into: &mut String) -> Option<Inferred> {
+fn write_array(
+    json: &str,
+    expansion: Expansion,
+    depth: usize,
+    into: &mut String,
+) -> Option<InferredType> {
     let items: Vec<&RawValue> = serde_json::from_str(json).ok()?;
-    let mut common_type = Inferred::Null;
+    let mut common_type = InferredType::Null;
     into.push('[');
     for (index, item) in items.into_iter().enumerate() {
         into.push_str(if index == 0 { "" } else { "," });
-        let item_type = value(item.get(), expansion, depth + 1, into)?;
+        let item_type = write_value(item.get(), expansion, depth + 1, into)?;
         common_type.merge(item_type)?;
     }
     into.push(']');
-    Some(Inferred::Array(Box::new(common_type)))
+    Some(InferredType::Array(Box::new(common_type)))
 }
 
 /// Appends a number, and returns its type. Unlike Debezium, this keeps digits that a `double` cannot hold.
-fn number(json: &str, into: &mut String) -> &'static str {
+fn write_number(json: &str, into: &mut String) -> &'static str {
     let Ok(integer) = json.parse::<i64>() else {
-        into.push_str(exact_double(json).as_deref().unwrap_or(json));
+        into.push_str(reformat_double_losslessly(json).as_deref().unwrap_or(json));
         return "double";
     };
     into.push_str(&integer.to_string());
     if i32::try_from(integer).is_ok() { "int32" } else { "int64" }
 }
 
-impl Inferred {
+impl InferredType {
     /// Extends this type to cover `other` too. Returns `None` if the two conflict.
     fn merge(&mut self, other: Self) -> Option<()> {
         match (&mut *self, other) {
@@ -153,7 +168,7 @@ impl Inferred {
                 for (index, (name, field)) in fields.iter().enumerate() {
                     into.push_str(if index == 0 { "{" } else { ",{" });
                     let mut path = format!("{path}.{name}");
-                    path.truncate(path.floor_char_boundary(MAX_NAME));
+                    path.truncate(path.floor_char_boundary(MAX_SCHEMA_NAME_BYTES));
                     field.write_schema(&path, into);
                     into.push_str(r#","field":"#);
                     write_string(name, into);

@@ -8,8 +8,8 @@ use super::types::ConnectType;
 use super::{default, expand};
 use crate::config::{ConvertersConfig, Expansion, Filter, TemplateText};
 use crate::outbox::{Declaration, Role, Shape, types};
-use crate::routing::json::utf8;
-use crate::routing::obstacle::Obstacle;
+use crate::routing::error::RoutingError;
+use crate::routing::json::require_utf8;
 use crate::routing::row::{Row, ValueSource};
 use crate::routing::template::Template;
 
@@ -35,7 +35,7 @@ impl Field {
     pub(super) fn bind(text: &TemplateText, shape: &Shape, config: &ConvertersConfig) -> Self {
         let template = Template::bind(text, shape);
         let undeclared = Declaration::default();
-        let (type_oid, declaration) = match template.only() {
+        let (type_oid, declaration) = match template.single_source() {
             Some(ValueSource::Column { index, type_oid }) => {
                 (*type_oid, shape.declarations.get(*index).unwrap_or(&undeclared))
             }
@@ -44,9 +44,10 @@ impl Field {
                 _ => (types::TEXT, &undeclared),
             },
         };
-        let kind = ConnectType::of(type_oid, declaration, config.types);
+        let kind = ConnectType::for_column(type_oid, declaration, config.types);
 
-        let default = declaration.default.as_ref().and_then(|it| default::value(it, &kind));
+        let default =
+            declaration.default.as_ref().and_then(|it| default::from_expression(it, &kind));
         let default = default.filter(|text| Datum::parse(&kind, text).is_some());
 
         let mut schema = kind.schema(!declaration.is_required);
@@ -59,9 +60,9 @@ impl Field {
 
     /// Applies the route's `expansion` options, if any, provided that the field is the payload column or ends with the filter
     /// `json`. The struct's schema is named after the column in the first case, and `payload` in the second.
-    pub(super) fn expanding(self, expansion: Option<Expansion>, shape: &Shape) -> Self {
-        let payload_index = ValueSource::of(Role::Payload.name(), shape).column();
-        let column_index = self.template.only().and_then(ValueSource::column);
+    pub(super) fn with_expansion(self, expansion: Option<Expansion>, shape: &Shape) -> Self {
+        let payload_index = ValueSource::resolve(Role::Payload.name(), shape).column_index();
+        let column_index = self.template.single_source().and_then(ValueSource::column_index);
         let schema_name = if let Some(index) = column_index
             && column_index == payload_index
             && let Some(column) = shape.columns.get(index)
@@ -90,25 +91,25 @@ impl Field {
         &self,
         row: &Row<'_>,
         consume: impl FnOnce(Option<Datum<'_>>) -> T,
-    ) -> Result<T, Obstacle> {
-        let source = self.template.only();
+    ) -> Result<T, RoutingError> {
+        let source = self.template.single_source();
         let value = match source {
             Some(source) if self.kind == ConnectType::Bytes => {
-                return Ok(consume(row.content(source)?.map(Datum::Bytes)));
+                return Ok(consume(row.message_bytes(source)?.map(Datum::Bytes)));
             }
             // A single column is parsed from PostgreSQL's own text. A column of name-value pairs is binary, so the next arm
             // renders it as JSON.
             Some(ValueSource::Column { index, type_oid }) if *type_oid != types::PAIRS => {
-                row.column(*index)?.map(Cow::Borrowed)
+                row.raw_column(*index)?.map(Cow::Borrowed)
             }
-            _ => self.template.share(row)?.map(|text| Cow::Owned(text.into())),
+            _ => self.template.evaluate(row)?.map(|text| Cow::Owned(text.into())),
         };
 
-        let text = value.as_deref().map(utf8).transpose()?;
+        let text = value.as_deref().map(require_utf8).transpose()?;
         let Some(text) = text.or(self.default.as_deref()) else { return Ok(consume(None)) };
         let Some(datum) = Datum::parse(&self.kind, text) else {
-            let column_name = source.map(|source| row.name(source)).unwrap_or_default();
-            return Err(Obstacle::Unconverted(column_name));
+            let column_name = source.map(|source| row.source_name(source)).unwrap_or_default();
+            return Err(RoutingError::UnrepresentableValue(column_name));
         };
         Ok(consume(Some(datum)))
     }
@@ -119,7 +120,7 @@ impl Field {
         row: &Row<'_>,
         json: &mut String,
         schema: Option<&mut String>,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), RoutingError> {
         self.with_datum(row, |datum| {
             // An expanded value has a schema that is inferred from its JSON. If it cannot be expanded, it stays a string.
             if let Some(Datum::Text(text)) = &datum

@@ -29,7 +29,7 @@ pub(super) fn write_string(text: &str, into: &mut String) {
 
 /// Formats a finite number like Java's `Double.toString` or `Float.toString`. A magnitude from 0.001 to below 10,000,000
 /// is written as a plain decimal, and any other in scientific notation.
-pub(super) fn float(number: impl LowerExp + ToString) -> String {
+pub(super) fn format_float(number: impl LowerExp + ToString) -> String {
     let scientific = format!("{number:e}");
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let with_point =
@@ -41,13 +41,13 @@ pub(super) fn float(number: impl LowerExp + ToString) -> String {
 }
 
 /// Reformats a JSON number as Java writes a `double`. Returns `None` if that would lose digits.
-pub(super) fn exact_double(number: &str) -> Option<String> {
+pub(super) fn reformat_double_losslessly(number: &str) -> Option<String> {
     let significant_digits = |text: &str| {
         let mantissa = text.split(['e', 'E']).next().unwrap_or_default();
         mantissa.replace(['-', '.'], "").trim_matches('0').to_owned()
     };
     let parsed = number.parse::<f64>().ok().filter(|it| it.is_finite())?;
-    let written = float(parsed);
+    let written = format_float(parsed);
     (significant_digits(&written) == significant_digits(number)).then_some(written)
 }
 
@@ -59,14 +59,14 @@ mod tests {
     fn floats_switch_notation_where_java_does() {
         let numbers = [0.0, 0.001, 0.00099, 9_999_999.0, 1e7, -1.25e300];
         let written = ["0.0", "0.001", "9.9E-4", "9999999.0", "1.0E7", "-1.25E300"];
-        assert_eq!(numbers.map(|it: f64| float(it)), written);
+        assert_eq!(numbers.map(|it: f64| format_float(it)), written);
     }
 
     #[test]
     fn a_number_is_rewritten_only_without_loss() {
-        assert_eq!(exact_double("10.50").as_deref(), Some("10.5"));
+        assert_eq!(reformat_double_losslessly("10.50").as_deref(), Some("10.5"));
         for lossy in ["0.1234567890123456789", "18446744073709551623", "1e400", "1e-400"] {
-            assert_eq!(exact_double(lossy), None, "{lossy}");
+            assert_eq!(reformat_double_losslessly(lossy), None, "{lossy}");
         }
     }
 }

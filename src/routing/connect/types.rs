@@ -27,19 +27,19 @@ pub(super) enum ConnectType {
     VariableDecimal,
     /// A `timestamptz`, which is sent as an ISO 8601 string with this number of fractional digits.
     ZonedTimestamp(usize),
-    Timestamp(Unit),
-    Date(Unit),
-    Time(Unit),
+    Timestamp(TimeEncoding),
+    Date(TimeEncoding),
+    Time(TimeEncoding),
 }
 
 /// How a date or time is represented. `Millis` and `Micros` select Debezium's types, which are plain numbers. A date is
 /// a number of days with either of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Unit {
+pub(super) enum TimeEncoding {
     Millis,
     Micros,
     /// Kafka Connect's own logical types: milliseconds in JSON, and ISO 8601 as text.
-    Connect,
+    ConnectLogical,
 }
 
 /// The precision of a PostgreSQL time or timestamp that declares none.
@@ -50,13 +50,15 @@ const VARIABLE_DECIMAL_FIELDS: &str = r#""fields":[{"type":"int32","optional":fa
 
 impl ConnectType {
     /// Returns the type of a column. `modes` corresponds to Debezium's `time.precision.mode` and `decimal.handling.mode`.
-    pub(super) fn of(type_oid: u32, declaration: &Declaration, modes: TypeModes) -> Self {
+    pub(super) fn for_column(type_oid: u32, declaration: &Declaration, modes: TypeModes) -> Self {
         let fractional_digits = declaration.modifier.unwrap_or(DEFAULT_FRACTIONAL_DIGITS);
         let unit = match modes.time_precision {
-            TimePrecision::Connect => Unit::Connect,
-            TimePrecision::AdaptiveTimeMicroseconds if type_oid == types::TIME => Unit::Micros,
-            _ if fractional_digits <= 3 => Unit::Millis,
-            _ => Unit::Micros,
+            TimePrecision::Connect => TimeEncoding::ConnectLogical,
+            TimePrecision::AdaptiveTimeMicroseconds if type_oid == types::TIME => {
+                TimeEncoding::Micros
+            }
+            _ if fractional_digits <= 3 => TimeEncoding::Millis,
+            _ => TimeEncoding::Micros,
         };
         match type_oid {
             types::UUID => Self::Uuid,
@@ -97,7 +99,7 @@ impl ConnectType {
     /// and the enclosing braces.
     pub(super) fn schema(&self, is_optional: bool) -> String {
         let fields = if *self == Self::VariableDecimal { VARIABLE_DECIMAL_FIELDS } else { "" };
-        let (base, name) = self.names();
+        let (base, name) = self.base_and_logical_names();
         let mut schema = format!(r#""type":"{base}",{fields}"optional":{is_optional}"#);
         if let Some(name) = name {
             schema.push_str(&format!(r#","name":"{name}","version":1"#));
@@ -119,7 +121,7 @@ impl ConnectType {
     }
 
     /// Returns the name of the base type, and that of the logical type if there is one.
-    fn names(&self) -> (&'static str, Option<&'static str>) {
+    fn base_and_logical_names(&self) -> (&'static str, Option<&'static str>) {
         let (base, name) = match self {
             Self::String => return ("string", None),
             Self::Bytes => return ("bytes", None),
@@ -135,14 +137,20 @@ impl ConnectType {
             Self::Decimal { .. } => ("bytes", "org.apache.kafka.connect.data.Decimal"),
             Self::VariableDecimal => ("struct", "io.debezium.data.VariableScaleDecimal"),
             Self::ZonedTimestamp(_) => ("string", "io.debezium.time.ZonedTimestamp"),
-            Self::Timestamp(Unit::Millis) => ("int64", "io.debezium.time.Timestamp"),
-            Self::Timestamp(Unit::Micros) => ("int64", "io.debezium.time.MicroTimestamp"),
-            Self::Timestamp(Unit::Connect) => ("int64", "org.apache.kafka.connect.data.Timestamp"),
-            Self::Date(Unit::Connect) => ("int32", "org.apache.kafka.connect.data.Date"),
+            Self::Timestamp(TimeEncoding::Millis) => ("int64", "io.debezium.time.Timestamp"),
+            Self::Timestamp(TimeEncoding::Micros) => ("int64", "io.debezium.time.MicroTimestamp"),
+            Self::Timestamp(TimeEncoding::ConnectLogical) => {
+                ("int64", "org.apache.kafka.connect.data.Timestamp")
+            }
+            Self::Date(TimeEncoding::ConnectLogical) => {
+                ("int32", "org.apache.kafka.connect.data.Date")
+            }
             Self::Date(_) => ("int32", "io.debezium.time.Date"),
-            Self::Time(Unit::Millis) => ("int32", "io.debezium.time.Time"),
-            Self::Time(Unit::Micros) => ("int64", "io.debezium.time.MicroTime"),
-            Self::Time(Unit::Connect) => ("int32", "org.apache.kafka.connect.data.Time"),
+            Self::Time(TimeEncoding::Millis) => ("int32", "io.debezium.time.Time"),
+            Self::Time(TimeEncoding::Micros) => ("int64", "io.debezium.time.MicroTime"),
+            Self::Time(TimeEncoding::ConnectLogical) => {
+                ("int32", "org.apache.kafka.connect.data.Time")
+            }
         };
         (base, Some(name))
     }

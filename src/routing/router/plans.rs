@@ -11,16 +11,16 @@ use foldhash::HashMap;
 use crate::config::{RouteConfig, SourceConfig};
 use crate::outbox::{Column, Declaration, RoleSource, Shape, types};
 use crate::routing::RouteIndex;
-use crate::routing::ordering::Ordering;
+use crate::routing::ordering::KeyExtractor;
 use crate::routing::route::Route;
 use crate::routing::routes::Routes;
 use crate::routing::row::table_name;
 
 /// The cache may grow to twice the number of plans in use, plus this many, before the next eviction.
-const SLACK: usize = 64;
+const SPARE_PLANS: usize = 64;
 
 #[derive(Debug, Default)]
-pub(super) struct Plans {
+pub(super) struct PlanCache {
     /// The plans, by the memory address of their shape.
     tables: HashMap<usize, TablePlan>,
     /// For each layout, the index of its entry in `routes`.
@@ -28,15 +28,15 @@ pub(super) struct Plans {
     /// The bound routes of each layout.
     routes: Vec<Routes>,
     /// The number of `tables` at which unused ones are evicted.
-    limit: usize,
+    eviction_threshold: usize,
 }
 
 /// What routing needs for rows of one shape.
 pub(super) struct Plan<'a> {
     pub(super) routes: &'a mut Routes,
-    pub(super) ordering: &'a Ordering,
+    pub(super) ordering: &'a KeyExtractor,
     /// The index of the column in which the source reports a malformed row, if the shape has one.
-    pub(super) defect: Option<usize>,
+    pub(super) defect_column: Option<usize>,
 }
 
 /// The cache entry from which a [`Plan`] is borrowed.
@@ -45,9 +45,9 @@ struct TablePlan {
     /// Keeps the shape alive, so that no other shape can reuse its address while that is a key of the cache.
     shape: Arc<Shape>,
     /// An index into `PlanCache::routes`.
-    routes: usize,
-    ordering: Ordering,
-    defect: Option<usize>,
+    routes_index: usize,
+    ordering: KeyExtractor,
+    defect_column: Option<usize>,
 }
 
 /// Everything that bound routes depend on. The table's name is not part of it.
@@ -61,61 +61,61 @@ struct Layout {
     routes: Vec<RouteIndex>,
 }
 
-impl Plans {
+impl PlanCache {
     /// Returns the plan for `shape`, and creates it if it is not cached.
-    pub(super) fn of(
+    pub(super) fn get_or_bind(
         &mut self,
         shape: &Arc<Shape>,
         routes: &[RouteConfig],
         source: &SourceConfig,
     ) -> Plan<'_> {
-        if self.tables.len() >= self.limit {
+        if self.tables.len() >= self.eviction_threshold {
             self.evict();
         }
 
         let table = self.tables.entry(Arc::as_ptr(shape).addr()).or_insert_with(|| {
-            let (layout, table_routes) = Layout::of(shape, routes);
+            let (layout, table_routes) = Layout::for_shape(shape, routes);
             let routes_index = *self.layouts.entry(layout).or_insert_with(|| {
                 let bound =
                     table_routes.iter().map(|(index, route)| Route::bind(*index, route, shape));
                 self.routes.push(Routes::new(bound.collect()));
                 self.routes.len() - 1
             });
-            let table_config = source.kind(&shape.schema, &shape.table);
+            let table_config = source.table_config(&shape.schema, &shape.table);
             let order_by = table_config.map_or(&[][..], |table| &table.order_by);
             TablePlan {
                 shape: Arc::clone(shape),
-                routes: routes_index,
-                ordering: Ordering::new(shape, order_by),
-                defect: shape.column_of_type(types::DEFECT),
+                routes_index,
+                ordering: KeyExtractor::new(shape, order_by),
+                defect_column: shape.column_of_type(types::DEFECT),
             }
         });
 
         #[expect(clippy::indexing_slicing, reason = "`routes` shrinks only when `tables` is empty")]
-        let routes = &mut self.routes[table.routes];
-        Plan { routes, ordering: &table.ordering, defect: table.defect }
+        let routes = &mut self.routes[table.routes_index];
+        Plan { routes, ordering: &table.ordering, defect_column: table.defect_column }
     }
 
     /// Removes the plans of the shapes that only this cache still refers to, and sets the next threshold.
     fn evict(&mut self) {
         self.tables.retain(|_, plan| Arc::strong_count(&plan.shape) > 1);
-        self.limit = 2 * self.tables.len() + SLACK;
+        self.eviction_threshold = 2 * self.tables.len() + SPARE_PLANS;
         // Plans refer to bound routes by index, so those cannot be removed singly. If there are too many, start over.
-        if self.routes.len() > self.limit {
-            *self = Self { limit: self.limit, ..Self::default() };
+        if self.routes.len() > self.eviction_threshold {
+            *self = Self { eviction_threshold: self.eviction_threshold, ..Self::default() };
         }
     }
 }
 
 impl Layout {
     /// Returns the layout of `shape`, and those of `routes` that accept its table, each with its index.
-    fn of<'r>(
+    fn for_shape<'r>(
         shape: &Shape,
         routes: &'r [RouteConfig],
     ) -> (Self, Vec<(RouteIndex, &'r RouteConfig)>) {
         let name = table_name(shape);
         let routes = (0..u16::MAX).map(RouteIndex).zip(routes);
-        let table_routes: Vec<_> = routes.filter(|(_, route)| route.takes_table(&name)).collect();
+        let table_routes: Vec<_> = routes.filter(|(_, route)| route.matches_table(&name)).collect();
         // Only Kafka Connect's converters use declarations.
         let needs_declarations =
             table_routes.iter().any(|(_, route)| route.message.converters.is_used());
@@ -139,29 +139,32 @@ mod tests {
         let config =
             TableConfig { table: format!("outbox_{table_number}"), ..TableConfig::default() };
         let column = |name: &str| Column { name: name.to_owned(), type_oid: types::TEXT };
-        Arc::new(Shape::of(&config, vec![column("id"), column("payload"), column(extra_column)]))
+        Arc::new(Shape::resolve_lenient(
+            &config,
+            vec![column("id"), column("payload"), column(extra_column)],
+        ))
     }
 
-    fn plan_all(plans: &mut Plans, shapes: impl IntoIterator<Item = Arc<Shape>>) {
+    fn plan_all(plans: &mut PlanCache, shapes: impl IntoIterator<Item = Arc<Shape>>) {
         let config = Config::parse("source: {postgres: {url: x}}", None, &|_| None).unwrap();
         for shape in shapes {
-            plans.of(&shape, &config.routes, &config.source);
+            plans.get_or_bind(&shape, &config.routes, &config.source);
         }
     }
 
     #[test]
     fn a_thousand_tables_keep_their_plans_and_share_their_routes() {
         let shapes: Vec<_> = (0..1000).map(|table| shape(table, "extra")).collect();
-        let mut plans = Plans::default();
+        let mut plans = PlanCache::default();
         plan_all(&mut plans, shapes.iter().cloned());
         assert_eq!((plans.tables.len(), plans.routes.len()), (1000, 1));
     }
 
     #[test]
     fn plans_of_unused_shapes_are_evicted() {
-        let mut plans = Plans::default();
+        let mut plans = PlanCache::default();
         // Each shape has a different layout, and is dropped after use. The bound is generous, but far below 1,000.
         plan_all(&mut plans, (0..1000).map(|number| shape(0, &format!("extra_{number}"))));
-        assert!(plans.tables.len() <= 3 * SLACK && plans.routes.len() <= 3 * SLACK);
+        assert!(plans.tables.len() <= 3 * SPARE_PLANS && plans.routes.len() <= 3 * SPARE_PLANS);
     }
 }

@@ -9,21 +9,21 @@ use crate::schema::Subjects;
 #[derive(Debug, Default)]
 pub struct SchemaUpdates {
     /// Whether a refresh was answered or has timed out, so that the events that wait for one can be routed again.
-    pub ends_wait: bool,
+    pub has_finished_refresh: bool,
     /// The sink index and destination name for each schema that has a new version. `None` stands for all of the sink's
     /// destinations.
-    extended: Vec<(usize, Option<String>)>,
+    new_versions: Vec<(usize, Option<String>)>,
 }
 
 impl SchemaUpdates {
     pub fn has_new_version(&self) -> bool {
-        !self.extended.is_empty()
+        !self.new_versions.is_empty()
     }
 
     /// Returns whether a new schema version may apply to `destination` of `sink`. An empty `destination` means that it is
     /// unknown, and matches any new version for that sink.
-    pub fn extends(&self, sink: SinkIndex, destination: &str) -> bool {
-        self.extended.iter().any(|(updated_sink, updated_destination)| {
+    pub fn has_new_version_for(&self, sink: SinkIndex, destination: &str) -> bool {
+        self.new_versions.iter().any(|(updated_sink, updated_destination)| {
             let matches_destination = destination.is_empty()
                 || updated_destination.as_ref().is_none_or(|name| name == destination);
             *updated_sink == usize::from(sink.0) && matches_destination
@@ -43,12 +43,12 @@ impl Router {
                 _ => None,
             };
             for changes in route.subjects().map(Subjects::take_changes) {
-                if changes.ends_wait {
-                    updates.ends_wait = true;
+                if changes.should_retry_waiting {
+                    updates.has_finished_refresh = true;
                 }
                 // Each entry is a topic whose schema has a new version, or `None` if the schema serves the whole route.
-                for topic in changes.extended {
-                    updates.extended.push((route.sink, topic.or_else(fixed_topic)));
+                for topic in changes.topics_with_new_versions {
+                    updates.new_versions.push((route.sink, topic.or_else(fixed_topic)));
                 }
             }
         }

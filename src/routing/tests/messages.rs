@@ -13,7 +13,7 @@ type TypedValue<'a> = (u32, Option<&'a str>);
 const NULL_TEXT: TypedValue<'static> = (TEXT, None);
 
 /// Routes a row with these values in the columns `payload` and `x`. `route` has the YAML settings of the only route.
-fn made(route: &str, payload: TypedValue<'_>, x: TypedValue<'_>) -> Routed {
+fn route_row(route: &str, payload: TypedValue<'_>, x: TypedValue<'_>) -> Routed {
     let (payload_type, payload_value) = payload;
     let (x_type, x_value) = x;
     let names = ["id", "aggregate_type", "aggregate_id", "event_type"].map(|name| (name, TEXT));
@@ -23,29 +23,29 @@ fn made(route: &str, payload: TypedValue<'_>, x: TypedValue<'_>) -> Routed {
 }
 
 #[track_caller]
-fn delivered(route: &str, payload: TypedValue<'_>, x: TypedValue<'_>) -> RoutedEvent {
-    match made(route, payload, x) {
+fn routed_message(route: &str, payload: TypedValue<'_>, x: TypedValue<'_>) -> RoutedEvent {
+    match route_row(route, payload, x) {
         Routed::Deliver(routed) => routed,
         other => panic!("{other:?}"),
     }
 }
 
 #[track_caller]
-fn refused(route: &str, payload: TypedValue<'_>, x: TypedValue<'_>) -> String {
-    match made(route, payload, x) {
+fn routing_error(route: &str, payload: TypedValue<'_>, x: TypedValue<'_>) -> String {
+    match route_row(route, payload, x) {
         Routed::Undeliverable(event) => event.reason.to_string(),
         other => panic!("{other:?}"),
     }
 }
 
 #[track_caller]
-fn value(route: &str, payload: TypedValue<'_>, x: TypedValue<'_>) -> String {
-    text(delivered(route, payload, x).value.as_ref()).unwrap().to_owned()
+fn message_value(route: &str, payload: TypedValue<'_>, x: TypedValue<'_>) -> String {
+    as_utf8(routed_message(route, payload, x).value.as_ref()).unwrap().to_owned()
 }
 
 #[test]
 fn a_column_keeps_its_type_in_json() {
-    let json = |type_oid, text| value("value: {x: '${x}'}", NULL_TEXT, (type_oid, text));
+    let json = |type_oid, text| message_value("value: {x: '${x}'}", NULL_TEXT, (type_oid, text));
     for (type_oid, text, expected) in [
         (BOOL, "t", "true"),
         (BOOL, "f", "false"),
@@ -66,54 +66,61 @@ fn a_column_keeps_its_type_in_json() {
 }
 
 #[test]
-fn a_value_is_made_of_objects_texts_and_the_payload() {
+fn a_json_value_can_nest_objects_templates_and_the_payload() {
     let route = r#"value: {payload: "${payload}", "a\"b": {kind: "<${event_type}>", none: "<${x}>", lsn: "${@lsn}"}, old: "${gone}", string: "${payload|text}", at: "${@commit_time|epoch_ms}"}"#;
-    let json = value(route, (JSONB, Some(r#"{"a": 1}"#)), NULL_TEXT);
+    let json = message_value(route, (JSONB, Some(r#"{"a": 1}"#)), NULL_TEXT);
     insta::assert_snapshot!(json, @r#"{"payload":{"a": 1},"a\"b":{"kind":"<Paid>","none":null,"lsn":"16/B374D848"},"string":"{\"a\": 1}","at":1796029500000}"#);
-    let routed = delivered("value: {}", (BYTEA, Some("\\x00")), NULL_TEXT);
-    assert_eq!((text(routed.value.as_ref()), routed.content), (Some("{}"), Content::Json));
+    let routed = routed_message("value: {}", (BYTEA, Some("\\x00")), NULL_TEXT);
+    assert_eq!((as_utf8(routed.value.as_ref()), routed.content), (Some("{}"), ContentKind::Json));
 }
 
 #[test]
-fn a_value_can_be_the_payload_as_a_string_or_text_as_json() {
-    let string = |payload| value("value: '${payload|text}'", (JSONB, payload), NULL_TEXT);
+fn the_text_and_json_filters_choose_how_the_payload_is_embedded() {
+    let string = |payload| message_value("value: '${payload|text}'", (JSONB, payload), NULL_TEXT);
     assert_eq!(string(Some(r#"{"a": 1}"#)), r#""{\"a\": 1}""#);
     assert_eq!(string(None), "null");
 
     // A value whose column is missing is an error, and does not fall back to the payload.
-    let reason = refused("value: '${gone}'", (TEXT, Some("x")), NULL_TEXT);
+    let reason = routing_error("value: '${gone}'", (TEXT, Some("x")), NULL_TEXT);
     assert_eq!(
         reason, "table `public.outbox` has no column `gone`",
         "not the payload in its place"
     );
 
     let expanded = "value: {p: '${payload|json}'}";
-    assert_eq!(value(expanded, (TEXT, Some("[1, 2.0]")), NULL_TEXT), r#"{"p":[1, 2.0]}"#);
-    insta::assert_snapshot!(refused(expanded, (TEXT, Some("{")), NULL_TEXT), @"table `public.outbox`: `payload` is not valid input for the filter `|json`");
+    assert_eq!(message_value(expanded, (TEXT, Some("[1, 2.0]")), NULL_TEXT), r#"{"p":[1, 2.0]}"#);
+    insta::assert_snapshot!(routing_error(expanded, (TEXT, Some("{")), NULL_TEXT), @"table `public.outbox`: `payload` is not valid input for the filter `|json`");
 }
 
 #[test]
-fn a_blank_payload_is_a_tombstone_where_that_is_asked_for() {
-    for route in ["headers: {a: b}", "value: {p: '${payload}'}", STRUCTURED] {
+fn a_blank_payload_becomes_a_tombstone_only_if_configured() {
+    for route in ["headers: {a: b}", "value: {p: '${payload}'}", STRUCTURED_CLOUDEVENTS] {
         let tombstone = format!("{route}, empty_payload: tombstone");
         for payload in [None, Some(""), Some(" \t\n ")] {
-            let routed = delivered(&tombstone, (TEXT, payload), NULL_TEXT);
-            assert_eq!((routed.value, text(routed.key.as_ref())), (None, Some("o-7")), "{route}");
+            let routed = routed_message(&tombstone, (TEXT, payload), NULL_TEXT);
+            assert_eq!(
+                (routed.value, as_utf8(routed.key.as_ref())),
+                (None, Some("o-7")),
+                "{route}"
+            );
             assert!(!routed.headers.values.is_empty());
         }
         for not_blank in [(TEXT, Some("{}")), (TEXT, Some("null")), (BYTEA, Some("\\x"))] {
-            assert!(delivered(&tombstone, not_blank, NULL_TEXT).value.is_some(), "{not_blank:?}");
+            assert!(
+                routed_message(&tombstone, not_blank, NULL_TEXT).value.is_some(),
+                "{not_blank:?}"
+            );
         }
     }
 
     // Without `empty_payload`, a blank payload is sent unchanged.
-    assert_eq!(value("key: k", (TEXT, Some(" ")), NULL_TEXT), " ");
+    assert_eq!(message_value("key: k", (TEXT, Some(" ")), NULL_TEXT), " ");
 }
 
 #[test]
-fn a_time_is_the_commits_the_columns_or_the_brokers() {
+fn the_timestamp_comes_from_the_commit_a_column_or_the_broker() {
     let commit = transaction().commit_time_micros;
-    let micros = |route: &str, x| delivered(route, NULL_TEXT, x).timestamp_micros;
+    let micros = |route: &str, x| routed_message(route, NULL_TEXT, x).timestamp_micros;
     assert_eq!(micros("timestamp: commit", NULL_TEXT), Some(commit));
     assert_eq!(micros("timestamp: broker", NULL_TEXT), None);
 
@@ -140,12 +147,12 @@ fn a_time_is_the_commits_the_columns_or_the_brokers() {
     }
 
     // It also applies to a row that was written before the column was added.
-    let old = delivered("timestamp: {column: gone}", NULL_TEXT, NULL_TEXT);
+    let old = routed_message("timestamp: {column: gone}", NULL_TEXT, NULL_TEXT);
     assert_eq!(old.timestamp_micros, Some(commit), "a row from before the column");
 }
 
 #[test]
-fn a_column_that_has_no_time_is_an_error_at_the_start() {
+fn the_column_check_rejects_an_unsuitable_timestamp_column() {
     let check = |unit_setting: &str, type_oid| {
         let shape = shape(&[("id", TEXT), ("payload", TEXT), ("x", type_oid)]);
         let router = router(&format!(
@@ -163,11 +170,11 @@ fn a_column_that_has_no_time_is_an_error_at_the_start() {
 }
 
 #[test]
-fn a_partition_is_the_columns_or_left_to_the_key() {
-    let partition = |x| delivered("partition: x", NULL_TEXT, (INT8, x)).partition;
+fn the_partition_column_must_be_null_or_a_valid_partition_number() {
+    let partition = |x| routed_message("partition: x", NULL_TEXT, (INT8, x)).partition;
     assert_eq!((partition(Some("7")), partition(None)), (Some(7), None));
     for wrong in ["-1", "2147483648", "x", ""] {
-        let reason = refused("partition: x", NULL_TEXT, (TEXT, Some(wrong)));
+        let reason = routing_error("partition: x", NULL_TEXT, (TEXT, Some(wrong)));
         assert_eq!(reason, "table `public.outbox`: `x` is not a valid partition number");
     }
 }
@@ -177,22 +184,23 @@ fn a_trace_context_is_passed_through_or_left_out() {
     let context = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let route = "headers: {traceparent: '${x|traceparent}'}";
     let stored = format!("traceparent={context}\n");
-    let routed = delivered(route, NULL_TEXT, (TEXT, Some(&stored)));
+    let routed = routed_message(route, NULL_TEXT, (TEXT, Some(&stored)));
     assert_eq!(headers(&routed).last(), Some(&("traceparent", Some(context))));
     for null_or_empty in [None, Some("")] {
-        assert_eq!(headers(&delivered(route, NULL_TEXT, (TEXT, null_or_empty))).len(), 2);
+        assert_eq!(headers(&routed_message(route, NULL_TEXT, (TEXT, null_or_empty))).len(), 2);
     }
 }
 
 // The route settings for the two CloudEvents modes.
-const BINARY: &str = "cloudevents: {source: /shop, extensions: {tenant: '${x}', old: '${gone}'}}";
-const STRUCTURED: &str =
+const BINARY_CLOUDEVENTS: &str =
+    "cloudevents: {source: /shop, extensions: {tenant: '${x}', old: '${gone}'}}";
+const STRUCTURED_CLOUDEVENTS: &str =
     "cloudevents: {mode: structured, source: /shop, extensions: {tenant: '${x}'}}";
 
 #[test]
 fn a_binary_cloudevent_has_its_attributes_in_headers() {
-    let routed = delivered(BINARY, (JSONB, Some("{}")), (TEXT, Some("acme")));
-    assert_eq!(text(routed.value.as_ref()), Some("{}"));
+    let routed = routed_message(BINARY_CLOUDEVENTS, (JSONB, Some("{}")), (TEXT, Some("acme")));
+    assert_eq!(as_utf8(routed.value.as_ref()), Some("{}"));
     assert_eq!(
         headers(&routed)[2..],
         [
@@ -207,15 +215,15 @@ fn a_binary_cloudevent_has_its_attributes_in_headers() {
         ]
     );
 
-    let without_tenant = delivered(BINARY, (TEXT, Some("")), NULL_TEXT);
+    let without_tenant = routed_message(BINARY_CLOUDEVENTS, (TEXT, Some("")), NULL_TEXT);
     assert!(headers(&without_tenant).iter().all(|(name, _)| *name != "ce_tenant"));
     let avro = "cloudevents: {source: /shop, datacontenttype: application/avro}";
-    assert_eq!(delivered(avro, (BYTEA, None), NULL_TEXT).content_type(), b"application/avro");
+    assert_eq!(routed_message(avro, (BYTEA, None), NULL_TEXT).content_type(), b"application/avro");
 }
 
 #[test]
 fn a_structured_cloudevent_is_one_json_object() {
-    let json = |payload| value(STRUCTURED, payload, NULL_TEXT);
+    let json = |payload| message_value(STRUCTURED_CLOUDEVENTS, payload, NULL_TEXT);
     let begin = r#"{"specversion":"1.0","id":"e1","source":"/shop","type":"Paid","subject":"o-7","time":"2026-11-30T09:05:00.000250Z","datacontenttype":"#;
     for (payload, end) in [
         ((JSONB, Some(r#"{"n": 1.10}"#)), r#""application/json","data":{"n": 1.10}}"#),
@@ -226,32 +234,37 @@ fn a_structured_cloudevent_is_one_json_object() {
     ] {
         assert_eq!(json(payload), format!("{begin}{end}"));
     }
-    let routed = delivered(STRUCTURED, (TEXT, Some("x")), NULL_TEXT);
+    let routed = routed_message(STRUCTURED_CLOUDEVENTS, (TEXT, Some("x")), NULL_TEXT);
     assert_eq!(routed.content_type(), b"application/cloudevents+json; charset=UTF-8");
 
     // With a JSON content type, a text payload is embedded as JSON, and must be valid.
     let json_route =
         "cloudevents: {mode: structured, source: /s, datacontenttype: application/vnd.a+json}";
-    assert!(value(json_route, (TEXT, Some("[1.0]")), NULL_TEXT).ends_with(r#""data":[1.0]}"#));
-    insta::assert_snapshot!(refused(json_route, (TEXT, Some("x")), NULL_TEXT), @"table `public.outbox`: `payload` is not JSON");
+    assert!(
+        message_value(json_route, (TEXT, Some("[1.0]")), NULL_TEXT).ends_with(r#""data":[1.0]}"#)
+    );
+    insta::assert_snapshot!(routing_error(json_route, (TEXT, Some("x")), NULL_TEXT), @"table `public.outbox`: `payload` is not JSON");
 
     // The route's `value` replaces the payload as the data.
-    let route_with_value = format!("value: {{a: '${{x}}'}}, {STRUCTURED}");
-    assert!(value(&route_with_value, NULL_TEXT, (INT8, Some("7"))).ends_with(r#""data":{"a":7}}"#));
+    let route_with_value = format!("value: {{a: '${{x}}'}}, {STRUCTURED_CLOUDEVENTS}");
+    assert!(
+        message_value(&route_with_value, NULL_TEXT, (INT8, Some("7")))
+            .ends_with(r#""data":{"a":7}}"#)
+    );
 }
 
 #[test]
-fn an_event_without_a_needed_attribute_is_no_cloudevent() {
+fn an_empty_required_cloudevents_attribute_makes_the_event_undeliverable() {
     let route = "cloudevents: {source: /shop, type: '${x}'}";
     for null_or_empty in [None, Some("")] {
         insta::allow_duplicates! {
-            insta::assert_snapshot!(refused(route, NULL_TEXT, (TEXT, null_or_empty)), @"table `public.outbox`: the required CloudEvents attribute `type` is empty");
+            insta::assert_snapshot!(routing_error(route, NULL_TEXT, (TEXT, null_or_empty)), @"table `public.outbox`: the required CloudEvents attribute `type` is empty");
         }
     }
 }
 
 #[test]
-fn what_a_message_cannot_be_is_an_error_in_the_file() {
+fn invalid_message_settings_are_configuration_errors() {
     for (route, expected) in [
         (
             "partition: '${p}'",
@@ -285,7 +298,7 @@ fn what_a_message_cannot_be_is_an_error_in_the_file() {
             "2:59: `time` is a core attribute, not an extension",
         ),
     ] {
-        let error = parse(&format!("routes: [{{topic: t, {route}}}]")).unwrap_err();
+        let error = parse_config(&format!("routes: [{{topic: t, {route}}}]")).unwrap_err();
         assert_eq!(error.to_string(), format!("pgoutbox.yaml:{expected}"));
     }
 }

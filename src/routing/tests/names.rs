@@ -6,7 +6,7 @@
 use super::*;
 
 #[test]
-fn filters_change_a_value_wherever_it_goes() {
+fn filters_apply_to_topics_keys_and_headers() {
     let mut router = router(
         r#"
 routes:
@@ -24,7 +24,7 @@ routes:
 
     let Routed::Deliver(routed) = route(Some("2026-11-30 09:05:00.00025+00")) else { panic!() };
     assert_eq!(routed.destination.name(), "order.PUBLIC.OUTBOX");
-    assert_eq!(text(routed.key.as_ref()), Some("O-7"));
+    assert_eq!(as_utf8(routed.key.as_ref()), Some("O-7"));
     let expected = [
         ("id", Some("e1")),
         ("written", Some("1796029500000")),
@@ -41,15 +41,15 @@ routes:
 }
 
 #[test]
-fn an_unknown_filter_is_named_with_the_nearest() {
-    let error = parse("routes: [{topic: 'a.${tenant|lowr}'}]").unwrap_err();
+fn an_unknown_filter_is_reported_with_a_suggestion() {
+    let error = parse_config("routes: [{topic: 'a.${tenant|lowr}'}]").unwrap_err();
     insta::assert_snapshot!(error, @"pgoutbox.yaml:2:21: unknown filter `lowr`, did you mean `lower`?");
 }
 
 #[test]
-fn a_name_is_made_by_a_regular_expression() {
+fn a_regular_expression_rewrites_the_topic_name() {
     let event_with = |aggregate_type, tenant| {
-        order(|values| {
+        order_event(|values| {
             values[AGGREGATE_TYPE] = Some(aggregate_type);
             values[TENANT] = tenant;
         })
@@ -73,37 +73,39 @@ routes:
             ("OrderEvent", "t2", "orders"),
             ("OrderEvent", "t3", "OrderEvent"),
         ] {
-            let routed = deliver(&mut router, event_with(aggregate_type, Some(tenant)));
+            let routed = expect_routed(&mut router, event_with(aggregate_type, Some(tenant)));
             assert_eq!(routed.destination.name(), topic);
         }
     }
-    let illegal = poison(&mut router, event_with("a/bEvent", Some("t1")));
+    let illegal = expect_poison(&mut router, event_with("a/bEvent", Some("t1")));
     insta::assert_snapshot!(illegal.reason, @"table `public.outbox`: `events.a/b` is not a legal topic name");
 }
 
 #[test]
-fn exchange_and_routing_key_may_be_made_so_too() {
+fn a_regular_expression_rewrites_the_exchange_and_routing_key() {
     // The event type is split at its dot. Capture group 1 is the exchange, and group 2 the routing key.
     let name_from_group =
         |group| format!("{{from: '${{event_type}}', regex: '(.*)[.](.*)', replace: ${group}}}");
     let route = format!("exchange: {}, routing_key: {}", name_from_group(1), name_from_group(2));
-    let mut router = to_exchange(&route).unwrap();
-    let routed = deliver(&mut router, order(|values| values[EVENT_TYPE] = Some("orders.paid")));
-    let (exchange_name, routing_key) = exchange(&routed);
+    let mut router = rabbitmq_router(&route).unwrap();
+    let routed =
+        expect_routed(&mut router, order_event(|values| values[EVENT_TYPE] = Some("orders.paid")));
+    let (exchange_name, routing_key) = exchange_and_routing_key(&routed);
     assert_eq!((&**exchange_name, &**routing_key), ("orders", "paid"));
 }
 
 #[test]
 fn a_default_header_can_be_left_out() {
     let mut router = router("routes: [{headers: {eventType: null, tenant: '${tenant}'}}]");
-    let routed = deliver(&mut router, order(|_| {}));
+    let routed = expect_routed(&mut router, order_event(|_| {}));
     assert_eq!(headers(&routed), [("id", Some("e1")), ("tenant", Some("t1"))]);
 }
 
 #[test]
-fn the_members_of_a_column_are_headers() {
+fn headers_from_adds_a_header_for_each_json_member() {
     let mut router = router("routes: [{headers: {source: shop}, headers_from: tenant}]");
-    let mut route = |json| router.route(order(|values| values[TENANT] = json), &transaction());
+    let mut route =
+        |json| router.route(order_event(|values| values[TENANT] = json), &transaction());
     let json = r#" {"trace": "a\"b", "n": 12345678901234567890.10, "gone": null, "list": [1, {}],
         "yes": true, "source": "mine", "id": 7} "#;
     let Routed::Deliver(routed) = route(Some(json)) else { panic!() };
@@ -138,19 +140,19 @@ fn the_members_of_a_column_are_headers() {
 }
 
 #[test]
-fn a_table_may_be_older_than_its_column_of_headers() {
+fn a_missing_headers_from_column_fails_the_check_but_not_the_event() {
     let mut router = router("routes: [{headers_from: more}]");
-    assert_eq!(headers(&deliver(&mut router, order(|_| {}))).len(), 2);
-    let error = router.check_columns(&usual()).unwrap_err();
+    assert_eq!(headers(&expect_routed(&mut router, order_event(|_| {}))).len(), 2);
+    let error = router.check_columns(&standard_shape()).unwrap_err();
     insta::assert_snapshot!(error, @"pgoutbox.yaml:2:25: table `public.outbox` has no column `more`");
 }
 
 #[test]
-fn what_a_route_drops_goes_nowhere() {
+fn a_drop_route_drops_only_the_events_that_it_matches() {
     let routes = "routes: [{match: {tenant: t1}, drop: true}, {topic: a}]";
     let mut router = router(routes);
     let mut route =
-        |tenant| router.route(order(|values| values[TENANT] = Some(tenant)), &transaction());
+        |tenant| router.route(order_event(|values| values[TENANT] = Some(tenant)), &transaction());
     assert!(matches!(route("t1"), Routed::Dropped(..)));
     assert!(matches!(route("t2"), Routed::Deliver(_)));
 }

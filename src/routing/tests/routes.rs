@@ -16,7 +16,7 @@ fn condition(name: &'static str) -> impl Strategy<Value = String> {
 }
 
 /// Generates the YAML of a route's `match`, with conditions on one or two columns. The test rows lack the column `region`.
-fn matches() -> impl Strategy<Value = String> {
+fn match_setting() -> impl Strategy<Value = String> {
     let columns = (condition("event_type"), condition("tenant"), condition("region"));
     // These are indexes into `columns`. Repeating an index makes its column more likely, and so gets it indexed.
     let chosen_columns = proptest::sample::subsequence(vec![0, 0, 0, 0, 1, 1, 2], 1..3);
@@ -29,7 +29,7 @@ fn matches() -> impl Strategy<Value = String> {
 }
 
 /// Generates a column's value, which is usually text, and sometimes NULL or unreadable. The omitted size is arbitrary.
-fn value() -> impl Strategy<Value = Value<'static>> {
+fn column_value() -> impl Strategy<Value = Value<'static>> {
     let texts = [&b"a"[..], b"b", b"c", b"", b"bb", b"other", b"\xff"].map(Value::Text);
     let others = [Value::Null, Value::Unchanged, Value::Omitted(7)];
     prop_oneof![
@@ -43,15 +43,15 @@ proptest! {
 
     #[test]
     fn the_index_selects_the_same_route_as_testing_each_route_in_order(
-        matches in proptest::collection::vec(matches(), 1..12),
-        rows in proptest::collection::vec((value(), value()), 1..12),
+        matches in proptest::collection::vec(match_setting(), 1..12),
+        rows in proptest::collection::vec((column_value(), column_value()), 1..12),
     ) {
         let routes = (0..).zip(&matches).map(|(number, conditions)| format!("{{match: {{{conditions}}}, topic: t{number}}}"));
         let routes: Vec<String> = routes.collect();
         let router = |routes: &str| self::router(&format!("on_unmatched: drop\nroutes: [{routes}]"));
         let mut single_routers: Vec<Router> = routes.iter().map(|route| router(route)).collect();
         let mut combined_router = router(&routes.join(", "));
-        let shape = named(&["id", "payload", "event_type", "tenant", "aggregate_id"]);
+        let shape = shape_of_text_columns(&["id", "payload", "event_type", "tenant", "aggregate_id"]);
         let text = |text: &'static str| Value::Text(text.as_bytes());
 
         for (event_type, tenant) in rows {
@@ -59,7 +59,7 @@ proptest! {
             let row = OutboxEvent { shape: Arc::clone(&shape), tuple };
 
             let mut outcomes = (0..).zip(&mut single_routers).map(|(number, router)| {
-                at(RouteIndex(number), router.route(row.clone(), &transaction()))
+                with_route_index(RouteIndex(number), router.route(row.clone(), &transaction()))
             });
             let first = outcomes.find(|routed| !matches!(routed, Routed::Unmatched(_)));
             let expected = format!("{:?}", first.unwrap_or_else(|| Routed::Unmatched(row.clone())));
@@ -69,7 +69,7 @@ proptest! {
 }
 
 /// Sets the route index in `routed`. A router with a single route reports 0, where the combined router reports `index`.
-fn at(index: RouteIndex, mut routed: Routed) -> Routed {
+fn with_route_index(index: RouteIndex, mut routed: Routed) -> Routed {
     match &mut routed {
         Routed::Deliver(event) => event.route = index,
         Routed::Undeliverable(event) => {
@@ -83,7 +83,7 @@ fn at(index: RouteIndex, mut routed: Routed) -> Routed {
 }
 
 #[test]
-fn more_values_than_are_remembered_are_no_harm() {
+fn routing_stays_correct_when_values_overflow_the_index_cache() {
     // A tenant that ends in the digit N goes to the topic `tN`. There is no route for the digit 9.
     let routes: Vec<String> =
         (0..9).map(|n| format!("{{match: {{tenant: {{regex: '.*{n}'}}}}, topic: t{n}}}")).collect();
@@ -93,7 +93,8 @@ fn more_values_than_are_remembered_are_no_harm() {
     let long = "x".repeat(1000);
     for number in (0..10_000).filter(|number| number % 10 != 9) {
         let tenant = if number % 100 == 0 { format!("{long}{number}") } else { number.to_string() };
-        let routed = deliver(&mut router, order(|values| values[TENANT] = Some(&tenant)));
+        let routed =
+            expect_routed(&mut router, order_event(|values| values[TENANT] = Some(&tenant)));
         assert_eq!(routed.destination.name(), format!("t{}", number % 10));
     }
 }

@@ -27,7 +27,7 @@ pub(super) fn write_bytes(bytes: &[u8], out: &mut Vec<u8>) {
 
 /// Writes a `fixed` if `fixed_size` is set, and otherwise `bytes` with a length prefix. Returns `None` if the length
 /// differs from `fixed_size`.
-pub(super) fn write_sized(
+pub(super) fn write_bytes_or_fixed(
     bytes: &[u8],
     fixed_size: Option<usize>,
     out: &mut Vec<u8>,
@@ -59,7 +59,10 @@ pub(super) fn read_count(data: &mut &[u8]) -> Option<usize> {
 }
 
 /// Reads a `fixed` if `fixed_size` is set, and otherwise `bytes` with a length prefix.
-pub(super) fn read_sized<'a>(data: &mut &'a [u8], fixed_size: Option<usize>) -> Option<&'a [u8]> {
+pub(super) fn read_bytes_or_fixed<'a>(
+    data: &mut &'a [u8],
+    fixed_size: Option<usize>,
+) -> Option<&'a [u8]> {
     let size = fixed_size.or_else(|| read_count(data))?;
     data.split_off(..size)
 }

@@ -22,21 +22,21 @@ const NO_NAMESPACE: &str = "";
 const UUID_BYTES: usize = 16;
 
 pub(super) fn compile(texts: &SchemaTexts) -> Result<AvroSchema, String> {
-    let documents = texts.parsed(without_comments)?;
+    let documents = texts.parse_all(without_comments)?;
     let mut compiler = Compiler::default();
     // The first document is the root schema. It is visited last, so that its definitions override the others.
     for (_, document) in documents.iter().skip(1).chain(documents.first()) {
-        compiler.define(document, NO_NAMESPACE);
+        compiler.collect_named_types(document, NO_NAMESPACE);
     }
 
     let root_json = documents.first().map_or(&Value::Null, |(_name, json)| json);
     let root = compiler.resolve(root_json, NO_NAMESPACE)?;
-    let root = compiler.index(root);
+    let root = compiler.assign_index(root);
 
     let mut types = Vec::new();
     let mut names = Vec::new();
     // Converting a type appends the types that it contains to the list, so the list serves as a work queue.
-    while let Some(next) = compiler.found.get(types.len()).cloned() {
+    while let Some(next) = compiler.reachable.get(types.len()).cloned() {
         types.push(compiler.convert(&next)?);
         names.push(next.names());
     }
@@ -50,7 +50,7 @@ struct Definition<'a> {
     kind: &'a str,
     json: &'a Value,
     /// The object from which to read `logicalType` and its parameters. It is `json` or an object that wraps it.
-    logical: &'a Value,
+    logical_type_json: &'a Value,
     /// The full name of a record, enum or fixed. It is empty for other types.
     name: String,
     /// The namespace in which the names inside this definition are resolved.
@@ -64,13 +64,13 @@ struct Compiler<'a> {
     /// The index of each named type in `reachable`, by full name.
     indexes: HashMap<String, TypeIndex>,
     /// The types that the root uses, in breadth-first order. A type's position is its [`TypeIndex`].
-    found: Vec<Definition<'a>>,
+    reachable: Vec<Definition<'a>>,
 }
 
 impl<'a> Definition<'a> {
     fn new(kind: &'a str, json: &'a Value, enclosing_namespace: &str) -> Self {
-        let declared_name = if is_named(kind) { text(json, "name") } else { None };
-        let declared_namespace = text(json, "namespace").unwrap_or(enclosing_namespace);
+        let declared_name = if is_named(kind) { string_attribute(json, "name") } else { None };
+        let declared_namespace = string_attribute(json, "namespace").unwrap_or(enclosing_namespace);
         let name = declared_name.map(|name| full_name(name, declared_namespace));
         let namespace = match &name {
             Some(name) => name.rsplit_once('.').map_or(NO_NAMESPACE, |(namespace, _)| namespace),
@@ -79,7 +79,7 @@ impl<'a> Definition<'a> {
         Self {
             kind,
             json,
-            logical: json,
+            logical_type_json: json,
             namespace: namespace.to_owned(),
             name: name.unwrap_or_default(),
         }
@@ -94,11 +94,15 @@ impl<'a> Definition<'a> {
     /// Collects the names and aliases that are needed to check two schemas for compatibility.
     fn names(&self) -> TypeNames {
         let unqualified = |name: &str| name.rsplit('.').next().unwrap_or_default().to_owned();
-        let aliases = |json| list(json, "aliases").iter().filter_map(Value::as_str);
+        let aliases = |json| array_attribute(json, "aliases").iter().filter_map(Value::as_str);
         TypeNames {
-            own: [&*self.name].into_iter().chain(aliases(self.json)).map(unqualified).collect(),
+            name_and_aliases: [&*self.name]
+                .into_iter()
+                .chain(aliases(self.json))
+                .map(unqualified)
+                .collect(),
             field_aliases: Vec::from_iter(
-                list(self.json, "fields")
+                array_attribute(self.json, "fields")
                     .iter()
                     .map(|field| aliases(field).map(str::to_owned).collect()),
             ),
@@ -109,16 +113,18 @@ impl<'a> Definition<'a> {
 
 impl<'a> Compiler<'a> {
     /// Adds the named types within `json` to `definitions`. An alias never replaces an existing entry.
-    fn define(&mut self, json: &'a Value, namespace: &str) {
-        let definition = Definition::new(text(json, "type").unwrap_or_default(), json, namespace);
+    fn collect_named_types(&mut self, json: &'a Value, namespace: &str) {
+        let definition =
+            Definition::new(string_attribute(json, "type").unwrap_or_default(), json, namespace);
         let inner_types = ["type", "items", "values"].into_iter().filter_map(|key| json.get(key));
-        let field_types = list(json, "fields").iter().filter_map(|field| field.get("type"));
+        let field_types =
+            array_attribute(json, "fields").iter().filter_map(|field| field.get("type"));
         let union_branches = json.as_array().into_iter().flatten();
         for child in inner_types.chain(field_types).chain(union_branches) {
-            self.define(child, &definition.namespace);
+            self.collect_named_types(child, &definition.namespace);
         }
         if !definition.name.is_empty() {
-            for alias in list(json, "aliases").iter().filter_map(Value::as_str) {
+            for alias in array_attribute(json, "aliases").iter().filter_map(Value::as_str) {
                 self.definitions
                     .entry(full_name(alias, &definition.namespace))
                     .or_insert(definition.clone());
@@ -135,8 +141,8 @@ impl<'a> Compiler<'a> {
             // In `{"type": {…}, "logicalType": …}`, the outer logical type applies to an unnamed type that has none.
             Value::Object(_) if json.get("type").is_some() => {
                 let mut found = self.resolve(inner, namespace)?;
-                if found.logical.get("logicalType").is_none() && found.name.is_empty() {
-                    found.logical = json;
+                if found.logical_type_json.get("logicalType").is_none() && found.name.is_empty() {
+                    found.logical_type_json = json;
                 }
                 return Ok(found);
             }
@@ -161,15 +167,15 @@ impl<'a> Compiler<'a> {
     }
 
     /// Returns the type's index, and appends the type to `reachable` unless it is a named type that is already there.
-    fn index(&mut self, definition: Definition<'a>) -> TypeIndex {
-        let next = TypeIndex(self.found.len());
+    fn assign_index(&mut self, definition: Definition<'a>) -> TypeIndex {
+        let next = TypeIndex(self.reachable.len());
         if !definition.name.is_empty() {
             let known = *self.indexes.entry(definition.name.clone()).or_insert(next);
             if known != next {
                 return known;
             }
         }
-        self.found.push(definition);
+        self.reachable.push(definition);
         next
     }
 
@@ -181,7 +187,7 @@ impl<'a> Compiler<'a> {
         let mut child_type = |json: &'a Value, key| {
             let found =
                 self.resolve(json.get(key).ok_or_else(|| invalid_attribute(key))?, namespace)?;
-            Ok::<_, String>(self.index(found))
+            Ok::<_, String>(self.assign_index(found))
         };
         Ok(match *kind {
             "array" => AvroType::Array(child_type(json, "items")?),
@@ -193,10 +199,10 @@ impl<'a> Compiler<'a> {
                     .ok_or_else(|| invalid_attribute("fields"))?;
                 let fields = fields.iter().map(|field| {
                     Ok(RecordField {
-                        name: text(field, "name")
+                        name: string_attribute(field, "name")
                             .ok_or_else(|| invalid_attribute("name"))?
                             .to_owned(),
-                        kind: child_type(field, "type")?,
+                        type_index: child_type(field, "type")?,
                         default: field.get("default").map(Value::to_string),
                     })
                 });
@@ -211,7 +217,7 @@ impl<'a> Compiler<'a> {
                     if found.kind == "union" {
                         return Err("a union contains a union".to_owned());
                     }
-                    branches.push((found.branch_name(), self.index(found)));
+                    branches.push((found.branch_name(), self.assign_index(found)));
                 }
                 AvroType::Union(branches)
             }
@@ -223,25 +229,26 @@ impl<'a> Compiler<'a> {
                 AvroType::Scalar(Scalar::Enum(symbols))
             }
             "fixed" => {
-                let size = count(json, "size").ok_or_else(|| invalid_attribute("size"))?;
-                AvroType::Scalar(scalar(definition, Some(size))?)
+                let size =
+                    usize_attribute(json, "size").ok_or_else(|| invalid_attribute("size"))?;
+                AvroType::Scalar(compile_scalar(definition, Some(size))?)
             }
-            _ => AvroType::Scalar(scalar(definition, /* size */ None)?),
+            _ => AvroType::Scalar(compile_scalar(definition, /* size */ None)?),
         })
     }
 }
 
 /// Compiles a primitive type or a `fixed`, with its logical type. `size` is set only for a `fixed`, in bytes.
-fn scalar(definition: &Definition<'_>, size: Option<usize>) -> Result<Scalar, String> {
+fn compile_scalar(definition: &Definition<'_>, size: Option<usize>) -> Result<Scalar, String> {
     use Temporal::{Date, LocalTimestamp, Time, Timestamp};
-    let json = definition.logical;
+    let json = definition.logical_type_json;
     // A decimal's scale defaults to 0. Its precision must be positive, and at least the scale.
-    let scale = if json.get("scale").is_some() { count(json, "scale") } else { Some(0) };
-    let precision_and_scale = count(json, "precision")
+    let scale = if json.get("scale").is_some() { usize_attribute(json, "scale") } else { Some(0) };
+    let precision_and_scale = usize_attribute(json, "precision")
         .zip(scale)
         .filter(|&(precision, scale)| precision > 0 && precision >= scale);
 
-    let logical_type = text(json, "logicalType").unwrap_or_default();
+    let logical_type = string_attribute(json, "logicalType").unwrap_or_default();
     Ok(match (definition.kind, logical_type, precision_and_scale) {
         ("bytes" | "fixed", "decimal", Some((precision, scale))) => {
             if precision.max(size.unwrap_or(0)) > MAX_PRECISION {
@@ -288,15 +295,15 @@ fn full_name(name: &str, namespace: &str) -> String {
     }
 }
 
-fn text<'a>(json: &'a Value, key: &str) -> Option<&'a str> {
+fn string_attribute<'a>(json: &'a Value, key: &str) -> Option<&'a str> {
     json.get(key)?.as_str()
 }
 
-fn count(json: &Value, key: &str) -> Option<usize> {
+fn usize_attribute(json: &Value, key: &str) -> Option<usize> {
     json.get(key)?.as_u64()?.try_into().ok()
 }
 
-fn list<'a>(json: &'a Value, key: &str) -> &'a [Value] {
+fn array_attribute<'a>(json: &'a Value, key: &str) -> &'a [Value] {
     json.get(key).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 

@@ -10,7 +10,7 @@ pub(super) const MAX_PRECISION: usize = 1000;
 
 /// Parses a number such as `-1.5e3`, and returns it multiplied by 10^`scale`. Returns `None` unless the result is an
 /// integer of at most `precision` digits.
-pub(super) fn unscaled(text: &str, precision: usize, scale: usize) -> Option<BigInt> {
+pub(super) fn parse_unscaled(text: &str, precision: usize, scale: usize) -> Option<BigInt> {
     let (sign, text) = match text.strip_prefix('-') {
         Some(magnitude) => (Sign::Minus, magnitude),
         None => (Sign::Plus, text),

@@ -4,7 +4,7 @@
 //! returns `None` for data that is invalid or exceeds a limit.
 
 use super::binary::{read_count, read_long};
-use super::encode::MAX_OUTPUT;
+use super::encode::MAX_OUTPUT_BYTES;
 use super::scalar::Scalar;
 use super::{AvroSchema, AvroType, TypeIndex};
 use crate::schema::MAX_DEPTH;
@@ -27,7 +27,7 @@ struct Decoder<'a> {
 impl Decoder<'_> {
     /// Reads one value, and appends it to the output. `depth` counts the arrays, maps and records around it.
     fn read(&mut self, value_type: TypeIndex, depth: usize) -> Option<()> {
-        if depth > MAX_DEPTH || self.json.len() > MAX_OUTPUT {
+        if depth > MAX_DEPTH || self.json.len() > MAX_OUTPUT_BYTES {
             return None;
         }
         match &self.schema[value_type] {
@@ -53,7 +53,7 @@ impl Decoder<'_> {
                         self.json.push(',');
                     }
                     self.json.extend([name.as_str(), ":"]);
-                    self.read(field.kind, depth + 1)?;
+                    self.read(field.type_index, depth + 1)?;
                 }
                 self.json.push('}');
             }

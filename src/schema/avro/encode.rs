@@ -13,7 +13,7 @@ use super::{AvroSchema, AvroType, RecordField, TypeIndex};
 use crate::schema::{MAX_DEPTH, OptionalMembers, Violation};
 
 /// The size limit of the output, which defaults can make much larger than the payload.
-pub(super) const MAX_OUTPUT: usize = 256 << 20;
+pub(super) const MAX_OUTPUT_BYTES: usize = 256 << 20;
 
 /// The empty block that ends an array or a map. In an empty collection, the item count of 0 is already that block.
 const END_OF_BLOCKS: u8 = 0;
@@ -32,10 +32,10 @@ pub(super) struct Encoder<'s> {
 
 /// A branch of a union, and the JSON to encode with it.
 #[derive(Clone, Copy)]
-struct Choice<'j> {
+struct BranchChoice<'j> {
     /// The branch's position in the union.
     position: usize,
-    kind: TypeIndex,
+    type_index: TypeIndex,
     json: &'j str,
 }
 
@@ -51,8 +51,8 @@ impl<'s> Encoder<'s> {
         json: &str,
         out: &mut Vec<u8>,
     ) -> Result<(), Violation> {
-        if out.len() > MAX_OUTPUT {
-            return Err(Violation::new(format!("exceeds {} MiB in Avro", MAX_OUTPUT >> 20)));
+        if out.len() > MAX_OUTPUT_BYTES {
+            return Err(Violation::new(format!("exceeds {} MiB in Avro", MAX_OUTPUT_BYTES >> 20)));
         }
         match &self.schema[type_index] {
             AvroType::Scalar(scalar) if self.is_default => {
@@ -65,15 +65,16 @@ impl<'s> Encoder<'s> {
             AvroType::Map(values) => self.nested()?.write_map(*values, json, out),
             AvroType::Record(fields) => self.nested()?.write_record(fields, json, out),
             AvroType::Union(branches) => {
-                let choice = self.choose(branches, json)?;
+                let choice = self.choose_branch(branches, json)?;
                 // If the payload names the branch, the choice holds only the inner value, which is shorter. A string
                 // there could be either a decimal's digits or its raw bytes.
                 let is_named_branch = choice.json.len() < json.len();
-                if is_named_branch && let AvroType::Scalar(scalar) = &self.schema[choice.kind] {
+                if is_named_branch && let AvroType::Scalar(scalar) = &self.schema[choice.type_index]
+                {
                     scalar.reject_if_ambiguous(choice.json)?;
                 }
                 write_count(choice.position, out);
-                self.write(choice.kind, choice.json, out)
+                self.write(choice.type_index, choice.json, out)
             }
         }
     }
@@ -113,7 +114,7 @@ impl<'s> Encoder<'s> {
         out: &mut Vec<u8>,
     ) -> Result<(), Violation> {
         let Members(mut members) = Members::parse(json)?;
-        members.retain(|(_, value)| !self.omits(Some(type_index), value));
+        members.retain(|(_, value)| !self.skips_member(Some(type_index), value));
         write_count(members.len(), out);
         for (name, value) in &members {
             write_bytes(name.as_bytes(), out);
@@ -133,12 +134,12 @@ impl<'s> Encoder<'s> {
     ) -> Result<(), Violation> {
         let members = Members::parse(json)?;
         let mut matched_members = 0;
-        for RecordField { name, kind: type_index, default } in fields {
+        for RecordField { name, type_index, default } in fields {
             let member = members.get(name);
             if member.is_some() {
                 matched_members += 1;
             }
-            let value = member.filter(|value| !self.omits(Some(*type_index), value));
+            let value = member.filter(|value| !self.skips_member(Some(*type_index), value));
             let written = match (value, default) {
                 (Some(value), _) => self.write(*type_index, value, out),
                 (None, Some(default)) => Self { is_default: true, ..self }
@@ -159,24 +160,25 @@ impl<'s> Encoder<'s> {
 
     /// Selects the union branch for `json`, and fails if there is none or the choice is ambiguous. `branches` holds the
     /// name and type of each branch.
-    fn choose<'j>(
+    fn choose_branch<'j>(
         self,
         branches: &[(String, TypeIndex)],
         json: &'j str,
-    ) -> Result<Choice<'j>, Violation> {
-        let sole_branch = match self.schema.optional_branch(branches) {
+    ) -> Result<BranchChoice<'j>, Violation> {
+        let sole_branch = match self.schema.sole_non_null_branch(branches) {
             Some((position, type_index)) if json != "null" => {
-                Some(Choice { position, kind: type_index, json })
+                Some(BranchChoice { position, type_index, json })
             }
             _ => None,
         };
         let members = if json.starts_with('{') { Some(Members::parse(json)?) } else { None };
         let named = members.as_ref().and_then(|members| named_branch(branches, members));
-        let is_candidate = |choice: &Choice<'_>| match (&self.schema[choice.kind], named) {
-            // An object that names a branch could also be a map with one entry, if the map can hold the inner value.
-            (AvroType::Map(values), Some(named)) => self.may_hold(*values, named.json),
-            _ => self.fits(choice.kind, choice.json, members.as_ref()),
-        };
+        let is_candidate =
+            |choice: &BranchChoice<'_>| match (&self.schema[choice.type_index], named) {
+                // An object that names a branch could also be a map with one entry, if the map can hold the inner value.
+                (AvroType::Map(values), Some(named)) => self.may_hold(*values, named.json),
+                _ => self.matches_top_level(choice.type_index, choice.json, members.as_ref()),
+            };
 
         // The common union of `null` and one type needs no search, unless the value is an object that does not match.
         if let Some(choice) = sole_branch
@@ -185,9 +187,9 @@ impl<'s> Encoder<'s> {
             return Ok(choice);
         }
 
-        let mut candidates = SmallVec::<[Choice<'_>; 2]>::new();
+        let mut candidates = SmallVec::<[BranchChoice<'_>; 2]>::new();
         for (position, (_, type_index)) in branches.iter().enumerate() {
-            let choice = Choice { position, kind: *type_index, json };
+            let choice = BranchChoice { position, type_index: *type_index, json };
             if is_candidate(&choice) {
                 candidates.push(choice);
             }
@@ -199,7 +201,8 @@ impl<'s> Encoder<'s> {
         }
 
         // Records with the same field names may differ in a field's type, such as an enum that serves as a tag.
-        let accepts_values = |choice: &Choice<'_>| self.holds_members(choice, members.as_ref());
+        let accepts_values =
+            |choice: &BranchChoice<'_>| self.fields_accept_values(choice, members.as_ref());
         if candidates.len() > 1 && !self.is_default && candidates.iter().any(accepts_values) {
             candidates.retain(|choice| accepts_values(choice));
         }
@@ -218,10 +221,13 @@ impl<'s> Encoder<'s> {
     }
 
     /// Returns the first of `int`, `long`, `double` and `float` among `candidates`, or `None` if any has another type.
-    fn preferred_numeric_branch<'j>(self, candidates: &[Choice<'j>]) -> Option<Choice<'j>> {
-        let mut best: Option<(usize, Choice<'j>)> = None;
+    fn preferred_numeric_branch<'j>(
+        self,
+        candidates: &[BranchChoice<'j>],
+    ) -> Option<BranchChoice<'j>> {
+        let mut best: Option<(usize, BranchChoice<'j>)> = None;
         for candidate in candidates {
-            let AvroType::Scalar(scalar) = &self.schema[candidate.kind] else { return None };
+            let AvroType::Scalar(scalar) = &self.schema[candidate.type_index] else { return None };
             let rank = scalar.numeric_rank()?;
             if best.is_none_or(|(best_rank, _)| rank < best_rank) {
                 best = Some((rank, *candidate));
@@ -236,12 +242,17 @@ impl<'s> Encoder<'s> {
             return true;
         }
         let members = Members::parse(json).ok();
-        self.fits(type_index, json, members.as_ref())
+        self.matches_top_level(type_index, json, members.as_ref())
     }
 
     /// Returns whether `json` matches a type other than a union, without checking nested values. `members` must be set
     /// if `json` is an object. A scalar is checked by encoding it into a scratch buffer.
-    fn fits(self, type_index: TypeIndex, json: &str, members: Option<&Members<'_>>) -> bool {
+    fn matches_top_level(
+        self,
+        type_index: TypeIndex,
+        json: &str,
+        members: Option<&Members<'_>>,
+    ) -> bool {
         match (&self.schema[type_index], members) {
             (AvroType::Scalar(scalar), None) if self.is_default => {
                 scalar.write_default(json, &mut Vec::new()).is_some()
@@ -260,20 +271,26 @@ impl<'s> Encoder<'s> {
     }
 
     /// Returns whether each field of a record branch may accept its member's value. It is true for any other branch.
-    fn holds_members(self, choice: &Choice<'_>, members: Option<&Members<'_>>) -> bool {
-        let (AvroType::Record(fields), Some(members)) = (&self.schema[choice.kind], members) else {
+    fn fields_accept_values(
+        self,
+        choice: &BranchChoice<'_>,
+        members: Option<&Members<'_>>,
+    ) -> bool {
+        let (AvroType::Record(fields), Some(members)) = (&self.schema[choice.type_index], members)
+        else {
             return true;
         };
         fields.iter().all(|field| {
-            let json =
-                members.get(&field.name).filter(|value| !self.omits(Some(field.kind), value));
-            json.is_none_or(|json| self.may_hold(field.kind, json))
+            let json = members
+                .get(&field.name)
+                .filter(|value| !self.skips_member(Some(field.type_index), value));
+            json.is_none_or(|json| self.may_hold(field.type_index, json))
         })
     }
 
     /// Returns whether to treat a member with the value `json` as absent. That is so if `optional` allows skipping the
     /// value, and `field_type` cannot hold it. `field_type` is `None` if the record has no field for the member.
-    fn omits(self, field_type: Option<TypeIndex>, json: &str) -> bool {
+    fn skips_member(self, field_type: Option<TypeIndex>, json: &str) -> bool {
         let OptionalMembers { nulls, empty_arrays } = self.optional;
         let is_optional = (nulls && json == "null") || (empty_arrays && json == "[]");
         if !is_optional {
@@ -281,7 +298,8 @@ impl<'s> Encoder<'s> {
         }
         let Some(field_type) = field_type else { return true };
 
-        let can_hold = |type_index| self.fits(type_index, json, /* members */ None);
+        let can_hold =
+            |type_index| self.matches_top_level(type_index, json, /* members */ None);
         match &self.schema[field_type] {
             AvroType::Union(branches) => !branches.iter().any(|(_, branch)| can_hold(*branch)),
             _ => !can_hold(field_type),
@@ -295,18 +313,21 @@ impl<'s> Encoder<'s> {
         members: &'m Members<'_>,
     ) -> Option<&'m str> {
         let Members(entries) = members;
-        let required = entries.iter().filter(|(_, json)| !self.omits(None, json));
+        let required = entries.iter().filter(|(_, json)| !self.skips_member(None, json));
         let mut names = required.map(|(name, _)| &**name);
         names.find(|name| fields.iter().all(|field| field.name != *name))
     }
 }
 
 /// If an object's only member has the name of a branch, as in `{"long": 1}`, returns that branch and the inner value.
-fn named_branch<'j>(branches: &[(String, TypeIndex)], members: &Members<'j>) -> Option<Choice<'j>> {
+fn named_branch<'j>(
+    branches: &[(String, TypeIndex)],
+    members: &Members<'j>,
+) -> Option<BranchChoice<'j>> {
     if members.count() != 1 {
         return None;
     }
     branches.iter().enumerate().find_map(|(position, (name, type_index))| {
-        Some(Choice { position, kind: *type_index, json: members.get(name)? })
+        Some(BranchChoice { position, type_index: *type_index, json: members.get(name)? })
     })
 }

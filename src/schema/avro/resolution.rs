@@ -11,7 +11,7 @@ use super::{AvroSchema, AvroType, TypeIndex, TypeNames};
 
 pub(super) fn can_read(reader: &AvroSchema, writer: &AvroSchema) -> bool {
     let mut resolution =
-        Resolution { reader, writer, assumed: HashSet::new(), refuted: HashSet::new() };
+        Resolution { reader, writer, visited: HashSet::new(), incompatible: HashSet::new() };
     resolution.can_read(reader.root, writer.root)
 }
 
@@ -21,30 +21,32 @@ struct Resolution<'a> {
     writer: &'a AvroSchema,
     /// The pairs whose check has begun. A pair counts as compatible during its own check, so that the check of a
     /// recursive type terminates.
-    assumed: HashSet<(usize, usize)>,
-    refuted: HashSet<(usize, usize)>,
+    visited: HashSet<(usize, usize)>,
+    incompatible: HashSet<(usize, usize)>,
 }
 
 impl Resolution<'_> {
     /// Returns whether the types are compatible, and checks each pair only once.
     fn can_read(&mut self, reader_type: TypeIndex, writer_type: TypeIndex) -> bool {
         let pair = (reader_type.0, writer_type.0);
-        let is_first_visit = self.assumed.insert(pair);
-        if is_first_visit && !self.resolves(reader_type, writer_type) {
-            self.refuted.insert(pair);
+        let is_first_visit = self.visited.insert(pair);
+        if is_first_visit && !self.check_pair(reader_type, writer_type) {
+            self.incompatible.insert(pair);
         }
-        !self.refuted.contains(&pair)
+        !self.incompatible.contains(&pair)
     }
 
     /// Applies the resolution rules to one pair of types, and returns whether they are compatible.
-    fn resolves(&mut self, reader_type: TypeIndex, writer_type: TypeIndex) -> bool {
+    fn check_pair(&mut self, reader_type: TypeIndex, writer_type: TypeIndex) -> bool {
         let reader = self.reader;
         let writer = self.writer;
         let Some(reader_names) = reader.names.get(reader_type.0) else { return false };
         let Some(writer_names) = writer.names.get(writer_type.0) else { return false };
         // The writer's name must be the reader's name or one of its aliases. Unnamed types all have the empty name.
-        let names_match =
-            writer_names.own.first().is_some_and(|name| reader_names.own.contains(name));
+        let names_match = writer_names
+            .name_and_aliases
+            .first()
+            .is_some_and(|name| reader_names.name_and_aliases.contains(name));
 
         match (&reader[reader_type], &writer[writer_type]) {
             (_, AvroType::Union(branches)) => {
@@ -65,13 +67,13 @@ impl Resolution<'_> {
                     let by_alias =
                         || writer_fields.iter().find(|written| aliases.contains(&written.name));
                     match by_name.or_else(by_alias) {
-                        Some(found) => self.can_read(field.kind, found.kind),
+                        Some(found) => self.can_read(field.type_index, found.type_index),
                         None => field.default.is_some(),
                     }
                 })
             }
             (AvroType::Scalar(reader_type), AvroType::Scalar(writer_type)) => {
-                is_promotion(reader_type, writer_type, reader_names)
+                can_read_scalar(reader_type, writer_type, reader_names)
             }
             _ => false,
         }
@@ -82,7 +84,7 @@ impl Resolution<'_> {
 ///
 /// A logical type is compared with a plain one by its underlying type. Two different logical types never match,
 /// because their values mean different things.
-fn is_promotion(reader_type: &Scalar, writer_type: &Scalar, reader_names: &TypeNames) -> bool {
+fn can_read_scalar(reader_type: &Scalar, writer_type: &Scalar, reader_names: &TypeNames) -> bool {
     use Scalar::{Bytes, Double, Enum, Float, Int, Long, String};
     match (reader_type, writer_type) {
         _ if reader_type == writer_type => true,
@@ -91,8 +93,8 @@ fn is_promotion(reader_type: &Scalar, writer_type: &Scalar, reader_names: &TypeN
                 || writer_symbols.iter().all(|it| reader_symbols.contains(it))
         }
         _ => match (underlying(reader_type), underlying(writer_type)) {
-            (Some(plain), None) => is_promotion(&plain, writer_type, reader_names),
-            (None, Some(plain)) => is_promotion(reader_type, &plain, reader_names),
+            (Some(plain), None) => can_read_scalar(&plain, writer_type, reader_names),
+            (None, Some(plain)) => can_read_scalar(reader_type, &plain, reader_names),
             _ => matches!(
                 (reader_type, writer_type),
                 (Long, Int)

@@ -8,7 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 
 use super::binary::{
-    read_count, read_long, read_sized, write_bytes, write_count, write_long, write_sized,
+    read_bytes_or_fixed, read_count, read_long, write_bytes, write_bytes_or_fixed, write_count,
+    write_long,
 };
 use super::decimal;
 use super::members::unquote;
@@ -65,7 +66,7 @@ impl Scalar {
             Self::Bytes { size } | Self::Decimal { size, .. } | Self::BinaryUuid { size } => {
                 let bytes: Option<Vec<u8>> =
                     unquote(json)?.chars().map(|it| it.try_into().ok()).collect();
-                write_sized(&bytes?, *size, out)
+                write_bytes_or_fixed(&bytes?, *size, out)
             }
             Self::Uuid => Self::String.write_json(json, out),
             _ => self.write_json(json, out),
@@ -86,7 +87,7 @@ impl Scalar {
             && text.split_once('.').is_some_and(|(_, fraction)| fraction.len() == *scale);
         let bytes_are_within_precision = || {
             let integer = decimal::to_text(text.as_bytes(), /* scale */ 0);
-            decimal::unscaled(&integer, *precision, /* scale */ 0).is_some()
+            decimal::parse_unscaled(&integer, *precision, /* scale */ 0).is_some()
         };
         let may_be_bytes = size.is_none_or(|size| size == text.len())
             && text.len() <= *precision
@@ -102,7 +103,7 @@ impl Scalar {
     /// Encodes a column's value. Unlike in JSON, a string has no quotes, and bytes are not in Base64.
     pub(super) fn write_text(&self, text: &[u8], out: &mut Vec<u8>) -> Option<()> {
         if let Self::Bytes { size } = self {
-            return write_sized(text, *size, out);
+            return write_bytes_or_fixed(text, *size, out);
         }
         let text = str::from_utf8(text).ok()?;
         self.write_string(text, out).or_else(|| self.write_literal(text, out))
@@ -112,9 +113,9 @@ impl Scalar {
     fn write_string(&self, text: &str, out: &mut Vec<u8>) -> Option<()> {
         match self {
             Self::String => write_bytes(text.as_bytes(), out),
-            Self::Uuid if uuid(text).is_some() => write_bytes(text.as_bytes(), out),
-            Self::BinaryUuid { size } => write_sized(&uuid(text)?, *size, out)?,
-            Self::Bytes { size } => write_sized(&STANDARD.decode(text).ok()?, *size, out)?,
+            Self::Uuid if parse_uuid(text).is_some() => write_bytes(text.as_bytes(), out),
+            Self::BinaryUuid { size } => write_bytes_or_fixed(&parse_uuid(text)?, *size, out)?,
+            Self::Bytes { size } => write_bytes_or_fixed(&STANDARD.decode(text).ok()?, *size, out)?,
             Self::Enum(symbols) => write_count(symbols.iter().position(|it| it == text)?, out),
             Self::Decimal { .. } => self.write_literal(text, out)?,
             Self::Temporal(kind, unit) => write_long(kind.parse(text, *unit)?, out),
@@ -134,7 +135,7 @@ impl Scalar {
         // The second attempt accepts whole numbers such as `2.0` and `1e3`.
         let integer = || {
             text.parse::<i64>().ok().or_else(|| {
-                decimal::unscaled(text, MAX_LONG_DIGITS, /* scale */ 0)?.try_into().ok()
+                decimal::parse_unscaled(text, MAX_LONG_DIGITS, /* scale */ 0)?.try_into().ok()
             })
         };
         match self {
@@ -149,12 +150,14 @@ impl Scalar {
                 out.extend(text.parse::<f64>().ok().filter(|it| it.is_finite())?.to_le_bytes());
             }
             Self::Decimal { precision, scale, size } => {
-                let unscaled = decimal::unscaled(text, *precision, *scale)?;
+                let unscaled = decimal::parse_unscaled(text, *precision, *scale)?;
                 let bytes = decimal::to_bytes(&unscaled, *size);
-                write_sized(&bytes, *size, out)?;
+                write_bytes_or_fixed(&bytes, *size, out)?;
             }
             Self::Temporal(kind, unit) => {
-                let is_valid = |count: &i64| kind.holds(*count, *unit) && !kind.is_in_seconds(text);
+                let is_valid = |count: &i64| {
+                    kind.is_in_range(*count, *unit) && !kind.looks_like_epoch_seconds(text)
+                };
                 write_long(integer().filter(is_valid)?, out);
             }
             _ => return None,
@@ -182,13 +185,13 @@ impl Scalar {
                 return Some(float_to_json(format!("{number:?}")));
             }
             Self::String | Self::Uuid => {
-                let bytes = read_sized(data, /* fixed_size */ None)?;
+                let bytes = read_bytes_or_fixed(data, /* fixed_size */ None)?;
                 json!(str::from_utf8(bytes).ok()?)
             }
-            Self::Bytes { size } => json!(STANDARD.encode(read_sized(data, *size)?)),
+            Self::Bytes { size } => json!(STANDARD.encode(read_bytes_or_fixed(data, *size)?)),
             Self::Enum(symbols) => json!(symbols.get(read_count(data)?)?),
             Self::Decimal { scale, size, .. } => {
-                let bytes = read_sized(data, *size)?;
+                let bytes = read_bytes_or_fixed(data, *size)?;
                 // No supported decimal has more bytes than the limit on digits, and a longer one would be slow to
                 // format.
                 if bytes.len() > decimal::MAX_PRECISION {
@@ -197,9 +200,9 @@ impl Scalar {
                 json!(decimal::to_text(bytes, *scale))
             }
             Self::BinaryUuid { size } => {
-                let bits = u128::from_be_bytes(read_sized(data, *size)?.try_into().ok()?);
+                let bits = u128::from_be_bytes(read_bytes_or_fixed(data, *size)?.try_into().ok()?);
                 let mut text = format!("{bits:032x}");
-                for offset in HYPHENS {
+                for offset in UUID_HYPHEN_OFFSETS {
                     text.insert(offset, '-');
                 }
                 json!(text)
@@ -235,7 +238,7 @@ impl Scalar {
                 &format!("a decimal with precision {precision} and scale {scale}")
             }
             Self::Uuid | Self::BinaryUuid { .. } => "a UUID",
-            Self::Temporal(kind, _) if kind.is_in_seconds(json) => &format!(
+            Self::Temporal(kind, _) if kind.looks_like_epoch_seconds(json) => &format!(
                 "an RFC 3339 {}, or an integer in the type's unit, but looks like epoch seconds; with Jackson, disable `WRITE_DATES_AS_TIMESTAMPS`",
                 kind.description()
             ),
@@ -249,11 +252,13 @@ impl Scalar {
 
 /// The JSON strings that stand for floating-point values that are not finite.
 const NOT_FINITE: [&str; 3] = ["NaN", "Infinity", "-Infinity"];
-const HYPHENS: [usize; 4] = [8, 13, 18, 23];
+const UUID_HYPHEN_OFFSETS: [usize; 4] = [8, 13, 18, 23];
 
 /// Parses a UUID in its standard form of 36 characters.
-fn uuid(text: &str) -> Option<[u8; 16]> {
-    if text.len() != 36 || HYPHENS.iter().any(|at| text.as_bytes().get(*at) != Some(&b'-')) {
+fn parse_uuid(text: &str) -> Option<[u8; 16]> {
+    if text.len() != 36
+        || UUID_HYPHEN_OFFSETS.iter().any(|at| text.as_bytes().get(*at) != Some(&b'-'))
+    {
         return None;
     }
     let mut bytes = [0; 16];

@@ -22,7 +22,7 @@ pub(super) enum Temporal {
 impl Temporal {
     /// Parses `text` into a count of units, rounding down. Returns `None` if it is invalid or out of range.
     pub(super) fn parse(self, text: &str, unit_nanos: i64) -> Option<i64> {
-        let time = match self.completion() {
+        let time = match self.timestamp_affixes() {
             ("", "") => OffsetDateTime::parse(text, &Rfc3339),
             (before, after) => OffsetDateTime::parse(&[before, text, after].concat(), &Rfc3339),
         };
@@ -35,13 +35,13 @@ impl Temporal {
         let time =
             OffsetDateTime::from_unix_timestamp_nanos(i128::from(count) * i128::from(unit_nanos))
                 .ok()?;
-        let (before, after) = self.completion();
+        let (before, after) = self.timestamp_affixes();
         let timestamp = time.format(&Rfc3339).ok()?;
         Some(timestamp.strip_prefix(before)?.strip_suffix(after)?.to_owned())
     }
 
     /// Returns whether `count` is valid for this type: a date is an `int`, and a time of day is less than a day.
-    pub(super) fn holds(self, count: i64, unit_nanos: i64) -> bool {
+    pub(super) fn is_in_range(self, count: i64, unit_nanos: i64) -> bool {
         match self {
             Self::Date => i32::try_from(count).is_ok(),
             Self::Time => (0..DAYS / unit_nanos).contains(&count),
@@ -51,7 +51,7 @@ impl Temporal {
 
     /// Returns whether `number` has a decimal point or an exponent, and is plausible only as seconds since 1970.
     /// Some JSON libraries write times in that form, which would silently be misread in the type's own unit.
-    pub(super) fn is_in_seconds(self, number: &str) -> bool {
+    pub(super) fn looks_like_epoch_seconds(self, number: &str) -> bool {
         // As milliseconds, a number below 1e11 would precede March 1973. As days, 3e6 would follow the year 9999.
         let range = match self {
             Self::Date => 3e6..1e11,
@@ -72,7 +72,7 @@ impl Temporal {
     }
 
     /// Returns the prefix and suffix that extend a value of this type to a full RFC 3339 timestamp.
-    fn completion(self) -> (&'static str, &'static str) {
+    fn timestamp_affixes(self) -> (&'static str, &'static str) {
         match self {
             Self::Date => ("", "T00:00:00Z"),
             Self::Time => ("1970-01-01T", "Z"),

@@ -251,7 +251,7 @@ fn an_ambiguous_union_needs_the_name_of_a_branch() {
 }
 
 #[test]
-fn a_branch_can_be_named_beside_a_map() {
+fn a_branch_can_be_named_in_a_union_that_also_has_a_map() {
     let map = json!({"type": "map", "values": "string"});
     let fields = json!([{"name": "a", "type": "string"}]);
     let schema = compile(&[json!([map, record("x.A", fields)])]).unwrap();
@@ -304,7 +304,7 @@ fn epoch_seconds_are_rejected_and_other_numbers_keep_their_value() {
 }
 
 #[test]
-fn a_named_decimal_that_may_be_bytes_is_rejected() {
+fn a_decimal_string_in_a_named_branch_is_rejected_if_it_may_be_raw_bytes() {
     let decimal = |json| round_trip(json!(["null", logical("bytes", "decimal")]), json);
     // Avro's JSON encoding would read "09" as the two bytes 0x30 and 0x39.
     assert!(decimal(r#"{"bytes": "09"}"#).contains("Avro's JSON encoding"));
@@ -327,7 +327,7 @@ fn a_tag_selects_among_records_with_the_same_fields() {
 }
 
 #[test]
-fn an_optional_member_is_kept_if_its_field_can_hold_it() {
+fn a_null_or_empty_array_is_skipped_only_if_no_field_can_hold_it() {
     let fields = json!([
         {"name": "lines", "type": {"type": "array", "items": "int"}},
         {"name": "limit", "type": ["int", "null"], "default": 100},
@@ -345,7 +345,7 @@ fn an_optional_member_is_kept_if_its_field_can_hold_it() {
 }
 
 #[test]
-fn schemas_load_as_registries_hold_them() {
+fn schemas_may_have_comments_unusual_names_and_forward_references() {
     let mut texts = SchemaTexts::default();
     for text in [
         r#"/* "a" */ {"type": "record", "name": "order-service.R", // "b"

@@ -17,7 +17,7 @@ use super::pattern;
 use crate::schema::SchemaTexts;
 
 /// The artificial base URL that turns a document's relative name into the absolute URL that the validator needs.
-const BASE: &str = "schema:///";
+const BASE_URL: &str = "schema:///";
 /// The characters that must be percent-encoded in a URI.
 const NOT_IN_URI: &AsciiSet = &CONTROLS
     .add(b' ')
@@ -34,9 +34,9 @@ const NOT_IN_URI: &AsciiSet = &CONTROLS
     .add(b'}');
 /// A custom keyword that always fails to compile. A `$ref` to an unlisted document resolves to a stub with only this
 /// keyword. The `$ref` is thus an error if the schema uses it, but harmless in an unused definition.
-const UNLISTED: &str = "pgoutbox.unlisted";
+const UNLISTED_DOCUMENT_KEYWORD: &str = "pgoutbox.unlisted";
 /// The backtrack limit for matching one member name against a pattern of `patternProperties`.
-pub(super) const NAME_BACKTRACKS: usize = 1000;
+pub(super) const MAX_BACKTRACKS_PER_NAME: usize = 1000;
 /// How much of a compile error is shown, since it can quote a large part of the schema.
 const MAX_ERROR_WORDS: usize = 60;
 
@@ -62,8 +62,8 @@ struct Documents(Arc<HashMap<String, Value>>);
 
 impl Retrieve for Documents {
     fn retrieve(&self, uri: &Uri<String>) -> Result<Value, Box<dyn Error + Send + Sync>> {
-        let url = decoded(uri.as_str());
-        Ok(self.0.get(&url).cloned().unwrap_or_else(|| json!({UNLISTED: url})))
+        let url = percent_decoded(uri.as_str());
+        Ok(self.0.get(&url).cloned().unwrap_or_else(|| json!({UNLISTED_DOCUMENT_KEYWORD: url})))
     }
 }
 
@@ -74,12 +74,12 @@ pub(super) fn compile(
     checks_formats: bool,
 ) -> Result<(Validator<MeteredJson>, bool), String> {
     // Unlike an Avro schema, the text is parsed unchanged.
-    let parsed = texts.parsed(str::to_owned)?;
+    let parsed = texts.parse_all(str::to_owned)?;
     let (root_name, root) = parsed.first().ok_or("it is empty")?;
-    let documents = documents(&parsed);
-    let base = url(root_name);
+    let documents = index_documents(&parsed);
+    let base = document_url(root_name);
     let options = || {
-        options(checks_formats)
+        validation_options(checks_formats)
             .with_retriever(documents.clone())
             .with_base_uri(utf8_percent_encode(&base, NOT_IN_URI).to_string())
     };
@@ -88,26 +88,28 @@ pub(super) fn compile(
     if let Ok(validator) = options().with_pattern_options(PatternOptions::regex()).build(root) {
         return Ok((validator, false));
     }
-    let backtracking = PatternOptions::fancy_regex().backtrack_limit(NAME_BACKTRACKS);
+    let backtracking = PatternOptions::fancy_regex().backtrack_limit(MAX_BACKTRACKS_PER_NAME);
     let validator = options()
         .with_pattern_options(backtracking)
         .build(root)
-        .map_err(|error| explain(&error))?;
+        .map_err(|error| describe_compile_error(&error))?;
     Ok((validator, true))
 }
 
 /// Removes the percent-encoding and [`BASE_URL`], so that a message shows documents by their configured names.
-pub(super) fn display(url: &str) -> String {
-    decoded(url).replace(BASE, "")
+pub(super) fn readable_location(url: &str) -> String {
+    percent_decoded(url).replace(BASE_URL, "")
 }
 
 /// Returns the validator's options. They replace `pattern` with an implementation whose work is limited, and turn off
 /// the checks of `contentMediaType` and `contentEncoding`.
-fn options(checks_formats: bool) -> ValidationOptions<'static, Arc<dyn Retrieve>, MeteredJson> {
+fn validation_options(
+    checks_formats: bool,
+) -> ValidationOptions<'static, Arc<dyn Retrieve>, MeteredJson> {
     let mut options = jsonschema::options_for()
         .should_validate_formats(checks_formats)
         .with_keyword("pattern", |_, value, _| pattern::compile(value))
-        .with_keyword(UNLISTED, |_, url, _| {
+        .with_keyword(UNLISTED_DOCUMENT_KEYWORD, |_, url, _| {
             Err(ValidationError::schema(format!(
                 "it refers to `{}`, which is not among its `references`; pgoutbox never fetches a `$ref`",
                 url.as_str().unwrap_or_default()
@@ -140,32 +142,32 @@ fn is_duration(text: &str) -> bool {
 
 /// Indexes each named document under up to three URLs: its name, its `$id`, and its name relative to the `$id` of the
 /// root schema, which is the first document.
-fn documents(parsed: &[(&str, Value)]) -> Documents {
+fn index_documents(parsed: &[(&str, Value)]) -> Documents {
     let root_folder = parsed.first().and_then(|(_, root)| absolute_id(root)?.rsplit_once('/'));
     let mut by_url = HashMap::new();
     for (name, document) in parsed {
         // A relative `$ref` resolves against the `$id` of the schema that contains it.
         let sibling = root_folder.map(|(folder, _)| format!("{folder}/{name}"));
-        let urls = [Some(url(name)), absolute_id(document).map(str::to_owned), sibling];
+        let urls = [Some(document_url(name)), absolute_id(document).map(str::to_owned), sibling];
         for url in urls.into_iter().flatten() {
             let url = utf8_percent_encode(url.trim_end_matches('#'), NOT_IN_URI).to_string();
             let normalized = jsonschema::uri::from_str(&url).map_or(url, Uri::into_string);
-            by_url.entry(decoded(&normalized)).or_insert_with(|| document.clone());
+            by_url.entry(percent_decoded(&normalized)).or_insert_with(|| document.clone());
         }
     }
     Documents(by_url.into())
 }
 
 /// Returns the URL for a document's name. A name with a colon has a scheme, and so already is a URL.
-fn url(name: &str) -> String {
+fn document_url(name: &str) -> String {
     if name.contains(':') {
         name.to_owned()
     } else {
-        format!("{BASE}{}", name.trim_start_matches('/'))
+        format!("{BASE_URL}{}", name.trim_start_matches('/'))
     }
 }
 
-fn decoded(url: &str) -> String {
+fn percent_decoded(url: &str) -> String {
     percent_decode_str(url).decode_utf8_lossy().into_owned()
 }
 
@@ -174,10 +176,10 @@ fn absolute_id(document: &Value) -> Option<&str> {
     document.get("$id").or(document.get("id"))?.as_str().filter(|id| id.contains(':'))
 }
 
-fn explain(error: &ValidationError<'_>) -> String {
+fn describe_compile_error(error: &ValidationError<'_>) -> String {
     let message = error.to_string();
     let words = Vec::from_iter(message.split_whitespace().take(MAX_ERROR_WORDS));
-    let text = display(&words.join(" "));
+    let text = readable_location(&words.join(" "));
     match error.instance_path().as_str() {
         "" => text,
         path => format!("at `{path}`: {text}"),

@@ -18,9 +18,9 @@ pub(super) struct MeteredJson;
 
 pub(super) struct StepBudget {
     /// The remaining steps, or `None` once the budget is exceeded.
-    left: Cell<Option<usize>>,
+    remaining_steps: Cell<Option<usize>>,
     /// The extra cost of iterating over an object's member, which pays for matching its name against patterns.
-    name_cost: usize,
+    steps_per_name_byte: usize,
 }
 
 /// A part of the payload, or an iterator over parts, whose use is charged to a budget.
@@ -35,16 +35,16 @@ pub(super) type MeteredValue<'a> = Metered<'a, &'a Value>;
 
 impl StepBudget {
     pub(super) fn new(steps: usize, steps_per_name_byte: usize) -> Self {
-        Self { left: Cell::new(Some(steps)), name_cost: steps_per_name_byte }
+        Self { remaining_steps: Cell::new(Some(steps)), steps_per_name_byte }
     }
 
     /// Wraps `value` so that reading it is charged to this budget.
-    pub(super) fn view<'a>(&'a self, value: &'a Value) -> MeteredValue<'a> {
+    pub(super) fn meter<'a>(&'a self, value: &'a Value) -> MeteredValue<'a> {
         Metered { inner: value, budget: Some(self) }
     }
 
     pub(super) fn is_exceeded(&self) -> bool {
-        self.left.get().is_none()
+        self.remaining_steps.get().is_none()
     }
 }
 
@@ -52,17 +52,17 @@ impl<'a, T> Metered<'a, T> {
     /// Deducts `steps` from the budget. Returns `false` if the budget is exceeded.
     pub(super) fn spend(&self, steps: usize) -> bool {
         let Some(budget) = self.budget else { return true };
-        budget.left.update(|remaining| remaining?.checked_sub(steps));
+        budget.remaining_steps.update(|remaining| remaining?.checked_sub(steps));
         !budget.is_exceeded()
     }
 
-    fn with<U>(&self, inner: U) -> Metered<'a, U> {
+    fn with_same_budget<U>(&self, inner: U) -> Metered<'a, U> {
         Metered { inner, budget: self.budget }
     }
 
     /// Charges one step for a nested value, and wraps it. Returns `None` if the budget is exceeded.
-    fn child(&self, value: &'a Value) -> Option<MeteredValue<'a>> {
-        self.spend(1).then(|| self.with(value))
+    fn visit_child(&self, value: &'a Value) -> Option<MeteredValue<'a>> {
+        self.spend(1).then(|| self.with_same_budget(value))
     }
 }
 
@@ -93,11 +93,11 @@ impl<'a> Node<'a, MeteredJson> for MeteredValue<'a> {
     type Number = &'a Number;
 
     fn as_object(&self) -> Option<Self::Object> {
-        Some(self.with(Value::as_object(self.inner)?))
+        Some(self.with_same_budget(Value::as_object(self.inner)?))
     }
 
     fn as_array(&self) -> Option<Self::Array> {
-        Some(self.with(Value::as_array(self.inner)?.as_slice()))
+        Some(self.with_same_budget(Value::as_array(self.inner)?.as_slice()))
     }
 
     fn as_string(&self) -> Option<Cow<'a, str>> {
@@ -146,11 +146,11 @@ impl<'a> Object<'a, MeteredJson> for Metered<'a, &'a Map<String, Value>> {
     }
 
     fn get(&self, key: &String) -> Option<MeteredValue<'a>> {
-        self.child(Map::get(self.inner, key)?)
+        self.visit_child(Map::get(self.inner, key)?)
     }
 
     fn members(&self) -> Self::MembersIter {
-        self.with(self.inner.iter())
+        self.with_same_budget(self.inner.iter())
     }
 }
 
@@ -163,7 +163,7 @@ impl<'a> Array<'a, MeteredJson> for Metered<'a, &'a [Value]> {
     }
 
     fn elements(&self) -> Self::ElementsIter {
-        self.with(self.inner.iter())
+        self.with_same_budget(self.inner.iter())
     }
 
     fn is_unique(&self) -> bool {
@@ -177,10 +177,10 @@ impl<'a> Iterator for Metered<'a, map::Iter<'a>> {
     fn next(&mut self) -> Option<Self::Item> {
         let (name, value) = self.inner.next()?;
         let name_steps =
-            self.budget.map_or(0, |budget| budget.name_cost.saturating_mul(name.len()));
+            self.budget.map_or(0, |budget| budget.steps_per_name_byte.saturating_mul(name.len()));
         // If this exceeds the budget, the next line ends the iteration.
         self.spend(name_steps);
-        Some((name, self.child(value)?))
+        Some((name, self.visit_child(value)?))
     }
 }
 
@@ -189,6 +189,6 @@ impl<'a> Iterator for Metered<'a, slice::Iter<'a, Value>> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let value = self.inner.next()?;
-        self.child(value)
+        self.visit_child(value)
     }
 }

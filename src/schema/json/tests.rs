@@ -53,19 +53,19 @@ fn a_reference_resolves_only_to_a_listed_document() {
     }
 }
 
-fn check(schema: Value, payload: Value) -> Result<(), Violation> {
+fn validate_against(schema: Value, payload: Value) -> Result<(), Violation> {
     compile(&[("a", &schema.to_string())]).unwrap().validate(payload.to_string().as_bytes())
 }
 
 #[test]
-fn a_recursive_union_has_a_verdict_at_any_depth_and_a_limited_search_for_the_path() {
+fn a_deep_recursive_union_is_validated_even_if_finding_the_error_path_takes_too_long() {
     // Each of the three branches accepts one `op` from 0 to 2, so a payload whose innermost `op` is 3 is invalid.
     let branch =
         |op| json!({"properties": {"arg": {"$ref": "#"}, "op": {"minimum": op, "maximum": op}}});
     let validate_nested = |depth, innermost_op| {
         let payload =
             (0..depth).fold(json!({"op": innermost_op}), |inner, _| json!({"arg": inner, "op": 2}));
-        check(json!({"oneOf": [branch(0), branch(1), branch(2)]}), payload)
+        validate_against(json!({"oneOf": [branch(0), branch(1), branch(2)]}), payload)
     };
     validate_nested(60, 0).unwrap();
     for (depth, reason) in [(1, "`$` fails `oneOf` of `a#`"), (60, "too many steps to find")] {
@@ -75,33 +75,36 @@ fn a_recursive_union_has_a_verdict_at_any_depth_and_a_limited_search_for_the_pat
 }
 
 #[test]
-fn the_path_follows_the_only_branch_of_the_values_type() {
+fn a_union_reports_the_error_of_the_only_branch_that_accepts_the_json_type() {
     let address = json!({"type": "object", "properties": {"zip": {"type": "integer"}}});
     let schema = json!({"properties": {"to": {"anyOf": [address, {"type": "null"}]}}});
-    let reason = |payload| check(schema.clone(), payload).unwrap_err().to_string();
+    let reason = |payload| validate_against(schema.clone(), payload).unwrap_err().to_string();
     assert!(reason(json!({"to": {"zip": "x"}})).starts_with("`$.to.zip` fails `type`"));
     assert!(reason(json!({"to": 1})).starts_with("`$.to` fails `anyOf`"));
 }
 
 #[test]
-fn backtracking_is_limited_for_one_text_and_for_all_together() {
+fn backtracking_is_limited_per_string_and_per_payload() {
     // An ordinary pattern with lookbehind works.
     let price = json!({"pattern": r"(?<!-)\b[0-9]+$"});
-    check(price.clone(), json!("EUR 19")).unwrap();
-    assert_eq!(check(price, json!("-19")).unwrap_err().to_string(), "`$` fails `pattern` of `a#`");
+    validate_against(price.clone(), json!("EUR 19")).unwrap();
+    assert_eq!(
+        validate_against(price, json!("-19")).unwrap_err().to_string(),
+        "`$` fails `pattern` of `a#`"
+    );
 
     // This pattern never matches, and takes exponential time to fail. One short string is within the budget. A long
     // string, many short ones, or a long member name exceed it.
     let pattern = r"^(a|aa)+\1(?<!a)$";
     let text = |length| "a".repeat(length);
     let not_matching = json!({"items": {"not": {"pattern": pattern}}});
-    check(not_matching.clone(), json!([text(16)])).unwrap();
+    validate_against(not_matching.clone(), json!([text(16)])).unwrap();
     for (schema, payload) in [
         (&not_matching, json!([text(100)])),
         (&not_matching, json!(vec![text(16); 10_000])),
         (&json!({"patternProperties": {pattern: false}}), json!({text(100): 1})),
     ] {
-        assert!(check(schema.clone(), payload).unwrap_err().is_inconclusive);
+        assert!(validate_against(schema.clone(), payload).unwrap_err().is_inconclusive);
     }
 }
 
@@ -117,16 +120,17 @@ fn formats_apply_in_every_draft_unless_they_are_off() {
         "`$` fails `format` of `Event Schemas/é.json#`"
     );
     verdict(false).unwrap();
-    check(json!({"format": "uri-template"}), json!("/orders{/id}{?page,size}")).unwrap();
+    validate_against(json!({"format": "uri-template"}), json!("/orders{/id}{?page,size}")).unwrap();
 }
 
 #[test]
 fn an_unused_definition_may_refer_to_an_unlisted_document() {
-    check(json!({"$defs": {"unused": {"$ref": "https://example.com/b#/c"}}}), json!(1)).unwrap();
+    validate_against(json!({"$defs": {"unused": {"$ref": "https://example.com/b#/c"}}}), json!(1))
+        .unwrap();
 }
 
 #[test]
-fn multiples_are_decimal() {
+fn multiple_of_uses_decimal_arithmetic() {
     let multiple_of = |divisor: &str| {
         compile(&[("a", &format!(r#"{{"format": "double", "multipleOf": {divisor}}}"#))])
     };

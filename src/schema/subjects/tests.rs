@@ -30,7 +30,7 @@ fn version(id: u32) -> SchemaVersion {
 
 /// Returns the ID of the first version that accepts the event `number`.
 fn select(subjects: &Subjects, topic: &str, number: u32) -> Result<u32, Rejection> {
-    subjects.select(topic, |version| {
+    subjects.try_versions(topic, |version| {
         version.json().unwrap().validate(number.to_string().as_bytes()).map(|()| version.id)
     })
 }
@@ -48,7 +48,7 @@ fn clock() -> impl Fn(u64) -> Instant {
 }
 
 #[test]
-fn the_first_version_precedes_the_five_newest() {
+fn the_initial_version_is_tried_first_and_then_the_five_newest() {
     let fallback = SchemaVersion { is_fallback: true, ..version(2) };
     let subjects = Subjects::single("s", [version(10), fallback].into(), FOLLOWS_NEW_VERSIONS);
     let reason = || match select(&subjects, ANY_TOPIC, 1000).unwrap_err().cause {
@@ -58,7 +58,7 @@ fn the_first_version_precedes_the_five_newest() {
 
     // A rejection cites the newest version. The older fallback version 2 accepts the event 3, which is counted.
     assert!(reason().contains("v10#"));
-    assert_eq!((select(&subjects, ANY_TOPIC, 3).unwrap(), subjects.take_fallbacks()), (2, 1));
+    assert_eq!((select(&subjects, ANY_TOPIC, 3).unwrap(), subjects.take_fallback_count()), (2, 1));
 
     // Six new versions displace the fallback. Version 10 still takes the event 20, and the newest one takes 21.
     for id in 11..=16 {
@@ -67,15 +67,15 @@ fn the_first_version_precedes_the_five_newest() {
     assert_eq!([20, 21].map(|it| select(&subjects, ANY_TOPIC, it).unwrap()), [10, 16]);
     assert!(reason().contains("v16#") && select(&subjects, ANY_TOPIC, 3).is_err());
     // `None` means that all topics have gained a version.
-    assert_eq!(subjects.take_changes().extended, [None]);
+    assert_eq!(subjects.take_changes().topics_with_new_versions, [None]);
 }
 
 #[test]
-fn only_a_refresh_that_begins_after_the_read_decides() {
+fn a_rejection_is_final_only_after_a_refresh_that_began_after_the_event_was_read() {
     let subjects = Subjects::single("s", [version(1)].into(), FOLLOWS_NEW_VERSIONS);
     let at = clock();
     let subject = subjects.of_topic(ANY_TOPIC);
-    let is_due = |millis| subject.refresh_rank(at(0), at(millis)).is_some();
+    let is_due = |millis| subject.refresh_rank_if_due(at(0), at(millis)).is_some();
 
     // A routine refresh is due after 30 s, but a waiting event makes one due immediately.
     assert!(!is_due(29_000) && is_due(30_000));
@@ -86,7 +86,7 @@ fn only_a_refresh_that_begins_after_the_read_decides() {
     let verdict_before_answer =
         select(&subjects, ANY_TOPIC, INVALID_EVENT).unwrap_err().provisional.unwrap();
     subjects.end_refresh(&subject, at(20), Err(Failure::fixable("forbidden")));
-    assert!(subjects.take_changes().ends_wait && subject.refresh_failure().is_some());
+    assert!(subjects.take_changes().should_retry_waiting && subject.refresh_failure().is_some());
     assert!(
         verdict_before_answer.request_refresh(at(10)),
         "it has not tried what the refresh found"
@@ -102,7 +102,7 @@ fn only_a_refresh_that_begins_after_the_read_decides() {
 }
 
 #[test]
-fn nothing_waits_from_the_timeout_until_the_next_answer() {
+fn events_do_not_wait_after_a_registry_timeout_until_it_answers_again() {
     let subjects = Subjects::single("s", [version(1)].into(), FOLLOWS_NEW_VERSIONS);
     let at = clock();
     let subject = subjects.of_topic(ANY_TOPIC);
@@ -113,7 +113,7 @@ fn nothing_waits_from_the_timeout_until_the_next_answer() {
         subjects.end_refresh(&subject, at(second * 1000), Err(Failure::transient("refused")));
         subjects.check_timeout(&subject, at(second * 1000));
     }
-    assert!(subjects.take_changes().ends_wait && subject.refresh_failure().is_some());
+    assert!(subjects.take_changes().should_retry_waiting && subject.refresh_failure().is_some());
     assert!(!must_wait(&subjects, at(6000)));
 
     // After a successful refresh, events wait again.
@@ -122,11 +122,11 @@ fn nothing_waits_from_the_timeout_until_the_next_answer() {
 }
 
 #[test]
-fn a_second_refresh_passes_one_that_hangs() {
+fn a_hanging_refresh_is_superseded_by_a_second_one_after_two_seconds() {
     let subjects = Subjects::single("s", [version(1)].into(), FOLLOWS_NEW_VERSIONS);
     let at = clock();
     let subject = subjects.of_topic(ANY_TOPIC);
-    let is_due = |millis| subject.refresh_rank(at(0), at(millis)).is_some();
+    let is_due = |millis| subject.refresh_rank_if_due(at(0), at(millis)).is_some();
     assert!(must_wait(&subjects, at(0)));
     subject.begin_refresh(at(10));
     assert!(!is_due(2000) && is_due(2010));
@@ -162,15 +162,17 @@ fn missing_subjects_are_evicted_first_and_a_pinned_one_loads_once() {
     let at = clock();
 
     // Overflow the cache with subjects that have no version. The preloaded one survives, although it is unused.
-    for topic in 0..3 * MAX_ADDED {
+    for topic in 0..3 * MAX_ON_DEMAND_SUBJECTS {
         subjects.of_topic(&topic.to_string());
     }
-    assert!(subjects.in_use().len() <= MAX_ADDED && select(&subjects, "known", 1).is_ok());
+    assert!(
+        subjects.in_use().len() <= MAX_ON_DEMAND_SUBJECTS && select(&subjects, "known", 1).is_ok()
+    );
 
     // A new topic's subject is due immediately, and never again once it has a version.
     let new = subjects.of_topic("new");
-    assert!(new.name == "new-key" && new.refresh_rank(at(0), at(0)).is_some());
+    assert!(new.name == "new-key" && new.refresh_rank_if_due(at(0), at(0)).is_some());
     subjects.end_refresh(&new, at(0), Ok(vec![version(1)]));
-    assert_eq!(subjects.take_changes().extended, [Some("new".to_owned())]);
-    assert_eq!(new.refresh_rank(at(0), at(60_000)), None);
+    assert_eq!(subjects.take_changes().topics_with_new_versions, [Some("new".to_owned())]);
+    assert_eq!(new.refresh_rank_if_due(at(0), at(60_000)), None);
 }

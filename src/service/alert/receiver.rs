@@ -15,42 +15,43 @@ use tracing::{debug, info, warn};
 use super::rule::{Alert, Labels, generator_url};
 use crate::config::{Config, ReceiverConfig, ReceiverKind};
 use crate::net::http_client::Peer;
-use crate::primitives::backoff::Pauses;
+use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::timestamp::Timestamp;
 
 /// The latest state of every alert that has fired. Unlike a queue, it does not grow while a receiver is unavailable.
 /// Such a receiver later gets the current states, and misses the transitions in between.
-pub(super) type Latest = BTreeMap<Labels, Alert>;
+pub(super) type LatestAlerts = BTreeMap<Labels, Alert>;
 
 /// Alertmanager resolves a firing alert that has not been sent again for this many repeat intervals.
-const LIFETIMES: u32 = 4;
+const REPEATS_UNTIL_EXPIRY: u32 = 4;
 
-const PAUSES: Pauses = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(60) };
+const RETRY_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_secs(1), longest: Duration::from_secs(60) };
 
 /// How much of the body of a receiver's error response is shown.
-const SHOWN: usize = 300;
+const MAX_EXCERPT_CHARS: usize = 300;
 
 /// Sends the due alerts to `receiver` until the channel `latest` closes. After a failure it backs off, and then sends
 /// the states that are current by then.
-pub(super) async fn serve(
+pub(super) async fn run_delivery_loop(
     config: Arc<Config>,
     receiver: ReceiverConfig,
-    mut latest: watch::Receiver<Latest>,
+    mut latest: watch::Receiver<LatestAlerts>,
     metrics: Arc<Metrics>,
 ) {
     let kind = receiver.kind.name();
     let address = &receiver.address;
     let repeat = config.alerts.repeat;
     let mut next_repeat_at = Instant::now() + repeat;
-    let mut sent = Latest::new();
+    let mut sent = LatestAlerts::new();
     let mut tries = 0;
     let mut last_error = String::new();
     loop {
         let is_repeat_due = Instant::now() >= next_repeat_at;
         let current = latest.borrow_and_update().clone();
-        let due = due(&current, &sent, is_repeat_due, receiver.kind);
+        let due = due_alerts(&current, &sent, is_repeat_due, receiver.kind);
         if !due.is_empty() {
             if let Err(failure) = send(&config, &receiver, &due).await {
                 metrics.alerts.failed.with_label_values(&[kind]).inc();
@@ -60,7 +61,7 @@ pub(super) async fn serve(
                     warn!(receiver = kind, address, tries = tries + 1, error, "{message}");
                     last_error = error;
                 }
-                sleep(PAUSES.after(tries)).await;
+                sleep(RETRY_BACKOFF.jittered_delay(tries)).await;
                 tries += 1;
                 continue;
             }
@@ -91,9 +92,9 @@ pub(super) async fn serve(
 /// Alertmanager also gets an alert whose fix has changed. When an inhibition ends, it notifies with the last text that
 /// it received, which would otherwise describe an outage that is over. A webhook gets no such update, because it may
 /// notify somebody of each request.
-fn due<'a>(
-    latest: &'a Latest,
-    sent: &Latest,
+fn due_alerts<'a>(
+    latest: &'a LatestAlerts,
+    sent: &LatestAlerts,
     is_repeat_due: bool,
     kind: ReceiverKind,
 ) -> Vec<&'a Alert> {
@@ -110,7 +111,7 @@ fn due<'a>(
 }
 
 /// Whether `earlier` has this alert with a different fix.
-pub(super) fn has_new_fix(alert: &Alert, earlier: &Latest) -> bool {
+pub(super) fn has_new_fix(alert: &Alert, earlier: &LatestAlerts) -> bool {
     earlier
         .get(&alert.labels)
         .is_some_and(|previous| previous.annotations.get("fix") != alert.annotations.get("fix"))
@@ -126,10 +127,10 @@ pub(super) async fn send(
     let now = Timestamp::now();
     let (url, path, body) = match kind {
         ReceiverKind::Alertmanager => {
-            let body = for_alertmanager(config, alerts, now);
+            let body = alertmanager_body(config, alerts, now);
             (url.expose(), "/api/v2/alerts", body)
         }
-        ReceiverKind::Webhook => (url.expose(), "", for_webhook(config, alerts, now)),
+        ReceiverKind::Webhook => (url.expose(), "", webhook_body(config, alerts, now)),
     };
     let peer = Peer { url, name: kind.name(), credentials: credentials.as_ref(), tls };
     let answer = peer.post_json(path, body.to_string().into()).await;
@@ -140,21 +141,21 @@ pub(super) async fn send(
         return Ok(());
     }
     let code = status.as_u16();
-    Err(Failure::transient(format!("HTTP status {code}{}", beginning(answer.body()))))
+    Err(Failure::transient(format!("HTTP status {code}{}", body_excerpt(answer.body()))))
 }
 
 /// Returns `: ` and the start of a response body on one line, to append to an error. It is empty for a blank body.
-fn beginning(body: &[u8]) -> String {
+fn body_excerpt(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    let text: String = words.chars().take(SHOWN).collect();
+    let text: String = words.chars().take(MAX_EXCERPT_CHARS).collect();
     if text.is_empty() { text } else { format!(": {text}") }
 }
 
 /// Builds the `postableAlerts` of Alertmanager's API, version 2. As with Prometheus, a firing alert gets an end time in
 /// the future. It thus expires unless it is repeated, because a relay that has exited cannot resolve it.
-fn for_alertmanager(config: &Config, alerts: &[&Alert], now: Timestamp) -> Value {
-    let lifetime = config.alerts.repeat.saturating_mul(LIFETIMES).as_micros();
+fn alertmanager_body(config: &Config, alerts: &[&Alert], now: Timestamp) -> Value {
+    let lifetime = config.alerts.repeat.saturating_mul(REPEATS_UNTIL_EXPIRY).as_micros();
     let expires_at_micros =
         now.as_micros().saturating_add(i64::try_from(lifetime).unwrap_or(i64::MAX));
     let postable = alerts.iter().map(|alert| {
@@ -165,7 +166,7 @@ fn for_alertmanager(config: &Config, alerts: &[&Alert], now: Timestamp) -> Value
             "endsAt": alert.ends_at.unwrap_or(Timestamp::from_micros(expires_at_micros)),
         });
         match generator_url(config) {
-            Some(url) => with(postable, "generatorURL", &url),
+            Some(url) => with_member(postable, "generatorURL", &url),
             None => postable,
         }
     });
@@ -173,10 +174,11 @@ fn for_alertmanager(config: &Config, alerts: &[&Alert], now: Timestamp) -> Value
 }
 
 /// Builds the JSON document for a webhook, which docs/alerts.md describes.
-fn for_webhook(config: &Config, alerts: &[&Alert], now: Timestamp) -> Value {
+fn webhook_body(config: &Config, alerts: &[&Alert], now: Timestamp) -> Value {
     let status = |is_firing| if is_firing { "firing" } else { "resolved" };
-    let documents =
-        alerts.iter().map(|alert| with(json!(alert), "status", status(alert.ends_at.is_none())));
+    let documents = alerts
+        .iter()
+        .map(|alert| with_member(json!(alert), "status", status(alert.ends_at.is_none())));
     json!({
         "version": 1,
         "status": status(alerts.iter().any(|alert| alert.ends_at.is_none())),
@@ -188,7 +190,7 @@ fn for_webhook(config: &Config, alerts: &[&Alert], now: Timestamp) -> Value {
 }
 
 /// Adds a string member to the JSON object `document`.
-fn with(mut document: Value, name: &str, value: &str) -> Value {
+fn with_member(mut document: Value, name: &str, value: &str) -> Value {
     if let Value::Object(members) = &mut document {
         members.insert(name.to_owned(), value.into());
     }
@@ -197,7 +199,7 @@ fn with(mut document: Value, name: &str, value: &str) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::super::rule::tests::{alert, config};
+    use super::super::rule::tests::{config, firing_alert};
     use super::*;
     use crate::config::ReceiverKind::{Alertmanager, Webhook};
 
@@ -206,70 +208,83 @@ mod tests {
     const NO_REPEAT: bool = false;
 
     /// Returns an alert that was resolved 50 s after the epoch.
-    fn over(name: &str) -> Alert {
-        Alert { ends_at: Some(Timestamp::from_micros(50_000_000)), ..alert(name) }
+    fn resolved_alert(name: &str) -> Alert {
+        Alert { ends_at: Some(Timestamp::from_micros(50_000_000)), ..firing_alert(name) }
     }
 
-    fn latest(alerts: impl IntoIterator<Item = Alert>) -> Latest {
+    fn latest(alerts: impl IntoIterator<Item = Alert>) -> LatestAlerts {
         alerts.into_iter().map(|alert| (alert.labels.clone(), alert)).collect()
     }
 
-    fn names(alerts: &[&Alert]) -> Vec<String> {
+    fn names_and_states(alerts: &[&Alert]) -> Vec<String> {
         let status = |alert: &Alert| if alert.ends_at.is_some() { "resolved" } else { "firing" };
         alerts.iter().map(|alert| format!("{} {}", alert.name, status(alert))).collect()
     }
 
     #[test]
-    fn a_change_is_sent_once_and_what_fires_in_every_round() {
-        let both_firing = latest([alert("a"), alert("b")]);
+    fn a_transition_is_sent_once_and_firing_alerts_are_repeated() {
+        let both_firing = latest([firing_alert("a"), firing_alert("b")]);
         assert_eq!(
-            names(&due(&both_firing, &Latest::new(), NO_REPEAT, Webhook)),
+            names_and_states(&due_alerts(&both_firing, &LatestAlerts::new(), NO_REPEAT, Webhook)),
             ["a firing", "b firing"]
         );
-        assert!(due(&both_firing, &both_firing, NO_REPEAT, Webhook).is_empty());
+        assert!(due_alerts(&both_firing, &both_firing, NO_REPEAT, Webhook).is_empty());
 
-        let a_resolved = latest([over("a"), Alert { value: 12.0, ..alert("b") }]);
-        assert_eq!(names(&due(&a_resolved, &both_firing, NO_REPEAT, Webhook)), ["a resolved"]);
+        let a_resolved = latest([resolved_alert("a"), Alert { value: 12.0, ..firing_alert("b") }]);
         assert_eq!(
-            names(&due(&a_resolved, &both_firing, REPEAT, Webhook)),
+            names_and_states(&due_alerts(&a_resolved, &both_firing, NO_REPEAT, Webhook)),
+            ["a resolved"]
+        );
+        assert_eq!(
+            names_and_states(&due_alerts(&a_resolved, &both_firing, REPEAT, Webhook)),
             ["a resolved", "b firing"]
         );
-        assert_eq!(names(&due(&a_resolved, &a_resolved, REPEAT, Webhook)), ["b firing"]);
+        assert_eq!(
+            names_and_states(&due_alerts(&a_resolved, &a_resolved, REPEAT, Webhook)),
+            ["b firing"]
+        );
 
         // The alert was resolved and has fired again since it was last sent, so it has a new start time.
-        let again = latest([Alert { starts_at: Timestamp::from_micros(60_000_000), ..alert("b") }]);
-        assert_eq!(names(&due(&again, &both_firing, NO_REPEAT, Webhook)), ["b firing"]);
+        let again =
+            latest([Alert { starts_at: Timestamp::from_micros(60_000_000), ..firing_alert("b") }]);
+        assert_eq!(
+            names_and_states(&due_alerts(&again, &both_firing, NO_REPEAT, Webhook)),
+            ["b firing"]
+        );
     }
 
     #[test]
-    fn only_alertmanager_gets_a_new_fix_before_the_next_round() {
+    fn only_alertmanager_gets_a_new_fix_before_the_next_repeat() {
         let with_fix = |fix: &str| {
             let annotations = BTreeMap::from([("fix", fix.to_owned())]);
-            latest([Alert { annotations, ..alert("a") }])
+            latest([Alert { annotations, ..firing_alert("a") }])
         };
         let outage = with_fix("restore the destination");
         let catch_up = with_fix("no action is needed");
-        assert_eq!(names(&due(&catch_up, &outage, NO_REPEAT, Alertmanager)), ["a firing"]);
-        assert!(due(&catch_up, &catch_up, NO_REPEAT, Alertmanager).is_empty());
-        assert!(due(&catch_up, &outage, NO_REPEAT, Webhook).is_empty());
+        assert_eq!(
+            names_and_states(&due_alerts(&catch_up, &outage, NO_REPEAT, Alertmanager)),
+            ["a firing"]
+        );
+        assert!(due_alerts(&catch_up, &catch_up, NO_REPEAT, Alertmanager).is_empty());
+        assert!(due_alerts(&catch_up, &outage, NO_REPEAT, Webhook).is_empty());
     }
 
     #[test]
     fn an_alert_with_new_labels_does_not_hide_the_end_of_the_old_one() {
         let labels = BTreeMap::from([("severity".to_owned(), "critical".to_owned())]);
-        let worse = Alert { labels, ..alert("a") };
-        let both = latest([over("a"), worse]);
+        let worse = Alert { labels, ..firing_alert("a") };
+        let both = latest([resolved_alert("a"), worse]);
         assert_eq!(
-            names(&due(&both, &latest([alert("a")]), NO_REPEAT, Webhook)),
+            names_and_states(&due_alerts(&both, &latest([firing_alert("a")]), NO_REPEAT, Webhook)),
             ["a resolved", "a firing"]
         );
     }
 
     #[test]
-    fn alertmanager_gets_a_list_in_which_what_fires_ends_by_itself() {
+    fn alertmanager_gets_firing_alerts_with_an_expiry_time() {
         // At 00:01:00, a firing alert gets an end time that is four default repeat intervals of one minute away.
         let now = Timestamp::from_micros(60_000_000);
-        let json = for_alertmanager(&config(), &[&alert("a"), &over("b")], now);
+        let json = alertmanager_body(&config(), &[&firing_alert("a"), &resolved_alert("b")], now);
         let expected = json!([
             {
                 "labels": {"alertname": "a"},
@@ -290,9 +305,9 @@ mod tests {
     }
 
     #[test]
-    fn the_webhook_gets_all_in_one_document() {
-        let json = |alerts: &[&Alert]| for_webhook(&config(), alerts, Timestamp::default());
-        let both = json(&[&alert("a"), &over("b")]);
+    fn a_webhook_gets_all_alerts_in_one_document() {
+        let json = |alerts: &[&Alert]| webhook_body(&config(), alerts, Timestamp::default());
+        let both = json(&[&firing_alert("a"), &resolved_alert("b")]);
         assert_eq!(both["status"], "firing");
         assert_eq!(both["relay"], "orders");
         let expected = json!({
@@ -309,14 +324,17 @@ mod tests {
         assert_eq!(both["alerts"][0], expected);
         assert_eq!(both["alerts"][1]["status"], "resolved");
         assert_eq!(both["alerts"][1]["ends_at"], "1970-01-01T00:00:50.000000Z");
-        assert_eq!(json(&[&over("b")])["status"], "resolved");
+        assert_eq!(json(&[&resolved_alert("b")])["status"], "resolved");
     }
 
     #[test]
-    fn an_answer_is_shown_on_one_line_and_not_whole() {
-        assert_eq!(beginning(b" invalid\n label set "), ": invalid label set");
-        assert_eq!(beginning(b""), "");
+    fn a_response_body_is_truncated_and_shown_on_one_line() {
+        assert_eq!(body_excerpt(b" invalid\n label set "), ": invalid label set");
+        assert_eq!(body_excerpt(b""), "");
         // The two extra characters are the leading colon and space.
-        assert_eq!(beginning("\u{e4}".repeat(1000).as_bytes()).chars().count(), SHOWN + 2);
+        assert_eq!(
+            body_excerpt("\u{e4}".repeat(1000).as_bytes()).chars().count(),
+            MAX_EXCERPT_CHARS + 2
+        );
     }
 }

@@ -51,16 +51,16 @@ pub(super) struct RuleState {
     condition: Option<String>,
     /// Since when the metric has called for the next transition: past `threshold` for a pending rule, or back at
     /// `clear` for a firing one.
-    turning_since: Option<Moment>,
+    transition_pending_since: Option<Moment>,
     /// The alert began before the last reload.
-    is_inherited: bool,
+    predates_reload: bool,
     /// The alert while it fires.
     pub(super) alert: Option<Alert>,
 }
 
 /// Returns the labels that every alert has, for the rule `name`. Labels identify an alert and must not change, so
 /// `slot` is the configured name, and not that of the slot in use.
-pub(super) fn labels(config: &Config, name: &str, severity: Severity) -> Labels {
+pub(super) fn common_labels(config: &Config, name: &str, severity: Severity) -> Labels {
     let mut labels = Labels::new();
     // Configured labels may override `instance`, but not the labels that are inserted after them.
     labels.insert("instance".to_owned(), instance(config));
@@ -72,7 +72,7 @@ pub(super) fn labels(config: &Config, name: &str, severity: Severity) -> Labels 
     if let Some(slot) = config.source.postgres().and_then(|source| source.slot.as_deref()) {
         labels.insert("slot".to_owned(), slot.to_owned());
     }
-    if let Some(shard_index) = config.source.sharding().own.label() {
+    if let Some(shard_index) = config.source.sharding().own_shard.label() {
         labels.insert("shard".to_owned(), shard_index);
     }
     labels
@@ -101,7 +101,7 @@ pub(super) fn generator_url(config: &Config) -> Option<String> {
 
 /// Hands each alert that was firing before a reload to the new rule with the same labels. An alert without such a rule
 /// is resolved at `now`.
-pub(super) fn take_over<'a>(
+pub(super) fn inherit_firing_alerts<'a>(
     rules: &mut [RuleState],
     alerts: impl Iterator<Item = &'a mut Alert>,
     now: Moment,
@@ -110,7 +110,7 @@ pub(super) fn take_over<'a>(
         match rules.iter_mut().find(|state| state.rule.labels == alert.labels) {
             Some(state) => {
                 state.alert = Some(alert.clone());
-                state.is_inherited = true;
+                state.predates_reload = true;
             }
             None => alert.ends_at = Some(now.time),
         }
@@ -121,7 +121,7 @@ impl RuleState {
     /// Returns the rules of `config`, all inactive.
     pub(super) fn all(config: &Config) -> Vec<Self> {
         let inactive = |rule: &AlertRule| {
-            let mut labels = labels(config, &rule.name, rule.severity);
+            let mut labels = common_labels(config, &rule.name, rule.severity);
             labels.extend(rule.labels.clone());
             let rule = AlertRule { labels, ..rule.clone() };
 
@@ -129,8 +129,8 @@ impl RuleState {
                 rule,
                 value: None,
                 condition: None,
-                turning_since: None,
-                is_inherited: false,
+                transition_pending_since: None,
+                predates_reload: false,
                 alert: None,
             }
         };
@@ -139,7 +139,15 @@ impl RuleState {
 
     /// Evaluates the rule. Returns the alert if it has just begun to fire or has just been resolved.
     pub(super) fn evaluate(&mut self, readings: &Readings, now: Moment) -> Option<Alert> {
-        let AlertRule { metric, bound, threshold, clear, wait, clear_after, .. } = self.rule;
+        let AlertRule {
+            metric,
+            bound,
+            threshold,
+            clear_threshold: clear,
+            fire_after: wait,
+            clear_after,
+            ..
+        } = self.rule;
         let firing_since = self.alert.as_ref().map(|alert| alert.starts_at);
         let (limit, duration) = match firing_since {
             None => (threshold, wait),
@@ -150,37 +158,37 @@ impl RuleState {
         let breaching_value = self.value.filter(|value| bound.is_past(*value, limit));
         if let (Some(starts_at), Some(value)) = (firing_since, breaching_value) {
             // While the condition holds, keep the alert's value and text up to date.
-            self.alert = Some(self.describe(value, readings, starts_at));
+            self.alert = Some(self.build_alert(value, readings, starts_at));
         }
 
         // A relay that is starting or stopping can look healthy although the fault persists. Such a provisional reading
         // must not resolve an alert.
         let is_firing = firing_since.is_some();
         let is_unknown = self.value.is_none()
-            || (is_firing && readings.is_provisional(metric, self.is_inherited));
+            || (is_firing && readings.is_provisional(metric, self.predates_reload));
         let calls_for_transition =
             if is_firing { breaching_value.is_none() } else { breaching_value.is_some() };
         if is_unknown || !calls_for_transition {
-            self.turning_since = None;
+            self.transition_pending_since = None;
             return None;
         }
-        let since = *self.turning_since.get_or_insert(now);
+        let since = *self.transition_pending_since.get_or_insert(now);
         if now.instant.saturating_duration_since(since.instant) < duration {
             return None;
         }
 
         // The change has lasted long enough, so resolve the firing alert, or else fire a new one.
-        self.turning_since = None;
-        self.is_inherited = false;
+        self.transition_pending_since = None;
+        self.predates_reload = false;
         if let Some(alert) = self.alert.take() {
             return Some(Alert { ends_at: Some(now.time), ..alert });
         }
-        self.alert = breaching_value.map(|value| self.describe(value, readings, now.time));
+        self.alert = breaching_value.map(|value| self.build_alert(value, readings, now.time));
         self.alert.clone()
     }
 
     /// Builds the firing alert from the current readings, and stores its headline in `condition`.
-    fn describe(&mut self, value: f64, readings: &Readings, starts_at: Timestamp) -> Alert {
+    fn build_alert(&mut self, value: f64, readings: &Readings, starts_at: Timestamp) -> Alert {
         let AlertRule { name, metric, severity, labels, runbook_url, .. } = &self.rule;
         let Explanation { headline, details, fix } = readings.explain(*metric);
         let cause = details.join("; ");
@@ -218,20 +226,22 @@ impl RuleState {
 
     /// Describes the rule's limits, as in "above 10s for 2s, clear at 5s".
     fn rule_in_words(&self) -> String {
-        let AlertRule { metric, bound, threshold, clear, wait, .. } = &self.rule;
-        let mut text = format!("{} {}", bound.name(), metric.show(*threshold));
+        let AlertRule {
+            metric, bound, threshold, clear_threshold: clear, fire_after: wait, ..
+        } = &self.rule;
+        let mut text = format!("{} {}", bound.name(), metric.format_value(*threshold));
         if !wait.is_zero() {
             text.push_str(&format!(" for {}", show_duration(*wait)));
         }
         if clear != threshold {
-            text.push_str(&format!(", clear at {}", metric.show(*clear)));
+            text.push_str(&format!(", clear at {}", metric.format_value(*clear)));
         }
         text
     }
 
     pub(super) fn status(&self) -> AlertStatus {
         let AlertRule { name, metric, severity, labels, runbook_url, .. } = &self.rule;
-        let (state, since) = match (&self.alert, self.turning_since) {
+        let (state, since) = match (&self.alert, self.transition_pending_since) {
             (Some(alert), _) => ("firing", Some(alert.starts_at)),
             (None, Some(since)) => ("pending", Some(since.time)),
             (None, None) => ("inactive", None),
@@ -243,7 +253,10 @@ impl RuleState {
             severity: severity.name().into(),
             metric: metric.name().into(),
             rule: self.rule_in_words(),
-            value: self.value.filter(|value| value.is_finite()).map(|value| metric.show(value)),
+            value: self
+                .value
+                .filter(|value| value.is_finite())
+                .map(|value| metric.format_value(value)),
             since,
             labels: labels.clone(),
             summary: annotation("summary"),

@@ -8,14 +8,14 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::admin::check::everything;
+use crate::admin::check::run_all;
 use crate::config::Config;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::report::finding::Finding;
 
 /// The time limit of a run. A run normally takes a few seconds, and one that hangs must not block later ones.
-const PATIENCE: Duration = Duration::from_secs(60);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of the last finished run, and whether another run is in progress.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -27,15 +27,15 @@ pub(super) struct CheckReport {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Checks(Arc<Mutex<CheckReport>>);
+pub(super) struct CheckRunner(Arc<Mutex<CheckReport>>);
 
-impl Checks {
+impl CheckRunner {
     pub(super) fn report(&self) -> CheckReport {
         self.0.lock().clone()
     }
 
     /// Starts a run with the relay's current configuration, and returns immediately. Fails if a run is in progress.
-    pub(super) fn begin(&self, config: Arc<Config>) -> Result<(), Failure> {
+    pub(super) fn start(&self, config: Arc<Config>) -> Result<(), Failure> {
         let was_running = std::mem::replace(&mut self.0.lock().is_running, true);
         if was_running {
             return Err(Failure::definite("a check is already running"));
@@ -43,7 +43,7 @@ impl Checks {
 
         let report = Arc::clone(&self.0);
         tokio::spawn(async move {
-            let outcome = timeout(PATIENCE, everything(&config))
+            let outcome = timeout(CHECK_TIMEOUT, run_all(&config))
                 .await
                 .unwrap_or_else(|_| Err(Failure::transient("the check timed out after 60 s")));
             let findings =

@@ -20,92 +20,99 @@ use hyper::header::{
 use hyper::http::uri::Authority;
 use hyper::{Method, Request, Response, StatusCode};
 
-use super::{JSON, Served, response};
+use super::{EndpointState, JSON, response};
 use crate::config::Secret;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest};
 use crate::relay::report::state::State;
 
-const PARKED: &str = "/parked";
-const CHECK: &str = "/check";
+const PARKED_PATH: &str = "/parked";
+const CHECK_PATH: &str = "/check";
 
-pub(super) fn is_asked(path: &str) -> bool {
-    [PARKED, CHECK].contains(&path)
+pub(super) fn handles_path(path: &str) -> bool {
+    [PARKED_PATH, CHECK_PATH].contains(&path)
 }
 
 /// The size limit of a request body, which has room for more than a thousand event IDs.
-const MAX_BODY: usize = 64 * 1024;
+const MAX_BODY_BYTES: usize = 64 * 1024;
 
 /// The IP addresses of both ends of a connection.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ends {
+pub(super) struct ConnectionAddresses {
     pub(super) peer: IpAddr,
-    pub(super) here: IpAddr,
+    pub(super) local: IpAddr,
 }
 
-impl Ends {
+impl ConnectionAddresses {
     /// Whether `ip` is a loopback address or the connection's local address. IPv4-mapped addresses count as IPv4.
-    fn is_own(self, ip: IpAddr) -> bool {
+    fn is_local_ip(self, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();
-        ip.is_loopback() || ip == self.here.to_canonical()
+        ip.is_loopback() || ip == self.local.to_canonical()
     }
 
     /// Whether a `Host` header, with or without a port, identifies this machine without relying on DNS.
-    fn is_named(self, host: &str) -> bool {
+    fn is_local_host(self, host: &str) -> bool {
         let Ok(authority) = host.parse::<Authority>() else { return false };
         let name = authority.host().trim_matches(['[', ']']);
-        name.eq_ignore_ascii_case("localhost") || name.parse().is_ok_and(|ip| self.is_own(ip))
+        name.eq_ignore_ascii_case("localhost") || name.parse().is_ok_and(|ip| self.is_local_ip(ip))
     }
 }
 
 /// The status code and the reason with which a request fails.
-pub(super) type RefusedRequest = (StatusCode, Failure);
+pub(super) type RequestError = (StatusCode, Failure);
 
 pub(super) async fn respond(
     request: Request<Incoming>,
-    addresses: Ends,
-    endpoint: &Served,
+    addresses: ConnectionAddresses,
+    endpoint: &EndpointState,
 ) -> Response<Full<Bytes>> {
     let (head, body) = request.into_parts();
     let status = endpoint.status.borrow().clone();
     if head.method != Method::POST {
         let failure = Failure::definite(format!("`{}` accepts only POST", head.uri.path()));
-        let mut not_allowed = refusal(&(StatusCode::METHOD_NOT_ALLOWED, failure));
+        let mut not_allowed = error_response(&(StatusCode::METHOD_NOT_ALLOWED, failure));
         not_allowed.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
         return not_allowed;
     }
 
     let handle_request = async {
         authorize(&head.headers, addresses, status.config.http_token.as_ref())?;
-        if head.uri.path() == CHECK {
-            endpoint.checks.begin(status.config).map_err(|failure| (code_of(&failure), failure))?;
+        if head.uri.path() == CHECK_PATH {
+            endpoint
+                .checks
+                .start(status.config)
+                .map_err(|failure| (status_code_for(&failure), failure))?;
             // The response has no results, because the web UI polls for the findings.
             return Ok(ParkedAnswer::default());
         }
 
-        let request = named(read(body).await?, addresses.peer);
+        let request = with_default_author(read_request(body).await?, addresses.peer);
         if let State::Standby { holder } = status.relay().state {
-            return Err((StatusCode::SERVICE_UNAVAILABLE, elsewhere(&holder)));
+            return Err((StatusCode::SERVICE_UNAVAILABLE, standby_failure(&holder)));
         }
-        status.desk.ask(request).await.map_err(|failure| (code_of(&failure), failure))
+        status
+            .requests
+            .send_request(request)
+            .await
+            .map_err(|failure| (status_code_for(&failure), failure))
     };
     match handle_request.await {
-        Ok(answer) => json(StatusCode::OK, &answer),
-        Err(error) => refusal(&error),
+        Ok(answer) => json_response(StatusCode::OK, &answer),
+        Err(error) => error_response(&error),
     }
 }
 
 /// Checks that a request may change something, by the rules at the top of this file. `token` is `http.token`.
 fn authorize(
     headers: &HeaderMap,
-    addresses: Ends,
+    addresses: ConnectionAddresses,
     token: Option<&Secret>,
-) -> Result<(), RefusedRequest> {
+) -> Result<(), RequestError> {
     if let Some(token) = token {
-        show_token(headers, token)?;
-    } else if !addresses.is_own(addresses.peer)
-        || !host(headers).is_some_and(|host| addresses.is_named(host))
-        || is_of_another_site(headers)
+        require_token(headers, token)?;
+    } else if !addresses.is_local_ip(addresses.peer)
+        || !host_header(headers).is_some_and(|host| addresses.is_local_host(host))
+        || is_cross_origin(headers)
     {
         let failure =
             "without `http.token`, this request is accepted only from the relay's own host";
@@ -115,7 +122,7 @@ fn authorize(
     }
 
     // The media type is the content type without parameters such as `charset`.
-    let media_type = text(headers, CONTENT_TYPE).and_then(|value| value.split(';').next());
+    let media_type = header_value(headers, CONTENT_TYPE).and_then(|value| value.split(';').next());
     if !media_type.is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case(JSON)) {
         let failure = Failure::definite(format!("the request's content type must be `{JSON}`"));
         return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, failure));
@@ -123,19 +130,20 @@ fn authorize(
     Ok(())
 }
 
-fn text(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
+fn header_value(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
     headers.get(name).and_then(|value| HeaderValue::to_str(value).ok())
 }
 
-pub(super) fn host(headers: &HeaderMap) -> Option<&str> {
-    text(headers, HOST)
+pub(super) fn host_header(headers: &HeaderMap) -> Option<&str> {
+    header_value(headers, HOST)
 }
 
 /// Fails with 401 unless the request carries `token` as its bearer token.
-pub(super) fn show_token(headers: &HeaderMap, token: &Secret) -> Result<(), RefusedRequest> {
-    let authorization = text(headers, AUTHORIZATION).and_then(|value| value.split_once(' '));
+pub(super) fn require_token(headers: &HeaderMap, token: &Secret) -> Result<(), RequestError> {
+    let authorization =
+        header_value(headers, AUTHORIZATION).and_then(|value| value.split_once(' '));
     let is_authorized = authorization.is_some_and(|(scheme, presented_token)| {
-        scheme.eq_ignore_ascii_case("bearer") && token.is(presented_token.trim())
+        scheme.eq_ignore_ascii_case("bearer") && token.constant_time_eq(presented_token.trim())
     });
     if is_authorized {
         return Ok(());
@@ -146,20 +154,20 @@ pub(super) fn show_token(headers: &HeaderMap, token: &Secret) -> Result<(), Refu
 }
 
 /// Whether the headers that a browser adds show that a page of another origin sent the request.
-fn is_of_another_site(headers: &HeaderMap) -> bool {
-    let site = text(headers, "sec-fetch-site").unwrap_or("none");
+fn is_cross_origin(headers: &HeaderMap) -> bool {
+    let site = header_value(headers, "sec-fetch-site").unwrap_or("none");
     if !["same-origin", "none"].contains(&site) {
         return true;
     }
-    let Some(origin) = text(headers, ORIGIN) else { return false };
+    let Some(origin) = header_value(headers, ORIGIN) else { return false };
     let origin_host = origin.split_once("://").map(|(_scheme, host)| host);
-    origin_host != host(headers)
+    origin_host != host_header(headers)
 }
 
-async fn read(body: Incoming) -> Result<ParkedRequest, RefusedRequest> {
-    let body = Limited::new(body, MAX_BODY).collect().await.map_err(|error| {
+async fn read_request(body: Incoming) -> Result<ParkedRequest, RequestError> {
+    let body = Limited::new(body, MAX_BODY_BYTES).collect().await.map_err(|error| {
         if error.is::<LengthLimitError>() {
-            let failure = format!("the request body exceeds {MAX_BODY} bytes");
+            let failure = format!("the request body exceeds {MAX_BODY_BYTES} bytes");
             let failure = Failure::definite(failure).fix("select fewer events per request");
             return (StatusCode::PAYLOAD_TOO_LARGE, failure);
         }
@@ -175,7 +183,7 @@ async fn read(body: Incoming) -> Result<ParkedRequest, RefusedRequest> {
 }
 
 /// A skipped event records who skipped it. If a skip request names nobody, this fills in the peer's address.
-fn named(mut request: ParkedRequest, peer: IpAddr) -> ParkedRequest {
+fn with_default_author(mut request: ParkedRequest, peer: IpAddr) -> ParkedRequest {
     if let ParkedRequest::Skip { by, .. } = &mut request
         && by.trim().is_empty()
     {
@@ -185,28 +193,33 @@ fn named(mut request: ParkedRequest, peer: IpAddr) -> ParkedRequest {
 }
 
 /// Returns the failure with which a standby refuses a request. `holder` describes the active instance.
-fn elsewhere(holder: &str) -> Failure {
+fn standby_failure(holder: &str) -> Failure {
     Failure::transient(format!("this relay is in standby: the source is held by {holder}"))
         .fix("send the request to the active relay: `--url http://HOST:PORT`")
 }
 
-pub(super) fn code_of(failure: &Failure) -> StatusCode {
+pub(super) fn status_code_for(failure: &Failure) -> StatusCode {
     match failure.class() {
-        Class::Configuration => StatusCode::BAD_REQUEST,
-        Class::Transient => StatusCode::SERVICE_UNAVAILABLE,
-        Class::Fixable | Class::Definite | Class::Poison => StatusCode::CONFLICT,
+        FailureClass::Configuration => StatusCode::BAD_REQUEST,
+        FailureClass::Transient => StatusCode::SERVICE_UNAVAILABLE,
+        FailureClass::Fixable | FailureClass::Definite | FailureClass::Poison => {
+            StatusCode::CONFLICT
+        }
     }
 }
 
-pub(super) fn refusal((code, failure): &RefusedRequest) -> Response<Full<Bytes>> {
-    let mut response = json(*code, &ParkedError::of(failure));
+pub(super) fn error_response((code, failure): &RequestError) -> Response<Full<Bytes>> {
+    let mut response = json_response(*code, &ParkedError::from_failure(failure));
     if *code == StatusCode::UNAUTHORIZED {
         response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     }
     response
 }
 
-pub(super) fn json(code: StatusCode, answer: &impl serde::Serialize) -> Response<Full<Bytes>> {
+pub(super) fn json_response(
+    code: StatusCode,
+    answer: &impl serde::Serialize,
+) -> Response<Full<Bytes>> {
     match serde_json::to_string(answer) {
         Ok(text) => response(code, JSON, text + "\n"),
         Err(error) => response(StatusCode::INTERNAL_SERVER_ERROR, JSON, error.to_string()),
@@ -218,61 +231,66 @@ mod tests {
     use super::*;
 
     /// Returns the addresses of a connection from `peer` to a relay at 10.0.0.5.
-    fn from(peer: &str) -> Ends {
-        Ends { peer: peer.parse().unwrap(), here: "10.0.0.5".parse().unwrap() }
+    fn connection_from(peer: &str) -> ConnectionAddresses {
+        ConnectionAddresses { peer: peer.parse().unwrap(), local: "10.0.0.5".parse().unwrap() }
     }
 
     /// Asserts the status code that `authorize` gives a request, with 200 for success. `token` is the relay's `http.token`.
     #[track_caller]
-    fn check(headers: &[(&'static str, &'static str)], peer: &str, token: Option<&str>, code: u16) {
+    fn assert_status(
+        headers: &[(&'static str, &'static str)],
+        peer: &str,
+        token: Option<&str>,
+        code: u16,
+    ) {
         let headers = headers
             .iter()
             .map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_static(value)));
         let token = token.map(Secret::new);
-        let outcome = authorize(&headers.collect(), from(peer), token.as_ref());
+        let outcome = authorize(&headers.collect(), connection_from(peer), token.as_ref());
         let found = outcome.map_or_else(|(code, _)| code.as_u16(), |()| 200);
         assert_eq!(found, code);
     }
 
     const JSON_TYPE: (&str, &str) = ("content-type", "application/json; charset=utf-8");
-    const HOME: (&str, &str) = ("host", "localhost:7432");
+    const LOCALHOST_HEADER: (&str, &str) = ("host", "localhost:7432");
 
     #[test]
-    fn without_a_token_only_the_own_machine_is_let_in() {
-        let addresses = from("10.0.0.5");
+    fn without_a_token_only_local_requests_are_authorized() {
+        let addresses = connection_from("10.0.0.5");
         for local_host in
             ["localhost", "LOCALHOST:1", "127.0.0.1:7432", "[::1]:7432", "127.1.2.3", "10.0.0.5:1"]
         {
-            assert!(addresses.is_named(local_host), "{local_host}");
+            assert!(addresses.is_local_host(local_host), "{local_host}");
         }
         for other in ["", "example.com:7432", "localhost.example.com", "10.0.0.7", "0.0.0.0", "@"] {
-            assert!(!addresses.is_named(other), "{other}");
+            assert!(!addresses.is_local_host(other), "{other}");
         }
 
-        check(&[HOME, JSON_TYPE], "127.0.0.1", None, 200);
-        check(&[HOME, JSON_TYPE], "::ffff:127.0.0.1", None, 200);
-        check(&[HOME, JSON_TYPE], "10.0.0.7", None, 403);
-        check(&[("host", "10.0.0.5:7432"), JSON_TYPE], "10.0.0.5", None, 200);
-        check(&[("host", "10.0.0.5:7432"), JSON_TYPE], "10.0.0.7", None, 403);
-        check(&[("host", "evil.example:7432"), JSON_TYPE], "127.0.0.1", None, 403);
-        check(&[JSON_TYPE], "127.0.0.1", None, 403);
+        assert_status(&[LOCALHOST_HEADER, JSON_TYPE], "127.0.0.1", None, 200);
+        assert_status(&[LOCALHOST_HEADER, JSON_TYPE], "::ffff:127.0.0.1", None, 200);
+        assert_status(&[LOCALHOST_HEADER, JSON_TYPE], "10.0.0.7", None, 403);
+        assert_status(&[("host", "10.0.0.5:7432"), JSON_TYPE], "10.0.0.5", None, 200);
+        assert_status(&[("host", "10.0.0.5:7432"), JSON_TYPE], "10.0.0.7", None, 403);
+        assert_status(&[("host", "evil.example:7432"), JSON_TYPE], "127.0.0.1", None, 403);
+        assert_status(&[JSON_TYPE], "127.0.0.1", None, 403);
     }
 
     #[test]
-    fn with_a_token_everybody_who_has_it_is_let_in() {
+    fn a_configured_token_is_required_and_accepted_from_any_host() {
         let local_peer = "127.0.0.1";
         let remote_peer = "10.0.0.7";
         let valid_token = ("authorization", "Bearer s3cret");
-        check(&[valid_token, JSON_TYPE], remote_peer, Some("s3cret"), 200);
-        check(&[HOME, JSON_TYPE], local_peer, Some("s3cret"), 401);
+        assert_status(&[valid_token, JSON_TYPE], remote_peer, Some("s3cret"), 200);
+        assert_status(&[LOCALHOST_HEADER, JSON_TYPE], local_peer, Some("s3cret"), 401);
         for wrong in ["s3cret", "Bearer", "Bearer s3cre", "Bearer s3crets", "Basic s3cret"] {
-            check(&[("authorization", wrong), JSON_TYPE], remote_peer, Some("s3cret"), 401);
+            assert_status(&[("authorization", wrong), JSON_TYPE], remote_peer, Some("s3cret"), 401);
         }
     }
 
     #[test]
-    fn a_form_of_another_site_is_not_taken() {
-        check(&[HOME], "127.0.0.1", None, 415);
-        check(&[HOME, ("content-type", "text/plain")], "127.0.0.1", None, 415);
+    fn a_content_type_other_than_json_is_refused() {
+        assert_status(&[LOCALHOST_HEADER], "127.0.0.1", None, 415);
+        assert_status(&[LOCALHOST_HEADER, ("content-type", "text/plain")], "127.0.0.1", None, 415);
     }
 }

@@ -17,23 +17,23 @@ use hyper::{Response, StatusCode, Uri};
 use serde::Serialize;
 
 use super::checks::CheckReport;
-use super::operator::{RefusedRequest, host, json, refusal, show_token};
-use super::{Served, response};
+use super::operator::{RequestError, error_response, host_header, json_response, require_token};
+use super::{EndpointState, response};
 use crate::postgres::monitor::BackfillProgress;
 use crate::postgres::store::members::SetStatus;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::report::journal::{Happening, HourPoint, SeenEvent, Traffic};
+use crate::relay::report::journal::{ActivityEntry, HourPoint, SampledEvent, Traffic};
 use crate::relay::report::state::{ObstacleStatus, SinkStatus};
 use crate::service::status::{
-    AlertStatus, GapSummary, Headline, Problem, RankedGaps, StatusLine, WalRoom, lines,
+    AlertStatus, GapSummary, Headline, Problem, RankedGaps, StatusLine, WalUsage, status_lines,
 };
 
-const SCRIPT: &str = "text/javascript; charset=utf-8";
+const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The response body of `/page.json`.
 #[derive(Serialize)]
-struct PageAnswer {
+struct PageData {
     /// The relay's name.
     name: String,
     version: String,
@@ -56,7 +56,7 @@ struct PageAnswer {
     lines: Vec<StatusLine>,
     unsettled_events: u64,
     /// The WAL that the slot retains, and its limit, if one is known.
-    room: Option<WalRoom>,
+    room: Option<WalUsage>,
     sinks: Vec<SinkStatus>,
     /// The delivery statistics of each sink and destination.
     traffic: Vec<Traffic>,
@@ -67,9 +67,9 @@ struct PageAnswer {
     /// The number of causes that `parked` omits.
     more_parked: u64,
     /// The events that the journal has sampled since `?after=`.
-    events: Vec<SeenEvent>,
+    events: Vec<SampledEvent>,
     /// The entries of the journal's activity log since `?after=`.
-    happened: Vec<Happening>,
+    happened: Vec<ActivityEntry>,
     /// The findings of the last `POST /check`.
     check: CheckReport,
     /// The statistics of the last hour, if the query has the parameter `hour`.
@@ -91,37 +91,43 @@ struct ParkedCause {
 }
 
 /// Returns the response for a file of the web UI, or `None` if no file has this path.
-pub(super) fn file(path: &str) -> Option<Response<Full<Bytes>>> {
+pub(super) fn static_file(path: &str) -> Option<Response<Full<Bytes>>> {
     let (content_type, text) = match path {
         "/" => ("text/html; charset=utf-8", include_str!("page/index.html")),
         "/page.css" => ("text/css; charset=utf-8", include_str!("page/page.css")),
-        "/page.js" => (SCRIPT, include_str!("page/page.js")),
-        "/chart.js" => (SCRIPT, include_str!("page/chart.js")),
-        "/problems.js" => (SCRIPT, include_str!("page/problems.js")),
-        "/dom.js" => (SCRIPT, include_str!("page/dom.js")),
+        "/page.js" => (JAVASCRIPT, include_str!("page/page.js")),
+        "/chart.js" => (JAVASCRIPT, include_str!("page/chart.js")),
+        "/problems.js" => (JAVASCRIPT, include_str!("page/problems.js")),
+        "/dom.js" => (JAVASCRIPT, include_str!("page/dom.js")),
         _ => return None,
     };
     Some(response(StatusCode::OK, content_type, text))
 }
 
 /// Handles `GET /page.json`.
-pub(super) fn data(uri: &Uri, headers: &HeaderMap, endpoint: &Served) -> Response<Full<Bytes>> {
+pub(super) fn respond_with_data(
+    uri: &Uri,
+    headers: &HeaderMap,
+    endpoint: &EndpointState,
+) -> Response<Full<Bytes>> {
     match authorize(headers, endpoint) {
-        Ok(()) => json(StatusCode::OK, &answer(uri.query().unwrap_or_default(), endpoint)),
-        Err(error) => refusal(&error),
+        Ok(()) => {
+            json_response(StatusCode::OK, &page_data(uri.query().unwrap_or_default(), endpoint))
+        }
+        Err(error) => error_response(&error),
     }
 }
 
 /// Checks that a request may see events and their keys.
-pub(super) fn authorize(headers: &HeaderMap, endpoint: &Served) -> Result<(), RefusedRequest> {
+pub(super) fn authorize(headers: &HeaderMap, endpoint: &EndpointState) -> Result<(), RequestError> {
     match &endpoint.status.borrow().config.http_token {
-        Some(token) => show_token(headers, token),
+        Some(token) => require_token(headers, token),
         None => check_host(headers),
     }
 }
 
-fn check_host(headers: &HeaderMap) -> Result<(), RefusedRequest> {
-    if host(headers).is_some_and(is_unmistakable) {
+fn check_host(headers: &HeaderMap) -> Result<(), RequestError> {
+    if host_header(headers).is_some_and(is_safe_from_dns_rebinding) {
         return Ok(());
     }
     let failure =
@@ -132,53 +138,54 @@ fn check_host(headers: &HeaderMap) -> Result<(), RefusedRequest> {
 }
 
 /// Whether `host` is an IP address or a name without a dot, neither of which an outsider can point at this machine.
-fn is_unmistakable(host: &str) -> bool {
+fn is_safe_from_dns_rebinding(host: &str) -> bool {
     let Ok(authority) = host.parse::<Authority>() else { return false };
     let name = authority.host().trim_matches(['[', ']']);
     let is_unqualified_name = !name.is_empty() && !name.contains(['.', ':']);
     is_unqualified_name || name.parse::<IpAddr>().is_ok()
 }
 
-fn answer(query: &str, endpoint: &Served) -> PageAnswer {
+fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
     let status = endpoint.status.borrow().clone();
     let journal = &status.journal;
     let now = Timestamp::now();
-    let snapshot = status.answer();
-    journal.look();
+    let snapshot = status.snapshot();
+    journal.on_ui_poll();
 
     let query_parameter = |name: &str| query.split('&').find_map(|part| part.strip_prefix(name));
     let after = query_parameter("after=").and_then(|number| number.parse().ok()).unwrap_or(0);
     // This is read before the journal's entries, so that an entry that arrives in between is sent twice, not lost.
-    let last = journal.last();
+    let last = journal.last_number();
 
     let headline = Headline::of(&snapshot);
     let parked = &snapshot.relay.parked;
     let to_parked_cause = |obstacle: &ObstacleStatus| ParkedCause {
-        text: obstacle.sentence(now),
-        fix: obstacle.way_out(),
+        text: obstacle.describe(now),
+        fix: obstacle.remediation(),
         event: obstacle.event.clone(),
         events: obstacle.events,
         destination: obstacle.destination.clone(),
         code: obstacle.code.clone(),
     };
     let gaps = RankedGaps::outside_backfill(&snapshot.monitor);
-    let shard = status.config.source.sharding().own;
-    let shard_count = shard.of;
+    let shard = status.config.source.sharding().own_shard;
+    let shard_count = shard.count;
     let is_monitor_failing = snapshot.monitor.lag.failure.is_some();
     let previous_snapshot = endpoint.samples.lock().previous.clone();
 
-    PageAnswer {
+    PageData {
         headline,
-        lines: lines(&snapshot, previous_snapshot.as_ref()),
+        lines: status_lines(&snapshot, previous_snapshot.as_ref()),
         unsettled_events: snapshot.relay.window_events,
-        room: WalRoom::of(&snapshot.monitor),
+        room: WalUsage::of(&snapshot.monitor),
         traffic: with_parked(journal.traffic(), &parked.obstacles),
-        gaps: gaps.top(GAPS).collect(),
-        more_gaps: gaps.omitted(GAPS),
-        parked: parked.obstacles.iter().take(PARKED).map(to_parked_cause).collect(),
-        more_parked: parked.obstacles.len().saturating_sub(PARKED) as u64 + parked.more_obstacles,
-        events: journal.events(after),
-        happened: journal.happenings(after),
+        gaps: gaps.top(MAX_LISTED_GAPS).collect(),
+        more_gaps: gaps.describe_omitted(MAX_LISTED_GAPS),
+        parked: parked.obstacles.iter().take(MAX_LISTED_CAUSES).map(to_parked_cause).collect(),
+        more_parked: parked.obstacles.len().saturating_sub(MAX_LISTED_CAUSES) as u64
+            + parked.more_obstacles,
+        events: journal.events_after(after),
+        happened: journal.activity_after(after),
         check: endpoint.checks.report(),
         hour: if query_parameter("hour").is_some() { Some(journal.hour()) } else { None },
         backfill: snapshot.monitor.backfill,
@@ -196,10 +203,10 @@ fn answer(query: &str, endpoint: &Served) -> PageAnswer {
 }
 
 /// How many gaps the web UI lists. Further ones are only counted.
-const GAPS: usize = 10;
+const MAX_LISTED_GAPS: usize = 10;
 
 /// How many causes of parked events the web UI lists. Further ones are only counted.
-const PARKED: usize = 20;
+const MAX_LISTED_CAUSES: usize = 20;
 
 /// Adds the held and parked events to the waiting events of each row, because a sink stops counting an event once it is
 /// rejected. A row without a destination is the total of its sink.
@@ -225,15 +232,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_host_that_nobody_outside_can_name_is_trusted() {
+    fn only_ip_addresses_and_unqualified_names_are_trusted() {
         for trusted in
             ["localhost:7432", "relay-1", "10.0.0.5:7432", "127.0.0.1", "[::1]:7432", "[fe80::1]"]
         {
-            assert!(is_unmistakable(trusted), "{trusted}");
+            assert!(is_safe_from_dns_rebinding(trusted), "{trusted}");
         }
         for untrusted in ["", "evil.example", "evil.example:7432", "10.0.0.5.evil.example", "evil."]
         {
-            assert!(!is_unmistakable(untrusted), "{untrusted}");
+            assert!(!is_safe_from_dns_rebinding(untrusted), "{untrusted}");
         }
     }
 }

@@ -7,57 +7,64 @@ use hyper::http::request::Parts;
 use hyper::{Response, StatusCode};
 use tokio::time::timeout;
 
-use super::operator::{RefusedRequest, code_of, json, refusal};
-use super::trace::{TIMEOUT, parameter};
-use super::{Served, page};
+use super::operator::{RequestError, error_response, json_response, status_code_for};
+use super::trace::{LOOKUP_TIMEOUT, query_parameter};
+use super::{EndpointState, page};
 use crate::admin::parked::ParkedTable;
 use crate::primitives::failure::Failure;
-use crate::primitives::terminal::cut;
+use crate::primitives::terminal::truncate_with_ellipsis;
 use crate::relay::control::ParkedRequest;
 use crate::report::parked::ParkedRow;
 
 pub(super) const PATH: &str = "/parked/event";
 
 /// Each column value is truncated to this many characters.
-const PREVIEW: usize = 300;
+const MAX_PREVIEW_CHARS: usize = 300;
 
-pub(super) async fn respond(request: &Parts, endpoint: &Served) -> Response<Full<Bytes>> {
-    match events(request, endpoint).await {
-        Ok(events) => json(StatusCode::OK, &serde_json::json!({"events": events})),
-        Err(error) => refusal(&error),
+pub(super) async fn respond(request: &Parts, endpoint: &EndpointState) -> Response<Full<Bytes>> {
+    match read_parked_events(request, endpoint).await {
+        Ok(events) => json_response(StatusCode::OK, &serde_json::json!({"events": events})),
+        Err(error) => error_response(&error),
     }
 }
 
-async fn events(request: &Parts, endpoint: &Served) -> Result<Vec<ParkedRow>, RefusedRequest> {
+async fn read_parked_events(
+    request: &Parts,
+    endpoint: &EndpointState,
+) -> Result<Vec<ParkedRow>, RequestError> {
     page::authorize(&request.headers, endpoint)?;
     let status = endpoint.status.borrow().clone();
 
     let read = Box::pin(async {
-        let id = parameter(request.uri.query().unwrap_or_default(), "id");
+        let id = query_parameter(request.uri.query().unwrap_or_default(), "id");
         let id = id.ok_or_else(|| {
             Failure::configuration("`id` is missing").fix("request `/parked/event?id=ID`")
         })?;
         // Lookups run one at a time, because each opens a database connection.
-        let _guard = endpoint.tracing.lock().await;
+        let _guard = endpoint.lookup_lock.lock().await;
         // The relay is asked to store what it has only in memory. It gets a quarter of the time limit for that, and the
         // parking table is read even if it does not answer.
-        let refresh =
-            async { drop(timeout(TIMEOUT / 4, status.desk.ask(ParkedRequest::Refresh)).await) };
+        let refresh = async {
+            drop(
+                timeout(LOOKUP_TIMEOUT / 4, status.requests.send_request(ParkedRequest::Refresh))
+                    .await,
+            )
+        };
         let any_outbox_table = None;
         ParkedTable::open(&status.config, refresh).await?.show(&id, any_outbox_table).await
     });
-    let outcome = timeout(TIMEOUT, read)
+    let outcome = timeout(LOOKUP_TIMEOUT, read)
         .await
         .unwrap_or_else(|_| Err(Failure::transient("reading the event timed out")));
-    let mut rows = outcome.map_err(|failure| (code_of(&failure), failure))?;
+    let mut rows = outcome.map_err(|failure| (status_code_for(&failure), failure))?;
 
     for row in &mut rows {
-        if !status.config.http_payloads {
+        if !status.config.http_shows_payloads {
             row.columns.clear();
         }
         for column in &mut row.columns {
             if let Some(value) = &mut column.value {
-                *value = cut(value, PREVIEW);
+                *value = truncate_with_ellipsis(value, MAX_PREVIEW_CHARS);
             }
         }
     }

@@ -3,36 +3,38 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
-use crate::relay::control::{Asks, Desk, ParkedAnswer, ParkedRequest};
+use crate::relay::control::{ParkedAnswer, ParkedRequest, RequestReceiver, RequestSender};
 use crate::relay::report::state::RelayStatus;
 
 const ANY_PORT: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
 /// A running endpoint and its address.
-struct TriedServer {
+struct TestServer {
     address: SocketAddr,
     _server: HttpServer,
 }
 
 /// Starts an endpoint for a relay in `state`. The returned sender changes the relay's status.
-async fn server(state: State) -> (watch::Sender<RelayStatus>, TriedServer) {
-    let (sender, server, _) = server_with_desk(state).await;
+async fn start_server(state: State) -> (watch::Sender<RelayStatus>, TestServer) {
+    let (sender, server, _) = start_server_with_requests(state).await;
     (sender, server)
 }
 
 /// Starts an endpoint like [`start_server`], and also returns the receiver from which a relay takes operator requests.
-async fn server_with_desk(state: State) -> (watch::Sender<RelayStatus>, TriedServer, Asks) {
+async fn start_server_with_requests(
+    state: State,
+) -> (watch::Sender<RelayStatus>, TestServer, RequestReceiver) {
     let (sender, relay) = watch::channel(RelayStatus { state, ..RelayStatus::default() });
-    let (request_sender, requests) = Desk::new();
-    let status = Status { desk: request_sender, ..Status::example(relay).unwrap() };
+    let (request_sender, requests) = RequestSender::new();
+    let status = Status { requests: request_sender, ..Status::example(relay).unwrap() };
     let listener = bind(ANY_PORT).await.unwrap();
     let address = listener.local_addr().unwrap();
-    (sender, TriedServer { address, _server: HttpServer::start(listener, status) }, requests)
+    (sender, TestServer { address, _server: HttpServer::start(listener, status) }, requests)
 }
 
 /// Sends `request`, and returns everything that arrives until the server closes the connection.
-async fn exchange(server: &TriedServer, request: &[u8]) -> String {
+async fn exchange(server: &TestServer, request: &[u8]) -> String {
     let mut stream = TcpStream::connect(server.address).await.unwrap();
     stream.write_all(request).await.unwrap();
     let mut answer = Vec::new();
@@ -42,7 +44,7 @@ async fn exchange(server: &TriedServer, request: &[u8]) -> String {
 }
 
 /// Returns the status code, the header section and the body of the response to `GET path`.
-async fn get_path(server: &TriedServer, path: &str) -> (u16, String, String) {
+async fn get_path(server: &TestServer, path: &str) -> (u16, String, String) {
     let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n");
     let answer = exchange(server, request.as_bytes()).await;
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
@@ -51,30 +53,30 @@ async fn get_path(server: &TriedServer, path: &str) -> (u16, String, String) {
 }
 
 #[track_caller]
-fn check(answer: &(u16, String, String), code: u16, body: &str) {
+fn assert_response(answer: &(u16, String, String), code: u16, body: &str) {
     let (actual_code, _head, actual_body) = answer;
     assert_eq!((*actual_code, actual_body.as_str()), (code, body), "{answer:?}");
 }
 
 #[tokio::test]
-async fn ready_is_streaming_or_standby() {
-    let (state, server) = server(State::Streaming).await;
-    check(&get_path(&server, "/readyz").await, 200, "streaming\n");
+async fn a_streaming_or_standby_relay_is_ready() {
+    let (state, server) = start_server(State::Streaming).await;
+    assert_response(&get_path(&server, "/readyz").await, 200, "streaming\n");
 
     let holder = "pid 7 (`pgoutbox:orders`)".to_owned();
     state.send_modify(|status| status.state = State::Standby { holder });
     let expected = "standby: the slot is held by pid 7 (`pgoutbox:orders`)\n";
-    check(&get_path(&server, "/readyz").await, 200, expected);
+    assert_response(&get_path(&server, "/readyz").await, 200, expected);
 
     state.send_modify(|status| status.slot = Some("a".to_owned()));
     let expected = "standby: slot `a` is held by pid 7 (`pgoutbox:orders`)\n";
-    check(&get_path(&server, "/readyz").await, 200, expected);
+    assert_response(&get_path(&server, "/readyz").await, 200, expected);
 }
 
 #[tokio::test]
-async fn not_ready_says_why_and_the_known_fix() {
-    let (state, server) = server(State::default()).await;
-    check(
+async fn a_relay_that_is_not_ready_reports_the_reason_and_the_fix() {
+    let (state, server) = start_server(State::default()).await;
+    assert_response(
         &get_path(&server, "/readyz").await,
         503,
         "starting: connecting to the database and the brokers\nwarning: connecting to the database and the brokers\n",
@@ -84,18 +86,18 @@ async fn not_ready_says_why_and_the_known_fix() {
     let halted = State::Halted { reason, fix: Some("parked skip --id 1".to_owned()) };
     state.send_modify(|status| status.state = halted);
     let expected = "halted: event `1` is too large\nfix: parked skip --id 1\ncritical: event `1` is too large\n";
-    check(&get_path(&server, "/readyz").await, 503, expected);
+    assert_response(&get_path(&server, "/readyz").await, 503, expected);
 }
 
 #[tokio::test]
-async fn a_relay_that_is_not_ready_is_alive_all_the_same() {
-    let (_state, server) = server(State::Blocked { reason: "no broker".to_owned() }).await;
-    check(&get_path(&server, "/livez").await, 200, "alive\n");
+async fn a_blocked_relay_is_alive() {
+    let (_state, server) = start_server(State::Blocked { reason: "no broker".to_owned() }).await;
+    assert_response(&get_path(&server, "/livez").await, 200, "alive\n");
 }
 
 #[tokio::test]
-async fn metrics_and_status_say_what_they_are() {
-    let (_state, server) = server(State::Streaming).await;
+async fn metrics_and_status_have_their_content_types() {
+    let (_state, server) = start_server(State::Streaming).await;
     let (code, head, body) = get_path(&server, "/metrics").await;
     assert_eq!(code, 200);
     assert!(head.to_lowercase().contains("content-type: text/plain; version=0.0.4"), "{head}");
@@ -109,8 +111,8 @@ async fn metrics_and_status_say_what_they_are() {
 }
 
 #[tokio::test]
-async fn every_file_that_the_page_names_is_there() {
-    let (_state, server) = server(State::Streaming).await;
+async fn every_file_that_the_web_ui_references_is_served() {
+    let (_state, server) = start_server(State::Streaming).await;
     let mut pending_paths = vec!["/".to_owned()];
     let mut fetched_files = 0;
     while let Some(path) = pending_paths.pop() {
@@ -130,49 +132,49 @@ async fn every_file_that_the_page_names_is_there() {
 }
 
 #[tokio::test]
-async fn other_paths_methods_and_heads_are_refused() {
-    let (_state, server) = server(State::Streaming).await;
+async fn unknown_paths_wrong_methods_and_oversized_headers_are_refused() {
+    let (_state, server) = start_server(State::Streaming).await;
     assert_eq!(get_path(&server, "/secrets").await.0, 404);
 
     let answer = exchange(&server, b"DELETE /status HTTP/1.1\r\nHost: x\r\n\r\n").await;
     assert!(answer.starts_with("HTTP/1.1 405"), "{answer}");
 
     let mut huge = b"GET /livez HTTP/1.1\r\nX: ".to_vec();
-    huge.resize(MAX_HEAD, b'x');
+    huge.resize(MAX_HEADER_BYTES, b'x');
     let answer = exchange(&server, &huge).await;
     assert!(answer.starts_with("HTTP/1.1 431"), "{answer}");
 }
 
 #[tokio::test]
-async fn a_head_request_gets_the_head_alone() {
-    let (_state, server) = server(State::Streaming).await;
+async fn a_head_request_gets_no_body() {
+    let (_state, server) = start_server(State::Streaming).await;
     let answer = exchange(&server, b"HEAD /livez HTTP/1.1\r\nHost: x\r\n\r\n").await;
     assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("\r\n\r\n"), "{answer}");
 }
 
 #[tokio::test]
 async fn a_connection_carries_one_request() {
-    let (_state, server) = server(State::Streaming).await;
+    let (_state, server) = start_server(State::Streaming).await;
     let (_, head, _) = get_path(&server, "/livez").await;
     assert!(head.to_lowercase().contains("connection: close"), "{head}");
 }
 
 #[tokio::test]
-async fn a_body_is_not_waited_for() {
-    let (_state, server) = server(State::Streaming).await;
+async fn a_get_request_is_answered_without_waiting_for_its_body() {
+    let (_state, server) = start_server(State::Streaming).await;
     let request = b"GET /livez HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000000\r\n\r\n";
     assert!(exchange(&server, request).await.starts_with("HTTP/1.1 200"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_never_finishes_its_request_is_dropped() {
-    let (_state, server) = server(State::Streaming).await;
+    let (_state, server) = start_server(State::Streaming).await;
     assert_eq!(exchange(&server, b"GET /livez HTTP/1.1\r\n").await, "");
 }
 
 #[tokio::test]
-async fn a_port_in_use_names_the_setting() {
-    let (_state, server) = server(State::Streaming).await;
+async fn the_failure_for_a_port_in_use_names_the_setting() {
+    let (_state, server) = start_server(State::Streaming).await;
     let failure = bind(server.address).await.unwrap_err();
     let text = failure.to_string();
     assert!(text.contains("`http.listen`") && text.contains("Address already in use"), "{text}");
@@ -180,7 +182,7 @@ async fn a_port_in_use_names_the_setting() {
 
 #[tokio::test]
 async fn dropping_the_server_frees_its_port() {
-    let (_state, server) = server(State::Streaming).await;
+    let (_state, server) = start_server(State::Streaming).await;
     let address = server.address;
     drop(server);
     // The aborted task ends when the runtime next polls it.
@@ -191,7 +193,7 @@ async fn dropping_the_server_frees_its_port() {
 }
 
 /// Sends `POST /parked` with this `Host` header, and returns the status code and the body of the response.
-async fn post(server: &TriedServer, host: &str, body: &str) -> (u16, String) {
+async fn post(server: &TestServer, host: &str, body: &str) -> (u16, String) {
     let head =
         format!("POST /parked HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n");
     let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
@@ -202,8 +204,8 @@ async fn post(server: &TriedServer, host: &str, body: &str) -> (u16, String) {
 }
 
 #[tokio::test]
-async fn an_operators_request_reaches_the_relay() {
-    let (_state, server, mut requests) = server_with_desk(State::Streaming).await;
+async fn only_a_valid_operator_request_reaches_the_relay() {
+    let (_state, server, mut requests) = start_server_with_requests(State::Streaming).await;
     // This task stands in for the relay, and answers one request.
     let relay = tokio::spawn(async move {
         let pending = requests.recv().await.unwrap();
@@ -241,9 +243,9 @@ async fn an_operators_request_reaches_the_relay() {
 }
 
 #[tokio::test]
-async fn a_relay_in_standby_names_the_one_to_ask() {
+async fn a_standby_refuses_requests_and_names_the_active_instance() {
     let holder = "pid 7 (`pgoutbox:orders`)".to_owned();
-    let (_state, server) = server(State::Standby { holder }).await;
+    let (_state, server) = start_server(State::Standby { holder }).await;
     let (code, body) = post(&server, "localhost", "\"refresh\"").await;
     assert!(code == 503 && body.contains("held by pid 7"), "{body}");
 }

@@ -10,8 +10,8 @@ use hyper::{Response, StatusCode};
 use percent_encoding::percent_decode_str;
 use tokio::time::timeout;
 
-use super::operator::{RefusedRequest, code_of, json, refusal};
-use super::{Served, page};
+use super::operator::{RequestError, error_response, json_response, status_code_for};
+use super::{EndpointState, page};
 use crate::admin::trace::{TraceTarget, TracedEvent, trace};
 use crate::primitives::advice::TRACE;
 use crate::primitives::failure::Failure;
@@ -21,27 +21,30 @@ use crate::relay::report::state::State;
 pub(super) const PATH: &str = "/trace";
 
 /// The time limit of a database lookup. It is below that of the HTTP connection, so that the client gets the error.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long to wait for the relay to report which events it has in memory.
 const RELAY_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(super) async fn respond(request: &Parts, endpoint: &Served) -> Response<Full<Bytes>> {
-    match events(request, endpoint).await {
-        Ok(events) => json(StatusCode::OK, &serde_json::json!({"events": events})),
-        Err(error) => refusal(&error),
+pub(super) async fn respond(request: &Parts, endpoint: &EndpointState) -> Response<Full<Bytes>> {
+    match trace_events(request, endpoint).await {
+        Ok(events) => json_response(StatusCode::OK, &serde_json::json!({"events": events})),
+        Err(error) => error_response(&error),
     }
 }
 
-async fn events(request: &Parts, endpoint: &Served) -> Result<Vec<TracedEvent>, RefusedRequest> {
+async fn trace_events(
+    request: &Parts,
+    endpoint: &EndpointState,
+) -> Result<Vec<TracedEvent>, RequestError> {
     page::authorize(&request.headers, endpoint)?;
     let status = &endpoint.status.borrow().clone();
-    let with_status_code = |failure: Failure| (code_of(&failure), failure);
+    let with_status_code = |failure: Failure| (status_code_for(&failure), failure);
     let Some(config) = status.config.postgres() else {
         return Err(with_status_code(Failure::configuration("tracing needs PostgreSQL")));
     };
 
-    let parameter = |name| parameter(request.uri.query().unwrap_or_default(), name);
+    let parameter = |name| query_parameter(request.uri.query().unwrap_or_default(), name);
     let target = match (parameter("id"), parameter("key")) {
         (Some(id), None) => TraceTarget::Id(id),
         (None, Some(key)) => TraceTarget::Key(key),
@@ -59,13 +62,13 @@ async fn events(request: &Parts, endpoint: &Served) -> Result<Vec<TracedEvent>, 
         if !is_active {
             return None;
         }
-        let answer = status.desk.ask(ParkedRequest::Locate(filter));
+        let answer = status.requests.send_request(ParkedRequest::Locate(filter));
         timeout(RELAY_TIMEOUT, answer).await.ok()?.ok()
     };
 
     // Lookups run one at a time, because each takes a database connection and may scan a table.
-    let traced = timeout(TIMEOUT, async {
-        let _guard = endpoint.tracing.lock().await;
+    let traced = timeout(LOOKUP_TIMEOUT, async {
+        let _guard = endpoint.lookup_lock.lock().await;
         Box::pin(trace(&config, &target, parameter("table"), locate_in_memory)).await
     });
     let on_timeout = |_| {
@@ -75,7 +78,7 @@ async fn events(request: &Parts, endpoint: &Served) -> Result<Vec<TracedEvent>, 
 }
 
 /// Returns the URL-decoded value of the parameter `name` in a query string.
-pub(super) fn parameter(query: &str, name: &str) -> Option<String> {
+pub(super) fn query_parameter(query: &str, name: &str) -> Option<String> {
     let value = query.split('&').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))?;
     Some(percent_decode_str(&value.replace('+', " ")).decode_utf8_lossy().into_owned())
 }

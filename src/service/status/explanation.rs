@@ -2,7 +2,7 @@
 //! and comes from the [`MetricDefinition`]. The *cause*, such as an unreachable broker, and its fix come from the
 //! [`Diagnosis`] of the relay's current problems. Both use [`Readings`], a snapshot of the relay and its slot.
 
-use super::figures::Figure;
+use super::figures::MetricDefinition;
 use super::problem::{Diagnosis, ProblemKind};
 use super::readings::Readings;
 use crate::config::AlertMetric as M;
@@ -36,7 +36,7 @@ impl Explanation {
 
     /// Takes the headline and the fix from the first advice, which is a cause with its fix, and lists the other causes as
     /// details. Returns `None` for an empty list.
-    pub(super) fn of_first(advice: Vec<Advice>) -> Option<Self> {
+    pub(super) fn from_advice_list(advice: Vec<Advice>) -> Option<Self> {
         let mut advice = advice.into_iter();
         let first = advice.next()?;
         Some(Self::new(first.cause).with_fix(first.fix).with_details(advice.map(|it| it.cause)))
@@ -46,9 +46,9 @@ impl Explanation {
 impl Readings {
     /// Describes an alert on `metric`, beginning with its most likely cause.
     pub fn explain(&self, metric: M) -> Explanation {
-        let formatted_value = metric.show(self.rule_value(metric).unwrap_or_default());
-        let symptom = (Figure::of(metric).symptom)(self, &formatted_value);
-        let mut problems = Diagnosis::of(&self.relay, &self.slot).causes_of(metric).into_iter();
+        let formatted_value = metric.format_value(self.rule_value(metric).unwrap_or_default());
+        let symptom = (MetricDefinition::of(metric).symptom)(self, &formatted_value);
+        let mut problems = Diagnosis::of(&self.relay, &self.monitor).causes_of(metric).into_iter();
         let Some(problem) = problems.next() else {
             return symptom.unwrap_or_else(|| {
                 Explanation::new(format!("`{}` is {formatted_value}", metric.name()))

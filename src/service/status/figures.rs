@@ -10,16 +10,16 @@ mod tables;
 pub(super) use self::relation::{LatentCauses, Relation};
 use super::{Explanation, Readings};
 use crate::config::AlertMetric as M;
-use crate::relay::report::state::{HoldsBack, State};
+use crate::relay::report::state::{OldestUnsettledEvent, State};
 use crate::routing::Destination;
 
 /// How one alert metric is measured and explained.
-pub(super) struct Figure {
+pub(super) struct MetricDefinition {
     /// Measures the metric, as its gauge shows it. Returns `None` if it is unknown or does not apply.
     pub(super) value: fn(&Readings) -> Option<f64>,
     /// Converts the measured value into the one that alert rules check. An alert cannot resolve while its value is `None`, so
     /// this usually substitutes a healthy value where the metric does not apply, such as a lag of 0 for a missing slot.
-    for_rules: fn(&Readings, Option<f64>) -> Option<f64>,
+    value_for_rules: fn(&Readings, Option<f64>) -> Option<f64>,
     /// Describes an alert, given the formatted value. Returns `None` if the description of its cause is enough, or if a rule
     /// fires on a healthy value, such as a window that is not full.
     pub(super) symptom: fn(&Readings, &str) -> Option<Explanation>,
@@ -27,7 +27,7 @@ pub(super) struct Figure {
     pub(super) relation: Relation,
 }
 
-impl Figure {
+impl MetricDefinition {
     pub(super) fn of(metric: M) -> Self {
         match metric {
             M::WindowEvents => relay::WINDOW_EVENTS,
@@ -85,9 +85,9 @@ impl Figure {
 impl Readings {
     /// The value that rules compare with their threshold. It is `None` if unknown, and infinite if there is no limit to reach.
     pub fn rule_value(&self, metric: M) -> Option<f64> {
-        let figure = Figure::of(metric);
+        let figure = MetricDefinition::of(metric);
         let measured = (figure.value)(self);
-        (figure.for_rules)(self, measured)
+        (figure.value_for_rules)(self, measured)
     }
 
     /// Whether it is too early for a healthy value to resolve a firing alert. A relay that is stopping or has just started can
@@ -116,7 +116,7 @@ impl Readings {
 }
 
 /// Serves as `value_for_rules` for a metric whose rules check the measured value itself.
-fn unchanged(_: &Readings, value: Option<f64>) -> Option<f64> {
+fn measured_value(_: &Readings, value: Option<f64>) -> Option<f64> {
     value
 }
 
@@ -127,10 +127,13 @@ fn no_symptom(_: &Readings, _: &str) -> Option<Explanation> {
 
 /// Describes a delay, with the event that holds back the confirmed position.
 fn explain_delay(readings: &Readings, headline: String) -> Explanation {
-    Explanation::new(headline).with_details(readings.relay.blocked_by.as_ref().map(oldest_event))
+    Explanation::new(headline)
+        .with_details(readings.relay.blocked_by.as_ref().map(describe_oldest_event))
 }
 
-fn oldest_event(HoldsBack { event, sink, destination, .. }: &HoldsBack) -> String {
+fn describe_oldest_event(
+    OldestUnsettledEvent { event, sink, destination, .. }: &OldestUnsettledEvent,
+) -> String {
     let destination = Destination::label(destination);
     match sink.as_str() {
         // An event without a route has no sink.
@@ -142,7 +145,7 @@ fn oldest_event(HoldsBack { event, sink, destination, .. }: &HoldsBack) -> Strin
 }
 
 /// Returns 1 or 0 as the known value of a metric.
-pub(super) fn flag(is_set: bool) -> Option<f64> {
+pub(super) fn one_if(is_set: bool) -> Option<f64> {
     Some(f64::from(u8::from(is_set)))
 }
 

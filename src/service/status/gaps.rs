@@ -14,7 +14,7 @@ use crate::primitives::advice::STATUS;
 use crate::primitives::unit::counted;
 
 /// The monitor stops counting a gap's rows at this number.
-const COUNT_LIMIT: u64 = 100_000;
+const MAX_COUNTED_ROWS: u64 = 100_000;
 
 /// A list of gaps in order of urgency: first those that need an operator, then those of the slot, then the largest.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ impl<'a> RankedGaps<'a> {
     }
 
     /// Ranks only the gaps that the relay cannot repair automatically.
-    pub fn manual(gaps: &'a [TableGap]) -> Self {
+    pub fn needing_operator(gaps: &'a [TableGap]) -> Self {
         let mut ranked = Self::all(gaps);
         ranked.0.retain(|gap| gap.fix.is_some());
         ranked
@@ -43,7 +43,7 @@ impl<'a> RankedGaps<'a> {
     /// Ranks the gaps, without those that a running backfill is closing.
     pub fn outside_backfill(monitor: &'a SlotReport) -> Self {
         if monitor.backfill.is_some() {
-            Self::manual(&monitor.gaps)
+            Self::needing_operator(&monitor.gaps)
         } else {
             Self::all(&monitor.gaps)
         }
@@ -74,7 +74,7 @@ impl<'a> RankedGaps<'a> {
     }
 
     /// Returns a sentence that counts the gaps that [`Self::top`] omits, if there are any.
-    pub fn omitted(&self, limit: usize) -> Option<String> {
+    pub fn describe_omitted(&self, limit: usize) -> Option<String> {
         let rest = self.0.get(limit..).filter(|rest| !rest.is_empty())?;
         let manual = rest.iter().filter(|gap| gap.fix.is_some()).count();
         Some(format!(
@@ -87,8 +87,8 @@ impl<'a> RankedGaps<'a> {
     pub fn headline(&self) -> Option<GapSummary> {
         let (first, rest) = self.0.split_first()?;
         let text = match rest.len() as u64 {
-            0 => extent(first),
-            more => format!("{} (and {})", extent(first), counted(more, "more gap")),
+            0 => describe_size(first),
+            more => format!("{} (and {})", describe_size(first), counted(more, "more gap")),
         };
         Some(GapSummary { text, ..GapSummary::of(first) })
     }
@@ -110,18 +110,18 @@ impl GapSummary {
             None => (Tone::Warning, " (the relay repairs this automatically)"),
         };
         Self {
-            text: format!("{}: {}{repair}", extent(gap), gap.reason),
+            text: format!("{}: {}{repair}", describe_size(gap), gap.reason),
             tone,
             fix: gap.fix.clone(),
         }
     }
 }
 
-fn extent(gap: &TableGap) -> String {
+fn describe_size(gap: &TableGap) -> String {
     let subject = gap.table.as_ref().map_or("the slot".to_owned(), |it| format!("table `{it}`"));
     let size = match gap.rows {
         None => "unknown size".to_owned(),
-        Some(rows @ COUNT_LIMIT..) => format!("at least {rows} unpublished rows"),
+        Some(rows @ MAX_COUNTED_ROWS..) => format!("at least {rows} unpublished rows"),
         Some(rows) => counted(rows, "unpublished row"),
     };
     format!("{subject} has a gap of {size}")

@@ -4,11 +4,11 @@
 
 use prometheus::{Error, GaugeVec, Opts};
 
-use super::figures::{Figure, flag};
+use super::figures::{MetricDefinition, one_if};
 use super::{RankedGaps, Readings};
 use crate::config::{AlertMetric as M, WAL_STATUSES};
 use crate::postgres::jobs::schedule::ScheduleStatus;
-use crate::postgres::monitor::{SlotFigures, SlotReport};
+use crate::postgres::monitor::{SlotReport, SlotStatistics};
 use crate::postgres::store::state::LossCause;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{RelayStatus, SinkStatus, State};
@@ -16,7 +16,7 @@ use crate::relay::report::state::{RelayStatus, SinkStatus, State};
 type Gauges = Vec<Result<GaugeVec, Error>>;
 
 /// The alert metrics that are also gauges for every source, with their help texts.
-const COMMON_FIGURES: &[(M, &str)] = &[
+const COMMON_ALERT_METRICS: &[(M, &str)] = &[
     (M::MonitorUp, "1 while the monitor can query the server"),
     (M::LagSeconds, "How far a Cassandra group is behind, without its delay"),
     (M::UnreadBuckets, "Cassandra buckets with rows that the relay does not read"),
@@ -32,7 +32,7 @@ const COMMON_FIGURES: &[(M, &str)] = &[
 ];
 
 /// The alert metrics that are also gauges for a PostgreSQL source, with their help texts.
-const POSTGRES_FIGURES: &[(M, &str)] = &[
+const POSTGRES_ALERT_METRICS: &[(M, &str)] = &[
     (M::SlotConfirmedLagBytes, "Bytes of WAL past the confirmed position"),
     (M::PublicationGap, "1 while the publication omits changes that the relay needs"),
     (M::SlotRetainedWalBytes, "Bytes of WAL retained for the slot"),
@@ -61,51 +61,52 @@ const POSTGRES_FIGURES: &[(M, &str)] = &[
 
 /// Builds all gauges from `readings`, a snapshot of the relay's status and the monitor's report.
 pub(super) fn gauges(readings: &Readings) -> Result<Vec<GaugeVec>, Error> {
-    let mut gauges = vec![of_figures(COMMON_FIGURES, readings), of_relay(&readings.relay)];
+    let mut gauges =
+        vec![alert_metric_gauges(COMMON_ALERT_METRICS, readings), relay_gauges(&readings.relay)];
     let is_postgres = readings.relay.group.is_none();
     if is_postgres {
         // Without a current sample, an empty report makes all of the monitor's values unknown.
         let unknown = SlotReport::default();
         let monitor = readings.sample().unwrap_or(&unknown);
         gauges.extend([
-            of_figures(POSTGRES_FIGURES, readings),
-            of_slot(monitor),
-            of_server(monitor),
-            of_gaps(monitor),
-            of_receipts(monitor, readings.time),
-            of_schedules(&monitor.schedules),
+            alert_metric_gauges(POSTGRES_ALERT_METRICS, readings),
+            slot_gauges(monitor),
+            server_gauges(monitor),
+            gap_gauges(monitor),
+            receipt_gauges(monitor, readings.time),
+            schedule_gauges(&monitor.schedules),
         ]);
     }
     gauges.into_iter().flatten().collect()
 }
 
-fn of_figures(metrics: &[(M, &str)], readings: &Readings) -> Gauges {
+fn alert_metric_gauges(metrics: &[(M, &str)], readings: &Readings) -> Gauges {
     let mut gauges = Vec::new();
     for &(metric, help) in metrics {
-        let value = (Figure::of(metric).value)(readings);
-        gauges.push(one(metric.name(), help, value));
+        let value = (MetricDefinition::of(metric).value)(readings);
+        gauges.push(gauge(metric.name(), help, value));
     }
     gauges
 }
 
-fn of_relay(relay: &RelayStatus) -> Gauges {
-    let state = |name| (name, flag(name == relay.state.name()));
+fn relay_gauges(relay: &RelayStatus) -> Gauges {
+    let state = |name| (name, one_if(name == relay.state.name()));
     let by_sink = |name, help, is_set: &dyn Fn(&SinkStatus) -> bool| {
-        let values = relay.sinks.iter().map(|sink| (&*sink.name, flag(is_set(sink))));
-        each(name, help, "sink", values)
+        let values = relay.sinks.iter().map(|sink| (&*sink.name, one_if(is_set(sink))));
+        labeled_gauge(name, help, "sink", values)
     };
     vec![
-        each(
+        labeled_gauge(
             "build_info",
             "Always 1; the label gives the pgoutbox version",
             "version",
-            [(env!("CARGO_PKG_VERSION"), flag(true))],
+            [(env!("CARGO_PKG_VERSION"), one_if(true))],
         ),
-        each("state", "1 for the current state", "state", State::NAMES.map(state)),
-        one(
+        labeled_gauge("state", "1 for the current state", "state", State::NAMES.map(state)),
+        gauge(
             "wal_pressure",
             "1 while an outage has exceeded the WAL budget",
-            relay.wal_budget.and_then(|budget| flag(budget.state.is_pressure())),
+            relay.wal_budget.and_then(|budget| one_if(budget.state.is_under_pressure())),
         ),
         by_sink("sink_connected", "1 while the broker is connected", &|sink: &SinkStatus| {
             sink.connected
@@ -138,106 +139,111 @@ fn of_relay(relay: &RelayStatus) -> Gauges {
     ]
 }
 
-fn of_slot(monitor: &SlotReport) -> Gauges {
-    let missing_slot = SlotFigures::default();
+fn slot_gauges(monitor: &SlotReport) -> Gauges {
+    let missing_slot = SlotStatistics::default();
     let slot = monitor.slot.as_ref().unwrap_or(&missing_slot);
     let inactive = monitor.slot.as_ref().map(|slot| slot.inactive_seconds);
-    let wal_status = |name| (name, flag(slot.wal_status.as_deref() == Some(name)));
+    let wal_status = |name| (name, one_if(slot.wal_status.as_deref() == Some(name)));
     let has_sample = monitor.lag.looked_at.is_some();
     let statuses = if has_sample { WAL_STATUSES.map(wal_status).to_vec() } else { Vec::new() };
     let decoding = slot.decoding.iter().flatten();
-    let decoding = decoding.map(|(counter, value)| (counter.as_str(), number(Some(*value))));
-    let sampled_flag = |is_set: bool| if has_sample { flag(is_set) } else { None };
+    let decoding = decoding.map(|(counter, value)| (counter.as_str(), to_f64(Some(*value))));
+    let sampled_flag = |is_set: bool| if has_sample { one_if(is_set) } else { None };
     // A column that is NULL, or that this server version lacks, counts as false.
     let nullable_flag = |is_set: Option<bool>| sampled_flag(is_set == Some(true));
 
     vec![
-        one("slot_inactive_seconds", "Seconds since the slot became inactive", inactive),
-        one(
+        gauge("slot_inactive_seconds", "Seconds since the slot became inactive", inactive),
+        gauge(
             "slot_invalidated",
             "1 if the slot is invalidated",
             sampled_flag(slot.invalidation_reason.is_some()),
         ),
-        one(
+        gauge(
             "slot_conflicting",
             "1 if the slot conflicts with recovery",
             nullable_flag(slot.conflicting),
         ),
-        one(
+        gauge(
             "slot_failover",
             "1 if the slot is enabled for synchronization to standbys",
             nullable_flag(slot.failover),
         ),
-        one(
+        gauge(
             "slot_synced",
             "1 if the slot was synchronized from a primary",
             nullable_flag(slot.synced),
         ),
-        each("slot_wal_status", "1 for the slot's wal_status", "status", statuses),
-        each("slot_decoding", "Counters of pg_stat_replication_slots", "counter", decoding),
+        labeled_gauge("slot_wal_status", "1 for the slot's wal_status", "status", statuses),
+        labeled_gauge(
+            "slot_decoding",
+            "Counters of pg_stat_replication_slots",
+            "counter",
+            decoding,
+        ),
     ]
 }
 
-fn of_server(monitor: &SlotReport) -> Gauges {
+fn server_gauges(monitor: &SlotReport) -> Gauges {
     let walsender = monitor.walsender.clone().unwrap_or_default();
     let lags = [
-        ("sent", number(walsender.sent_lag_bytes)),
-        ("write", number(walsender.write_lag_bytes)),
-        ("flush", number(walsender.flush_lag_bytes)),
+        ("sent", to_f64(walsender.sent_lag_bytes)),
+        ("write", to_f64(walsender.write_lag_bytes)),
+        ("flush", to_f64(walsender.flush_lag_bytes)),
     ];
-    let by_slot = |name, help, value_of: fn(&SlotFigures) -> Option<f64>| {
+    let by_slot = |name, help, value_of: fn(&SlotStatistics) -> Option<f64>| {
         let values = monitor.other_slots.iter().map(|slot| (&*slot.name, value_of(slot)));
-        each(name, help, "slot", values)
+        labeled_gauge(name, help, "slot", values)
     };
     vec![
-        one(
+        gauge(
             "inbox_duplicates",
             "Duplicates detected by the consumer inbox",
-            number(monitor.inbox_duplicates),
+            to_f64(monitor.inbox_duplicates),
         ),
-        one(
+        gauge(
             "wal_bytes_per_second",
             "Rate at which the server writes WAL",
             monitor.wal_bytes_per_second,
         ),
-        one(
+        gauge(
             "slot_spill_file_bytes",
             "Size of the slot's spill files",
-            number(monitor.spill_file_bytes),
+            to_f64(monitor.spill_file_bytes),
         ),
-        each("walsender_lag_bytes", "Walsender lag in bytes of WAL", "stage", lags),
-        by_slot("other_slot_active", "1 while another slot is active", |slot| flag(slot.active)),
+        labeled_gauge("walsender_lag_bytes", "Walsender lag in bytes of WAL", "stage", lags),
+        by_slot("other_slot_active", "1 while another slot is active", |slot| one_if(slot.active)),
         by_slot(
             "other_slot_retained_wal_bytes",
             "Bytes of WAL retained for another slot",
-            |slot| number(slot.retained_wal_bytes),
+            |slot| to_f64(slot.retained_wal_bytes),
         ),
         by_slot(
             "other_slot_safe_wal_bytes",
             "Bytes of WAL that can be written before another slot may be lost",
-            |slot| number(slot.safe_wal_size),
+            |slot| to_f64(slot.safe_wal_size),
         ),
     ]
 }
 
 /// Builds the gauges of gaps and backfills. They have no label per table, since there may be thousands of tables.
-fn of_gaps(monitor: &SlotReport) -> Gauges {
+fn gap_gauges(monitor: &SlotReport) -> Gauges {
     let gaps = RankedGaps::all(&monitor.gaps);
     let has_sample = monitor.lag.looked_at.is_some();
-    let if_sampled = |value: Option<u64>| if has_sample { number(value) } else { None };
+    let if_sampled = |value: Option<u64>| if has_sample { to_f64(value) } else { None };
     let is_backfilling = monitor.backfill.is_some();
     vec![
-        one(
+        gauge(
             "backfilling",
             "1 while a backfill is running",
             if_sampled(Some(u64::from(is_backfilling))),
         ),
-        one(
+        gauge(
             "backfill_remaining_rows",
             "Rows that the running backfill has yet to send",
             if_sampled(monitor.backfill.and_then(|it| it.rows_left())),
         ),
-        one(
+        gauge(
             "table_gap_rows",
             "Lower bound of the unpublished rows in gaps",
             if_sampled(gaps.rows()),
@@ -245,17 +251,21 @@ fn of_gaps(monitor: &SlotReport) -> Gauges {
     ]
 }
 
-fn of_schedules(schedules: &[ScheduleStatus]) -> Gauges {
+fn schedule_gauges(schedules: &[ScheduleStatus]) -> Gauges {
     let totals = ScheduleStatus::totals(schedules);
     let overdue = (!schedules.is_empty()).then_some(totals.overdue_rows);
     let failed = (!schedules.is_empty()).then_some(totals.failed_rows);
     vec![
-        one("schedule_overdue_rows", "Scheduled events that have been due for over 10 s", overdue),
-        one("schedule_failed_rows", "Scheduled events that the outbox has rejected", failed),
+        gauge(
+            "schedule_overdue_rows",
+            "Scheduled events that have been due for over 10 s",
+            overdue,
+        ),
+        gauge("schedule_failed_rows", "Scheduled events that the outbox has rejected", failed),
     ]
 }
 
-fn of_receipts(monitor: &SlotReport, now: Timestamp) -> Gauges {
+fn receipt_gauges(monitor: &SlotReport, now: Timestamp) -> Gauges {
     let receipts = monitor.receipts.as_ref();
     // Rows before the receipt horizon need no audit, so the later of the two times counts, or the only one that is known.
     let accounted_until = receipts.and_then(|status| status.accounted_until.max(status.horizon));
@@ -263,7 +273,7 @@ fn of_receipts(monitor: &SlotReport, now: Timestamp) -> Gauges {
         Some(receipts?.exemptions.iter().filter(|it| it.cause == cause).count() as f64)
     };
     vec![
-        each(
+        labeled_gauge(
             "receipt_exemptions",
             "Losses of receipts whose rows are exempt from the audit",
             "cause",
@@ -272,7 +282,7 @@ fn of_receipts(monitor: &SlotReport, now: Timestamp) -> Gauges {
                 ("failover", exemptions(LossCause::Failover)),
             ],
         ),
-        one(
+        gauge(
             "accounted_age_seconds",
             "Age of the newest commit that the audit has accounted for",
             accounted_until.map(|it| now.seconds_since(it)),
@@ -281,7 +291,7 @@ fn of_receipts(monitor: &SlotReport, now: Timestamp) -> Gauges {
 }
 
 /// Creates a gauge without labels, which has a sample only if `value` is known.
-fn one(name: &str, help: &str, value: Option<f64>) -> Result<GaugeVec, Error> {
+fn gauge(name: &str, help: &str, value: Option<f64>) -> Result<GaugeVec, Error> {
     let gauge = GaugeVec::new(Opts::new(name, help), &[])?;
     if let Some(value) = value {
         gauge.with_label_values::<&str>(&[]).set(value);
@@ -290,7 +300,7 @@ fn one(name: &str, help: &str, value: Option<f64>) -> Result<GaugeVec, Error> {
 }
 
 /// Creates a gauge with one label. `values` pairs each value of that label with the gauge's value, if that is known.
-fn each<'a>(
+fn labeled_gauge<'a>(
     name: &str,
     help: &str,
     label: &str,
@@ -305,6 +315,6 @@ fn each<'a>(
     Ok(gauge)
 }
 
-fn number(integer: Option<impl Into<i128>>) -> Option<f64> {
+fn to_f64(integer: Option<impl Into<i128>>) -> Option<f64> {
     integer.map(|integer| integer.into() as f64)
 }

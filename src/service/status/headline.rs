@@ -3,7 +3,7 @@
 
 use serde::Serialize;
 
-use super::StatusAnswer;
+use super::StatusSnapshot;
 use crate::postgres::monitor::SlotReport;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::journal::Tone;
@@ -24,7 +24,7 @@ pub struct Headline {
 
 impl Headline {
     /// Describes the most severe problem or, if there is none, what the relay is doing.
-    pub fn of(status: &StatusAnswer) -> Self {
+    pub fn of(status: &StatusSnapshot) -> Self {
         let relay = &status.relay;
         let (tone, text, fix) = match (status.problems.first(), &relay.state) {
             (Some(worst), _) => (worst.tone(), worst.cause.clone(), Some(worst.fix.clone())),
@@ -37,13 +37,13 @@ impl Headline {
                 ),
                 None,
             ),
-            (None, _) => (Tone::Good, flow(relay), None),
+            (None, _) => (Tone::Good, describe_activity(relay), None),
         };
         Self { state: relay.state.name(), tone, text, fix, since: relay.state_since }
     }
 }
 
-fn flow(relay: &RelayStatus) -> String {
+fn describe_activity(relay: &RelayStatus) -> String {
     match relay.window_events {
         0 => "all received events are settled".to_owned(),
         _ => "delivering events".to_owned(),
@@ -52,7 +52,7 @@ fn flow(relay: &RelayStatus) -> String {
 
 /// How much WAL the slot retains, and how much it can retain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct WalRoom {
+pub struct WalUsage {
     /// The retained WAL in bytes.
     pub kept: u64,
     /// The retained bytes at which the slot may be lost or the volume is full.
@@ -61,7 +61,7 @@ pub struct WalRoom {
     pub by: &'static str,
 }
 
-impl WalRoom {
+impl WalUsage {
     /// Returns the usage relative to the limit that will be reached first, or `None` if the usage or both limits are unknown.
     pub fn of(monitor: &SlotReport) -> Option<Self> {
         let slot = monitor.slot.as_ref()?;
@@ -81,18 +81,18 @@ impl WalRoom {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::postgres::monitor::SlotFigures;
+    use crate::postgres::monitor::SlotStatistics;
 
     #[test]
-    fn the_nearer_end_is_the_limit() {
-        let slot = |retained, safe| SlotFigures {
+    fn the_limit_with_the_least_headroom_applies() {
+        let slot = |retained, safe| SlotStatistics {
             retained_wal_bytes: Some(retained),
             safe_wal_size: safe,
-            ..SlotFigures::default()
+            ..SlotStatistics::default()
         };
         let usage = |slot, free_bytes| {
             let report = SlotReport { slot: Some(slot), free_bytes, ..SlotReport::default() };
-            WalRoom::of(&report).map(|it| (it.kept, it.limit, it.by))
+            WalUsage::of(&report).map(|it| (it.kept, it.limit, it.by))
         };
         assert_eq!(usage(slot(10, None), None), None);
         assert_eq!(usage(slot(10, Some(90)), None), Some((10, 100, "max_slot_wal_keep_size")));

@@ -16,16 +16,16 @@ pub struct StatusLine {
 
 impl StatusLine {
     pub fn new(label: &'static str, text: impl Into<String>) -> Self {
-        Self { label: Some(label), ..Self::whole(text) }
+        Self { label: Some(label), ..Self::unlabeled(text) }
     }
 
     /// Creates a line whose text starts at the left margin.
-    pub fn whole(text: impl Into<String>) -> Self {
+    pub fn unlabeled(text: impl Into<String>) -> Self {
         Self { label: None, text: text.into(), tone: Tone::Plain }
     }
 
     #[must_use]
-    pub fn tone(mut self, tone: Tone) -> Self {
+    pub fn with_tone(mut self, tone: Tone) -> Self {
         self.tone = tone;
         self
     }

@@ -6,42 +6,46 @@
 mod parked;
 mod slot;
 
-use super::{AlertStatus, GapSummary, Problem, RankedGaps, StatusAnswer, StatusLine, Tone};
+use super::{AlertStatus, GapSummary, Problem, RankedGaps, StatusLine, StatusSnapshot, Tone};
 use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::advice::Advice;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_bytes, show_seconds};
-use crate::relay::report::state::{HoldsBack, RelayStatus, SinkStatus, State};
+use crate::relay::report::state::{OldestUnsettledEvent, RelayStatus, SinkStatus, State};
 use crate::routing::Destination;
 
 pub use slot::slot_summary;
 
 /// How many gaps are listed. Further ones are only counted.
-const LISTED_GAPS: usize = 5;
+const MAX_LISTED_GAPS: usize = 5;
 
 /// Returns all lines about one relay, the most important first. Rates need `previous`, an earlier status.
-pub fn lines(status: &StatusAnswer, previous: Option<&StatusAnswer>) -> Vec<StatusLine> {
-    let mut lines = vec![relay(status)];
+pub fn status_lines(status: &StatusSnapshot, previous: Option<&StatusSnapshot>) -> Vec<StatusLine> {
+    let mut lines = vec![relay_line(status)];
     let ranked = RankedGaps::outside_backfill(&status.monitor);
-    lines.push(state(status, &ranked));
+    lines.push(state_line(status, &ranked));
     if let State::Standby { holder } = &status.relay.state {
-        lines.push(StatusLine::new("holder", holder).tone(Tone::Good));
+        lines.push(StatusLine::new("holder", holder).with_tone(Tone::Good));
     }
-    lines.extend(status.problems.iter().flat_map(problem));
+    lines.extend(status.problems.iter().flat_map(problem_lines));
     // A single gap is fully described as a problem.
     if ranked.count() > 1 {
-        lines.extend(gaps(&ranked));
+        lines.extend(gap_lines(&ranked));
     }
 
-    lines.extend([events(status, previous), unsettled(status), held_by(&status.relay)]);
+    lines.extend([
+        event_rates_line(status, previous),
+        unsettled_line(status),
+        held_by_line(&status.relay),
+    ]);
     lines.extend(parked::lines(status));
-    lines.extend(status.monitor.receipts.iter().flat_map(receipts));
+    lines.extend(status.monitor.receipts.iter().flat_map(receipt_lines));
     lines.extend(slot::lines(status));
-    lines.extend(status.relay.sinks.iter().flat_map(sink));
-    lines.push(alerts(&status.alerts));
-    lines.extend(last_error(&status.relay));
+    lines.extend(status.relay.sinks.iter().flat_map(sink_lines));
+    lines.push(alerts_line(&status.alerts));
+    lines.extend(last_error_line(&status.relay));
 
     // Of consecutive lines with the same label, only the first shows it.
     let mut previous_label = None;
@@ -55,8 +59,8 @@ pub fn lines(status: &StatusAnswer, previous: Option<&StatusAnswer>) -> Vec<Stat
     lines
 }
 
-fn relay(status: &StatusAnswer) -> StatusLine {
-    let StatusAnswer { name, version, uptime_seconds, relay, .. } = status;
+fn relay_line(status: &StatusSnapshot) -> StatusLine {
+    let StatusSnapshot { name, version, uptime_seconds, relay, .. } = status;
     let uptime = show_seconds(*uptime_seconds);
     let reconnects = match relay.reconnects {
         0 => String::new(),
@@ -68,82 +72,84 @@ fn relay(status: &StatusAnswer) -> StatusLine {
     StatusLine::new("relay", format!("{name}, version {version}, up for {uptime}{reconnects}"))
 }
 
-fn state(status: &StatusAnswer, gaps: &RankedGaps<'_>) -> StatusLine {
+fn state_line(status: &StatusSnapshot, gaps: &RankedGaps<'_>) -> StatusLine {
     let state = &status.relay.state;
     let text = match gaps.count() {
         0 => state.name().to_owned(),
         count => format!("{}, with {}", state.name(), counted(count, "gap")),
     };
     let worst_problem = status.problems.first();
-    StatusLine::new("state", text).tone(worst_problem.map_or(state.tone(), Problem::tone))
+    StatusLine::new("state", text).with_tone(worst_problem.map_or(state.tone(), Problem::tone))
 }
 
-fn problem(problem: &Problem) -> impl Iterator<Item = StatusLine> {
+fn problem_lines(problem: &Problem) -> impl Iterator<Item = StatusLine> {
     let Problem { severity, cause, effect, since, fix, detail, alerts, .. } = problem;
     let parts = [
-        ("since", since.clock(Timestamp::now())),
+        ("since", since.format_to_minute(Timestamp::now())),
         ("effect", effect.clone()),
         ("fix", fix.clone()),
         ("detail", detail.clone().unwrap_or_default()),
         ("alerts", alerts.join(", ")),
     ];
     let parts = parts.into_iter().filter(|(_, text)| !text.is_empty());
-    let first = StatusLine::new(severity.name(), cause).tone(problem.tone());
+    let first = StatusLine::new(severity.name(), cause).with_tone(problem.tone());
     let details = parts.map(|(name, text)| StatusLine::new("", format!("  {name}: {text}")));
     [first].into_iter().chain(details)
 }
 
 /// Describes the problems of a set of shards: shards that are not running, and an unfinished reshard.
-pub fn set_lines(set: &SetStatus) -> Vec<StatusLine> {
-    let problems = [(set.inactivity(), Tone::Bad), (set.unfinished_reshard(), Tone::Warning)];
+pub fn shard_set_lines(set: &SetStatus) -> Vec<StatusLine> {
+    let problems =
+        [(set.inactive_shards_advice(), Tone::Bad), (set.unfinished_reshard(), Tone::Warning)];
     let mut lines = Vec::new();
     for (problem, tone) in problems {
         if let Some(Advice { cause, fix }) = problem {
-            lines.push(StatusLine::new("shards", cause).tone(tone));
+            lines.push(StatusLine::new("shards", cause).with_tone(tone));
             lines.push(StatusLine::new("", format!("  fix: {fix}")));
         }
     }
     lines
 }
 
-fn gaps(gaps: &RankedGaps<'_>) -> Vec<StatusLine> {
+fn gap_lines(gaps: &RankedGaps<'_>) -> Vec<StatusLine> {
     let mut lines = Vec::new();
-    for GapSummary { text, tone, fix } in gaps.top(LISTED_GAPS) {
-        lines.push(StatusLine::new("gaps", text).tone(tone));
+    for GapSummary { text, tone, fix } in gaps.top(MAX_LISTED_GAPS) {
+        lines.push(StatusLine::new("gaps", text).with_tone(tone));
         lines.extend(fix.map(|fix| StatusLine::new("gaps", format!("  fix: {fix}"))));
     }
-    lines.extend(gaps.omitted(LISTED_GAPS).map(|text| StatusLine::new("gaps", text)));
+    lines.extend(gaps.describe_omitted(MAX_LISTED_GAPS).map(|text| StatusLine::new("gaps", text)));
     lines
 }
 
-fn receipts(status: &ReceiptStatus) -> impl Iterator<Item = StatusLine> {
+fn receipt_lines(status: &ReceiptStatus) -> impl Iterator<Item = StatusLine> {
     // Missing receipts are already listed as a problem.
-    let summary = if status.problem().is_none() { status.summary() } else { None };
+    let summary = if status.unaccounted_rows_advice().is_none() { status.summary() } else { None };
     summary
         .into_iter()
         .chain(status.exemption_summary())
         .map(|text| StatusLine::new("receipts", text))
 }
 
-fn events(status: &StatusAnswer, previous: Option<&StatusAnswer>) -> StatusLine {
+fn event_rates_line(status: &StatusSnapshot, previous: Option<&StatusSnapshot>) -> StatusLine {
     // A restart or a reload resets the counters, so a status from before it is not comparable.
     let previous = previous.filter(|previous| previous.relay.started_at == status.relay.started_at);
-    let rate = |count: fn(&StatusAnswer) -> u64| {
+    let rate = |count: fn(&StatusSnapshot) -> u64| {
         let seconds = status.uptime_seconds - previous?.uptime_seconds;
         let increase = count(status).checked_sub(count(previous?))?;
         (seconds > 0.0).then(|| increase as f64 / seconds)
     };
-    let received = figure(rate(|status| status.events_received), show_rate);
+    let received = show_or_unknown(rate(|status| status.events_received), show_rate);
     let total_delivered =
-        |status: &StatusAnswer| status.relay.sinks.iter().map(|sink| sink.delivered).sum();
-    let delivered = figure(rate(total_delivered), show_rate);
+        |status: &StatusSnapshot| status.relay.sinks.iter().map(|sink| sink.delivered).sum();
+    let delivered = show_or_unknown(rate(total_delivered), show_rate);
     StatusLine::new("events", format!("received {received}, delivered {delivered}"))
 }
 
-fn unsettled(status: &StatusAnswer) -> StatusLine {
+fn unsettled_line(status: &StatusSnapshot) -> StatusLine {
     let RelayStatus { window_events, window_bytes, .. } = status.relay;
     if window_events == 0 {
-        let drained = drained(status).map_or_else(String::new, |drained| format!("; {drained}"));
+        let drained =
+            describe_caught_up(status).map_or_else(String::new, |drained| format!("; {drained}"));
         return StatusLine::new("unsettled", format!("none{drained}"));
     }
     let events = counted(window_events, "event");
@@ -160,8 +166,8 @@ fn unsettled(status: &StatusAnswer) -> StatusLine {
 
 /// Returns a note that everything up to the monitor's last sample is delivered, or `None` if events may remain.
 /// Operators wait for this note after they have stopped the application.
-fn drained(status: &StatusAnswer) -> Option<String> {
-    let StatusAnswer { relay, monitor, .. } = status;
+fn describe_caught_up(status: &StatusSnapshot) -> Option<String> {
+    let StatusSnapshot { relay, monitor, .. } = status;
     let parked = &relay.parked;
     let has_parked = parked.events > 0 || parked.waiting > 0 || !parked.obstacles.is_empty();
     if has_parked || !monitor.gaps.is_empty() || relay.publication_gap.is_some() {
@@ -176,14 +182,15 @@ fn drained(status: &StatusAnswer) -> Option<String> {
         None if Lsn::ZERO < wal_end && wal_end <= relay.confirmed.lsn() => format!(" ({wal_end})"),
         _ => return None,
     };
-    let sample_time = monitor.lag.looked_at?.second();
+    let sample_time = monitor.lag.looked_at?.format_time_of_day();
     Some(format!("caught up with all commits until {sample_time}{position}"))
 }
 
 /// Describes the oldest unsettled event, which holds back the confirmed position.
-fn held_by(relay: &RelayStatus) -> StatusLine {
+fn held_by_line(relay: &RelayStatus) -> StatusLine {
     let label = "held by";
-    let Some(HoldsBack { event, sink, destination, reason, .. }) = &relay.blocked_by else {
+    let Some(OldestUnsettledEvent { event, sink, destination, reason, .. }) = &relay.blocked_by
+    else {
         return StatusLine::new(label, "nothing");
     };
     let target = match (sink.as_str(), Destination::label(destination)) {
@@ -194,16 +201,15 @@ fn held_by(relay: &RelayStatus) -> StatusLine {
     match reason {
         Some(_) if relay.outage_of(sink).is_some() => {
             StatusLine::new(label, format!("event `{event}`{target}: the sink is down"))
-                .tone(Tone::Warning)
+                .with_tone(Tone::Warning)
         }
-        Some(reason) => {
-            StatusLine::new(label, format!("event `{event}`{target}: {reason}")).tone(Tone::Warning)
-        }
+        Some(reason) => StatusLine::new(label, format!("event `{event}`{target}: {reason}"))
+            .with_tone(Tone::Warning),
         None => StatusLine::new(label, format!("event `{event}`{target}, in flight")),
     }
 }
 
-fn sink(sink: &SinkStatus) -> Vec<StatusLine> {
+fn sink_lines(sink: &SinkStatus) -> Vec<StatusLine> {
     let SinkStatus { name, connected, blocked, delivered, open_breakers, .. } = sink;
     let (connection, tone) = match (connected, blocked.is_empty()) {
         (true, true) => ("connected", Tone::Plain),
@@ -220,18 +226,18 @@ fn sink(sink: &SinkStatus) -> Vec<StatusLine> {
     };
     let text = format!("{name}: {connection}, delivered {delivered}{}", breaker_note(None));
 
-    let mut lines = vec![StatusLine::new("sinks", text).tone(tone)];
+    let mut lines = vec![StatusLine::new("sinks", text).with_tone(tone)];
     for entry in blocked {
         // The outage of a whole sink is already listed as a problem.
         let Some(destination) = entry.destination.as_deref() else { continue };
         let label = Destination::label(destination);
         let text = format!("  `{}`: {}{}", label, entry.reason, breaker_note(Some(destination)));
-        lines.push(StatusLine::new("sinks", text).tone(Tone::Warning));
+        lines.push(StatusLine::new("sinks", text).with_tone(Tone::Warning));
     }
     lines
 }
 
-fn alerts(alerts: &[AlertStatus]) -> StatusLine {
+fn alerts_line(alerts: &[AlertStatus]) -> StatusLine {
     let names =
         Vec::from_iter(alerts.iter().map(|alert| format!("{} {}", alert.severity, alert.name)));
     StatusLine::new(
@@ -241,7 +247,7 @@ fn alerts(alerts: &[AlertStatus]) -> StatusLine {
 }
 
 /// Describes the last error. Returns `None` if it is the reason for the current state, which is already shown.
-fn last_error(relay: &RelayStatus) -> Option<StatusLine> {
+fn last_error_line(relay: &RelayStatus) -> Option<StatusLine> {
     let text = match &relay.last_error {
         None => "none".to_owned(),
         Some(error) if relay.state.reason() == Some(&error.reason) => return None,
@@ -257,7 +263,7 @@ fn show_rate(per_second: f64) -> String {
 }
 
 /// Formats `value` with `show`, or returns `unknown` for `None`.
-fn figure<T>(value: Option<T>, show: impl FnOnce(T) -> String) -> String {
+fn show_or_unknown<T>(value: Option<T>, show: impl FnOnce(T) -> String) -> String {
     value.map_or_else(|| "unknown".to_owned(), show)
 }
 

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::diagnosis::Diagnosis;
-use super::{StatusAnswer, Tone};
+use super::{StatusSnapshot, Tone};
 use crate::config::Severity;
 use crate::primitives::advice::{Advice, CHECK};
 use crate::primitives::timestamp::Timestamp;
@@ -91,10 +91,10 @@ pub struct ProblemTracker(Arc<Mutex<HashMap<ProblemKey, Timestamp>>>);
 
 impl ProblemTracker {
     /// Returns the problems in `status`, the most severe first. A problem that persists keeps its earliest start time.
-    pub fn update(&self, status: &StatusAnswer) -> Vec<Problem> {
+    pub fn update(&self, status: &StatusSnapshot) -> Vec<Problem> {
         let diagnosis = Diagnosis::of(&status.relay, &status.monitor);
         let mut problems = diagnosis.group_alerts(&status.alerts);
-        problems.extend(causes::retention(status));
+        problems.extend(causes::retention_problem(status));
         problems.sort_by_key(|problem| (Reverse(problem.severity), problem.kind));
 
         let mut start_times = self.0.lock();
@@ -151,7 +151,7 @@ impl Problem {
         let message = format!(
             "{cause} ({} since {}); {effect}",
             self.severity.name(),
-            self.since.clock(Timestamp::now())
+            self.since.format_to_minute(Timestamp::now())
         );
         match self.severity {
             Severity::Info => Finding::ok(subject, message),

@@ -7,14 +7,14 @@ use std::collections::VecDeque;
 
 use tokio::time::Instant;
 
-use crate::postgres::monitor::{SlotFigures, SlotReport};
+use crate::postgres::monitor::{SlotReport, SlotStatistics};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::metrics::FailureCount;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{RelayStatus, State};
 
 /// How long a relay counts as warming up after it first becomes active. A faulty sink reports its fault within this time.
-const WARM_UP: f64 = 30.0;
+const WARM_UP_SECONDS: f64 = 30.0;
 
 /// A point in time on two clocks: the monotonic `instant` measures durations, and the wall-clock `time` is for display.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +27,7 @@ pub struct Moment {
 pub struct Readings {
     pub relay: RelayStatus,
     /// The monitor's latest report, even if it is outdated.
-    pub slot: SlotReport,
+    pub monitor: SlotReport,
     /// Whether this relay holds the slot.
     pub is_active: bool,
     /// Whether the relay has run too briefly to tell that its sinks work.
@@ -37,9 +37,9 @@ pub struct Readings {
     /// The number of outbox tables with daily partitions that have none for tomorrow.
     pub missing_partitions: i64,
     /// How long events have been waiting, in memory or parked, without any being acknowledged.
-    pub since_delivery: f64,
+    pub seconds_since_delivery: f64,
     /// How long the confirmed position has stood still although there is WAL past it.
-    pub since_confirm: f64,
+    pub seconds_since_confirm: f64,
     /// The delivery failures of the last minute by sink and reason, the most frequent first.
     pub failures: Vec<FailureCount>,
 }
@@ -48,7 +48,7 @@ pub struct Readings {
 #[derive(Debug, Default)]
 pub struct History {
     /// When the relay first became active.
-    first_session: Option<Moment>,
+    first_active_at: Option<Moment>,
     /// The number of delivered events, and since when it has been unchanged. It is `None` while no event waits.
     delivered: Option<(u64, Moment)>,
     /// The confirmed position, and since when it has been unchanged. It is `None` while it is not expected to advance.
@@ -61,12 +61,12 @@ impl Readings {
     /// The monitor's latest report. It is `None` before the first sample, and while the monitor fails, because its last
     /// sample may be long out of date.
     pub(super) fn sample(&self) -> Option<&SlotReport> {
-        let lag = &self.slot.lag;
-        (lag.looked_at.is_some() && lag.failure.is_none()).then_some(&self.slot)
+        let lag = &self.monitor.lag;
+        (lag.looked_at.is_some() && lag.failure.is_none()).then_some(&self.monitor)
     }
 
     /// The relay's replication slot in the current [sample](Self::sample).
-    pub(super) fn sampled_slot(&self) -> Option<&SlotFigures> {
+    pub(super) fn sampled_slot(&self) -> Option<&SlotStatistics> {
         self.sample()?.slot.as_ref()
     }
 }
@@ -84,7 +84,7 @@ impl Moment {
 impl History {
     /// Returns the readings at `now`, and remembers what the next call needs. `is_active` says whether the relay holds
     /// the slot, and `failures` has the cumulative counts since the relay started.
-    pub fn read(
+    pub fn take_readings(
         &mut self,
         relay: RelayStatus,
         monitor: SlotReport,
@@ -103,20 +103,21 @@ impl History {
         let should_advance = has_position && is_behind && monitor.backfill.is_none();
         let confirmed = should_advance.then_some(relay.confirmed.lsn());
 
-        if is_active && self.first_session.is_none() {
-            self.first_session = Some(now);
+        if is_active && self.first_active_at.is_none() {
+            self.first_active_at = Some(now);
         }
-        let has_just_started = self.first_session.is_none_or(|at| now.seconds_since(at) < WARM_UP);
+        let has_just_started =
+            self.first_active_at.is_none_or(|at| now.seconds_since(at) < WARM_UP_SECONDS);
         let is_idle = relay.state.is_ready() && relay.undelivered() == 0;
 
         Readings {
             is_warming_up: !is_idle && has_just_started,
             time: now.time,
-            since_delivery: unchanged_for(&mut self.delivered, delivered, now),
-            since_confirm: unchanged_for(&mut self.confirmed, confirmed, now),
+            seconds_since_delivery: seconds_unchanged(&mut self.delivered, delivered, now),
+            seconds_since_confirm: seconds_unchanged(&mut self.confirmed, confirmed, now),
             failures: self.failures_of_last_minute(failures, now),
             relay,
-            slot: monitor,
+            monitor,
             is_active,
             ..Readings::default()
         }
@@ -151,7 +152,7 @@ impl History {
 
 /// Returns for how many seconds `value` has been the same, or 0 if it is `None`. It also updates `last_change`, which
 /// holds the previous value and the moment at which that first appeared.
-fn unchanged_for<T: PartialEq>(
+fn seconds_unchanged<T: PartialEq>(
     last_change: &mut Option<(T, Moment)>,
     value: Option<T>,
     now: Moment,

@@ -23,7 +23,7 @@ impl SourceIdentity {
         let settings = Settings::parse(source.url.expose(), password).ok();
         Some(Self {
             database: settings.map(|settings| settings.to_string()),
-            slot: source.sharding.set.clone(),
+            slot: source.sharding.set_name.clone(),
         })
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::HttpConnection;
 use super::pool::RenewedPool;
 use crate::config::{EndpointConfig, HttpSinkConfig, http_address};
-use crate::net::http_client::{USER_AGENT, is_this_host, proxy_for, reason};
+use crate::net::http_client::{USER_AGENT, is_localhost, proxy_for, root_cause_message};
 use crate::net::tls;
 use crate::primitives::failure::Failure;
 use crate::sink::request::Connector;
@@ -35,20 +35,20 @@ impl Connector for HttpConnector {
         let EndpointConfig { address, tls: tls_settings, .. } = &self.0.endpoint;
         let tls = match tls::client_config(tls_settings) {
             // The client needs a TLS configuration even for plain HTTP, where one without trusted CAs is enough.
-            Err(_) if address.starts_with("http:") => tls::trusting_nobody()?,
+            Err(_) if address.starts_with("http:") => tls::config_without_roots()?,
             tls => tls?,
         };
 
         let configured_proxy = address.parse().ok().and_then(|url| proxy_for(&url));
         let proxy = match configured_proxy {
-            Some(_) if is_this_host(address) => None,
+            Some(_) if is_localhost(address) => None,
             proxy => proxy,
         };
         let is_direct = proxy.is_none();
         let peer = proxy.map_or_else(|| address.clone(), |proxy| format!("http://{proxy}"));
         timeout(CONNECT_TIMEOUT, self.probe(&peer))
             .await
-            .map_err(|_| unreachable(&peer, "timed out"))??;
+            .map_err(|_| cannot_connect(&peer, "timed out"))??;
 
         let build = move || {
             let client = Client::builder()
@@ -59,7 +59,7 @@ impl Connector for HttpConnector {
             if is_direct { client.no_proxy().build() } else { client.build() }
         };
         let pool = RenewedPool::new(Box::new(build))
-            .map_err(|error| unreachable(address, &reason(&error)))?;
+            .map_err(|error| cannot_connect(address, &root_cause_message(&error)))?;
         Ok(HttpConnection { pool, config: self.0.clone() })
     }
 }
@@ -69,10 +69,10 @@ impl HttpConnector {
     async fn probe(&self, peer: &str) -> Result<(), Failure> {
         let url = peer.parse().unwrap_or_default();
         let (is_tls, host, port) =
-            http_address(&url).ok_or_else(|| unreachable(peer, "invalid address"))?;
+            http_address(&url).ok_or_else(|| cannot_connect(peer, "invalid address"))?;
         let socket = TcpStream::connect((host, port))
             .await
-            .map_err(|error| unreachable(peer, &error.to_string()))?;
+            .map_err(|error| cannot_connect(peer, &error.to_string()))?;
         if !is_tls {
             return test_tunnel(&self.0.endpoint.address, peer, socket).await;
         }
@@ -80,7 +80,7 @@ impl HttpConnector {
         let mut stream = tls::connect(&self.0.endpoint.tls, "the receiver", host, socket).await?;
         if let Ok(Err(error)) = timeout(ALERT_TIMEOUT, stream.read_u8()).await
             && let Some(failure) =
-                tls::refusal(&error, format!("`{peer}` closed the TLS connection"))
+                tls::as_tls_failure(&error, format!("`{peer}` closed the TLS connection"))
         {
             return Err(failure);
         }
@@ -107,7 +107,7 @@ async fn test_tunnel(address: &str, peer: &str, mut socket: TcpStream) -> Result
 
     // The status line is read only up to the end of the status code.
     let mut line = [0; "HTTP/1.1 200".len()];
-    let connection_lost = |error: std::io::Error| unreachable(peer, &error.to_string());
+    let connection_lost = |error: std::io::Error| cannot_connect(peer, &error.to_string());
     socket.write_all(request.as_bytes()).await.map_err(connection_lost)?;
     socket.read_exact(&mut line).await.map_err(connection_lost)?;
     let is_status_2xx = matches!(line, [.., b'2', _, _]);
@@ -122,7 +122,7 @@ async fn test_tunnel(address: &str, peer: &str, mut socket: TcpStream) -> Result
         .fix("check the proxy's rules and login, or add the receiver's host to `NO_PROXY`"))
 }
 
-pub(super) fn unreachable(address: &str, reason: &str) -> Failure {
+pub(super) fn cannot_connect(address: &str, reason: &str) -> Failure {
     Failure::transient(format!("cannot connect to `{address}`: {reason}"))
         .code("connect")
         .fix("check the sink's `url`, and that the receiver is running")

@@ -7,10 +7,10 @@ use reqwest::{Client, RequestBuilder};
 use ring::hmac;
 
 use crate::config::{Credentials, HttpSinkConfig};
-use crate::net::http_client::join;
+use crate::net::http_client::join_url;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::routing::{Content, RoutedEvent};
+use crate::routing::{ContentKind, RoutedEvent};
 use crate::sink::request::invalid_header;
 
 /// Builds the `POST` for an event. Its destination is a path, which is appended to the sink's URL.
@@ -23,7 +23,7 @@ pub(super) fn request(
     let path = event.destination.name();
     // The path `/` means the sink's URL itself, without an added slash.
     let suffix: &str = if path == "/" { "" } else { &path };
-    let url = join(config.endpoint.url.expose(), suffix);
+    let url = join_url(config.endpoint.url.expose(), suffix);
     let url = url.map_err(|error| Failure::fixable(error.to_string()))?;
 
     let body = event.value.clone().unwrap_or_default();
@@ -71,7 +71,7 @@ fn headers(config: &HttpSinkConfig, event: &RoutedEvent) -> Result<HeaderMap, Fa
     let media_type =
         headers.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static(event.content.media_type()));
     // Receivers would otherwise assume US-ASCII or Latin-1.
-    if event.content == Content::Text && *media_type == Content::Text.media_type() {
+    if event.content == ContentKind::Text && *media_type == ContentKind::Text.media_type() {
         *media_type = HeaderValue::from_static("text/plain; charset=utf-8");
     }
     headers.extend(config.headers.clone());

@@ -27,16 +27,16 @@ impl RenewedPool {
     }
 
     pub(super) fn client(&self) -> Client {
-        self.younger_than(MAX_AGE)
+        self.renew_if_older_than(MAX_AGE)
     }
 
     pub(super) fn on_failure(&self) {
-        self.younger_than(MAX_AGE_AFTER_FAILURE);
+        self.renew_if_older_than(MAX_AGE_AFTER_FAILURE);
     }
 
     /// Returns the client, after replacing it if it has reached `max_age`. The requests in flight finish on the old
     /// connections. If no new client can be built, the old one stays in use.
-    fn younger_than(&self, max_age: Duration) -> Client {
+    fn renew_if_older_than(&self, max_age: Duration) -> Client {
         let mut current = self.current.lock();
         let (client, built_at) = &mut *current;
         if built_at.elapsed() >= max_age
@@ -54,14 +54,14 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
-    use crate::net::tls::trusting_nobody;
+    use crate::net::tls::config_without_roots;
 
     #[tokio::test(start_paused = true)]
     async fn a_failure_shortens_the_life_of_a_client() {
         let (built, builds) = mpsc::sync_channel(8);
         let build = move || {
             built.send(()).unwrap();
-            Client::builder().tls_backend_preconfigured(trusting_nobody().unwrap()).build()
+            Client::builder().tls_backend_preconfigured(config_without_roots().unwrap()).build()
         };
         let pool = RenewedPool::new(Box::new(build)).unwrap();
         // Each step advances the clock, and makes a request. The first counts the initial client. A failure then replaces

@@ -8,38 +8,42 @@ use std::time::Duration;
 use hyper::Response;
 
 use crate::net::http_client::retry_after;
-use crate::primitives::failure::{Class, Failure, FailureKind, FailureScope};
+use crate::primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
 use crate::sink::request::Reply;
 
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 
 /// Converts a response into the result of the delivery. `address` names the receiver in error messages.
-pub(super) fn reply<B>(address: &str, response: &Response<B>) -> Reply {
+pub(super) fn classify_response<B>(address: &str, response: &Response<B>) -> Reply {
     let status = response.status();
     let (class, fix) = match status.as_u16() {
         200..=299 => return Reply::Accepted,
         // The request is malformed or unprocessable, or its body, URI or headers are too large.
-        400 | 413 | 414 | 422 | 431 => {
-            (Class::Poison, "change the receiver so that it accepts the event, or skip the event")
-        }
+        400 | 413 | 414 | 422 | 431 => (
+            FailureClass::Poison,
+            "change the receiver so that it accepts the event, or skip the event",
+        ),
         // These are Request Timeout, Conflict, Locked, Too Early, Too Many Requests and all server errors.
         408 | 409 | 423 | 425 | 429 | 500.. => {
-            (Class::Transient, "check the receiver's log; the relay keeps retrying")
+            (FailureClass::Transient, "check the receiver's log; the relay keeps retrying")
         }
         // The receiver or a proxy has denied access.
-        401 | 403 | 407 => (Class::Fixable, "check the sink's credentials and `signing_secrets`"),
+        401 | 403 | 407 => {
+            (FailureClass::Fixable, "check the sink's credentials and `signing_secrets`")
+        }
         300..=399 => (
-            Class::Fixable,
+            FailureClass::Fixable,
             "set `url` and `path` to the final address: redirects are not followed",
         ),
         _ => (
-            Class::Fixable,
+            FailureClass::Fixable,
             "check that the sink's `url` and the route's `path` accept this POST request",
         ),
     };
 
     // A receiver may return any status for only some ordering keys, so no status proves that the whole destination fails.
-    let scope = if class == Class::Poison { FailureScope::Event } else { FailureScope::Unknown };
+    let scope =
+        if class == FailureClass::Poison { FailureScope::Event } else { FailureScope::Unknown };
     let mut failure = Failure::new(class, format!("`{address}` responded with {status}"))
         .code(format!("HTTP_{}", status.as_u16()))
         .fix(fix)
@@ -53,7 +57,7 @@ pub(super) fn reply<B>(address: &str, response: &Response<B>) -> Reply {
     // Too Many Requests, Bad Gateway, Service Unavailable and Gateway Timeout suggest an overloaded receiver.
     let is_overloaded = matches!(status.as_u16(), 429 | 502..=504);
     Reply::Failed(match requested_backoff {
-        Some(backoff) if class == Class::Transient => failure
+        Some(backoff) if class == FailureClass::Transient => failure
             .fix("wait: the relay honors the `Retry-After` header")
             .with_retry_after(backoff.min(MAX_RETRY_AFTER)),
         _ if is_overloaded => failure.with_kind(FailureKind::Throttled),
@@ -67,7 +71,9 @@ mod tests {
 
     fn failure(status: u16) -> Failure {
         let response = Response::builder().status(status).body(()).unwrap();
-        let Reply::Failed(failure) = reply("receiver", &response) else { panic!("{status}") };
+        let Reply::Failed(failure) = classify_response("receiver", &response) else {
+            panic!("{status}")
+        };
         failure
     }
 
@@ -77,9 +83,9 @@ mod tests {
     }
 
     #[test]
-    fn only_a_rejection_blames_the_event() {
+    fn only_an_invalid_request_is_attributed_to_the_event() {
         assert_eq!(
-            [400, 422, 404, 500].map(|it| failure(it).is_of_event()),
+            [400, 422, 404, 500].map(|it| failure(it).is_caused_by_event()),
             [true, true, false, false]
         );
     }

@@ -19,7 +19,7 @@ use super::settings::TopicSettings;
 use crate::primitives::failure::Failure;
 
 /// The timeout of one metadata or admin request.
-pub(super) const PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of looking up a topic.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(super) enum Lookup {
     /// The broker has returned this error, for example because the topic is missing or access is denied.
     Refused(Code),
     /// The topic is missing, and could not be created.
-    Uncreated(Failure),
+    CreationFailed(Failure),
 }
 
 /// The replicas of one partition.
@@ -85,9 +85,12 @@ impl Lookup {
 /// # Errors
 ///
 /// Returns librdkafka's error code if no broker answers.
-pub(super) fn look(client: &NativeClient<impl ClientContext>, topic: &str) -> Result<Lookup, Code> {
+pub(super) fn look_up_topic(
+    client: &NativeClient<impl ClientContext>,
+    topic: &str,
+) -> Result<Lookup, Code> {
     let metadata =
-        client.fetch_metadata(Some(topic), PATIENCE).map_err(|error| error::code(&error))?;
+        client.fetch_metadata(Some(topic), ADMIN_TIMEOUT).map_err(|error| error::code(&error))?;
     let found = metadata.topics().iter().find(|found| found.name() == topic);
     Ok(found.map_or(Lookup::Pending, Lookup::of))
 }
@@ -95,7 +98,7 @@ pub(super) fn look(client: &NativeClient<impl ClientContext>, topic: &str) -> Re
 /// An admin client with its own connections, which close when it is dropped. Its methods block, so async tasks must not
 /// call them.
 pub(super) struct Admin {
-    pub(super) client: AdminClient<Quiet>,
+    pub(super) client: AdminClient<QuietContext>,
     pub(super) runtime: Handle,
     /// The names of the cluster's topics, cached for checking whether a missing topic's name collides with one.
     pub(super) topic_names: OnceLock<Vec<String>>,
@@ -109,7 +112,7 @@ impl Admin {
     /// Fails if librdkafka cannot create the client, for example because a certificate can no longer be read.
     pub(super) fn new(properties: &ClientConfig, runtime: Handle) -> Result<Self, KafkaError> {
         Ok(Self {
-            client: AdminClient::from_config_and_context(properties, Quiet)?,
+            client: AdminClient::from_config_and_context(properties, QuietContext)?,
             runtime,
             topic_names: OnceLock::new(),
             broker_defaults: OnceLock::new(),
@@ -118,11 +121,11 @@ impl Admin {
 
     /// Returns the metadata of all topics and brokers. Unlike a lookup by name, this never creates a topic.
     pub(super) fn metadata(&self) -> Result<Metadata, KafkaError> {
-        self.client.inner().fetch_metadata(None, PATIENCE)
+        self.client.inner().fetch_metadata(None, ADMIN_TIMEOUT)
     }
 
     /// Whether a broker answers a metadata request, and its answer lists at least one broker.
-    pub(super) fn knows_brokers(&self) -> bool {
+    pub(super) fn reaches_cluster(&self) -> bool {
         self.metadata().is_ok_and(|found| !found.brokers().is_empty())
     }
 
@@ -153,7 +156,7 @@ impl Admin {
         &self,
         resources: &[ResourceSpecifier<'_>],
     ) -> Result<Vec<TopicSettings>, KafkaError> {
-        let options = AdminOptions::new().request_timeout(Some(PATIENCE));
+        let options = AdminOptions::new().request_timeout(Some(ADMIN_TIMEOUT));
         let answer = self.client.describe_configs(resources, &options).await?;
         let values = |resource: ConfigResource| {
             let entries = resource.entries.into_iter();
@@ -187,9 +190,9 @@ impl Admin {
 }
 
 /// A client context that logs only at debug level, because the producer's callbacks already report connection errors.
-pub(super) struct Quiet;
+pub(super) struct QuietContext;
 
-impl ClientContext for Quiet {
+impl ClientContext for QuietContext {
     fn log(&self, _level: RDKafkaLogLevel, facility: &str, text: &str) {
         tracing::debug!(target: "rdkafka", facility, "{text}");
     }

@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, timeout};
 
-use super::admin::{Admin, Lookup, look};
+use super::admin::{Admin, Lookup, look_up_topic};
 use super::settings::TopicSettings;
 use super::token::{self, Token};
 use super::{error, properties};
@@ -32,7 +32,7 @@ pub use super::error::ErrorContext;
 pub use super::settings::number;
 
 /// How long it may take to discover the brokers, and then to connect to each.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Broker {
@@ -41,15 +41,15 @@ pub struct Broker {
     /// The `host:port` that the broker advertises.
     pub address: String,
     /// Why a TCP connection to that address failed, or `None` if it succeeded.
-    pub obstacle: Option<String>,
+    pub connect_error: Option<String>,
 }
 
 /// What a cluster has reported about itself and the requested topics.
 #[derive(Clone, Debug, Default)]
 pub struct Cluster {
     /// The bootstrap servers and the principal, for error messages and their fixes.
-    pub site: ErrorContext,
-    pub size: usize,
+    pub error_context: ErrorContext,
+    pub broker_count: usize,
     /// Ids of the brokers that lead partitions of the topics.
     pub leaders: BTreeSet<i32>,
     /// The requested topics that exist, in the order of the request.
@@ -59,7 +59,7 @@ pub struct Cluster {
     /// The requested topics that the relay is not authorized to describe, whether or not they exist.
     pub forbidden: Vec<String>,
     /// Whether the brokers report `auto.create.topics.enable`. This is checked only if a topic is missing.
-    pub creates_topics: bool,
+    pub auto_creates_topics: bool,
     /// The sink's `create_topics` setting, with which the relay itself would create the missing topics.
     pub create_topics: Option<CreateTopics>,
     /// The service does not implement `DescribeConfigs`, so no permission makes the topics' settings readable.
@@ -70,7 +70,7 @@ pub struct Cluster {
 pub struct FoundTopic {
     pub name: String,
     /// The lowest number of replicas among the topic's partitions.
-    pub copies: usize,
+    pub replication_factor: usize,
     /// The ID of the partition with the fewest in-sync replicas, and their number.
     pub in_sync: (i32, usize),
     /// The topic's configuration, which is empty if it could not be read.
@@ -82,16 +82,16 @@ pub struct FoundTopic {
 /// # Errors
 ///
 /// Fails if a property is invalid, or no login token can be obtained.
-pub async fn brokers(config: &KafkaConfig, client_id: &str) -> Result<Vec<Broker>, Failure> {
+pub async fn probe_brokers(config: &KafkaConfig, client_id: &str) -> Result<Vec<Broker>, Failure> {
     let forbid_auto_creation = true;
     let properties = properties::client(config, client_id, forbid_auto_creation);
     let token = token::get(config).await?;
 
     let mut attempts = JoinSet::new();
-    for (id, address) in blocking(move || learn(properties, token)).await? {
+    for (id, address) in run_blocking(move || discover_brokers(properties, token)).await? {
         attempts.spawn(async move {
             let connect_error = connect(&address).await.err().map(|error| error.to_string());
-            Broker { id, address, obstacle: connect_error }
+            Broker { id, address, connect_error }
         });
     }
     let mut brokers = attempts.join_all().await;
@@ -104,7 +104,7 @@ pub async fn brokers(config: &KafkaConfig, client_id: &str) -> Result<Vec<Broker
 /// # Errors
 ///
 /// Fails if a property is invalid, no login token can be obtained, or no broker answers.
-pub async fn cluster(
+pub async fn describe_cluster(
     config: &KafkaConfig,
     client_id: &str,
     topics: Vec<String>,
@@ -115,13 +115,13 @@ pub async fn cluster(
     let create_topics = config.create_topics.clone();
     let error_context = ErrorContext::of(config);
     let token = token::get(config).await?;
-    blocking(move || {
+    run_blocking(move || {
         let admin = Admin::new(&properties, runtime);
-        let admin = admin.map_err(|error| error::creation(&error))?;
+        let admin = admin.map_err(|error| error::client_creation_failed(&error))?;
         if let Some(token) = &token {
-            token.hand_to(admin.client.inner());
+            token.apply_to(admin.client.inner());
         }
-        let cluster = ask(&admin, &error_context, topics)
+        let cluster = describe_topics(&admin, &error_context, topics)
             .map_err(|error| no_response(&error_context, &error))?;
         Ok(Cluster { create_topics, ..cluster })
     })
@@ -129,7 +129,7 @@ pub async fn cluster(
 }
 
 /// Runs a blocking request to the brokers on Tokio's pool of blocking threads.
-pub(super) async fn blocking<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     request: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
     let interrupted = |_| Failure::transient("the request to the brokers was interrupted");
@@ -148,18 +148,18 @@ fn no_response(error_context: &ErrorContext, error: &KafkaError) -> Failure {
 }
 
 async fn connect(address: &str) -> io::Result<TcpStream> {
-    timeout(PATIENCE, TcpStream::connect(address)).await?
+    timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await?
 }
 
-fn ask(
+fn describe_topics(
     admin: &Admin,
     error_context: &ErrorContext,
     topics: Vec<String>,
 ) -> Result<Cluster, KafkaError> {
     let metadata = admin.metadata()?;
     let mut cluster = Cluster {
-        site: error_context.clone(),
-        size: metadata.brokers().len(),
+        error_context: error_context.clone(),
+        broker_count: metadata.brokers().len(),
         ..Cluster::default()
     };
 
@@ -168,7 +168,9 @@ fn ask(
         let lookup = match found {
             Some(topic) => Lookup::of(topic),
             // The list of all topics omits the forbidden ones, which only a lookup by name distinguishes from missing ones.
-            None => look(admin.client.inner(), &name).map_err(KafkaError::MetadataFetch)?,
+            None => {
+                look_up_topic(admin.client.inner(), &name).map_err(KafkaError::MetadataFetch)?
+            }
         };
         match lookup {
             Lookup::Exists(partitions) => {
@@ -178,7 +180,7 @@ fn ask(
                     partitions.iter().map(|replicas| (replicas.partition, replicas.in_sync));
                 cluster.topics.push(FoundTopic {
                     name,
-                    copies: fewest_replicas.unwrap_or_default(),
+                    replication_factor: fewest_replicas.unwrap_or_default(),
                     in_sync: in_sync.min_by_key(|(_, count)| *count).unwrap_or_default(),
                     settings: TopicSettings::new(),
                 });
@@ -188,7 +190,7 @@ fn ask(
         }
     }
 
-    cluster.creates_topics = !cluster.missing.is_empty() && admin.creates_topics(&metadata);
+    cluster.auto_creates_topics = !cluster.missing.is_empty() && admin.creates_topics(&metadata);
     match read_settings(admin, &mut cluster.topics) {
         Ok(()) => {}
         Err(KafkaError::AdminOp(Code::UnsupportedFeature)) => cluster.lacks_describe_configs = true,
@@ -215,19 +217,19 @@ fn read_settings(admin: &Admin, topics: &mut [FoundTopic]) -> Result<(), KafkaEr
 ///
 /// A metadata request would not work: librdkafka prefers to send it to an advertised address, so it would wait for
 /// exactly the broker that is unreachable.
-fn learn(
+fn discover_brokers(
     mut properties: ClientConfig,
     token: Option<Token>,
 ) -> Result<Vec<(i32, String)>, Failure> {
     properties.set("statistics.interval.ms", "50");
-    let client: BaseProducer<Learned> =
-        BaseProducer::from_config_and_context(&properties, Learned::default())
-            .map_err(|error| error::creation(&error))?;
+    let client: BaseProducer<DiscoveryContext> =
+        BaseProducer::from_config_and_context(&properties, DiscoveryContext::default())
+            .map_err(|error| error::client_creation_failed(&error))?;
     if let Some(token) = &token {
-        token.hand_to(client.client());
+        token.apply_to(client.client());
     }
 
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CONNECT_TIMEOUT;
     loop {
         client.poll(Duration::from_millis(50));
         let learned = std::mem::take(&mut *client.context().0.lock());
@@ -239,9 +241,9 @@ fn learn(
 
 /// A client context that keeps the ID and address of each broker in the latest statistics.
 #[derive(Default)]
-struct Learned(Mutex<Vec<(i32, String)>>);
+struct DiscoveryContext(Mutex<Vec<(i32, String)>>);
 
-impl ClientContext for Learned {
+impl ClientContext for DiscoveryContext {
     fn stats(&self, statistics: Statistics) {
         // librdkafka calls a broker "learned" if it comes from the cluster's metadata, and not from the bootstrap list.
         let brokers = statistics.brokers.into_values().filter(|broker| broker.source == "learned");
@@ -253,7 +255,7 @@ impl ClientContext for Learned {
     fn error(&self, _error: KafkaError, _reason: &str) {}
 }
 
-impl ProducerContext for Learned {
+impl ProducerContext for DiscoveryContext {
     type DeliveryOpaque = ();
 
     fn delivery(&self, _result: &DeliveryResult<'_>, (): ()) {}

@@ -7,7 +7,7 @@
 use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::admin::{Admin, Lookup, PATIENCE, look};
+use super::admin::{ADMIN_TIMEOUT, Admin, Lookup, look_up_topic};
 use super::error::{self, ErrorContext};
 use super::safe_settings;
 use super::settings::TopicSettings;
@@ -16,7 +16,7 @@ use crate::config::CreateTopics;
 use crate::primitives::failure::Failure;
 
 /// As a partition count or replication factor, this selects the broker's default.
-const THEIRS: i32 = -1;
+const BROKER_DEFAULT: i32 = -1;
 
 impl Shared {
     /// Has `topic` created if the lookup result `found` says that it is missing. Returns the updated result, which is
@@ -34,7 +34,7 @@ impl Shared {
                         }
                         Lookup::Pending
                     }
-                    Err(failure) => Lookup::Uncreated(failure),
+                    Err(failure) => Lookup::CreationFailed(failure),
                 }
             }
             (None, Lookup::Refused(code)) if error::is_missing(code) => {
@@ -49,19 +49,21 @@ impl Admin {
     /// Looks up a topic that was missing with `code`. Unlike a producer's lookup, this makes brokers with
     /// `auto.create.topics.enable` create it.
     fn request_auto_creation(&self, topic: &str, code: Code) -> Lookup {
-        let code = match look(self.client.inner(), topic) {
+        let code = match look_up_topic(self.client.inner(), topic) {
             // The topic stays pending until a lookup through the producer finds it too.
             Ok(Lookup::Exists(_) | Lookup::Pending) => return Lookup::Pending,
             Ok(Lookup::Refused(newer_code)) => newer_code,
-            Ok(Lookup::Uncreated(_)) => code,
+            Ok(Lookup::CreationFailed(_)) => code,
             Err(cause) => {
                 let message = format!("cannot ask the brokers to create topic `{topic}`");
-                return Lookup::Uncreated(Failure::transient(message).code(error::name(cause)));
+                return Lookup::CreationFailed(
+                    Failure::transient(message).code(error::name(cause)),
+                );
             }
         };
         let may_collide = error::is_missing(code) && topic.contains(['.', '_']);
         if may_collide && let Some(failure) = self.collision(topic) {
-            return Lookup::Uncreated(failure.code(error::name(code)));
+            return Lookup::CreationFailed(failure.code(error::name(code)));
         }
         Lookup::Refused(code)
     }
@@ -108,7 +110,7 @@ impl Admin {
         let added = safe_settings::additions(options, broker, shared.max_event_size);
 
         let all_settings = [settings.clone(), pairs(&added)].concat();
-        let mut answer = self.request(topic, options, &all_settings, validate_only);
+        let mut answer = self.send_create_request(topic, options, &all_settings, validate_only);
         // Managed services cap or forbid some settings. That must not prevent the topic that the configuration asks for.
         let is_rejected = matches!(
             answer,
@@ -119,7 +121,7 @@ impl Admin {
                 topic,
                 "the brokers refused the topic; retrying with only the configured settings"
             );
-            answer = self.request(topic, options, &settings, validate_only);
+            answer = self.send_create_request(topic, options, &settings, validate_only);
         }
 
         match answer {
@@ -133,8 +135,12 @@ impl Admin {
             // The client does not expose the broker's explanation, so each setting is validated alone to find the bad one.
             Err(Code::InvalidConfig) => {
                 let is_rejected = |setting: &&(&str, &str)| {
-                    self.request(topic, options, &[**setting], /* validate_only */ true)
-                        == Err(Code::InvalidConfig)
+                    self.send_create_request(
+                        topic,
+                        options,
+                        &[**setting],
+                        /* validate_only */ true,
+                    ) == Err(Code::InvalidConfig)
                 };
                 let rejected = settings.iter().find(is_rejected);
                 Err(error_context.invalid_setting(topic, rejected))
@@ -142,27 +148,29 @@ impl Admin {
             Err(code) => {
                 let count_brokers =
                     || self.metadata().map_or(1, |metadata| metadata.brokers().len());
-                Err(error_context.uncreated(topic, code, count_brokers))
+                Err(error_context.creation_failed(topic, code, count_brokers))
             }
         }
     }
 
-    fn request(
+    fn send_create_request(
         &self,
         topic: &str,
         options: &CreateTopics,
         settings: &[(&str, &str)],
         validate_only: bool,
     ) -> Result<(), Code> {
-        let replication = TopicReplication::Fixed(options.replication_factor.unwrap_or(THEIRS));
-        let mut new_topic = NewTopic::new(topic, options.partitions.unwrap_or(THEIRS), replication);
+        let replication =
+            TopicReplication::Fixed(options.replication_factor.unwrap_or(BROKER_DEFAULT));
+        let mut new_topic =
+            NewTopic::new(topic, options.partitions.unwrap_or(BROKER_DEFAULT), replication);
         for (name, value) in settings {
             new_topic = new_topic.set(name, value);
         }
 
         let admin_options = AdminOptions::new()
-            .request_timeout(Some(PATIENCE))
-            .operation_timeout(Some(PATIENCE))
+            .request_timeout(Some(ADMIN_TIMEOUT))
+            .operation_timeout(Some(ADMIN_TIMEOUT))
             .validate_only(validate_only);
         let answer = self.runtime.block_on(self.client.create_topics([&new_topic], &admin_options));
         let answer = answer.map_err(|error| error::code(&error))?;
@@ -179,10 +187,15 @@ fn pairs(settings: &TopicSettings) -> Vec<(&str, &str)> {
 
 impl ErrorContext {
     /// Explains why the brokers did not create a topic. `count_brokers` is called only if the fix needs their number.
-    fn uncreated(&self, topic: &str, code: Code, count_brokers: impl FnOnce() -> usize) -> Failure {
+    fn creation_failed(
+        &self,
+        topic: &str,
+        code: Code,
+        count_brokers: impl FnOnce() -> usize,
+    ) -> Failure {
         let (why, fix) = match code {
             Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => {
-                ("not authorized", self.allow_on(topic, &["Create"]))
+                ("not authorized", self.topic_access_fix(topic, &["Create"]))
             }
             Code::InvalidReplicationFactor => (
                 "the replication factor exceeds the number of brokers",

@@ -22,7 +22,7 @@ use super::health::Replacement;
 use super::monitor_shell::MonitorShell;
 use super::pool::{Action, Command, Observation, Pool};
 use super::producers::Producers;
-use super::replacement::{BACKOFF, Replacer};
+use super::replacement::{REPLACEMENT_BACKOFF, Replacer};
 use super::shared::Shared;
 use crate::sink::Report;
 
@@ -83,9 +83,9 @@ impl Driver {
                 Action::Run(Command::WithdrawStalled) => self.monitor.on_window_full(),
                 Action::Run(Command::Stop(deadline)) => return self.stop(deadline),
                 Action::Replace(why) => self.replace(why),
-                Action::Create(size) => self.create(size),
-                Action::Connect(size) => self.connect(size),
-                Action::Switch(pause) => self.switch(pause),
+                Action::Create(size) => self.create_producers(size),
+                Action::Connect(size) => self.begin_resize(size),
+                Action::Switch(pause) => self.finish_resize(pause),
                 Action::Abandon(reason) => {
                     info!(sink = %self.shared.name, reason, "abandoned resizing the producer pool");
                     close_in_background(self.next.take());
@@ -147,7 +147,7 @@ impl Driver {
             accepts_events,
             cluster: self.monitor.cluster_state(),
             pace: self.monitor.health().pace(),
-            topics,
+            active_topics: topics,
             needs_renewal: is_outdated || self.monitor.needs_new_producers(),
             has_connected: self.has_connected(),
         }
@@ -188,19 +188,22 @@ impl Driver {
 
     /// Completes a replacement by creating `size` producers. If that fails, the sink is reported as blocked until its
     /// next acknowledgement.
-    fn create(&mut self, size: usize) {
+    fn create_producers(&mut self, size: usize) {
         self.monitor.health().on_replaced(self.shared.suspects.lock().len(), Instant::now());
         match Producers::new(&self.shared, size, self.monitor.health().pace()) {
             Ok(producers) => self.activate(producers),
             Err(failure) => {
                 self.monitor.block_sink(failure, Until::Acked(self.shared.topics().acked()));
-                self.active.lock().pool.on_creation_failed(Instant::now() + BACKOFF.longest);
+                self.active
+                    .lock()
+                    .pool
+                    .on_creation_failed(Instant::now() + REPLACEMENT_BACKOFF.longest);
             }
         }
     }
 
     /// Starts a resize by connecting `size` new producers on another thread.
-    fn connect(&mut self, size: usize) {
+    fn begin_resize(&mut self, size: usize) {
         let (sender, result) = sync_channel(1);
         self.next = Some(NextProducers::Connecting(result));
         // The batch size must stay the same, because the size limits of topics that open meanwhile are checked against it.
@@ -217,7 +220,7 @@ impl Driver {
     }
 
     /// Switches to the connected producers. `pause` is how long the pool has already accepted no events, for the log.
-    fn switch(&mut self, pause: Duration) {
+    fn finish_resize(&mut self, pause: Duration) {
         let Some(NextProducers::Connected(producers)) = self.next.take() else {
             self.monitor.health().request_replacement(Replacement::Planned);
             return;

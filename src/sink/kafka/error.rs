@@ -8,11 +8,11 @@ use std::borrow::Cow;
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
-use super::failures::Failed;
-use super::size::{MAX_REQUEST, SizeLimit};
-use super::size_settings::raised;
+use super::failures::FailedDelivery;
+use super::size::{EVENT_HUBS_MAX_REQUEST_BYTES, SizeLimit};
+use super::size_settings::raise_limits_argument;
 use crate::config::{KafkaConfig, TokenSource};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::shell;
 
 pub(super) fn code(error: &KafkaError) -> Code {
@@ -43,12 +43,12 @@ pub(super) fn name(code: Code) -> Cow<'static, str> {
         Code::MessageTimedOut => "_MSG_TIMED_OUT",
         Code::SSL => "_SSL",
         Code::ISRInsufficient => "_ISR_INSUFF",
-        _ => return Cow::Owned(longhand(code)),
+        _ => return Cow::Owned(upper_snake_case(code)),
     })
 }
 
 /// Converts a name like `NotEnoughReplicas` to `NOT_ENOUGH_REPLICAS`. librdkafka's internal codes begin with `_`.
-fn longhand(code: Code) -> String {
+fn upper_snake_case(code: Code) -> String {
     // The codes of Kafka's protocol start at -1, and librdkafka's own are below that.
     let is_internal = (code as i32) < -1;
     let mut name = String::from(if is_internal { "_" } else { "" });
@@ -62,7 +62,7 @@ fn longhand(code: Code) -> String {
 }
 
 /// Explains why a client could not be created, for example because a certificate cannot be read.
-pub(super) fn creation(error: &KafkaError) -> Failure {
+pub(super) fn client_creation_failed(error: &KafkaError) -> Failure {
     match error {
         KafkaError::ClientConfig(_, reason, key, _) => {
             Failure::configuration(format!("kafka property `{key}`: {reason}"))
@@ -77,7 +77,7 @@ pub(super) fn creation(error: &KafkaError) -> Failure {
 /// Reports an event of `size` bytes that exceeds librdkafka's own limit.
 pub(super) fn too_large_for_client(size: usize) -> Failure {
     let message = format!("an event of {size} bytes exceeds the Kafka producer's size limit");
-    Failure::new(Class::Poison, message)
+    Failure::new(FailureClass::Poison, message)
         .code(name(Code::MessageSizeTooLarge))
         .fix("raise the source's `max_event_size`, which determines that limit")
 }
@@ -107,17 +107,17 @@ impl ErrorContext {
     }
 
     /// The command that changes a topic's `settings` (`NAME=VALUE`, separated by commas).
-    pub fn configure(&self, topic: &str, settings: &str) -> String {
+    pub fn alter_topic_command(&self, topic: &str, settings: &str) -> String {
         let entity = ["--alter", "--entity-type", "topics", "--entity-name", topic];
         self.command("kafka-configs.sh", &[&entity[..], &["--add-config", settings]].concat())
     }
 
-    pub fn create(&self, topic: &str) -> String {
+    pub fn create_topic_command(&self, topic: &str) -> String {
         self.command("kafka-topics.sh", &["--create", "--topic", topic])
     }
 
     /// The fix for a topic that lacks a leader or replicas.
-    pub fn start_brokers(&self, topic: &str) -> String {
+    pub fn start_brokers_fix(&self, topic: &str) -> String {
         let describe = self.command("kafka-topics.sh", &["--describe", "--topic", topic]);
         format!(
             "start the brokers that are down; to find replicas that are not in sync: `{describe}`"
@@ -125,15 +125,15 @@ impl ErrorContext {
     }
 
     /// Returns the fix that grants the sink's principal these ACL operations on a topic.
-    pub fn allow_on(&self, topic: &str, operations: &[&str]) -> String {
+    pub fn topic_access_fix(&self, topic: &str, operations: &[&str]) -> String {
         if self.uses_iam {
             return allow_in_iam(operations, &format!("topic `{topic}`"));
         }
         let operations = operations.iter().flat_map(|operation| ["--operation", operation]);
-        self.add_acl(&operations.chain(["--topic", topic]).collect::<Vec<_>>())
+        self.add_acl_command(&operations.chain(["--topic", topic]).collect::<Vec<_>>())
     }
 
-    fn add_acl(&self, arguments: &[&str]) -> String {
+    fn add_acl_command(&self, arguments: &[&str]) -> String {
         let principal = format!("User:{}", self.user.as_deref().unwrap_or("<principal>"));
         let add = ["--add", "--allow-principal", &principal];
         format!("`{}`", self.command("kafka-acls.sh", &[&add[..], arguments].concat()))
@@ -153,29 +153,35 @@ impl ErrorContext {
         max_event_size: usize,
     ) -> Failure {
         // These are the names of the exceeded topic settings, and the lowest of their values if it is known.
-        let (settings, bytes) = limit.culprits(size);
+        let (settings, bytes) = limit.settings_to_raise(size);
         let bytes = bytes.map_or_else(String::new, |bytes| format!(" of {bytes} bytes"));
         let message = format!(
             "an event of {size} bytes exceeds the size limit{bytes} for topic `{topic}` (`{}`)",
             settings.join("`, `")
         );
-        let raised_settings = raised(&settings, size.max(max_event_size));
-        Failure::new(Class::Poison, message)
+        let raised_settings = raise_limits_argument(&settings, size.max(max_event_size));
+        Failure::new(FailureClass::Poison, message)
             .code(name(Code::MessageSizeTooLarge))
-            .fix(format!("`{}`", self.configure(topic, &raised_settings)))
+            .fix(format!("`{}`", self.alter_topic_command(topic, &raised_settings)))
     }
 
     /// Reports an event that failed the broker's validation.
-    pub(super) fn invalid(&self, topic: &str, failed: &Failed) -> Failure {
-        self.rejection(Class::Poison, "rejected the event", topic, failed)
+    pub(super) fn invalid_event(&self, topic: &str, failed: &FailedDelivery) -> Failure {
+        self.rejection(FailureClass::Poison, "rejected the event", topic, failed)
     }
 
     /// Reports a topic that rejects one event after another, whatever their size. `failed` is the latest of them.
-    pub(super) fn refuses_all(&self, topic: &str, failed: &Failed) -> Failure {
-        self.rejection(Class::Fixable, "rejects all events", topic, failed)
+    pub(super) fn topic_rejects_all(&self, topic: &str, failed: &FailedDelivery) -> Failure {
+        self.rejection(FailureClass::Fixable, "rejects all events", topic, failed)
     }
 
-    fn rejection(&self, class: Class, verb_phrase: &str, topic: &str, failed: &Failed) -> Failure {
+    fn rejection(
+        &self,
+        class: FailureClass,
+        verb_phrase: &str,
+        topic: &str,
+        failed: &FailedDelivery,
+    ) -> Failure {
         let failure = |why: String| {
             Failure::new(class, format!("topic `{topic}` {verb_phrase}: {why}"))
                 .code(name(failed.code))
@@ -186,13 +192,13 @@ impl ErrorContext {
         let why = "the message key is null, but a compacted topic requires one (`cleanup.policy`)";
         failure(why.to_owned()).fix(format!(
             "set the route's `key` to a value that is never NULL, or turn off compaction: `{}`",
-            self.configure(topic, "cleanup.policy=delete")
+            self.alter_topic_command(topic, "cleanup.policy=delete")
         ))
     }
 
     /// Reports an event that must wait, because its topic has just rejected one that was no larger. The failure is
     /// transient, because this event may compress better.
-    pub(super) fn unsure(&self, topic: &str, size: usize) -> Failure {
+    pub(super) fn possibly_too_large(&self, topic: &str, size: usize) -> Failure {
         Failure::transient(format!(
             "an event of {size} bytes may exceed the size limit for topic `{topic}`, which just \
              rejected another event as too large"
@@ -200,9 +206,9 @@ impl ErrorContext {
         .code("maybe_too_large")
     }
 
-    /// Reports an event above [`MAX_REQUEST`], after the brokers did not answer a request of such a size. That does not
+    /// Reports an event above [`EVENT_HUBS_MAX_REQUEST_BYTES`], after the brokers did not answer a request of such a size. That does not
     /// prove that the event is too large, so the failure is transient and the event is never dropped.
-    pub(super) fn unanswered(&self, topic: &str, size: usize) -> Failure {
+    pub(super) fn large_request_unanswered(&self, topic: &str, size: usize) -> Failure {
         Failure::transient(format!(
             "an event of {size} bytes may exceed the request size limit of brokers `{}`, which did \
              not answer a large request for topic `{topic}`",
@@ -210,13 +216,18 @@ impl ErrorContext {
         ))
         .code("maybe_too_large")
         .fix(format!(
-            "Azure Event Hubs closes the connection above {MAX_REQUEST} bytes: use a tier with a \
+            "Azure Event Hubs closes the connection above {EVENT_HUBS_MAX_REQUEST_BYTES} bytes: use a tier with a \
              higher limit, or make the event smaller; on Kafka, check `socket.request.max.bytes`"
         ))
     }
 
     /// Reports an event that is routed to a partition that its topic does not have.
-    pub(super) fn partition(&self, topic: &str, partition: u32, partitions: usize) -> Failure {
+    pub(super) fn missing_partition(
+        &self,
+        topic: &str,
+        partition: u32,
+        partitions: usize,
+    ) -> Failure {
         let needed = (u64::from(partition) + 1).to_string();
         let alter = self
             .command("kafka-topics.sh", &["--alter", "--topic", topic, "--partitions", &needed]);
@@ -224,19 +235,20 @@ impl ErrorContext {
             "the event is routed to partition {partition}, but topic `{topic}` has only \
              {partitions} (numbered from 0)"
         );
-        Failure::new(Class::Poison, message).code("no_partition").fix(format!("`{alter}`"))
+        Failure::new(FailureClass::Poison, message).code("no_partition").fix(format!("`{alter}`"))
     }
 
     /// Explains an error code that prevents writes to a topic until an operator acts.
-    pub(super) fn topic(&self, topic: &str, code: Code) -> Failure {
+    pub(super) fn topic_failure(&self, topic: &str, code: Code) -> Failure {
         let (message, fix) = match code {
             Code::TopicAuthorizationFailed => (
                 format!("not authorized to write to topic `{topic}`"),
-                self.allow_on(topic, &["Write", "Describe"]),
+                self.topic_access_fix(topic, &["Write", "Describe"]),
             ),
-            _ if is_missing(code) => {
-                (format!("topic `{topic}` does not exist"), format!("`{}`", self.create(topic)))
-            }
+            _ if is_missing(code) => (
+                format!("topic `{topic}` does not exist"),
+                format!("`{}`", self.create_topic_command(topic)),
+            ),
             Code::UnsupportedForMessageFormat => (
                 format!("topic `{topic}` does not support the producer's record format"),
                 "remove `compression.type` from the sink's `properties`, or choose a codec that \
@@ -254,7 +266,10 @@ impl ErrorContext {
                     ),
                     format!(
                         "`{}`",
-                        self.configure(topic, &format!("{before}={unlimited},{after}={unlimited}"))
+                        self.alter_topic_command(
+                            topic,
+                            &format!("{before}={unlimited},{after}={unlimited}")
+                        )
                     ),
                 )
             }
@@ -268,7 +283,7 @@ impl ErrorContext {
     }
 
     /// Explains an error of the client or its connections, which concerns no single topic. `reason` is librdkafka's text.
-    pub(super) fn client(&self, code: Code, reason: &str) -> Failure {
+    pub(super) fn client_failure(&self, code: Code, reason: &str) -> Failure {
         let brokers = &self.brokers;
         let fixable = |what: &str, fix: &str| {
             Failure::fixable(format!("brokers `{brokers}` {what}: {reason}")).fix(fix)
@@ -314,7 +329,7 @@ impl ErrorContext {
                 let allow = if self.uses_iam {
                     allow_in_iam(&["IdempotentWrite"], "the cluster")
                 } else {
-                    self.add_acl(&["--operation", "IdempotentWrite", "--cluster"])
+                    self.add_acl_command(&["--operation", "IdempotentWrite", "--cluster"])
                 };
                 Failure::fixable("not authorized for idempotent writes").fix(allow)
             }
@@ -325,7 +340,7 @@ impl ErrorContext {
                 Failure::transient(format!("all brokers of `{brokers}` are unreachable"))
             }
             // A restarting broker causes the same messages, so the failure stays transient.
-            Code::BrokerTransportFailure if speaks_otherwise(reason) => {
+            Code::BrokerTransportFailure if suggests_protocol_mismatch(reason) => {
                 transient().fix("if this persists, check the port and `security.protocol`")
             }
             _ => transient(),
@@ -368,7 +383,7 @@ fn asks_for_certificate(reason: &str) -> bool {
 
 /// Whether librdkafka's text suggests a TLS client on a plaintext listener, or the reverse. Such a connection ends
 /// during the handshake or the first request.
-fn speaks_otherwise(reason: &str) -> bool {
+fn suggests_protocol_mismatch(reason: &str) -> bool {
     ["listener?", "in state SSL_HANDSHAKE", "in state APIVERSION_QUERY"]
         .iter()
         .any(|text| reason.contains(text))
@@ -377,7 +392,7 @@ fn speaks_otherwise(reason: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sink::pasted::{AWKWARD_NAMES, paste};
+    use crate::sink::pasted::{AWKWARD_NAMES, run_fix_commands};
     use crate::sink::{DeliveryId, Lane};
 
     #[test]
@@ -393,26 +408,26 @@ mod tests {
             let assert_fix_runs = |failure: Failure, tool: &str, arguments: &str| {
                 let line = format!("kafka-{tool}.sh --bootstrap-server @ {arguments}");
                 let words: Vec<_> = line.split(' ').map(|word| word.replace('@', name)).collect();
-                assert_eq!(paste(&failure), [words]);
+                assert_eq!(run_fix_commands(&failure), [words]);
             };
             assert_fix_runs(
-                context.topic(name, Code::UnknownTopic),
+                context.topic_failure(name, Code::UnknownTopic),
                 "topics",
                 "--create --topic @",
             );
-            let down = Failure::transient("no leader").fix(context.start_brokers(name));
+            let down = Failure::transient("no leader").fix(context.start_brokers_fix(name));
             assert_fix_runs(down, "topics", "--describe --topic @");
             // Partition 3 of a topic that has only one requires four partitions.
             assert_fix_runs(
-                context.partition(name, 3, 1),
+                context.missing_partition(name, 3, 1),
                 "topics",
                 "--alter --topic @ --partitions 4",
             );
 
             let add = "--add --allow-principal User:@ --operation";
-            let denied = context.topic(name, Code::TopicAuthorizationFailed);
+            let denied = context.topic_failure(name, Code::TopicAuthorizationFailed);
             assert_fix_runs(denied, "acls", &format!("{add} Write --operation Describe --topic @"));
-            let denied = context.client(Code::ClusterAuthorizationFailed, "");
+            let denied = context.client_failure(Code::ClusterAuthorizationFailed, "");
             assert_fix_runs(denied, "acls", &format!("{add} IdempotentWrite --cluster"));
 
             let alter = "--alter --entity-type topics --entity-name @ --add-config";
@@ -424,14 +439,15 @@ mod tests {
             let id = DeliveryId(0);
             let lane = Lane(0);
             let code = Code::InvalidRecord;
-            let keyless = Failed { id, lane, code, size: 8, has_key: false, may_be_written: false };
+            let keyless =
+                FailedDelivery { id, lane, code, size: 8, has_key: false, may_be_written: false };
             assert!(
                 context
-                    .refuses_all(name, &Failed { has_key: true, ..keyless })
+                    .topic_rejects_all(name, &FailedDelivery { has_key: true, ..keyless })
                     .known_fix()
                     .is_none()
             );
-            let compacted = context.refuses_all(name, &keyless);
+            let compacted = context.topic_rejects_all(name, &keyless);
             assert_fix_runs(compacted, "configs", &format!("{alter} cleanup.policy=delete"));
         }
     }
@@ -440,9 +456,9 @@ mod tests {
     fn fixes_for_msk_name_iam_actions() {
         let context = ErrorContext { uses_iam: true, has_token: true, ..ErrorContext::default() };
         for (failure, action) in [
-            (context.topic("t", Code::TopicAuthorizationFailed), "WriteData"),
-            (context.client(Code::ClusterAuthorizationFailed, ""), "WriteDataIdempotently"),
-            (context.client(Code::SaslAuthenticationFailed, ""), "Connect"),
+            (context.topic_failure("t", Code::TopicAuthorizationFailed), "WriteData"),
+            (context.client_failure(Code::ClusterAuthorizationFailed, ""), "WriteDataIdempotently"),
+            (context.client_failure(Code::SaslAuthenticationFailed, ""), "Connect"),
         ] {
             let fix = failure.known_fix().unwrap();
             assert!(fix.contains(&format!("`kafka-cluster:{action}`")), "{fix}");
@@ -457,13 +473,13 @@ mod tests {
         for uses_iam in [true, false] {
             let context = ErrorContext { uses_iam, has_token: true, ..ErrorContext::default() };
             for code in [Code::Authentication, Code::SaslAuthenticationFailed] {
-                let failure = context.client(code, reason);
-                assert_eq!(failure.class(), Class::Transient);
+                let failure = context.client_failure(code, reason);
+                assert_eq!(failure.class(), FailureClass::Transient);
                 assert!(failure.to_string().contains("rate of new connections"), "{failure}");
                 assert!(!failure.known_fix().unwrap().contains("policy"));
 
-                let denied = context.client(code, "[446c81dc]: Access denied");
-                assert_eq!(denied.class(), Class::Fixable);
+                let denied = context.client_failure(code, "[446c81dc]: Access denied");
+                assert_eq!(denied.class(), FailureClass::Fixable);
             }
         }
     }
@@ -475,13 +491,13 @@ mod tests {
 
     #[test]
     fn an_unsupported_format_is_fixed_in_the_configuration() {
-        let failure = ErrorContext::default().topic("t", Code::UnsupportedForMessageFormat);
-        assert_eq!(failure.class(), Class::Fixable);
+        let failure = ErrorContext::default().topic_failure("t", Code::UnsupportedForMessageFormat);
+        assert_eq!(failure.class(), FailureClass::Fixable);
         assert!(failure.known_fix().unwrap().contains("`compression.type`"));
     }
 
     #[test]
-    fn names_are_those_of_kafka() {
+    fn error_codes_have_the_names_that_kafka_uses() {
         assert_eq!(name(Code::NotEnoughReplicas), "NOT_ENOUGH_REPLICAS");
         assert_eq!(name(Code::TopicAuthorizationFailed), "TOPIC_AUTHORIZATION_FAILED");
         assert_eq!(name(Code::AllBrokersDown), "_ALL_BROKERS_DOWN");
@@ -490,13 +506,13 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_client_certificate_is_for_the_operator() {
+    fn a_missing_client_certificate_needs_an_operator() {
         let context = ErrorContext { brokers: "b:9093".to_owned(), ..ErrorContext::default() };
         let reason = "ssl://b:9093: SSL alert number 42 (after 5ms in state APIVERSION_QUERY)";
-        let failure = context.client(Code::BrokerTransportFailure, reason);
-        assert_eq!(failure.class(), Class::Fixable);
+        let failure = context.client_failure(Code::BrokerTransportFailure, reason);
+        assert_eq!(failure.class(), FailureClass::Fixable);
         let reason = "ssl://b:9093: Disconnected";
-        let failure = context.client(Code::BrokerTransportFailure, reason);
-        assert_eq!(failure.class(), Class::Transient);
+        let failure = context.client_failure(Code::BrokerTransportFailure, reason);
+        assert_eq!(failure.class(), FailureClass::Transient);
     }
 }

@@ -17,14 +17,14 @@ use super::pipelining::ProducerExpiry;
 use super::properties;
 use super::settings::{TopicSettings, number};
 use super::shared::Shared;
-use crate::primitives::backoff::Pauses;
+use crate::primitives::backoff::BackoffPolicy;
 
 /// How often to check whether the sink still exists, and is connected to the cluster.
 const SINK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How often to read the expiry, so that a lowered one or a new ACL needs no restart.
 const READ_INTERVAL: Duration = Duration::from_secs(5 * 60);
-const RETRY_BACKOFF: Pauses =
-    Pauses { first: Duration::from_secs(2), longest: Duration::from_secs(60) };
+const RETRY_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_secs(2), longest: Duration::from_secs(60) };
 /// A warning is logged if the expiry is still unknown after this many consecutive failures.
 const RETRIES_BEFORE_WARNING: u32 = 4;
 
@@ -37,7 +37,7 @@ pub(super) fn spawn(shared: &Arc<Shared>, stated_expiry: Option<Duration>) -> io
         sink: Arc::downgrade(shared),
         stated_expiry,
         retries: 0,
-        has_logged_remedies: false,
+        has_logged_advice: false,
     };
     thread::Builder::new().name("kafka-expiry".to_owned()).spawn(move || reader.run())?;
     Ok(())
@@ -50,7 +50,7 @@ struct ExpiryReader {
     /// How many consecutive readings have failed or were incomplete.
     retries: u32,
     /// Whether the advice on how to make the expiry known has been logged, which happens only once.
-    has_logged_remedies: bool,
+    has_logged_advice: bool,
 }
 
 /// The result of asking every broker once.
@@ -84,7 +84,7 @@ impl ExpiryReader {
 
     /// Requests the expiry from every broker. Returns `None` if the brokers cannot be listed, or the sink is gone.
     fn read(&self) -> Option<ExpiryReading> {
-        let admin = self.sink.upgrade()?.admin().ok()?;
+        let admin = self.sink.upgrade()?.create_admin_client().ok()?;
         let metadata = admin.metadata().ok()?;
         if metadata.brokers().is_empty() {
             return None;
@@ -108,8 +108,8 @@ impl ExpiryReader {
     /// Passes the expiry to the sink. Returns the delay before the next reading.
     fn on_reading(&mut self, shared: &Shared, reading: &ExpiryReading) -> Duration {
         let known = shared.learn_producer_expiry(reading.shortest);
-        if known == ProducerExpiry::Unknown && !self.has_logged_remedies {
-            self.has_logged_remedies = true;
+        if known == ProducerExpiry::Unknown && !self.has_logged_advice {
+            self.has_logged_advice = true;
             tracing::info!(
                 sink = %shared.name,
                 "sending one batch at a time per partition, which can lower throughput and add a round trip of latency, because no \
@@ -139,7 +139,7 @@ impl ExpiryReader {
     }
 
     fn next_backoff(&mut self) -> Duration {
-        let delay = RETRY_BACKOFF.after(self.retries);
+        let delay = RETRY_BACKOFF.jittered_delay(self.retries);
         self.retries += 1;
         delay
     }
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_transactional_setting_counts_only_without_the_one_for_producers() {
+    fn the_transactional_id_expiry_is_only_a_fallback() {
         let mut broker = TopicSettings::new();
         broker.insert("transactional.id.expiration.ms".to_owned(), "5".to_owned());
         assert_eq!(configured_expiry(&broker), Some(ProducerExpiry::AfterMs(5)));
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_denied_or_failed_request_assumes_nothing() {
+    fn a_denied_or_failed_request_leaves_the_expiry_unknown() {
         for (response, is_complete) in [(DENIED, true), (TIMED_OUT, false)] {
             let expected = ExpiryReading { shortest: ProducerExpiry::Unknown, is_complete };
             assert_eq!(ExpiryReading::new(&[response], None), expected);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_without_the_request_or_the_setting_has_the_default() {
+    fn the_default_applies_if_describe_configs_or_the_setting_is_unsupported() {
         let other_settings = TopicSettings::from([("num.partitions".to_owned(), "1".to_owned())]);
         let expected = ExpiryReading { shortest: ProducerExpiry::KAFKA_DEFAULT, is_complete: true };
         for response in [UNSUPPORTED, Ok(other_settings)] {

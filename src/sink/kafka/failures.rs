@@ -13,7 +13,7 @@ use crate::sink::{DeliveryId, Lane};
 
 /// One delivery that was reported as failed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Failed {
+pub(super) struct FailedDelivery {
     pub(super) id: DeliveryId,
     pub(super) lane: Lane,
     pub(super) code: Code,
@@ -24,10 +24,10 @@ pub(super) struct Failed {
     pub(super) may_be_written: bool,
 }
 
-impl Failed {
+impl FailedDelivery {
     /// Returns the topic's index in the sink's topic table.
     pub(super) fn topic(&self) -> u32 {
-        let (topic_index, _partition) = partition::parts(self.lane);
+        let (topic_index, _partition) = partition::topic_and_partition(self.lane);
         topic_index
     }
 
@@ -48,7 +48,7 @@ pub(super) type Suspects = BTreeMap<DeliveryId, Lane>;
 
 /// Removes an acknowledged event from the suspects, together with the earlier suspects of its lane. A lane is sent in
 /// order, so those will get no outcome: the relay has taken them out to wait behind a rejected event of their key.
-pub(super) fn clear(suspects: &mut Suspects, id: DeliveryId, lane: Lane) {
+pub(super) fn clear_suspects_up_to(suspects: &mut Suspects, id: DeliveryId, lane: Lane) {
     suspects.retain(|suspect, suspect_lane| *suspect > id || *suspect_lane != lane);
 }
 
@@ -56,14 +56,14 @@ pub(super) fn clear(suspects: &mut Suspects, id: DeliveryId, lane: Lane) {
 #[derive(Debug, Default)]
 pub(super) struct Diagnosis {
     /// The events that were rejected individually.
-    pub(super) culprits: Vec<Failed>,
+    pub(super) culprits: Vec<FailedDelivery>,
     /// The events of batches that were rejected as a whole.
     pub(super) suspects: Suspects,
     /// The topics that reported a size error, each with the size in bytes of its largest rejected batch of several
     /// events. The size is 0 if only single events were rejected.
     pub(super) too_large: BTreeMap<u32, usize>,
     /// The topics that reject all writes, each with its error code.
-    pub(super) closed: BTreeMap<u32, Code>,
+    pub(super) closed_topics: BTreeMap<u32, Code>,
     /// A failure that neither an event nor a topic is to blame for.
     pub(super) unexplained: Option<Code>,
     /// The error codes to count in the metrics. Those of culprits are left out, because the relay counts them.
@@ -72,9 +72,9 @@ pub(super) struct Diagnosis {
 
 impl Diagnosis {
     /// Attributes each failure of one producer to an event, a batch, a topic, or none of them.
-    pub(super) fn of(failures: &[Failed]) -> Self {
+    pub(super) fn of(failures: &[FailedDelivery]) -> Self {
         let mut diagnosis = Self::default();
-        let mut rejected_by_lane: BTreeMap<Lane, Vec<Failed>> = BTreeMap::new();
+        let mut rejected_by_lane: BTreeMap<Lane, Vec<FailedDelivery>> = BTreeMap::new();
         for failed in failures {
             match failed.code {
                 // The event is not at fault: it was purged, or shared a batch with an invalid record (KIP-467).
@@ -98,7 +98,7 @@ impl Diagnosis {
                 | Code::InvalidTopic
                 | Code::UnsupportedForMessageFormat
                 | Code::PolicyViolation => {
-                    diagnosis.closed.insert(failed.topic(), failed.code);
+                    diagnosis.closed_topics.insert(failed.topic(), failed.code);
                 }
                 // It is unknown whether the event was written.
                 _ => {
@@ -114,7 +114,7 @@ impl Diagnosis {
     }
 
     /// Records the rejected events of one lane: a single one as a culprit, or several as suspects.
-    fn add_rejected_batch(&mut self, batch: &[Failed]) {
+    fn add_rejected_batch(&mut self, batch: &[FailedDelivery]) {
         let mut size = 0;
         if let [only] = batch {
             self.culprits.push(*only);
@@ -133,13 +133,13 @@ impl Diagnosis {
     /// `is_closed` says that the topic with their index accepts no writes.
     ///
     /// The other suspects in a culprit's lane remain, because the batch may have held a second culprit.
-    pub(super) fn update(&self, suspects: &mut Suspects, is_closed: impl Fn(u32) -> bool) {
+    pub(super) fn update_suspects(&self, suspects: &mut Suspects, is_closed: impl Fn(u32) -> bool) {
         suspects.extend(&self.suspects);
         for culprit in &self.culprits {
             suspects.remove(&culprit.id);
         }
         suspects.retain(|_, lane| {
-            let (topic_index, _partition) = partition::parts(*lane);
+            let (topic_index, _partition) = partition::topic_and_partition(*lane);
             !is_closed(topic_index)
         });
     }
@@ -150,14 +150,14 @@ mod tests {
     use super::*;
 
     /// Returns a failed delivery of 100 bytes to a partition of topic 0.
-    fn failed(id: u64, partition: u32, code: Code) -> Failed {
+    fn failed(id: u64, partition: u32, code: Code) -> FailedDelivery {
         let id = DeliveryId(id);
         let lane = partition::lane(0, partition);
-        Failed { id, lane, code, size: 100, has_key: true, may_be_written: false }
+        FailedDelivery { id, lane, code, size: 100, has_key: true, may_be_written: false }
     }
 
     #[test]
-    fn a_batch_of_one_names_its_culprit() {
+    fn the_only_rejected_event_of_a_partition_is_the_culprit() {
         let diagnosis = Diagnosis::of(&[
             failed(7, 1, Code::MessageSizeTooLarge),
             failed(9, 1, Code::PurgeQueue),
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_of_several_names_none() {
+    fn several_rejected_events_of_a_partition_are_suspects() {
         let diagnosis = Diagnosis::of(&[
             failed(1, 0, Code::MessageSizeTooLarge),
             failed(2, 0, Code::MessageSizeTooLarge),
@@ -183,10 +183,10 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_time_is_that_of_one_event() {
+    fn an_invalid_timestamp_blames_the_event_and_not_the_topic() {
         let innocent = failed(2, 0, Code::InvalidDifferentRecord);
         let diagnosis = Diagnosis::of(&[failed(1, 0, Code::InvalidTimestamp), innocent]);
-        assert!(diagnosis.culprits.len() == 1 && diagnosis.closed.is_empty());
+        assert!(diagnosis.culprits.len() == 1 && diagnosis.closed_topics.is_empty());
     }
 
     #[test]
@@ -194,33 +194,34 @@ mod tests {
         for code in [Code::TopicAuthorizationFailed, Code::UnsupportedForMessageFormat] {
             let diagnosis = Diagnosis::of(&[failed(1, 0, code)]);
             assert!(diagnosis.culprits.is_empty() && diagnosis.unexplained.is_none());
-            assert_eq!(diagnosis.closed.len(), 1);
+            assert_eq!(diagnosis.closed_topics.len(), 1);
         }
     }
 
     #[test]
-    fn suspects_are_cleared_by_what_is_acknowledged_in_their_lane() {
+    fn suspects_are_removed_by_a_rejection_an_acknowledgement_or_a_closed_topic() {
         let mut suspects = Suspects::default();
         // Each suspect has a delivery ID, and the topic and partition of its lane.
         let batch = [(1, (0, 0)), (2, (0, 0)), (3, (0, 1)), (4, (1, 0))];
         let lane = |(topic, partition)| partition::lane(topic, partition);
         let rejected = batch.map(|(id, place)| (DeliveryId(id), lane(place))).into();
-        Diagnosis { suspects: rejected, ..Diagnosis::default() }.update(&mut suspects, |_| false);
+        Diagnosis { suspects: rejected, ..Diagnosis::default() }
+            .update_suspects(&mut suspects, |_| false);
         let remaining = |suspects: &Suspects| Vec::from_iter(suspects.keys().map(|id| id.0));
 
         // A culprit is no longer a suspect.
         let culprits = vec![failed(1, 0, Code::InvalidRecord)];
-        Diagnosis { culprits, ..Diagnosis::default() }.update(&mut suspects, |_| false);
+        Diagnosis { culprits, ..Diagnosis::default() }.update_suspects(&mut suspects, |_| false);
         assert_eq!(remaining(&suspects), [2, 3, 4]);
 
         // An acknowledgement clears the suspects of its lane, up to its own ID.
-        clear(&mut suspects, DeliveryId(9), lane((0, 0)));
+        clear_suspects_up_to(&mut suspects, DeliveryId(9), lane((0, 0)));
         assert_eq!(remaining(&suspects), [3, 4], "the second has left its lane with the first");
-        clear(&mut suspects, DeliveryId(3), lane((0, 1)));
+        clear_suspects_up_to(&mut suspects, DeliveryId(3), lane((0, 1)));
         assert_eq!(remaining(&suspects), [4]);
 
         // Closing topic 1 clears the last suspect.
-        Diagnosis::default().update(&mut suspects, |topic| topic == 1);
+        Diagnosis::default().update_suspects(&mut suspects, |topic| topic == 1);
         assert!(suspects.is_empty());
     }
 }

@@ -30,7 +30,7 @@ const ISOLATION_TIMEOUT: Duration = PROGRESS_TIMEOUT;
 const SERVED_WAIT_MAX_AGE: Duration = PROGRESS_TIMEOUT;
 /// A partition is assumed to be queueing behind others of its leader for up to this multiple of the longest wait among
 /// the partitions that the leader has recently served.
-const MAX_QUEUE_ROUNDS: u32 = 4;
+const MAX_QUEUE_WAIT_FACTOR: u32 = 4;
 /// Lookups may fail for this long before the cluster is reported as unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 const LOOKUP_BACKOFF: Duration = Duration::from_secs(1);
@@ -377,7 +377,7 @@ impl BrokerActivity {
     /// The longest wait that the queue of requests to this broker can explain.
     fn max_queue_wait(&self) -> Duration {
         let longest = self.served_waits.last_key_value().map_or(0, |(seconds, _)| *seconds);
-        Duration::from_secs(longest) * MAX_QUEUE_ROUNDS
+        Duration::from_secs(longest) * MAX_QUEUE_WAIT_FACTOR
     }
 
     fn is_throttled(&self, now: Instant) -> bool {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::failures::Failed;
+use super::failures::FailedDelivery;
 use super::pipelining::RecordSummary;
 use crate::routing::RoutedEvent;
 use crate::sink::Lane;
@@ -21,8 +21,15 @@ pub(super) struct HeldRecord {
 
 impl HeldRecord {
     /// Describes this event as a failed delivery. It was never transmitted, so the broker cannot have written it.
-    pub(super) fn failure(&self, lane: Lane, record: RecordSummary, code: Code) -> Failed {
+    pub(super) fn failure(&self, lane: Lane, record: RecordSummary, code: Code) -> FailedDelivery {
         let has_key = self.event.key.is_some();
-        Failed { id: record.id, lane, code, size: record.size, has_key, may_be_written: false }
+        FailedDelivery {
+            id: record.id,
+            lane,
+            code,
+            size: record.size,
+            has_key,
+            may_be_written: false,
+        }
     }
 }

@@ -15,7 +15,7 @@ use std::{io, thread};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::Producer as _;
 
-use super::admin::{Admin, Lookup, PATIENCE, look};
+use super::admin::{ADMIN_TIMEOUT, Admin, Lookup, look_up_topic};
 use super::error;
 use super::producer::Producer;
 use super::settings::TopicSettings;
@@ -47,7 +47,7 @@ pub(super) struct LookupResult {
 /// Looks up the topics in turn on a new thread, and unparks the calling thread for each answer and at the end. It stops at the
 /// first lookup that no broker answers, because the others would time out too. With `test_new_client`, it then tests
 /// whether a broker answers a new client, which would show that only the producer is disconnected.
-pub(super) fn inspect(
+pub(super) fn spawn_lookups(
     shared: &Arc<Shared>,
     producer: &Arc<Producer>,
     topics: Vec<Arc<Topic>>,
@@ -69,13 +69,13 @@ pub(super) fn inspect(
             // the remaining lookups again.
             let Some(producer) = producer.upgrade() else { break };
             let known = prefetched.remove(&*topic.name);
-            let mut answer = LookupResult::new(&shared, topic, known, &producer, &admins);
+            let mut answer = LookupResult::fetch(&shared, topic, known, &producer, &admins);
             shared.identify_cluster(producer.client());
 
             let is_unanswered = answer.found.is_err();
             answer.others_answered = test_new_client
                 && is_unanswered
-                && shared.admin().is_ok_and(|it| it.knows_brokers());
+                && shared.create_admin_client().is_ok_and(|it| it.reaches_cluster());
             if answers.send(answer).is_err() || is_unanswered {
                 break;
             }
@@ -97,7 +97,7 @@ fn prefetch_reactivated(
     let reactivated = topics.iter().filter(|topic| topic.gate() == Gate::Stale).count();
     if reactivated > MAX_SEPARATE_REACTIVATIONS
         && let Some(producer) = producer.upgrade()
-        && let Ok(metadata) = producer.client().fetch_metadata(None, PATIENCE)
+        && let Ok(metadata) = producer.client().fetch_metadata(None, ADMIN_TIMEOUT)
     {
         let found = metadata.topics().iter();
         return found.map(|topic| (topic.name().to_owned(), Lookup::of(topic))).collect();
@@ -117,7 +117,7 @@ struct LookupAdmins {
 impl LookupResult {
     /// Looks up a topic unless its metadata was `prefetched`, creates it if it is missing and that is safe, and reads its
     /// settings if they are needed.
-    fn new(
+    fn fetch(
         shared: &Shared,
         topic: Arc<Topic>,
         prefetched: Option<Lookup>,
@@ -129,7 +129,7 @@ impl LookupResult {
             let was_stalled = state.tracker.stall.is_some();
             let needs_settings = was_stalled
                 || !state.suspended_partitions.is_empty()
-                || state.limit.was_ever_exceeded();
+                || state.size_limit.was_ever_exceeded();
             (state.tracker.gate, was_stalled, needs_settings)
         };
         let is_producer_busy = was_stalled || shared.is_throttled.load(Ordering::Relaxed);
@@ -138,7 +138,7 @@ impl LookupResult {
         // it, and a new topic would accept them starting from any sequence number, which could reorder them.
         let may_create = matches!(gate, Gate::Unknown | Gate::Closed);
         let admin = if may_create {
-            admins.creating.get_or_init(|| shared.admin().ok()).as_ref()
+            admins.creating.get_or_init(|| shared.create_admin_client().ok()).as_ref()
         } else if needs_settings || is_producer_busy {
             admins.reading.get_or_init(|| shared.admin_without_auto_creation().ok()).as_ref()
         } else {
@@ -150,8 +150,10 @@ impl LookupResult {
             (Some(found), _) => Ok(found),
             // A broker answers the requests of a connection in order. A lookup behind stalled deliveries would time out, and the
             // broker would seem unreachable.
-            (None, Some(admin)) if is_producer_busy => look(admin.client.inner(), &topic.name),
-            _ => look(producer.client(), &topic.name),
+            (None, Some(admin)) if is_producer_busy => {
+                look_up_topic(admin.client.inner(), &topic.name)
+            }
+            _ => look_up_topic(producer.client(), &topic.name),
         };
 
         let found = match admin {
@@ -191,12 +193,12 @@ pub(super) fn probe(
     let driver = thread::current();
 
     let request_metadata = move || {
-        let result = match producer.client().fetch_metadata(None, PATIENCE) {
+        let result = match producer.client().fetch_metadata(None, ADMIN_TIMEOUT) {
             Ok(_) => ProbeResult::Answered,
             Err(cause) => ProbeResult::Failed {
                 code: error::code(&cause),
                 others_answered: test_new_client
-                    && shared.admin().is_ok_and(|it| it.knows_brokers()),
+                    && shared.create_admin_client().is_ok_and(|it| it.reaches_cluster()),
             },
         };
         shared.identify_cluster(producer.client());

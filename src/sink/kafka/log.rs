@@ -18,32 +18,32 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 pub use self::sample::{SampleRange, WholeRecord};
-use super::admin::Quiet;
-use super::cluster::{ErrorContext, blocking};
+use super::admin::QuietContext;
+use super::cluster::{ErrorContext, run_blocking};
 use super::identity::ClusterIdentity;
 use super::{error, partition, properties};
 use crate::config::KafkaConfig;
 use crate::primitives::failure::Failure;
 
 /// The timeout of one request for metadata or offsets.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A read fails if it receives nothing for this long.
-const SILENCE: Duration = Duration::from_secs(60);
+const READ_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The most records that are passed to the caller at once.
-const BATCH: usize = 1000;
+const MAX_BATCH_RECORDS: usize = 1000;
 
 /// How many batches may be read ahead of the caller.
 const MAX_QUEUED_BATCHES: usize = 4;
 
-impl ConsumerContext for Quiet {}
+impl ConsumerContext for QuietContext {}
 
 /// A reader for the topics of one cluster, with the metadata that it fetched when it connected.
 #[derive(Clone, Debug)]
 pub struct TopicLogs {
     properties: ClientConfig,
-    site: ErrorContext,
+    error_context: ErrorContext,
     cluster: Option<ClusterIdentity>,
     /// How many partitions each topic has.
     partitions: HashMap<String, u32>,
@@ -58,7 +58,7 @@ pub struct PartitionSpan {
     pub end: i64,
     /// Whether records of the requested period may have been deleted: the span starts at the partition's oldest remaining
     /// record, and that is not at offset 0.
-    pub is_cut: bool,
+    pub is_truncated: bool,
 }
 
 /// The parts of a record that identify its event. The value is left out.
@@ -72,7 +72,7 @@ pub struct TopicRecord {
     /// The event's ID, from the first of [`WantedHeaders::ids`] that the record has.
     pub id: Option<Vec<u8>>,
     /// The values of [`WantedHeaders::extra`], in the same order. A missing header is `None`.
-    pub marks: Vec<Option<String>>,
+    pub extra_headers: Vec<Option<String>>,
 }
 
 /// The names of the headers to extract from each record.
@@ -81,7 +81,7 @@ pub struct WantedHeaders {
     /// The headers that can carry the event's ID, in order of preference.
     pub ids: Vec<String>,
     /// Further headers to return as text, such as the one that the relay adds to resent events.
-    pub marks: Vec<&'static str>,
+    pub extra: Vec<&'static str>,
 }
 
 impl TopicLogs {
@@ -90,7 +90,7 @@ impl TopicLogs {
     /// # Errors
     ///
     /// Fails if a property is invalid, or no broker answers.
-    pub async fn find(config: &KafkaConfig, client_id: &str) -> Result<Self, Failure> {
+    pub async fn connect(config: &KafkaConfig, client_id: &str) -> Result<Self, Failure> {
         let forbid_auto_creation = true;
         let mut properties = properties::client(config, client_id, forbid_auto_creation);
         properties
@@ -105,10 +105,10 @@ impl TopicLogs {
             .set("queued.max.messages.kbytes", "16384");
 
         let error_context = ErrorContext::of(config);
-        blocking(move || {
+        run_blocking(move || {
             let client = consumer(&properties)?;
-            let metadata = client.fetch_metadata(None, PATIENCE);
-            let metadata = metadata.map_err(|error| silent(&error_context, &error))?;
+            let metadata = client.fetch_metadata(None, REQUEST_TIMEOUT);
+            let metadata = metadata.map_err(|error| no_response(&error_context, &error))?;
             let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
             let topics = metadata.topics().iter();
             let partitions =
@@ -116,7 +116,7 @@ impl TopicLogs {
             // The metadata response has already supplied the ID, so there is no need to wait.
             let cluster_id = client.client().fetch_cluster_id(Duration::ZERO);
             let cluster = cluster_id.map(|id| ClusterIdentity::new(id, &error_context.brokers));
-            Ok(Self { properties, site: error_context, cluster, partitions })
+            Ok(Self { properties, error_context, cluster, partitions })
         })
         .await
     }
@@ -150,24 +150,25 @@ impl TopicLogs {
     ) -> Result<Vec<PartitionSpan>, Failure> {
         let this = self.clone();
         let topic = topic.to_owned();
-        blocking(move || {
+        run_blocking(move || {
             let client = consumer(&this.properties)?;
-            let spans = this.ask_spans(&client, &topic, since);
+            let spans = this.fetch_spans(&client, &topic, since);
             spans.map_err(|error| this.unreadable(&topic, error::code(&error)))
         })
         .await
     }
 
-    fn ask_spans(
+    fn fetch_spans(
         &self,
-        client: &BaseConsumer<Quiet>,
+        client: &BaseConsumer<QuietContext>,
         topic: &str,
         since: Option<i64>,
     ) -> Result<Vec<PartitionSpan>, KafkaError> {
         let mut spans = Vec::new();
         for partition in 0..self.partitions(topic) {
-            let (start, end) = client.fetch_watermarks(topic, partition.cast_signed(), PATIENCE)?;
-            spans.push(PartitionSpan { partition, start, end, is_cut: start > 0 });
+            let (start, end) =
+                client.fetch_watermarks(topic, partition.cast_signed(), REQUEST_TIMEOUT)?;
+            spans.push(PartitionSpan { partition, start, end, is_truncated: start > 0 });
         }
 
         let Some(since) = since else { return Ok(spans) };
@@ -175,7 +176,7 @@ impl TopicLogs {
         for (span, first) in spans.iter_mut().zip(firsts) {
             // If an earlier record remains, no record of the requested period was deleted.
             if first > span.start {
-                span.is_cut = false;
+                span.is_truncated = false;
             }
             span.start = first;
         }
@@ -215,7 +216,7 @@ impl TopicLogs {
         let mut batch = Vec::new();
         self.each_message(&consumer(&self.properties)?, topic, spans, |message| {
             batch.push(TopicRecord::of(message, headers));
-            if batch.len() < BATCH {
+            if batch.len() < MAX_BATCH_RECORDS {
                 return true;
             }
             send_batch(std::mem::take(&mut batch))
@@ -228,7 +229,7 @@ impl TopicLogs {
     /// client can read each topic only once.
     fn each_message(
         &self,
-        client: &BaseConsumer<Quiet>,
+        client: &BaseConsumer<QuietContext>,
         topic: &str,
         spans: &[PartitionSpan],
         mut on_message: impl FnMut(&BorrowedMessage<'_>) -> bool,
@@ -261,8 +262,10 @@ impl TopicLogs {
                 }
                 // A span can end with a transaction marker, which is never delivered as a message.
                 Some(Err(KafkaError::PartitionEOF(partition))) => (partition.cast_unsigned(), true),
-                Some(Err(error)) if is_lasting(error::code(&error)) => return Err(failed(&error)),
-                Some(Err(_)) | None if last_progress.elapsed() < SILENCE => continue,
+                Some(Err(error)) if is_permanent(error::code(&error)) => {
+                    return Err(failed(&error));
+                }
+                Some(Err(_)) | None if last_progress.elapsed() < READ_IDLE_TIMEOUT => continue,
                 Some(Err(error)) => return Err(failed(&error)),
                 None => return Err(self.unreadable(topic, Code::OperationTimedOut)),
             };
@@ -281,7 +284,7 @@ impl TopicLogs {
     fn unreadable(&self, topic: &str, code: Code) -> Failure {
         let failure = match code {
             Code::TopicAuthorizationFailed => {
-                let allow = self.site.allow_on(topic, &["Read", "Describe"]);
+                let allow = self.error_context.topic_access_fix(topic, &["Read", "Describe"]);
                 Failure::fixable(format!("not authorized to read topic `{topic}`")).fix(allow)
             }
             _ => Failure::transient(format!("topic `{topic}` cannot be read: {code}")),
@@ -303,14 +306,14 @@ impl TopicRecord {
             time: message.timestamp().to_millis(),
             key: message.key().map(<[u8]>::to_vec),
             id: wanted.ids.iter().find_map(|name| header(name)).map(<[u8]>::to_vec),
-            marks: wanted.marks.iter().map(text).collect(),
+            extra_headers: wanted.extra.iter().map(text).collect(),
         }
     }
 }
 
 /// Returns for each span the offset of its first record at or after `time_ms`, or its end if it has no such record.
 fn first_offsets(
-    client: &BaseConsumer<Quiet>,
+    client: &BaseConsumer<QuietContext>,
     topic: &str,
     spans: &[PartitionSpan],
     time_ms: i64,
@@ -328,7 +331,7 @@ fn first_offsets(
             Offset::Offset(time_ms.max(0)),
         )?;
     }
-    let found = client.offsets_for_times(wanted, PATIENCE)?;
+    let found = client.offsets_for_times(wanted, REQUEST_TIMEOUT)?;
 
     let first_offset = |span: &PartitionSpan| {
         let partition = found.find_partition(topic, span.partition.cast_signed());
@@ -340,12 +343,12 @@ fn first_offsets(
     Ok(spans.iter().map(first_offset).collect())
 }
 
-fn consumer(properties: &ClientConfig) -> Result<BaseConsumer<Quiet>, Failure> {
-    BaseConsumer::from_config_and_context(properties, Quiet)
-        .map_err(|error| error::creation(&error))
+fn consumer(properties: &ClientConfig) -> Result<BaseConsumer<QuietContext>, Failure> {
+    BaseConsumer::from_config_and_context(properties, QuietContext)
+        .map_err(|error| error::client_creation_failed(&error))
 }
 
-fn silent(error_context: &ErrorContext, error: &KafkaError) -> Failure {
+fn no_response(error_context: &ErrorContext, error: &KafkaError) -> Failure {
     let code = error::code(error);
     Failure::transient(format!("brokers `{}` are not responding: {code}", error_context.brokers))
         .code(error::name(code))
@@ -353,7 +356,7 @@ fn silent(error_context: &ErrorContext, error: &KafkaError) -> Failure {
 
 /// Whether a consumer error ends the read. librdkafka retries after all others. Denied access to the consumer group is
 /// harmless, because no group is used.
-fn is_lasting(code: Code) -> bool {
+fn is_permanent(code: Code) -> bool {
     matches!(code, Code::TopicAuthorizationFailed | Code::UnknownPartition)
         || error::is_missing(code)
 }

@@ -18,17 +18,18 @@ use tokio::time::sleep;
 use super::token::{self, Token};
 use crate::config::{KafkaConfig, PasswordSource, Secret};
 use crate::net::password;
-use crate::primitives::backoff::Pauses;
+use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 
 /// The fraction of a token's lifetime after which it is renewed.
-const RENEW_AT: f64 = 0.75;
+const RENEWAL_LIFETIME_FRACTION: f64 = 0.75;
 
 /// The backoff after a failure to obtain a token. Its first delay is also the shortest time between two renewals.
-const RETRY: Pauses = Pauses { first: Duration::from_secs(2), longest: Duration::from_secs(60) };
+const TOKEN_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_secs(2), longest: Duration::from_secs(60) };
 
 /// How often the password file is checked for a change.
-const LOOK: Duration = Duration::from_secs(2);
+const PASSWORD_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
 enum Login {
@@ -37,41 +38,43 @@ enum Login {
 }
 
 /// A handle to the task that keeps a sink's credentials up to date. Dropping it ends the task.
-pub(super) struct Renewal {
-    newest: watch::Receiver<Newest>,
+pub(super) struct LoginRenewal {
+    newest: watch::Receiver<LatestLogin>,
     task: AbortHandle,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Newest {
+pub(super) struct LatestLogin {
     /// This is `None` until the first token is obtained, or the password first changes.
     login: Option<Login>,
     /// Why the last attempt to obtain a token failed, if it did.
     failure: Option<Failure>,
 }
 
-impl Drop for Renewal {
+impl Drop for LoginRenewal {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Renewal {
+impl LoginRenewal {
     /// Starts the task, or returns `None` if the sink has neither tokens nor a password file. `sink` is its name, for logs.
     pub(super) fn start(config: &KafkaConfig, sink: &str) -> Option<Self> {
-        let (sender, newest) = watch::channel(Newest::default());
+        let (sender, newest) = watch::channel(LatestLogin::default());
         let config = config.clone();
         let sink = sink.to_owned();
         let task = match (&config.tokens, &config.password_file) {
-            (Some(_), _) => tokio::spawn(renew(config, sink, sender)),
-            (None, Some(file)) => tokio::spawn(follow(file.clone(), config, sink, sender)),
+            (Some(_), _) => tokio::spawn(renew_tokens(config, sink, sender)),
+            (None, Some(file)) => {
+                tokio::spawn(watch_password_file(file.clone(), config, sink, sender))
+            }
             (None, None) => return None,
         };
         Some(Self { newest, task: task.abort_handle() })
     }
 
     /// Returns a receiver on which one client can watch for new credentials.
-    pub(super) fn follow(&self) -> watch::Receiver<Newest> {
+    pub(super) fn subscribe(&self) -> watch::Receiver<LatestLogin> {
         self.newest.clone()
     }
 
@@ -88,11 +91,11 @@ impl Renewal {
     }
 }
 
-impl Newest {
+impl LatestLogin {
     /// Makes the client use these credentials for its next authentication.
-    pub(super) fn hand_to(&self, client: &Client<impl ClientContext>) {
+    pub(super) fn apply_to(&self, client: &Client<impl ClientContext>) {
         match &self.login {
-            Some(Login::Token(token)) => token.hand_to(client),
+            Some(Login::Token(token)) => token.apply_to(client),
             Some(Login::Password { username, password }) => {
                 set_password(client, username, password);
             }
@@ -101,7 +104,7 @@ impl Newest {
     }
 }
 
-async fn renew(config: KafkaConfig, sink: String, newest: watch::Sender<Newest>) {
+async fn renew_tokens(config: KafkaConfig, sink: String, newest: watch::Sender<LatestLogin>) {
     let mut failed_attempts = 0;
     loop {
         let delay = match token::get(&config).await {
@@ -111,15 +114,16 @@ async fn renew(config: KafkaConfig, sink: String, newest: watch::Sender<Newest>)
                 failed_attempts = 0;
                 let lifetime = token.expires.duration_since(SystemTime::now()).unwrap_or_default();
                 tracing::debug!(%sink, seconds = lifetime.as_secs(), "obtained a new Kafka token");
-                newest.send_replace(Newest { login: Some(Login::Token(token)), failure: None });
-                lifetime.mul_f64(RENEW_AT).max(RETRY.first)
+                newest
+                    .send_replace(LatestLogin { login: Some(Login::Token(token)), failure: None });
+                lifetime.mul_f64(RENEWAL_LIFETIME_FRACTION).max(TOKEN_BACKOFF.first)
             }
             Err(failure) => {
                 let fix = failure.known_fix().unwrap_or_default();
                 tracing::warn!(%sink, %failure, fix, "cannot refresh the Kafka token; retrying");
                 newest.send_modify(|newest| newest.failure = Some(failure));
                 failed_attempts += 1;
-                RETRY.after(failed_attempts - 1)
+                TOKEN_BACKOFF.jittered_delay(failed_attempts - 1)
             }
         };
         sleep(delay).await;
@@ -127,20 +131,25 @@ async fn renew(config: KafkaConfig, sink: String, newest: watch::Sender<Newest>)
 }
 
 /// Rereads the file behind `sasl.password`, and sends each new password. Clients get the first one from their properties.
-async fn follow(file: PathBuf, config: KafkaConfig, sink: String, newest: watch::Sender<Newest>) {
+async fn watch_password_file(
+    file: PathBuf,
+    config: KafkaConfig,
+    sink: String,
+    newest: watch::Sender<LatestLogin>,
+) {
     let source = PasswordSource::File(file);
     let property = |name: &str| config.properties.get(name);
     let username = property("sasl.username").map_or("", Secret::expose);
     let mut last = property("sasl.password").cloned();
     loop {
-        sleep(LOOK).await;
+        sleep(PASSWORD_CHECK_INTERVAL).await;
         // A file that cannot be read is probably being replaced, so the current password stays in use.
-        let Ok(password) = password::wait_for(&source, "sasl").await else { continue };
+        let Ok(password) = password::look_up_async(&source, "sasl").await else { continue };
         if last.as_ref() != Some(&password) {
             tracing::info!(%sink, "the Kafka password changed; new connections will use it");
             last = Some(password.clone());
             let login = Some(Login::Password { username: username.to_owned(), password });
-            newest.send_replace(Newest { login, failure: None });
+            newest.send_replace(LatestLogin { login, failure: None });
         }
     }
 }

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::block::Until;
 use super::health::ProducerHealth;
-use super::inspector::{LookupResult, ProbeResult, inspect, probe};
+use super::inspector::{LookupResult, ProbeResult, probe, spawn_lookups};
 use super::monitor::{
     ClientState, FailedLookup, MonitorAction, RECHECK_INTERVAL, TopicAnswer, TopicMonitor,
 };
@@ -54,7 +54,7 @@ pub(super) struct MonitorShell {
     active_topics: BTreeMap<u32, Arc<Topic>>,
     /// When to search for due lookups next.
     next_scan: Instant,
-    next_retirement: Instant,
+    next_retirement_check: Instant,
     /// When the progress of the partitions was last sampled.
     observed_at: Instant,
     /// Receives the result of the running probe. Without active topics, nothing else shows that the brokers are back.
@@ -79,12 +79,14 @@ impl MonitorShell {
             topic.lock().usage = TopicUsage::Literal;
         }
 
-        let refresh_interval =
-            match properties::number::<u64>(&shared.client, "topic.metadata.refresh.interval.ms") {
-                None | Some(0) => DEFAULT_REFRESH_INTERVAL,
-                Some(millis) => Duration::from_millis(millis),
-            };
-        let socket_timeout = properties::socket_timeout(&shared.client);
+        let refresh_interval = match properties::number::<u64>(
+            &shared.client_properties,
+            "topic.metadata.refresh.interval.ms",
+        ) {
+            None | Some(0) => DEFAULT_REFRESH_INTERVAL,
+            Some(millis) => Duration::from_millis(millis),
+        };
+        let socket_timeout = properties::socket_timeout(&shared.client_properties);
         Self {
             monitor: TopicMonitor::new(
                 shared.error_context.clone(),
@@ -93,7 +95,7 @@ impl MonitorShell {
             ),
             active_topics: BTreeMap::new(),
             next_scan: Instant::now(),
-            next_retirement: Instant::now(),
+            next_retirement_check: Instant::now(),
             observed_at: Instant::now(),
             probe: None,
             answers: None,
@@ -143,10 +145,10 @@ impl MonitorShell {
     /// Retires idle topics, once per observation interval. The caller must keep the relay from sending meanwhile.
     pub(super) fn retire_idle_topics(&mut self) {
         let now = Instant::now();
-        if now < self.next_retirement {
+        if now < self.next_retirement_check {
             return;
         }
-        self.next_retirement = now + OBSERVATION_INTERVAL;
+        self.next_retirement_check = now + OBSERVATION_INTERVAL;
 
         self.monitor.set_unconfirmed_age(*self.shared.unconfirmed_age.lock());
         let is_connected = self.shared.mailbox.is_connected();
@@ -189,7 +191,7 @@ impl MonitorShell {
     }
 
     /// Stops accepting events for a topic that has rejected a write with `code`, until a lookup opens it again.
-    pub(super) fn close(&mut self, topic: &Topic, code: Code) {
+    pub(super) fn close_topic(&mut self, topic: &Topic, code: Code) {
         topic.update(|topic| self.monitor.close(topic, code, Instant::now()));
         self.perform_actions();
     }
@@ -274,7 +276,7 @@ impl MonitorShell {
         }
         // After a long outage, a failed request is repeated with a new client, in case only the producer is disconnected.
         let cross_check_with_new_client = self.monitor.health.is_unreachable(now);
-        match inspect(&self.shared, &producers.first, due, cross_check_with_new_client) {
+        match spawn_lookups(&self.shared, &producers.first, due, cross_check_with_new_client) {
             Ok(answers) => Some(answers),
             Err(error) => {
                 let failure = Failure::transient("cannot start a thread").cause(error);
@@ -317,7 +319,7 @@ impl MonitorShell {
     fn receive_reactivation_answers(&mut self, producers: &Producers) {
         while let Some(answers) = &self.reactivation_answers {
             match answers.try_recv() {
-                Ok(answer) => self.pass_answer(answer, producers),
+                Ok(answer) => self.handle_lookup_result(answer, producers),
                 Err(TryRecvError::Empty) => return,
                 Err(TryRecvError::Disconnected) => {
                     self.reactivation_answers = None;
@@ -333,13 +335,13 @@ impl MonitorShell {
                 Ok(answer) if answer.was_stalled && answer.found.is_ok() => {
                     self.deferred_answers.push(answer);
                 }
-                Ok(answer) => self.pass_answer(answer, producers),
+                Ok(answer) => self.handle_lookup_result(answer, producers),
                 Err(TryRecvError::Empty) => return,
                 Err(TryRecvError::Disconnected) => {
                     self.answers = None;
                     self.next_scan = Instant::now();
                     for answer in mem::take(&mut self.deferred_answers) {
-                        self.pass_answer(answer, producers);
+                        self.handle_lookup_result(answer, producers);
                     }
                 }
             }
@@ -347,7 +349,7 @@ impl MonitorShell {
     }
 
     /// Gives the result of one lookup to the monitor, and carries out the resulting actions.
-    fn pass_answer(&mut self, answer: LookupResult, producers: &Producers) {
+    fn handle_lookup_result(&mut self, answer: LookupResult, producers: &Producers) {
         let LookupResult {
             topic,
             gate,
@@ -369,7 +371,7 @@ impl MonitorShell {
                 topic.update(|topic| self.monitor.on_topic_answer(topic, &answer, &client, now));
                 // A deleted topic still accepts events until it is retired, so make the retirement check due now.
                 if topic.lock().usage == TopicUsage::Deleted {
-                    self.next_retirement = now;
+                    self.next_retirement_check = now;
                 }
             }
             Err(code) => {
@@ -407,7 +409,7 @@ impl MonitorShell {
                 MonitorAction::Retire(index) => {
                     self.active_topics.remove(&index);
                 }
-                MonitorAction::MarkConnected => self.shared.connected(),
+                MonitorAction::MarkConnected => self.shared.mark_connected(),
                 MonitorAction::MarkDisconnected => self.shared.mailbox.set_connected(false),
                 MonitorAction::LogPartitionChange { topic, from, to } => {
                     tracing::warn!(
@@ -422,7 +424,7 @@ impl MonitorShell {
     /// Sends `announcements`, the reports that tell the relay that a topic's partitions are known and accept events.
     fn announce(&self, topic_index: u32, announcements: Vec<Report>) {
         let topics = self.shared.topics();
-        let Some(topic) = topics.at(topic_index) else { return };
+        let Some(topic) = topics.by_index(topic_index) else { return };
         self.shared.mailbox.put_all_numbered(announcements, |number| {
             // Remember the sequence number of the first announcement of the current partition count. Once the relay has
             // taken that report from the mailbox, it knows the count.

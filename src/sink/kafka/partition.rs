@@ -9,7 +9,7 @@
 use crate::sink::Lane;
 
 /// The placeholder for the partition number while a topic's partition count is unknown.
-const UNKNOWN: u32 = u32::MAX;
+const UNKNOWN_PARTITION: u32 = u32::MAX;
 
 /// Returns the partition of `key`, as Java's `DefaultPartitioner` computes it:
 /// `toPositive(murmur2(key)) % partition_count`.
@@ -24,11 +24,11 @@ pub(super) fn lane(topic_index: u32, partition: u32) -> Lane {
 
 /// Returns the lane in which a topic's events wait until its partition count is known. Nothing is sent from this lane.
 pub(super) fn waiting_lane(topic_index: u32) -> Lane {
-    lane(topic_index, UNKNOWN)
+    lane(topic_index, UNKNOWN_PARTITION)
 }
 
 /// Splits a lane into the topic's index and the partition number.
-pub(super) fn parts(Lane(lane): Lane) -> (u32, u32) {
+pub(super) fn topic_and_partition(Lane(lane): Lane) -> (u32, u32) {
     #[expect(clippy::cast_possible_truncation, reason = "each is a half")]
     ((lane >> 32) as u32, lane as u32)
 }
@@ -36,26 +36,26 @@ pub(super) fn parts(Lane(lane): Lane) -> (u32, u32) {
 /// Computes the 32-bit Murmur2 hash, with the constants and steps of `org.apache.kafka.common.utils.Utils.murmur2`.
 fn murmur2(data: &[u8]) -> u32 {
     const SEED: u32 = 0x9747_b28c;
-    const M: u32 = 0x5bd1_e995;
+    const MULTIPLIER: u32 = 0x5bd1_e995;
 
     let (words, tail) = data.as_chunks::<4>();
     // A Java array's length is an `int`, so only the low 32 bits of the length are hashed.
     #[expect(clippy::cast_possible_truncation, reason = "as in Java")]
     let mut hash = SEED ^ data.len() as u32;
     for word in words {
-        let mut mixed = u32::from_le_bytes(*word).wrapping_mul(M);
+        let mut mixed = u32::from_le_bytes(*word).wrapping_mul(MULTIPLIER);
         mixed ^= mixed >> 24;
-        hash = hash.wrapping_mul(M) ^ mixed.wrapping_mul(M);
+        hash = hash.wrapping_mul(MULTIPLIER) ^ mixed.wrapping_mul(MULTIPLIER);
     }
 
     if !tail.is_empty() {
         // Read the last one to three bytes as a little-endian integer.
         let rest = tail.iter().rev().fold(0, |rest, byte| (rest << 8) | u32::from(*byte));
-        hash = (hash ^ rest).wrapping_mul(M);
+        hash = (hash ^ rest).wrapping_mul(MULTIPLIER);
     }
 
     hash ^= hash >> 13;
-    hash = hash.wrapping_mul(M);
+    hash = hash.wrapping_mul(MULTIPLIER);
     hash ^ (hash >> 15)
 }
 
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a18_keys_go_where_java_puts_them() {
+    fn keys_get_the_same_partitions_as_in_the_java_client() {
         // Each key is listed with its partition in topics of 4, 6 and 12 partitions.
         let cases: [(&str, [u32; 3]); 7] = [
             ("ord-1001", [2, 0, 6]),
@@ -82,8 +82,8 @@ mod tests {
     }
 
     #[test]
-    fn a_lane_gives_back_its_parts() {
-        assert_eq!(parts(lane(7, 11)), (7, 11));
-        assert_eq!(parts(waiting_lane(7)), (7, UNKNOWN));
+    fn a_lane_splits_into_its_topic_index_and_partition() {
+        assert_eq!(topic_and_partition(lane(7, 11)), (7, 11));
+        assert_eq!(topic_and_partition(waiting_lane(7)), (7, UNKNOWN_PARTITION));
     }
 }

@@ -68,7 +68,7 @@ pub enum ReportVerdict {
 pub struct PartitionPipelines<E> {
     partitions: HashMap<Lane, PartitionPipeline<E>>,
     /// The partitions that have held events.
-    holding: BTreeSet<Lane>,
+    lanes_with_held_events: BTreeSet<Lane>,
     expiry: ProducerExpiry,
 }
 
@@ -83,7 +83,7 @@ struct PartitionPipeline<E> {
     /// Whether the events in flight may span several batches. The client does not reveal how it has batched them.
     may_have_several_batches: bool,
     /// The timestamp of the last record that was delivered.
-    acknowledged_ms: Option<i64>,
+    last_delivered_timestamp_ms: Option<i64>,
     /// Whether the broker acknowledged the partition's first event with `UNKNOWN_OFFSET`. No other batch was in flight, so that delivery
     /// was not inferred. Later reports with `UNKNOWN_OFFSET` are then trusted, because sending again would never yield an offset.
     broker_omits_offsets: bool,
@@ -127,7 +127,7 @@ impl<E> PartitionPipelines<E> {
     pub fn may_send(&self, lane: Lane, now_ms: i64) -> bool {
         // A partition's first event has no batch ahead of it.
         let Some(partition) = self.partitions.get(&lane) else { return true };
-        partition.held.is_empty() && partition.is_remembered(self.expiry, now_ms)
+        partition.held.is_empty() && partition.broker_remembers_producer(self.expiry, now_ms)
     }
 
     /// Records that the client has accepted an event which was not held.
@@ -140,16 +140,16 @@ impl<E> PartitionPipelines<E> {
     /// Queues an event until [`Self::release`] lets it go to the client.
     pub fn hold(&mut self, lane: Lane, record: RecordSummary, event: E) {
         self.partitions.entry(lane).or_default().held.push_back((record, event));
-        self.holding.insert(lane);
+        self.lanes_with_held_events.insert(lane);
     }
 
     /// Returns the partitions that can [release](Self::release) held events now, each with its first held event.
     pub fn releasable(&self, now_ms: i64) -> impl Iterator<Item = (Lane, &E)> {
-        self.holding.iter().filter_map(move |lane| {
+        self.lanes_with_held_events.iter().filter_map(move |lane| {
             let partition = self.partitions.get(lane)?;
             let (_, first_event) = partition.held.front()?;
-            let is_ready =
-                partition.in_flight.is_empty() || partition.is_remembered(self.expiry, now_ms);
+            let is_ready = partition.in_flight.is_empty()
+                || partition.broker_remembers_producer(self.expiry, now_ms);
             is_ready.then_some((*lane, first_event))
         })
     }
@@ -171,7 +171,8 @@ impl<E> PartitionPipelines<E> {
             records += 1;
             bytes += record.size;
             let fits_single_batch = was_idle && limit.allows(records, bytes);
-            let is_safe = fits_single_batch || partition.is_remembered(self.expiry, now_ms);
+            let is_safe =
+                fits_single_batch || partition.broker_remembers_producer(self.expiry, now_ms);
             if !is_safe {
                 return;
             }
@@ -184,7 +185,7 @@ impl<E> PartitionPipelines<E> {
             partition.may_have_several_batches = !fits_single_batch;
             partition.push_in_flight(record, self.expiry, now_ms);
         }
-        self.holding.remove(&lane);
+        self.lanes_with_held_events.remove(&lane);
     }
 
     /// Decides whether a successful delivery report can be trusted. If not, the caller must replace the producers.
@@ -200,7 +201,7 @@ impl<E> PartitionPipelines<E> {
             return ReportVerdict::BehindUndelivered;
         };
 
-        if partition.acknowledged_ms.is_none() {
+        if partition.last_delivered_timestamp_ms.is_none() {
             partition.broker_omits_offsets = offset == UNKNOWN_OFFSET;
         }
         let is_omitted_by_broker = partition.broker_omits_offsets && offset == UNKNOWN_OFFSET;
@@ -209,7 +210,7 @@ impl<E> PartitionPipelines<E> {
         }
 
         partition.in_flight.pop_front();
-        partition.acknowledged_ms = Some(record.timestamp_ms);
+        partition.last_delivered_timestamp_ms = Some(record.timestamp_ms);
         if record.is_old {
             partition.old_in_flight -= 1;
         }
@@ -230,7 +231,7 @@ impl<E> PartitionPipelines<E> {
         }
         self.partitions.values().any(|partition| {
             let is_stale = partition
-                .acknowledged_ms
+                .last_delivered_timestamp_ms
                 .is_some_and(|at| self.expiry.is_stale(now_ms.saturating_sub(at)));
             partition.may_have_several_batches && is_stale
         })
@@ -239,7 +240,7 @@ impl<E> PartitionPipelines<E> {
     /// Removes all held events. No broker has seen them.
     pub fn take_held(&mut self) -> Vec<(Lane, RecordSummary, E)> {
         let mut taken = Vec::new();
-        for lane in std::mem::take(&mut self.holding) {
+        for lane in std::mem::take(&mut self.lanes_with_held_events) {
             let held = &mut self.partitions.entry(lane).or_default().held;
             taken.extend(held.drain(..).map(|(record, event)| (lane, record, event)));
         }
@@ -249,8 +250,8 @@ impl<E> PartitionPipelines<E> {
 
 impl<E> PartitionPipeline<E> {
     /// Whether the broker will know the producer when a further batch arrives, whichever of the batches in flight it writes.
-    fn is_remembered(&self, expiry: ProducerExpiry, now_ms: i64) -> bool {
-        let Some(acknowledged_ms) = self.acknowledged_ms else { return false };
+    fn broker_remembers_producer(&self, expiry: ProducerExpiry, now_ms: i64) -> bool {
+        let Some(acknowledged_ms) = self.last_delivered_timestamp_ms else { return false };
         self.old_in_flight == 0 && !is_old(acknowledged_ms, expiry, now_ms)
     }
 
@@ -295,7 +296,7 @@ impl<E> Default for PartitionPipelines<E> {
     fn default() -> Self {
         Self {
             partitions: HashMap::default(),
-            holding: BTreeSet::new(),
+            lanes_with_held_events: BTreeSet::new(),
             expiry: ProducerExpiry::Unknown,
         }
     }
@@ -308,7 +309,7 @@ impl<E> Default for PartitionPipeline<E> {
             in_flight: VecDeque::new(),
             old_in_flight: 0,
             may_have_several_batches: false,
-            acknowledged_ms: None,
+            last_delivered_timestamp_ms: None,
             broker_omits_offsets: false,
             expected_offset: 0,
             was_last_report_inferred: false,

@@ -71,7 +71,7 @@ pub(super) struct Observation {
     /// How the relay sends. It is `OneByOne` while the sink searches for the event that got a batch rejected.
     pub(super) pace: Pace,
     /// The number of topics that are in use.
-    pub(super) topics: usize,
+    pub(super) active_topics: usize,
     /// Whether working producers should be exchanged, because their properties are outdated or most of their topics are
     /// unused. That is done as a resize to the same size, so it duplicates no event.
     pub(super) needs_renewal: bool,
@@ -117,7 +117,7 @@ pub(super) struct Pool {
     phase: Phase,
     /// The sequence number of the report that the relay must take from the sink's mailbox before it may send. Reports are
     /// numbered from 1. It is `None` while the pool is closed.
-    opened_by: Option<u64>,
+    opening_report: Option<u64>,
     /// The pending commands, with at most one of each kind.
     commands: Vec<Command>,
     /// Whether nothing was sent since the last [`Command::Withdraw`], which makes another one unnecessary.
@@ -135,7 +135,7 @@ impl Pool {
     pub(super) fn new(max_size: usize, now: Instant) -> Self {
         Self {
             phase: Phase::Running,
-            opened_by: Some(0),
+            opening_report: Some(0),
             commands: Vec::new(),
             is_withdrawn: false,
             progress_at: now,
@@ -181,8 +181,8 @@ impl Pool {
     /// Returns the index of the producer for a partition's next event. `leader` is the broker ID of the partition's leader.
     /// Returns `None` if the pool is closed, or if the report that opened it is not among the `reports_taken` by the relay.
     pub(super) fn admit(&mut self, lane: Lane, leader: i32, reports_taken: u64) -> Option<usize> {
-        let opening_report = self.opened_by?;
-        (reports_taken >= opening_report).then(|| self.assignment.producer(lane, leader))
+        let opening_report = self.opening_report?;
+        (reports_taken >= opening_report).then(|| self.assignment.producer_for(lane, leader))
     }
 
     /// Records that an event is in flight, and returns whether the driver was idle and must be woken. `now` is called only in
@@ -199,7 +199,7 @@ impl Pool {
 
     /// Closes the pool because librdkafka's queue is full. A later step reopens it with [`Action::Resume`].
     pub(super) fn on_queue_full(&mut self) {
-        self.opened_by = None;
+        self.opening_report = None;
     }
 
     /// Records the result of one poll. `acknowledged` has the lane of each acknowledged event.
@@ -236,13 +236,13 @@ impl Pool {
 
     /// Opens the pool, with effect from when the relay has taken the report with this sequence number.
     pub(super) fn open(&mut self, report_number: u64) {
-        self.opened_by = Some(report_number);
+        self.opening_report = Some(report_number);
     }
 
     /// Advances the state machine, and returns the driver's most urgent action.
     pub(super) fn step(&mut self, observed: Observation, now: Instant) -> Action {
         if let Some(stop) = self.commands.iter().find(|it| matches!(it, Command::Stop(_))) {
-            self.opened_by = None;
+            self.opening_report = None;
             return Action::Run(*stop);
         }
         if let Phase::Stopped { size, until } = self.phase {
@@ -262,24 +262,24 @@ impl Pool {
                 _ => 1,
             };
             self.phase = Phase::Stopped { size, until: now };
-            self.opened_by = None;
+            self.opening_report = None;
             self.scaling.on_replaced(size);
             return Action::Replace(reason);
         }
 
-        if let Some(action) = self.resize(observed, now) {
+        if let Some(action) = self.step_resize(observed, now) {
             return action;
         }
 
         match self.phase {
             Phase::Draining { .. } => Action::Wait(POLL_INTERVAL),
-            _ if self.opened_by.is_none() && observed.accepts_events => Action::Resume,
+            _ if self.opening_report.is_none() && observed.accepts_events => Action::Resume,
             _ => Action::Wait(self.poll_interval(observed.pace, now)),
         }
     }
 
     /// Starts, advances or abandons a resize. Returns `None` if the driver has nothing to do for it now.
-    fn resize(&mut self, observed: Observation, now: Instant) -> Option<Action> {
+    fn step_resize(&mut self, observed: Observation, now: Instant) -> Option<Action> {
         let is_disturbed =
             self.is_silent(now) || !observed.accepts_events || observed.pace == Pace::OneByOne;
         let cluster = if is_disturbed { ClusterState::Degraded } else { observed.cluster };
@@ -287,13 +287,14 @@ impl Pool {
         // Each arm either returns, or yields the reason to abandon the resize in progress.
         let abandon_reason = match (self.phase, observed.has_connected) {
             (Phase::Running | Phase::Stopped { .. }, _) => {
-                let size = match self.scaling.decide(self.size(), cluster, observed.topics, now) {
-                    Some(new_size) => new_size,
-                    None if observed.needs_renewal && self.scaling.may_renew(cluster, now) => {
-                        self.size()
-                    }
-                    None => return None,
-                };
+                let size =
+                    match self.scaling.decide(self.size(), cluster, observed.active_topics, now) {
+                        Some(new_size) => new_size,
+                        None if observed.needs_renewal && self.scaling.may_renew(cluster, now) => {
+                            self.size()
+                        }
+                        None => return None,
+                    };
                 self.phase = Phase::Connecting;
                 return Some(Action::Connect(size));
             }
@@ -304,7 +305,7 @@ impl Pool {
             }
             (Phase::Connecting, Some(true)) => {
                 self.phase = Phase::Draining { since: now };
-                self.opened_by = None;
+                self.opening_report = None;
                 return None;
             }
             (Phase::Draining { since }, _) if self.assignment.in_flight() == 0 => {

@@ -19,9 +19,9 @@ use rdkafka::producer::{BaseProducer, Producer as _, ProducerContext};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::failures::Failed;
+use super::failures::FailedDelivery;
 use super::held::HeldRecord;
-use super::login::Newest;
+use super::login::LatestLogin;
 use super::pipelining::{PartitionPipelines, ReportVerdict, UNKNOWN_OFFSET};
 use super::shared::Shared;
 use super::throttle::throttle_times;
@@ -32,7 +32,7 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::sink::{DeliveryId, Lane, Outcome, RecordOffset, Report};
 
 /// The minimum time between two log lines of one facility, because librdkafka repeats its messages endlessly.
-const LOG_EVERY: Duration = Duration::from_secs(10);
+const MIN_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) type Producer = BaseProducer<Callbacks>;
 
@@ -41,7 +41,7 @@ pub(super) struct Callbacks {
     shared: Arc<Shared>,
     deliveries: Arc<Deliveries>,
     /// Receives the latest token or password. It is `None` if the credentials do not rotate.
-    login: Option<Mutex<watch::Receiver<Newest>>>,
+    login: Option<Mutex<watch::Receiver<LatestLogin>>>,
 }
 
 /// The delivery results and errors that the callbacks of a pool's producers have collected for the driver.
@@ -51,14 +51,14 @@ pub(super) struct Deliveries {
     has_failed: AtomicBool,
     /// Each partition's events in flight, and those that are held back until its previous batch is acknowledged.
     pub(super) pipelines: Mutex<PartitionPipelines<HeldRecord>>,
-    failures: Mutex<Vec<Failed>>,
+    failures: Mutex<Vec<FailedDelivery>>,
     /// The acknowledgements that have not been put into the relay's mailbox yet.
     acknowledged: Mutex<Vec<(Lane, Report)>>,
     /// The code and text of each connection error. They are buffered so that the errors of a resize's new producers affect
     /// the sink only once those are in use.
     errors: Mutex<Vec<(Code, String)>>,
     /// The rate limit for each of librdkafka's log facilities.
-    logs: Mutex<HashMap<String, LogLimit>>,
+    log_limits: Mutex<HashMap<String, LogLimit>>,
 }
 
 /// Creates a producer whose callbacks record their results in `deliveries`.
@@ -79,24 +79,24 @@ pub(super) fn create(
     let callbacks = Callbacks {
         shared: Arc::clone(shared),
         deliveries: Arc::clone(deliveries),
-        login: shared.login.as_ref().map(|login| Mutex::new(login.follow())),
+        login: shared.login.as_ref().map(|login| Mutex::new(login.subscribe())),
     };
     let producer = Producer::from_config_and_context(&properties, callbacks);
-    producer.map_err(|error| error::creation(&error))
+    producer.map_err(|error| error::client_creation_failed(&error))
 }
 
 /// Gives the producer the latest token or password for its future logins, if that has changed since the last call.
-pub(super) fn log_in(producer: &Producer) {
+pub(super) fn refresh_credentials(producer: &Producer) {
     let Some(login) = &producer.context().login else { return };
     let mut login = login.lock();
     if login.has_changed().is_ok_and(|is_new| is_new) {
-        login.borrow_and_update().hand_to(producer.client());
+        login.borrow_and_update().apply_to(producer.client());
     }
 }
 
 /// Runs the pending callbacks.
 pub(super) fn poll(producer: &Producer) {
-    log_in(producer);
+    refresh_credentials(producer);
     let mut pending = producer.in_flight_count();
     // Each poll handles only one response, so repeat it for as long as the number of pending messages falls.
     loop {
@@ -115,7 +115,7 @@ impl Deliveries {
     }
 
     /// Records a delivery that failed, or that the client did not accept.
-    pub(super) fn fail(&self, failed: Failed) {
+    pub(super) fn fail(&self, failed: FailedDelivery) {
         self.has_failed.store(true, Ordering::Release);
         self.failures.lock().push(failed);
     }
@@ -135,13 +135,13 @@ impl Deliveries {
     /// Passes the collected errors to `shared`, and the acknowledgements to the relay. Returns each acknowledged event's lane.
     pub(super) fn report(&self, shared: &Shared) -> Vec<Lane> {
         for (code, reason) in self.errors.lock().drain(..) {
-            shared.client_error(code, &reason);
+            shared.record_client_error(code, &reason);
         }
 
         let mut acknowledged = self.acknowledged.lock();
         let lanes = Vec::from_iter(acknowledged.iter().map(|(lane, _)| *lane));
         if !lanes.is_empty() {
-            shared.connected();
+            shared.mark_connected();
             shared.mailbox.put_all(acknowledged.drain(..).map(|(_, report)| report));
         }
         lanes
@@ -152,7 +152,7 @@ impl Deliveries {
         self.failures.lock().iter().any(|failed| failed.code == Code::NoOffset)
     }
 
-    pub(super) fn take_failures(&self) -> Vec<Failed> {
+    pub(super) fn take_failures(&self) -> Vec<FailedDelivery> {
         std::mem::take(&mut *self.failures.lock())
     }
 }
@@ -176,11 +176,11 @@ impl ProducerContext for Callbacks {
         let offset = match delivered {
             Ok(offset) => offset,
             Err(code) => {
-                self.deliveries.fail(Failed {
+                self.deliveries.fail(FailedDelivery {
                     id,
                     lane,
                     code,
-                    size: size_of(message),
+                    size: single_message_batch_bytes(message),
                     has_key: message.key().is_some(),
                     may_be_written: result.is_ok() || may_be_written(message),
                 });
@@ -190,7 +190,7 @@ impl ProducerContext for Callbacks {
 
         topic.lock().on_acknowledged(partition as usize, offset);
         // If the event was suspected of having got its batch rejected, this acknowledgement rules that out.
-        failures::clear(&mut self.shared.suspects.lock(), id, lane);
+        failures::clear_suspects_up_to(&mut self.shared.suspects.lock(), id, lane);
 
         let outcome = match u64::try_from(offset) {
             Ok(offset) => Outcome::Appended(RecordOffset { partition, offset }),
@@ -203,23 +203,23 @@ impl ProducerContext for Callbacks {
 
 impl ClientContext for Callbacks {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, text: &str) {
-        if matches!(level, RDKafkaLogLevel::Debug) || is_expected(facility, text) {
+        if matches!(level, RDKafkaLogLevel::Debug) || is_harmless_warning(facility, text) {
             // Debug output is not rate-limited, because a user who sets the `debug` property wants all of it.
             tracing::debug!(target: "rdkafka", facility, "{text}");
             return;
         }
 
-        if let Some(reason) = ended_unheard(facility, text) {
+        if let Some(reason) = handshake_disconnect_reason(facility, text) {
             self.deliveries.errors.lock().push((Code::BrokerTransportFailure, reason.to_owned()));
         }
 
         // If the rate limit admits this line, it returns how many lines it has suppressed since the last one.
         let admitted = self
             .deliveries
-            .logs
+            .log_limits
             .lock()
             .entry(facility.to_owned())
-            .or_insert_with(|| LogLimit::new(LOG_EVERY))
+            .or_insert_with(|| LogLimit::new(MIN_LOG_INTERVAL))
             .admit(Instant::now());
         let Some(suppressed) = admitted else { return };
         match level {
@@ -252,7 +252,7 @@ fn may_be_written(message: &BorrowedMessage<'_>) -> bool {
 }
 
 /// Returns the size in bytes of a batch that holds only this message.
-fn size_of(message: &BorrowedMessage<'_>) -> usize {
+fn single_message_batch_bytes(message: &BorrowedMessage<'_>) -> usize {
     let length = |bytes: Option<&[u8]>| bytes.map(<[u8]>::len);
     let headers = message.headers().into_iter().flat_map(|headers| headers.iter());
     let headers = headers.map(|header| (header.key.len(), length(header.value)));
@@ -262,7 +262,7 @@ fn size_of(message: &BorrowedMessage<'_>) -> usize {
 /// Whether a log line is one of the warnings that need no action: `enable.gapless.guarantee`, on which ordering depends, is
 /// experimental; a broker that has just started is still loading its state; or the client has closed its bootstrap
 /// connection.
-fn is_expected(facility: &str, text: &str) -> bool {
+fn is_harmless_warning(facility: &str, text: &str) -> bool {
     match facility {
         "CONFWARN" => text.contains("enable.gapless.guarantee"),
         "GETPID" => ["Coordinator load in progress", "Broker handle destroyed"]
@@ -274,7 +274,7 @@ fn is_expected(facility: &str, text: &str) -> bool {
 
 /// Returns the log line without its thread prefix if it says that a broker closed the connection before its first
 /// response, as a TLS listener does with a plaintext client. librdkafka reports this only in its log.
-fn ended_unheard<'a>(facility: &str, text: &'a str) -> Option<&'a str> {
+fn handshake_disconnect_reason<'a>(facility: &str, text: &'a str) -> Option<&'a str> {
     let is_handshake_failure = facility == "FAIL" && text.contains("in state APIVERSION_QUERY");
     is_handshake_failure.then(|| text.split_once("]: ").map_or(text, |(_thread, text)| text))
 }

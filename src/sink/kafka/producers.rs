@@ -13,7 +13,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::{Producer as _, PurgeConfig};
 use tokio::time::Instant;
 
-use super::admin::{Lookup, PATIENCE, look};
+use super::admin::{ADMIN_TIMEOUT, Lookup, look_up_topic};
 use super::client_limits::ClientLimits;
 use super::producer::{self, Deliveries, Producer};
 use super::properties;
@@ -56,7 +56,7 @@ impl Producers {
             shared,
             count,
             pace,
-            shared.topics().batch_size(properties::batch_size(&shared.client)),
+            shared.topics().batch_size(properties::batch_size(&shared.client_properties)),
         )
     }
 
@@ -68,8 +68,8 @@ impl Producers {
     ) -> Result<Self, Failure> {
         let deliveries = Arc::default();
         let cluster = shared.cluster.get();
-        let properties = properties::for_cluster(&shared.producer, cluster);
-        let properties = properties::paced(&properties, pace, batch_size);
+        let properties = properties::for_cluster(&shared.producer_properties, cluster);
+        let properties = properties::with_batching(&properties, pace, batch_size);
         let limits = ClientLimits::of(&properties);
 
         let create = || producer::create(shared, properties.clone(), &deliveries);
@@ -108,11 +108,11 @@ impl Producers {
         }
 
         let reaches_all_leaders = |producer: &Producer| {
-            producer::log_in(producer);
+            producer::refresh_credentials(producer);
             // Fetch the topic's metadata, and then make a request that only the partition's leader can answer.
             partition_by_leader.values().all(|(topic, partition)| {
-                matches!(look(producer.client(), topic), Ok(Lookup::Exists(_)))
-                    && producer.client().fetch_watermarks(topic, *partition, PATIENCE).is_ok()
+                matches!(look_up_topic(producer.client(), topic), Ok(Lookup::Exists(_)))
+                    && producer.client().fetch_watermarks(topic, *partition, ADMIN_TIMEOUT).is_ok()
             })
         };
 

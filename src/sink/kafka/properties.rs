@@ -16,29 +16,29 @@ use crate::config::KafkaConfig;
 use crate::sink::Pace;
 
 /// librdkafka's default for `batch.size`.
-const BATCH_SIZE: u32 = 1_000_000;
+const DEFAULT_BATCH_BYTES: u32 = 1_000_000;
 
 /// The default for `socket.timeout.ms`, which is how long the client waits for a response before it closes the connection.
 /// Nothing else detects a connection that a firewall has silently dropped.
-const SOCKET_TIMEOUT: u32 = 18_000;
+const DEFAULT_SOCKET_TIMEOUT_MS: u32 = 18_000;
 
 /// How many requests can be pending on a connection: five in flight, and one waiting in the client. A broker answers them
 /// one at a time, and may take `request.timeout.ms` for each.
-const REQUESTS_IN_LINE: u32 = 6;
+const MAX_PENDING_REQUESTS: u32 = 6;
 
 /// Azure Event Hubs requires a `request.timeout.ms` above 20 s, and recommends 30 to 60 s.
-const EVENT_HUBS_REQUEST_TIMEOUT: u32 = 30_000;
-const EVENT_HUBS_SOCKET_TIMEOUT: u32 = 60_000;
+const EVENT_HUBS_REQUEST_TIMEOUT_MS: u32 = 30_000;
+const EVENT_HUBS_SOCKET_TIMEOUT_MS: u32 = 60_000;
 
 /// A Redpanda leader steps down if an idempotent write fails, also by exceeding `request.timeout.ms` (`rm_stm.cc`). A short timeout
 /// would turn a disk stall into an election, so Redpanda gets librdkafka's default.
 const REDPANDA_REQUEST_TIMEOUT_MS: u32 = 30_000;
 
 /// The highest `message.max.bytes` that librdkafka accepts.
-const MESSAGE_MAX: usize = 1_000_000_000;
+const MESSAGE_BYTES_CEILING: usize = 1_000_000_000;
 
 /// The room that the client's size limits leave for the keys and headers that templates add to an event.
-const SLACK: usize = 1024 * 1024;
+const TEMPLATE_MARGIN_BYTES: usize = 1024 * 1024;
 
 /// Returns the properties that all clients of a sink share: the relay's defaults, overridden by the user's properties.
 ///
@@ -50,7 +50,8 @@ pub(super) fn client(
     disable_auto_creation: bool,
 ) -> ClientConfig {
     let is_event_hubs = is_event_hubs(&config.brokers.join(","));
-    let socket_timeout = if is_event_hubs { EVENT_HUBS_SOCKET_TIMEOUT } else { SOCKET_TIMEOUT };
+    let socket_timeout =
+        if is_event_hubs { EVENT_HUBS_SOCKET_TIMEOUT_MS } else { DEFAULT_SOCKET_TIMEOUT_MS };
     let mut client = ClientConfig::new();
     client
         .set("client.id", client_id)
@@ -90,17 +91,17 @@ pub(super) fn producer(
     let capped = |value: usize, limit: usize| value.clamp(1, limit).to_string();
     let max_int_property = usize::try_from(i32::MAX).unwrap_or(usize::MAX);
     // A message can be larger than its event, because a route may re-encode the payload, and adds a key and headers.
-    let max_message_bytes = max_event_size.saturating_mul(2).saturating_add(SLACK);
+    let max_message_bytes = max_event_size.saturating_mul(2).saturating_add(TEMPLATE_MARGIN_BYTES);
     // The queue holds the window plus one message. An event that alone exceeded the queue could never be sent.
     let queue_kib = window_bytes.saturating_add(max_message_bytes).div_ceil(1024);
 
     // A hanging replica delays an acknowledgement for `replica.lag.time.max.ms`, which is 30 s. With this request timeout, a
     // live broker answers all pending requests with a retriable error before the socket times out. A socket timeout
     // therefore means that the broker is unavailable.
-    let socket_timeout = number(client, "socket.timeout.ms").unwrap_or(SOCKET_TIMEOUT);
-    let request_timeout = socket_timeout / (REQUESTS_IN_LINE + 1);
+    let socket_timeout = number(client, "socket.timeout.ms").unwrap_or(DEFAULT_SOCKET_TIMEOUT_MS);
+    let request_timeout = socket_timeout / (MAX_PENDING_REQUESTS + 1);
     let is_event_hubs = client.get("bootstrap.servers").is_some_and(is_event_hubs);
-    let min_request_timeout = if is_event_hubs { EVENT_HUBS_REQUEST_TIMEOUT } else { 1 };
+    let min_request_timeout = if is_event_hubs { EVENT_HUBS_REQUEST_TIMEOUT_MS } else { 1 };
 
     let mut producer = client.clone();
     producer
@@ -114,7 +115,7 @@ pub(super) fn producer(
         // Wait for a missing topic for the longest time that does not overflow. Only the relay may fail a delivery, because
         // the client would fail the queued events and then continue with later ones.
         .set("topic.metadata.propagation.max.ms", "2000000")
-        .set("message.max.bytes", capped(max_message_bytes, MESSAGE_MAX))
+        .set("message.max.bytes", capped(max_message_bytes, MESSAGE_BYTES_CEILING))
         // 0 disables the limit. The relay's window already bounds the number of events, and the client's own count
         // includes events that it has just reported.
         .set("queue.buffering.max.messages", "0")
@@ -145,7 +146,7 @@ pub(super) fn is_redpanda(cluster: &ClusterIdentity) -> bool {
 
 /// Returns the `producer` properties with batches of at most `batch_size` bytes. With `Pace::OneByOne`, a batch holds a
 /// single event, so that a rejection identifies that event.
-pub(super) fn paced(producer: &ClientConfig, pace: Pace, batch_size: u32) -> ClientConfig {
+pub(super) fn with_batching(producer: &ClientConfig, pace: Pace, batch_size: u32) -> ClientConfig {
     let mut adapted = producer.clone();
     adapted.set("batch.size", batch_size.to_string());
     if pace == Pace::OneByOne {
@@ -156,12 +157,14 @@ pub(super) fn paced(producer: &ClientConfig, pace: Pace, batch_size: u32) -> Cli
 }
 
 pub(super) fn socket_timeout(client: &ClientConfig) -> Duration {
-    Duration::from_millis(number(client, "socket.timeout.ms").unwrap_or(SOCKET_TIMEOUT).into())
+    Duration::from_millis(
+        number(client, "socket.timeout.ms").unwrap_or(DEFAULT_SOCKET_TIMEOUT_MS).into(),
+    )
 }
 
 /// Returns the configured or default `batch.size` in bytes. The sink uses less if a topic has a lower limit.
 pub(super) fn batch_size(client: &ClientConfig) -> u32 {
-    number(client, "batch.size").unwrap_or(BATCH_SIZE)
+    number(client, "batch.size").unwrap_or(DEFAULT_BATCH_BYTES)
 }
 
 /// Whether batches are compressed.
@@ -191,7 +194,7 @@ pub(super) fn number<T: FromStr>(config: &ClientConfig, name: &str) -> Option<T>
 mod tests {
     use super::*;
     use crate::config::{Config, Secret, SinkConfig};
-    use crate::primitives::failure::Class;
+    use crate::primitives::failure::FailureClass;
     use crate::sink::kafka::error;
 
     /// A window or event size for tests that do not depend on it.
@@ -219,15 +222,15 @@ mod tests {
     }
 
     /// Returns the message of the configuration error that these properties cause.
-    fn refusal(properties: &[(&str, &str)]) -> String {
+    fn configuration_error(properties: &[(&str, &str)]) -> String {
         let refused = producer(&client(properties), ANY_BYTES, ANY_BYTES).create_native_config();
-        let failure = error::creation(&refused.err().expect("must be refused"));
-        assert_eq!(failure.class(), Class::Configuration);
+        let failure = error::client_creation_failed(&refused.err().expect("must be refused"));
+        assert_eq!(failure.class(), FailureClass::Configuration);
         failure.to_string()
     }
 
     #[test]
-    fn what_the_producer_depends_on_cannot_be_configured() {
+    fn users_cannot_override_the_properties_that_the_guarantees_need() {
         // Collect the names of the properties that `producer` adds.
         let client = client(&[]);
         let producer = producer(&client, ANY_BYTES, ANY_BYTES);
@@ -254,12 +257,12 @@ mod tests {
 
     #[test]
     fn unknown_properties_and_bad_values_are_named() {
-        assert!(refusal(&[("compresion.type", "lz4")]).contains("compresion.type"));
-        assert!(refusal(&[("linger.ms", "soon")]).contains("linger.ms"));
+        assert!(configuration_error(&[("compresion.type", "lz4")]).contains("compresion.type"));
+        assert!(configuration_error(&[("linger.ms", "soon")]).contains("linger.ms"));
     }
 
     #[test]
-    fn a_broker_that_is_slow_answers_before_its_connection_is_given_up() {
+    fn all_pending_requests_time_out_before_the_socket_does() {
         let timeouts = |properties: &[(&str, &str)]| {
             let producer =
                 producer(&client(properties), ANY_BYTES, ANY_BYTES).create_native_config().unwrap();
@@ -271,7 +274,7 @@ mod tests {
         {
             let [socket, request] = timeouts(properties);
             assert!((min_socket_ms..=max_socket_ms).contains(&socket), "{socket}");
-            assert!(REQUESTS_IN_LINE * request < socket, "{request} of {socket}");
+            assert!(MAX_PENDING_REQUESTS * request < socket, "{request} of {socket}");
         }
     }
 
@@ -299,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn usual_properties_pass() {
+    fn librdkafka_accepts_common_user_properties() {
         let usual = [
             ("compression.type", "zstd"),
             ("linger.ms", "20"),

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::block::Until;
 use super::error;
-use super::failures::{Diagnosis, Failed, is_size_error};
+use super::failures::{Diagnosis, FailedDelivery, is_size_error};
 use super::health::Replacement;
 use super::monitor_shell::MonitorShell;
 use super::pool::STATISTICS_INTERVAL;
@@ -26,19 +26,19 @@ use super::producers::Producers;
 use super::properties;
 use super::shared::Shared;
 use super::size_settings::{MAX_MESSAGE_BYTES, SEGMENT_BYTES, SizeSettings};
-use super::time::TimeLimit;
+use super::time::TimestampLimit;
 use super::topic::Topic;
 use super::tracker::Gate;
-use crate::primitives::backoff::Pauses;
-use crate::primitives::failure::Class;
+use crate::primitives::backoff::BackoffPolicy;
+use crate::primitives::failure::FailureClass;
 use crate::sink::{Outcome, Report};
 
 /// After this many rejections in a row, other than for size, the topic is at fault and not its events.
-const MAX_REJECTIONS: u32 = 3;
+const MAX_CONSECUTIVE_REJECTIONS: u32 = 3;
 
 /// The backoff after a failure that no event and no topic explains.
-pub(super) const BACKOFF: Pauses =
-    Pauses { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
+pub(super) const REPLACEMENT_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
 
 /// The backoff after a write was rejected for exceeding a quota.
 const THROTTLE_BACKOFF: Duration = Duration::from_secs(1);
@@ -75,10 +75,11 @@ impl Replacer<'_> {
         let mut diagnosis = Diagnosis::of(&failures);
 
         // Azure Event Hubs answers `POLICY_VIOLATION` when its throttling delay exceeds the request's timeout.
-        let violates_policy = diagnosis.closed.values().any(|code| *code == Code::PolicyViolation);
+        let violates_policy =
+            diagnosis.closed_topics.values().any(|code| *code == Code::PolicyViolation);
         let is_backpressure = violates_policy && self.detect_throttling(&producers);
         if is_backpressure {
-            diagnosis.closed.retain(|_, code| *code != Code::PolicyViolation);
+            diagnosis.closed_topics.retain(|_, code| *code != Code::PolicyViolation);
             self.shared.throttle_times.lock().on_rejected(Instant::now());
         }
 
@@ -94,7 +95,7 @@ impl Replacer<'_> {
             "replacing the producer"
         );
         for code in &diagnosis.codes {
-            self.shared.metrics.failed(&error::name(*code));
+            self.shared.metrics.count_failure(&error::name(*code));
         }
 
         self.learn_limits(&diagnosis, batch_size);
@@ -108,7 +109,7 @@ impl Replacer<'_> {
         }
         let is_explained = !diagnosis.culprits.is_empty()
             || !diagnosis.suspects.is_empty()
-            || !diagnosis.closed.is_empty()
+            || !diagnosis.closed_topics.is_empty()
             || matches!(why, Replacement::Planned | Replacement::Withdrawn);
         if is_explained && diagnosis.unexplained.is_none() {
             return (reports, Duration::ZERO);
@@ -120,7 +121,7 @@ impl Replacer<'_> {
         } else {
             None
         };
-        (reports, self.backoff(code))
+        (reports, self.record_unexplained_failure(code))
     }
 
     /// Returns whether a policy violation is due to throttling. It may wait for the producers' next statistics, because
@@ -151,39 +152,40 @@ impl Replacer<'_> {
     fn learn_limits(&self, diagnosis: &Diagnosis, batch_size: u32) {
         let topics = self.shared.topics();
         let settings = |topic: &Topic| {
-            let settings = self.shared.admin().map(|admin| admin.topic_settings(&topic.name));
+            let settings =
+                self.shared.create_admin_client().map(|admin| admin.topic_settings(&topic.name));
             settings.unwrap_or_default()
         };
 
         // `rejected_batch_bytes` is the size of the topic's largest rejected batch of several events, or 0 if it had none.
         for (index, rejected_batch_bytes) in &diagnosis.too_large {
-            let Some(topic) = topics.at(*index) else { continue };
+            let Some(topic) = topics.by_index(*index) else { continue };
             let size_settings = SizeSettings::of(&settings(topic));
             let mut state = topic.lock();
-            state.limit.learn(size_settings);
+            state.size_limit.update_settings(size_settings);
             if size_settings.lowest().is_none() && *rejected_batch_bytes > 0 {
                 // The limit cannot be read, so halve the batch size until no batch is rejected.
                 let half = u32::try_from(rejected_batch_bytes / 2).unwrap_or(u32::MAX);
-                state.limit.guess(half.max(MIN_ESTIMATED_LIMIT_BYTES).min(batch_size));
+                state.size_limit.set_estimate(half.max(MIN_ESTIMATED_LIMIT_BYTES).min(batch_size));
             }
         }
 
         // Remember the size of each event that was too large on its own, and which setting it exceeded.
         for culprit in diagnosis.culprits.iter().filter(|culprit| is_size_error(culprit.code)) {
-            if let Some(topic) = topics.at(culprit.topic()) {
+            if let Some(topic) = topics.by_index(culprit.topic()) {
                 let exceeds_segment = culprit.code == Code::MessageBatchTooLarge;
                 let setting = if exceeds_segment { SEGMENT_BYTES } else { MAX_MESSAGE_BYTES };
-                topic.lock().limit.refuse(culprit.size, setting, Instant::now());
+                topic.lock().size_limit.on_rejected(culprit.size, setting, Instant::now());
             }
         }
 
         let timestamp_culprits =
             diagnosis.culprits.iter().filter(|culprit| culprit.code == Code::InvalidTimestamp);
-        let topic_indexes: BTreeSet<_> = timestamp_culprits.map(Failed::topic).collect();
+        let topic_indexes: BTreeSet<_> = timestamp_culprits.map(FailedDelivery::topic).collect();
         for index in topic_indexes {
-            let Some(topic) = topics.at(index) else { continue };
+            let Some(topic) = topics.by_index(index) else { continue };
             let settings = settings(topic);
-            topic.lock().timestamp_limit = Some(TimeLimit::new(&settings, Instant::now()));
+            topic.lock().timestamp_limit = Some(TimestampLimit::new(&settings, Instant::now()));
         }
     }
 
@@ -191,33 +193,37 @@ impl Replacer<'_> {
     /// each *culprit*, which is an event that the broker rejected individually.
     fn apply_diagnosis(&mut self, diagnosis: &Diagnosis) -> Vec<Report> {
         let topics = self.shared.topics();
-        for (index, code) in &diagnosis.closed {
-            if let Some(topic) = topics.at(*index) {
-                self.monitor.close(topic, *code);
+        for (index, code) in &diagnosis.closed_topics {
+            if let Some(topic) = topics.by_index(*index) {
+                self.monitor.close_topic(topic, *code);
             }
         }
 
-        let is_closed = |index| topics.at(index).is_some_and(|topic| topic.gate() == Gate::Closed);
-        diagnosis.update(&mut self.shared.suspects.lock(), is_closed);
+        let is_closed =
+            |index| topics.by_index(index).is_some_and(|topic| topic.gate() == Gate::Closed);
+        diagnosis.update_suspects(&mut self.shared.suspects.lock(), is_closed);
 
         let error_context = &self.shared.error_context;
         let mut reports = Vec::new();
         for culprit in &diagnosis.culprits {
-            let Some(topic) = topics.at(culprit.topic()) else { continue };
+            let Some(topic) = topics.by_index(culprit.topic()) else { continue };
             let mut state = topic.lock();
             let name = &topic.name;
             let size = culprit.size;
             let failure = match culprit.code {
-                Code::InvalidTimestamp => error_context.topic(name, culprit.code),
-                code if is_size_error(code) => {
-                    error_context.too_large(name, size, &state.limit, self.shared.max_event_size)
-                }
+                Code::InvalidTimestamp => error_context.topic_failure(name, culprit.code),
+                code if is_size_error(code) => error_context.too_large(
+                    name,
+                    size,
+                    &state.size_limit,
+                    self.shared.max_event_size,
+                ),
                 _ => {
                     let consecutive_rejections = state.count_rejection();
-                    if consecutive_rejections >= MAX_REJECTIONS {
-                        error_context.refuses_all(name, culprit)
+                    if consecutive_rejections >= MAX_CONSECUTIVE_REJECTIONS {
+                        error_context.topic_rejects_all(name, culprit)
                     } else {
-                        error_context.invalid(name, culprit)
+                        error_context.invalid_event(name, culprit)
                     }
                 }
             };
@@ -229,17 +235,18 @@ impl Replacer<'_> {
     /// Counts an unexplained failure, and returns the backoff, which grows while nothing is acknowledged between failures. If
     /// the failure has an error `code`, and has repeated or needs an operator, the sink is reported as blocked until its next
     /// acknowledgement.
-    fn backoff(&mut self, code: Option<Code>) -> Duration {
+    fn record_unexplained_failure(&mut self, code: Option<Code>) -> Duration {
         let acked = self.shared.topics().acked();
         let earlier_failures = self.monitor.health().on_unexplained_failure(acked);
         if let Some(code) = code {
             let failure = self.shared.client_failure();
-            let failure = failure
-                .unwrap_or_else(|| self.shared.error_context.client(code, &code.to_string()));
-            if earlier_failures > 0 || failure.class() == Class::Fixable {
+            let failure = failure.unwrap_or_else(|| {
+                self.shared.error_context.client_failure(code, &code.to_string())
+            });
+            if earlier_failures > 0 || failure.class() == FailureClass::Fixable {
                 self.monitor.block_sink(failure, Until::Acked(acked));
             }
         }
-        BACKOFF.after(earlier_failures)
+        REPLACEMENT_BACKOFF.jittered_delay(earlier_failures)
     }
 }

@@ -4,7 +4,7 @@
 //! A setting in `create_topics.config` always wins, and a broker default that is already safe is left alone.
 
 use super::settings::{TopicSettings, number};
-use super::size_settings::{MAX_MESSAGE_BYTES, limit_for};
+use super::size_settings::{MAX_MESSAGE_BYTES, required_size_limit};
 use crate::config::CreateTopics;
 
 const MIN_IN_SYNC_REPLICAS: &str = "min.insync.replicas";
@@ -18,7 +18,7 @@ pub(super) fn additions(
 ) -> TopicSettings {
     let mut added = TopicSettings::new();
 
-    let needed_bytes = limit_for(max_event_size);
+    let needed_bytes = required_size_limit(max_event_size);
     let default_bytes: Option<usize> = number(broker_settings, "message.max.bytes");
     if default_bytes.is_none_or(|bytes| bytes < needed_bytes) {
         added.insert(MAX_MESSAGE_BYTES.to_owned(), needed_bytes.to_string());

@@ -19,12 +19,12 @@ use super::admin::Admin;
 use super::error::ErrorContext;
 use super::failures::Suspects;
 use super::identity::ClusterIdentity;
-use super::login::Renewal;
+use super::login::LoginRenewal;
 use super::pipelining::ProducerExpiry;
 use super::throttle::ThrottleTimes;
 use super::topic::{Topic, Topics};
 use crate::config::CreateTopics;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::metrics::SinkMetrics;
 use crate::sink::Mailbox;
 
@@ -35,9 +35,9 @@ pub(super) struct Shared {
     /// The sink's name in the configuration.
     pub(super) name: String,
     /// The librdkafka properties that the admin clients and the producers have in common.
-    pub(super) client: ClientConfig,
+    pub(super) client_properties: ClientConfig,
     /// The common properties, plus those that producers need for the delivery guarantees.
-    pub(super) producer: ClientConfig,
+    pub(super) producer_properties: ClientConfig,
     /// Builds failures whose messages and fixes name this sink's brokers and user.
     pub(super) error_context: ErrorContext,
     /// The identity of the cluster, from the first broker that answered. It is set before any topic accepts events.
@@ -46,7 +46,7 @@ pub(super) struct Shared {
     /// flight.
     pub(super) producer_expiry: Mutex<ProducerExpiry>,
     /// Renews the clients' credentials, if they rotate.
-    pub(super) login: Option<Renewal>,
+    pub(super) login: Option<LoginRenewal>,
     /// The settings for creating missing topics, or `None` if the relay does not create them.
     pub(super) create_topics: Option<CreateTopics>,
     /// The size in bytes of the largest event that the source allows. A topic's own limit should exceed it.
@@ -71,13 +71,13 @@ pub(super) struct Shared {
 
 impl Shared {
     /// Creates an admin client with the sink's properties and current credentials.
-    pub(super) fn admin(&self) -> Result<Admin, KafkaError> {
-        self.admin_with(&self.client)
+    pub(super) fn create_admin_client(&self) -> Result<Admin, KafkaError> {
+        self.admin_with(&self.client_properties)
     }
 
     /// Creates an admin client whose metadata requests never make the brokers create a topic.
     pub(super) fn admin_without_auto_creation(&self) -> Result<Admin, KafkaError> {
-        let mut properties = self.client.clone();
+        let mut properties = self.client_properties.clone();
         properties.set("allow.auto.create.topics", "false");
         self.admin_with(&properties)
     }
@@ -85,8 +85,8 @@ impl Shared {
     fn admin_with(&self, properties: &ClientConfig) -> Result<Admin, KafkaError> {
         let admin = Admin::new(properties, self.runtime.clone())?;
         if let Some(login) = &self.login {
-            let credentials = login.follow();
-            credentials.borrow().hand_to(admin.client.inner());
+            let credentials = login.subscribe();
+            credentials.borrow().apply_to(admin.client.inner());
         }
         Ok(admin)
     }
@@ -127,7 +127,7 @@ impl Shared {
     }
 
     /// Records that a broker has answered. After a disconnection, this discards the last connection error.
-    pub(super) fn connected(&self) {
+    pub(super) fn mark_connected(&self) {
         if !self.mailbox.is_connected() {
             *self.client_failure.lock() = None;
             self.mailbox.set_connected(true);
@@ -135,14 +135,15 @@ impl Shared {
     }
 
     /// Records a connection or authentication error that librdkafka has reported.
-    pub(super) fn client_error(&self, code: Code, reason: &str) {
-        let failure = self.error_context.client(code, reason);
+    pub(super) fn record_client_error(&self, code: Code, reason: &str) {
+        let failure = self.error_context.client_failure(code, reason);
         let are_all_brokers_down = code == Code::AllBrokersDown;
         // "All brokers are down" must not replace the error that caused it. Nor may a transient error replace one that an
         // operator must fix.
         let should_keep = |last: &Failure| {
             are_all_brokers_down
-                || (last.class() == Class::Fixable && failure.class() != Class::Fixable)
+                || (last.class() == FailureClass::Fixable
+                    && failure.class() != FailureClass::Fixable)
         };
         if !self.client_failure().is_some_and(|last| should_keep(&last)) {
             *self.client_failure.lock() = Some((Instant::now(), failure));
@@ -156,7 +157,7 @@ impl Shared {
 
     /// Returns the failure to renew the credentials, or else a recent connection error since the last reconnection.
     pub(super) fn client_failure(&self) -> Option<Failure> {
-        if let Some(failure) = self.login.as_ref().and_then(Renewal::failure) {
+        if let Some(failure) = self.login.as_ref().and_then(LoginRenewal::failure) {
             return Some(failure);
         }
         let (at, failure) = self.client_failure.lock().clone()?;

@@ -23,10 +23,10 @@ const REJECTION_MAX_AGE: Duration = Duration::from_secs(2);
 const FREQUENT_REREAD_PERIOD: Duration = Duration::from_secs(60);
 
 /// Azure Event Hubs closes the connection on a larger request, without an error.
-pub(super) const MAX_REQUEST: usize = 1_046_528;
+pub(super) const EVENT_HUBS_MAX_REQUEST_BYTES: usize = 1_046_528;
 
 /// An upper bound on the bytes that a produce request adds to its batch.
-const REQUEST_OVERHEAD: usize = 512;
+const REQUEST_OVERHEAD_BYTES: usize = 512;
 
 /// How long a topic gets no [large](is_large) events after a broker has failed to answer one. Each new attempt may stall a
 /// partition.
@@ -34,7 +34,7 @@ const LARGE_EVENT_BACKOFF: Duration = Duration::from_secs(600);
 
 /// Whether the request for a batch of `size` bytes may exceed [`EVENT_HUBS_MAX_REQUEST_BYTES`].
 pub(super) fn is_large(size: usize) -> bool {
-    size > MAX_REQUEST - REQUEST_OVERHEAD
+    size > EVENT_HUBS_MAX_REQUEST_BYTES - REQUEST_OVERHEAD_BYTES
 }
 
 /// Returns the size of a batch that holds a single record, which is what the brokers compare with the topic's limit.
@@ -44,7 +44,8 @@ pub(super) fn batch_of_one(
     value: Option<usize>,
     headers: impl Iterator<Item = (usize, Option<usize>)>,
 ) -> usize {
-    let length_prefixed = |length: Option<usize>| varint(length.unwrap_or(0)) + length.unwrap_or(0);
+    let length_prefixed =
+        |length: Option<usize>| varint_size(length.unwrap_or(0)) + length.unwrap_or(0);
     let mut header_count = 0;
     let mut headers_size = 0;
     for (name, value) in headers {
@@ -53,9 +54,12 @@ pub(super) fn batch_of_one(
     }
 
     // The attributes, the timestamp delta and the offset delta take one byte each.
-    let record =
-        3 + length_prefixed(key) + length_prefixed(value) + varint(header_count) + headers_size;
-    BATCH_HEADER_BYTES + varint(record) + record
+    let record = 3
+        + length_prefixed(key)
+        + length_prefixed(value)
+        + varint_size(header_count)
+        + headers_size;
+    BATCH_HEADER_BYTES + varint_size(record) + record
 }
 
 /// Returns the size of a batch of several events. Each of `sizes` is a result of [`batch_of_one`].
@@ -64,22 +68,22 @@ pub(super) fn batch_of_all(sizes: impl Iterator<Item = usize>) -> usize {
 }
 
 /// Returns the size of `length` as a zigzag varint, which has seven bits per byte and one sign bit.
-fn varint(length: usize) -> usize {
+fn varint_size(length: usize) -> usize {
     let bits = usize::BITS - length.leading_zeros() + 1;
     bits.div_ceil(7) as usize
 }
 
 /// The result of checking an event's size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fit {
+pub(super) enum SizeVerdict {
     /// The event is within every known limit.
     Fits,
     /// The topic would reject the event.
     TooLarge,
     /// The topic has just rejected an event that was no larger, but this one may compress better.
-    Unsure,
+    PossiblyTooLarge,
     /// The event [is large](is_large), and a partition recently stalled because no broker answered such an event.
-    Unanswered,
+    MayStall,
 }
 
 /// What the sink knows about a topic's size limit.
@@ -91,7 +95,7 @@ pub(super) struct SizeLimit {
     /// The setting that caused the broker's last rejection, according to its error code.
     exceeded_setting: Option<&'static str>,
     /// An estimate of the limit, for a topic whose settings cannot be read.
-    guessed: Option<u32>,
+    estimated: Option<u32>,
     /// The size of the smallest event that a broker has rejected under this limit, and the time of the last rejection.
     smallest_rejected: Option<(usize, Instant)>,
     /// Whether the cached limit may be out of date, so that the broker must decide on the next event.
@@ -105,7 +109,7 @@ pub(super) struct SizeLimit {
 impl SizeLimit {
     /// Returns the configured or else the estimated limit, which applies to both events and batches.
     pub(super) fn bytes(&self) -> Option<u32> {
-        self.configured().or(self.guessed)
+        self.configured().or(self.estimated)
     }
 
     /// Returns the lower of the topic's two settings, or `None` if they could not be read.
@@ -115,7 +119,7 @@ impl SizeLimit {
 
     /// Returns the names of the settings that an operator must raise for a rejected event of `size` bytes, and the lowest of
     /// their values. If no known setting explains the rejection, the broker's error code decides, and the value is `None`.
-    pub(super) fn culprits(&self, size: usize) -> (Vec<&'static str>, Option<u32>) {
+    pub(super) fn settings_to_raise(&self, size: usize) -> (Vec<&'static str>, Option<u32>) {
         let exceeded = self.size_settings.exceeded_by(size);
         if exceeded.is_empty() {
             return (vec![self.exceeded_setting.unwrap_or(MAX_MESSAGE_BYTES)], None);
@@ -124,7 +128,7 @@ impl SizeLimit {
     }
 
     /// Records the topic's settings, unless they could not be read.
-    pub(super) fn learn(&mut self, size_settings: SizeSettings) {
+    pub(super) fn update_settings(&mut self, size_settings: SizeSettings) {
         let is_read = size_settings.lowest().is_some();
         if !is_read {
             return;
@@ -142,8 +146,8 @@ impl SizeLimit {
     }
 
     /// Sets the estimated limit, for a topic whose settings cannot be read.
-    pub(super) fn guess(&mut self, size: u32) {
-        self.guessed = Some(size);
+    pub(super) fn set_estimate(&mut self, size: u32) {
+        self.estimated = Some(size);
     }
 
     /// Lets the broker decide on the next event that the cached limit would reject, because an operator has requested a retry
@@ -159,7 +163,7 @@ impl SizeLimit {
     }
 
     /// Records that a broker has rejected an event that was alone in its batch, because of `setting`.
-    pub(super) fn refuse(&mut self, size: usize, setting: &'static str, now: Instant) {
+    pub(super) fn on_rejected(&mut self, size: usize, setting: &'static str, now: Instant) {
         self.exceeded_setting = Some(setting);
         self.may_be_outdated = false;
         let smallest = self.smallest_rejected.map_or(size, |(smallest, _)| smallest.min(size));
@@ -168,7 +172,12 @@ impl SizeLimit {
     }
 
     /// Decides whether to send an event whose batch would have `size` bytes, and records the time if it seems too large.
-    pub(super) fn judge(&mut self, size: usize, is_compressed: bool, now: Instant) -> Fit {
+    pub(super) fn check_event(
+        &mut self,
+        size: usize,
+        is_compressed: bool,
+        now: Instant,
+    ) -> SizeVerdict {
         let is_above = |limit: u32| usize::try_from(limit).is_ok_and(|limit| size > limit);
         let is_fresh = |at: Instant| now.saturating_duration_since(at) < REJECTION_MAX_AGE;
         let matches_recent_rejection =
@@ -180,14 +189,14 @@ impl SizeLimit {
 
         if trusts_limit && !is_compressed && exceeds_limit {
             self.exceeded_at = Some(now);
-            Fit::TooLarge
+            SizeVerdict::TooLarge
         } else if may_stall {
-            Fit::Unanswered
+            SizeVerdict::MayStall
         } else if trusts_limit && is_compressed && matches_recent_rejection {
             self.exceeded_at = Some(now);
-            Fit::Unsure
+            SizeVerdict::PossiblyTooLarge
         } else {
-            Fit::Fits
+            SizeVerdict::Fits
         }
     }
 
@@ -217,22 +226,22 @@ mod tests {
     }
 
     #[test]
-    fn a_rejection_is_blamed_on_the_settings_below_the_size_or_else_by_its_code() {
+    fn a_rejection_names_the_exceeded_settings_or_else_the_one_from_its_error_code() {
         let mut limit = SizeLimit::default();
         let now = Instant::now();
-        limit.refuse(3000, SEGMENT_BYTES, now);
-        assert_eq!(limit.culprits(3000), (vec![SEGMENT_BYTES], None));
+        limit.on_rejected(3000, SEGMENT_BYTES, now);
+        assert_eq!(limit.settings_to_raise(3000), (vec![SEGMENT_BYTES], None));
 
         let message_limit = Some(8000);
         let segment_limit = Some(2000);
-        limit.learn(SizeSettings::new(message_limit, segment_limit));
-        assert_eq!(limit.judge(3000, UNCOMPRESSED, now), Fit::TooLarge);
-        assert_eq!(limit.culprits(3000), (vec![SEGMENT_BYTES], Some(2000)));
-        assert_eq!(limit.culprits(9000).0, [MAX_MESSAGE_BYTES, SEGMENT_BYTES]);
+        limit.update_settings(SizeSettings::new(message_limit, segment_limit));
+        assert_eq!(limit.check_event(3000, UNCOMPRESSED, now), SizeVerdict::TooLarge);
+        assert_eq!(limit.settings_to_raise(3000), (vec![SEGMENT_BYTES], Some(2000)));
+        assert_eq!(limit.settings_to_raise(9000).0, [MAX_MESSAGE_BYTES, SEGMENT_BYTES]);
     }
 
     #[test]
-    fn a_batch_is_as_large_as_the_client_makes_it() {
+    fn the_computed_size_follows_the_record_batch_format() {
         // The terms are the batch header, the record's length, its attributes and deltas, key, value and header count.
         assert_eq!(batch_of_one(None, None, [].into_iter()), 61 + 1 + 3 + 1 + 1 + 1);
 
@@ -240,68 +249,97 @@ mod tests {
         let headers = [(2, Some(2)), (1, None)];
         let record = 3 + (1 + 1) + (2 + 64) + 1 + (1 + 2 + 1 + 2) + (1 + 1 + 1);
         assert_eq!(batch_of_one(Some(1), Some(64), headers.into_iter()), 61 + 2 + record);
-        assert_eq!([0, 63, 64, 8191, 8192].map(varint), [1, 1, 2, 2, 3]);
+        assert_eq!([0, 63, 64, 8191, 8192].map(varint_size), [1, 1, 2, 2, 3]);
     }
 
     #[test]
-    fn what_is_above_the_limit_is_never_sent() {
+    fn an_uncompressed_event_above_the_limit_is_rejected_locally() {
         let mut limit = SizeLimit::default();
         let now = Instant::now();
-        assert_eq!(limit.judge(usize::MAX, UNCOMPRESSED, now), Fit::Fits, "nothing is known");
-        limit.learn(max_message_bytes(2000));
-        assert_eq!(limit.judge(2000, UNCOMPRESSED, now), Fit::Fits);
+        assert_eq!(
+            limit.check_event(usize::MAX, UNCOMPRESSED, now),
+            SizeVerdict::Fits,
+            "nothing is known"
+        );
+        limit.update_settings(max_message_bytes(2000));
+        assert_eq!(limit.check_event(2000, UNCOMPRESSED, now), SizeVerdict::Fits);
         assert!(!limit.was_recently_exceeded(now));
-        assert_eq!(limit.judge(2001, UNCOMPRESSED, now), Fit::TooLarge);
+        assert_eq!(limit.check_event(2001, UNCOMPRESSED, now), SizeVerdict::TooLarge);
         assert!(
             limit.was_recently_exceeded(now)
                 && !limit.was_recently_exceeded(now + FREQUENT_REREAD_PERIOD)
         );
 
         let unreadable = SizeSettings::new(None, None);
-        limit.learn(unreadable);
+        limit.update_settings(unreadable);
         assert_eq!(
-            limit.judge(2001, UNCOMPRESSED, now),
-            Fit::TooLarge,
+            limit.check_event(2001, UNCOMPRESSED, now),
+            SizeVerdict::TooLarge,
             "it could not be read again"
         );
 
         limit.distrust();
-        assert_eq!(limit.judge(2001, UNCOMPRESSED, now), Fit::Fits, "the broker is asked");
-        limit.learn(max_message_bytes(2000));
-        assert_eq!(limit.judge(2001, UNCOMPRESSED, now), Fit::TooLarge);
+        assert_eq!(
+            limit.check_event(2001, UNCOMPRESSED, now),
+            SizeVerdict::Fits,
+            "the broker is asked"
+        );
+        limit.update_settings(max_message_bytes(2000));
+        assert_eq!(limit.check_event(2001, UNCOMPRESSED, now), SizeVerdict::TooLarge);
 
-        limit.learn(max_message_bytes(3000));
-        assert_eq!(limit.judge(2001, UNCOMPRESSED, now), Fit::Fits);
+        limit.update_settings(max_message_bytes(3000));
+        assert_eq!(limit.check_event(2001, UNCOMPRESSED, now), SizeVerdict::Fits);
     }
 
     #[test]
     fn large_events_are_kept_back_for_a_while_after_one_was_not_answered() {
         let mut limit = SizeLimit::default();
         let now = Instant::now();
-        assert_eq!(limit.judge(MAX_REQUEST, UNCOMPRESSED, now), Fit::Fits);
+        assert_eq!(
+            limit.check_event(EVENT_HUBS_MAX_REQUEST_BYTES, UNCOMPRESSED, now),
+            SizeVerdict::Fits
+        );
         limit.on_large_event_stalled(now);
-        limit.learn(max_message_bytes(2_000_000));
-        assert_eq!(limit.judge(MAX_REQUEST, UNCOMPRESSED, now), Fit::Unanswered);
-        assert_eq!(limit.judge(1_000_000, UNCOMPRESSED, now), Fit::Fits);
-        assert_eq!(limit.judge(MAX_REQUEST, UNCOMPRESSED, now + LARGE_EVENT_BACKOFF), Fit::Fits);
+        limit.update_settings(max_message_bytes(2_000_000));
+        assert_eq!(
+            limit.check_event(EVENT_HUBS_MAX_REQUEST_BYTES, UNCOMPRESSED, now),
+            SizeVerdict::MayStall
+        );
+        assert_eq!(limit.check_event(1_000_000, UNCOMPRESSED, now), SizeVerdict::Fits);
+        assert_eq!(
+            limit.check_event(
+                EVENT_HUBS_MAX_REQUEST_BYTES,
+                UNCOMPRESSED,
+                now + LARGE_EVENT_BACKOFF
+            ),
+            SizeVerdict::Fits
+        );
         limit.distrust();
-        assert_eq!(limit.judge(MAX_REQUEST, UNCOMPRESSED, now), Fit::Fits, "an operator retries");
+        assert_eq!(
+            limit.check_event(EVENT_HUBS_MAX_REQUEST_BYTES, UNCOMPRESSED, now),
+            SizeVerdict::Fits,
+            "an operator retries"
+        );
     }
 
     #[test]
-    fn where_events_are_compressed_the_broker_decides_now_and_then() {
+    fn a_compressed_event_is_sent_unless_the_broker_has_just_rejected_one_no_larger() {
         let mut limit = SizeLimit::default();
         let now = Instant::now();
-        limit.learn(max_message_bytes(2000));
-        assert_eq!(limit.judge(9000, COMPRESSED, now), Fit::Fits);
-        limit.refuse(9000, MAX_MESSAGE_BYTES, now);
-        assert_eq!(limit.judge(9000, COMPRESSED, now), Fit::Unsure);
-        assert_eq!(limit.judge(8999, COMPRESSED, now), Fit::Fits);
-        assert_eq!(limit.judge(9000, COMPRESSED, now + REJECTION_MAX_AGE), Fit::Fits);
+        limit.update_settings(max_message_bytes(2000));
+        assert_eq!(limit.check_event(9000, COMPRESSED, now), SizeVerdict::Fits);
+        limit.on_rejected(9000, MAX_MESSAGE_BYTES, now);
+        assert_eq!(limit.check_event(9000, COMPRESSED, now), SizeVerdict::PossiblyTooLarge);
+        assert_eq!(limit.check_event(8999, COMPRESSED, now), SizeVerdict::Fits);
+        assert_eq!(limit.check_event(9000, COMPRESSED, now + REJECTION_MAX_AGE), SizeVerdict::Fits);
 
-        limit.learn(max_message_bytes(2000));
-        assert_eq!(limit.judge(9000, COMPRESSED, now), Fit::Unsure, "the limit is the same");
-        limit.learn(max_message_bytes(10_000));
-        assert_eq!(limit.judge(9000, COMPRESSED, now), Fit::Fits);
+        limit.update_settings(max_message_bytes(2000));
+        assert_eq!(
+            limit.check_event(9000, COMPRESSED, now),
+            SizeVerdict::PossiblyTooLarge,
+            "the limit is the same"
+        );
+        limit.update_settings(max_message_bytes(10_000));
+        assert_eq!(limit.check_event(9000, COMPRESSED, now), SizeVerdict::Fits);
     }
 }

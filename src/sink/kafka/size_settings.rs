@@ -9,7 +9,7 @@ pub const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 pub const SEGMENT_BYTES: &str = "segment.bytes";
 
 /// Kafka 4 accepts no smaller `segment.bytes`.
-const MIN_SEGMENT: usize = 1 << 20;
+const MIN_SEGMENT_BYTES: usize = 1 << 20;
 
 /// A topic's `max.message.bytes` and `segment.bytes`. Each is `None` if it could not be read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,17 +47,17 @@ impl SizeSettings {
 }
 
 /// Returns the size limit that a topic needs for records whose key and value have `size` bytes together.
-pub(super) fn limit_for(size: usize) -> usize {
+pub(super) fn required_size_limit(size: usize) -> usize {
     // This margin is much larger than the overhead of a record.
     size + size / 8 + 1024
 }
 
 /// Returns the argument of `kafka-configs.sh --add-config` that raises the settings `names` enough for records whose key
 /// and value have `size` bytes together.
-pub fn raised(names: &[&str], size: usize) -> String {
-    let limit = limit_for(size);
+pub fn raise_limits_argument(names: &[&str], size: usize) -> String {
+    let limit = required_size_limit(size);
     let setting = |name: &&str| match *name {
-        SEGMENT_BYTES => format!("{name}={}", limit.max(MIN_SEGMENT)),
+        SEGMENT_BYTES => format!("{name}={}", limit.max(MIN_SEGMENT_BYTES)),
         _ => format!("{name}={limit}"),
     };
     names.iter().map(setting).collect::<Vec<_>>().join(",")

@@ -19,25 +19,25 @@ use tokio::time::Instant;
 use super::admin::{self, Admin, Lookup};
 use super::driver::{ActivePool, Driver};
 use super::error::{self, ErrorContext};
-use super::login::Renewal;
+use super::login::LoginRenewal;
 use super::pool::Pool;
 use super::producer::Producer;
 use super::producers::Producers;
 use super::shared::Shared;
 use super::{KafkaSink, expiry_reader, properties};
 use crate::config::{CreateTopics, KafkaConfig};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::metrics::SinkMetrics;
 use crate::sink::{Mailbox, Pace, Report};
 
 /// How long brokers may take to answer for the first time.
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to wait after a broker has temporarily refused a login. Amazon MSK limits the new connections per second.
 const LOGIN_BACKOFF: Duration = Duration::from_secs(1);
 
 /// How long a topic may take to be created, or to become known to all brokers.
-const CREATE: Duration = Duration::from_secs(5);
+const TOPIC_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long to wait for the cluster's ID between two checks for a connection error.
 const CONNECT_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -47,7 +47,7 @@ const TOPIC_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The arguments of [`KafkaSink::start`].
 #[derive(Debug)]
-pub struct Start<'a> {
+pub struct KafkaStartOptions<'a> {
     pub config: &'a KafkaConfig,
     /// The sink's name in the configuration.
     pub name: &'a str,
@@ -60,7 +60,7 @@ pub struct Start<'a> {
     /// The topics that routes name without placeholders.
     pub topics: &'a [String],
     /// Whether this is a dry run. It tolerates a missing topic if the relay or the brokers would create it.
-    pub is_trial: bool,
+    pub is_dry_run: bool,
     /// Whether the start fails if no broker answers. Otherwise the sink keeps connecting, so that other sinks need not wait.
     pub needs_broker: bool,
     pub mailbox: Mailbox,
@@ -78,21 +78,25 @@ impl KafkaSink {
     /// | `Fixable` | With `needs_broker`, authentication or the TLS handshake has failed |
     /// | `Fixable` | In a dry run, a named topic is missing, or the user may not use or create it |
     /// | `Transient` | With `needs_broker`, no broker has answered |
-    pub async fn start(options: Start<'_>) -> Result<Self, Failure> {
+    pub async fn start(options: KafkaStartOptions<'_>) -> Result<Self, Failure> {
         // If the relay creates topics, the brokers must not create them first with their own defaults.
-        let disable_auto_creation = options.is_trial || options.config.create_topics.is_some();
+        let disable_auto_creation = options.is_dry_run || options.config.create_topics.is_some();
         let client = properties::client(options.config, options.client_id, disable_auto_creation);
         let shared = Arc::new(Shared {
             name: options.name.to_owned(),
-            producer: properties::producer(&client, options.window_bytes, options.max_event_size),
+            producer_properties: properties::producer(
+                &client,
+                options.window_bytes,
+                options.max_event_size,
+            ),
             error_context: ErrorContext::of(options.config),
             cluster: OnceLock::new(),
             producer_expiry: Mutex::default(),
-            login: Renewal::start(options.config, options.name),
+            login: LoginRenewal::start(options.config, options.name),
             create_topics: options.config.create_topics.clone(),
             max_event_size: options.max_event_size,
             is_compressed: properties::is_compressed(&client),
-            client,
+            client_properties: client,
             mailbox: options.mailbox,
             metrics: options.metrics,
             runtime: Handle::current(),
@@ -106,7 +110,7 @@ impl KafkaSink {
 
         let shared_for_task = Arc::clone(&shared);
         let topics = options.topics.to_vec();
-        let is_dry_run = options.is_trial;
+        let is_dry_run = options.is_dry_run;
         let needs_broker = options.needs_broker;
         let min_producers = options.config.min_producers;
         let connect =
@@ -174,12 +178,14 @@ fn connect(
     let brokers_auto_create = LazyCell::new(|| {
         let creates_topics =
             |admin: Admin| admin.metadata().is_ok_and(|metadata| admin.creates_topics(&metadata));
-        shared.admin().is_ok_and(creates_topics)
+        shared.create_admin_client().is_ok_and(creates_topics)
     });
     for name in topics {
         let found = match &shared.create_topics {
-            Some(create_topics) => find_or_ask(shared, &producers.first, name, create_topics),
-            None => find_topic(shared, &producers.first, name, &brokers_auto_create),
+            Some(create_topics) => {
+                verify_topic_exists_or_is_creatable(shared, &producers.first, name, create_topics)
+            }
+            None => wait_for_topic(shared, &producers.first, name, &brokers_auto_create),
         };
         if let Err(failure) = found {
             let destination = Some(name.clone());
@@ -192,7 +198,7 @@ fn connect(
 
 /// Creates one producer, and waits for a broker to answer it. The lack of an answer is an error only with `needs_broker`.
 fn connect_first_producer(shared: &Arc<Shared>, needs_broker: bool) -> Result<Producers, Failure> {
-    let deadline = Instant::now() + CONNECT;
+    let deadline = Instant::now() + CONNECT_TIMEOUT;
     loop {
         let producers = Producers::new(shared, 1, Pace::SlowStart)?;
         let Err(failure) = wait_for_brokers(shared, &producers, deadline) else {
@@ -223,9 +229,9 @@ fn connect_first_producer(shared: &Arc<Shared>, needs_broker: bool) -> Result<Pr
 
 /// Whether a broker has refused a login only for now, as Amazon MSK does with "Too many connects".
 fn is_deferred_login(failure: &Failure) -> bool {
-    let has_code = |code: Code| failure.peer_code() == Some(&*error::name(code));
+    let has_code = |code: Code| failure.error_code() == Some(&*error::name(code));
     let is_login = has_code(Code::Authentication) || has_code(Code::SaslAuthenticationFailed);
-    is_login && failure.class() == Class::Transient
+    is_login && failure.class() == FailureClass::Transient
 }
 
 /// Waits for the first answer. The client retries all transient failures meanwhile, except for a deferred login.
@@ -238,13 +244,13 @@ fn wait_for_brokers(
         producers.poll();
         if producers.first.client().fetch_cluster_id(CONNECT_POLL_INTERVAL).is_some() {
             shared.identify_cluster(producers.first.client());
-            shared.connected();
+            shared.mark_connected();
             return Ok(());
         }
 
         let failure = shared.client_failure();
         if let Some(failure) = &failure
-            && (failure.class() == Class::Fixable || is_deferred_login(failure))
+            && (failure.class() == FailureClass::Fixable || is_deferred_login(failure))
         {
             return Err(failure.clone());
         }
@@ -260,27 +266,27 @@ fn wait_for_brokers(
 
 /// Verifies that a topic exists, and waits for one that may be new. A missing topic is accepted if the brokers would create
 /// it on first use.
-fn find_topic(
+fn wait_for_topic(
     shared: &Shared,
     producer: &Producer,
     name: &str,
     brokers_auto_create: &LazyCell<bool, impl FnOnce() -> bool>,
 ) -> Result<(), Failure> {
-    let deadline = Instant::now() + CREATE;
+    let deadline = Instant::now() + TOPIC_PROPAGATION_TIMEOUT;
     loop {
         let has_timed_out = Instant::now() >= deadline;
-        match admin::look(producer.client(), name) {
+        match admin::look_up_topic(producer.client(), name) {
             Ok(Lookup::Exists(_)) => return Ok(()),
             Ok(Lookup::Refused(code)) if error::is_missing(code) && **brokers_auto_create => {
                 return Ok(());
             }
             Ok(Lookup::Refused(code)) if has_timed_out || !error::is_missing(code) => {
-                return Err(shared.error_context.topic(name, code));
+                return Err(shared.error_context.topic_failure(name, code));
             }
             // The topic is still being created. That is no error, because the driver keeps requesting its metadata.
             Ok(Lookup::Pending) if has_timed_out => return Ok(()),
             Err(code) if has_timed_out => {
-                return Err(shared.error_context.client(code, &code.to_string()));
+                return Err(shared.error_context.client_failure(code, &code.to_string()));
             }
             _ => producer.poll(TOPIC_POLL_INTERVAL),
         }
@@ -288,21 +294,23 @@ fn find_topic(
 }
 
 /// Verifies that a topic exists, or that the brokers would let the relay create it with the settings in `create_topics`.
-fn find_or_ask(
+fn verify_topic_exists_or_is_creatable(
     shared: &Shared,
     producer: &Producer,
     name: &str,
     create_topics: &CreateTopics,
 ) -> Result<(), Failure> {
-    match admin::look(producer.client(), name) {
+    match admin::look_up_topic(producer.client(), name) {
         Ok(Lookup::Refused(code)) if error::is_missing(code) => {
-            let admin = shared.admin().map_err(|error| error::creation(&error))?;
+            let admin = shared
+                .create_admin_client()
+                .map_err(|error| error::client_creation_failed(&error))?;
             let validate_only = true;
             admin.create(shared, name, create_topics, validate_only).map(drop)
         }
-        Ok(Lookup::Refused(code)) => Err(shared.error_context.topic(name, code)),
+        Ok(Lookup::Refused(code)) => Err(shared.error_context.topic_failure(name, code)),
         Ok(_) => Ok(()),
-        Err(code) => Err(shared.error_context.client(code, &code.to_string())),
+        Err(code) => Err(shared.error_context.client_failure(code, &code.to_string())),
     }
 }
 

@@ -20,7 +20,7 @@ use super::pipelining::{BatchLimit, RecordSummary};
 use super::producer::Producer;
 use super::producers::Producers;
 use super::shared::Shared;
-use super::{millis, partition, send};
+use super::{partition, send, timestamp_millis};
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::RoutedEvent;
 use crate::sink::{DeliveryId, Lane};
@@ -43,13 +43,13 @@ impl Producers {
         let RecordToSend { id, lane, topic, producer_index, event, size } = *record;
         let producer = self.iter().nth(producer_index).ok_or(Code::State)?;
         let now_ms = now_ms();
-        let timestamp_ms = millis(event).unwrap_or(now_ms);
+        let timestamp_ms = timestamp_millis(event).unwrap_or(now_ms);
         let summary = RecordSummary { id, timestamp_ms, size };
 
         // The lock covers the send, so that the delivery report cannot precede `on_sent`.
         let mut pipelines = self.deliveries.pipelines.lock();
         if pipelines.may_send(lane, now_ms) {
-            let (_, partition) = partition::parts(lane);
+            let (_, partition) = partition::topic_and_partition(lane);
             send(producer, id, event, topic, partition)?;
             pipelines.on_sent(lane, summary, now_ms);
             return Ok(());
@@ -110,7 +110,7 @@ impl Producers {
 
     /// Gives `producer` those of the partition's held events that may be sent now. `limit` is the capacity of one batch.
     fn release_partition(&self, producer: &Producer, lane: Lane, limit: BatchLimit) {
-        let (_, partition) = partition::parts(lane);
+        let (_, partition) = partition::topic_and_partition(lane);
         // The closure returns `false` to stop the release, and to keep the event held.
         let try_send = |record: RecordSummary, held: &HeldRecord| {
             if self.deliveries.has_failed() {
@@ -156,7 +156,7 @@ impl<'a> PausedPartitions<'a> {
     fn new(producer: &'a Producer, partitions: &[(Lane, Arc<str>)]) -> Self {
         let mut list = TopicPartitionList::with_capacity(partitions.len());
         for (lane, topic) in partitions {
-            let (_, partition) = partition::parts(*lane);
+            let (_, partition) = partition::topic_and_partition(*lane);
             list.add_partition(topic, partition.cast_signed());
         }
         // SAFETY: both pointers are valid during the call, and the list does not outlive the producer.

@@ -23,10 +23,10 @@ use crate::net::{aws, command};
 use crate::primitives::failure::Failure;
 
 /// The configuration key of the command that prints a token, for error messages.
-const COMMAND: &str = "token_command";
+const COMMAND_KEY: &str = "token_command";
 
 /// The assumed lifetime of a token that has neither `expires_in` nor an `exp` claim.
-const UNKNOWN_LIFETIME: Duration = Duration::from_secs(300);
+const DEFAULT_LIFETIME: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug)]
 pub(super) struct Token {
@@ -40,24 +40,24 @@ pub(super) struct Token {
 pub(super) async fn get(config: &KafkaConfig) -> Result<Option<Token>, Failure> {
     let Some(KafkaTokens { source, extensions }) = &config.tokens else { return Ok(None) };
     let mut token = match source {
-        TokenSource::Command(command) => of_command(command.clone()).await,
-        TokenSource::Oidc(client) => oidc::token(client).await,
-        TokenSource::MskIam(iam) => of_aws(iam, &config.brokers).await,
+        TokenSource::Command(command) => fetch_from_command(command.clone()).await,
+        TokenSource::Oidc(client) => oidc::fetch_token(client).await,
+        TokenSource::MskIam(iam) => fetch_from_aws(iam, &config.brokers).await,
     }?;
     token.extensions.clone_from(extensions);
     Ok(Some(token))
 }
 
-async fn of_command(command: SecretCommand) -> Result<Token, Failure> {
-    let printed = spawn_blocking(move || command::run(&command, COMMAND)).await;
+async fn fetch_from_command(command: SecretCommand) -> Result<Token, Failure> {
+    let printed = spawn_blocking(move || command::run(&command, COMMAND_KEY)).await;
     let printed = printed.map_err(|_| Failure::transient("`token_command` was interrupted"))??;
-    Token::read(printed.expose()).map_err(|problem| {
-        Failure::fixable(format!("the output of `{COMMAND}` {problem}"))
+    Token::parse(printed.expose()).map_err(|problem| {
+        Failure::fixable(format!("the output of `{COMMAND_KEY}` {problem}"))
             .fix("make the command print only the token, or a token endpoint's JSON response")
     })
 }
 
-async fn of_aws(iam: &AwsIam, brokers: &[String]) -> Result<Token, Failure> {
+async fn fetch_from_aws(iam: &AwsIam, brokers: &[String]) -> Result<Token, Failure> {
     let (value, expires) = aws::msk_token(iam, brokers).await?;
     Ok(Token { value, expires, extensions: Vec::new() })
 }
@@ -74,7 +74,7 @@ struct EndpointAnswer {
 impl EndpointAnswer {
     /// Parses a JSON response, or wraps a bare token. Other text that looks like JSON or HTML is an error: it may hold other
     /// secrets, which must not be sent to a broker as a token.
-    fn read(text: &str) -> Result<Self, &'static str> {
+    fn parse(text: &str) -> Result<Self, &'static str> {
         // Skip a byte order mark.
         let text = text.trim_start_matches('\u{feff}').trim();
         match text.chars().next() {
@@ -112,8 +112,8 @@ fn jwt_expiry(token: &str) -> Option<SystemTime> {
 impl Token {
     /// Parses a token endpoint's response, or a bare token. The error completes a sentence whose subject the caller supplies,
     /// such as "the response".
-    fn read(text: &str) -> Result<Self, &'static str> {
-        let answer = EndpointAnswer::read(text)?;
+    fn parse(text: &str) -> Result<Self, &'static str> {
+        let answer = EndpointAnswer::parse(text)?;
         let lifetime = answer.lifetime();
         let value = answer.access_token;
         if value.is_empty() || !value.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -123,7 +123,7 @@ impl Token {
         let now = SystemTime::now();
         let stated_expiry = lifetime.and_then(|lifetime| now.checked_add(lifetime));
         let expires =
-            stated_expiry.or_else(|| jwt_expiry(&value)).unwrap_or(now + UNKNOWN_LIFETIME);
+            stated_expiry.or_else(|| jwt_expiry(&value)).unwrap_or(now + DEFAULT_LIFETIME);
         if expires <= now {
             return Err("contains an expired token; check for clock skew");
         }
@@ -135,7 +135,7 @@ impl Token {
         unsafe_code,
         reason = "rdkafka has no safe way for its admin clients, nor for extensions"
     )]
-    pub(super) fn hand_to(&self, client: &Client<impl ClientContext>) {
+    pub(super) fn apply_to(&self, client: &Client<impl ClientContext>) {
         // librdkafka takes the extensions as one array of alternating names and values.
         let names_and_values = self.extensions.iter().flat_map(|(name, value)| [name, value]);
         let extensions: Result<Vec<CString>, _> =
@@ -189,7 +189,7 @@ mod tests {
         {
             let before = SystemTime::now();
             let token =
-                Token::read(&format!(r#"{{"access_token":"abc","expires_in":{lifetime}}}"#));
+                Token::parse(&format!(r#"{{"access_token":"abc","expires_in":{lifetime}}}"#));
             let token = token.unwrap();
             let remaining = Duration::from_secs(seconds);
             assert_eq!(token.value.expose(), "abc");
@@ -201,12 +201,12 @@ mod tests {
     }
 
     #[test]
-    fn json_is_never_a_token() {
+    fn json_without_a_valid_access_token_is_not_taken_for_a_bare_token() {
         for text in
             [r#"{"token":"a"}"#, r#"{"access_token":1}"#, r#"{"access_token":"a""#, r#"["a"]"#]
         {
-            Token::read(text).unwrap_err();
+            Token::parse(text).unwrap_err();
         }
-        assert_eq!(Token::read("a.b.c\n").unwrap().value.expose(), "a.b.c");
+        assert_eq!(Token::parse("a.b.c\n").unwrap().value.expose(), "a.b.c");
     }
 }

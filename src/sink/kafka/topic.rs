@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::partition;
 use super::pipelining::UNKNOWN_OFFSET;
 use super::size::{self, SizeLimit};
-use super::time::TimeLimit;
+use super::time::TimestampLimit;
 use super::tracker::{Gate, PartitionCounters, TopicTracker};
 use super::usage::TopicUsage;
 use crate::sink::{Lane, Report};
@@ -34,14 +34,14 @@ pub(super) struct TopicState {
     /// When the topic was last found to have been deleted and created again, which loses its records.
     pub(super) recreated_at: Option<Instant>,
     /// The offset of each partition's last acknowledged record. It is negative if unknown.
-    offsets: Vec<i64>,
+    last_offsets: Vec<i64>,
     /// The sequence number, in the sink's mailbox of reports, of the first announcement with the current partition count. Events are
     /// assigned to partitions only once the relay has read that report.
     pub(super) announcement_number: Option<u64>,
     /// What is known about the largest batch that the topic accepts.
-    pub(super) limit: SizeLimit,
+    pub(super) size_limit: SizeLimit,
     /// The timestamps that the topic accepts. They are read only after it has rejected one.
-    pub(super) timestamp_limit: Option<TimeLimit>,
+    pub(super) timestamp_limit: Option<TimestampLimit>,
     /// The partitions that accept no events although the topic is open, each with the time of its suspension.
     pub(super) suspended_partitions: BTreeMap<u32, Instant>,
     /// Whether the topic accepts events (its *gate*), when its next lookup is due, and which partitions are stalled.
@@ -66,9 +66,9 @@ impl TopicState {
             pending_count: None,
             count_changed_at: None,
             recreated_at: None,
-            offsets: Vec::new(),
+            last_offsets: Vec::new(),
             announcement_number: None,
-            limit: SizeLimit::default(),
+            size_limit: SizeLimit::default(),
             timestamp_limit: None,
             suspended_partitions: BTreeMap::new(),
             tracker: TopicTracker::new(now),
@@ -84,7 +84,7 @@ impl TopicState {
     /// timestamp limit would reject.
     pub(super) fn on_retry_request(&mut self, now: Instant) {
         self.tracker.end_backoff(now);
-        self.limit.distrust();
+        self.size_limit.distrust();
         self.timestamp_limit = None;
     }
 
@@ -101,12 +101,12 @@ impl TopicState {
     pub(super) fn on_acknowledged(&mut self, partition: usize, offset: i64) {
         let Some(counters) = self.partition_counters.get_mut(partition) else { return };
         counters.acked += 1;
-        if self.offsets.get(partition).is_some_and(|last| (0..=*last).contains(&offset)) {
+        if self.last_offsets.get(partition).is_some_and(|last| (0..=*last).contains(&offset)) {
             self.on_created();
         }
 
-        self.offsets.resize(self.partition_counters.len(), UNKNOWN_OFFSET);
-        if let Some(last) = self.offsets.get_mut(partition) {
+        self.last_offsets.resize(self.partition_counters.len(), UNKNOWN_OFFSET);
+        if let Some(last) = self.last_offsets.get_mut(partition) {
             *last = offset;
         }
     }
@@ -115,7 +115,7 @@ impl TopicState {
     pub(super) fn on_created(&mut self) {
         let was_known = !self.partition_counters.is_empty();
         self.recreated_at = if was_known { Some(Instant::now()) } else { None };
-        self.offsets.clear();
+        self.last_offsets.clear();
     }
 
     /// Whether a [large](size::is_large) event of this partition is unacknowledged.
@@ -161,7 +161,7 @@ impl TopicState {
     pub(super) fn has_problem(&self, now: Instant) -> bool {
         self.tracker.stall.is_some()
             || !self.suspended_partitions.is_empty()
-            || self.limit.was_recently_exceeded(now)
+            || self.size_limit.was_recently_exceeded(now)
     }
 
     /// Returns the partition count if its announcement is among the reports that the relay has taken from the mailbox.
@@ -309,7 +309,7 @@ impl Topics {
         self.by_name.get(name)
     }
 
-    pub(super) fn at(&self, index: u32) -> Option<&Arc<Topic>> {
+    pub(super) fn by_index(&self, index: u32) -> Option<&Arc<Topic>> {
         self.list.get(index as usize)
     }
 
@@ -338,8 +338,8 @@ impl Topics {
 
     /// Whether the lane's partition has events in flight.
     pub(super) fn has_in_flight(&self, lane: Lane) -> bool {
-        let (topic_index, partition) = partition::parts(lane);
-        let Some(topic) = self.at(topic_index) else { return false };
+        let (topic_index, partition) = partition::topic_and_partition(lane);
+        let Some(topic) = self.by_index(topic_index) else { return false };
         let counters = topic.lock().partition_counters.get(partition as usize).copied();
         counters.is_some_and(|counters| counters.sent > counters.acked)
     }
@@ -351,7 +351,7 @@ impl Topics {
 
     /// Returns the largest batch size, up to `max_bytes` bytes, that is within the known limit of every topic.
     pub(super) fn batch_size(&self, max_bytes: u32) -> u32 {
-        let limits = self.list.iter().filter_map(|topic| topic.lock().limit.bytes());
+        let limits = self.list.iter().filter_map(|topic| topic.lock().size_limit.bytes());
         // A topic with a limit of 0 rejects every batch, so smaller batches would not help it.
         limits.filter(|limit| *limit > 0).fold(max_bytes, u32::min).max(1)
     }
@@ -363,7 +363,7 @@ mod tests {
     use crate::sink::kafka::size_settings::SizeSettings;
 
     #[test]
-    fn a_changed_partition_count_waits_until_it_is_taken_over() {
+    fn a_changed_partition_count_stays_pending_until_it_is_adopted() {
         let mut topic = TopicState::new(Instant::now());
         assert!(topic.learn_partitions(3));
         assert!(!topic.learn_partitions(6));
@@ -376,7 +376,7 @@ mod tests {
 
     /// A blocked topic is unblocked when its total rises above an earlier value, so a decrease would keep it blocked too long.
     #[test]
-    fn fewer_partitions_do_not_take_acknowledgements_back() {
+    fn removing_partitions_does_not_lower_the_total_of_acknowledgements() {
         let mut topic = TopicState::new(Instant::now());
         topic.learn_partitions(6);
         topic.partition_counters.fill(PartitionCounters { sent: 10, acked: 10 });
@@ -388,18 +388,18 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_that_takes_nothing_does_not_shrink_the_batches_of_others() {
+    fn a_topic_with_a_size_limit_of_zero_does_not_shrink_the_batches_of_others() {
         let mut topics = Topics::default();
         for (name, limit) in [("none", Some(0)), ("small", Some(500)), ("unknown", None)] {
             let segment_limit = None;
             let settings = SizeSettings::new(limit, segment_limit);
-            topics.add(&Arc::from(name)).lock().limit.learn(settings);
+            topics.add(&Arc::from(name)).lock().size_limit.update_settings(settings);
         }
         assert_eq!(topics.batch_size(1000), 500);
     }
 
     #[test]
-    fn the_relay_goes_by_partitions_once_it_has_taken_the_report() {
+    fn the_partition_count_applies_once_the_relay_has_taken_its_announcement() {
         let mut topic = TopicState::new(Instant::now());
         topic.learn_partitions(3);
         assert_eq!(topic.announced_count(9), None);
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_has_one_place() {
+    fn adding_a_topic_again_keeps_its_index() {
         let mut topics = Topics::default();
         for name in ["t", "u", "t"] {
             topics.add(&Arc::from(name));

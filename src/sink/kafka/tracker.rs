@@ -19,11 +19,11 @@ use tokio::time::Instant;
 
 use super::error;
 use super::health::STALL_TIMEOUT;
-use crate::primitives::backoff::Pauses;
+use crate::primitives::backoff::BackoffPolicy;
 
 /// The backoff between lookups of a topic that is not open.
-const LOOKUP_BACKOFF: Pauses =
-    Pauses { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
+const LOOKUP_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
 
 /// How long a topic stays closed the first time, if it or one of its partitions is missing.
 const FIRST_BACKOFF_IF_MISSING: Duration = Duration::from_millis(250);
@@ -115,7 +115,7 @@ impl TopicTracker {
     }
 
     pub(super) fn open(&mut self, now: Instant) {
-        self.enter(Gate::Open, now);
+        self.enter_gate(Gate::Open, now);
         // A lookup has just opened the topic, so the next one is not due yet.
         self.last_lookup = Some(now);
     }
@@ -133,12 +133,12 @@ impl TopicTracker {
         let is_missing = error::is_missing(code) || code == Code::UnknownPartition;
         let first = if is_missing { FIRST_BACKOFF_IF_MISSING } else { FIRST_BACKOFF_IF_REJECTED };
         // The backoff doubles with each consecutive closure, and has no jitter.
-        let backoff = Pauses { first, longest: MAX_CLOSURE_BACKOFF }.whole(earlier_closures);
-        self.enter(Gate::Closed, now + backoff);
+        let backoff = BackoffPolicy { first, longest: MAX_CLOSURE_BACKOFF }.delay(earlier_closures);
+        self.enter_gate(Gate::Closed, now + backoff);
     }
 
     /// Sets the gate, and makes a lookup due at `since`.
-    pub(super) fn enter(&mut self, gate: Gate, since: Instant) {
+    pub(super) fn enter_gate(&mut self, gate: Gate, since: Instant) {
         self.gate = gate;
         self.since = since;
         self.last_lookup = None;
@@ -148,7 +148,7 @@ impl TopicTracker {
     /// Ends the backoff of a closed topic, so that its lookup is due immediately.
     pub(super) fn end_backoff(&mut self, now: Instant) {
         if self.gate == Gate::Closed {
-            self.enter(Gate::Closed, self.since.min(now));
+            self.enter_gate(Gate::Closed, self.since.min(now));
         }
     }
 
@@ -165,11 +165,11 @@ impl TopicTracker {
     }
 
     /// Returns when the next lookup is due. An open topic is looked up once per `interval`, and any other with a backoff.
-    pub(super) fn due(&self, interval: Duration) -> Instant {
+    pub(super) fn next_lookup_at(&self, interval: Duration) -> Instant {
         let wait = if self.gate == Gate::Open {
             interval
         } else {
-            LOOKUP_BACKOFF.whole(self.lookup_count)
+            LOOKUP_BACKOFF.delay(self.lookup_count)
         };
         self.last_lookup.map_or(self.since, |last_lookup| last_lookup + wait)
     }
@@ -201,7 +201,7 @@ impl TopicTracker {
                 oldest.since = None;
             }
         }
-        self.find_stall(now);
+        self.update_stall(now);
     }
 
     /// Returns the partition's leader, and how long its oldest event in flight has waited.
@@ -223,10 +223,10 @@ impl TopicTracker {
                 *since += deducted;
             }
         }
-        self.find_stall(now);
+        self.update_stall(now);
     }
 
-    fn find_stall(&mut self, now: Instant) {
+    fn update_stall(&mut self, now: Instant) {
         let mut stall = Stall { partitions: Vec::new(), age: Duration::ZERO, acked: 0 };
         for (partition, oldest) in self.oldest_deliveries.iter().enumerate() {
             stall.acked += oldest.acked;
@@ -259,12 +259,12 @@ pub(super) struct PartitionCounters {
 mod tests {
     use super::*;
 
-    const INTERVAL: Duration = Duration::from_secs(60);
+    const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
     /// Closes and reopens the topic, and returns the backoff of that closure.
     fn backoff(tracker: &mut TopicTracker, acked: u64, now: Instant) -> Duration {
         tracker.close(Code::TopicAuthorizationFailed, acked, now);
-        let backoff = tracker.due(INTERVAL) - now;
+        let backoff = tracker.next_lookup_at(REFRESH_INTERVAL) - now;
         tracker.open(now);
         backoff
     }
@@ -286,13 +286,13 @@ mod tests {
         let now = Instant::now();
         let mut tracker = TopicTracker::new(now);
         tracker.close(Code::TopicAuthorizationFailed, 7, now);
-        assert!(tracker.due(INTERVAL) > now);
+        assert!(tracker.next_lookup_at(REFRESH_INTERVAL) > now);
         tracker.end_backoff(now);
-        assert_eq!(tracker.due(INTERVAL), now);
+        assert_eq!(tracker.next_lookup_at(REFRESH_INTERVAL), now);
     }
 
     /// Samples two partitions at each of the given times since the start, and returns the final stall.
-    fn stall(samples: &[(Duration, [PartitionCounters; 2])]) -> Option<Stall> {
+    fn stall_after(samples: &[(Duration, [PartitionCounters; 2])]) -> Option<Stall> {
         let start = Instant::now();
         let mut tracker = TopicTracker::new(start);
         for (after, partition_counters) in samples {
@@ -307,18 +307,18 @@ mod tests {
             |sent, acked| [PartitionCounters::default(), PartitionCounters { sent, acked }];
         let with_progress =
             [(Duration::ZERO, partition_counters(5, 3)), (STALL_TIMEOUT, partition_counters(9, 4))];
-        assert_eq!(stall(&with_progress), None);
+        assert_eq!(stall_after(&with_progress), None);
 
         let then_without_progress =
             [&with_progress[..], &[(2 * STALL_TIMEOUT, partition_counters(9, 4))]].concat();
         assert_eq!(
-            stall(&then_without_progress),
+            stall_after(&then_without_progress),
             Some(Stall { partitions: vec![1], age: STALL_TIMEOUT, acked: 4 })
         );
     }
 
     #[test]
-    fn a_partition_that_was_empty_is_not_stuck() {
+    fn the_wait_starts_over_after_a_partition_had_nothing_in_flight() {
         let partition_counters =
             |sent, acked| [PartitionCounters { sent, acked }, PartitionCounters::default()];
         let samples = [
@@ -326,6 +326,6 @@ mod tests {
             (STALL_TIMEOUT / 2, partition_counters(5, 5)),
             (STALL_TIMEOUT, partition_counters(6, 5)),
         ];
-        assert_eq!(stall(&samples), None);
+        assert_eq!(stall_after(&samples), None);
     }
 }

@@ -6,12 +6,12 @@ use rdkafka::ClientConfig;
 use rdkafka::error::KafkaError;
 use rdkafka::types::RDKafkaConfRes;
 
-use super::error::creation;
-use crate::config::{KafkaConfig, nearest};
+use super::error::client_creation_failed;
+use crate::config::{KafkaConfig, most_similar};
 use crate::primitives::failure::Failure;
 
 /// The properties to suggest for a misspelled name. librdkafka has no interface that lists all of them.
-const COMMON: [&str; 12] = [
+const COMMON_PROPERTIES: [&str; 12] = [
     "compression.type",
     "linger.ms",
     "batch.size",
@@ -30,7 +30,7 @@ const COMMON: [&str; 12] = [
 pub const UNKNOWN_PROPERTY: &str = "unknown_property";
 
 /// The URL schemes that librdkafka accepts in a broker's address.
-const PROTOCOLS: [&str; 4] = ["plaintext", "ssl", "sasl_plaintext", "sasl_ssl"];
+const BROKER_URL_SCHEMES: [&str; 4] = ["plaintext", "ssl", "sasl_plaintext", "sasl_ssl"];
 
 /// Returns the path and the failure of each invalid setting. A path is relative to the sink's `kafka` section, such as
 /// `properties.linger.ms`.
@@ -51,7 +51,7 @@ pub fn invalid_settings(config: &KafkaConfig) -> Vec<(String, Failure)> {
         else {
             continue;
         };
-        let mut failure = creation(&error);
+        let mut failure = client_creation_failed(&error);
         if matches!(error, KafkaError::ClientConfig(RDKafkaConfRes::RD_KAFKA_CONF_UNKNOWN, ..)) {
             failure = failure.code(UNKNOWN_PROPERTY);
         }
@@ -65,7 +65,7 @@ pub fn invalid_settings(config: &KafkaConfig) -> Vec<(String, Failure)> {
 
 fn has_unsupported_scheme(broker: &str) -> bool {
     let Some((scheme, _)) = broker.split_once("://") else { return false };
-    !PROTOCOLS.contains(&scheme.to_lowercase().as_str())
+    !BROKER_URL_SCHEMES.contains(&scheme.to_lowercase().as_str())
 }
 
 /// Returns advice for the rejected property `name`, if it is a known pitfall or resembles a common property.
@@ -77,7 +77,7 @@ fn suggest_fix(name: &str) -> Option<String> {
             "use none, gzip, snappy, lz4 or zstd".to_owned()
         }
         _ => {
-            let similar_name = nearest(name, COMMON)?;
+            let similar_name = most_similar(name, COMMON_PROPERTIES)?;
             if similar_name == name {
                 // The name is spelled correctly, so the value must be wrong.
                 return None;

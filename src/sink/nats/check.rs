@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 
 use super::NatsConnection;
-use super::streams::{StreamSettings, no_stream};
+use super::streams::{StreamSettings, no_stream_failure};
 use crate::config::TargetConfig;
 use crate::primitives::failure::Failure;
-use crate::sink::TrialDetails;
+use crate::sink::ProbeDetails;
 
 /// Returns a NATS subject filter that matches every subject that a route's `target` can produce, or `None` if the target
 /// is not a subject.
@@ -31,8 +31,8 @@ pub(super) fn subject_filter(target: &TargetConfig) -> Option<String> {
 }
 
 /// Returns the results of the inspection. If the JetStream API fails, that becomes a warning beside the results so far.
-pub(super) async fn inspect(connection: &NatsConnection) -> TrialDetails {
-    let mut details = TrialDetails::default();
+pub(super) async fn inspect(connection: &NatsConnection) -> ProbeDetails {
+    let mut details = ProbeDetails::default();
     if let Err(failure) = inspect_streams(connection, &mut details).await {
         details.warnings.push(failure.while_doing("checking the streams"));
     }
@@ -41,11 +41,11 @@ pub(super) async fn inspect(connection: &NatsConnection) -> TrialDetails {
 
 async fn inspect_streams(
     connection: &NatsConnection,
-    details: &mut TrialDetails,
+    details: &mut ProbeDetails,
 ) -> Result<(), Failure> {
     // `details.missing` lists what the relay would create when it runs.
     if let Some(configured) = &connection.settings.config.create_stream
-        && connection.stream(&configured.name).await?.is_none()
+        && connection.stream_settings(&configured.name).await?.is_none()
     {
         details.missing.push(format!(
             "stream `{}` for `{}`",
@@ -55,18 +55,18 @@ async fn inspect_streams(
     }
 
     let mut stream_names = BTreeSet::new();
-    for filter in &connection.settings.filters {
+    for filter in &connection.settings.subject_filters {
         let found = connection.stream_names(filter).await?;
         // A stream that the relay would create may cover these subjects.
         if found.is_empty() && details.missing.is_empty() {
-            details.warnings.push(no_stream(filter));
+            details.warnings.push(no_stream_failure(filter));
         }
         stream_names.extend(found);
     }
 
     let is_clustered = connection.client.server_info().cluster.is_some();
     for name in stream_names {
-        let Some(stream) = connection.stream(&name).await? else { continue };
+        let Some(stream) = connection.stream_settings(&name).await? else { continue };
         let describe = |risk, fix| Failure::fixable(format!("stream `{name}` {risk}")).fix(fix);
         for (risk, fix) in risks(&stream) {
             details.warnings.push(describe(risk, fix));

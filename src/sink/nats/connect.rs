@@ -15,22 +15,22 @@ use tokio::time::Instant;
 use super::NatsConnection;
 use crate::config::{NatsConfig, NatsLogin, PasswordSource};
 use crate::net::{password, tls};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::sink::request::Connector;
 
 /// How often the client pings the server. It closes the connection after two unanswered pings.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// How many denied subjects are remembered. At this limit all are forgotten, which bounds the memory.
-const MAX_DENIALS: usize = 4096;
+const MAX_DENIED_SUBJECTS: usize = 4096;
 
 #[derive(Clone)]
 pub(super) struct NatsConnector {
     pub config: NatsConfig,
     pub client_name: String,
     /// The filters that match the subjects of the sink's routes. `pgoutbox check` verifies that each has a stream.
-    pub filters: BTreeSet<String>,
+    pub subject_filters: BTreeSet<String>,
     /// Whether the sink is only being checked, so that no stream may be created.
-    pub is_trial: bool,
+    pub is_dry_run: bool,
 }
 
 /// The disconnections and permission errors that the client reports outside any request.
@@ -56,7 +56,7 @@ impl ServerEvents {
                     return;
                 };
                 let mut denials = self.denials.lock();
-                if denials.len() >= MAX_DENIALS {
+                if denials.len() >= MAX_DENIED_SUBJECTS {
                     denials.clear();
                 }
                 denials.insert(subject.trim_matches('"').to_owned(), Instant::now());
@@ -71,7 +71,7 @@ impl Connector for NatsConnector {
 
     // Events that `pgoutbox recover` sends again get new deduplication IDs. JetStream remembers only recent IDs, so it would
     // otherwise store a key's old events again, and discard its newest.
-    const RENEWS_IDS: bool = true;
+    const RECOVERY_CHANGES_DEDUPLICATION_IDS: bool = true;
 
     fn concurrency(&self) -> usize {
         self.config.concurrency
@@ -83,7 +83,7 @@ impl Connector for NatsConnector {
         for server in &self.config.servers {
             match Box::pin(self.connect_to(server)).await {
                 Ok(connection) => return Ok(connection),
-                Err(failure) if failure_to_report.class() == Class::Transient => {
+                Err(failure) if failure_to_report.class() == FailureClass::Transient => {
                     failure_to_report = failure
                 }
                 Err(_) => {}
@@ -101,7 +101,7 @@ impl NatsConnector {
         // Leave reconnecting to the sink's driver, because the client would send its buffered messages however late it
         // reconnects. 1 is the lowest limit, since `max_reconnects(0)` means no limit.
         let mut options = self
-            .login()
+            .options_with_credentials()
             .await?
             .max_reconnects(1)
             .ignore_discovered_servers()
@@ -119,15 +119,16 @@ impl NatsConnector {
             options = options.tls_first();
         }
 
-        let client = options.connect(server).await.map_err(|error| explain(server, error))?;
+        let client =
+            options.connect(server).await.map_err(|error| connect_failure(server, error))?;
         let connection = NatsConnection {
             client,
             settings: self.clone(),
-            events,
-            diagnosing: Default::default(),
+            server_events: events,
+            diagnosis_lock: Default::default(),
         };
 
-        if !self.is_trial
+        if !self.is_dry_run
             && let Err(failure) = connection.create_stream().await
         {
             tracing::warn!(%failure, fix = failure.known_fix(), "cannot create the stream; its events will wait");
@@ -136,14 +137,14 @@ impl NatsConnector {
     }
 
     /// Reads the configured credentials, and returns connection options that use them.
-    async fn login(&self) -> Result<ConnectOptions, Failure> {
+    async fn options_with_credentials(&self) -> Result<ConnectOptions, Failure> {
         Ok(match &self.config.login {
             None => ConnectOptions::new(),
             Some(NatsLogin::User(name, password)) => {
-                ConnectOptions::with_user_and_password(name.clone(), secret(password).await?)
+                ConnectOptions::with_user_and_password(name.clone(), read_secret(password).await?)
             }
-            Some(NatsLogin::Token(token)) => ConnectOptions::with_token(secret(token).await?),
-            Some(NatsLogin::NKey(seed)) => ConnectOptions::with_nkey(secret(seed).await?),
+            Some(NatsLogin::Token(token)) => ConnectOptions::with_token(read_secret(token).await?),
+            Some(NatsLogin::NKey(seed)) => ConnectOptions::with_nkey(read_secret(seed).await?),
             Some(NatsLogin::CredentialsFile(path)) => {
                 ConnectOptions::with_credentials_file(path).await.map_err(|error| {
                     Failure::fixable(format!(
@@ -158,14 +159,14 @@ impl NatsConnector {
     }
 }
 
-async fn secret(source: &PasswordSource) -> Result<String, Failure> {
-    Ok(password::wait_for(source, "NATS").await?.expose().to_owned())
+async fn read_secret(source: &PasswordSource) -> Result<String, Failure> {
+    Ok(password::look_up_async(source, "NATS").await?.expose().to_owned())
 }
 
 /// Classifies a connection error as a TLS, login or network failure, and adds its fix.
-fn explain(server: &str, error: ConnectError) -> Failure {
+fn connect_failure(server: &str, error: ConnectError) -> Failure {
     let message = format!("cannot connect to `{server}`");
-    tls::refusal(&error, message.clone()).unwrap_or_else(|| match error.kind() {
+    tls::as_tls_failure(&error, message.clone()).unwrap_or_else(|| match error.kind() {
         ConnectErrorKind::Authentication | ConnectErrorKind::AuthorizationViolation => {
             Failure::fixable(format!("the login to `{server}` failed"))
                 .code("login")

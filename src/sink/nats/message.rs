@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use super::streams::ApiError;
 use crate::config::NatsConfig;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::routing::RoutedEvent;
 use crate::sink::request::{Reply, invalid_header};
 
@@ -30,7 +30,10 @@ struct PublishAck {
 }
 
 /// Builds the request for an event. Headers with a null value are left out, and an invalid or reserved one is an error.
-pub(super) fn request(event: &RoutedEvent, deduplication_id: &str) -> Result<Request, Failure> {
+pub(super) fn publish_request(
+    event: &RoutedEvent,
+    deduplication_id: &str,
+) -> Result<Request, Failure> {
     let mut headers = HeaderMap::new();
     for (name, value) in event.headers.iter() {
         let Some(value) = value else { continue };
@@ -51,18 +54,18 @@ pub(super) fn request(event: &RoutedEvent, deduplication_id: &str) -> Result<Req
 
 /// Interprets the reply to a publish on `subject`. `Reply::unconfirmed` is a failure after which the stream may or may not
 /// have the event.
-pub(super) fn reply(subject: &str, payload: &[u8]) -> Reply {
+pub(super) fn parse_reply(subject: &str, payload: &[u8]) -> Reply {
     match serde_json::from_slice(payload).unwrap_or_default() {
         PublishAck { error: Some(ApiError { err_code, description }), .. } => {
             let (class, fix) = match err_code {
-                MESSAGE_TOO_LARGE => (Class::Poison, "raise the stream's `max_msg_size`, or skip the event"),
-                HEADERS_TOO_LARGE => (Class::Poison, "send less than 64 KiB of headers, or skip the event"),
+                MESSAGE_TOO_LARGE => (FailureClass::Poison, "raise the stream's `max_msg_size`, or skip the event"),
+                HEADERS_TOO_LARGE => (FailureClass::Poison, "send less than 64 KiB of headers, or skip the event"),
                 // A full stream is backpressure. If no other destination accepts events either, the events wait in the source.
                 ACCOUNT_RESOURCES_EXCEEDED | INSUFFICIENT_RESOURCES | STREAM_STORE_FAILED => (
-                    Class::Transient,
+                    FailureClass::Transient,
                     "consume messages, or raise the limits of the stream, account or server",
                 ),
-                _ => (Class::Transient, "check the NATS server's log; the relay keeps retrying"),
+                _ => (FailureClass::Transient, "check the NATS server's log; the relay keeps retrying"),
             };
             let message = format!("JetStream rejected the event for `{subject}`: {description}");
             Reply::Failed(Failure::new(class, message).code(format!("JS_{err_code}")).fix(fix))
@@ -86,8 +89,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pending_duplicate_names_the_duplicate_window() {
-        let reply = reply("s", br#"{"stream":"S","seq":0,"duplicate":true}"#);
+    fn the_fix_for_a_duplicate_that_is_not_stored_names_the_duplicate_window() {
+        let reply = parse_reply("s", br#"{"stream":"S","seq":0,"duplicate":true}"#);
         assert!(
             matches!(reply, Reply::Failed(it) if it.known_fix().unwrap().contains("duplicate window"))
         );
@@ -95,7 +98,7 @@ mod tests {
 
     #[test]
     fn only_a_streams_acknowledgement_settles_an_event() {
-        let settles = |text: &str| matches!(reply("s", text.as_bytes()), Reply::Accepted);
+        let settles = |text: &str| matches!(parse_reply("s", text.as_bytes()), Reply::Accepted);
         assert!(settles(r#"{"stream":"S","seq":7,"duplicate":true}"#));
         for other in [
             "",

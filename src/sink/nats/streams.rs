@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::NatsConnection;
 use crate::config::CreateStream;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 
 const API_TIMEOUT: Duration = Duration::from_secs(2);
 /// The fewest replicas with which a stream survives the loss of a server.
@@ -56,16 +56,16 @@ pub(super) struct StreamSettings {
 
 impl NatsConnection {
     /// Sends a request to the stream API. An error response, or the lack of a valid response, becomes a failure.
-    async fn api(&self, method: &str, body: Value) -> Result<ApiResponse, Failure> {
+    async fn call_stream_api(&self, method: &str, body: Value) -> Result<ApiResponse, Failure> {
         let subject = format!("$JS.API.STREAM.{method}");
         let request = Request::new().payload(body.to_string().into()).timeout(Some(API_TIMEOUT));
         let response = self.client.send_request(subject.clone(), request).await.ok();
         match response.and_then(|it| serde_json::from_slice(&it.payload).ok()) {
             Some(ApiResponse { error: Some(ApiError { err_code, description }), .. }) => {
                 let class = if err_code == TEMPORARILY_UNAVAILABLE {
-                    Class::Transient
+                    FailureClass::Transient
                 } else {
-                    Class::Fixable
+                    FailureClass::Fixable
                 };
                 Err(Failure::new(class, format!("`{subject}` failed: {description}"))
                     .code(format!("JS_{err_code}")))
@@ -78,13 +78,20 @@ impl NatsConnection {
 
     /// Returns the names of the streams that have a subject which matches `filter`.
     pub(super) async fn stream_names(&self, filter: &str) -> Result<Vec<String>, Failure> {
-        Ok(self.api("NAMES", json!({"subject": filter})).await?.streams.unwrap_or_default())
+        Ok(self
+            .call_stream_api("NAMES", json!({"subject": filter}))
+            .await?
+            .streams
+            .unwrap_or_default())
     }
 
     /// Returns a stream's settings, or `None` if it does not exist.
-    pub(super) async fn stream(&self, name: &str) -> Result<Option<StreamSettings>, Failure> {
-        match self.api(&format!("INFO.{name}"), json!({})).await {
-            Err(failure) if failure.peer_code() == Some(STREAM_NOT_FOUND) => Ok(None),
+    pub(super) async fn stream_settings(
+        &self,
+        name: &str,
+    ) -> Result<Option<StreamSettings>, Failure> {
+        match self.call_stream_api(&format!("INFO.{name}"), json!({})).await {
+            Err(failure) if failure.error_code() == Some(STREAM_NOT_FOUND) => Ok(None),
             response => Ok(response?.config),
         }
     }
@@ -92,17 +99,18 @@ impl NatsConnection {
     /// Creates the configured stream if it is missing. An existing one is never changed.
     pub(super) async fn create_stream(&self) -> Result<(), Failure> {
         let Some(stream) = &self.settings.config.create_stream else { return Ok(()) };
-        if self.stream(&stream.name).await?.is_some() {
+        if self.stream_settings(&stream.name).await?.is_some() {
             return Ok(());
         }
 
         let mut replicas = stream.replicas.unwrap_or(DEFAULT_REPLICAS);
-        let mut created = self.request_stream(stream, replicas).await;
+        let mut created = self.send_create_request(stream, replicas).await;
         // A single server, or a cluster that is too small, refuses the default number of replicas.
-        let is_refused = created.as_ref().is_err_and(|failure| failure.class() == Class::Fixable);
+        let is_refused =
+            created.as_ref().is_err_and(|failure| failure.class() == FailureClass::Fixable);
         if is_refused && stream.replicas.is_none() {
             replicas = 1;
-            created = self.request_stream(stream, replicas).await;
+            created = self.send_create_request(stream, replicas).await;
         }
         created.map_err(|failure| {
             failure.fix("correct the sink's `create_stream`, or create the stream yourself")
@@ -111,7 +119,11 @@ impl NatsConnection {
         Ok(())
     }
 
-    async fn request_stream(&self, stream: &CreateStream, replicas: usize) -> Result<(), Failure> {
+    async fn send_create_request(
+        &self,
+        stream: &CreateStream,
+        replicas: usize,
+    ) -> Result<(), Failure> {
         let CreateStream { name, subjects, max_age, max_bytes, .. } = stream;
         // For both limits, 0 means unlimited. `discard: new` makes a full stream reject events instead of deleting old ones.
         let max_age = i64::try_from(max_age.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX);
@@ -119,22 +131,22 @@ impl NatsConnection {
             "name": name, "subjects": subjects, "num_replicas": replicas, "max_age": max_age,
             "storage": "file", "discard": "new", "max_bytes": max_bytes.unwrap_or(0),
         });
-        self.api(&format!("CREATE.{name}"), settings).await.map(drop)
+        self.call_stream_api(&format!("CREATE.{name}"), settings).await.map(drop)
     }
 
     /// Checks whether a publish has failed because no stream has `subject`, after trying to create the configured stream.
     /// Returns the failure to report if there is still no such stream, and `None` if there is one or the API does not answer.
-    pub(super) async fn missing_stream(&self, subject: &str) -> Option<Failure> {
+    pub(super) async fn diagnose_missing_stream(&self, subject: &str) -> Option<Failure> {
         let diagnosis = async {
             // Only one failed event at a time queries the API.
-            let _guard = self.diagnosing.lock().await;
+            let _guard = self.diagnosis_lock.lock().await;
             let created = self.create_stream().await;
             let is_missing = self.stream_names(subject).await.ok()?.is_empty();
             if !is_missing {
                 return None;
             }
             match created {
-                Ok(()) => Some(no_stream(subject)),
+                Ok(()) => Some(no_stream_failure(subject)),
                 Err(failure) => Some(failure),
             }
         };
@@ -142,7 +154,7 @@ impl NatsConnection {
     }
 }
 
-pub(super) fn no_stream(subject: &str) -> Failure {
+pub(super) fn no_stream_failure(subject: &str) -> Failure {
     Failure::fixable(format!("no stream has the subject `{subject}`"))
         .code("no_stream")
         .fix("add the subject to a stream, or name a new stream and its `subjects` in the sink's `create_stream`")

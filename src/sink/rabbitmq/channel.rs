@@ -17,9 +17,9 @@ use lapin::types::ShortString;
 use lapin::{Channel, Error, Event};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
-use super::link::{ANSWER, Link};
+use super::link::{Link, RESPONSE_TIMEOUT};
 use super::message::AmqpMessage;
-use super::probe::{Probed, probe};
+use super::probe::{PublishProbeResult, probe};
 use super::protocol::BrokerEvent;
 use super::{ALARM_FIX, error};
 use crate::primitives::failure::Failure;
@@ -39,7 +39,7 @@ pub(super) struct PublishChannel {
     /// One future for each message that awaits its confirm.
     confirms: FuturesUnordered<BoxFuture<'static, Confirm>>,
     /// The running probe, if there is one.
-    probe: Option<BoxFuture<'static, Probed>>,
+    probe: Option<BoxFuture<'static, PublishProbeResult>>,
     health_checks: Interval,
 }
 
@@ -76,7 +76,9 @@ impl PublishChannel {
         sleep(delay).await;
         match self.link.reopen().await {
             Ok(()) => BrokerEvent::ChannelOpened,
-            Err(error) => BrokerEvent::ConnectionLost(self.link.broker.site.connection(&error)),
+            Err(error) => BrokerEvent::ConnectionLost(
+                self.link.broker.error_context.connection_failure(&error),
+            ),
         }
     }
 
@@ -133,10 +135,10 @@ impl PublishChannel {
     /// Detects a connection that has closed without an event from lapin, or is running out of channel numbers. For a healthy
     /// connection it returns `Tick`, on which the state machine checks its timeouts.
     fn check_health(&self) -> BrokerEvent {
-        let server = &self.link.broker.site.server;
+        let server = &self.link.broker.error_context.server;
         let (message, code) = if !self.link.is_up() {
             (format!("lost the connection to RabbitMQ at `{server}`"), "connection")
-        } else if self.link.broker.is_worn() {
+        } else if self.link.broker.is_running_out_of_channels() {
             (
                 format!("the connection to RabbitMQ at `{server}` has run out of channels"),
                 "channels",
@@ -165,7 +167,7 @@ impl PublishChannel {
         let code = error::reply_code(&error);
         let broker = &self.link.broker;
         if let Some(code) = code {
-            metrics.failed(&code.to_string());
+            metrics.count_failure(&code.to_string());
         }
 
         // In AMQP, a soft error closes only its channel.
@@ -173,7 +175,7 @@ impl PublishChannel {
             tracing::warn!(sink, code, %error, "RabbitMQ closed the channel");
             BrokerEvent::ChannelClosed { is_about_message: error::is_about_message(&error) }
         } else {
-            BrokerEvent::ConnectionLost(broker.site.connection(&error))
+            BrokerEvent::ConnectionLost(broker.error_context.connection_failure(&error))
         });
     }
 
@@ -182,7 +184,8 @@ impl PublishChannel {
     /// A publish on a closing channel fails without that reason. If it were not awaited, a closed channel would count as a lost
     /// connection, and the message that caused it would be published again.
     async fn close_reason(&mut self, events: &mut Vec<BrokerEvent>) -> Option<Error> {
-        let max_wait = if self.link.broker.is_connected() { ANSWER } else { REASON_TIMEOUT };
+        let max_wait =
+            if self.link.broker.is_connected() { RESPONSE_TIMEOUT } else { REASON_TIMEOUT };
         let reason = async {
             loop {
                 match translate(self.link.events.next().await?) {

@@ -21,20 +21,20 @@ use tokio_util::compat::TokioAsyncReadCompatExt as _;
 use tokio_util::either::Either;
 use tokio_util::io::InspectReader;
 
-use super::error::Site;
-use super::link::{BrokerConnection, Cut, Link};
+use super::error::AmqpErrorContext;
+use super::link::{BrokerConnection, Link, SocketGuard};
 use super::message::MessageLimits;
 use super::runtime::{self, BrokerRuntime, BrokerStream};
 use super::tap::Tap;
 use crate::config::{AmqpUrl, RabbitMqConfig, Sasl, Secret};
 use crate::net::{password, tls};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 
 /// How long connecting and logging in to one server may take.
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The largest AMQP frame to negotiate, which is RabbitMQ's own default. It bounds lapin's memory for one frame.
-pub(super) const FRAME_MAX: u32 = 131_072;
+pub(super) const MAX_FRAME_BYTES: u32 = 131_072;
 
 /// Opens connections, and remembers which server to try first.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Connector {
     }
 
     /// Moves the current server to the end of the list, so that the next attempt starts with another one.
-    pub(super) fn turn(&mut self) {
+    pub(super) fn rotate_servers(&mut self) {
         if !self.config.servers.is_empty() {
             self.config.servers.rotate_left(1);
         }
@@ -72,7 +72,7 @@ impl Connector {
                 }
                 Err(failure) => {
                     tracing::debug!(server = server.host, %failure, "connection attempt failed");
-                    if failure_to_report.class() != Class::Fixable {
+                    if failure_to_report.class() != FailureClass::Fixable {
                         failure_to_report = failure;
                     }
                 }
@@ -83,7 +83,7 @@ impl Connector {
 
     async fn connect_to(&self, server: &AmqpUrl) -> Result<Link, Failure> {
         let AmqpUrl { host, port, .. } = server;
-        let error_context = Site {
+        let error_context = AmqpErrorContext {
             // An IPv6 address needs brackets.
             server: if host.contains(':') {
                 format!("[{host}]:{port}")
@@ -99,23 +99,30 @@ impl Connector {
             create: self.config.create.clone(),
         };
 
-        timeout(CONNECT, Box::pin(self.open(server, &error_context))).await.map_err(|_| {
-            let message = format!("timed out connecting to RabbitMQ at `{}`", error_context.server);
-            Failure::transient(message).code("timeout")
-        })?
+        timeout(CONNECT_TIMEOUT, Box::pin(self.open(server, &error_context))).await.map_err(
+            |_| {
+                let message =
+                    format!("timed out connecting to RabbitMQ at `{}`", error_context.server);
+                Failure::transient(message).code("timeout")
+            },
+        )?
     }
 
     /// Opens the socket, logs in, and opens the channel for publishing.
-    async fn open(&self, server: &AmqpUrl, error_context: &Site) -> Result<Link, Failure> {
+    async fn open(
+        &self,
+        server: &AmqpUrl,
+        error_context: &AmqpErrorContext,
+    ) -> Result<Link, Failure> {
         let tap = Arc::new(Tap::default());
-        let (stream, socket_guard) = self.stream(server, error_context, &tap).await?;
+        let (stream, socket_guard) = self.open_stream(server, error_context, &tap).await?;
         let password = match &self.config.password {
-            Some(source) => password::wait_for(source, "rabbitmq").await?,
+            Some(source) => password::look_up_async(source, "rabbitmq").await?,
             None => server.password.clone(),
         };
         let connection = self.login(server, &password, stream).await.map_err(|error| {
-            self.not_offered(error_context, &tap)
-                .unwrap_or_else(|| error_context.login(&error, tap.greeting().is_some()))
+            self.unsupported_mechanism_failure(error_context, &tap)
+                .unwrap_or_else(|| error_context.login_failure(&error, tap.greeting().is_some()))
         })?;
 
         let configuration = connection.configuration();
@@ -129,29 +136,29 @@ impl Connector {
 
         let max_message_size = self.config.max_message_size;
         let broker = BrokerConnection {
-            site: error_context.clone(),
+            error_context: error_context.clone(),
             limits: MessageLimits::new(configuration.frame_max(), greeting, max_message_size),
             tap,
-            opened: AtomicU32::new(0),
+            channels_opened: AtomicU32::new(0),
             connection,
-            _cut: socket_guard,
+            _socket_guard: socket_guard,
         };
         let has_greeted = true;
-        Link::open(broker).await.map_err(|error| error_context.login(&error, has_greeted))
+        Link::open(broker).await.map_err(|error| error_context.login_failure(&error, has_greeted))
     }
 
     /// Opens the TCP or TLS stream, and lets `tap` see everything that is read from it. Dropping the returned guard shuts the
     /// socket down.
-    async fn stream(
+    async fn open_stream(
         &self,
         server: &AmqpUrl,
-        error_context: &Site,
+        error_context: &AmqpErrorContext,
         tap: &Arc<Tap>,
-    ) -> Result<(BrokerStream, Cut), Failure> {
+    ) -> Result<(BrokerStream, SocketGuard), Failure> {
         let connecting = async {
             let stream = TcpStream::connect((server.host.as_str(), server.port)).await?;
             stream.set_nodelay(true)?;
-            let socket_guard = Cut(SockRef::from(&stream).try_clone()?);
+            let socket_guard = SocketGuard(SockRef::from(&stream).try_clone()?);
             Ok::<_, std::io::Error>((stream, socket_guard))
         };
         let (stream, socket_guard) = connecting.await.map_err(|error| {
@@ -188,7 +195,7 @@ impl Connector {
             },
             vhost: server.vhost.clone(),
             query: AMQPQueryString {
-                frame_max: Some(FRAME_MAX),
+                frame_max: Some(MAX_FRAME_BYTES),
                 heartbeat: Some(u16::try_from(self.config.heartbeat.as_secs()).unwrap_or(u16::MAX)),
                 auth_mechanism: Some(match self.config.sasl {
                     Sasl::Plain => SASLMechanism::Plain,
@@ -215,7 +222,11 @@ impl Connector {
 
     /// Returns a failure if the server's greeting lacks the configured SASL mechanism. lapin requests the mechanism regardless,
     /// and the server then closes the connection without a reason.
-    fn not_offered(&self, error_context: &Site, tap: &Tap) -> Option<Failure> {
+    fn unsupported_mechanism_failure(
+        &self,
+        error_context: &AmqpErrorContext,
+        tap: &Tap,
+    ) -> Option<Failure> {
         let offered = &tap.greeting()?.mechanisms;
         let (mechanism, fix) = match self.config.sasl {
             Sasl::Plain => ("PLAIN", "add PLAIN to `auth_mechanisms` in rabbitmq.conf"),

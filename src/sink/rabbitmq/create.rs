@@ -13,33 +13,35 @@ use lapin::options::{ExchangeDeclareOptions, QueueBindOptions, QueueDeclareOptio
 use lapin::types::{AMQPValue, FieldTable, LongString, ShortString};
 use lapin::{Channel, Error, ExchangeKind};
 
-use super::error::{ACCESS_REFUSED, NOT_FOUND, Site, coded, reply_code};
-use super::gates::MOST;
-use super::link::{BrokerConnection, FailedAt, answered};
+use super::error::{
+    ACCESS_REFUSED, AmqpErrorContext, NOT_FOUND, failure_with_reply_code, reply_code,
+};
+use super::gates::MAX_TRACKED_NAMES;
+use super::link::{BrokerConnection, FailureAtDestination, with_response_timeout};
 use super::message::Envelope;
 use super::tap::Greeting;
-use crate::config::{CreateExchanges, MAX_AMQP_NAME};
-use crate::primitives::failure::{Class, Failure};
+use crate::config::{CreateExchanges, MAX_AMQP_NAME_BYTES};
+use crate::primitives::failure::{Failure, FailureClass};
 
 /// Remembers the destinations that are known to exist, so that they are not declared for every message.
 #[derive(Debug)]
-pub(super) struct CreatedRoutes {
-    how: CreateExchanges,
+pub(super) struct DeclaredDestinations {
+    config: CreateExchanges,
     /// The exchanges that exist together with their configured queues and bindings.
     exchanges: HashSet<Arc<str>, foldhash::fast::RandomState>,
     /// The queues that exist, and are reached through the default exchange.
     queues: HashSet<Arc<str>, foldhash::fast::RandomState>,
 }
 
-impl CreatedRoutes {
+impl DeclaredDestinations {
     pub(super) fn new(config: CreateExchanges) -> Self {
-        Self { how: config, exchanges: HashSet::default(), queues: HashSet::default() }
+        Self { config, exchanges: HashSet::default(), queues: HashSet::default() }
     }
 
     /// Handles a message that the broker could not route. If a configured queue should have received it, this returns the
     /// queue's name and forgets the destination, so that it is declared again before its next message.
     pub(super) fn on_no_route(&mut self, envelope: &Envelope) -> Option<String> {
-        let queue = self.how.queue_for(&envelope.exchange, &envelope.routing_key)?;
+        let queue = self.config.queue_for(&envelope.exchange, &envelope.routing_key)?;
         match &*envelope.exchange {
             "" => self.queues.remove(&envelope.routing_key),
             exchange => self.exchanges.remove(exchange),
@@ -48,7 +50,7 @@ impl CreatedRoutes {
     }
 
     /// Whether the destination of a message with this exchange and routing key is known to exist.
-    pub(super) fn has(&self, envelope: &Envelope) -> bool {
+    pub(super) fn contains(&self, envelope: &Envelope) -> bool {
         match &*envelope.exchange {
             "" => self.queues.contains(&envelope.routing_key),
             exchange => self.exchanges.contains(exchange),
@@ -62,7 +64,7 @@ impl CreatedRoutes {
             _ => (&mut self.exchanges, &envelope.exchange),
         };
         // This bounds the memory. A forgotten destination is only checked again.
-        if known.len() >= MOST {
+        if known.len() >= MAX_TRACKED_NAMES {
             known.clear();
         }
         known.insert(Arc::clone(name));
@@ -71,17 +73,17 @@ impl CreatedRoutes {
 
 /// An exchange or a queue, by name.
 #[derive(Clone, Copy, Debug)]
-enum Part<'a> {
+enum BrokerObject<'a> {
     Exchange(&'a str),
     Queue(&'a str),
 }
 
 /// Declares the exchange, queues and bindings of one destination, on a channel of its own.
-struct Creation<'a> {
+struct Declarer<'a> {
     broker: &'a BrokerConnection,
-    how: &'a CreateExchanges,
+    config: &'a CreateExchanges,
     channel: Channel,
-    is_trial: bool,
+    is_dry_run: bool,
     /// A description of each object that was found missing.
     missing: Vec<String>,
 }
@@ -101,26 +103,21 @@ impl BrokerConnection {
         routing_key: &str,
         is_dry_run: bool,
     ) -> Result<Vec<String>, Failure> {
-        let channel = self.open_plain().await?;
-        let mut declarer = Creation {
-            broker: self,
-            how: config,
-            channel,
-            is_trial: is_dry_run,
-            missing: Vec::new(),
-        };
+        let channel = self.open_plain_channel().await?;
+        let mut declarer =
+            Declarer { broker: self, config, channel, is_dry_run, missing: Vec::new() };
         if exchange.is_empty() {
-            declarer.ensure(Part::Queue(routing_key)).await?;
+            declarer.ensure(BrokerObject::Queue(routing_key)).await?;
             return Ok(declarer.missing);
         }
 
-        declarer.ensure(Part::Exchange(exchange)).await?;
+        declarer.ensure(BrokerObject::Exchange(exchange)).await?;
         for (queue, binding_keys) in config.queues_of(exchange) {
-            if queue.len() > MAX_AMQP_NAME {
+            if queue.len() > MAX_AMQP_NAME_BYTES {
                 let message = format!("queue `{queue}` cannot be created: its name is too long");
                 return Err(Failure::fixable(message).fix("shorten it under `create.queues`"));
             }
-            declarer.ensure(Part::Queue(&queue)).await?;
+            declarer.ensure(BrokerObject::Queue(&queue)).await?;
             if !is_dry_run {
                 for key in binding_keys {
                     declarer.bind(exchange, &queue, key).await?;
@@ -138,7 +135,7 @@ impl BrokerConnection {
         exchanges: &[String],
         queues: &[String],
         is_dry_run: bool,
-    ) -> Result<Vec<String>, FailedAt> {
+    ) -> Result<Vec<String>, FailureAtDestination> {
         // Turn both lists into pairs of an exchange and a queue, of which one is empty.
         let exchanges = exchanges.iter().map(|exchange| (exchange.as_str(), ""));
         let queues = queues.iter().map(|queue| ("", queue.as_str()));
@@ -154,44 +151,44 @@ impl BrokerConnection {
     }
 }
 
-impl Creation<'_> {
+impl Declarer<'_> {
     /// Checks whether the object exists. If not, records it in `missing`, and creates it unless this is a dry run.
-    async fn ensure(&mut self, object: Part<'_>) -> Result<(), Failure> {
+    async fn ensure(&mut self, object: BrokerObject<'_>) -> Result<(), Failure> {
         let is_passive = true;
-        match answered(self.declare(object, is_passive)).await {
+        match with_response_timeout(self.declare(object, is_passive)).await {
             Ok(()) => return Ok(()),
             Err(error) if reply_code(&error) == Some(NOT_FOUND) => {}
-            Err(error) => return Err(self.broker.site.uncreated(object, &error)),
+            Err(error) => return Err(self.broker.error_context.creation_failure(object, &error)),
         }
 
-        self.missing.push(self.words(object));
+        self.missing.push(self.describe(object));
         // The broker closes the channel when a passive declaration fails.
-        self.channel = self.broker.open_plain().await?;
-        if self.is_trial {
+        self.channel = self.broker.open_plain_channel().await?;
+        if self.is_dry_run {
             return Ok(());
         }
 
         let is_passive = false;
-        let declared = answered(self.declare(object, is_passive)).await;
-        declared.map_err(|error| self.broker.site.uncreated(object, &error))?;
-        tracing::info!("created {}", self.words(object));
+        let declared = with_response_timeout(self.declare(object, is_passive)).await;
+        declared.map_err(|error| self.broker.error_context.creation_failure(object, &error))?;
+        tracing::info!("created {}", self.describe(object));
         Ok(())
     }
 
     /// Declares a durable exchange or queue. A passive declaration creates nothing, and fails if the object is missing.
-    async fn declare(&self, object: Part<'_>, is_passive: bool) -> Result<(), Error> {
+    async fn declare(&self, object: BrokerObject<'_>, is_passive: bool) -> Result<(), Error> {
         match object {
-            Part::Exchange(name) => {
+            BrokerObject::Exchange(name) => {
                 let options = ExchangeDeclareOptions {
                     passive: is_passive,
                     durable: true,
                     ..ExchangeDeclareOptions::default()
                 };
-                let kind = ExchangeKind::Custom(self.how.exchange_type.to_owned());
+                let kind = ExchangeKind::Custom(self.config.exchange_type.to_owned());
                 let name = ShortString::from(name);
                 self.channel.exchange_declare(name, kind, options, FieldTable::default()).await
             }
-            Part::Queue(name) => {
+            BrokerObject::Queue(name) => {
                 let options = QueueDeclareOptions {
                     passive: is_passive,
                     durable: true,
@@ -206,13 +203,13 @@ impl Creation<'_> {
     /// The arguments of a new queue. The broker ignores them in a passive declaration, so an existing queue may have others.
     fn queue_arguments(&self) -> FieldTable {
         let mut arguments = FieldTable::default();
-        let kind = AMQPValue::LongString(LongString::from(self.how.queue_type));
+        let kind = AMQPValue::LongString(LongString::from(self.config.queue_type));
         arguments.insert(ShortString::from("x-queue-type"), kind);
 
         // From RabbitMQ 4.0, a quorum queue drops a message after 20 redeliveries unless its limit is -1. Earlier versions
         // have no default limit, and with -1 they would drop a message at its first redelivery.
         let major_version = self.broker.tap.greeting().and_then(Greeting::major_version);
-        if self.how.queue_type == "quorum" && major_version.is_some_and(|major| major >= 4) {
+        if self.config.queue_type == "quorum" && major_version.is_some_and(|major| major >= 4) {
             arguments.insert(ShortString::from("x-delivery-limit"), AMQPValue::LongInt(-1));
         }
         arguments
@@ -222,35 +219,39 @@ impl Creation<'_> {
         let [from, to, key] = [exchange, queue, key].map(ShortString::from);
         let options = QueueBindOptions::default();
         let binding = self.channel.queue_bind(to, from, key, options, FieldTable::default());
-        let bound = answered(binding).await;
-        bound.map_err(|error| self.broker.site.uncreated(Part::Queue(queue), &error))
+        let bound = with_response_timeout(binding).await;
+        bound.map_err(|error| {
+            self.broker.error_context.creation_failure(BrokerObject::Queue(queue), &error)
+        })
     }
 
     /// Describes the object for an operator, for example as ``exchange `events` (topic)``.
-    fn words(&self, object: Part<'_>) -> String {
+    fn describe(&self, object: BrokerObject<'_>) -> String {
         match object {
-            Part::Exchange(name) => format!("exchange `{name}` ({})", self.how.exchange_type),
-            Part::Queue(name) => format!("queue `{name}` ({})", self.how.queue_type),
+            BrokerObject::Exchange(name) => {
+                format!("exchange `{name}` ({})", self.config.exchange_type)
+            }
+            BrokerObject::Queue(name) => format!("queue `{name}` ({})", self.config.queue_type),
         }
     }
 }
 
-impl Site {
+impl AmqpErrorContext {
     /// Builds the failure for an object that could not be declared or bound.
-    fn uncreated(&self, object: Part<'_>, error: &Error) -> Failure {
+    fn creation_failure(&self, object: BrokerObject<'_>, error: &Error) -> Failure {
         let Self { username, .. } = self;
-        let (Part::Exchange(name) | Part::Queue(name)) = object;
-        let kind = if matches!(object, Part::Exchange(_)) { "exchange" } else { "queue" };
+        let (BrokerObject::Exchange(name) | BrokerObject::Queue(name)) = object;
+        let kind = if matches!(object, BrokerObject::Exchange(_)) { "exchange" } else { "queue" };
         if reply_code(error) != Some(ACCESS_REFUSED) {
             let message = format!("cannot create {kind} `{name}` yet");
-            return coded(Class::Transient, message, error);
+            return failure_with_reply_code(FailureClass::Transient, message, error);
         }
 
         let message = format!("`{username}` lacks permission to create or bind {kind} `{name}`");
         // The fix grants the configure, write and read permissions on all names.
-        coded(Class::Fixable, message, error).fix(format!(
+        failure_with_reply_code(FailureClass::Fixable, message, error).fix(format!(
             "`{}` (or use patterns that match only these exchanges and queues)",
-            self.permit(".*", ".*", ".*")
+            self.set_permissions_command(".*", ".*", ".*")
         ))
     }
 }

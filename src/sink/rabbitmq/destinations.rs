@@ -22,12 +22,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::create::CreatedRoutes;
+use super::create::DeclaredDestinations;
 use super::error;
-use super::gates::{Gates, MOST, Way, first_try};
+use super::gates::{Gates, MAX_TRACKED_NAMES, PublishDecision, probe_or_wait};
 use super::message::Envelope;
-use super::nacks::Nacks;
-use super::probe::Probed;
+use super::nacks::NackThrottle;
+use super::probe::PublishProbeResult;
 use super::state::Unconfirmed;
 use crate::config::CreateExchanges;
 use crate::routing::Destination;
@@ -35,7 +35,7 @@ use crate::sink::{DeliveryId, NO_ROUTE, Outcome};
 
 /// The suspect messages are forgotten if none is added or probed for this long. It exceeds both the relay's longest retry
 /// backoff and the longest probe.
-const GONE: Duration = Duration::from_secs(60);
+const SUSPECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The health of a sink's exchanges and destinations. A destination is an exchange together with a routing key.
 #[derive(Debug, Default)]
@@ -45,46 +45,50 @@ pub(super) struct Destinations {
     /// The messages that may have made the broker close the channel. Each is published as a probe.
     suspects: HashSet<DeliveryId, foldhash::fast::RandomState>,
     /// When a message was last added to `suspects`, or removed by a probe.
-    suspected: Option<Instant>,
+    suspects_changed_at: Option<Instant>,
     /// The gates of the exchanges that reject messages, or are suspected of it.
-    exchanges: Gates,
+    exchange_gates: Gates,
     /// The exchanges that have passed a probe. While any exchange is failing or suspected, every other must pass one first,
     /// because it might close the shared channel too.
-    probed: HashSet<Arc<str>, foldhash::fast::RandomState>,
+    verified_exchanges: HashSet<Arc<str>, foldhash::fast::RandomState>,
     /// The gates of the destinations that are in doubt.
     in_doubt: Gates,
     /// Limits the rate of messages to destinations that have answered with a nack.
-    nacks: Nacks,
+    nacks: NackThrottle,
     /// The destinations that are known to exist. It is `None` unless the sink is configured to create missing ones.
-    created: Option<CreatedRoutes>,
+    created: Option<DeclaredDestinations>,
     /// The destinations that have answered a probe while another was in doubt, and may use the shared channel.
-    proven: HashSet<Arc<str>, foldhash::fast::RandomState>,
+    responsive_destinations: HashSet<Arc<str>, foldhash::fast::RandomState>,
 }
 
 impl Destinations {
     /// Creates a tracker without any known problem. With `create`, each new destination gets a probe, which creates it.
     pub(super) fn new(sink: &str, create: Option<CreateExchanges>) -> Self {
-        let created = create.map(CreatedRoutes::new);
+        let created = create.map(DeclaredDestinations::new);
         Self { sink: sink.to_owned(), created, ..Self::default() }
     }
 
     /// Decides whether to publish a message normally, publish it as a probe, keep it waiting, or return it to the relay.
     /// `may_probe` is false while another probe is running.
-    pub(super) fn way(
+    pub(super) fn decide(
         &self,
         id: DeliveryId,
         envelope: &Envelope,
         may_probe: bool,
         now: Instant,
-    ) -> Way {
-        match self.exchanges.way(&envelope.exchange, may_probe, now) {
-            Way::Open | Way::Try(_) if self.suspects.contains(&id) => first_try(may_probe),
-            Way::Open if self.needs_probe(envelope) => first_try(may_probe),
-            Way::Open if self.in_doubt.is_empty() => Way::Open,
-            Way::Open => {
-                let name = name(envelope);
-                match self.in_doubt.way(&name, may_probe, now) {
-                    Way::Open if !self.proven.contains(&name) => first_try(may_probe),
+    ) -> PublishDecision {
+        match self.exchange_gates.decide(&envelope.exchange, may_probe, now) {
+            PublishDecision::Publish | PublishDecision::Probe(_) if self.suspects.contains(&id) => {
+                probe_or_wait(may_probe)
+            }
+            PublishDecision::Publish if self.needs_probe(envelope) => probe_or_wait(may_probe),
+            PublishDecision::Publish if self.in_doubt.are_all_open() => PublishDecision::Publish,
+            PublishDecision::Publish => {
+                let name = destination_name(envelope);
+                match self.in_doubt.decide(&name, may_probe, now) {
+                    PublishDecision::Publish if !self.responsive_destinations.contains(&name) => {
+                        probe_or_wait(may_probe)
+                    }
                     decision => decision,
                 }
             }
@@ -94,10 +98,13 @@ impl Destinations {
 
     /// Whether the message's destination may have to be created, or its exchange has to be verified.
     fn needs_probe(&self, envelope: &Envelope) -> bool {
-        let may_be_missing = self.created.as_ref().is_some_and(|created| !created.has(envelope));
+        let may_be_missing =
+            self.created.as_ref().is_some_and(|created| !created.contains(envelope));
         // Once the set is full, a passed probe could not be recorded, and every message would become a probe.
-        let must_verify_exchanges = !self.exchanges.is_empty() && self.probed.len() < MOST;
-        may_be_missing || (must_verify_exchanges && !self.probed.contains(&envelope.exchange))
+        let must_verify_exchanges = !self.exchange_gates.are_all_open()
+            && self.verified_exchanges.len() < MAX_TRACKED_NAMES;
+        may_be_missing
+            || (must_verify_exchanges && !self.verified_exchanges.contains(&envelope.exchange))
     }
 
     /// Returns whether a message for the shared channel may be published now. After a nack, a destination gets only one message
@@ -108,35 +115,38 @@ impl Destinations {
 
     /// Records that RabbitMQ has closed the shared channel. The `unconfirmed` messages become suspects if the reply code
     /// `is_about_message`, and otherwise their exchanges do.
-    pub(super) fn suspect(
+    pub(super) fn on_channel_closed(
         &mut self,
         is_about_message: bool,
         unconfirmed: &[Unconfirmed],
         now: Instant,
     ) {
         if is_about_message {
-            self.suspected = Some(now);
+            self.suspects_changed_at = Some(now);
             self.suspects.extend(unconfirmed.iter().map(|sent| sent.id));
         } else {
             for sent in unconfirmed {
-                self.exchanges.suspect(&sent.envelope.exchange);
+                self.exchange_gates.suspect(&sent.envelope.exchange);
             }
         }
     }
 
     /// Forgets the suspect messages if the relay has stopped retrying them, because it has parked them or its session has
     /// ended. If it sends those events later, they have new delivery IDs.
-    pub(super) fn forget(&mut self, now: Instant) {
-        if self.suspected.is_some_and(|at| now.saturating_duration_since(at) >= GONE) {
-            self.suspected = None;
+    pub(super) fn expire_suspects(&mut self, now: Instant) {
+        if self
+            .suspects_changed_at
+            .is_some_and(|at| now.saturating_duration_since(at) >= SUSPECT_TIMEOUT)
+        {
+            self.suspects_changed_at = None;
             self.suspects.clear();
         }
     }
 
     /// Ends every backoff, so that each failing destination is tried with its next message.
-    pub(super) fn hurry(&mut self, now: Instant) {
-        self.exchanges.hurry(now);
-        self.in_doubt.hurry(now);
+    pub(super) fn end_backoffs(&mut self, now: Instant) {
+        self.exchange_gates.end_backoffs(now);
+        self.in_doubt.end_backoffs(now);
         self.nacks.clear();
     }
 
@@ -146,22 +156,22 @@ impl Destinations {
     }
 
     /// Puts a message's destination in doubt, because the message was unconfirmed when a confirm on its channel timed out.
-    pub(super) fn doubt(&mut self, envelope: &Envelope) {
-        let name = name(envelope);
-        self.proven.remove(&name);
+    pub(super) fn on_confirm_timeout(&mut self, envelope: &Envelope) {
+        let name = destination_name(envelope);
+        self.responsive_destinations.remove(&name);
         self.in_doubt.suspect(&name);
     }
 
     /// Records the outcome of a message on the shared channel, and returns the outcome to report to the relay. The two differ
     /// if the message was unroutable, but the sink will declare its queue again.
-    pub(super) fn confirmed(
+    pub(super) fn on_confirmed(
         &mut self,
         envelope: &Envelope,
         outcome: Outcome,
         now: Instant,
     ) -> Outcome {
         let code =
-            if let Outcome::Returned(failure) = &outcome { failure.peer_code() } else { None };
+            if let Outcome::Returned(failure) = &outcome { failure.error_code() } else { None };
         if code == Some("nack") {
             self.nacks.on_nack(envelope, now);
             return outcome;
@@ -172,74 +182,75 @@ impl Destinations {
             && let Some(created) = &mut self.created
             && let Some(queue) = created.on_no_route(envelope)
         {
-            return Outcome::Returned(error::undeclared(envelope, &queue));
+            return Outcome::Returned(error::missing_queue_failure(envelope, &queue));
         }
         outcome
     }
 
     /// Records the result of a probe, and returns its message's outcome. `Outcome::Returned` makes the relay retry later.
-    pub(super) fn tried(
+    pub(super) fn on_probed(
         &mut self,
         id: DeliveryId,
         envelope: &Envelope,
-        result: Probed,
+        result: PublishProbeResult,
         now: Instant,
     ) -> Outcome {
         let (outcome, has_timed_out) = match result {
             // A queue could not be created. That must not close the default exchange, which serves other queues too.
-            Probed::Uncreated(failure) if envelope.exchange.is_empty() => {
+            PublishProbeResult::CreationFailed(failure) if envelope.exchange.is_empty() => {
                 return Outcome::Returned(failure);
             }
-            Probed::Refuses(failure) | Probed::Uncreated(failure) => {
-                self.exchanges.close(&envelope.exchange, failure.clone(), now);
+            PublishProbeResult::ExchangeRejects(failure)
+            | PublishProbeResult::CreationFailed(failure) => {
+                self.exchange_gates.close(&envelope.exchange, failure.clone(), now);
                 return Outcome::Returned(failure);
             }
-            Probed::Silent(failure) => (Outcome::Returned(failure), true),
-            Probed::Takes(outcome) => (outcome, false),
+            PublishProbeResult::TimedOut(failure) => (Outcome::Returned(failure), true),
+            PublishProbeResult::ExchangeAccepts(outcome) => (outcome, false),
         };
 
         // The broker has not rejected the exchange, so it exists and accepts messages.
         if let Some(created) = &mut self.created {
             created.add(envelope);
         }
-        if self.probed.len() < MOST {
-            self.probed.insert(Arc::clone(&envelope.exchange));
+        if self.verified_exchanges.len() < MAX_TRACKED_NAMES {
+            self.verified_exchanges.insert(Arc::clone(&envelope.exchange));
         }
-        let was_closed = self.exchanges.open(&envelope.exchange);
+        let was_closed = self.exchange_gates.open(&envelope.exchange);
         if was_closed {
             let exchange = &*envelope.exchange;
             tracing::info!(sink = self.sink, exchange, "exchange accepts messages");
         }
         if self.suspects.remove(&id) {
-            self.suspected = Some(now);
+            self.suspects_changed_at = Some(now);
         }
 
-        if has_timed_out || !self.in_doubt.is_empty() {
+        if has_timed_out || !self.in_doubt.are_all_open() {
             match &outcome {
                 // A nack does not remove the doubt, because a queue without a majority also nacks some messages after a while.
                 Outcome::Returned(failure) => {
-                    self.in_doubt.close(&name(envelope), failure.clone(), now);
+                    self.in_doubt.close(&destination_name(envelope), failure.clone(), now);
                 }
-                _ => self.prove(envelope),
+                _ => self.mark_responsive(envelope),
             }
         }
         outcome
     }
 
     /// Removes the doubt about a destination, and remembers that it answers for as long as any other is in doubt.
-    fn prove(&mut self, envelope: &Envelope) {
-        let name = name(envelope);
+    fn mark_responsive(&mut self, envelope: &Envelope) {
+        let name = destination_name(envelope);
         self.in_doubt.open(&name);
-        if self.in_doubt.is_empty() || self.proven.len() >= MOST {
-            self.proven.clear();
+        if self.in_doubt.are_all_open() || self.responsive_destinations.len() >= MAX_TRACKED_NAMES {
+            self.responsive_destinations.clear();
         }
-        if !self.in_doubt.is_empty() {
-            self.proven.insert(name);
+        if !self.in_doubt.are_all_open() {
+            self.responsive_destinations.insert(name);
         }
     }
 }
 
-fn name(envelope: &Envelope) -> Arc<str> {
+fn destination_name(envelope: &Envelope) -> Arc<str> {
     let Envelope { exchange, routing_key, .. } = envelope;
     let exchange = Arc::clone(exchange);
     let routing_key = Arc::clone(routing_key);
@@ -258,47 +269,74 @@ mod tests {
     const MAY_PROBE: bool = true;
     const PROBE_RUNNING: bool = false;
 
-    fn to(routing_key: &str) -> Envelope {
+    fn envelope_to(routing_key: &str) -> Envelope {
         let exchange = Arc::from("x");
         let routing_key = Arc::from(routing_key);
         Envelope { exchange, routing_key, message_id: Bytes::new() }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn while_one_is_in_doubt_the_others_must_have_confirmed() {
+    async fn while_a_destination_is_in_doubt_every_other_must_pass_a_probe() {
         let mut destinations = Destinations::default();
         let now = Instant::now();
         let id = DeliveryId(1);
         let decision = |destinations: &Destinations, key, may_probe| {
-            destinations.way(id, &to(key), may_probe, now)
+            destinations.decide(id, &envelope_to(key), may_probe, now)
         };
-        assert!(matches!(decision(&destinations, "stuck", MAY_PROBE), Way::Open));
+        assert!(matches!(decision(&destinations, "stuck", MAY_PROBE), PublishDecision::Publish));
 
         // A confirm times out. Every destination now needs a probe, even a new one. The 0 counts earlier failed probes.
-        destinations.doubt(&to("stuck"));
-        destinations.doubt(&to("well"));
+        destinations.on_confirm_timeout(&envelope_to("stuck"));
+        destinations.on_confirm_timeout(&envelope_to("well"));
         for key in ["stuck", "well", "new"] {
-            assert!(matches!(decision(&destinations, key, MAY_PROBE), Way::Try(0)));
-            assert!(matches!(decision(&destinations, key, PROBE_RUNNING), Way::Wait));
+            assert!(matches!(decision(&destinations, key, MAY_PROBE), PublishDecision::Probe(0)));
+            assert!(matches!(
+                decision(&destinations, key, PROBE_RUNNING),
+                PublishDecision::WaitForProbe
+            ));
         }
 
         // The probe of `stuck` times out, and that of `well` succeeds.
         let finish_probe = |destinations: &mut Destinations, key, result| {
-            destinations.tried(id, &to(key), result, now)
+            destinations.on_probed(id, &envelope_to(key), result, now)
         };
-        finish_probe(&mut destinations, "stuck", Probed::Silent(Failure::transient("silent")));
-        finish_probe(&mut destinations, "well", Probed::Takes(Outcome::Acknowledged));
-        assert!(matches!(decision(&destinations, "stuck", MAY_PROBE), Way::Back(_)));
-        assert!(matches!(decision(&destinations, "well", PROBE_RUNNING), Way::Open));
-        assert!(matches!(decision(&destinations, "new", PROBE_RUNNING), Way::Wait));
+        finish_probe(
+            &mut destinations,
+            "stuck",
+            PublishProbeResult::TimedOut(Failure::transient("silent")),
+        );
+        finish_probe(
+            &mut destinations,
+            "well",
+            PublishProbeResult::ExchangeAccepts(Outcome::Acknowledged),
+        );
+        assert!(matches!(
+            decision(&destinations, "stuck", MAY_PROBE),
+            PublishDecision::ReturnToRelay(_)
+        ));
+        assert!(matches!(decision(&destinations, "well", PROBE_RUNNING), PublishDecision::Publish));
+        assert!(matches!(
+            decision(&destinations, "new", PROBE_RUNNING),
+            PublishDecision::WaitForProbe
+        ));
 
         // A nack leaves `stuck` in doubt, and an ack ends the doubt for all destinations.
         let refused = Outcome::Returned(Failure::transient("nack"));
-        finish_probe(&mut destinations, "stuck", Probed::Takes(refused));
-        assert!(matches!(decision(&destinations, "stuck", MAY_PROBE), Way::Back(_)));
-        finish_probe(&mut destinations, "stuck", Probed::Takes(Outcome::Acknowledged));
+        finish_probe(&mut destinations, "stuck", PublishProbeResult::ExchangeAccepts(refused));
+        assert!(matches!(
+            decision(&destinations, "stuck", MAY_PROBE),
+            PublishDecision::ReturnToRelay(_)
+        ));
+        finish_probe(
+            &mut destinations,
+            "stuck",
+            PublishProbeResult::ExchangeAccepts(Outcome::Acknowledged),
+        );
         for key in ["stuck", "well", "new"] {
-            assert!(matches!(decision(&destinations, key, PROBE_RUNNING), Way::Open));
+            assert!(matches!(
+                decision(&destinations, key, PROBE_RUNNING),
+                PublishDecision::Publish
+            ));
         }
     }
 
@@ -307,15 +345,31 @@ mod tests {
         let mut destinations = Destinations::default();
         let now = Instant::now();
         let id = DeliveryId(1);
-        let missing = Envelope { exchange: "missing".into(), ..to("k") };
-        destinations.tried(id, &missing, Probed::Refuses(Failure::fixable("missing")), now);
-        assert!(matches!(destinations.way(id, &to("k"), MAY_PROBE, now), Way::Try(0)));
-        destinations.tried(id, &to("k"), Probed::Takes(Outcome::Acknowledged), now);
-        assert!(matches!(destinations.way(id, &to("k"), PROBE_RUNNING, now), Way::Open));
+        let missing = Envelope { exchange: "missing".into(), ..envelope_to("k") };
+        destinations.on_probed(
+            id,
+            &missing,
+            PublishProbeResult::ExchangeRejects(Failure::fixable("missing")),
+            now,
+        );
+        assert!(matches!(
+            destinations.decide(id, &envelope_to("k"), MAY_PROBE, now),
+            PublishDecision::Probe(0)
+        ));
+        destinations.on_probed(
+            id,
+            &envelope_to("k"),
+            PublishProbeResult::ExchangeAccepts(Outcome::Acknowledged),
+            now,
+        );
+        assert!(matches!(
+            destinations.decide(id, &envelope_to("k"), PROBE_RUNNING, now),
+            PublishDecision::Publish
+        ));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_first_to_an_exchange_goes_alone_if_that_may_have_to_be_created() {
+    async fn a_message_is_a_probe_until_its_exchange_is_known_to_exist() {
         let text = "{source: {postgres: {url: x, slot: s}}, sinks: {s: {rabbitmq: {url: amqp://h, create: {}}}}}";
         let mut config = Config::parse(text, None, &|_| None).unwrap();
         let (_, SinkConfig::RabbitMq(sink)) = config.sinks.remove(0) else { panic!() };
@@ -323,50 +377,65 @@ mod tests {
         let now = Instant::now();
         let id = DeliveryId(1);
 
-        let decision =
-            |destinations: &Destinations, may_probe| destinations.way(id, &to("k"), may_probe, now);
-        assert!(matches!(decision(&destinations, MAY_PROBE), Way::Try(0)));
-        assert!(matches!(decision(&destinations, PROBE_RUNNING), Way::Wait));
+        let decision = |destinations: &Destinations, may_probe| {
+            destinations.decide(id, &envelope_to("k"), may_probe, now)
+        };
+        assert!(matches!(decision(&destinations, MAY_PROBE), PublishDecision::Probe(0)));
+        assert!(matches!(decision(&destinations, PROBE_RUNNING), PublishDecision::WaitForProbe));
 
-        let uncreated = Probed::Uncreated(Failure::fixable("not allowed"));
-        destinations.tried(id, &to("k"), uncreated, now);
-        assert!(matches!(decision(&destinations, MAY_PROBE), Way::Back(_)));
+        let uncreated = PublishProbeResult::CreationFailed(Failure::fixable("not allowed"));
+        destinations.on_probed(id, &envelope_to("k"), uncreated, now);
+        assert!(matches!(decision(&destinations, MAY_PROBE), PublishDecision::ReturnToRelay(_)));
 
-        destinations.tried(id, &to("k"), Probed::Takes(Outcome::Acknowledged), now);
-        assert!(matches!(decision(&destinations, PROBE_RUNNING), Way::Open));
+        destinations.on_probed(
+            id,
+            &envelope_to("k"),
+            PublishProbeResult::ExchangeAccepts(Outcome::Acknowledged),
+            now,
+        );
+        assert!(matches!(decision(&destinations, PROBE_RUNNING), PublishDecision::Publish));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_out_when_a_channel_was_closed_is_tried_alone() {
+    async fn a_closed_channel_leads_to_probes_of_the_unconfirmed_messages_or_their_exchanges() {
         let mut destinations = Destinations::default();
         let now = Instant::now();
-        let sent = |id| Unconfirmed { id: DeliveryId(id), envelope: to("k"), at: now };
+        let sent =
+            |id| Unconfirmed { id: DeliveryId(id), envelope: envelope_to("k"), published_at: now };
         let decision = |destinations: &Destinations, id| {
-            destinations.way(DeliveryId(id), &to("k"), MAY_PROBE, now)
+            destinations.decide(DeliveryId(id), &envelope_to("k"), MAY_PROBE, now)
         };
 
         // The reply code blames message 1 or 2. Probing message 1 resolves only that one.
         let is_about_message = true;
-        destinations.suspect(is_about_message, &[sent(1), sent(2)], now);
-        assert!(matches!(decision(&destinations, 1), Way::Try(0)));
-        assert!(matches!(decision(&destinations, 3), Way::Open), "it was not out");
+        destinations.on_channel_closed(is_about_message, &[sent(1), sent(2)], now);
+        assert!(matches!(decision(&destinations, 1), PublishDecision::Probe(0)));
+        assert!(matches!(decision(&destinations, 3), PublishDecision::Publish), "it was not out");
         let poison = Outcome::Rejected(Failure::transient("large"));
-        destinations.tried(DeliveryId(1), &to("k"), Probed::Takes(poison), now);
-        assert!(matches!(decision(&destinations, 1), Way::Open));
+        destinations.on_probed(
+            DeliveryId(1),
+            &envelope_to("k"),
+            PublishProbeResult::ExchangeAccepts(poison),
+            now,
+        );
+        assert!(matches!(decision(&destinations, 1), PublishDecision::Publish));
 
         // Message 2 is never retried, so it stays a suspect until the timeout.
-        assert!(matches!(decision(&destinations, 2), Way::Try(0)));
-        destinations.forget(now + GONE / 2);
+        assert!(matches!(decision(&destinations, 2), PublishDecision::Probe(0)));
+        destinations.expire_suspects(now + SUSPECT_TIMEOUT / 2);
         assert!(destinations.has_suspects());
-        destinations.forget(now + GONE);
+        destinations.expire_suspects(now + SUSPECT_TIMEOUT);
         assert!(!destinations.has_suspects(), "it has been parked");
 
         // The reply code blames an exchange, so any message to it becomes a probe.
         let is_about_message = false;
-        destinations.suspect(is_about_message, &[sent(2)], now);
-        assert!(matches!(decision(&destinations, 3), Way::Try(0)), "to the same exchange");
-        let missing = Probed::Refuses(Failure::fixable("missing"));
-        destinations.tried(DeliveryId(3), &to("k"), missing, now);
-        assert!(matches!(decision(&destinations, 3), Way::Back(_)));
+        destinations.on_channel_closed(is_about_message, &[sent(2)], now);
+        assert!(
+            matches!(decision(&destinations, 3), PublishDecision::Probe(0)),
+            "to the same exchange"
+        );
+        let missing = PublishProbeResult::ExchangeRejects(Failure::fixable("missing"));
+        destinations.on_probed(DeliveryId(3), &envelope_to("k"), missing, now);
+        assert!(matches!(decision(&destinations, 3), PublishDecision::ReturnToRelay(_)));
     }
 }

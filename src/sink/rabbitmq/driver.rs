@@ -21,7 +21,7 @@ use crate::primitives::metrics::SinkMetrics;
 use crate::sink::Mailbox;
 
 /// A reconnection that takes less than this is not reported as an outage.
-const QUICK_RECONNECT: Duration = Duration::from_secs(1);
+const SLOW_RECONNECT_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// The state machine and the mailbox, which the relay's calls to the sink share with the driver.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl StateHandle {
     async fn unless_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
         // The state has a deadline only once a stop was requested.
-        while self.state.lock().deadline().is_none() {
+        while self.state.lock().stop_deadline().is_none() {
             tokio::select! {
                 result = &mut work => return Some(result),
                 () = self.changed.notified() => {}
@@ -90,7 +90,7 @@ impl Driver {
                     state.on_event(event, now);
                 }
                 state.next_actions(now, &mut actions);
-                state.deadline()
+                state.stop_deadline()
             });
 
             for action in actions.drain(..) {
@@ -110,7 +110,7 @@ impl Driver {
                         channel = None;
                         handle.mailbox.set_connected(false);
                         tracing::warn!(sink = self.sink, %failure, "reconnecting to RabbitMQ");
-                        self.connector.turn();
+                        self.connector.rotate_servers();
                     }
                     (Action::Connect(delay), _) => {
                         let connecting = Box::pin(self.connect(delay, &mut channel));
@@ -154,7 +154,7 @@ impl Driver {
     ) -> BrokerEvent {
         sleep(delay).await;
         let mut connecting = pin!(self.connector.connect());
-        let connected = match timeout(QUICK_RECONNECT, &mut connecting).await {
+        let connected = match timeout(SLOW_RECONNECT_THRESHOLD, &mut connecting).await {
             Ok(connected) => connected,
             Err(_) => {
                 self.handle.update(|state, now| state.on_event(BrokerEvent::ConnectIsSlow, now));

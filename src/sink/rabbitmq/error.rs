@@ -10,7 +10,7 @@ use lapin::{Error, ErrorKind};
 use super::message::Envelope;
 use crate::config::CreateExchanges;
 use crate::net::tls;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::shell;
 use crate::sink::{NO_ROUTE, Outcome};
 
@@ -22,11 +22,12 @@ pub(super) const NOT_FOUND: u16 = 404;
 const PRECONDITION_FAILED: u16 = 406;
 const NOT_ALLOWED: u16 = 530;
 
-const IS_AMQP: &str = "check that this is RabbitMQ's AMQP port (usually 5672, or 5671 with TLS)";
+const WRONG_PORT_FIX: &str =
+    "check that this is RabbitMQ's AMQP port (usually 5672, or 5671 with TLS)";
 
 /// Builds failures whose messages and fixes name one connection's server, virtual host and user.
 #[derive(Clone, Debug)]
-pub(super) struct Site {
+pub(super) struct AmqpErrorContext {
     /// The server's address, as `host:port`.
     pub(super) server: String,
     pub(super) vhost: String,
@@ -50,10 +51,10 @@ pub(super) fn is_about_message(error: &Error) -> bool {
     matches!(reply_code(error), Some(CONTENT_TOO_LARGE | PRECONDITION_FAILED))
 }
 
-impl Site {
+impl AmqpErrorContext {
     /// Returns the `rabbitmqadmin` v2 command that declares an object of this `kind`, with `fields` as the names and values of
     /// its options. Without a `management` URL, it assumes the default port on the same host.
-    fn declare(&self, kind: &str, fields: &[(&str, &str)]) -> String {
+    fn declare_command(&self, kind: &str, fields: &[(&str, &str)]) -> String {
         let Self { server, vhost, management, .. } = self;
         let host = server.rsplit_once(':').map_or(&**server, |(host, _)| host);
         let default_url = format!("http://{host}:15672");
@@ -87,9 +88,9 @@ impl Site {
     }
 
     /// Returns the commands that make a queue receive the messages with this exchange and routing key.
-    fn bind(&self, exchange: &str, routing_key: &str) -> String {
+    fn bind_queue_commands(&self, exchange: &str, routing_key: &str) -> String {
         if exchange.is_empty() {
-            return self.declare("queue", &[("name", routing_key)]);
+            return self.declare_command("queue", &[("name", routing_key)]);
         }
 
         // Prefer the configured queue that matches the routing key, and otherwise take the first configured one.
@@ -104,16 +105,21 @@ impl Site {
             ("destination", configured_queue.as_deref().unwrap_or(exchange)),
             ("routing-key", routing_key),
         ];
-        let binding = self.declare("binding", &binding);
+        let binding = self.declare_command("binding", &binding);
         match configured_queue {
             // The relay declares a configured queue itself, with the configured type.
             Some(_) => binding,
-            None => format!("{}; {binding}", self.declare("queue", &[("name", exchange)])),
+            None => format!("{}; {binding}", self.declare_command("queue", &[("name", exchange)])),
         }
     }
 
     /// Returns the command that sets the user's three permissions, each of which is a regular expression for names.
-    pub(super) fn permit(&self, configure: &str, write: &str, read: &str) -> String {
+    pub(super) fn set_permissions_command(
+        &self,
+        configure: &str,
+        write: &str,
+        read: &str,
+    ) -> String {
         let vhost = &self.vhost;
         let user = &self.username;
         shell::command([
@@ -129,15 +135,15 @@ impl Site {
     }
 
     /// Describes a failed login. `has_greeted` is whether the server had begun the AMQP handshake with `connection.start`.
-    pub(super) fn login(&self, error: &Error, has_greeted: bool) -> Failure {
+    pub(super) fn login_failure(&self, error: &Error, has_greeted: bool) -> Failure {
         let Self { server, vhost, username, .. } = self;
         match reply_code(error) {
             None if !has_greeted && matches!(error.kind(), ErrorKind::IOError(_)) => {
                 // The port may be wrong, but a broker that is still starting also closes connections this way.
-                self.lost(error, "closed the connection before the AMQP handshake").fix(IS_AMQP)
+                self.classify_disconnect(error, "closed the connection before the AMQP handshake").fix(WRONG_PORT_FIX)
             }
-            Some(ACCESS_REFUSED) => coded(
-                Class::Fixable,
+            Some(ACCESS_REFUSED) => failure_with_reply_code(
+                FailureClass::Fixable,
                 format!("RabbitMQ at `{server}` rejected the credentials of `{username}`"),
                 error,
             )
@@ -145,14 +151,14 @@ impl Site {
                 "correct the user name or password; to test them: `{}`",
                 shell::command(["rabbitmqctl", "authenticate_user", username])
             )),
-            Some(NOT_ALLOWED) if vhost.is_empty() => coded(
-                Class::Fixable,
+            Some(NOT_ALLOWED) if vhost.is_empty() => failure_with_reply_code(
+                FailureClass::Fixable,
                 format!("RabbitMQ at `{server}` denies `{username}` access to the virtual host with an empty name"),
                 error,
             )
             .fix("for the default virtual host, end the URL with `/%2f` instead of `/`"),
-            Some(NOT_ALLOWED) => coded(
-                Class::Fixable,
+            Some(NOT_ALLOWED) => failure_with_reply_code(
+                FailureClass::Fixable,
                 format!(
                     "RabbitMQ at `{server}` denies `{username}` access to virtual host `{vhost}`"
                 ),
@@ -160,23 +166,23 @@ impl Site {
             )
             .fix({
                 let add = shell::command(["rabbitmqctl", "add_vhost", vhost]);
-                format!("`{add}; {}`", self.permit("", ".*", ".*"))
+                format!("`{add}; {}`", self.set_permissions_command("", ".*", ".*"))
             }),
-            _ => self.lost(error, "did not complete the login"),
+            _ => self.classify_disconnect(error, "did not complete the login"),
         }
     }
 
     /// Describes the loss of an established connection.
-    pub(super) fn connection(&self, error: &Error) -> Failure {
-        self.lost(error, "closed the connection")
+    pub(super) fn connection_failure(&self, error: &Error) -> Failure {
+        self.classify_disconnect(error, "closed the connection")
     }
 
     /// Classifies an error that has ended a connection. `what_happened` completes the sentence "RabbitMQ at … ", unless the
     /// error has a more specific message.
-    fn lost(&self, error: &Error, what_happened: &str) -> Failure {
+    fn classify_disconnect(&self, error: &Error, what_happened: &str) -> Failure {
         let message = format!("RabbitMQ at `{}` {what_happened}", self.server);
         if let ErrorKind::IOError(error) = error.kind()
-            && let Some(refusal) = tls::refusal(&**error, message.clone())
+            && let Some(refusal) = tls::as_tls_failure(&**error, message.clone())
         {
             return refusal;
         }
@@ -189,22 +195,27 @@ impl Site {
                 format!("the server at `{}` does not support AMQP 0-9-1", self.server),
             )
             .code("protocol")
-            .fix(IS_AMQP),
-            _ => coded(Class::Transient, message, error),
+            .fix(WRONG_PORT_FIX),
+            _ => failure_with_reply_code(FailureClass::Transient, message, error),
         }
     }
 
     /// Describes a poison message, with a body of `size` bytes, that has made the broker close its channel.
-    pub(super) fn message(&self, envelope: &Envelope, size: usize, error: &Error) -> Failure {
+    pub(super) fn rejected_message_failure(
+        &self,
+        envelope: &Envelope,
+        size: usize,
+        error: &Error,
+    ) -> Failure {
         let exchange = &envelope.exchange;
         let message =
             format!("RabbitMQ rejected a message of {size} bytes to exchange `{exchange}`");
-        coded(Class::Poison, message, error)
+        failure_with_reply_code(FailureClass::Poison, message, error)
     }
 
     /// Describes a failed check of, or publish to, an exchange. With a `routing_key`, the fix for a missing exchange also binds a
     /// queue for that key.
-    pub(super) fn exchange(
+    pub(super) fn exchange_failure(
         &self,
         exchange: &str,
         routing_key: Option<&str>,
@@ -212,36 +223,40 @@ impl Site {
     ) -> Failure {
         let Self { vhost, username, .. } = self;
         match reply_code(error) {
-            Some(NOT_FOUND) => coded(
-                Class::Fixable,
+            Some(NOT_FOUND) => failure_with_reply_code(
+                FailureClass::Fixable,
                 format!("exchange `{exchange}` does not exist in virtual host `{vhost}`"),
                 error,
             )
             .fix({
-                let declare = self.declare("exchange", &[("name", exchange), ("type", "topic")]);
-                let bind = routing_key.map(|key| format!("; {}", self.bind(exchange, key)));
+                let declare =
+                    self.declare_command("exchange", &[("name", exchange), ("type", "topic")]);
+                let bind =
+                    routing_key.map(|key| format!("; {}", self.bind_queue_commands(exchange, key)));
                 let bind = bind.unwrap_or_default();
                 format!("`{declare}{bind}`")
             }),
-            Some(ACCESS_REFUSED) => coded(
-                Class::Fixable,
+            Some(ACCESS_REFUSED) => failure_with_reply_code(
+                FailureClass::Fixable,
                 format!("`{username}` lacks permission to publish to exchange `{exchange}`"),
                 error,
             )
-            .fix(self.allow_publishing(exchange, &error.to_string())),
-            Some(_) => coded(
-                Class::Transient,
+            .fix(self.access_refused_fix(exchange, &error.to_string())),
+            Some(_) => failure_with_reply_code(
+                FailureClass::Transient,
                 format!("RabbitMQ closed the channel after an error on exchange `{exchange}`"),
                 error,
             ),
-            None => {
-                coded(Class::Transient, format!("exchange `{exchange}` cannot be checked"), error)
-            }
+            None => failure_with_reply_code(
+                FailureClass::Transient,
+                format!("exchange `{exchange}` cannot be checked"),
+                error,
+            ),
         }
     }
 
     /// Returns the fix for a publish that failed with `ACCESS_REFUSED`. Only the `reply` text distinguishes its three causes.
-    fn allow_publishing(&self, exchange: &str, reply: &str) -> String {
+    fn access_refused_fix(&self, exchange: &str, reply: &str) -> String {
         if reply.contains("cannot publish to internal exchange") {
             return "route the events to an exchange that is not internal".to_owned();
         }
@@ -255,22 +270,27 @@ impl Site {
         format!(
             "`{}` (this replaces all of the user's permissions in the virtual host; to allow \
              more exchanges, append `|^OTHER$` to the pattern)",
-            self.permit("", &exact_pattern(exchange), "")
+            self.set_permissions_command("", &exact_pattern(exchange), "")
         )
     }
 
     /// Describes a message whose publisher confirm has timed out, so that the broker may or may not have it.
-    pub(super) fn unconfirmed(&self, envelope: &Envelope) -> Failure {
-        let message = format!("RabbitMQ is not confirming messages to {}", place(envelope));
+    pub(super) fn confirm_timeout_failure(&self, envelope: &Envelope) -> Failure {
+        let message =
+            format!("RabbitMQ is not confirming messages to {}", describe_destination(envelope));
         let list = ["rabbitmqctl", "list_queues", "-p", &self.vhost, "name", "online", "members"];
         let fix =
             format!("check whether a bound queue has lost its quorum: `{}`", shell::command(list));
-        Failure::transient(message).unconfirmed().fix(fix)
+        Failure::transient(message).unacknowledged().fix(fix)
     }
 
     /// Describes a message that the broker has sent back with `basic.return`, usually because no queue is bound for it.
-    pub(super) fn returned(&self, envelope: &Envelope, returned: &basic::Return) -> Failure {
-        let destination = place(envelope);
+    pub(super) fn returned_message_failure(
+        &self,
+        envelope: &Envelope,
+        returned: &basic::Return,
+    ) -> Failure {
+        let destination = describe_destination(envelope);
         if returned.reply_code != UNROUTABLE {
             let message =
                 format!("RabbitMQ returned a message to {destination}: {}", returned.reply_text);
@@ -278,14 +298,14 @@ impl Site {
         }
         Failure::fixable(format!("no queue is bound for {destination}")).code(NO_ROUTE).fix(format!(
             "`{}`; or, if these events need no subscriber, set `unroutable: drop` on their route",
-            self.bind(&envelope.exchange, &envelope.routing_key)
+            self.bind_queue_commands(&envelope.exchange, &envelope.routing_key)
         ))
     }
 }
 
 /// Describes a message that was returned although the configured `queue` should have received it.
-pub(super) fn undeclared(envelope: &Envelope, queue: &str) -> Failure {
-    let destination = place(envelope);
+pub(super) fn missing_queue_failure(envelope: &Envelope, queue: &str) -> Failure {
+    let destination = describe_destination(envelope);
     Failure::transient(format!(
         "queue `{queue}` is missing or not bound for {destination}; declaring it again"
     ))
@@ -294,17 +314,21 @@ pub(super) fn undeclared(envelope: &Envelope, queue: &str) -> Failure {
 
 /// Returns the outcome of a confirmed message. `returned` is set if the broker has sent the message back. That overrides
 /// `is_ack`, because RabbitMQ also acks a returned message.
-pub(super) fn outcome(envelope: &Envelope, returned: Option<Failure>, is_ack: bool) -> Outcome {
+pub(super) fn confirm_outcome(
+    envelope: &Envelope,
+    returned: Option<Failure>,
+    is_ack: bool,
+) -> Outcome {
     match returned {
         Some(failure) => Outcome::Returned(failure),
         None if is_ack => Outcome::Acknowledged,
-        None => Outcome::Returned(nacked(envelope)),
+        None => Outcome::Returned(nack_failure(envelope)),
     }
 }
 
 /// Describes a nack, which means that a queue has rejected the message. It is in doubt, because other queues may have it.
-pub(super) fn nacked(envelope: &Envelope) -> Failure {
-    Failure::transient(format!("RabbitMQ rejected a message to {}", place(envelope)))
+pub(super) fn nack_failure(envelope: &Envelope) -> Failure {
+    Failure::transient(format!("RabbitMQ rejected a message to {}", describe_destination(envelope)))
         .code("nack").in_doubt()
         .fix("check whether a bound queue is full (`x-max-length` with `reject-publish`) or has failed")
 }
@@ -314,7 +338,7 @@ fn exact_pattern(exchange: &str) -> String {
     format!("^{}$", regex::escape(if exchange.is_empty() { "amq.default" } else { exchange }))
 }
 
-fn place(envelope: &Envelope) -> String {
+fn describe_destination(envelope: &Envelope) -> String {
     let Envelope { exchange, routing_key, .. } = envelope;
     match &**exchange {
         "" => format!("queue `{routing_key}`"),
@@ -325,12 +349,16 @@ fn place(envelope: &Envelope) -> String {
 
 /// Builds a failure with the broker's reply code, and its reply text as the cause. An error without a reply gets the code
 /// `connection`, and is itself the cause.
-pub(super) fn coded(class: Class, message: String, error: &Error) -> Failure {
+pub(super) fn failure_with_reply_code(
+    class: FailureClass,
+    message: String,
+    error: &Error,
+) -> Failure {
     let failure = Failure::new(class, message);
     match error.kind() {
-        ErrorKind::ProtocolError(reply) => {
-            failure.code(reply.get_id().to_string()).cause(Said(reply.get_message().to_string()))
-        }
+        ErrorKind::ProtocolError(reply) => failure
+            .code(reply.get_id().to_string())
+            .cause(ReplyText(reply.get_message().to_string())),
         _ => failure.code("connection").cause(error.clone()),
     }
 }
@@ -338,7 +366,7 @@ pub(super) fn coded(class: Class, message: String, error: &Error) -> Failure {
 /// The broker's reply text, as an error that can be a failure's cause.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Said(String);
+struct ReplyText(String);
 
 #[cfg(test)]
 mod tests {
@@ -347,18 +375,24 @@ mod tests {
     use regex::Regex;
 
     use super::*;
-    use crate::sink::pasted::{AWKWARD_NAMES, paste};
+    use crate::sink::pasted::{AWKWARD_NAMES, run_fix_commands};
 
     const HAS_GREETED: bool = true;
 
     /// Returns a context whose virtual host and user are both called `name`.
-    fn site(name: &str) -> Site {
+    fn context_named(name: &str) -> AmqpErrorContext {
         let vhost = name.to_owned();
         let username = name.to_owned();
-        Site { server: "mq:5672".to_owned(), vhost, username, management: None, create: None }
+        AmqpErrorContext {
+            server: "mq:5672".to_owned(),
+            vhost,
+            username,
+            management: None,
+            create: None,
+        }
     }
 
-    fn reply(code: u16) -> Error {
+    fn broker_error(code: u16) -> Error {
         ErrorKind::ProtocolError(AMQPError::from_id(code, "no".into()).unwrap()).into()
     }
 
@@ -366,7 +400,11 @@ mod tests {
     fn a_pasted_permission_fix_allows_exactly_the_exchange() {
         for name in AWKWARD_NAMES {
             // The fix runs in a real shell, where stubs record the words of each command. Word 6 is the write permission.
-            let calls = paste(&site(name).exchange(name, None, &reply(ACCESS_REFUSED)));
+            let calls = run_fix_commands(&context_named(name).exchange_failure(
+                name,
+                None,
+                &broker_error(ACCESS_REFUSED),
+            ));
             let pattern = &calls[0][6];
             assert_eq!(
                 calls,
@@ -384,7 +422,7 @@ mod tests {
     #[test]
     fn pasted_fixes_pass_each_name_as_one_argument() {
         for name in AWKWARD_NAMES {
-            let context = site(name);
+            let context = context_named(name);
             let [vhost, named, source, destination, key] =
                 ["--vhost", "--name", "--source", "--destination", "--routing-key"]
                     .map(|field| format!("{field}={name}"));
@@ -395,7 +433,14 @@ mod tests {
                 [&admin[..], &["binding", &source, "--destination-type=queue", &destination, &key]]
                     .concat(),
             ];
-            assert_eq!(paste(&context.exchange(name, Some(name), &reply(NOT_FOUND))), declared);
+            assert_eq!(
+                run_fix_commands(&context.exchange_failure(
+                    name,
+                    Some(name),
+                    &broker_error(NOT_FOUND)
+                )),
+                declared
+            );
 
             let envelope = Envelope {
                 exchange: name.into(),
@@ -403,15 +448,26 @@ mod tests {
                 message_id: Bytes::new(),
             };
             let unroutable = basic::Return { reply_code: UNROUTABLE, ..Default::default() };
-            assert_eq!(paste(&context.returned(&envelope, &unroutable)), declared[1..]);
+            assert_eq!(
+                run_fix_commands(&context.returned_message_failure(&envelope, &unroutable)),
+                declared[1..]
+            );
             let list = ["rabbitmqctl", "list_queues", "-p", name, "name", "online", "members"];
-            assert_eq!(paste(&context.unconfirmed(&envelope)), [list]);
+            assert_eq!(run_fix_commands(&context.confirm_timeout_failure(&envelope)), [list]);
 
             let authenticate = ["rabbitmqctl", "authenticate_user", name];
-            assert_eq!(paste(&context.login(&reply(ACCESS_REFUSED), HAS_GREETED)), [authenticate]);
+            assert_eq!(
+                run_fix_commands(
+                    &context.login_failure(&broker_error(ACCESS_REFUSED), HAS_GREETED)
+                ),
+                [authenticate]
+            );
             let add = vec!["rabbitmqctl", "add_vhost", name];
             let permit = vec!["rabbitmqctl", "set_permissions", "-p", name, name, "", ".*", ".*"];
-            assert_eq!(paste(&context.login(&reply(NOT_ALLOWED), HAS_GREETED)), [add, permit]);
+            assert_eq!(
+                run_fix_commands(&context.login_failure(&broker_error(NOT_ALLOWED), HAS_GREETED)),
+                [add, permit]
+            );
         }
     }
 
@@ -422,19 +478,20 @@ mod tests {
             ("https://mq/rabbit/", "--host=mq --port=443 --use-tls --path-prefix=/rabbit/api"),
             ("http://[::1]", "'--host=[::1]' --port=80"),
         ] {
-            let context = Site { management: Some(url.to_owned()), ..site("/") };
+            let context =
+                AmqpErrorContext { management: Some(url.to_owned()), ..context_named("/") };
             assert_eq!(
-                context.bind("", "q"),
+                context.bind_queue_commands("", "q"),
                 format!("rabbitmqadmin {options} --vhost=/ declare queue --name=q")
             );
         }
     }
 
     #[test]
-    fn a_trailing_slash_is_not_answered_with_a_nameless_virtual_host() {
+    fn the_fix_for_an_empty_virtual_host_suggests_the_default_one() {
         // A URL that ends with `/` selects the virtual host with an empty name.
-        let failure =
-            Site { vhost: String::new(), ..site("guest") }.login(&reply(NOT_ALLOWED), HAS_GREETED);
+        let failure = AmqpErrorContext { vhost: String::new(), ..context_named("guest") }
+            .login_failure(&broker_error(NOT_ALLOWED), HAS_GREETED);
         assert!(failure.known_fix().unwrap().contains("`/%2f`"), "{failure:?}");
     }
 }

@@ -17,33 +17,33 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::primitives::backoff::Pauses;
+use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 
 /// The backoff between the probes of a closed gate. The relay's own backoff for a returned event is twice as long, so its
 /// retry finds a probe due, and is not wasted on the cached failure.
-const PAUSES: Pauses =
-    Pauses { first: Duration::from_millis(500), longest: Duration::from_secs(15) };
+const PROBE_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_millis(500), longest: Duration::from_secs(15) };
 
 /// The most names that each of the sink's per-destination collections holds, because routes can produce any number of
 /// names. Forgetting a name is safe, since its state is discovered again.
-pub(super) const MOST: usize = 4096;
+pub(super) const MAX_TRACKED_NAMES: usize = 4096;
 
 /// The gates of a set of exchanges or destinations.
 #[derive(Debug, Default)]
 pub(super) struct Gates {
     /// The closed and suspected gates, by name. All others are open.
-    closed: HashMap<Arc<str>, Closed, foldhash::fast::RandomState>,
+    restricted: HashMap<Arc<str>, RestrictedGate, foldhash::fast::RandomState>,
 }
 
 #[derive(Debug)]
-enum Closed {
+enum RestrictedGate {
     /// The last probe has failed.
-    Known {
+    Closed {
         failure: Failure,
         /// How many more probes have failed after the one that closed the gate.
-        tries: u32,
-        try_at: Instant,
+        failed_retries: u32,
+        next_probe_at: Instant,
     },
     /// This is one of several names that may have caused a failure on the shared channel.
     Suspected,
@@ -51,67 +51,69 @@ enum Closed {
 
 /// What the sink must do with a message.
 #[derive(Debug)]
-pub(super) enum Way {
+pub(super) enum PublishDecision {
     /// Publish the message on the shared channel.
-    Open,
+    Publish,
     /// Publish the message as a probe. The value is the number of earlier probes that have failed.
-    Try(u32),
+    Probe(u32),
     /// Keep the message until the running probe has ended.
-    Wait,
+    WaitForProbe,
     /// Return the message to the relay with this failure, without publishing it.
-    Back(Failure),
+    ReturnToRelay(Failure),
 }
 
 impl Gates {
-    pub(super) fn is_empty(&self) -> bool {
-        self.closed.is_empty()
+    pub(super) fn are_all_open(&self) -> bool {
+        self.restricted.is_empty()
     }
 
     /// Decides what to do with a message for `name`. `may_probe` is false while another probe is running.
-    pub(super) fn way(&self, name: &str, may_probe: bool, now: Instant) -> Way {
-        match self.closed.get(name) {
-            None => Way::Open,
-            Some(Closed::Suspected) => first_try(may_probe),
-            Some(Closed::Known { tries: failed_retries, try_at: next_probe_at, .. })
+    pub(super) fn decide(&self, name: &str, may_probe: bool, now: Instant) -> PublishDecision {
+        match self.restricted.get(name) {
+            None => PublishDecision::Publish,
+            Some(RestrictedGate::Suspected) => probe_or_wait(may_probe),
+            Some(RestrictedGate::Closed { failed_retries, next_probe_at, .. })
                 if may_probe && now >= *next_probe_at =>
             {
-                Way::Try(failed_retries + 1)
+                PublishDecision::Probe(failed_retries + 1)
             }
-            Some(Closed::Known { failure, .. }) => Way::Back(failure.clone()),
+            Some(RestrictedGate::Closed { failure, .. }) => {
+                PublishDecision::ReturnToRelay(failure.clone())
+            }
         }
     }
 
     /// Closes the gate after a failed probe, and schedules the next probe with exponential backoff.
     pub(super) fn close(&mut self, name: &Arc<str>, failure: Failure, now: Instant) {
-        let failed_retries = match self.closed.get(name) {
-            Some(Closed::Known { tries: failed_retries, .. }) => failed_retries.saturating_add(1),
-            Some(Closed::Suspected) | None => 0,
+        let failed_retries = match self.restricted.get(name) {
+            Some(RestrictedGate::Closed { failed_retries, .. }) => failed_retries.saturating_add(1),
+            Some(RestrictedGate::Suspected) | None => 0,
         };
-        self.forget_at_most();
-        let closed = Closed::Known {
+        self.clear_if_full();
+        let closed = RestrictedGate::Closed {
             failure,
-            tries: failed_retries,
-            try_at: now + PAUSES.whole(failed_retries),
+            failed_retries,
+            next_probe_at: now + PROBE_BACKOFF.delay(failed_retries),
         };
-        self.closed.insert(Arc::clone(name), closed);
+        self.restricted.insert(Arc::clone(name), closed);
     }
 
     /// Makes an open gate suspected. A closed gate stays closed.
     pub(super) fn suspect(&mut self, name: &Arc<str>) {
-        self.forget_at_most();
-        self.closed.entry(Arc::clone(name)).or_insert(Closed::Suspected);
+        self.clear_if_full();
+        self.restricted.entry(Arc::clone(name)).or_insert(RestrictedGate::Suspected);
     }
 
-    fn forget_at_most(&mut self) {
-        if self.closed.len() >= MOST {
-            self.closed.clear();
+    fn clear_if_full(&mut self) {
+        if self.restricted.len() >= MAX_TRACKED_NAMES {
+            self.restricted.clear();
         }
     }
 
     /// Makes the next probe of every closed gate due immediately.
-    pub(super) fn hurry(&mut self, now: Instant) {
-        for gate in self.closed.values_mut() {
-            if let Closed::Known { try_at: next_probe_at, .. } = gate {
+    pub(super) fn end_backoffs(&mut self, now: Instant) {
+        for gate in self.restricted.values_mut() {
+            if let RestrictedGate::Closed { next_probe_at, .. } = gate {
                 *next_probe_at = now;
             }
         }
@@ -119,13 +121,13 @@ impl Gates {
 
     /// Opens the gate. Returns whether it was closed, as opposed to suspected or already open.
     pub(super) fn open(&mut self, name: &str) -> bool {
-        matches!(self.closed.remove(name), Some(Closed::Known { .. }))
+        matches!(self.restricted.remove(name), Some(RestrictedGate::Closed { .. }))
     }
 }
 
 /// Returns the decision for a message that needs a probe, when no probe of its destination has failed yet.
-pub(super) fn first_try(may_probe: bool) -> Way {
-    if may_probe { Way::Try(0) } else { Way::Wait }
+pub(super) fn probe_or_wait(may_probe: bool) -> PublishDecision {
+    if may_probe { PublishDecision::Probe(0) } else { PublishDecision::WaitForProbe }
 }
 
 #[cfg(test)]
@@ -136,12 +138,12 @@ mod tests {
     const MAY_PROBE: bool = true;
     const PROBE_RUNNING: bool = false;
 
-    fn is_try(decision: &Way) -> bool {
-        matches!(decision, Way::Try(_))
+    fn is_probe(decision: &PublishDecision) -> bool {
+        matches!(decision, PublishDecision::Probe(_))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_closed_exchange_is_tried_less_and_less_often() {
+    async fn a_closed_gate_is_probed_with_exponential_backoff() {
         let mut gates = Gates::default();
         let name = Arc::from("x");
         let mut now = Instant::now();
@@ -150,7 +152,7 @@ mod tests {
         for _ in 0..7 {
             gates.close(&name, Failure::fixable("missing"), now);
             let mut backoff = Duration::ZERO;
-            while !is_try(&gates.way("x", MAY_PROBE, now + backoff)) {
+            while !is_probe(&gates.decide("x", MAY_PROBE, now + backoff)) {
                 backoff += Duration::from_millis(500);
             }
             now += backoff;
@@ -159,22 +161,22 @@ mod tests {
         assert_eq!(backoff_seconds, [0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 15.0]);
 
         gates.close(&name, Failure::fixable("missing"), now);
-        gates.hurry(now);
-        assert!(is_try(&gates.way("x", MAY_PROBE, now)));
+        gates.end_backoffs(now);
+        assert!(is_probe(&gates.decide("x", MAY_PROBE, now)));
         gates.open("x");
-        assert!(matches!(gates.way("x", MAY_PROBE, now), Way::Open));
+        assert!(matches!(gates.decide("x", MAY_PROBE, now), PublishDecision::Publish));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_is_tried_at_a_time_and_the_others_flow() {
+    async fn a_suspected_gate_waits_for_a_running_probe_but_an_open_gate_does_not() {
         let mut gates = Gates::default();
         let now = Instant::now();
         gates.suspect(&Arc::from("x"));
-        assert!(is_try(&gates.way("x", MAY_PROBE, now)));
-        assert!(matches!(gates.way("x", PROBE_RUNNING, now), Way::Wait));
-        assert!(matches!(gates.way("y", PROBE_RUNNING, now), Way::Open));
+        assert!(is_probe(&gates.decide("x", MAY_PROBE, now)));
+        assert!(matches!(gates.decide("x", PROBE_RUNNING, now), PublishDecision::WaitForProbe));
+        assert!(matches!(gates.decide("y", PROBE_RUNNING, now), PublishDecision::Publish));
 
         gates.close(&Arc::from("x"), Failure::fixable("refused"), now);
-        assert!(matches!(gates.way("x", MAY_PROBE, now), Way::Back(_)));
+        assert!(matches!(gates.decide("x", MAY_PROBE, now), PublishDecision::ReturnToRelay(_)));
     }
 }

@@ -17,19 +17,19 @@ use lapin::{Channel, Connection, Error, ErrorKind, Event, ExchangeKind};
 use socket2::Socket;
 use tokio::time::timeout;
 
-use super::error::Site;
+use super::error::AmqpErrorContext;
 use super::message::{Envelope, MessageLimits};
 use super::tap::Tap;
 use crate::primitives::failure::Failure;
 
 /// How long the server may take to answer one request.
-pub(super) const ANSWER: Duration = Duration::from_secs(5);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long to wait for the server to confirm `connection.close`.
-const GOODBYE: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection is replaced once fewer channel numbers than this remain. The rest serve the operations in progress.
-const RESERVE: u32 = 8;
+const RESERVED_CHANNELS: u32 = 8;
 
 /// The AMQP reply code for a normal close.
 const REPLY_SUCCESS: u16 = 200;
@@ -47,22 +47,22 @@ pub(super) struct Link {
 #[derive(Debug)]
 pub(super) struct BrokerConnection {
     /// Builds failures that name this connection's server, virtual host and user.
-    pub(super) site: Site,
+    pub(super) error_context: AmqpErrorContext,
     pub(super) limits: MessageLimits,
     /// Parses the incoming bytes for the server's properties, and for the messages that it returns as unroutable.
     pub(super) tap: Arc<Tap>,
     /// How many channel numbers have been used, including those of closed channels.
-    pub(super) opened: AtomicU32,
+    pub(super) channels_opened: AtomicU32,
     pub(super) connection: Connection,
-    pub(super) _cut: Cut,
+    pub(super) _socket_guard: SocketGuard,
 }
 
 /// Shuts the socket down when it is dropped, which also ends lapin's thread. Nothing else can end a connection that the
 /// server has blocked or does not answer, because lapin's `close` waits for the server.
 #[derive(Debug)]
-pub(super) struct Cut(pub(super) Socket);
+pub(super) struct SocketGuard(pub(super) Socket);
 
-impl Drop for Cut {
+impl Drop for SocketGuard {
     fn drop(&mut self) {
         // An error only means that the connection has already ended.
         self.0.shutdown(Shutdown::Both).ok();
@@ -73,7 +73,7 @@ impl Link {
     /// Opens the channel to publish on.
     pub(super) async fn open(broker: BrokerConnection) -> Result<Self, Error> {
         let events = Box::pin(broker.connection.events_listener());
-        let channel = Arc::new(broker.open_confirming().await?);
+        let channel = Arc::new(broker.open_confirm_channel().await?);
         Ok(Self { broker: Arc::new(broker), channel, events })
     }
 
@@ -81,7 +81,7 @@ impl Link {
     pub(super) async fn reopen(&mut self) -> Result<(), Error> {
         // Discard the old channel's returned messages.
         self.broker.tap.take_returns(self.channel.id());
-        self.channel = Arc::new(self.broker.open_confirming().await?);
+        self.channel = Arc::new(self.broker.open_confirm_channel().await?);
         Ok(())
     }
 
@@ -93,14 +93,14 @@ impl Link {
     /// Tries briefly to close the connection gracefully. The socket is shut down in any case when the connection is dropped.
     pub(super) async fn close(self) {
         let closing = self.broker.connection.close(REPLY_SUCCESS, "OK".into());
-        if let Ok(Err(error)) = timeout(GOODBYE, closing).await {
+        if let Ok(Err(error)) = timeout(CLOSE_TIMEOUT, closing).await {
             tracing::debug!(%error, "closing the connection");
         }
     }
 }
 
 /// The name of an exchange or queue, and its failure. The name is `None` if the connection has failed.
-pub(super) type FailedAt = (Option<String>, Failure);
+pub(super) type FailureAtDestination = (Option<String>, Failure);
 
 impl BrokerConnection {
     /// Whether lapin considers the connection open.
@@ -114,20 +114,20 @@ impl BrokerConnection {
         channel: &Channel,
     ) -> impl Iterator<Item = (Envelope, Failure)> {
         self.tap.take_returns(channel.id()).into_iter().map(|(envelope, basic_return)| {
-            let failure = self.site.returned(&envelope, &basic_return);
+            let failure = self.error_context.returned_message_failure(&envelope, &basic_return);
             (envelope, failure)
         })
     }
 
     /// Whether so few unused channel numbers remain that the connection must be replaced.
-    pub(super) fn is_worn(&self) -> bool {
-        self.opened.load(Ordering::Relaxed) + RESERVE > self.most()
+    pub(super) fn is_running_out_of_channels(&self) -> bool {
+        self.channels_opened.load(Ordering::Relaxed) + RESERVED_CHANNELS > self.channel_max()
     }
 
     /// Opens a channel with publisher confirms.
-    pub(super) async fn open_confirming(&self) -> Result<Channel, Error> {
-        answered(async {
-            let channel = self.open().await?;
+    pub(super) async fn open_confirm_channel(&self) -> Result<Channel, Error> {
+        with_response_timeout(async {
+            let channel = self.open_channel().await?;
             channel.confirm_select(ConfirmSelectOptions::default()).await?;
             Ok(channel)
         })
@@ -139,8 +139,11 @@ impl BrokerConnection {
     /// # Errors
     ///
     /// Returns the failure of the first exchange that is missing or cannot be checked.
-    pub(super) async fn find_exchanges(&self, exchanges: &[String]) -> Result<(), FailedAt> {
-        let channel = self.open_plain().await.map_err(|failure| (None, failure))?;
+    pub(super) async fn verify_exchanges_exist(
+        &self,
+        exchanges: &[String],
+    ) -> Result<(), FailureAtDestination> {
+        let channel = self.open_plain_channel().await.map_err(|failure| (None, failure))?;
         for exchange in exchanges {
             // A name that is too long for AMQP cannot be checked. Its events are rejected when they are sent.
             let Ok(name) = ShortString::try_new(exchange) else { continue };
@@ -153,10 +156,12 @@ impl BrokerConnection {
             let options = ExchangeDeclareOptions { passive: true, ..Default::default() };
             let kind = ExchangeKind::Direct;
             let arguments = FieldTable::default();
-            let declared = answered(channel.exchange_declare(name, kind, options, arguments)).await;
+            let declared =
+                with_response_timeout(channel.exchange_declare(name, kind, options, arguments))
+                    .await;
             if let Err(error) = declared {
                 let routing_key = None;
-                let failure = self.site.exchange(exchange, routing_key, &error);
+                let failure = self.error_context.exchange_failure(exchange, routing_key, &error);
                 return Err((Some(exchange.clone()), failure));
             }
         }
@@ -164,29 +169,31 @@ impl BrokerConnection {
     }
 
     /// Opens a channel without confirms.
-    pub(super) async fn open_plain(&self) -> Result<Channel, Failure> {
-        answered(self.open()).await.map_err(|error| self.site.connection(&error))
+    pub(super) async fn open_plain_channel(&self) -> Result<Channel, Failure> {
+        with_response_timeout(self.open_channel())
+            .await
+            .map_err(|error| self.error_context.connection_failure(&error))
     }
 
     /// Opens a channel, or fails if that would reuse a channel number.
-    async fn open(&self) -> Result<Channel, Error> {
-        if self.opened.fetch_add(1, Ordering::Relaxed) >= self.most() {
+    async fn open_channel(&self) -> Result<Channel, Error> {
+        if self.channels_opened.fetch_add(1, Ordering::Relaxed) >= self.channel_max() {
             return Err(ErrorKind::ChannelsLimitReached.into());
         }
         self.connection.create_channel().await
     }
 
     /// Returns how many channels can be opened before a number repeats. lapin assigns the numbers in order, starting at 1.
-    fn most(&self) -> u32 {
+    fn channel_max(&self) -> u32 {
         u32::from(self.connection.configuration().channel_max())
     }
 }
 
 /// Awaits a request to the server, and fails it with an I/O error after `RESPONSE_TIMEOUT`.
-pub(super) async fn answered<T>(
+pub(super) async fn with_response_timeout<T>(
     request: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    timeout(ANSWER, request)
+    timeout(RESPONSE_TIMEOUT, request)
         .await
         .unwrap_or_else(|_| Err(std::io::Error::from(std::io::ErrorKind::TimedOut).into()))
 }
@@ -200,13 +207,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_cut_ends_a_read_that_waits() {
+    async fn dropping_the_socket_guard_ends_a_pending_read() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (client, server) = tokio::join!(TcpStream::connect(address), listener.accept());
         let mut client = client.unwrap();
         let _silent_server = server.unwrap();
-        let guard = Cut(SockRef::from(&client).try_clone().unwrap());
+        let guard = SocketGuard(SockRef::from(&client).try_clone().unwrap());
         let waiting = tokio::spawn(async move { client.read(&mut [0; 16]).await });
         tokio::task::yield_now().await;
         drop(guard);

@@ -26,13 +26,13 @@ use crate::routing::{CONTENT_TYPE, Destination, RoutedEvent};
 use crate::sink::DeliveryId;
 
 /// The `app_id` property of every message.
-const APP: &str = "pgoutbox";
+const APP_ID: &str = "pgoutbox";
 
 /// The delivery mode with which a message in a durable queue survives a restart of the broker.
 const PERSISTENT: u8 = 2;
 
 /// The header that is set to `true` for a NULL payload. AMQP has no null body, so such a message has an empty one.
-const NULL_PAYLOAD: &str = "pgoutbox-null";
+const NULL_PAYLOAD_HEADER: &str = "pgoutbox-null";
 
 /// The limit of a short string, which is the type of names, routing keys and most properties.
 const MAX_SHORT_STRING_BYTES: usize = 255;
@@ -76,8 +76,8 @@ pub(super) struct Envelope {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MessageLimits {
     /// The frame size that was negotiated with the broker.
-    pub(super) frame: usize,
-    pub(super) body: usize,
+    pub(super) max_frame_bytes: usize,
+    pub(super) max_body_bytes: usize,
 }
 
 impl MessageLimits {
@@ -88,24 +88,33 @@ impl MessageLimits {
         greeting: Option<&Greeting>,
         max_message_size: Option<usize>,
     ) -> Self {
-        let body = max_message_size.unwrap_or_else(|| default_body(greeting));
-        Self { frame: usize::try_from(frame_bytes).unwrap_or(usize::MAX), body }
+        let body = max_message_size.unwrap_or_else(|| default_max_body_bytes(greeting));
+        Self {
+            max_frame_bytes: usize::try_from(frame_bytes).unwrap_or(usize::MAX),
+            max_body_bytes: body,
+        }
     }
 
     /// Checks the sizes of a message's content header frame and of its body.
-    fn check(&self, header_bytes: usize, body_bytes: usize) -> Result<(), Unfit> {
-        if header_bytes > self.frame {
-            return Err(Unfit::LargeHeaders { size: header_bytes, limit: self.frame });
+    fn check(&self, header_bytes: usize, body_bytes: usize) -> Result<(), InvalidAmqpMessage> {
+        if header_bytes > self.max_frame_bytes {
+            return Err(InvalidAmqpMessage::LargeHeaders {
+                size: header_bytes,
+                limit: self.max_frame_bytes,
+            });
         }
-        if body_bytes > self.body {
-            return Err(Unfit::LargeBody { size: body_bytes, limit: self.body });
+        if body_bytes > self.max_body_bytes {
+            return Err(InvalidAmqpMessage::LargeBody {
+                size: body_bytes,
+                limit: self.max_body_bytes,
+            });
         }
         Ok(())
     }
 }
 
 /// Returns RabbitMQ's default `max_message_size`: 128 MiB up to 3.x, and 16 MiB from 4.0 or for an unknown server.
-fn default_body(greeting: Option<&Greeting>) -> usize {
+fn default_max_body_bytes(greeting: Option<&Greeting>) -> usize {
     let major = greeting
         .filter(|greeting| greeting.product == "RabbitMQ")
         .and_then(|greeting| greeting.version.split('.').next()?.parse::<u32>().ok());
@@ -117,7 +126,7 @@ fn default_body(greeting: Option<&Greeting>) -> usize {
 
 /// Why an event can never be published. The strings name the offending part, such as "its routing key".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Unfit {
+pub(super) enum InvalidAmqpMessage {
     #[error("{what} has {size} bytes, but AMQP allows at most {MAX_SHORT_STRING_BYTES}")]
     LongText { what: &'static str, size: usize },
     #[error("its headers need a frame of {size} bytes, but the broker allows at most {limit}")]
@@ -142,17 +151,17 @@ impl AmqpMessage {
         id: DeliveryId,
         event: &RoutedEvent,
         limits: &MessageLimits,
-    ) -> Result<Self, Unfit> {
+    ) -> Result<Self, InvalidAmqpMessage> {
         let Destination::Exchange { exchange, routing_key } = &event.destination else {
-            return Err(Unfit::NoExchange);
+            return Err(InvalidAmqpMessage::NoExchange);
         };
-        check_short("its exchange", exchange.as_bytes())?;
-        check_short("its routing key", routing_key.as_bytes())?;
+        check_short_string("its exchange", exchange.as_bytes())?;
+        check_short_string("its routing key", routing_key.as_bytes())?;
 
         let message_id = event.message_id();
-        let id_property = short("its id", &message_id)?;
-        let content_type = short("its content type", event.content_type())?;
-        let app_id = ShortString::from(APP);
+        let id_property = to_short_string("its id", &message_id)?;
+        let content_type = to_short_string("its content type", event.content_type())?;
+        let app_id = ShortString::from(APP_ID);
         let encoded_size = |text: &ShortString| SHORT_PREFIX_BYTES + text.as_str().len();
         let mut frame_size = FIXED_HEADER_BYTES
             + encoded_size(&id_property)
@@ -169,11 +178,11 @@ impl AmqpMessage {
             properties = properties.with_timestamp(seconds);
         }
         if let Some(event_type) = event.event_type() {
-            let event_type = short("its type", event_type)?;
+            let event_type = to_short_string("its type", event_type)?;
             frame_size += encoded_size(&event_type);
             properties = properties.with_type(event_type);
         }
-        let (headers, headers_size) = headers(event)?;
+        let (headers, headers_size) = header_table(event)?;
         if headers_size > 0 {
             properties = properties.with_headers(headers);
         }
@@ -190,39 +199,39 @@ impl AmqpMessage {
 }
 
 /// Converts `text` to a short string. `what` names the text in the error.
-fn short(what: &'static str, text: &[u8]) -> Result<ShortString, Unfit> {
-    check_short(what, text)?;
-    let text = str::from_utf8(text).map_err(|_| Unfit::NotUtf8(what))?;
+fn to_short_string(what: &'static str, text: &[u8]) -> Result<ShortString, InvalidAmqpMessage> {
+    check_short_string(what, text)?;
+    let text = str::from_utf8(text).map_err(|_| InvalidAmqpMessage::NotUtf8(what))?;
     Ok(ShortString::from(text))
 }
 
 /// Checks that `text` fits into a short string, and has no zero byte. `what` names the text in the error.
-fn check_short(what: &'static str, text: &[u8]) -> Result<(), Unfit> {
+fn check_short_string(what: &'static str, text: &[u8]) -> Result<(), InvalidAmqpMessage> {
     match text.len() {
-        size if size > MAX_SHORT_STRING_BYTES => Err(Unfit::LongText { what, size }),
-        _ if text.contains(&0) => Err(Unfit::HasZero(what)),
+        size if size > MAX_SHORT_STRING_BYTES => Err(InvalidAmqpMessage::LongText { what, size }),
+        _ if text.contains(&0) => Err(InvalidAmqpMessage::HasZero(what)),
         _ => Ok(()),
     }
 }
 
 /// Returns the event's headers as an AMQP table, and its encoded size. The size is 0 for an empty table, which is not sent.
-fn headers(event: &RoutedEvent) -> Result<(FieldTable, usize), Unfit> {
+fn header_table(event: &RoutedEvent) -> Result<(FieldTable, usize), InvalidAmqpMessage> {
     let mut table = FieldTable::default();
     let mut size = 0;
     let mut insert = |name: &str, value: AMQPValue, value_size: usize| {
-        check_short("the name of a header", name.as_bytes())?;
+        check_short_string("the name of a header", name.as_bytes())?;
         size += SHORT_PREFIX_BYTES + name.len() + TYPE_TAG_BYTES + value_size;
         table.insert(ShortString::from(name), value);
-        Ok::<_, Unfit>(())
+        Ok::<_, InvalidAmqpMessage>(())
     };
 
     // The content type is sent as a property instead.
     for (name, value) in event.headers.iter().filter(|(name, _)| *name != CONTENT_TYPE) {
         let value_size = value.map_or(0, |value| LONG_PREFIX_BYTES + value.len());
-        insert(name, header(value), value_size)?;
+        insert(name, header_value(value), value_size)?;
     }
     if event.value.is_none() {
-        insert(NULL_PAYLOAD, AMQPValue::Boolean(true), BOOLEAN_BYTES)?;
+        insert(NULL_PAYLOAD_HEADER, AMQPValue::Boolean(true), BOOLEAN_BYTES)?;
     }
 
     let table_size = if size == 0 { 0 } else { LONG_PREFIX_BYTES + size };
@@ -230,7 +239,7 @@ fn headers(event: &RoutedEvent) -> Result<(FieldTable, usize), Unfit> {
 }
 
 /// Encodes a header's value. UTF-8 becomes a long string, which clients display as text, and anything else a byte array.
-fn header(value: Option<&Bytes>) -> AMQPValue {
+fn header_value(value: Option<&Bytes>) -> AMQPValue {
     match value {
         None => AMQPValue::Void,
         Some(value) => match str::from_utf8(value) {
@@ -249,9 +258,9 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_body_is_the_configurations_or_the_versions() {
+    fn the_body_limit_is_the_configured_one_or_else_the_default_of_the_server_version() {
         let limit_mib = |greeting: Option<&Greeting>, configured| {
-            MessageLimits::new(131_072, greeting, configured).body / MIB
+            MessageLimits::new(131_072, greeting, configured).max_body_bytes / MIB
         };
         assert_eq!(limit_mib(Some(&greeting("RabbitMQ", "3.10.8")), None), 128);
         assert_eq!(limit_mib(Some(&greeting("RabbitMQ", "4.0.5")), None), 16);
@@ -262,13 +271,22 @@ mod tests {
     }
 
     #[test]
-    fn a_bound_is_the_last_that_fits() {
-        let limits = MessageLimits { frame: 4096, body: 100 };
+    fn the_limits_are_inclusive() {
+        let limits = MessageLimits { max_frame_bytes: 4096, max_body_bytes: 100 };
         assert_eq!(limits.check(4096, 100), Ok(()));
-        assert_eq!(limits.check(4097, 0), Err(Unfit::LargeHeaders { size: 4097, limit: 4096 }));
-        assert_eq!(limits.check(0, 101), Err(Unfit::LargeBody { size: 101, limit: 100 }));
-        assert!(check_short("its id", &[b'x'; 255]).is_ok());
-        assert!(check_short("its id", &[b'x'; 256]).is_err());
-        assert_eq!(check_short("its id", b"a\0"), Err(Unfit::HasZero("its id")));
+        assert_eq!(
+            limits.check(4097, 0),
+            Err(InvalidAmqpMessage::LargeHeaders { size: 4097, limit: 4096 })
+        );
+        assert_eq!(
+            limits.check(0, 101),
+            Err(InvalidAmqpMessage::LargeBody { size: 101, limit: 100 })
+        );
+        assert!(check_short_string("its id", &[b'x'; 255]).is_ok());
+        assert!(check_short_string("its id", &[b'x'; 256]).is_err());
+        assert_eq!(
+            check_short_string("its id", b"a\0"),
+            Err(InvalidAmqpMessage::HasZero("its id"))
+        );
     }
 }

@@ -11,17 +11,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::gates::MOST;
+use super::gates::MAX_TRACKED_NAMES;
 use super::message::Envelope;
-use crate::primitives::backoff::Pauses;
+use crate::primitives::backoff::BackoffPolicy;
 
 /// The backoff between attempts. It is no longer than the relay's own for one event, so that recovery is not delayed.
-const BACKOFF: Pauses =
-    Pauses { first: Duration::from_millis(50), longest: Duration::from_secs(1) };
+const BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_millis(50), longest: Duration::from_secs(1) };
 
 /// The destinations that are throttled because their last confirm was a nack.
 #[derive(Debug, Default)]
-pub(super) struct Nacks {
+pub(super) struct NackThrottle {
     /// The key is the destination's exchange and routing key.
     throttled: HashMap<(Arc<str>, Arc<str>), Throttle, foldhash::fast::RandomState>,
 }
@@ -30,20 +30,22 @@ pub(super) struct Nacks {
 struct Throttle {
     /// How many messages were admitted since the first nack.
     attempts: u32,
-    next_at: Instant,
+    next_attempt_at: Instant,
 }
 
-impl Nacks {
+impl NackThrottle {
     /// Whether the message may be published now. If so, it counts as its destination's attempt.
     pub(super) fn admit(&mut self, envelope: &Envelope, now: Instant) -> bool {
         if self.throttled.is_empty() {
             return true;
         }
-        let Some(throttle) = self.throttled.get_mut(&key(envelope)) else { return true };
-        let is_due = now >= throttle.next_at;
+        let Some(throttle) = self.throttled.get_mut(&destination_key(envelope)) else {
+            return true;
+        };
+        let is_due = now >= throttle.next_attempt_at;
         if is_due {
             throttle.attempts = throttle.attempts.saturating_add(1);
-            throttle.next_at = now + BACKOFF.whole(throttle.attempts);
+            throttle.next_attempt_at = now + BACKOFF.delay(throttle.attempts);
         }
         is_due
     }
@@ -51,17 +53,17 @@ impl Nacks {
     /// Starts to throttle the message's destination, unless it is throttled already.
     pub(super) fn on_nack(&mut self, envelope: &Envelope, now: Instant) {
         // Routes can produce any number of destinations, so the map is bounded. The next nack restores a lost entry.
-        if self.throttled.len() >= MOST {
+        if self.throttled.len() >= MAX_TRACKED_NAMES {
             self.throttled.clear();
         }
-        let throttle = Throttle { attempts: 0, next_at: now + BACKOFF.first };
-        self.throttled.entry(key(envelope)).or_insert(throttle);
+        let throttle = Throttle { attempts: 0, next_attempt_at: now + BACKOFF.first };
+        self.throttled.entry(destination_key(envelope)).or_insert(throttle);
     }
 
     /// Stops throttling the message's destination, because it has answered with something other than a nack.
     pub(super) fn on_other_outcome(&mut self, envelope: &Envelope) {
         if !self.throttled.is_empty() {
-            self.throttled.remove(&key(envelope));
+            self.throttled.remove(&destination_key(envelope));
         }
     }
 
@@ -70,7 +72,7 @@ impl Nacks {
     }
 }
 
-fn key(envelope: &Envelope) -> (Arc<str>, Arc<str>) {
+fn destination_key(envelope: &Envelope) -> (Arc<str>, Arc<str>) {
     (Arc::clone(&envelope.exchange), Arc::clone(&envelope.routing_key))
 }
 
@@ -80,22 +82,22 @@ mod tests {
 
     use super::*;
 
-    fn to(routing_key: &str) -> Envelope {
+    fn envelope_to(routing_key: &str) -> Envelope {
         Envelope { exchange: "x".into(), routing_key: routing_key.into(), message_id: Bytes::new() }
     }
 
     #[test]
     fn a_destination_that_nacks_gets_one_message_per_interval_until_it_acks() {
-        let mut nacks = Nacks::default();
+        let mut nacks = NackThrottle::default();
         let start = Instant::now();
-        nacks.on_nack(&to("full"), start);
+        nacks.on_nack(&envelope_to("full"), start);
 
         // Offer a message every millisecond for 10 s. Four pass while the backoff grows, and then one per second.
         let times = (0..10_000).map(|millis| start + Duration::from_millis(millis));
-        assert_eq!(times.filter(|now| nacks.admit(&to("full"), *now)).count(), 13);
-        assert!(nacks.admit(&to("other"), start));
+        assert_eq!(times.filter(|now| nacks.admit(&envelope_to("full"), *now)).count(), 13);
+        assert!(nacks.admit(&envelope_to("other"), start));
 
-        nacks.on_other_outcome(&to("full"));
-        assert!(nacks.admit(&to("full"), start));
+        nacks.on_other_outcome(&envelope_to("full"));
+        assert!(nacks.admit(&envelope_to("full"), start));
     }
 }

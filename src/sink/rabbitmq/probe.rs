@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::channel::publish;
 use super::error;
-use super::link::{ANSWER, BrokerConnection};
+use super::link::{BrokerConnection, RESPONSE_TIMEOUT};
 use super::message::AmqpMessage;
 use crate::primitives::failure::Failure;
 use crate::sink::Outcome;
@@ -19,15 +19,15 @@ const MAX_TIMEOUT_DOUBLINGS: u32 = 3;
 
 /// The result of a probe.
 #[derive(Debug)]
-pub(super) enum Probed {
+pub(super) enum PublishProbeResult {
     /// The exchange accepts messages. This message has the given outcome, which can still be a failure.
-    Takes(Outcome),
+    ExchangeAccepts(Outcome),
     /// The exchange exists, but no publisher confirm arrived in time.
-    Silent(Failure),
+    TimedOut(Failure),
     /// Publishing to the exchange failed, and the message itself is not at fault.
-    Refuses(Failure),
+    ExchangeRejects(Failure),
     /// An exchange, queue or binding that the message needs could not be created.
-    Uncreated(Failure),
+    CreationFailed(Failure),
 }
 
 /// Publishes `message` on a new channel, and waits for its confirm. If the sink is configured to create exchanges and
@@ -36,11 +36,11 @@ pub(super) async fn probe(
     broker: Arc<BrokerConnection>,
     message: AmqpMessage,
     failed_probes: u32,
-) -> Probed {
+) -> PublishProbeResult {
     let envelope = message.envelope.clone();
     let size = message.body.len();
     // This turns AMQP errors into failures that name the broker and the destination.
-    let error_context = &broker.site;
+    let error_context = &broker.error_context;
     let exchange = &envelope.exchange;
 
     let is_dry_run = false;
@@ -48,28 +48,30 @@ pub(super) async fn probe(
         && let Err(failure) =
             broker.create(create_settings, exchange, &envelope.routing_key, is_dry_run).await
     {
-        return Probed::Uncreated(failure);
+        return PublishProbeResult::CreationFailed(failure);
     }
 
     let published = async {
-        let channel = broker.open_confirming().await?;
+        let channel = broker.open_confirm_channel().await?;
         let is_ack = publish(&channel, message).await?;
         let returned = broker.take_returns(&channel).next().map(|(_, failure)| failure);
-        Ok(error::outcome(&envelope, returned, is_ack))
+        Ok(error::confirm_outcome(&envelope, returned, is_ack))
     };
 
     // The timeout grows with each failure, so that a queue that is merely slow eventually gets enough time.
-    let confirm_timeout = ANSWER * (1 << failed_probes.min(MAX_TIMEOUT_DOUBLINGS));
+    let confirm_timeout = RESPONSE_TIMEOUT * (1 << failed_probes.min(MAX_TIMEOUT_DOUBLINGS));
     match timeout(confirm_timeout, published).await {
-        Ok(Ok(outcome)) => Probed::Takes(outcome),
+        Ok(Ok(outcome)) => PublishProbeResult::ExchangeAccepts(outcome),
         // The error blames a message, and this was the only one on the channel.
-        Ok(Err(error)) if error::is_about_message(&error) => {
-            Probed::Takes(Outcome::Rejected(error_context.message(&envelope, size, &error)))
-        }
-        Ok(Err(error)) => {
-            Probed::Refuses(error_context.exchange(exchange, Some(&envelope.routing_key), &error))
-        }
+        Ok(Err(error)) if error::is_about_message(&error) => PublishProbeResult::ExchangeAccepts(
+            Outcome::Rejected(error_context.rejected_message_failure(&envelope, size, &error)),
+        ),
+        Ok(Err(error)) => PublishProbeResult::ExchangeRejects(error_context.exchange_failure(
+            exchange,
+            Some(&envelope.routing_key),
+            &error,
+        )),
         // The broker would have reported a missing or forbidden exchange by now.
-        Err(_) => Probed::Silent(error_context.unconfirmed(&envelope)),
+        Err(_) => PublishProbeResult::TimedOut(error_context.confirm_timeout_failure(&envelope)),
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::message::{AmqpMessage, Envelope, MessageLimits};
-use super::probe::Probed;
+use super::probe::PublishProbeResult;
 use crate::primitives::failure::Failure;
 
 /// An input from the relay.
@@ -34,7 +34,7 @@ pub(super) enum BrokerEvent {
         is_ack: bool,
     },
     /// The running probe has ended.
-    Probed(Probed),
+    Probed(PublishProbeResult),
     /// The broker has stopped reading from the connection (`connection.blocked`).
     Blocked(Failure),
     Unblocked,

@@ -26,18 +26,18 @@ pub(super) type BrokerStream =
     Compat<InspectReader<Either<TcpStream, TlsStream<TcpStream>>, tap::OnRead>>;
 
 /// The runtime that lapin's connections use.
-pub(super) type BrokerRuntime = Runtime<RuntimeParts<Tokio, GivenSockets>>;
+pub(super) type BrokerRuntime = Runtime<RuntimeParts<Tokio, TimerOnlyReactor>>;
 
 /// Wraps the current tokio runtime for lapin.
 pub(super) fn current() -> BrokerRuntime {
-    Runtime::new(RuntimeParts::new(Tokio::current(), GivenSockets(Tokio::current())))
+    Runtime::new(RuntimeParts::new(Tokio::current(), TimerOnlyReactor(Tokio::current())))
 }
 
 /// A reactor that provides tokio's timers, and returns `Unsupported` for every socket operation.
 #[derive(Clone, Debug)]
-pub(super) struct GivenSockets(Tokio);
+pub(super) struct TimerOnlyReactor(Tokio);
 
-impl Reactor for GivenSockets {
+impl Reactor for TimerOnlyReactor {
     type TcpStream = BrokerStream;
     type Sleep = <Tokio as Reactor>::Sleep;
 

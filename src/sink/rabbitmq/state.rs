@@ -27,23 +27,23 @@ use tokio::time::Instant;
 
 use super::destinations::Destinations;
 use super::error;
-use super::gates::Way;
+use super::gates::PublishDecision;
 use super::message::{AmqpMessage, Envelope, MessageLimits};
 use super::protocol::{Action, BrokerEvent, Command};
-use crate::primitives::backoff::Pauses;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::backoff::BackoffPolicy;
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::sink::{DeliveryId, Outcome, Pace, Report};
 
 /// The most messages in flight. Quorum queues are fastest with about this many, and lapin scans all unconfirmed messages for
 /// each cumulative ack.
-pub(super) const WINDOW: usize = 1000;
+pub(super) const MAX_MESSAGES_IN_FLIGHT: usize = 1000;
 
 /// The part of the shutdown grace period that is reserved for closing the connection.
 const CLOSE_TIME: Duration = Duration::from_millis(1200);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PublishSettings {
-    pub(super) window: usize,
+    pub(super) max_in_flight: usize,
     /// How long the oldest message may wait for its confirm before the connection counts as lost.
     pub(super) confirm_timeout: Duration,
     /// A key may have several messages in flight, so none may overtake a message that waits for a probe.
@@ -66,7 +66,7 @@ enum Phase {
 pub(super) struct Unconfirmed {
     pub(super) id: DeliveryId,
     pub(super) envelope: Envelope,
-    pub(super) at: Instant,
+    pub(super) published_at: Instant,
 }
 
 #[derive(Debug)]
@@ -76,7 +76,7 @@ pub(super) struct PublishState {
     phase: Phase,
     /// How many reports the relay must have taken before it may send, so that it has seen the last reset. It is `None` from
     /// the end of `Open` until the reports of the next `Open` are in the mailbox.
-    opened_by: Option<u64>,
+    required_reports: Option<u64>,
     /// Whether nothing was admitted since the last withdrawal, so that another one has nothing to do.
     is_withdrawn: bool,
     /// Whether a message was refused because too many were in flight, so that the relay waits for `Report::Room`.
@@ -89,14 +89,14 @@ pub(super) struct PublishState {
     probe: Option<(DeliveryId, Envelope)>,
     /// The published messages by tag, so the oldest is first. The failure is set if the broker has returned the message.
     unconfirmed: BTreeMap<u64, (Unconfirmed, Option<Failure>)>,
-    next_tag: u64,
+    last_tag: u64,
     /// Knows which destinations fail or need a probe.
     destinations: Destinations,
     /// When the broker last confirmed the oldest message, or resumed. `None` while it blocks the connection.
     progress_at: Option<Instant>,
     /// The number of closed channels and connection attempts since the last acknowledgement. It determines the backoff.
     retries: u32,
-    deadline: Option<Instant>,
+    stop_deadline: Option<Instant>,
     actions: Vec<Action>,
     reports: Vec<Report>,
 }
@@ -112,18 +112,18 @@ impl PublishState {
             settings,
             limits,
             phase: Phase::Open,
-            opened_by: Some(0),
+            required_reports: Some(0),
             is_withdrawn: false,
             awaits_room: false,
             accepted: Vec::new(),
             awaiting_probe: VecDeque::new(),
             probe: None,
             unconfirmed: BTreeMap::new(),
-            next_tag: 0,
+            last_tag: 0,
             destinations,
             progress_at: Some(now),
             retries: 0,
-            deadline: None,
+            stop_deadline: None,
             actions: Vec::new(),
             reports: Vec::new(),
         }
@@ -134,19 +134,19 @@ impl PublishState {
     }
 
     /// Returns when the sink stops waiting for confirms, or `None` if it was not told to stop.
-    pub(super) fn deadline(&self) -> Option<Instant> {
-        self.deadline
+    pub(super) fn stop_deadline(&self) -> Option<Instant> {
+        self.stop_deadline
     }
 
     /// Decides whether the relay may add a message to its batch, and if so returns the size limits for that message. After
     /// `None`, `Report::Room` or a reset follows. `reports_taken` counts the reports that the relay has taken from the mailbox.
     pub(super) fn admit(&mut self, batch_len: usize, reports_taken: u64) -> Option<MessageLimits> {
-        let required_reports = self.opened_by?;
+        let required_reports = self.required_reports?;
         if reports_taken < required_reports {
             return None;
         }
         self.is_withdrawn = false;
-        let has_room = self.in_flight() + batch_len < self.settings.window;
+        let has_room = self.in_flight() + batch_len < self.settings.max_in_flight;
         if !has_room {
             self.awaits_room = true;
             return None;
@@ -157,7 +157,7 @@ impl PublishState {
     /// Takes the admitted messages out of `batch` to publish them. If the channel has closed since their admission, they are
     /// discarded, because the next reset makes the relay enqueue them again.
     pub(super) fn accept(&mut self, batch: &mut Vec<AmqpMessage>, reports_taken: u64) {
-        if self.opened_by.is_some_and(|required| reports_taken >= required) {
+        if self.required_reports.is_some_and(|required| reports_taken >= required) {
             self.accepted.append(batch);
         }
         batch.clear();
@@ -173,9 +173,9 @@ impl PublishState {
                 }
                 self.reports.push(Report::Reset(Pace::SlowStart));
             }
-            Command::RetryNow => self.destinations.hurry(now),
+            Command::RetryNow => self.destinations.end_backoffs(now),
             Command::Stop(at) => {
-                self.deadline.get_or_insert(at.checked_sub(CLOSE_TIME).unwrap_or(now));
+                self.stop_deadline.get_or_insert(at.checked_sub(CLOSE_TIME).unwrap_or(now));
             }
         }
     }
@@ -193,7 +193,7 @@ impl PublishState {
             BrokerEvent::Confirmed { tag, is_ack } => self.on_confirm(tag, is_ack, now),
             BrokerEvent::Probed(probed) => {
                 let Some((id, envelope)) = self.probe.take() else { return };
-                let outcome = self.destinations.tried(id, &envelope, probed, now);
+                let outcome = self.destinations.on_probed(id, &envelope, probed, now);
                 self.report(id, outcome);
             }
             BrokerEvent::Blocked(failure) => {
@@ -207,9 +207,9 @@ impl PublishState {
             BrokerEvent::Tick(server) => self.on_tick(&server, now),
             BrokerEvent::ChannelClosed { is_about_message } => {
                 let unconfirmed = self.close_channel(Phase::OpeningChannel);
-                self.destinations.suspect(is_about_message, &unconfirmed, now);
+                self.destinations.on_channel_closed(is_about_message, &unconfirmed, now);
                 let delay = if self.retries > 0 {
-                    backoff(self.retries, Class::Transient)
+                    backoff(self.retries, FailureClass::Transient)
                 } else {
                     Duration::ZERO
                 };
@@ -219,7 +219,7 @@ impl PublishState {
             BrokerEvent::ChannelOpened => self.open(),
             BrokerEvent::ConnectionLost(failure) => {
                 self.actions.push(Action::Disconnect(failure.clone()));
-                self.connect(failure);
+                self.schedule_reconnect(failure);
             }
             BrokerEvent::ConnectIsSlow => {
                 let Phase::Connecting(failure) = &self.phase else { return };
@@ -227,7 +227,7 @@ impl PublishState {
             }
             BrokerEvent::ConnectFailed(failure) => {
                 self.on_event(BrokerEvent::Blocked(failure.clone()), now);
-                self.connect(failure);
+                self.schedule_reconnect(failure);
             }
             BrokerEvent::Connected(limits) => {
                 self.limits = limits;
@@ -245,7 +245,7 @@ impl PublishState {
         if matches!(self.phase, Phase::Withdrawn) && is_idle && !is_blocked {
             self.open();
         }
-        if self.deadline.is_some_and(|at| is_idle || now >= at) {
+        if self.stop_deadline.is_some_and(|at| is_idle || now >= at) {
             // A sink that exits starts no more probes, channels or connections.
             self.actions.retain(|it| matches!(it, Action::Publish(..)));
             self.actions.push(Action::Exit);
@@ -260,7 +260,7 @@ impl PublishState {
         }
         let number = deliver(&mut self.reports);
         if matches!(self.phase, Phase::Open) {
-            self.opened_by.get_or_insert(number);
+            self.required_reports.get_or_insert(number);
         }
     }
 
@@ -303,22 +303,24 @@ impl PublishState {
             return Some(message);
         }
 
-        match self.destinations.way(id, envelope, may_probe, now) {
-            Way::Open if self.destinations.admit(envelope, now) => {
-                let sent = Unconfirmed { id, envelope: envelope.clone(), at: now };
-                self.next_tag += 1;
-                self.unconfirmed.insert(self.next_tag, (sent, None));
-                self.actions.push(Action::Publish(self.next_tag, message));
+        match self.destinations.decide(id, envelope, may_probe, now) {
+            PublishDecision::Publish if self.destinations.admit(envelope, now) => {
+                let sent = Unconfirmed { id, envelope: envelope.clone(), published_at: now };
+                self.last_tag += 1;
+                self.unconfirmed.insert(self.last_tag, (sent, None));
+                self.actions.push(Action::Publish(self.last_tag, message));
             }
             // The destination is throttled after a nack.
-            Way::Open => self.report(id, Outcome::Returned(error::nacked(envelope))),
-            Way::Try(failed_probes) => {
+            PublishDecision::Publish => {
+                self.report(id, Outcome::Returned(error::nack_failure(envelope)))
+            }
+            PublishDecision::Probe(failed_probes) => {
                 self.probe = Some((id, envelope.clone()));
                 self.actions.push(Action::Probe(message, failed_probes));
             }
-            Way::Wait => return Some(message),
+            PublishDecision::WaitForProbe => return Some(message),
             // The destination is known to fail, so the message is not published.
-            Way::Back(failure) => self.report(id, Outcome::Returned(failure)),
+            PublishDecision::ReturnToRelay(failure) => self.report(id, Outcome::Returned(failure)),
         }
         None
     }
@@ -331,8 +333,8 @@ impl PublishState {
         }
 
         let Some((sent, returned)) = self.unconfirmed.remove(&tag) else { return };
-        let outcome = error::outcome(&sent.envelope, returned, is_ack);
-        let outcome = self.destinations.confirmed(&sent.envelope, outcome, now);
+        let outcome = error::confirm_outcome(&sent.envelope, returned, is_ack);
+        let outcome = self.destinations.on_confirmed(&sent.envelope, outcome, now);
         self.report(sent.id, outcome);
     }
 
@@ -353,20 +355,20 @@ impl PublishState {
 
     /// Expires old suspicions about messages, and drops the connection if the oldest confirm is overdue.
     fn on_tick(&mut self, server: &str, now: Instant) {
-        self.destinations.forget(now);
+        self.destinations.expire_suspects(now);
 
         let Some((oldest, _)) = self.unconfirmed.values().next() else { return };
         // The timeout does not run while the broker blocks the connection.
         let Some(progress_at) = self.progress_at else { return };
-        let waited = now.duration_since(oldest.at.max(progress_at));
+        let waited = now.duration_since(oldest.published_at.max(progress_at));
         if waited >= self.settings.confirm_timeout {
             // Any of these destinations may have stalled the channel, so each must pass a probe.
             for (sent, _) in self.unconfirmed.values() {
-                self.destinations.doubt(&sent.envelope);
+                self.destinations.on_confirm_timeout(&sent.envelope);
             }
             let message = format!("RabbitMQ at `{server}` is not sending publisher confirms");
             self.on_event(
-                BrokerEvent::ConnectionLost(Failure::transient(message).unconfirmed()),
+                BrokerEvent::ConnectionLost(Failure::transient(message).unacknowledged()),
                 now,
             );
         }
@@ -375,7 +377,7 @@ impl PublishState {
     /// Enters `phase`, and discards the messages that were not yet published.
     fn stop_accepting(&mut self, phase: Phase) {
         self.phase = phase;
-        self.opened_by = None;
+        self.required_reports = None;
         self.accepted.clear();
         self.awaiting_probe.clear();
     }
@@ -387,7 +389,7 @@ impl PublishState {
         mem::take(&mut self.unconfirmed).into_values().map(|(sent, _)| sent).collect()
     }
 
-    fn connect(&mut self, failure: Failure) {
+    fn schedule_reconnect(&mut self, failure: Failure) {
         self.retries = self.retries.saturating_add(1);
         self.actions.push(Action::Connect(backoff(self.retries, failure.class())));
         self.close_channel(Phase::Connecting(failure));
@@ -399,8 +401,9 @@ impl PublishState {
     }
 }
 
-fn backoff(retries: u32, class: Class) -> Duration {
+fn backoff(retries: u32, class: FailureClass) -> Duration {
     // A failure that is not transient needs an operator, so it is retried less often.
-    let longest = Duration::from_secs(if class == Class::Transient { 5 } else { 30 });
-    Pauses { first: Duration::from_millis(100), longest }.after(retries.saturating_sub(1))
+    let longest = Duration::from_secs(if class == FailureClass::Transient { 5 } else { 30 });
+    BackoffPolicy { first: Duration::from_millis(100), longest }
+        .jittered_delay(retries.saturating_sub(1))
 }

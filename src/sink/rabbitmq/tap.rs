@@ -49,7 +49,7 @@ impl Tap {
             let mut rest = buffer.as_slice();
             // Parse errors need no handling: lapin reads the same bytes, and disconnects if a frame is invalid or too large.
             while let Ok((after_frame, frame)) = parse_frame(rest) {
-                tap.note(frame, &mut awaiting_header);
+                tap.record_frame(frame, &mut awaiting_header);
                 rest = after_frame;
             }
             let parsed_len = buffer.len() - rest.len();
@@ -59,7 +59,7 @@ impl Tap {
 
     /// Records a greeting or a returned message. The message ID of a `basic.return` follows in a header frame, and until then
     /// the return is kept in `awaiting_header` under its channel number.
-    fn note(&self, frame: AMQPFrame, awaiting_header: &mut HashMap<u16, basic::Return>) {
+    fn record_frame(&self, frame: AMQPFrame, awaiting_header: &mut HashMap<u16, basic::Return>) {
         match frame {
             AMQPFrame::Method(_, AMQPClass::Connection(connection::AMQPMethod::Start(start))) => {
                 self.greeting.get_or_init(|| Greeting::new(&start));
@@ -94,8 +94,8 @@ impl Tap {
 impl Greeting {
     fn new(start: &connection::Start) -> Self {
         Self {
-            product: text(&start.server_properties, "product"),
-            version: text(&start.server_properties, "version"),
+            product: string_field_or_empty(&start.server_properties, "product"),
+            version: string_field_or_empty(&start.server_properties, "version"),
             mechanisms: start.mechanisms.to_string(),
         }
     }
@@ -106,7 +106,7 @@ impl Greeting {
     }
 }
 
-fn text(table: &FieldTable, key: &str) -> String {
+fn string_field_or_empty(table: &FieldTable, key: &str) -> String {
     match table.inner().get(key) {
         Some(AMQPValue::LongString(text)) => text.to_string(),
         _ => String::new(),
@@ -125,12 +125,12 @@ mod tests {
     const NO_ROUTE_REPLY_CODE: u16 = 312;
     const BASIC_CLASS_ID: u16 = 60;
 
-    fn bytes(frames: &[AMQPFrame]) -> Vec<u8> {
+    fn encode_frames(frames: &[AMQPFrame]) -> Vec<u8> {
         let write = |bytes, frame| gen_frame(frame)(bytes).unwrap();
         frames.iter().fold(Vec::new().into(), write).into_inner().0
     }
 
-    fn start() -> AMQPFrame {
+    fn connection_start() -> AMQPFrame {
         let mut server_properties = FieldTable::default();
         for (key, value) in [("product", "RabbitMQ"), ("version", "4.0.5")] {
             server_properties.insert(key.into(), AMQPValue::LongString(value.into()));
@@ -146,7 +146,7 @@ mod tests {
     }
 
     /// Builds the frames with which the broker returns the message `id` as unroutable.
-    fn returned(channel: u16, id: u8) -> [AMQPFrame; 3] {
+    fn return_frames(channel: u16, id: u8) -> [AMQPFrame; 3] {
         let method = basic::Return {
             reply_code: NO_ROUTE_REPLY_CODE,
             reply_text: "NO_ROUTE".into(),
@@ -185,17 +185,17 @@ mod tests {
             messages in prop::collection::vec((1_u16..4, any::<bool>()), 0..20),
             chunk_size in 1_usize..300,
         ) {
-            let mut frames = vec![start()];
+            let mut frames = vec![connection_start()];
             for (id, (channel, is_returned)) in (0..).zip(&messages) {
                 if *is_returned {
-                    frames.extend(returned(*channel, id));
+                    frames.extend(return_frames(*channel, id));
                 }
                 frames.push(ack(*channel));
             }
 
             let tap = Arc::new(Tap::default());
             let mut reader = tap.reader();
-            bytes(&frames).chunks(chunk_size).for_each(&mut reader);
+            encode_frames(&frames).chunks(chunk_size).for_each(&mut reader);
 
             let greeting = tap.greeting().unwrap();
             prop_assert_eq!((&*greeting.product, &*greeting.version), ("RabbitMQ", "4.0.5"));
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_greeting_is_let_through() {
+    fn bytes_of_another_protocol_are_ignored() {
         let tap = Arc::new(Tap::default());
         tap.reader()(b"HTTP/1.1 400 Bad Request\r\n");
         assert!(tap.greeting().is_none());

@@ -7,7 +7,7 @@ use ring::digest::{Context, SHA256};
 
 use crate::outbox::Role;
 use crate::primitives::timestamp::Timestamp;
-use crate::routing::{RESENT, RoutedEvent};
+use crate::routing::{RESENT_HEADER, RoutedEvent};
 
 /// How many bytes of the SHA-256 hash form the ID.
 const ID_BYTES: usize = 16;
@@ -22,7 +22,7 @@ const NULL_LENGTH: u64 = u64::MAX;
 /// Resends, dead letters and events that the Cassandra backend repeats on purpose differ in a header, and so get new IDs.
 pub(super) fn deduplication_id(relay: &str, is_polling: bool, event: &RoutedEvent) -> String {
     let read_at = if is_polling { read_time(event) } else { None };
-    let without_read_time = |part| without(part, read_at.as_deref());
+    let without_read_time = |part| remove_time(part, read_at.as_deref());
     let mut hash = Context::new(&SHA256);
     // Each field is prefixed with its length, so that the boundaries between fields affect the hash.
     let mut hash_field = |part: Option<&[u8]>| {
@@ -58,13 +58,13 @@ pub(super) fn deduplication_id(relay: &str, is_polling: bool, event: &RoutedEven
 /// message is a resend, which has the time of its request.
 fn read_time(event: &RoutedEvent) -> Option<String> {
     let has_stable_time = event.event.created_at_micros().is_some()
-        || event.headers.iter().any(|(name, _)| name == RESENT);
+        || event.headers.iter().any(|(name, _)| name == RESENT_HEADER);
     (!has_stable_time)
         .then(|| Timestamp::from_micros(event.transaction.commit_time_micros).to_string())
 }
 
 /// Removes every occurrence of `time` from `part`. Bytes that are not UTF-8 are returned unchanged.
-fn without<'a>(part: &'a [u8], time: Option<&str>) -> Cow<'a, [u8]> {
+fn remove_time<'a>(part: &'a [u8], time: Option<&str>) -> Cow<'a, [u8]> {
     if let Some(time) = time
         && let Ok(text) = str::from_utf8(part)
     {

@@ -14,14 +14,14 @@ use super::deduplication::deduplication_id;
 use super::inbox::RequestInbox;
 use super::throttling::ThrottledEvents;
 use super::{Connection, Connector, Reply};
-use crate::primitives::backoff::Pauses;
+use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::{Failure, FailureKind};
 use crate::primitives::metrics::SinkMetrics;
 use crate::routing::RoutedEvent;
 use crate::sink::{DeliveryId, Report};
 
-const RECONNECT: Pauses =
-    Pauses { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
+const RECONNECT_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
 /// How long a request still counts as in flight after it found the receiver unavailable, as with status 500. Such a failure
 /// does not make the relay lower its concurrency, so this delay bounds the load until a circuit breaker opens.
 const FAILURE_DELAY: Duration = Duration::from_millis(50);
@@ -29,7 +29,7 @@ const FAILURE_DELAY: Duration = Duration::from_millis(50);
 pub(super) struct RequestDriver<C> {
     pub connector: C,
     pub inbox: Arc<RequestInbox>,
-    pub relay: String,
+    pub relay_name: String,
     /// Whether the source polls its tables, which affects the deduplication IDs.
     pub is_polling: bool,
     pub metrics: SinkMetrics,
@@ -61,7 +61,12 @@ impl<C: Connector> RequestDriver<C> {
             }
 
             // Wait for the backoff, unless an operator asks for a retry first.
-            timeout(RECONNECT.after(failures), self.inbox.hurried.notified()).await.ok();
+            timeout(
+                RECONNECT_BACKOFF.jittered_delay(failures),
+                self.inbox.retry_requested.notified(),
+            )
+            .await
+            .ok();
             connection = Box::pin(self.connector.connect()).await;
             if connection.is_ok() {
                 self.metrics.reconnects.inc();
@@ -97,7 +102,7 @@ impl<C: Connector> RequestDriver<C> {
                         reports.push(Report::Outcome(id, reply.into_outcome()));
                     }
                 }
-                () = self.inbox.filled.notified() => {}
+                () = self.inbox.work_available.notified() => {}
                 () = &mut closed => return,
             }
         }
@@ -110,15 +115,15 @@ impl<C: Connector> RequestDriver<C> {
         id: DeliveryId,
         event: RoutedEvent,
     ) -> (DeliveryId, Reply) {
-        let mut dedup_id = deduplication_id(&self.relay, self.is_polling, &event);
+        let mut dedup_id = deduplication_id(&self.relay_name, self.is_polling, &event);
         // Rows that `pgoutbox recover` sends again need new IDs, or the receiver would discard them.
-        if C::RENEWS_IDS
-            && let Some(count) = self.inbox.recoveries_of(&event.event.shape)
+        if C::RECOVERY_CHANGES_DEDUPLICATION_IDS
+            && let Some(count) = self.inbox.recovery_count(&event.event.shape)
         {
             dedup_id = format!("{dedup_id}-{count}");
         }
 
-        let reply = match self.throttled.pending(&dedup_id) {
+        let reply = match self.throttled.reply_if_throttled(&dedup_id) {
             Some(reply) => reply,
             None => self.throttled.record(&dedup_id, connection.send(&event, &dedup_id).await),
         };

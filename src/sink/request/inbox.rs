@@ -17,9 +17,9 @@ pub(super) struct RequestInbox {
     /// Carries the sink's reports to the relay.
     pub mailbox: Mailbox,
     /// Wakes the driver when events are queued or the sink stops.
-    pub filled: Notify,
+    pub work_available: Notify,
     /// Ends the driver's reconnect backoff when an operator asks for a retry.
-    pub hurried: Notify,
+    pub retry_requested: Notify,
     /// The maximum number of queued events.
     pub capacity: usize,
     /// How often `pgoutbox recover` has requested processed rows again, by schema and table.
@@ -32,9 +32,9 @@ struct InboxState {
     queue: VecDeque<(DeliveryId, RoutedEvent)>,
     /// How many reports the relay must have taken from the mailbox before it may push, or `None` while the inbox is closed.
     /// A reset that the relay has not seen yet would otherwise make it send the new events twice.
-    open_after: Option<u64>,
+    required_reports: Option<u64>,
     /// Whether an event was refused, so that the relay waits for `Report::Room`.
-    owes_room: bool,
+    must_report_room: bool,
     /// Whether the driver was told to end once it is idle.
     is_finishing: bool,
 }
@@ -43,8 +43,8 @@ impl RequestInbox {
     pub(super) fn new(mailbox: Mailbox, capacity: usize) -> Self {
         Self {
             mailbox,
-            filled: Notify::new(),
-            hurried: Notify::new(),
+            work_available: Notify::new(),
+            retry_requested: Notify::new(),
             capacity,
             recoveries: Mutex::default(),
             state: Mutex::default(),
@@ -55,17 +55,19 @@ impl RequestInbox {
     pub(super) fn push(&self, id: DeliveryId, event: &RoutedEvent) -> bool {
         let mut state = self.state.lock();
         let has_room = state.queue.len() < self.capacity
-            && state.open_after.is_some_and(|required| required <= self.mailbox.taken());
+            && state
+                .required_reports
+                .is_some_and(|required| required <= self.mailbox.reports_taken());
         if has_room {
             state.queue.push_back((id, event.clone()));
         } else {
-            state.owes_room = true;
+            state.must_report_room = true;
         }
         has_room
     }
 
     /// Returns the number of recoveries of the table that `shape` describes, or `None` if it has had none.
-    pub(super) fn recoveries_of(&self, shape: &Shape) -> Option<u32> {
+    pub(super) fn recovery_count(&self, shape: &Shape) -> Option<u32> {
         self.recoveries.lock().get(&shape.schema)?.get(&shape.table).copied()
     }
 
@@ -73,8 +75,8 @@ impl RequestInbox {
     pub(super) fn take(&self, max_events: usize) -> Vec<(DeliveryId, RoutedEvent)> {
         let mut state = self.state.lock();
         let count = max_events.min(state.queue.len());
-        if count > 0 && state.owes_room {
-            state.owes_room = false;
+        if count > 0 && state.must_report_room {
+            state.must_report_room = false;
             self.mailbox.put(Report::Room);
         }
         state.queue.drain(..count).collect()
@@ -86,14 +88,14 @@ impl RequestInbox {
         let unblocked = was_blocked.then_some(Report::Unblocked { destination: None });
         let reports = unblocked.into_iter().chain([Report::Room]);
         self.mailbox.put_all_numbered(reports, |last_report_number| {
-            state.open_after = Some(last_report_number)
+            state.required_reports = Some(last_report_number)
         });
     }
 
     /// Stops accepting events, and returns every delivery to the relay. No request may be in flight.
     pub(super) fn close(&self) {
         let mut state = self.state.lock();
-        state.open_after = None;
+        state.required_reports = None;
         let unsent = state.queue.drain(..).map(|(id, _)| id).collect();
         self.mailbox.put_all([Report::Withdrawn(unsent), Report::Reset(Pace::SlowStart)]);
     }
@@ -102,8 +104,8 @@ impl RequestInbox {
     pub(super) fn finish(&self) -> bool {
         let mut state = self.state.lock();
         state.is_finishing = true;
-        self.filled.notify_one();
-        state.open_after.is_some()
+        self.work_available.notify_one();
+        state.required_reports.is_some()
     }
 
     pub(super) fn is_finishing(&self) -> bool {

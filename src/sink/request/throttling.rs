@@ -20,7 +20,7 @@ pub(super) struct ThrottledEvents(Mutex<HashMap<String, (Failure, Instant)>>);
 
 impl ThrottledEvents {
     /// Repeats the event's last failure, with the remaining delay. Returns `None` if the event may be sent now.
-    pub(super) fn pending(&self, id: &str) -> Option<Reply> {
+    pub(super) fn reply_if_throttled(&self, id: &str) -> Option<Reply> {
         let events = self.0.lock();
         let (failure, until) = events.get(id)?;
         if Instant::now() >= *until {
@@ -50,12 +50,14 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_pause_applies_only_to_its_event() {
+    async fn retry_after_delays_only_its_own_event() {
         let events = ThrottledEvents::default();
         let pause = Duration::from_secs(20);
         events.record("a", Reply::Failed(Failure::transient("busy").with_retry_after(pause)));
-        assert!(events.pending("a").is_some() && events.pending("b").is_none());
+        assert!(
+            events.reply_if_throttled("a").is_some() && events.reply_if_throttled("b").is_none()
+        );
         tokio::time::advance(pause).await;
-        assert!(events.pending("a").is_none());
+        assert!(events.reply_if_throttled("a").is_none());
     }
 }

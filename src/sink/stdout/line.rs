@@ -6,15 +6,15 @@ use serde::ser::{Serialize, SerializeMap, Serializer};
 
 use crate::outbox::Role;
 use crate::primitives::timestamp::Timestamp;
-use crate::routing::{Content, Destination, Headers, RoutedEvent};
+use crate::routing::{ContentKind, Destination, Headers, RoutedEvent};
 
 /// An event that serializes as one JSON object, without a trailing newline.
 ///
 /// A field that is not valid UTF-8 is written in base64, and `_base64` is appended to its name. A binary payload, as from a
 /// `bytea` column, is always written that way, so that a consumer need not guess.
-pub struct Line<'a>(pub &'a RoutedEvent);
+pub struct JsonLine<'a>(pub &'a RoutedEvent);
 
-impl Serialize for Line<'_> {
+impl Serialize for JsonLine<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self(event) = self;
         let mut line = serializer.serialize_map(None)?;
@@ -33,9 +33,9 @@ impl Serialize for Line<'_> {
                 line.serialize_entry("routing_key", &**routing_key)?;
             }
         }
-        line.serialize_entry("headers", &HeaderLine(&event.headers))?;
+        line.serialize_entry("headers", &JsonHeaders(&event.headers))?;
 
-        let is_binary = event.content == Content::Binary;
+        let is_binary = event.content == ContentKind::Binary;
         match event.value.as_deref() {
             Some(payload) if is_binary => base64_entry(&mut line, "payload", payload)?,
             payload => text_entry(&mut line, "payload", payload)?,
@@ -57,9 +57,9 @@ impl Serialize for Line<'_> {
 }
 
 /// The headers of an event, which serialize as a JSON object.
-struct HeaderLine<'a>(&'a Headers);
+struct JsonHeaders<'a>(&'a Headers);
 
-impl Serialize for HeaderLine<'_> {
+impl Serialize for JsonHeaders<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut headers = serializer.serialize_map(None)?;
         for (name, value) in self.0.iter() {

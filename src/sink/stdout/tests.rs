@@ -6,7 +6,7 @@ use smallvec::smallvec;
 use super::*;
 use crate::outbox::{Column, OutboxEvent, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::primitives::lsn::Lsn;
-use crate::routing::{Content, Destination, Headers, RouteIndex, SinkIndex};
+use crate::routing::{ContentKind, Destination, Headers, RouteIndex, SinkIndex};
 
 // These are PostgreSQL's type OIDs.
 const UUID: u32 = 2950;
@@ -47,7 +47,7 @@ fn event(payload_type: u32, payload: Option<&'static [u8]>) -> RoutedEvent {
         destination: Destination::Topic("outbox.event.order".into()),
         key: Some(Bytes::from_static(b"42")),
         value: payload.map(Bytes::from_static),
-        content: if payload_type == BYTEA { Content::Binary } else { Content::Json },
+        content: if payload_type == BYTEA { ContentKind::Binary } else { ContentKind::Json },
         timestamp_micros: Some(1_767_323_045_000_006),
         partition: None,
         headers: Headers {
@@ -65,15 +65,15 @@ fn event(payload_type: u32, payload: Option<&'static [u8]>) -> RoutedEvent {
     }
 }
 
-fn line(event: &RoutedEvent) -> String {
-    serde_json::to_string(&Line(event)).unwrap()
+fn json_line(event: &RoutedEvent) -> String {
+    serde_json::to_string(&JsonLine(event)).unwrap()
 }
 
 /// Waits until a report satisfies `is_expected`, and returns all reports that have arrived by then.
 async fn reports_until(mailbox: &Mailbox, is_expected: impl Fn(&Report) -> bool) -> Vec<Report> {
     let mut all = Vec::new();
     while !all.iter().any(&is_expected) {
-        mailbox.arrived().await;
+        mailbox.wait_for_report().await;
         let mut reports = Vec::new();
         mailbox.take(&mut reports);
         all.append(&mut reports);
@@ -86,24 +86,24 @@ fn acknowledges(report: &Report, id: u64) -> bool {
 }
 
 /// A fake pipe in which each write blocks until the test sends a permit. Dropping the permits' sender closes the pipe.
-struct Gate {
-    open: mpsc::Receiver<()>,
+struct GatedPipe {
+    permits: mpsc::Receiver<()>,
     written: mpsc::SyncSender<Vec<u8>>,
 }
 
-impl Gate {
+impl GatedPipe {
     /// Returns the pipe, the sender of its permits, and the receiver of the written chunks.
     fn new() -> (Self, mpsc::SyncSender<()>, mpsc::Receiver<Vec<u8>>) {
         let (permits, permit_receiver) = mpsc::sync_channel(100);
         let (written, chunks) = mpsc::sync_channel(100);
-        (Self { open: permit_receiver, written }, permits, chunks)
+        (Self { permits: permit_receiver, written }, permits, chunks)
     }
 }
 
-impl Write for Gate {
+impl Write for GatedPipe {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if !bytes.is_empty() {
-            self.open.recv().map_err(|_| io::ErrorKind::BrokenPipe)?;
+            self.permits.recv().map_err(|_| io::ErrorKind::BrokenPipe)?;
             self.written.send(bytes.to_vec()).map_err(|_| io::ErrorKind::BrokenPipe)?;
         }
         Ok(bytes.len())
@@ -115,9 +115,9 @@ impl Write for Gate {
 }
 
 #[test]
-fn a_line_has_every_field_in_the_promised_order() {
+fn a_json_line_has_every_field_in_the_documented_order() {
     assert_eq!(
-        line(&event(JSONB, Some(br#"{"total": 1}"#))),
+        json_line(&event(JSONB, Some(br#"{"total": 1}"#))),
         concat!(
             r#"{"id":"7b0f","aggregate_type":"order","aggregate_id":"42","event_type":null,"#,
             r#""topic":"outbox.event.order","key":"42","headers":{"id":"7b0f","eventType":null},"#,
@@ -128,8 +128,8 @@ fn a_line_has_every_field_in_the_promised_order() {
 }
 
 #[test]
-fn a_terminal_shows_what_a_person_looks_for() {
-    let shown = |event, columns| glance(&event, columns);
+fn a_terminal_summary_is_truncated_and_escapes_control_characters() {
+    let shown = |event, columns| summary_line(&event, columns);
     let whole = shown(event(JSONB, Some(br#"{"total": 1}"#)), 200);
     assert_eq!(whole, "03:04:05.000                     order/42           {\"total\": 1}\n");
     let cut = shown(event(JSONB, Some(br#"{"total": 1}"#)), 58);
@@ -141,28 +141,28 @@ fn a_terminal_shows_what_a_person_looks_for() {
 
 #[test]
 fn bytea_is_base64_and_a_null_payload_is_null() {
-    assert!(line(&event(BYTEA, Some(b"hi"))).contains(r#""payload_base64":"aGk=","lsn""#));
-    assert!(line(&event(BYTEA, None)).contains(r#""payload":null,"lsn""#));
+    assert!(json_line(&event(BYTEA, Some(b"hi"))).contains(r#""payload_base64":"aGk=","lsn""#));
+    assert!(json_line(&event(BYTEA, None)).contains(r#""payload":null,"lsn""#));
 }
 
 #[test]
-fn bytes_that_are_no_text_are_base64_under_another_name() {
+fn invalid_utf8_is_written_in_a_base64_field() {
     let mut event = event(JSONB, Some(b"\xff"));
     event.key = Some(Bytes::from_static(b"\xfe\xff"));
-    let line = line(&event);
+    let line = json_line(&event);
     assert!(line.contains(r#""key_base64":"/v8=""#), "{line}");
     assert!(line.contains(r#""payload_base64":"/w==""#), "{line}");
 }
 
 #[tokio::test]
-async fn lines_are_written_in_order_and_acknowledged_once_they_are() {
-    let (gate, permits, chunks) = Gate::new();
+async fn lines_are_written_in_order_and_then_acknowledged() {
+    let (gate, permits, chunks) = GatedPipe::new();
     let mailbox = Mailbox::default();
     let mut sink = StdoutSink::start(gate, mailbox.clone()).unwrap();
     for (id, payload) in [(0, b"a"), (1, b"b"), (2, b"c")] {
         assert!(sink.enqueue(DeliveryId(id), Lane(0), &event(JSONB, Some(payload))));
     }
-    sink.seal();
+    sink.end_batch();
 
     permits.send(()).unwrap();
     let reports = reports_until(&mailbox, |report| acknowledges(report, 2)).await;
@@ -177,8 +177,8 @@ async fn lines_are_written_in_order_and_acknowledged_once_they_are() {
 }
 
 #[tokio::test]
-async fn a_reader_that_sleeps_stops_the_taking_and_room_follows() {
-    let (gate, permits, _chunks) = Gate::new();
+async fn a_blocked_pipe_applies_backpressure_until_it_is_read() {
+    let (gate, permits, _chunks) = GatedPipe::new();
     let mailbox = Mailbox::default();
     let mut sink = StdoutSink::start(gate, mailbox.clone()).unwrap();
     let large = event(JSONB, Some(&[b'x'; 100_000]));
@@ -200,23 +200,26 @@ async fn a_reader_that_sleeps_stops_the_taking_and_room_follows() {
 }
 
 #[tokio::test]
-async fn a_reader_that_has_gone_acknowledges_nothing_and_is_named() {
-    let (gate, permits, _chunks) = Gate::new();
+async fn a_closed_pipe_blocks_the_sink_and_acknowledges_nothing() {
+    let (gate, permits, _chunks) = GatedPipe::new();
     drop(permits);
     let mailbox = Mailbox::default();
     let mut sink = StdoutSink::start(gate, mailbox.clone()).unwrap();
     sink.enqueue(DeliveryId(0), Lane(0), &event(JSONB, None));
-    sink.seal();
+    sink.end_batch();
     let reports = reports_until(&mailbox, |_| true).await;
     let [Report::Blocked { destination: None, failure }] = &reports[..] else {
         panic!("{reports:?}")
     };
-    assert_eq!((failure.class(), failure.to_string().as_str()), (Class::Definite, "stdout closed"));
+    assert_eq!(
+        (failure.class(), failure.to_string().as_str()),
+        (FailureClass::Definite, "stdout closed")
+    );
 }
 
 #[tokio::test]
-async fn stopping_writes_what_was_taken() {
-    let (gate, permits, chunks) = Gate::new();
+async fn stopping_writes_the_enqueued_events() {
+    let (gate, permits, chunks) = GatedPipe::new();
     let mut sink = StdoutSink::start(gate, Mailbox::default()).unwrap();
     sink.enqueue(DeliveryId(0), Lane(0), &event(JSONB, None));
     permits.send(()).unwrap();
@@ -226,7 +229,7 @@ async fn stopping_writes_what_was_taken() {
 
 #[tokio::test(start_paused = true)]
 async fn stopping_does_not_wait_for_a_reader_beyond_the_grace_period() {
-    let (gate, permits, _chunks) = Gate::new();
+    let (gate, permits, _chunks) = GatedPipe::new();
     let mut sink = StdoutSink::start(gate, Mailbox::default()).unwrap();
     sink.enqueue(DeliveryId(0), Lane(0), &event(JSONB, None));
     let began = tokio::time::Instant::now();

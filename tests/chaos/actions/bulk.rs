@@ -6,17 +6,17 @@
 
 use rand::Rng;
 
-use super::writes::leave_open;
+use super::writes::leave_transaction_open;
 use crate::Result;
 use crate::walk::Walk;
 use crate::writer::Batch;
 
 /// Writes more than 64 kB, the initial `logical_decoding_work_mem`, to a table that is not an outbox.
-const BULK: &str = "INSERT INTO bulk SELECT generate_series(1, 1500);";
+const BULK_INSERT: &str = "INSERT INTO bulk SELECT generate_series(1, 1500);";
 
 /// Leaves a large transaction open. It may contain events, and a large subtransaction that is rolled back.
 pub fn bulk_job(walk: &mut Walk, _: usize) -> Result<bool> {
-    if !walk.alter("CREATE TABLE IF NOT EXISTS bulk (n int)")? {
+    if !walk.execute_unless_locked("CREATE TABLE IF NOT EXISTS bulk (n int)")? {
         return Ok(false);
     }
 
@@ -27,20 +27,20 @@ pub fn bulk_job(walk: &mut Walk, _: usize) -> Result<bool> {
     let rollback = if undone.is_empty() {
         String::new()
     } else {
-        format!("SAVEPOINT a; {undone} {BULK} ROLLBACK TO a;")
+        format!("SAVEPOINT a; {undone} {BULK_INSERT} ROLLBACK TO a;")
     };
-    leave_open(walk, Batch { sql: format!("{BULK} {rollback} {sql}"), events })
+    leave_transaction_open(walk, Batch { sql: format!("{BULK_INSERT} {rollback} {sql}"), events })
 }
 
 /// Changes the size above which PostgreSQL spills or streams a transaction.
 pub fn decoding_memory(walk: &mut Walk, _: usize) -> Result<bool> {
     let size = ["64kB", "256kB", "64MB"][walk.rng.random_range(0..3)];
-    walk.alter(&format!("ALTER SYSTEM SET logical_decoding_work_mem = '{size}'"))?;
-    walk.alter("SELECT pg_reload_conf()")
+    walk.execute_unless_locked(&format!("ALTER SYSTEM SET logical_decoding_work_mem = '{size}'"))?;
+    walk.execute_unless_locked("SELECT pg_reload_conf()")
 }
 
 /// Toggles `large_transactions: stream`, which changes the version of the pgoutput protocol.
 pub fn switch_protocol(walk: &mut Walk, relay: usize) -> Result<bool> {
-    walk.relays[relay].streams = !walk.relays[relay].streams;
-    walk.deploy(relay)
+    walk.relays[relay].streams_large_transactions = !walk.relays[relay].streams_large_transactions;
+    walk.deploy_config(relay)
 }

@@ -7,28 +7,28 @@ use rand::Rng;
 
 use super::deployment::second_relay;
 use crate::Result;
-use crate::common::blocking::pause;
+use crate::common::blocking::pause_ms;
 use crate::incomplete::Disturbance;
-use crate::operator::UNINTERRUPTED;
+use crate::operator::LONG_TIMEOUT_MS;
 use crate::table::MAX_RELAYS;
 use crate::walk::Walk;
 
 impl Walk<'_> {
     /// Runs a command, kills it after a random time limit, and ignores its exit code. Returns true,
     /// because an action reports whether it was possible.
-    pub fn try_command(&mut self, relay: usize, args: &[&str]) -> Result<bool> {
-        let limit = self.command_limit();
-        self.cli(relay, args, limit)?;
+    pub fn run_interruptible_command(&mut self, relay: usize, args: &[&str]) -> Result<bool> {
+        let limit = self.random_command_timeout_ms();
+        self.run_command(relay, args, limit)?;
         Ok(true)
     }
 }
 
 pub fn init(walk: &mut Walk, relay: usize) -> Result<bool> {
-    walk.try_command(relay, &["init"])
+    walk.run_interruptible_command(relay, &["init"])
 }
 
 pub fn recover(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let limit = walk.command_limit();
+    let limit = walk.random_command_timeout_ms();
     walk.recover(relay, limit)?;
     Ok(true)
 }
@@ -36,16 +36,16 @@ pub fn recover(walk: &mut Walk, relay: usize) -> Result<bool> {
 /// Runs `clean` so that every row is old enough to be deleted. A scenario with retention backdates its rows by 10 min.
 pub fn clean(walk: &mut Walk, relay: usize) -> Result<bool> {
     // The deletions can justify that a running resend leaves keys incomplete.
-    walk.note_disturbance(&Disturbance::Cleanup);
+    walk.record_resend_disturbance(&Disturbance::Cleanup);
     let keep = if walk.scenario.retention { "1m" } else { "1ms" };
-    walk.try_command(relay, &["clean", "--keep", keep])
+    walk.run_interruptible_command(relay, &["clean", "--keep", keep])
 }
 
 /// Starts a resend for the key of the newest event that has a row.
 pub fn resend(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(event) = walk.events.iter().rfind(|event| event.has_row()) else { return Ok(false) };
     let key = event.key.clone();
-    walk.try_command(relay, &["resend", "--no-wait", "--key", &key])
+    walk.run_interruptible_command(relay, &["resend", "--no-wait", "--key", &key])
 }
 
 /// Checks that `drop` without `--force` discards no undelivered event.
@@ -56,19 +56,19 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
     }
 
     walk.end_all_faults()?;
-    pause(walk.rng.random_range(0..800));
+    pause_ms(walk.rng.random_range(0..800));
     if walk.rng.random_bool(0.7) {
         walk.stop(relay);
     }
 
     // The check records which events were skipped, before `drop` deletes that information.
-    walk.check()?;
+    walk.check_invariants()?;
     let still_scheduled = walk.still_scheduled()?;
-    let limit = walk.command_limit();
-    let mut output = walk.cli(relay, &["drop"], limit)?;
+    let limit = walk.random_command_timeout_ms();
+    let mut output = walk.run_command(relay, &["drop"], limit)?;
     if output.code.is_none() {
         // The time limit killed the command, so run it again to its end.
-        output = walk.cli(relay, &["drop"], UNINTERRUPTED)?;
+        output = walk.run_command(relay, &["drop"], LONG_TIMEOUT_MS)?;
     }
     if output.code != Some(0) {
         return Ok(true);
@@ -76,7 +76,7 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
 
     walk.stop(relay);
     walk.read_all_deliveries()?;
-    let mut undelivered = walk.pending();
+    let mut undelivered = walk.pending_deliveries();
     undelivered.retain(|&(owner, _)| owner == relay);
     // `drop` keeps the schedule table, so those events wait there for the next relay.
     let waiting =
@@ -90,10 +90,10 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
         );
         undelivered.clear();
     }
-    walk.reject("lost: `drop` discarded events without --force", &undelivered)?;
+    walk.fail_if_any("lost: `drop` discarded events without --force", &undelivered)?;
 
     // An instance that was still running may have recreated its slot.
-    walk.cli(relay, &["drop", "--force"], UNINTERRUPTED)?;
+    walk.run_command(relay, &["drop", "--force"], LONG_TIMEOUT_MS)?;
     walk.relays[relay].dropped = true;
     if walk.live_relays().is_empty() { second_relay(walk, relay) } else { Ok(true) }
 }
@@ -105,11 +105,11 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
 fn drop_adopted_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
     let mut held_events = false;
     for slot in walk.slots(relay) {
-        let output = walk.cli(relay, &["drop", "--slot", &slot], UNINTERRUPTED)?;
+        let output = walk.run_command(relay, &["drop", "--slot", &slot], LONG_TIMEOUT_MS)?;
         if output.code != Some(0) && output.text.contains("to deliver") {
             held_events = true;
         }
-        walk.cli(relay, &["drop", "--slot", &slot, "--force"], UNINTERRUPTED)?;
+        walk.run_command(relay, &["drop", "--slot", &slot, "--force"], LONG_TIMEOUT_MS)?;
     }
     Ok(held_events)
 }

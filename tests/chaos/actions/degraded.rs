@@ -17,8 +17,8 @@ use crate::walk::Walk;
 pub fn slow_sink(walk: &mut Walk, relay: usize) -> Result<bool> {
     let link = walk.relays[relay].sink;
     let delay_ms = walk.rng.random_range(50..400);
-    walk.link(link).slow_down(Duration::from_millis(delay_ms));
-    walk.hold(Fault::Stalled { link });
+    walk.link_proxy(link).slow_down(Duration::from_millis(delay_ms));
+    walk.keep_fault_active(Fault::Stalled { link });
     Ok(true)
 }
 
@@ -27,7 +27,7 @@ pub fn throttle(walk: &mut Walk, relay: usize) -> Result<bool> {
     let sink = walk.relays[relay].sink;
     let Some(server) = walk.destinations[sink].webhook_server() else { return Ok(false) };
     server.limit_rate(5);
-    load(walk, sink)
+    write_while_degraded(walk, sink)
 }
 
 /// Makes the relay's webhook fail or hang at every attempt for about half or all of the events, which blocks their keys.
@@ -41,12 +41,12 @@ pub fn fail_events(walk: &mut Walk, relay: usize) -> Result<bool> {
         let first_id_byte = request.headers["webhook-id"].as_bytes()[0];
         if first_id_byte % one_in == 0 { status } else { 204 }
     });
-    load(walk, sink)
+    write_while_degraded(walk, sink)
 }
 
 /// Schedules the sink's repair, and writes eight events that run into the fault.
-fn load(walk: &mut Walk, sink: usize) -> Result<bool> {
-    walk.hold(Fault::Degraded { sink });
+fn write_while_degraded(walk: &mut Walk, sink: usize) -> Result<bool> {
+    walk.keep_fault_active(Fault::Degraded { sink });
     if let Some(table) = walk.pick_any_table() {
         walk.write_to(Some(table), Kind::Plain, 8)?;
     }

@@ -22,10 +22,10 @@ impl Walk<'_> {
         let relay = self.relays.len();
         let is_sharded = self.may_shard() && self.rng.random();
         let shards = if is_sharded { self.rng.random_range(2..=MAX_SHARDS) } else { 1 };
-        self.note(format!("add r{relay} (polls: {polls}, sink {sink}, shards: {shards})"));
+        self.log_detail(format!("add r{relay} (polls: {polls}, sink {sink}, shards: {shards})"));
         self.relays.push(Relay {
             polls,
-            streams: self.rng.random(),
+            streams_large_transactions: self.rng.random(),
             has_only_polled: polls,
             shards,
             sink,
@@ -33,29 +33,29 @@ impl Walk<'_> {
         });
 
         if self.scenario.database.all_tables && shards == 1 {
-            self.alter(&format!(
+            self.execute_unless_locked(&format!(
                 "CREATE PUBLICATION r{relay} FOR ALL TABLES WITH (publish_via_partition_root)"
             ))?;
         }
-        self.register(relay, &Vec::from_iter(0..self.tables.len()), sends_existing)?;
+        self.init_new_tables(relay, &Vec::from_iter(0..self.tables.len()), sends_existing)?;
         self.write()?;
-        self.supervise(relay)
+        self.start_missing_instances(relay)
     }
 
     /// Applies a changed configuration now, or leaves it to the next restart. Returns true, so that an action can end with it.
-    pub fn deploy(&mut self, relay: usize) -> Result<bool> {
+    pub fn deploy_config(&mut self, relay: usize) -> Result<bool> {
         match self.rng.random_range(0..7) {
             0 | 1 => self.restart(relay)?,
-            2 | 3 => self.roll(relay)?,
+            2 | 3 => self.rolling_restart(relay)?,
             4 | 5 => _ = reload(self, relay)?,
-            _ => self.note(format!("r{relay} keeps its old configuration")),
+            _ => self.log_detail(format!("r{relay} keeps its old configuration")),
         }
         Ok(true)
     }
 
-    pub fn deploy_all(&mut self) -> Result<bool> {
+    pub fn deploy_config_to_all(&mut self) -> Result<bool> {
         for relay in self.live_relays() {
-            self.deploy(relay)?;
+            self.deploy_config(relay)?;
         }
         Ok(true)
     }
@@ -64,14 +64,14 @@ impl Walk<'_> {
 /// Renames the relay's sinks, whose names in the configuration include the number of renames.
 pub fn rename_sink(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.relays[relay].sink_renames += 1;
-    walk.deploy(relay)
+    walk.deploy_config(relay)
 }
 
 /// Routes the relay's events to the other of the two sinks.
 pub fn move_route(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.relays[relay].sink = 1 - walk.relays[relay].sink;
     walk.relays[relay].keeps_unused_sink = walk.rng.random();
-    walk.deploy(relay)
+    walk.deploy_config(relay)
 }
 
 /// Switches between WAL mode and polling. Only a switch to WAL mode requires `init`.
@@ -81,16 +81,16 @@ pub fn switch_mode(walk: &mut Walk, relay: usize) -> Result<bool> {
     }
     walk.relays[relay].polls = !walk.relays[relay].polls;
     walk.relays[relay].has_only_polled = false;
-    walk.expose(relay, None, Exposure::Gap);
+    walk.record_exposure(relay, None, Exposure::Gap);
     if !walk.relays[relay].polls || walk.rng.random() {
         walk.init(relay, &[])?;
     }
-    walk.deploy(relay)
+    walk.deploy_config(relay)
 }
 
 pub fn rolling_restart(walk: &mut Walk, relay: usize) -> Result<bool> {
     let is_running = !walk.relays[relay].instances.is_empty();
-    walk.roll(relay)?;
+    walk.rolling_restart(relay)?;
     Ok(is_running)
 }
 
@@ -107,7 +107,7 @@ pub fn reload(walk: &mut Walk, relay: usize) -> Result<bool> {
             instance.config = serde_json::Value::Null;
         }
     }
-    walk.note(format!("reload r{relay}"));
+    walk.log_detail(format!("reload r{relay}"));
     Ok(signalled)
 }
 
@@ -116,7 +116,7 @@ pub fn standby(walk: &mut Walk, relay: usize) -> Result<bool> {
     let relay = &mut walk.relays[relay];
     relay.has_standby = !relay.has_standby;
     let instances_before = relay.instances.len();
-    for shard in relay.set() {
+    for shard in relay.all_shards() {
         if relay.instances_of(shard).count() > 1
             && let Some(older) = relay.instances.iter().position(|it| it.shard == shard)
         {

@@ -10,11 +10,11 @@ use std::thread;
 use rand::Rng;
 
 use crate::Result;
-use crate::common::blocking::pause;
+use crate::common::blocking::pause_ms;
 use crate::common::process::Process;
 use crate::ledger::{Event, Exposure, Kind};
-use crate::postgres::{Session, Version};
-use crate::table::{Layout, Mark, Table};
+use crate::postgres::{SqlSession, Version};
+use crate::table::{Layout, StatusColumn, Table};
 use crate::walk::Walk;
 use crate::writer::Batch;
 
@@ -26,7 +26,7 @@ pub fn repack(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
     let repacks_state_tables = walk.rng.random();
     let is_online = walk.rng.random_bool(0.75);
-    walk.harmless(table, |walk| {
+    walk.run_harmless_action(table, |walk| {
         let name = &walk.tables[table].name;
         let condition = if repacks_state_tables {
             "relnamespace = 'pgoutbox'::regnamespace".to_owned()
@@ -53,7 +53,7 @@ pub fn repack(walk: &mut Walk, _: usize) -> Result<bool> {
         let command = if is_online { "REPACK (CONCURRENTLY)" } else { "VACUUM FULL" };
         let mut has_repacked = false;
         for name in tables {
-            if walk.alter(&format!("{command} {name}"))? {
+            if walk.execute_unless_locked(&format!("{command} {name}"))? {
                 has_repacked = true;
             }
         }
@@ -68,9 +68,9 @@ fn pg_repack(walk: &mut Walk, tables: &[String]) -> Result<bool> {
     command.args(["-h", "127.0.0.1", "-U", "postgres", "-d", "postgres"]);
     command.args(["-p", &walk.server.port.to_string()]);
     command.args(tables.iter().flat_map(|name| ["-t", name]));
-    walk.note(format!("pg_repack {}", tables.join(" ")));
+    walk.log_detail(format!("pg_repack {}", tables.join(" ")));
 
-    let status = Process::start(command, &walk.logs.join("pg_repack.log")).wait_for_exit(60_000);
+    let status = Process::start(command, &walk.log_dir.join("pg_repack.log")).wait_for_exit(60_000);
     if !status.is_some_and(|status| status.success()) {
         return Err("pg_repack failed or waits for a relay; see pg_repack.log".into());
     }
@@ -82,14 +82,14 @@ fn pg_repack(walk: &mut Walk, tables: &[String]) -> Result<bool> {
 /// Rewrites a table in a migration that queues behind an open writer, and commits while a relay waits for its lock.
 pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
-    walk.harmless(table, |walk| {
+    walk.run_harmless_action(table, |walk| {
         let writer = walk.server.connect()?;
         let migration = walk.server.connect()?;
         let mut batch = Batch::default();
         for _ in 0..3 {
             walk.append(&mut batch, Some(table), Kind::Plain);
         }
-        if !writer.attempt(&format!("BEGIN; {}", batch.sql))? {
+        if !writer.execute_unless_locked(&format!("BEGIN; {}", batch.sql))? {
             return Ok(false);
         }
 
@@ -98,8 +98,8 @@ pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
         let rewritten = thread::scope(|scope| -> Result<bool> {
             let sql = format!("BEGIN; SET LOCAL lock_timeout = '10s'; {alter}");
             let migration = &migration;
-            let altering =
-                scope.spawn(move || migration.attempt(&sql).map_err(|it| it.to_string()));
+            let altering = scope
+                .spawn(move || migration.execute_unless_locked(&sql).map_err(|it| it.to_string()));
             await_lock_wait(&walk.sql, "query LIKE '%ALTER note%'")?;
             writer.execute("COMMIT")?;
             Ok(altering.join().map_err(|_| "the migration panicked")??)
@@ -111,7 +111,7 @@ pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
             let now = walk.sql.value("SELECT clock_timestamp()")?;
             await_lock_wait(&walk.sql, &format!("usename = 'relay' AND xact_start > '{now}'"))?;
             migration.execute("COMMIT")?;
-            walk.note(format!("{alter} behind events {:?}", batch.events));
+            walk.log_detail(format!("{alter} behind events {:?}", batch.events));
         }
         Ok(rewritten)
     })
@@ -119,14 +119,14 @@ pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
 
 /// Waits up to about a second until an SQL session that matches `condition` waits for a lock. A timeout is no error,
 /// because a relay in WAL mode may never request one.
-fn await_lock_wait(sql: &Session, condition: &str) -> Result {
+fn await_lock_wait(sql: &SqlSession, condition: &str) -> Result {
     let waiting =
         format!("SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND {condition}");
     for _ in 0..100 {
         if !sql.rows(&waiting)?.is_empty() {
             break;
         }
-        pause(10);
+        pause_ms(10);
     }
     Ok(())
 }
@@ -139,9 +139,11 @@ pub fn scratch_copy(walk: &mut Walk, _: usize) -> Result<bool> {
         return Ok(false);
     }
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
-    walk.harmless(table, |walk| {
+    walk.run_harmless_action(table, |walk| {
         let name = &walk.tables[table].name;
-        walk.alter(&format!("CREATE TABLE scratch AS SELECT * FROM {name}; DROP TABLE scratch"))
+        walk.execute_unless_locked(&format!(
+            "CREATE TABLE scratch AS SELECT * FROM {name}; DROP TABLE scratch"
+        ))
     })
 }
 
@@ -150,7 +152,7 @@ pub fn convert_to_partitions(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_table(|it| it.shape.layout == Layout::Plain) else {
         return Ok(false);
     };
-    walk.harmless(table, |walk| {
+    walk.run_harmless_action(table, |walk| {
         let name = &walk.tables[table].name;
         let primary_key = walk.sql.value(&format!(
             "SELECT conname FROM pg_constraint WHERE conrelid = '{name}'::regclass AND contype = 'p'"
@@ -167,17 +169,17 @@ pub fn convert_to_partitions(walk: &mut Walk, _: usize) -> Result<bool> {
             let publication = &row[0];
             let row_filter = &row[1];
             let alter = format!("ALTER PUBLICATION {publication}");
-            let old = walk.tables[table].converted();
+            let old = walk.tables[table].name_after_conversion();
             sql += &format!("; {alter} DROP TABLE {old}; {alter} ADD TABLE {name}{row_filter}");
         }
-        if !walk.alter(&sql)? {
+        if !walk.execute_unless_locked(&sql)? {
             return Ok(false);
         }
 
         walk.tables[table].shape.layout = Layout::Partitioned;
         walk.tables[table].children = 1;
         for relay in walk.live_relays() {
-            walk.expose(relay, Some(table), Exposure::TableRead);
+            walk.record_exposure(relay, Some(table), Exposure::TableRead);
         }
         Ok(true)
     })
@@ -190,14 +192,14 @@ pub fn detach_partition(walk: &mut Walk, _: usize) -> Result<bool> {
     let is_polled = walk.relays.iter().all(|it| it.dropped || it.has_only_polled);
     let suits = |table: &Table| {
         let is_partitioned = table.shape.layout == Layout::Partitioned && table.children > 0;
-        is_polled && table.is_tenant() && is_partitioned && table.shape.mark == Mark::None
+        is_polled && table.is_tenant() && is_partitioned && table.shape.mark == StatusColumn::None
     };
     let Some(table) = walk.pick_table(suits) else { return Ok(false) };
 
     // Give the newest partition a tenant's name.
     let name = walk.tables[table].name.clone();
-    let child = walk.tables[table].child(walk.tables[table].children);
-    if !walk.alter(&format!(
+    let child = walk.tables[table].child_name(walk.tables[table].children);
+    if !walk.execute_unless_locked(&format!(
         "CREATE SCHEMA tenant_detached; ALTER TABLE {child} RENAME TO outbox; \
          ALTER TABLE outbox SET SCHEMA tenant_detached"
     ))? {
@@ -206,10 +208,10 @@ pub fn detach_partition(walk: &mut Walk, _: usize) -> Result<bool> {
 
     let migration = walk.server.connect_as_application()?;
     let mut deliveries_before = Vec::new();
-    walk.harmless(table, |walk| {
+    walk.run_harmless_action(table, |walk| {
         let rows = walk.sql.rows(&format!("SELECT event_type FROM {PARTITION}"))?;
-        deliveries_before =
-            walk.delivery_counts(rows.iter().filter_map(|row| Event::number_in(&row[0])));
+        deliveries_before = walk
+            .delivery_counts(rows.iter().filter_map(|row| Event::number_from_event_type(&row[0])));
         walk.tables[table].children -= 1;
         migration.execute(&format!("ALTER TABLE {name} DETACH PARTITION {PARTITION}"))?;
         Ok(true)
@@ -219,7 +221,7 @@ pub fn detach_partition(walk: &mut Walk, _: usize) -> Result<bool> {
         walk.check_audit(relay)?;
     }
     walk.read_all_deliveries()?;
-    walk.reject_mass_redelivery("detach_partition", &deliveries_before)?;
+    walk.check_no_mass_redelivery("detach_partition", &deliveries_before)?;
     migration.execute("DROP SCHEMA tenant_detached CASCADE")?;
     Ok(true)
 }

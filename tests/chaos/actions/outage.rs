@@ -7,28 +7,28 @@
 use rand::Rng;
 
 use crate::Result;
-use crate::common::blocking::{RUNTIME, pause};
+use crate::common::blocking::{RUNTIME, pause_ms};
 use crate::ledger::Kind;
-use crate::operator::UNINTERRUPTED;
+use crate::operator::LONG_TIMEOUT_MS;
 use crate::relay::Instance;
 use crate::walk::Walk;
 use crate::writer::Batch;
 
 /// The window of all shards together. A relay parks an unavailable sink's events immediately once its window is half full.
-const WINDOW: usize = 24;
+const WINDOW_EVENTS: usize = 24;
 /// How many events are written during the outage. They fill more than half of the window.
-const EVENTS: usize = 16;
+const OUTAGE_EVENTS: usize = 16;
 
 /// Writes events during an outage, and checks that they arrive afterwards, most of them only once.
 pub fn sink_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
     walk.relays[relay].keeps_unused_sink = true;
-    walk.relays[relay].window = Some(WINDOW / usize::from(walk.relays[relay].shards));
+    walk.relays[relay].window = Some(WINDOW_EVENTS / usize::from(walk.relays[relay].shards));
     // This deploys the configuration, and leaves nothing in flight that the broker could have received.
-    walk.settle()?;
+    walk.run_settle_point()?;
 
     let sink = walk.relays[relay].sink;
-    walk.begin_step(&format!("sink {sink} refuses connections"));
+    walk.log_step(&format!("sink {sink} refuses connections"));
     RUNTIME.block_on(walk.destinations[sink].proxy.close());
     let written = park_and_skip(walk, relay, table)?;
     RUNTIME.block_on(walk.destinations[sink].proxy.listen());
@@ -41,7 +41,7 @@ pub fn sink_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.write_to(Some(table), Kind::Plain, 1)?;
     walk.await_delivery()?;
     walk.read_all_deliveries()?;
-    walk.reject_mass_redelivery("sink_outage", &one_delivery_each)?;
+    walk.check_no_mass_redelivery("sink_outage", &one_delivery_each)?;
     Ok(true)
 }
 
@@ -56,10 +56,10 @@ fn park_and_skip(walk: &mut Walk, relay: usize, table: usize) -> Result<Vec<usiz
             .as_array()
             .is_some_and(|sinks| sinks.iter().any(|sink| sink["connected"] == false))
     };
-    wait_up_to(5, || Ok(walk.relays[relay].instances.iter().all(is_disconnected)))?;
+    wait_up_to_seconds(5, || Ok(walk.relays[relay].instances.iter().all(is_disconnected)))?;
 
     let mut batch = Batch::default();
-    for _ in 0..EVENTS {
+    for _ in 0..OUTAGE_EVENTS {
         walk.append(&mut batch, Some(table), Kind::Plain);
     }
     if !walk.commit(&batch)? {
@@ -68,32 +68,32 @@ fn park_and_skip(walk: &mut Walk, relay: usize, table: usize) -> Result<Vec<usiz
 
     let mut parked = Vec::new();
     // A Kafka sink counts as unreachable after 10 to 20 s.
-    wait_up_to(30, || {
-        let all = walk.parked()?;
+    wait_up_to_seconds(30, || {
+        let all = walk.read_parked_events()?;
         parked = batch.events.iter().copied().filter(|&n| all.contains_key(&(relay, n))).collect();
-        Ok(2 * parked.len() > EVENTS)
+        Ok(2 * parked.len() > OUTAGE_EVENTS)
     })?;
-    walk.note(format!("{} of events {:?} are parked", parked.len(), batch.events));
+    walk.log_detail(format!("{} of events {:?} are parked", parked.len(), batch.events));
     walk.totals.add("sink outages", "events parked", parked.len());
 
     if let Some(number) = walk.pick(&parked)
         && walk.rng.random_bool(0.7)
     {
-        let skipped = walk.skip_event(relay, number, UNINTERRUPTED)?;
+        let skipped = walk.skip_event(relay, number, LONG_TIMEOUT_MS)?;
         walk.totals.add("sink outages", "events skipped", skipped.into());
         // Reading the parked events records the skip.
-        walk.parked()?;
+        walk.read_parked_events()?;
     }
     Ok(batch.events)
 }
 
 /// Polls until `is_done` or the time is up. A timeout is no error: the action continues, and the totals show its effect.
-pub fn wait_up_to(seconds: u32, mut is_done: impl FnMut() -> Result<bool>) -> Result {
+pub fn wait_up_to_seconds(seconds: u32, mut is_done: impl FnMut() -> Result<bool>) -> Result {
     for _ in 0..seconds * 10 {
         if is_done()? {
             break;
         }
-        pause(100);
+        pause_ms(100);
     }
     Ok(())
 }

@@ -11,32 +11,32 @@ impl Walk<'_> {
     /// Runs `parked skip` for the event `number`, and returns whether the command succeeded within `timeout_ms`.
     pub fn skip_event(&mut self, relay: usize, number: usize, timeout_ms: u64) -> Result<bool> {
         let event = &mut self.events[number];
-        event.duties.entry(relay).or_default().skip_requested = true;
+        event.obligations.entry(relay).or_default().skip_requested = true;
         let id = event.id.clone();
         let key = event.key.clone();
         let args = ["parked", "skip", "--id", &id, "--key", &key, "--reason", "chaos"];
-        Ok(self.cli(relay, &args, timeout_ms)?.code == Some(0))
+        Ok(self.run_command(relay, &args, timeout_ms)?.code == Some(0))
     }
 }
 
-fn write(walk: &mut Walk, kind: Kind) -> Result<bool> {
+fn write_one_event(walk: &mut Walk, kind: Kind) -> Result<bool> {
     let table = walk.pick_any_table();
     Ok(table.is_some() && walk.write_to(table, kind, 1)?)
 }
 
 /// Writes an event that no route matches.
 pub fn unrouted(walk: &mut Walk, _: usize) -> Result<bool> {
-    write(walk, Kind::Unrouted(walk.generation))
+    write_one_event(walk, Kind::Unrouted(walk.generation))
 }
 
 /// Writes an event that exceeds `max_event_size`.
 pub fn oversized(walk: &mut Walk, _: usize) -> Result<bool> {
-    write(walk, Kind::Oversized(walk.generation))
+    write_one_event(walk, Kind::Oversized(walk.generation))
 }
 
 /// Writes an event that violates its JSON Schema, unless the walk uses an earlier release, which gets no schemas.
 pub fn invalid(walk: &mut Walk, _: usize) -> Result<bool> {
-    Ok(walk.options.old_binary.is_none() && write(walk, Kind::Invalid(walk.generation))?)
+    Ok(walk.options.old_binary.is_none() && write_one_event(walk, Kind::Invalid(walk.generation))?)
 }
 
 /// Deploys the next generation of the configuration, which makes the parked events deliverable.
@@ -45,12 +45,12 @@ pub fn unpark(walk: &mut Walk, _: usize) -> Result<bool> {
         return Ok(false);
     }
     walk.generation += 1;
-    walk.deploy_all()
+    walk.deploy_config_to_all()
 }
 
 /// Skips an event. It must be one that no configuration so far could deliver, so that it cannot be in flight.
 pub fn skip(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let mut candidates = walk.pending();
+    let mut candidates = walk.pending_deliveries();
     candidates.retain(|&(owner, number)| {
         owner == relay && walk.events[number].is_undeliverable(walk.generation)
     });
@@ -61,13 +61,14 @@ pub fn skip(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some((_, number)) = candidate else { return Ok(false) };
 
     // `parked list` makes the relay park the events that it still holds in memory.
-    walk.try_command(relay, &["parked", "list"])?;
-    let limit = walk.command_limit();
+    walk.run_interruptible_command(relay, &["parked", "list"])?;
+    let limit = walk.random_command_timeout_ms();
     walk.skip_event(relay, number, limit)?;
     Ok(true)
 }
 
 pub fn retry(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let has_parked = walk.parked().unwrap_or_default().keys().any(|&(owner, _)| owner == relay);
-    Ok(has_parked && walk.try_command(relay, &["parked", "retry", "--all"])?)
+    let has_parked =
+        walk.read_parked_events().unwrap_or_default().keys().any(|&(owner, _)| owner == relay);
+    Ok(has_parked && walk.run_interruptible_command(relay, &["parked", "retry", "--all"])?)
 }

@@ -6,17 +6,18 @@
 
 use rand::Rng;
 
-use super::outage::wait_up_to;
+use super::outage::wait_up_to_seconds;
 use super::{deployment, processes};
 use crate::Result;
-use crate::common::blocking::{RUNTIME, pause};
+use crate::common::blocking::{RUNTIME, pause_ms};
 use crate::ledger::Kind;
-use crate::operator::UNINTERRUPTED;
+use crate::operator::LONG_TIMEOUT_MS;
 use crate::walk::Walk;
 use crate::writer::KEYS_PER_SOURCE;
 
 /// Writes 2 MiB of WAL without events, which is twice the relays' `wal_budget`, and returns its LSN.
-const OTHER_WAL: &str = "SELECT pg_logical_emit_message(true, 'other', repeat('x', 2 << 20))";
+const WRITE_UNRELATED_WAL: &str =
+    "SELECT pg_logical_emit_message(true, 'other', repeat('x', 2 << 20))";
 
 /// Each transaction of a backlog has keys of its own. That makes about 115 keys, which are more than the relay loads
 /// from the parked table at once.
@@ -33,22 +34,22 @@ pub fn wal_pressure(walk: &mut Walk, relay: usize) -> Result<bool> {
     }
     walk.stop(relay);
     walk.relays[relay].has_short_waits = true;
-    walk.settle()?;
+    walk.run_settle_point()?;
 
     let sink = walk.relays[relay].sink;
-    walk.begin_step(&format!("sink {sink} refuses connections under WAL pressure"));
+    walk.log_step(&format!("sink {sink} refuses connections under WAL pressure"));
     RUNTIME.block_on(walk.destinations[sink].proxy.close());
-    release_slots(walk, relay)?;
+    force_parking_by_wal_pressure(walk, relay)?;
     walk.write()?;
-    disturb(walk, relay)?;
+    reload_or_kill(walk, relay)?;
     if walk.rng.random() {
-        release_slots(walk, relay)?;
+        force_parking_by_wal_pressure(walk, relay)?;
     } else if walk.rng.random() {
         invalidate_slots(walk, relay)?;
     }
 
     RUNTIME.block_on(walk.destinations[sink].proxy.listen());
-    pause(walk.rng.random_range(0..2000));
+    pause_ms(walk.rng.random_range(0..2000));
     walk.relays[relay].has_short_waits = false;
     walk.restart(relay)?;
     Ok(true)
@@ -62,7 +63,7 @@ pub fn disturb_catch_up(walk: &mut Walk, relay: usize) -> Result<bool> {
     }
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
     // The rate limit is set after the settle point, so that it does not slow down earlier events and resends.
-    walk.settle()?;
+    walk.run_settle_point()?;
     let shards = usize::from(walk.relays[relay].shards);
     walk.relays[relay].max_rate = Some(CATCH_UP_EVENTS_PER_SECOND / shards);
     walk.relays[relay].has_short_waits = true;
@@ -70,7 +71,7 @@ pub fn disturb_catch_up(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.await_delivery()?;
 
     let sink = walk.relays[relay].sink;
-    walk.begin_step(&format!("sink {sink} refuses connections until a backlog is parked"));
+    walk.log_step(&format!("sink {sink} refuses connections until a backlog is parked"));
     RUNTIME.block_on(walk.destinations[sink].proxy.close());
     park_backlog(walk, relay, table)?;
     let backlog = count_undelivered(walk, relay)?;
@@ -78,9 +79,9 @@ pub fn disturb_catch_up(walk: &mut Walk, relay: usize) -> Result<bool> {
 
     // Wait until 10% to 40% of the backlog has arrived.
     let target = backlog * walk.rng.random_range(60..90) / 100;
-    wait_up_to(30, || Ok(count_undelivered(walk, relay)? <= target))?;
+    wait_up_to_seconds(30, || Ok(count_undelivered(walk, relay)? <= target))?;
     let left = count_undelivered(walk, relay)?;
-    walk.begin_step(&format!("the catch-up has {left} of {backlog} events left"));
+    walk.log_step(&format!("the catch-up has {left} of {backlog} events left"));
     let disturbance = apply_catch_up_disturbance(walk, relay)?;
     let timing = if (1..backlog).contains(&left) { "in the middle" } else { "too early or late" };
     walk.totals.add("disturbed catch-ups", format!("{disturbance}, {timing}"), 1);
@@ -100,8 +101,8 @@ fn park_backlog(walk: &mut Walk, relay: usize, table: usize) -> Result {
         walk.write_to(Some(table), Kind::Plain, EVENTS_PER_TRANSACTION)?;
     }
     // The relay may spend only a tenth of the outage's WAL on parking, so this backlog needs extra WAL.
-    walk.sql.execute(&format!("{OTHER_WAL}; {OTHER_WAL}"))?;
-    release_slots(walk, relay)
+    walk.sql.execute(&format!("{WRITE_UNRELATED_WAL}; {WRITE_UNRELATED_WAL}"))?;
+    force_parking_by_wal_pressure(walk, relay)
 }
 
 fn count_undelivered(walk: &mut Walk, relay: usize) -> Result<usize> {
@@ -117,9 +118,9 @@ fn apply_catch_up_disturbance(walk: &mut Walk, relay: usize) -> Result<&'static 
             Ok("stop")
         }
         1 => {
-            walk.note(format!("kill r{relay}"));
+            walk.log_detail(format!("kill r{relay}"));
             walk.relays[relay].kill_instances();
-            walk.supervise(relay)?;
+            walk.start_missing_instances(relay)?;
             Ok("kill")
         }
         2 => {
@@ -128,44 +129,44 @@ fn apply_catch_up_disturbance(walk: &mut Walk, relay: usize) -> Result<&'static 
             Ok("reload")
         }
         _ => {
-            walk.cli(relay, &["resend", "--all", "--no-wait"], UNINTERRUPTED)?;
+            walk.run_command(relay, &["resend", "--all", "--no-wait"], LONG_TIMEOUT_MS)?;
             Ok("resend")
         }
     }
 }
 
 /// Writes events and then more WAL than the budget. Fails unless the relay's slots advance beyond all of it.
-fn release_slots(walk: &mut Walk, relay: usize) -> Result {
+fn force_parking_by_wal_pressure(walk: &mut Walk, relay: usize) -> Result {
     for _ in 0..6 {
         walk.write()?;
     }
-    let end = walk.sql.value(OTHER_WAL)?;
+    let end = walk.sql.value(WRITE_UNRELATED_WAL)?;
 
     let slots = walk.slots(relay).join("', '");
     let lagging_slots_sql = format!(
         "SELECT 1 FROM pg_replication_slots WHERE slot_name IN ('{slots}') AND confirmed_flush_lsn < '{end}'"
     );
-    wait_up_to(120, || Ok(walk.sql.rows(&lagging_slots_sql)?.is_empty()))?;
+    wait_up_to_seconds(120, || Ok(walk.sql.rows(&lagging_slots_sql)?.is_empty()))?;
     if !walk.sql.rows(&lagging_slots_sql)?.is_empty() {
         return Err(format!(
             "stuck: r{relay} retains WAL above its budget: {}",
-            walk.complaints(relay)
+            walk.reported_problems(relay)
         )
         .into());
     }
 
-    let parked = walk.parked()?.len();
+    let parked = walk.read_parked_events()?.len();
     walk.totals.add("WAL pressure", "events parked", parked);
     Ok(())
 }
 
-fn disturb(walk: &mut Walk, relay: usize) -> Result {
+fn reload_or_kill(walk: &mut Walk, relay: usize) -> Result {
     if walk.rng.random() {
         return deployment::reload(walk, relay).map(drop);
     }
     processes::kill(walk, relay)?;
     walk.end_all_faults()?;
-    walk.supervise(relay)
+    walk.start_missing_instances(relay)
 }
 
 /// Makes PostgreSQL invalidate the slots through `max_slot_wal_keep_size`. A relay recovers automatically if its
@@ -182,20 +183,22 @@ pub fn invalidate_slots(walk: &mut Walk, relay: usize) -> Result<bool> {
     for _ in 0..3 {
         walk.write()?;
     }
-    pause(100);
-    walk.sql.execute(&format!("{OTHER_WAL}; SELECT pg_switch_wal(); {OTHER_WAL}; CHECKPOINT"))?;
+    pause_ms(100);
+    walk.sql.execute(&format!(
+        "{WRITE_UNRELATED_WAL}; SELECT pg_switch_wal(); {WRITE_UNRELATED_WAL}; CHECKPOINT"
+    ))?;
     set_wal_limit(walk, "-1")?;
 
     for relay in walk.live_relays() {
         walk.record_slot_loss(relay);
     }
     walk.write()?;
-    pause(walk.rng.random_range(0..1500));
+    pause_ms(walk.rng.random_range(0..1500));
 
     // A relay records an automatic recovery as JSON in the column `polled`.
     let recovered =
         walk.sql.rows("SELECT 1 FROM pgoutbox.relay WHERE polled LIKE '%was_invalidated%'")?;
     walk.totals.add("WAL pressure", "relays that have recovered a slot", recovered.len());
-    disturb(walk, relay)?;
+    reload_or_kill(walk, relay)?;
     Ok(true)
 }

@@ -7,41 +7,41 @@
 use rand::Rng;
 use rustix::process::Signal;
 
-use super::trial::print_events_of_stopped_relay;
+use super::trial::run_trial_under_relay_name;
 use crate::Result;
 use crate::faults::{Fault, POSTGRES_LINK};
 use crate::incomplete::Disturbance;
 use crate::walk::Walk;
 
 /// Signals a random instance, and returns its index. Returns `None` if it is not running, or would be frozen twice.
-fn signal(walk: &mut Walk, relay: usize, signal: Signal) -> Option<usize> {
+fn signal_random_instance(walk: &mut Walk, relay: usize, signal: Signal) -> Option<usize> {
     let index = walk.pick(&Vec::from_iter(0..walk.relays[relay].instances.len()))?;
     let instance = &mut walk.relays[relay].instances[index];
     if instance.frozen && signal == Signal::STOP {
         return None;
     }
-    instance.process.send(signal).then_some(index)
+    instance.process.try_signal(signal).then_some(index)
 }
 
 /// Kills an instance, and sometimes delays its restart for a few steps.
 pub fn kill(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let Some(index) = signal(walk, relay, Signal::KILL) else { return Ok(false) };
+    let Some(index) = signal_random_instance(walk, relay, Signal::KILL) else { return Ok(false) };
     walk.relays[relay].instances.remove(index);
     if walk.rng.random_bool(0.3) {
-        print_events_of_stopped_relay(walk, relay)?;
-        walk.hold(Fault::Down { relay });
+        run_trial_under_relay_name(walk, relay)?;
+        walk.keep_fault_active(Fault::Down { relay });
     }
     Ok(true)
 }
 
 /// Suspends an instance for a few steps.
 pub fn freeze(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let Some(index) = signal(walk, relay, Signal::STOP) else { return Ok(false) };
+    let Some(index) = signal_random_instance(walk, relay, Signal::STOP) else { return Ok(false) };
     let instance = &mut walk.relays[relay].instances[index];
     instance.frozen = true;
     let process = instance.number;
-    walk.note(format!("process {process}"));
-    walk.hold(Fault::Frozen { relay, process });
+    walk.log_detail(format!("process {process}"));
+    walk.keep_fault_active(Fault::Frozen { relay, process });
     Ok(true)
 }
 
@@ -51,8 +51,8 @@ pub fn stop(walk: &mut Walk, relay: usize) -> Result<bool> {
         return Ok(false);
     }
     walk.stop(relay);
-    print_events_of_stopped_relay(walk, relay)?;
-    walk.hold(Fault::Down { relay });
+    run_trial_under_relay_name(walk, relay)?;
+    walk.keep_fault_active(Fault::Down { relay });
     Ok(true)
 }
 
@@ -62,7 +62,7 @@ fn pick_link(walk: &mut Walk, relay: usize) -> Option<usize> {
         return None;
     }
     let link = walk.pick(&[walk.relays[relay].sink, POSTGRES_LINK])?;
-    walk.note(format!(
+    walk.log_detail(format!(
         "link {link} ({})",
         if link == POSTGRES_LINK { "PostgreSQL" } else { "sink" }
     ));
@@ -72,10 +72,10 @@ fn pick_link(walk: &mut Walk, relay: usize) -> Option<usize> {
 /// Resets the open connections of a link.
 pub fn cut(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(link) = pick_link(walk, relay) else { return Ok(false) };
-    walk.link(link).reset();
+    walk.link_proxy(link).reset();
     if link != POSTGRES_LINK {
         // Failed requests can justify that a running resend leaves keys incomplete.
-        walk.note_disturbance(&Disturbance::SinkFailure);
+        walk.record_resend_disturbance(&Disturbance::SinkFailure);
     }
     Ok(true)
 }
@@ -83,15 +83,15 @@ pub fn cut(walk: &mut Walk, relay: usize) -> Result<bool> {
 /// Stops a link from forwarding data for a few steps.
 pub fn stall(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(link) = pick_link(walk, relay) else { return Ok(false) };
-    walk.hold(Fault::Stalled { link });
-    Ok(walk.link(link).freeze())
+    walk.keep_fault_active(Fault::Stalled { link });
+    Ok(walk.link_proxy(link).freeze())
 }
 
 pub fn terminate_backend(walk: &mut Walk, _: usize) -> Result<bool> {
     let rows =
         walk.sql.rows("SELECT pid FROM pg_stat_activity WHERE usename = 'relay' ORDER BY pid")?;
     let Some(row) = walk.pick(&Vec::from_iter(&rows)) else { return Ok(false) };
-    walk.alter(&format!("SELECT pg_terminate_backend({})", row[0]))
+    walk.execute_unless_locked(&format!("SELECT pg_terminate_backend({})", row[0]))
 }
 
 pub fn crash_postgres(walk: &mut Walk, _: usize) -> Result<bool> {

@@ -18,12 +18,12 @@ impl Walk<'_> {
             return Ok(false);
         }
         self.runs_old_binary = use_old;
-        self.note(if use_old { "old binary" } else { "new binary" });
+        self.log_detail(if use_old { "old binary" } else { "new binary" });
         for relay in self.live_relays() {
             // Importing old state may start a backfill.
-            self.expose(relay, None, Exposure::TableRead);
+            self.record_exposure(relay, None, Exposure::TableRead);
             if self.rng.random_bool(0.7) {
-                self.roll(relay)?;
+                self.rolling_restart(relay)?;
             } else {
                 self.restart(relay)?;
             }
@@ -36,7 +36,7 @@ pub fn upgrade(walk: &mut Walk, relay: usize) -> Result<bool> {
     let use_old = false;
     let upgraded = walk.deploy_binary(use_old)?;
     if upgraded && walk.rng.random() {
-        walk.try_command(relay, &["init"])?;
+        walk.run_interruptible_command(relay, &["init"])?;
     }
     Ok(upgraded)
 }
@@ -48,7 +48,7 @@ pub fn downgrade(walk: &mut Walk, _: usize) -> Result<bool> {
     if walk.options.old_binary.is_none() || walk.runs_old_binary || is_sharded {
         return Ok(false);
     }
-    walk.settle()?;
+    walk.run_settle_point()?;
     walk.write()?;
     let use_old = true;
     walk.deploy_binary(use_old)

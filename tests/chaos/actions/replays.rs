@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rand::Rng;
 
-use super::outage::wait_up_to;
+use super::outage::wait_up_to_seconds;
 use crate::Result;
 use crate::incomplete::Disturbance;
 use crate::ledger::{Exposure, Kind};
@@ -19,7 +19,7 @@ use crate::walk::Walk;
 use crate::writer::KEYS_PER_SOURCE;
 
 /// The window during a long backfill, and therefore the most events in one of its pages.
-const PAGE: usize = 8;
+const PAGE_EVENTS: usize = 8;
 
 /// Restarts a relay in the middle of a backfill whose events are also in the slot. The table needs a reliable order column.
 pub fn long_backfill(walk: &mut Walk, relay: usize) -> Result<bool> {
@@ -27,30 +27,31 @@ pub fn long_backfill(walk: &mut Walk, relay: usize) -> Result<bool> {
     if table.is_none() || walk.relays[relay].polls {
         return Ok(false);
     }
-    walk.settle()?;
-    walk.begin_step(&format!("r{relay} backfills {table:?}"));
+    walk.run_settle_point()?;
+    walk.log_step(&format!("r{relay} backfills {table:?}"));
     walk.stop(relay);
 
     // Any change to the publication, which has the slot's name, makes the relay backfill.
     let publication = walk.pick_slot(relay);
     for owner in ["relay", "postgres"] {
-        walk.alter(&format!("ALTER PUBLICATION {publication} OWNER TO {owner}"))?;
+        walk.execute_unless_locked(&format!("ALTER PUBLICATION {publication} OWNER TO {owner}"))?;
     }
-    walk.expose(relay, None, Exposure::TableRead);
-    walk.write_to(table, Kind::Plain, 15 * PAGE)?;
+    walk.record_exposure(relay, None, Exposure::TableRead);
+    walk.write_to(table, Kind::Plain, 15 * PAGE_EVENTS)?;
     walk.retired_keys += KEYS_PER_SOURCE;
 
     // Slow the backfill down, and stop it after about three of its fifteen pages.
     let sink = walk.relays[relay].sink;
-    walk.relays[relay].window = Some(PAGE);
-    walk.link(sink).slow_down(Duration::from_millis(30));
-    walk.supervise(relay)?;
-    wait_up_to(20, || {
+    walk.relays[relay].window = Some(PAGE_EVENTS);
+    walk.link_proxy(sink).slow_down(Duration::from_millis(30));
+    walk.start_missing_instances(relay)?;
+    wait_up_to_seconds(20, || {
         walk.read_available_deliveries()?;
-        Ok(walk.pending().iter().filter(|&&(owner, _)| owner == relay).count() < 12 * PAGE)
+        Ok(walk.pending_deliveries().iter().filter(|&&(owner, _)| owner == relay).count()
+            < 12 * PAGE_EVENTS)
     })?;
     walk.stop(relay);
-    walk.link(sink).resume();
+    walk.link_proxy(sink).resume();
     walk.relays[relay].window = None;
     Ok(true)
 }
@@ -68,14 +69,14 @@ pub fn dead_letter(walk: &mut Walk, relay: usize) -> Result<bool> {
     }
 
     // Deliver the earlier undeliverable events first, or they would become dead letters. Then deploy the new path.
-    walk.settle()?;
+    walk.run_settle_point()?;
     walk.destinations[sink].route["dead_letter"] = serde_json::json!({"path": "/dead"});
-    walk.settle()?;
+    walk.run_settle_point()?;
 
     // The next event to be written gets this number.
     let number = walk.events.len();
     let status = [404, 503][walk.rng.random_range(0..2)];
-    walk.begin_step(&format!("event {number} is rejected, and its dead letter gets {status}"));
+    walk.log_step(&format!("event {number} is rejected, and its dead letter gets {status}"));
     walk.destinations[sink].webhook_server().ok_or("no webhook")?.respond_with(move |request| {
         match &*request.destination {
             "/dead" => status,
@@ -84,35 +85,35 @@ pub fn dead_letter(walk: &mut Walk, relay: usize) -> Result<bool> {
         }
     });
     walk.write_to(table, Kind::Plain, 8)?;
-    walk.events[number].duties.entry(relay).or_default().is_dead_letter = true;
-    wait_up_to(60, || Ok(walk.parked()?.contains_key(&(relay, number))))?;
+    walk.events[number].obligations.entry(relay).or_default().is_dead_letter = true;
+    wait_up_to_seconds(60, || Ok(walk.read_parked_events()?.contains_key(&(relay, number))))?;
 
     if walk.rng.random() {
         walk.relays[relay].kill_instances();
     }
     walk.destinations[sink].webhook_server().ok_or("no webhook")?.respond_with(|_| 204);
     walk.await_delivery()?;
-    wait_up_to(60, || Ok(!walk.parked()?.contains_key(&(relay, number))))?;
+    wait_up_to_seconds(60, || Ok(!walk.read_parked_events()?.contains_key(&(relay, number))))?;
     walk.destinations[sink].route.as_object_mut().ok_or("no route")?.remove("dead_letter");
-    walk.settle()?;
+    walk.run_settle_point()?;
     Ok(true)
 }
 
 /// Starts a resend of all events. Its rate makes it last about 3 s, so that the next actions interrupt it.
 pub fn resend_all(walk: &mut Walk, relay: usize) -> Result<bool> {
     let rate = (walk.events.len() / 3).max(10).to_string();
-    walk.try_command(relay, &["resend", "--all", "--no-wait", "--rate", &rate])
+    walk.run_interruptible_command(relay, &["resend", "--all", "--no-wait", "--rate", &rate])
 }
 
 /// Cancels a resend once it has sent something, possibly after a kill or by force.
 pub fn cancel_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
     let count_resent = |walk: &Walk| {
-        let obligations = walk.events.iter().filter_map(|event| event.duties.get(&relay));
+        let obligations = walk.events.iter().filter_map(|event| event.obligations.get(&relay));
         obligations.map(|obligation| obligation.resends).sum::<usize>()
     };
     let resent_before = count_resent(walk);
     resend_all(walk, relay)?;
-    wait_up_to(3, || {
+    wait_up_to_seconds(3, || {
         walk.read_available_deliveries()?;
         Ok(count_resent(walk) > resent_before)
     })?;
@@ -122,11 +123,11 @@ pub fn cancel_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
 
     // Check the incomplete keys of an earlier resend now, because those of this one can replace them.
     walk.check_incomplete_lists()?;
-    walk.relays[relay].incomplete.note(Disturbance::Cancellation);
+    walk.relays[relay].incomplete.record_disturbance(Disturbance::Cancellation);
     let command = ["resend", "--cancel", "--no-wait", "--force"];
     // Half of the cancellations leave out `--force`.
     let argument_count = walk.rng.random_range(3..=4);
-    walk.try_command(relay, &command[..argument_count])
+    walk.run_interruptible_command(relay, &command[..argument_count])
 }
 
 /// Makes a webhook reject the resend of a key's newest event. The key must be listed as incomplete until it is repaired.
@@ -136,15 +137,15 @@ pub fn rejected_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
     if walk.destinations[sink].webhook_server().is_none() || table.is_none() {
         return Ok(false);
     }
-    walk.settle()?;
-    walk.write_to(table, Kind::Plain, 2 * PAGE)?;
+    walk.run_settle_point()?;
+    walk.write_to(table, Kind::Plain, 2 * PAGE_EVENTS)?;
     let newest = walk.events.last().ok_or("no event")?;
     let number = newest.number;
     let key = newest.key.clone();
     walk.retired_keys += KEYS_PER_SOURCE;
     walk.await_delivery()?;
 
-    walk.begin_step(&format!("event {number} is rejected in a resend"));
+    walk.log_step(&format!("event {number} is rejected in a resend"));
     walk.destinations[sink].webhook_server().ok_or("no webhook")?.respond_with(move |request| {
         let is_resent = request.headers.contains_key("pgoutbox-resent");
         if is_resent && request.headers["eventtype"] == format!("event-{number}") {
@@ -153,12 +154,12 @@ pub fn rejected_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
             204
         }
     });
-    walk.relays[relay].incomplete.note(Disturbance::Rejection(key.clone()));
+    walk.relays[relay].incomplete.record_disturbance(Disturbance::Rejection(key.clone()));
     let timeout_ms = 20_000;
-    walk.cli(relay, &["resend", "--key", &key], timeout_ms)?;
+    walk.run_command(relay, &["resend", "--key", &key], timeout_ms)?;
     walk.check_last_records()?;
 
     walk.destinations[sink].webhook_server().ok_or("no webhook")?.respond_with(|_| 204);
-    walk.cli(relay, &["resend", "--incomplete"], timeout_ms)?;
+    walk.run_command(relay, &["resend", "--incomplete"], timeout_ms)?;
     Ok(true)
 }

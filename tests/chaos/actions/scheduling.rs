@@ -15,12 +15,12 @@ use time::OffsetDateTime;
 use tokio::time::Instant;
 
 use crate::Result;
-use crate::common::blocking::pause;
+use crate::common::blocking::pause_ms;
 use crate::ledger::{Event, Kind, Outcome};
 use crate::walk::Walk;
 use crate::writer::Batch;
 
-pub const SCHEDULE: &str = "pgoutbox.scheduled_events";
+pub const SCHEDULE_TABLE: &str = "pgoutbox.scheduled_events";
 
 /// A failure report must name a relay, but any relay may have moved a scheduled row.
 const REPORTED_RELAY: usize = 0;
@@ -34,15 +34,18 @@ impl Walk<'_> {
     /// Drops the column `note` from the schedule table, because other actions change its type only in the outbox.
     /// A lock timeout is retried.
     pub fn prepare_schedule(&mut self) -> Result {
-        while self.has_schedule() && !self.alter(&format!("ALTER TABLE {SCHEDULE} DROP note"))? {}
+        while self.has_schedule()
+            && !self.execute_unless_locked(&format!("ALTER TABLE {SCHEDULE_TABLE} DROP note"))?
+        {
+        }
         Ok(())
     }
 
     /// Makes the events that have no due time yet due in 500 ms, for a settle point.
-    pub fn release_scheduled(&mut self) -> Result {
+    pub fn make_scheduled_events_due(&mut self) -> Result {
         for number in std::mem::take(&mut self.scheduled) {
             while self.events[number].due.is_none() {
-                self.set_due(number, 500)?;
+                self.set_due_in_ms(number, 500)?;
             }
         }
         Ok(())
@@ -52,14 +55,14 @@ impl Walk<'_> {
     /// violate the outbox's primary key and leave the row behind.
     pub fn await_empty_schedule(&mut self) -> Result {
         let began = Instant::now();
-        let sql = format!("SELECT event_type, error FROM {SCHEDULE}");
+        let sql = format!("SELECT event_type, error FROM {SCHEDULE_TABLE}");
         while self.has_schedule()
             && let [row, ..] = &*self.sql.rows(&sql)?
         {
             if began.elapsed() > self.options.timeout {
                 return Err(format!("stuck: a scheduled row remains: {row:?}").into());
             }
-            pause(100);
+            pause_ms(100);
         }
         Ok(())
     }
@@ -69,14 +72,15 @@ impl Walk<'_> {
         if !self.has_schedule() {
             return Ok(BTreeSet::new());
         }
-        let rows = self.sql.rows(&format!("SELECT event_type FROM {SCHEDULE}"))?;
-        Ok(rows.iter().filter_map(|row| Event::number_in(&row[0])).collect())
+        let rows = self.sql.rows(&format!("SELECT event_type FROM {SCHEDULE_TABLE}"))?;
+        Ok(rows.iter().filter_map(|row| Event::number_from_event_type(&row[0])).collect())
     }
 
     /// Tries to make an event due after a delay. From the first success, the relays must deliver it.
-    fn set_due(&mut self, number: usize, milliseconds: u64) -> Result {
+    fn set_due_in_ms(&mut self, number: usize, milliseconds: u64) -> Result {
         let due = OffsetDateTime::now_utc() + Duration::from_millis(milliseconds);
-        let update = format!("UPDATE {SCHEDULE} SET deliver_at = now() + '{milliseconds} ms'");
+        let update =
+            format!("UPDATE {SCHEDULE_TABLE} SET deliver_at = now() + '{milliseconds} ms'");
         if !self.change_scheduled(number, &update)? {
             return Ok(());
         }
@@ -101,11 +105,11 @@ impl Walk<'_> {
             rows => !rows?.is_empty(),
         };
 
-        let entry = format!("{statement}: {is_changed} {}", self.now());
+        let entry = format!("{statement}: {is_changed} {}", self.step_and_time());
         self.events[number].history.push(entry);
         if !is_changed && self.events[number].due.is_none_or(|due| OffsetDateTime::now_utc() < due)
         {
-            self.reject(
+            self.fail_if_any(
                 "early: a row left the schedule before its time",
                 &[(REPORTED_RELAY, number)],
             )?;
@@ -131,7 +135,7 @@ pub fn schedule(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.scheduled.extend(&batch.events);
     for &number in batch.events.iter().take(3) {
         let delay = walk.rng.random_range(0..3000);
-        walk.set_due(number, delay)?;
+        walk.set_due_in_ms(number, delay)?;
     }
     Ok(true)
 }
@@ -139,28 +143,28 @@ pub fn schedule(walk: &mut Walk, _: usize) -> Result<bool> {
 pub fn reschedule(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(number) = walk.pick(&walk.scheduled.clone()) else { return Ok(false) };
     let delay = walk.rng.random_range(0..3000);
-    walk.set_due(number, delay)?;
+    walk.set_due_in_ms(number, delay)?;
     Ok(true)
 }
 
 /// Makes an event due, and then tries to delete it before a relay moves it.
 pub fn cancel(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(number) = walk.pick(&walk.scheduled.clone()) else { return Ok(false) };
-    walk.set_due(number, 0)?;
-    pause(walk.rng.random_range(0..200));
-    let is_cancelled = walk.change_scheduled(number, &format!("DELETE FROM {SCHEDULE}"))?;
+    walk.set_due_in_ms(number, 0)?;
+    pause_ms(walk.rng.random_range(0..200));
+    let is_cancelled = walk.change_scheduled(number, &format!("DELETE FROM {SCHEDULE_TABLE}"))?;
     walk.totals.add("cancellations", if is_cancelled { "in time" } else { "too late" }, 1);
 
     if is_cancelled {
-        if walk.events[number].duties.values().any(|it| !it.deliveries.is_empty()) {
-            walk.reject(
+        if walk.events[number].obligations.values().any(|it| !it.delivered_to_sinks.is_empty()) {
+            walk.fail_if_any(
                 "phantom: a delivered event could be cancelled",
                 &[(REPORTED_RELAY, number)],
             )?;
         }
         walk.scheduled.retain(|it| *it != number);
         walk.events[number].outcome = Outcome::Uncommitted;
-        walk.events[number].duties.clear();
+        walk.events[number].obligations.clear();
     }
     Ok(true)
 }

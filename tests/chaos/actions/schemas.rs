@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::processes;
 use crate::Result;
-use crate::common::blocking::pause;
+use crate::common::blocking::pause_ms;
 use crate::common::mock_registry::MockRegistry;
 use crate::ledger::Kind;
 use crate::walk::Walk;
@@ -31,11 +31,11 @@ pub fn evolve(walk: &mut Walk, _: usize) -> Result<bool> {
     }
 
     if walk.schema_versions < MAX_VERSIONS {
-        walk.schema_versions = register_version(&walk.registry, walk.schema_versions + 1);
+        walk.schema_versions = register_version(&walk.schema_registry, walk.schema_versions + 1);
     }
     let newest = walk.schema_versions;
     let earlier = walk.rng.random_range(1..walk.schema_versions);
-    walk.note(format!("versions {newest} and {earlier}"));
+    walk.log_detail(format!("versions {newest} and {earlier}"));
     for kind in [Kind::Versioned(newest), Kind::Versioned(earlier), Kind::Plain] {
         walk.write_to(table, kind, 2)?;
     }
@@ -44,10 +44,10 @@ pub fn evolve(walk: &mut Walk, _: usize) -> Result<bool> {
 
 /// Runs [`evolve`] while the registry is down. The longer outage exceeds the time for which events wait for a schema.
 pub fn registry_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
-    walk.registry.set_down(true);
+    walk.schema_registry.set_down(true);
     let has_written = evolve(walk, relay)?;
     if has_written {
-        pause(if walk.rng.random() { 500 } else { 6000 });
+        pause_ms(if walk.rng.random() { 500 } else { 6000 });
         match walk.rng.random_range(0..3) {
             0 => _ = processes::kill(walk, relay)?,
             1 => _ = processes::freeze(walk, relay)?,
@@ -55,6 +55,6 @@ pub fn registry_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
         }
         walk.let_relays_work()?;
     }
-    walk.registry.set_down(false);
+    walk.schema_registry.set_down(false);
     Ok(has_written)
 }

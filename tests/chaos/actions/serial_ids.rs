@@ -7,17 +7,22 @@
 
 use crate::Result;
 use crate::ledger::{Exposure, Kind};
-use crate::table::{Ids, Layout, Table};
+use crate::table::{IdKind, Layout, Table};
 use crate::walk::Walk;
 
 /// Truncates a table, and writes three rows whose IDs start at 1 again.
 pub fn restart_identity(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let Some(table) = walk.pick_table(|it| it.shape.ids == Ids::Serial) else { return Ok(false) };
-    repeat_ids(walk, relay, table, |walk| {
-        if !walk.alter(&format!("TRUNCATE {} RESTART IDENTITY", walk.tables[table].name))? {
+    let Some(table) = walk.pick_table(|it| it.shape.ids == IdKind::Serial) else {
+        return Ok(false);
+    };
+    check_reused_ids(walk, relay, table, |walk| {
+        if !walk.execute_unless_locked(&format!(
+            "TRUNCATE {} RESTART IDENTITY",
+            walk.tables[table].name
+        ))? {
             return Ok(false);
         }
-        walk.tables[table].first_event = walk.events.len();
+        walk.tables[table].events_before_creation_or_truncation = walk.events.len();
         walk.write_to(Some(table), Kind::Plain, 3)
     })
 }
@@ -26,39 +31,43 @@ pub fn restart_identity(walk: &mut Walk, relay: usize) -> Result<bool> {
 pub fn replace_tenant(walk: &mut Walk, relay: usize) -> Result<bool> {
     // After a crash, the slot could repeat rows of a dropped child, which halts the relay.
     let suits = |table: &Table| {
-        table.is_tenant() && table.shape.ids == Ids::Serial && table.shape.layout == Layout::Plain
+        table.is_tenant()
+            && table.shape.ids == IdKind::Serial
+            && table.shape.layout == Layout::Plain
     };
     let Some(table) = walk.pick_table(suits) else { return Ok(false) };
-    repeat_ids(walk, relay, table, |walk| {
+    check_reused_ids(walk, relay, table, |walk| {
         let old = walk.tables[table].name.trim_end_matches(".outbox");
         let new = format!("tenant_{table}_{}", walk.step);
-        if !walk.alter(&format!("DROP SCHEMA {old} CASCADE; CREATE SCHEMA {new}"))? {
+        if !walk
+            .execute_unless_locked(&format!("DROP SCHEMA {old} CASCADE; CREATE SCHEMA {new}"))?
+        {
             return Ok(false);
         }
         let name = format!("{new}.outbox");
         walk.tables[table] = walk.build_table(table, name.clone(), walk.tables[table].shape)?;
-        walk.publish_sometime(table, &name, Exposure::Gap)
+        walk.publish_at_random_time(table, &name, Exposure::Gap)
     })
 }
 
 /// Delivers all events, stops the relay and lets `refill` write new rows. `pgoutbox trace` must then report those as
 /// not read, and not mistake them for the earlier events with their IDs.
-fn repeat_ids(
+fn check_reused_ids(
     walk: &mut Walk,
     relay: usize,
     table: usize,
     refill: impl FnOnce(&mut Walk) -> Result<bool>,
 ) -> Result<bool> {
-    walk.settle()?;
-    walk.begin_step(&format!("{} t{table}", walk.action));
+    walk.run_settle_point()?;
+    walk.log_step(&format!("{} t{table}", walk.action));
     walk.stop(relay);
 
     let is_refilled = refill(walk)?;
     if is_refilled {
-        for number in walk.present(table)?.into_iter().take(3) {
-            walk.check_unread(relay, number)?;
+        for number in walk.events_in_table(table)?.into_iter().take(3) {
+            walk.check_traced_as_unread(relay, number)?;
         }
     }
-    walk.supervise(relay)?;
+    walk.start_missing_instances(relay)?;
     Ok(is_refilled)
 }

@@ -6,7 +6,7 @@
 use rand::Rng;
 
 use crate::Result;
-use crate::common::blocking::pause;
+use crate::common::blocking::pause_ms;
 use crate::faults::Fault;
 use crate::ledger::Outcome;
 use crate::postgres::{Cluster, Server, Version};
@@ -23,14 +23,14 @@ impl Walk<'_> {
     /// Creates a slot as a failover manager would. Returns false on failure, because the relay may have created it first.
     fn create_slot(&mut self, slot: &str) -> bool {
         let sql = format!("SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')");
-        self.alter(&sql).unwrap_or(false)
+        self.execute_unless_locked(&sql).unwrap_or(false)
     }
 
     /// Replaces the server, which loses all slots, and recreates some of them. The relays keep running, but are cut off until then.
     fn replace_server(&mut self, replace: impl FnOnce(&mut Server) -> Result) -> Result<bool> {
         let previous_slots = self.sql.rows("SELECT slot_name FROM pg_replication_slots")?.concat();
-        self.proxy.freeze();
-        self.proxy.reset();
+        self.postgres_proxy.freeze();
+        self.postgres_proxy.reset();
         self.abort_transactions();
         replace(&mut self.server)?;
         self.reconnect()?;
@@ -50,26 +50,27 @@ impl Walk<'_> {
                 }
             }
         }
-        self.proxy.resume();
+        self.postgres_proxy.resume();
         Ok(true)
     }
 }
 
 /// Terminates the slot's walsender and drops the slot. Returns whether that succeeded.
-fn lose_slot(walk: &mut Walk, relay: usize, name: &str) -> Result<bool> {
+fn try_drop_slot(walk: &mut Walk, relay: usize, name: &str) -> Result<bool> {
     let from_slot = format!("FROM pg_replication_slots WHERE slot_name = '{name}'");
     if walk.sql.rows(&format!("SELECT 1 {from_slot}"))?.is_empty() {
         return Ok(false);
     }
 
     if walk.rng.random() {
-        walk.note("kill all instances");
+        walk.log_detail("kill all instances");
         walk.relays[relay].kill_instances();
     }
     walk.sql.execute(&format!("SELECT pg_terminate_backend(active_pid, 1000) {from_slot}"))?;
     // This fails if the relay has reconnected already.
-    let dropped =
-        walk.alter(&format!("SELECT pg_drop_replication_slot('{name}')")).unwrap_or(false);
+    let dropped = walk
+        .execute_unless_locked(&format!("SELECT pg_drop_replication_slot('{name}')"))
+        .unwrap_or(false);
     if dropped {
         walk.record_slot_loss(relay);
         walk.write()?;
@@ -79,7 +80,7 @@ fn lose_slot(walk: &mut Walk, relay: usize, name: &str) -> Result<bool> {
 
 pub fn drop_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
     let slot = walk.pick_slot(relay);
-    lose_slot(walk, relay, &slot)
+    try_drop_slot(walk, relay, &slot)
 }
 
 /// Replaces a slot with a new one of the same name, unless the creation would wait for an open transaction.
@@ -87,19 +88,19 @@ pub fn recreate_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
     let would_wait = walk
         .has_fault(|fault| matches!(fault, Fault::Transaction { .. } | Fault::TableLock { .. }));
     let slot = walk.pick_slot(relay);
-    Ok(!would_wait && lose_slot(walk, relay, &slot)? && walk.create_slot(&slot))
+    Ok(!would_wait && try_drop_slot(walk, relay, &slot)? && walk.create_slot(&slot))
 }
 
 /// Promotes a standby that lacks the last few commits.
 pub fn failover(walk: &mut Walk, _: usize) -> Result<bool> {
-    let standby = walk.server.standby()?;
+    let standby = walk.server.create_standby()?;
     // Stop changing the scheduled events that are due: the old primary may move a row that the standby has as pending.
     walk.scheduled.retain(|&number| walk.events[number].due.is_none());
 
     let replicated_events = walk.events.len();
     for _ in 0..walk.rng.random_range(0..8) {
         walk.write()?;
-        pause(80);
+        pause_ms(80);
     }
     for event in
         walk.events[replicated_events..].iter_mut().filter(|it| it.outcome == Outcome::Committed)
@@ -113,10 +114,10 @@ pub fn failover(walk: &mut Walk, _: usize) -> Result<bool> {
 pub fn restore(walk: &mut Walk, _: usize) -> Result<bool> {
     let version = walk.server.cluster.version;
     let target = if walk.rng.random_bool(0.4) {
-        walk.note("into a new cluster");
+        walk.log_detail("into a new cluster");
         Cluster::initdb(version)?
     } else {
-        walk.note("into a cluster with the template's system identifier");
+        walk.log_detail("into a cluster with the template's system identifier");
         walk.templates.copy(version)?
     };
     walk.replace_server(|server| server.restore_into(target))

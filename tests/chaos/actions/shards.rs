@@ -16,14 +16,14 @@ use crate::relay::{Instance, MAX_SHARDS};
 use crate::walk::Walk;
 
 /// For this many rounds of waiting, instances and the `reshard` command may still be killed.
-const UNSAFE_VISITS: u64 = 3;
+const ROUNDS_WITH_KILLS: u64 = 3;
 /// With this timeout, a command that is still running is killed immediately.
 const NO_WAIT_MS: u64 = 0;
 
 impl Walk<'_> {
     /// Returns whether relays may have shards. Neither logical messages nor the old binary support them.
     pub fn may_shard(&self) -> bool {
-        let is_enabled = self.options.enabled.iter().any(|action| action.group == "shards");
+        let is_enabled = self.options.enabled_actions.iter().any(|action| action.group == "shards");
         is_enabled && !self.scenario.messages && !self.runs_old_binary
     }
 
@@ -33,8 +33,8 @@ impl Walk<'_> {
 
     /// Adopts the shard count that a halted relay reports. A cancellation may come after the switch, and
     /// is then a second reshard, which needs the new set to run.
-    fn follow_switch(&mut self, relay: usize) {
-        let text = self.complaints(relay);
+    fn adopt_reported_shard_count(&mut self, relay: usize) {
+        let text = self.reported_problems(relay);
         let Some((_, rest)) = text.split_once("is relayed by ") else { return };
         let count = rest.split(' ').next();
         if let Some(Ok(count)) = count.map(str::parse) {
@@ -49,9 +49,9 @@ impl Walk<'_> {
         loop {
             round += 1;
             self.write()?;
-            let may_kill = round <= UNSAFE_VISITS;
+            let may_kill = round <= ROUNDS_WITH_KILLS;
             if may_kill && self.rng.random_bool(0.2) {
-                self.note("kill an instance");
+                self.log_detail("kill an instance");
                 kill(self, relay)?;
             }
 
@@ -59,7 +59,7 @@ impl Walk<'_> {
             let has_exited = command.process.wait_for_exit(wait_ms).is_some();
             let is_stuck = started.elapsed() > self.options.timeout;
             if has_exited || is_stuck || (may_kill && self.rng.random_bool(0.2)) {
-                let output = self.end_command(command, "reshard", NO_WAIT_MS)?;
+                let output = self.await_or_kill_command(command, "reshard", NO_WAIT_MS)?;
                 if output.code == Some(0) {
                     return Ok(());
                 } else if is_stuck {
@@ -68,20 +68,20 @@ impl Walk<'_> {
                 command = self.start_reshard(relay, to)?;
             }
 
-            self.check()?;
-            self.follow_switch(relay);
-            self.clear_obstacles()?;
-            self.attend(relay, round)?;
+            self.check_invariants()?;
+            self.adopt_reported_shard_count(relay);
+            self.end_faults_and_update_relays()?;
+            self.run_repair_round(relay, round)?;
         }
     }
 
     /// Starts the set of `to` shards, and stops the others after writing events while both run.
     fn replace_set(&mut self, relay: usize, to: u16) -> Result {
         self.relays[relay].shards = to;
-        self.supervise(relay)?;
+        self.start_missing_instances(relay)?;
         self.write()?;
         let instances = &mut self.relays[relay].instances;
-        instances.extract_if(.., |it| it.shard.of != to).for_each(Instance::terminate);
+        instances.extract_if(.., |it| it.shard.count != to).for_each(Instance::terminate);
         self.relays[relay].exit_message.clear();
 
         // The old set must have left no slot behind.
@@ -109,16 +109,16 @@ pub fn reshard(walk: &mut Walk, relay: usize) -> Result<bool> {
     }
 
     if walk.rng.random_bool(0.35) {
-        walk.note("start the new set early");
+        walk.log_detail("start the new set early");
         walk.totals.add("reshards", "new set started early", 1);
         walk.relays[relay].shards = to;
-        walk.supervise(relay)?;
+        walk.start_missing_instances(relay)?;
         walk.relays[relay].shards = from;
     }
 
     // Often interrupt the command, and then either repeat or cancel the reshard.
     if walk.rng.random_bool(0.6) {
-        walk.end_command(command, "reshard", NO_WAIT_MS)?;
+        walk.await_or_kill_command(command, "reshard", NO_WAIT_MS)?;
         walk.write()?;
         if walk.rng.random_bool(0.3) {
             clean(walk, relay)?;

@@ -7,14 +7,14 @@
 use rand::Rng;
 
 use crate::Result;
-use crate::common::blocking::pause;
+use crate::common::blocking::pause_ms;
 use crate::ledger::Kind;
 use crate::relay::SHORT_WAIT_MILLISECONDS;
 use crate::walk::Walk;
 
 /// Cancels the relays' statements that wait for a table lock, and closes their idle store connections. Both would
 /// happen anyway, after a timeout and after 5 s, but the walk need not wait for that.
-const TIME_OUT: &str = "\
+const FORCE_TIMEOUTS_SQL: &str = "\
 SELECT CASE WHEN wait_event_type = 'Lock' THEN pg_cancel_backend(pid) ELSE pg_terminate_backend(pid) END
 FROM pg_stat_activity
 WHERE usename = 'relay' AND (wait_event = 'relation' OR state = 'idle' AND application_name LIKE '% parking')";
@@ -22,9 +22,9 @@ WHERE usename = 'relay' AND (wait_event = 'relation' OR state = 'idle' AND appli
 /// Rejects the relays' new connections with the same SQLSTATE as at `max_connections`. Existing connections stay.
 pub fn fill_connections(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.with_state_fault(relay, |walk| {
-        walk.alter("ALTER ROLE relay CONNECTION LIMIT 0")?;
+        walk.execute_unless_locked("ALTER ROLE relay CONNECTION LIMIT 0")?;
         write_during_fault(walk)?;
-        walk.alter("ALTER ROLE relay CONNECTION LIMIT -1")
+        walk.execute_unless_locked("ALTER ROLE relay CONNECTION LIMIT -1")
     })
 }
 
@@ -37,7 +37,7 @@ pub fn rotate_password(walk: &mut Walk, relay: usize) -> Result<bool> {
     let password = format!("password{}", walk.step);
     let rotated = walk.with_state_fault(relay, |walk| {
         walk.write_password_file("expired")?;
-        walk.alter(&format!("ALTER ROLE relay PASSWORD '{password}'"))?;
+        walk.execute_unless_locked(&format!("ALTER ROLE relay PASSWORD '{password}'"))?;
         walk.server.authenticate_relay_by("scram-sha-256")?;
         write_during_fault(walk)?;
         walk.write_password_file(&password)?;
@@ -54,10 +54,10 @@ pub fn lock_state(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.with_state_fault(relay, |walk| {
         let session = walk.server.connect()?;
         let lock = format!("LOCK {tables} IN {mode} MODE");
-        if !session.attempt(&format!("BEGIN; {lock}"))? {
+        if !session.execute_unless_locked(&format!("BEGIN; {lock}"))? {
             return Ok(false);
         }
-        walk.note(lock);
+        walk.log_detail(lock);
         write_during_fault(walk)?;
         kill_sometimes(walk, relay, &tables);
         session.execute("COMMIT")?;
@@ -70,10 +70,14 @@ pub fn revoke_state(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(tables) = pick_state_tables(walk)? else { return Ok(false) };
     walk.with_state_fault(relay, |walk| {
         let writes = format!("INSERT, UPDATE, DELETE ON {tables}");
-        walk.alter(&format!("REVOKE pg_write_all_data FROM relay; REVOKE {writes} FROM relay"))?;
+        walk.execute_unless_locked(&format!(
+            "REVOKE pg_write_all_data FROM relay; REVOKE {writes} FROM relay"
+        ))?;
         write_during_fault(walk)?;
         kill_sometimes(walk, relay, &tables);
-        walk.alter(&format!("GRANT pg_write_all_data TO relay; GRANT {writes} TO relay"))
+        walk.execute_unless_locked(&format!(
+            "GRANT pg_write_all_data TO relay; GRANT {writes} TO relay"
+        ))
     })
 }
 
@@ -89,11 +93,11 @@ impl Walk<'_> {
         let Some(table) = self.pick_any_table() else { return Ok(false) };
         let action = self.action;
         let outlasts_retries = self.rng.random_bool(0.8);
-        self.settle()?;
-        let rows = self.present(table)?;
+        self.run_settle_point()?;
+        let rows = self.events_in_table(table)?;
         self.await_stored_progress()?;
 
-        self.begin_step(&format!("{action} r{relay} (outlasts the retries: {outlasts_retries})"));
+        self.log_step(&format!("{action} r{relay} (outlasts the retries: {outlasts_retries})"));
         self.stop(relay);
         let row_needing_receipt = match rows.last() {
             Some(&number) if self.needs_receipt(relay, number)? => Some(number),
@@ -101,15 +105,15 @@ impl Walk<'_> {
         };
         // With short waits, the relay exhausts its retries while the fault lasts.
         self.relays[relay].has_short_waits = outlasts_retries;
-        self.supervise(relay)?;
+        self.start_missing_instances(relay)?;
         self.await_delivery()?;
         let deliveries_before = self.delivery_counts(rows);
 
         let has_run = fault(self)?;
-        self.clear_obstacles()?;
+        self.end_faults_and_update_relays()?;
         self.await_delivery()?;
         self.check_audit(relay)?;
-        self.reject_mass_redelivery(action, &deliveries_before)?;
+        self.check_no_mass_redelivery(action, &deliveries_before)?;
 
         self.stop(relay);
         self.relays[relay].has_short_waits = false;
@@ -117,10 +121,10 @@ impl Walk<'_> {
             self.totals.add("receipts", "earlier rows checked after a state fault", 1);
             if !self.needs_receipt(relay, number)? {
                 let what = format!("unprotected: an earlier row needs no receipt after `{action}`");
-                self.reject(&what, &[(relay, number)])?;
+                self.fail_if_any(&what, &[(relay, number)])?;
             }
         }
-        self.supervise(relay)?;
+        self.start_missing_instances(relay)?;
         Ok(has_run)
     }
 }
@@ -129,7 +133,7 @@ impl Walk<'_> {
 /// so that no later event prompts the relay to record what it has failed to store.
 fn write_during_fault(walk: &mut Walk) -> Result {
     for round in 0..10 {
-        walk.sql.execute(TIME_OUT)?;
+        walk.sql.execute(FORCE_TIMEOUTS_SQL)?;
         if round < 6 {
             walk.write()?;
         }
@@ -137,7 +141,7 @@ fn write_during_fault(walk: &mut Walk) -> Result {
             // An event without a route makes the relay write to the parked table too.
             walk.write_to(Some(0), Kind::Unrouted(walk.generation), 1)?;
         }
-        pause(SHORT_WAIT_MILLISECONDS / 4);
+        pause_ms(SHORT_WAIT_MILLISECONDS / 4);
     }
     Ok(())
 }
@@ -146,7 +150,7 @@ fn write_during_fault(walk: &mut Walk) -> Result {
 /// knows which receipts it has discarded.
 fn kill_sometimes(walk: &mut Walk, relay: usize, unwritable: &str) {
     if walk.rng.random_bool(0.3) && !unwritable.contains("pgoutbox.relay") {
-        walk.note("kill all instances");
+        walk.log_detail("kill all instances");
         walk.relays[relay].kill_instances();
     }
 }

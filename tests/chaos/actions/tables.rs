@@ -25,7 +25,8 @@ impl Walk<'_> {
 
     /// Returns the index of a random table that `suits`, and that no fault has made unavailable.
     pub fn pick_table(&mut self, suits: impl Fn(&Table) -> bool) -> Option<usize> {
-        let tables = self.tables.iter().filter(|it| suits(it) && !self.is_unavailable(it.index));
+        let tables =
+            self.tables.iter().filter(|it| suits(it) && !self.is_table_unavailable(it.index));
         self.pick(&Vec::from_iter(tables.map(|table| table.index)))
     }
 
@@ -45,7 +46,7 @@ impl Walk<'_> {
 
     /// Creates a table in the database, without adding it to the walk.
     pub fn build_table(&mut self, index: usize, name: String, shape: Shape) -> Result<Table> {
-        self.note(format!("t{index} is {name} {shape:?}"));
+        self.log_detail(format!("t{index} is {name} {shape:?}"));
         let has_cached_sequence = shape.seq && self.scenario.database.sequence_cache;
         let first_event = self.events.len();
         let mut table = Table {
@@ -54,7 +55,7 @@ impl Walk<'_> {
             shape,
             children: 0,
             has_cached_sequence,
-            first_event,
+            events_before_creation_or_truncation: first_event,
             events_before_rename: 0,
         };
 
@@ -98,7 +99,7 @@ impl Walk<'_> {
                 continue;
             }
             let seq = if shape.seq { "" } else { ", ADD seq bigserial" };
-            if !self.alter(&format!(
+            if !self.execute_unless_locked(&format!(
                 "ALTER TABLE {name} ADD IF NOT EXISTS xid xid8{seq}; \
                  ALTER TABLE {name} ALTER xid SET DEFAULT pg_current_xact_id()"
             ))? {
@@ -113,7 +114,12 @@ impl Walk<'_> {
 
     /// Publishes `name`, which is the new tenant `table` or a new child of it, before its first rows, after them, or
     /// not at all. `gap` is the exposure of a relay whose publication misses rows.
-    pub fn publish_sometime(&mut self, table: usize, name: &str, gap: Exposure) -> Result<bool> {
+    pub fn publish_at_random_time(
+        &mut self,
+        table: usize,
+        name: &str,
+        gap: Exposure,
+    ) -> Result<bool> {
         let is_late = self.rng.random();
         let mut relays_with_table_list = Vec::new();
         for relay in self.live_relays() {
@@ -126,7 +132,7 @@ impl Walk<'_> {
                 relays_with_table_list.push(relay);
             }
             let exposure = if is_late && has_table_list { gap } else { Exposure::TableRead };
-            self.expose(relay, Some(table), exposure);
+            self.record_exposure(relay, Some(table), exposure);
         }
 
         if is_late {
@@ -139,21 +145,21 @@ impl Walk<'_> {
                 let is_early = !is_late && !self.relays[relay].polls;
                 let timeout_ms = 3000;
                 let is_published =
-                    is_early && self.cli(relay, &["init"], timeout_ms)?.code == Some(0);
+                    is_early && self.run_command(relay, &["init"], timeout_ms)?.code == Some(0);
                 if !is_published {
-                    self.expose(relay, Some(table), gap);
+                    self.record_exposure(relay, Some(table), gap);
                 }
                 continue;
             }
 
             let repair = format!("ALTER PUBLICATION r{relay} ADD TABLE {name}");
-            if !is_late && self.alter(&repair).unwrap_or(false) {
+            if !is_late && self.execute_unless_locked(&repair).unwrap_or(false) {
                 continue;
             }
-            self.expose(relay, Some(table), gap);
+            self.record_exposure(relay, Some(table), gap);
             // Usually publish the table a few steps later. Otherwise the relay must report the fix.
             if self.rng.random_bool(0.7) {
-                self.hold(Fault::Publication { repair });
+                self.keep_fault_active(Fault::Publication { repair });
             }
         }
         self.write_to(Some(table), Kind::Plain, 2)?;
@@ -177,11 +183,11 @@ pub fn add_table(walk: &mut Walk, _: usize) -> Result<bool> {
 
     for relay in walk.live_relays() {
         let sends_existing = walk.rng.random();
-        walk.register(relay, &[table], sends_existing)?;
-        walk.expose(relay, Some(table), Exposure::TableRead);
+        walk.init_new_tables(relay, &[table], sends_existing)?;
+        walk.record_exposure(relay, Some(table), Exposure::TableRead);
     }
     walk.write_to(Some(table), Kind::Plain, 3)?;
-    walk.deploy_all()
+    walk.deploy_config_to_all()
 }
 
 pub fn add_tenant(walk: &mut Walk, _: usize) -> Result<bool> {
@@ -192,16 +198,17 @@ pub fn add_tenant(walk: &mut Walk, _: usize) -> Result<bool> {
 
     let is_tenant = true;
     let table = walk.create_table(is_tenant, walk.tables[existing].shape)?;
-    walk.publish_sometime(table, &walk.tables[table].name.clone(), Exposure::Gap)
+    walk.publish_at_random_time(table, &walk.tables[table].name.clone(), Exposure::Gap)
 }
 
 pub fn lock_table(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
     let session = walk.server.connect()?;
-    let locked = session.attempt(&format!("BEGIN; LOCK {}", walk.tables[table].name))?;
+    let locked =
+        session.execute_unless_locked(&format!("BEGIN; LOCK {}", walk.tables[table].name))?;
     if locked {
-        walk.note(format!("t{table}"));
-        walk.hold(Fault::TableLock { session, table });
+        walk.log_detail(format!("t{table}"));
+        walk.keep_fault_active(Fault::TableLock { session, table });
     }
     Ok(locked)
 }
@@ -221,7 +228,7 @@ pub fn rename_table(walk: &mut Walk, _: usize) -> Result<bool> {
             format!("public.outbox_{suffix}"),
         ),
     };
-    if !walk.alter(&sql)? {
+    if !walk.execute_unless_locked(&sql)? {
         return Ok(false);
     }
 
@@ -229,22 +236,23 @@ pub fn rename_table(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.tables[table].events_before_rename = walk.events.len();
     let is_tenant = walk.tables[table].is_tenant();
     for relay in walk.live_relays() {
-        walk.expose(
+        walk.record_exposure(
             relay,
             Some(table),
             if is_tenant { Exposure::TableRead } else { Exposure::Gap },
         );
     }
-    if is_tenant { Ok(true) } else { walk.deploy_all() }
+    if is_tenant { Ok(true) } else { walk.deploy_config_to_all() }
 }
 
 /// Makes a table unreadable for a few steps, during which the application does not write to it.
 pub fn rename_column(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
     let name = &walk.tables[table].name;
-    let renamed = walk.alter(&format!("ALTER TABLE {name} RENAME payload TO migrating"))?;
+    let renamed =
+        walk.execute_unless_locked(&format!("ALTER TABLE {name} RENAME payload TO migrating"))?;
     if renamed {
-        walk.hold(Fault::RenamedColumn { table });
+        walk.keep_fault_active(Fault::RenamedColumn { table });
     }
     Ok(renamed)
 }
@@ -260,14 +268,14 @@ pub fn alter_table(walk: &mut Walk, _: usize) -> Result<bool> {
         4 => format!("VACUUM FULL {name}"),
         _ => format!("VACUUM FREEZE {name}"),
     };
-    walk.alter(&sql)
+    walk.execute_unless_locked(&sql)
 }
 
 /// Recreates the column `xid`, which leaves it NULL in the existing rows. Later rows must not overtake undelivered ones.
 pub fn replace_xid(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_table(|it| it.shape.xid) else { return Ok(false) };
     let name = &walk.tables[table].name;
-    let replaced = walk.alter(&format!(
+    let replaced = walk.execute_unless_locked(&format!(
         "ALTER TABLE {name} DROP xid; ALTER TABLE {name} ADD xid xid8; \
          ALTER TABLE {name} ALTER xid SET DEFAULT pg_current_xact_id()"
     ))?;
@@ -276,9 +284,9 @@ pub fn replace_xid(walk: &mut Walk, _: usize) -> Result<bool> {
 }
 
 /// Adds a partition or an inheritance child to a table with this layout, and returns that table's index on success.
-fn extend(walk: &mut Walk, layout: Layout) -> Result<Option<usize>> {
+fn create_child_table(walk: &mut Walk, layout: Layout) -> Result<Option<usize>> {
     let Some(table) = walk.pick_table(|it| it.shape.layout == layout) else { return Ok(None) };
-    let created = walk.alter(&walk.tables[table].next_child_sql())?;
+    let created = walk.execute_unless_locked(&walk.tables[table].next_child_sql())?;
     if !created {
         return Ok(None);
     }
@@ -287,13 +295,13 @@ fn extend(walk: &mut Walk, layout: Layout) -> Result<Option<usize>> {
 }
 
 pub fn add_partition(walk: &mut Walk, _: usize) -> Result<bool> {
-    Ok(extend(walk, Layout::Partitioned)?.is_some())
+    Ok(create_child_table(walk, Layout::Partitioned)?.is_some())
 }
 
 pub fn add_child(walk: &mut Walk, _: usize) -> Result<bool> {
-    let Some(table) = extend(walk, Layout::Inherited)? else { return Ok(false) };
-    let child = walk.tables[table].child(walk.tables[table].children);
-    walk.publish_sometime(table, &child, Exposure::ChildGap)
+    let Some(table) = create_child_table(walk, Layout::Inherited)? else { return Ok(false) };
+    let child = walk.tables[table].child_name(walk.tables[table].children);
+    walk.publish_at_random_time(table, &child, Exposure::ChildGap)
 }
 
 /// Changes a publication, writes events, and undoes the change either immediately or a few steps later.
@@ -324,15 +332,15 @@ pub fn change_publication(walk: &mut Walk, relay: usize) -> Result<bool> {
     let repair = alter_publication(repair);
 
     // The publication may not exist, or may lack the table already.
-    if !walk.alter(&change).unwrap_or(false) {
+    if !walk.execute_unless_locked(&change).unwrap_or(false) {
         return Ok(false);
     }
-    walk.expose(relay, affected_table, exposure);
+    walk.record_exposure(relay, affected_table, exposure);
     walk.write_to(Some(table), Kind::Plain, 2)?;
 
     // An immediate repair falls between two of the relay's checks.
-    if walk.rng.random() || !walk.alter(&repair).unwrap_or(false) {
-        walk.hold(Fault::Publication { repair });
+    if walk.rng.random() || !walk.execute_unless_locked(&repair).unwrap_or(false) {
+        walk.keep_fault_active(Fault::Publication { repair });
     }
     walk.write_to(Some(table), Kind::Plain, 2)?;
     Ok(true)

@@ -14,7 +14,7 @@ use crate::walk::Walk;
 const TRIAL_MILLISECONDS: u64 = 1200;
 
 /// Lets a trial print the relay's events for a moment. The walk's later checks report any event that the relay then misses.
-pub fn print_events_of_stopped_relay(walk: &mut Walk, relay: usize) -> Result {
+pub fn run_trial_under_relay_name(walk: &mut Walk, relay: usize) -> Result {
     let name = format!("r{relay}");
     // Under a name that has no state, the trial would create a relay of its own.
     let state_query = format!("SELECT 1 FROM pgoutbox.relay WHERE slot = '{name}/state'");
@@ -35,7 +35,7 @@ pub fn print_events_of_stopped_relay(walk: &mut Walk, relay: usize) -> Result {
     let output = NamedTempFile::new()?;
     let mut trial = Process::start(command, output.path());
     trial.wait_for_exit(TRIAL_MILLISECONDS);
-    trial.send(Signal::TERM);
+    trial.try_signal(Signal::TERM);
     let stop_timeout_ms = 2000;
     trial.wait_for_exit(stop_timeout_ms);
 
@@ -45,7 +45,7 @@ pub fn print_events_of_stopped_relay(walk: &mut Walk, relay: usize) -> Result {
     }
     // The trial's startup summary has a line with this label.
     let result = if text.contains("reading  ") { "read" } else { "did not read" };
-    walk.note(format!("a trial {result}"));
+    walk.log_detail(format!("a trial {result}"));
     walk.totals.add("commands", format!("trial {result}"), 1);
     Ok(())
 }

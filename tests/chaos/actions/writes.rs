@@ -6,27 +6,27 @@
 use rand::Rng;
 
 use crate::Result;
-use crate::common::blocking::pause;
+use crate::common::blocking::pause_ms;
 use crate::faults::Fault;
 use crate::ledger::Kind;
 use crate::walk::Walk;
 use crate::writer::Batch;
 
 /// Runs a batch in a transaction that stays open for a few steps, and then usually commits. Returns whether it ran.
-pub fn leave_open(walk: &mut Walk, Batch { sql, events }: Batch) -> Result<bool> {
+pub fn leave_transaction_open(walk: &mut Walk, Batch { sql, events }: Batch) -> Result<bool> {
     let session = walk.server.connect()?;
-    if sql.is_empty() || !session.attempt(&format!("BEGIN; {sql}"))? {
+    if sql.is_empty() || !session.execute_unless_locked(&format!("BEGIN; {sql}"))? {
         return Ok(false);
     }
-    walk.note(format!("events {events:?}"));
+    walk.log_detail(format!("events {events:?}"));
     let commits = walk.rng.random_bool(0.85);
-    walk.hold(Fault::Transaction { session, events, commits });
+    walk.keep_fault_active(Fault::Transaction { session, events, commits });
     Ok(true)
 }
 
 pub fn open_transaction(walk: &mut Walk, _: usize) -> Result<bool> {
     let batch = walk.random_batch();
-    leave_open(walk, batch)
+    leave_transaction_open(walk, batch)
 }
 
 /// Leaves a transaction open that has one rolled-back and one released subtransaction.
@@ -34,12 +34,12 @@ pub fn savepoint(walk: &mut Walk, _: usize) -> Result<bool> {
     let undone = walk.random_batch().sql;
     let Batch { sql, events } = walk.random_batch();
     let sql = format!("SAVEPOINT a; {undone} ROLLBACK TO a; SAVEPOINT b; {sql} RELEASE b");
-    Ok(!events.is_empty() && leave_open(walk, Batch { sql, events })?)
+    Ok(!events.is_empty() && leave_transaction_open(walk, Batch { sql, events })?)
 }
 
 pub fn rollback(walk: &mut Walk, _: usize) -> Result<bool> {
     let sql = walk.random_batch().sql;
-    let written = !sql.is_empty() && walk.sql.attempt(&format!("BEGIN; {sql}"))?;
+    let written = !sql.is_empty() && walk.sql.execute_unless_locked(&format!("BEGIN; {sql}"))?;
     walk.sql.execute("ROLLBACK")?;
     Ok(written)
 }
@@ -51,7 +51,7 @@ pub fn read_and_write(walk: &mut Walk, _: usize) -> Result<bool> {
     if !walk.run_as_application(&read)? {
         return Ok(false);
     }
-    pause(300);
+    pause_ms(300);
     let mut batch = Batch::default();
     walk.append(&mut batch, Some(table), Kind::Plain);
     let committed = walk.run_as_application(&format!("{} COMMIT", batch.sql))?;
@@ -64,7 +64,7 @@ pub fn read_and_write(walk: &mut Walk, _: usize) -> Result<bool> {
 /// Returns a table's name, and an SQL condition that selects one or two of its eight newest rows.
 fn pick_rows(walk: &mut Walk) -> Option<(String, String)> {
     let table = walk.pick_any_table()?;
-    let recent = Vec::from_iter(walk.present(table).ok()?.into_iter().rev().take(8));
+    let recent = Vec::from_iter(walk.events_in_table(table).ok()?.into_iter().rev().take(8));
     let first = walk.pick(&recent)?;
     let second = walk.pick(&recent)?;
     // An event's type ends with its number.
@@ -74,12 +74,12 @@ fn pick_rows(walk: &mut Walk) -> Option<(String, String)> {
 /// Updates a column that is not part of the event, which gives the rows new versions.
 pub fn update(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some((name, condition)) = pick_rows(walk) else { return Ok(false) };
-    walk.alter(&format!("UPDATE {name} SET note = {} WHERE {condition}", walk.step))
+    walk.execute_unless_locked(&format!("UPDATE {name} SET note = {} WHERE {condition}", walk.step))
 }
 
 pub fn lock_rows(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some((name, condition)) = pick_rows(walk) else { return Ok(false) };
     let sql = format!("SELECT FROM {name} WHERE {condition} FOR UPDATE");
-    walk.note(&sql);
-    leave_open(walk, Batch { sql, events: Vec::new() })
+    walk.log_detail(&sql);
+    leave_transaction_open(walk, Batch { sql, events: Vec::new() })
 }

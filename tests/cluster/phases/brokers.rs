@@ -11,26 +11,28 @@ use super::Brokers;
 use crate::Result;
 use crate::deployment::Deployment;
 use crate::relay::Relay;
-use crate::report::{ensure, expect, expect_now, expect_throughout, note, until};
-use crate::server::log_of;
+use crate::report::{
+    ensure, expect_now, expect_throughout, expect_within, print_progress, wait_until,
+};
+use crate::server::log_path;
 
 /// The outage lasts longer than a relay retries before it parks the events of an unavailable destination.
-const OUTAGE: Duration = Duration::from_secs(35);
+const MIN_OUTAGE_DURATION: Duration = Duration::from_secs(35);
 
 /// Delivery must continue while one node is down.
 pub fn lose_one(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Result {
     brokers.kill(1);
     deployment.expect_delivery("with one node down", 60);
-    deployment.conclude()?;
+    deployment.check_health_and_deliveries()?;
     brokers.restart(1)?;
-    deployment.conclude()
+    deployment.check_health_and_deliveries()
 }
 
 /// Without a quorum, the relay must report `blocked`, raise an alert and park nothing. It must resume afterwards.
 pub fn lose_two(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Result {
-    let active = until("a streaming relay", 30, || deployment.active())?;
+    let active = wait_until("a streaming relay", 30, || deployment.active_relay_index())?;
     let relay = &deployment.relays[active];
-    let log_start = fs::read(log_of(&relay.name))?.len();
+    let log_start = fs::read(log_path(&relay.name))?.len();
 
     brokers.kill(2);
     let killed = Instant::now();
@@ -38,25 +40,25 @@ pub fn lose_two(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> 
         let parked = deployment.cluster.sql("SELECT count(*) FROM pgoutbox.parked")?;
         ensure(parked == "0", format!("{parked} events are parked"))
     };
-    if expect("the state `blocked`", 45, || relay.is_in(&["blocked"])).is_some() {
-        note(&format!("blocked after {} s", killed.elapsed().as_secs()));
+    if expect_within("the state `blocked`", 45, || relay.ensure_state_in(&["blocked"])).is_some() {
+        print_progress(&format!("blocked after {} s", killed.elapsed().as_secs()));
     }
-    expect("a critical alert", 30, || {
-        let alerts = relay.alerts("severity", "critical")?;
+    expect_within("a critical alert", 30, || {
+        let alerts = relay.alerts_with("severity", "critical")?;
         ensure(!alerts.is_empty(), "none is firing")?;
-        note(&format!("{} after {} s", alerts.join(", "), killed.elapsed().as_secs()));
+        print_progress(&format!("{} after {} s", alerts.join(", "), killed.elapsed().as_secs()));
         Ok(())
     });
-    expect_throughout("a blocked relay that parks nothing", killed + OUTAGE, || {
+    expect_throughout("a blocked relay that parks nothing", killed + MIN_OUTAGE_DURATION, || {
         nothing_is_parked()?;
-        relay.is_in(&["blocked"])
+        relay.ensure_state_in(&["blocked"])
     });
     expect_now("no advice to skip events", never_suggests_skipping(relay, log_start));
     expect_now("no parked event", nothing_is_parked());
 
     brokers.restart(2)?;
     deployment.expect_delivery("after the nodes' return", 90);
-    deployment.conclude()
+    deployment.check_health_and_deliveries()
 }
 
 /// Fails if an endpoint, a command or the log from the byte offset `log_start` on suggests `parked skip`.
@@ -70,7 +72,7 @@ fn never_suggests_skipping(relay: &Relay, log_start: usize) -> Result {
         let output = relay.command(&[command]).output()?;
         texts.push((command, [output.stdout, output.stderr].concat()));
     }
-    texts.push(("the log", fs::read(log_of(&relay.name))?.split_off(log_start)));
+    texts.push(("the log", fs::read(log_path(&relay.name))?.split_off(log_start)));
 
     texts.retain(|(_, text)| String::from_utf8_lossy(text).contains("parked skip"));
     let sources: Vec<_> = texts.iter().map(|(source, _)| source).collect();

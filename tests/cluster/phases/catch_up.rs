@@ -11,11 +11,13 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::Brokers;
-use super::failover::{STANDBY_SLOTS, expect_slot_copy, wait_for_promotion, watch_standby};
+use super::failover::{
+    STANDBY_SLOTS_SETTING, expect_synchronized_slot, wait_for_promotion, watch_standby,
+};
 use crate::Result;
 use crate::deployment::Deployment;
-use crate::load::{next_number, start_burst};
-use crate::report::{ensure, expect, expect_now, note, until};
+use crate::load::{next_event_number, start_burst};
+use crate::report::{ensure, expect_now, expect_within, print_progress, wait_until};
 
 /// The size of the backlog, including the tenth that the writer rolls back.
 const BACKLOG_EVENTS: u64 = 6000;
@@ -40,8 +42,8 @@ impl Backlog {
     fn write(deployment: &Deployment<'_>) -> Result<Self> {
         let numbers = start_burst(BACKLOG_EVENTS);
         // The last transaction of the burst has ended once the writer has begun another.
-        until("the end of the burst", 120, || {
-            ensure(next_number() > numbers.end, "the writer has not finished")
+        wait_until("the end of the burst", 120, || {
+            ensure(next_event_number() > numbers.end, "the writer has not finished")
         })?;
         let committed_events = count_rows(deployment, &numbers, "true")?;
         Ok(Self { numbers, committed_events })
@@ -65,7 +67,7 @@ impl Backlog {
         let middle = MIN_EVENTS_LEFT..=total.saturating_sub(MIN_EVENTS_DELIVERED);
         let undelivered = total.saturating_sub(delivered);
         ensure(middle.contains(&undelivered) && middle.contains(&parked), progress.as_str())?;
-        note(&progress);
+        print_progress(&progress);
         Ok(())
     }
 }
@@ -89,19 +91,20 @@ pub fn run(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Resul
     // on the standby itself, so that delivery does not wait for the old primary after the promotion.
     let old_primary = deployment.cluster.primary;
     let standby_slot = deployment.cluster.standby().server.name.clone();
-    deployment.cluster.members[old_primary].configure(Some((STANDBY_SLOTS, &standby_slot)))?;
+    deployment.cluster.members[old_primary]
+        .set_extra_setting(Some((STANDBY_SLOTS_SETTING, &standby_slot)))?;
 
     brokers.kill(2);
     let backlog = park_backlog(deployment)?;
     brokers.restart(2)?;
     // A consumer can stall in a broker outage, and would then miss the middle of the catch-up.
     let destination = &mut deployment.destination;
-    if let Some(reread) = &destination.reread {
+    if let Some(reread) = &destination.new_consumer {
         let (deliveries, consumer) = reread()?;
         destination.deliveries = deliveries;
         destination.consumer = consumer;
     }
-    expect("the middle of the catch-up", 120, || backlog.is_partly_delivered(deployment));
+    expect_within("the middle of the catch-up", 120, || backlog.is_partly_delivered(deployment));
 
     let (_, promotion) = watch_standby(deployment);
     deployment.cluster.members[old_primary].signal(Signal::KILL);
@@ -109,17 +112,17 @@ pub fn run(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Resul
     expect_now("an unfinished catch-up at the promotion", backlog.is_partly_delivered(deployment));
 
     // The old primary returns as a standby, without the additional setting.
-    deployment.cluster.members[old_primary].write_file(None)?;
+    deployment.cluster.members[old_primary].write_config(None)?;
     deployment.cluster.members[old_primary].start()?;
-    expect("the end of the catch-up", 300, || {
+    expect_within("the end of the catch-up", 300, || {
         let parked = deployment.cluster.sql("SELECT count(*) FROM pgoutbox.parked")?;
         ensure(parked == "0", format!("{parked} events are parked"))
     });
     deployment.expect_delivery("after the catch-up", 120);
     deployment.cluster.wait_for_standby()?;
-    expect_slot_copy(deployment)?;
-    expect("every alert to resolve", 120, || has_no_alerts(deployment));
-    deployment.conclude()
+    expect_synchronized_slot(deployment)?;
+    expect_within("every alert to resolve", 120, || has_no_alerts(deployment));
+    deployment.check_health_and_deliveries()
 }
 
 /// Writes a backlog and more WAL than the budget, and waits until the whole backlog is parked.
@@ -132,13 +135,16 @@ fn park_backlog(deployment: &Deployment<'_>) -> Result<Backlog> {
     // After the failover, `pg_rewind` needs the old primary's WAL since the last checkpoint.
     deployment.cluster.sql("CHECKPOINT")?;
 
-    expect("the whole backlog to be parked", 180, || {
+    expect_within("the whole backlog to be parked", 180, || {
         let parked = backlog.parked_events(deployment)?;
         let total = backlog.committed_events;
         ensure(parked == total, format!("{parked} of {total} events are parked"))
     });
-    expect("an alert about the parked events", 30, || {
-        let is_firing = deployment.relays.iter().any(|relay| relay.fires("PgoutboxParked").is_ok());
+    expect_within("an alert about the parked events", 30, || {
+        let is_firing = deployment
+            .relays
+            .iter()
+            .any(|relay| relay.ensure_alert_firing("PgoutboxParked").is_ok());
         ensure(is_firing, "none is firing")
     });
     Ok(backlog)
@@ -148,7 +154,7 @@ fn park_backlog(deployment: &Deployment<'_>) -> Result<Backlog> {
 fn has_no_alerts(deployment: &Deployment<'_>) -> Result {
     for relay in &deployment.relays {
         for severity in ["critical", "warning"] {
-            let alerts = relay.alerts("severity", severity)?;
+            let alerts = relay.alerts_with("severity", severity)?;
             ensure(alerts.is_empty(), format!("{} has {alerts:?}", relay.name))?;
         }
     }

@@ -8,56 +8,60 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::time::Instant;
 
-use crate::deployment::{Deployment, NOT_SYNCHRONIZED};
+use crate::deployment::{Deployment, SLOT_NOT_SYNCHRONIZED_ALERT};
 use crate::fix::Fix;
 use crate::load::{Promoted, Promotion};
-use crate::report::{ensure, expect, expect_throughout, fail, note, until};
+use crate::report::{
+    ensure, expect_throughout, expect_within, print_progress, record_failure, wait_until,
+};
 use crate::{Result, sql};
 
-pub const STANDBY_SLOTS: &str = "synchronized_standby_slots";
+pub const STANDBY_SLOTS_SETTING: &str = "synchronized_standby_slots";
 
 /// The target for the time from a promotion to the first delivery.
-const GOAL: f64 = 5.0;
-const GOAL_AFTER_FREEZE: f64 = 30.0;
+const RESUME_GOAL_SECONDS: f64 = 5.0;
+const RESUME_GOAL_AFTER_FREEZE_SECONDS: f64 = 30.0;
 
 /// Switches over to the standby and back. In between, the relay must warn while the standby lacks the slot.
 pub fn switchover(deployment: &mut Deployment<'_>) -> Result {
     // Keeps the old primary without a copy of the slot for as long as it takes to see the warnings.
     let old_primary = deployment.cluster.primary;
-    deployment.cluster.members[old_primary].configure(Some(("sync_replication_slots", "off")))?;
-    switch(deployment)?;
-    expect("an alert about the unsynchronized slot", 20, || {
-        deployment.relays[deployment.active()?].fires(NOT_SYNCHRONIZED)
+    deployment.cluster.members[old_primary]
+        .set_extra_setting(Some(("sync_replication_slots", "off")))?;
+    switch_over(deployment)?;
+    expect_within("an alert about the unsynchronized slot", 20, || {
+        deployment.relays[deployment.active_relay_index()?]
+            .ensure_alert_firing(SLOT_NOT_SYNCHRONIZED_ALERT)
     });
-    expect("a warning about the unsynchronized slot", 5, || {
+    expect_within("a warning about the unsynchronized slot", 5, || {
         ensure(warns_about_slot(deployment)?, "`check` has none")
     });
 
-    deployment.cluster.members[old_primary].configure(None)?;
-    expect_slot_copy(deployment)?;
-    expect("no warning about the synchronized slot", 5, || {
+    deployment.cluster.members[old_primary].set_extra_setting(None)?;
+    expect_synchronized_slot(deployment)?;
+    expect_within("no warning about the synchronized slot", 5, || {
         ensure(!warns_about_slot(deployment)?, "`check` has one")
     });
-    deployment.conclude()?;
+    deployment.check_health_and_deliveries()?;
 
-    switch(deployment)?;
-    expect_slot_copy(deployment)?;
-    deployment.conclude()
+    switch_over(deployment)?;
+    expect_synchronized_slot(deployment)?;
+    deployment.check_health_and_deliveries()
 }
 
 /// Kills the primary. The relays must report the outage, and resume on the promoted standby.
 pub fn kill(deployment: &mut Deployment<'_>) -> Result {
     let (old_primary, promotion) = watch_standby(deployment);
     deployment.cluster.members[old_primary].signal(Signal::KILL);
-    expect("unready relays and an alert without a primary", 15, || {
+    expect_within("unready relays and an alert without a primary", 15, || {
         deployment.relays.iter().try_for_each(|relay| {
-            relay.is_in(&["starting"])?;
-            relay.fires("PgoutboxNoRelayActive")
+            relay.ensure_state_in(&["starting"])?;
+            relay.ensure_alert_firing("PgoutboxNoRelayActive")
         })
     });
 
     let promoted = wait_for_promotion(deployment, &promotion)?;
-    measure(deployment, promoted, GOAL);
+    report_resume_time(deployment, promoted, RESUME_GOAL_SECONDS);
     deployment.expect_health();
     deployment.cluster.members[old_primary].start()?;
     conclude_failover(deployment)
@@ -68,10 +72,12 @@ pub fn freeze(deployment: &mut Deployment<'_>) -> Result {
     let (old_primary, promotion) = watch_standby(deployment);
     deployment.cluster.members[old_primary].signal(Signal::STOP);
     let promoted = wait_for_promotion(deployment, &promotion)?;
-    measure(deployment, promoted, GOAL_AFTER_FREEZE);
+    report_resume_time(deployment, promoted, RESUME_GOAL_AFTER_FREEZE_SECONDS);
 
     // A standby relay that hangs on the frozen server still reports `standby`. Only a takeover proves that it works.
-    if let Some(active) = expect("a streaming and a standby relay", 60, || deployment.active()) {
+    if let Some(active) =
+        expect_within("a streaming and a standby relay", 60, || deployment.active_relay_index())
+    {
         deployment.relays[active].kill();
         deployment.expect_delivery("by the standby relay while the old primary is frozen", 45);
         deployment.relays[active].start()?;
@@ -86,70 +92,77 @@ pub fn freeze(deployment: &mut Deployment<'_>) -> Result {
 pub fn standby_slots(deployment: &mut Deployment<'_>) -> Result {
     // The members are named n1 and n2, and each lists the other.
     for (member, peer) in deployment.cluster.members.iter_mut().zip(["n2", "n1"]) {
-        member.configure(Some((STANDBY_SLOTS, peer)))?;
+        member.set_extra_setting(Some((STANDBY_SLOTS_SETTING, peer)))?;
     }
     deployment.expect_delivery("while both members run", 30);
 
     let (old_primary, promotion) = watch_standby(deployment);
     deployment.cluster.members[old_primary].stop()?;
     let promoted = wait_for_promotion(deployment, &promotion)?;
-    expect("a critical alert while delivery waits", 30, || {
-        let alerts = deployment.relays.iter().map(|relay| relay.alerts("severity", "critical"));
+    expect_within("a critical alert while delivery waits", 30, || {
+        let alerts =
+            deployment.relays.iter().map(|relay| relay.alerts_with("severity", "critical"));
         ensure(!alerts.collect::<Result<Vec<_>>>()?.concat().is_empty(), "none is firing")
     });
     let end = Instant::now() + Duration::from_secs(3);
     expect_throughout("delivery to wait for the stopped member", end, || {
-        let delivery = deployment.destination.deliveries.first_from(promoted.first_event);
+        let delivery = deployment.destination.deliveries.first_arrival_from(promoted.first_event);
         ensure(delivery.is_err(), "an event arrived")
     });
 
-    let fix = Fix::find(&deployment.relays[0], STANDBY_SLOTS);
-    match fix.and_then(|fix| fix.apply_to_own_file(deployment.cluster, STANDBY_SLOTS)) {
+    let fix = Fix::find(&deployment.relays[0], STANDBY_SLOTS_SETTING);
+    match fix.and_then(|fix| fix.apply_to_primary_config(deployment.cluster, STANDBY_SLOTS_SETTING))
+    {
         Ok(()) => deployment.expect_delivery("after the printed fix", 45),
-        Err(error) => fail(&error.to_string()),
+        Err(error) => record_failure(&error.to_string()),
     }
 
     for member in &mut deployment.cluster.members {
-        member.configure(None)?;
+        member.set_extra_setting(None)?;
     }
     deployment.cluster.members[old_primary].start()?;
     deployment.cluster.wait_for_standby()?;
-    expect_slot_copy(deployment)?;
-    deployment.conclude()
+    expect_synchronized_slot(deployment)?;
+    deployment.check_health_and_deliveries()
 }
 
-fn switch(deployment: &mut Deployment<'_>) -> Result {
+fn switch_over(deployment: &mut Deployment<'_>) -> Result {
     let (_, promotion) = watch_standby(deployment);
     let candidate = &deployment.cluster.standby().server.name;
     deployment
         .cluster
         .shell(&format!("patronictl switchover shop --candidate {candidate} --force"))?;
     let promoted = wait_for_promotion(deployment, &promotion)?;
-    measure(deployment, promoted, GOAL);
+    report_resume_time(deployment, promoted, RESUME_GOAL_SECONDS);
     deployment.cluster.wait_for_standby()
 }
 
 /// Starts watching for the standby's promotion. Returns the index of the current primary, and the pending promotion.
 pub fn watch_standby(deployment: &Deployment<'_>) -> (usize, Promotion) {
-    (deployment.cluster.primary, deployment.load.follow(deployment.cluster.standby().port))
+    (
+        deployment.cluster.primary,
+        deployment.load.follow_promotion(deployment.cluster.standby().port),
+    )
 }
 
 pub fn wait_for_promotion(
     deployment: &mut Deployment<'_>,
     promotion: &Promotion,
 ) -> Result<Promoted> {
-    let promoted = until("a promotion", 90, || promotion.result())?;
+    let promoted = wait_until("a promotion", 90, || promotion.result())?;
     deployment.cluster.primary = 1 - deployment.cluster.primary;
     Ok(promoted)
 }
 
 /// Prints the time to the first delivery of an event from the new primary. Missing the goal is not a failure.
-fn measure(deployment: &Deployment<'_>, promoted: Promoted, goal: f64) {
-    let first = || deployment.destination.deliveries.first_from(promoted.first_event);
-    if let Some(delivered) = expect("a delivery after the promotion", 120, first) {
+fn report_resume_time(deployment: &Deployment<'_>, promoted: Promoted, goal: f64) {
+    let first = || deployment.destination.deliveries.first_arrival_from(promoted.first_event);
+    if let Some(delivered) = expect_within("a delivery after the promotion", 120, first) {
         let seconds = (delivered - promoted.at).as_secs_f64();
         let verdict = if seconds <= goal { "met" } else { "MISSED" };
-        note(&format!("promotion to first delivery: {seconds:.1} s (goal {goal} s {verdict})"));
+        print_progress(&format!(
+            "promotion to first delivery: {seconds:.1} s (goal {goal} s {verdict})"
+        ));
     }
 }
 
@@ -157,21 +170,25 @@ fn measure(deployment: &Deployment<'_>, promoted: Promoted, goal: f64) {
 /// tolerates delivered events whose rows the database has lost.
 fn conclude_failover(deployment: &mut Deployment<'_>) -> Result {
     deployment.cluster.wait_for_standby()?;
-    expect_slot_copy(deployment)?;
+    expect_synchronized_slot(deployment)?;
     deployment.expect_health();
-    deployment.compare().map(drop)
+    deployment.compare_deliveries().map(drop)
 }
 
 /// Expects the slot to be synchronized to the old primary, which is now the standby. For that, the relay must drop the
 /// stale slot there. If it does not, the test records a failure and drops it, so that later scenarios can run.
-pub fn expect_slot_copy(deployment: &Deployment<'_>) -> Result {
+pub fn expect_synchronized_slot(deployment: &Deployment<'_>) -> Result {
     let cluster = &*deployment.cluster;
-    if expect("a synchronized slot on the old primary", 45, || cluster.has_slot_copy()).is_none() {
+    if expect_within("a synchronized slot on the old primary", 45, || {
+        cluster.ensure_slot_synchronized()
+    })
+    .is_none()
+    {
         let drop_stale = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
                           WHERE slot_name = 'orders' AND NOT synced";
         sql::value(cluster.standby().port, drop_stale)?;
     }
-    until("a synchronized slot", 90, || cluster.has_slot_copy())
+    wait_until("a synchronized slot", 90, || cluster.ensure_slot_synchronized())
 }
 
 /// Returns whether `pgoutbox check` reports a problem with the synchronization of the relay's slot, `orders`.

@@ -9,24 +9,24 @@ use regex::{Captures, Regex};
 use serde_json::json;
 use tokio_postgres::{Client, Error};
 
-use crate::release::deploy::read;
+use crate::release::deploy::read_repo_file;
 use crate::support::{
     Cluster, Database, PrivatePostgres, Relay, Server, Settings, Sql, run_to_end, wait_until,
 };
 
 quick!(a_service_gets_its_inbox_from_an_administrator);
-on_postgres!(the_page_says_when_an_event_can_be_read_where_it_was_written);
-on_each_postgres!(the_sql_of_the_page_handles_each_message_once);
+on_postgres!(the_documented_queries_report_when_a_row_is_visible);
+on_each_postgres!(the_documented_consumers_handle_each_message_once);
 
 /// The languages in which the manual shows a consumer, named as in its code blocks.
 const LANGUAGES: [&str; 6] = ["python", "java", "go", "csharp", "js", "rust"];
 
 /// Runs `pgoutbox init --inbox` with `arguments`, asserts that it succeeds, and returns its output.
 pub(crate) fn create_inbox(arguments: &[&str]) -> String {
-    run_to_end(&mut init(arguments))
+    run_to_end(&mut init_inbox_command(arguments))
 }
 
-fn init(arguments: &[&str]) -> Command {
+fn init_inbox_command(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
     command.args(["init", "--inbox"]).args(arguments);
     command
@@ -37,7 +37,8 @@ async fn a_service_gets_its_inbox_from_an_administrator(server: Server) {
     let database = Database::create(server, "inbox").await;
     let service_url = database.relay_url();
     let admin_url = database.admin_url();
-    let Output { status, stderr, .. } = init(&["--url", &service_url]).output().unwrap();
+    let Output { status, stderr, .. } =
+        init_inbox_command(&["--url", &service_url]).output().unwrap();
     let error = String::from_utf8(stderr).unwrap();
     let role = database.name();
     let fix = format!("`pgoutbox init --inbox --url ADMIN --role {role}`");
@@ -60,7 +61,7 @@ async fn a_service_gets_its_inbox_from_an_administrator(server: Server) {
 }
 
 /// Each example receives its message twice, and must add 7 cents to the account only once.
-async fn the_sql_of_the_page_handles_each_message_once(server: Server) {
+async fn the_documented_consumers_handle_each_message_once(server: Server) {
     let database = Database::create(server, "page").await;
     create_inbox(&["--url", &database.admin_url()]);
     let sql = database.sql();
@@ -71,14 +72,14 @@ async fn the_sql_of_the_page_handles_each_message_once(server: Server) {
     .await;
 
     // This runs the two SQL statements of each language's example, with the language as the message ID.
-    let page = read("docs/inbox.md");
+    let page = read_repo_file("docs/inbox.md");
     for (n, language) in LANGUAGES.into_iter().enumerate() {
-        let code = blocks(&page, language).concat();
-        let [claim, work] = &*statements(&code) else { panic!("{language}: {code}") };
+        let code = fenced_code_blocks(&page, language).concat();
+        let [claim, work] = &*sql_statements(&code) else { panic!("{language}: {code}") };
         for _ in 0..2 {
             sql.run("BEGIN").await;
-            if sql.value(&filled(claim, &[language])).await.unwrap() == "t" {
-                sql.run(&filled(work, &["7", "a"])).await;
+            if sql.value(&bind_parameters(claim, &[language])).await.unwrap() == "t" {
+                sql.run(&bind_parameters(work, &["7", "a"])).await;
             }
             sql.run("COMMIT").await;
         }
@@ -87,7 +88,7 @@ async fn the_sql_of_the_page_handles_each_message_once(server: Server) {
     }
 
     // The Rust example also runs as compiled code, which makes one more message.
-    let [code] = blocks(&page, "rust")[..] else { panic!("one block of Rust") };
+    let [code] = fenced_code_blocks(&page, "rust")[..] else { panic!("one block of Rust") };
     assert!(include_str!("inbox.rs").contains(code), "the page has other code than this file");
     let mut client = database.connect().await;
     for _ in 0..2 {
@@ -97,7 +98,7 @@ async fn the_sql_of_the_page_handles_each_message_once(server: Server) {
     assert_eq!(balance, (7 * (LANGUAGES.len() + 1)).to_string());
 
     // The manual's SQL blocks must run too, and the inbox has counted one duplicate per message.
-    let sql_blocks = blocks(&page, "sql");
+    let sql_blocks = fenced_code_blocks(&page, "sql");
     assert!(sql_blocks.len() >= 4, "{sql_blocks:?}");
     for block in sql_blocks {
         sql.run(block).await;
@@ -122,19 +123,19 @@ async fn handle(
     transaction.commit().await
 }
 
-fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
+fn fenced_code_blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
     let begin = format!("```{language}\n");
     page.split(&begin).skip(1).map(|rest| rest.split("```").next().unwrap()).collect()
 }
 
 /// Returns the `SELECT` and `UPDATE` statements among the string literals in `code`.
-fn statements(code: &str) -> Vec<String> {
+fn sql_statements(code: &str) -> Vec<String> {
     let text = Regex::new(r#""((?:SELECT|UPDATE) [^"]*)""#).unwrap();
     text.captures_iter(code).map(|found| found[1].to_owned()).collect()
 }
 
 /// Replaces the placeholders in `statement` (`%s`, `?` or `$1`) with the quoted `values`, in order.
-fn filled(statement: &str, values: &[&str]) -> String {
+fn bind_parameters(statement: &str, values: &[&str]) -> String {
     let parameter = Regex::new(r"%s|\?|\$\d").unwrap();
     assert_eq!(parameter.find_iter(statement).count(), values.len(), "{statement}");
     let mut values = values.iter();
@@ -145,7 +146,7 @@ fn filled(statement: &str, values: &[&str]) -> String {
 
 /// A consumer can receive an event before its row is visible: on the primary while the commit waits for a synchronous
 /// standby, and on a standby that lags. The manual has a query for each case that says whether the row is visible yet.
-async fn the_page_says_when_an_event_can_be_read_where_it_was_written(server: Server) {
+async fn the_documented_queries_report_when_a_row_is_visible(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "early").await;
     let headers = json!({"lsn": "${@lsn}", "xid": "${xid}"});
@@ -160,7 +161,7 @@ async fn the_page_says_when_an_event_can_be_read_where_it_was_written(server: Se
     let standby_sql = standby.cluster().connect(database.name()).await;
 
     // On the primary, a commit waits for a synchronous standby that does not exist.
-    sql.set("synchronous_standby_names", "nobody").await;
+    sql.alter_system("synchronous_standby_names", "nobody").await;
     // The setting takes a moment to apply, so the writer inserts until one of its commits blocks.
     let writer = database.cluster().connect(database.name()).await;
     let writing = tokio::spawn(async move {
@@ -172,12 +173,12 @@ async fn the_page_says_when_an_event_can_be_read_where_it_was_written(server: Se
     wait_until("a commit to wait", async || (sql.value(waits).await? == "1").then_some(())).await;
     let visible = sql.value("SELECT count(*) FROM outbox").await.unwrap().parse::<usize>().unwrap();
     let event = relay.wait_printed(visible + 1).await.pop().unwrap();
-    assert_eq!(asked(sql, "the primary", &event).await, ["f", "0"]);
+    assert_eq!(visibility_and_row_count(sql, "the primary", &event).await, ["f", "0"]);
 
     writing.abort();
-    sql.set("synchronous_standby_names", "").await;
+    sql.alter_system("synchronous_standby_names", "").await;
     wait_until("the rule to hold", async || {
-        let [is_visible, rows] = asked(sql, "the primary", &event).await;
+        let [is_visible, rows] = visibility_and_row_count(sql, "the primary", &event).await;
         (is_visible == "t").then(|| assert_eq!(rows, "1"))
     })
     .await;
@@ -192,11 +193,11 @@ async fn the_page_says_when_an_event_can_be_read_where_it_was_written(server: Se
     let printed = relay.printed().len();
     sql.run(INSERT).await;
     let event = relay.wait_printed(printed + 1).await.pop().unwrap();
-    assert_eq!(asked(&standby_sql, "a standby", &event).await, ["f", "0"]);
+    assert_eq!(visibility_and_row_count(&standby_sql, "a standby", &event).await, ["f", "0"]);
 
     standby_sql.run("SELECT pg_wal_replay_resume()").await;
     wait_until("the rule to hold", async || {
-        let [is_visible, rows] = asked(&standby_sql, "a standby", &event).await;
+        let [is_visible, rows] = visibility_and_row_count(&standby_sql, "a standby", &event).await;
         (is_visible == "t").then(|| assert_eq!(rows, "1"))
     })
     .await;
@@ -207,8 +208,12 @@ const INSERT: &str = "INSERT INTO outbox (aggregate_type, aggregate_id, event_ty
 
 /// Runs the manual's visibility query for `event`, which is in the table row that is labeled `server_kind`.
 /// Returns its result (`t` or `f`), and the number of visible outbox rows with the event's ID.
-async fn asked(sql: &Sql, server_kind: &str, event: &serde_json::Value) -> [String; 2] {
-    let page = read("docs/inbox.md");
+async fn visibility_and_row_count(
+    sql: &Sql,
+    server_kind: &str,
+    event: &serde_json::Value,
+) -> [String; 2] {
+    let page = read_repo_file("docs/inbox.md");
     let row = page.lines().find(|line| line.starts_with(&format!("| {server_kind} |"))).unwrap();
     let mut visibility_query = row.split('`').nth(1).unwrap().to_owned();
     for name in ["lsn", "xid"] {

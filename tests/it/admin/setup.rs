@@ -24,7 +24,7 @@ mod recovery;
 mod tls;
 
 /// Configures a relay with a stdout sink, so that `check` reports only on the database.
-fn settings(database: &Database) -> Settings {
+fn stdout_settings(database: &Database) -> Settings {
     Settings::new(database, &Topics::new(&kafka_brokers(), "setup"))
         .with("sinks", json!({"out": {"stdout": {}}}))
         .with("routes", json!([{"sink": "out"}]))
@@ -32,14 +32,14 @@ fn settings(database: &Database) -> Settings {
 
 /// The result of a command that has exited.
 #[derive(Debug)]
-struct Ended {
+struct CommandOutput {
     success: bool,
     stdout: String,
     stderr: String,
 }
 
 /// Runs the `pgoutbox` command `name` to completion, whether or not it succeeds.
-async fn command(settings: &Settings, name: &'static str, arguments: &[&str]) -> Ended {
+async fn run_command(settings: &Settings, name: &'static str, arguments: &[&str]) -> CommandOutput {
     let settings = settings.clone();
     let arguments: Vec<String> = arguments.iter().map(|it| (*it).to_owned()).collect();
     let run = move || {
@@ -48,7 +48,7 @@ async fn command(settings: &Settings, name: &'static str, arguments: &[&str]) ->
     };
     let Output { status, stdout, stderr } = spawn_blocking(run).await.unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
-    Ended { success: status.success(), stdout: text(stdout), stderr: text(stderr) }
+    CommandOutput { success: status.success(), stdout: text(stdout), stderr: text(stderr) }
 }
 
 /// Runs `pgoutbox init` as the administrator, asserts that it succeeds, and returns its standard output.
@@ -56,27 +56,27 @@ pub(crate) async fn init(database: &Database, settings: &Settings, arguments: &[
     let url = database.admin_url();
     let mut all_arguments = vec!["--url", &url];
     all_arguments.extend(arguments);
-    let output = command(settings, "init", &all_arguments).await;
+    let output = run_command(settings, "init", &all_arguments).await;
     assert!(output.success, "{output:?}");
     output.stdout
 }
 
 /// The findings of `check --json`. Each has the severity `ok`, `warning` or `error`.
 #[derive(Debug)]
-pub(crate) struct Checked(Vec<Value>);
+pub(crate) struct CheckReport(Vec<Value>);
 
 /// Runs `pgoutbox check`, and asserts that it fails if and only if it reports an error.
-pub(crate) async fn check(settings: &Settings) -> Checked {
-    let output = command(settings, "check", &["--json"]).await;
+pub(crate) async fn check(settings: &Settings) -> CheckReport {
+    let output = run_command(settings, "check", &["--json"]).await;
     let findings: Vec<Value> = serde_json::from_str(&output.stdout).expect(&output.stderr);
-    let report = Checked(findings);
-    assert_eq!(output.success, report.of("error").is_empty(), "{report:?}");
+    let report = CheckReport(findings);
+    assert_eq!(output.success, report.findings("error").is_empty(), "{report:?}");
     report
 }
 
-impl Checked {
+impl CheckReport {
     /// Returns each finding of this severity as one line, which consists of its subject and its message.
-    pub(crate) fn of(&self, severity: &str) -> Vec<String> {
+    pub(crate) fn findings(&self, severity: &str) -> Vec<String> {
         let has_severity = |finding: &&Value| finding["severity"] == severity;
         let text = |finding: &Value| {
             format!(
@@ -90,7 +90,7 @@ impl Checked {
 
     /// Asserts that exactly one finding of this severity contains all of `words`, and returns its fix, which may be empty.
     #[track_caller]
-    pub(crate) fn fix(&self, severity: &str, words: &[&str]) -> String {
+    pub(crate) fn expect_finding_and_get_fix(&self, severity: &str, words: &[&str]) -> String {
         let matches = |finding: &&Value| {
             let text = finding.to_string();
             finding["severity"] == severity && words.iter().all(|word| text.contains(word))
@@ -103,12 +103,12 @@ impl Checked {
 }
 
 /// Returns the parts of `fix` between backticks: the commands and statements that an operator would copy.
-fn typed(fix: &str) -> Vec<&str> {
+fn code_spans(fix: &str) -> Vec<&str> {
     fix.split('`').skip(1).step_by(2).collect()
 }
 
 /// Counts the slots with the relay's slot name, which is the database's name. The result is `0` or `1` as text.
-async fn slots(database: &Database) -> Option<String> {
+async fn relay_slot_count(database: &Database) -> Option<String> {
     let name = database.name();
     let query = format!("SELECT count(*) FROM pg_replication_slots WHERE slot_name = '{name}'");
     database.sql().value(&query).await

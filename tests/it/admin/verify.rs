@@ -8,7 +8,7 @@ mod filtered;
 mod migration;
 mod history;
 mod earlier_routes;
-mod losses;
+mod missing_events;
 mod skipped_rows;
 
 use serde_json::Value;
@@ -26,14 +26,14 @@ pub(crate) fn verify(settings: &Settings, arguments: &[&str]) -> (bool, Value) {
 }
 
 /// Runs `pgoutbox verify` without `--json`, and returns its standard output followed by its standard error.
-fn said(settings: &Settings, arguments: &[&str]) -> String {
+fn verify_as_text(settings: &Settings, arguments: &[&str]) -> String {
     let output = tokio::task::block_in_place(|| Relay::command(settings, "verify", arguments));
     [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap()).concat()
 }
 
 /// Returns the name and value of each nonzero count in `report`. The deviations come first (`copies` are duplicates),
 /// and then the reasons why events are legitimately absent from Kafka, such as `parked`.
-fn counts(report: &Value) -> Vec<(&str, u64)> {
+fn nonzero_counts(report: &Value) -> Vec<(&str, u64)> {
     let deviations = ["missing", "out_of_order", "stale", "copies", "unknown"];
     let deviations = deviations.map(|kind| (kind, report[kind]["count"].as_u64().unwrap()));
     let absences = report["absent"].as_object().unwrap().iter();
@@ -43,7 +43,7 @@ fn counts(report: &Value) -> Vec<(&str, u64)> {
 
 /// Edits the stored progress so that every existing row counts as processed, even while other tests have transactions open
 /// on the server. The relay must be stopped, or it would overwrite that progress.
-pub(crate) async fn count_as_published(database: &Database) {
+pub(crate) async fn record_all_rows_as_processed(database: &Database) {
     // The state row keeps its progress as JSON in the column `polled`. `own` is this statement's transaction ID, so the
     // snapshot `own:own:` sees every earlier transaction.
     let update = "

@@ -6,26 +6,30 @@
 
 use serde_json::{Value, json};
 
-use super::scene::{Scene, command, fails, has_words, succeeds};
+use super::fixture::{
+    Fixture, assert_contains_all, assert_fails_with, exit_code_and_output, run_successfully,
+};
 use crate::support::{OutboxRow, Relay};
 
 /// Returns the number of buckets with stray rows, from the relay's `/status`.
-fn unread(status: &Value) -> &Value {
+fn unread_bucket_count(status: &Value) -> &Value {
     &status["monitor"]["unread"]["buckets"]
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stray_rows_are_reported_and_delivered_on_request() {
-    let mut fixture = Scene::without_group().await;
+    let mut fixture = Fixture::without_group().await;
     let old = fixture.keyspace.insert(OutboxRow::aged(1, 0, 5 * 3600)).await;
     fixture.keyspace.insert(OutboxRow::aged(5, 1, 10)).await;
-    fixture.settings = fixture.with("sweeps", "1s").with_short_waits();
-    succeeds(&fixture.settings, "init");
+    fixture.settings = fixture.settings_with_source_option("sweeps", "1s").with_short_waits();
+    run_successfully(&fixture.settings, "init");
     let mut relay = Relay::streaming(&fixture.settings).await;
-    relay.wait_status("a clean audit", |it| unread(it) == 0).await;
+    relay.wait_status("a clean audit", |it| unread_bucket_count(it) == 0).await;
     // Retention offers to delete the five-hour-old row only once its last sweep has run.
     crate::support::wait_until("the last sweep", async || {
-        succeeds(&fixture.settings, "clean --keep 1h --dry-run").contains("1 row of").then_some(())
+        run_successfully(&fixture.settings, "clean --keep 1h --dry-run")
+            .contains("1 row of")
+            .then_some(())
     })
     .await;
 
@@ -41,39 +45,45 @@ async fn stray_rows_are_reported_and_delivered_on_request() {
         fixture.keyspace.insert(OutboxRow { bucket: old.bucket, ..OutboxRow::new(6, 4) }).await;
     let status = relay
         .wait_status("the alert", |status| {
-            unread(status) == 4 && status["alerts"].to_string().contains("PgoutboxUnreadBuckets")
+            unread_bucket_count(status) == 4
+                && status["alerts"].to_string().contains("PgoutboxUnreadBuckets")
         })
         .await;
     assert_eq!(status["state"], "streaming");
     assert_eq!(relay.metric("pgoutbox_unread_buckets", &[]).await, Some(4.0));
-    let (_, status_text) = command(&fixture.settings, "status");
-    has_words(&status_text, &["4 buckets", "--resend"]);
-    fails(&fixture.settings, "wait", &["4 buckets"]);
-    fails(&fixture.settings, "audit", &["4 rows", "partition -3"]);
+    let (_, status_text) = exit_code_and_output(&fixture.settings, "status");
+    assert_contains_all(&status_text, &["4 buckets", "--resend"]);
+    assert_fails_with(&fixture.settings, "wait", &["4 buckets"]);
+    assert_fails_with(&fixture.settings, "audit", &["4 rows", "partition -3"]);
 
     // After a restart, the audit resends the four stray rows, and event 5 because it follows event 2 in its key.
     relay.terminate().await;
     let mut relay = Relay::streaming(&fixture.settings).await;
     fixture.wait_committed("billing", &last).await;
-    has_words(&succeeds(&fixture.settings, "audit --resend"), &["1 later event"]);
-    assert_eq!(fixture.resent(), [2, 3, 4, 5, 6]);
-    relay.wait_status("no unread bucket", |it| unread(it) == 0).await;
+    assert_contains_all(&run_successfully(&fixture.settings, "audit --resend"), &["1 later event"]);
+    assert_eq!(fixture.resent_numbers(), [2, 3, 4, 5, 6]);
+    relay.wait_status("no unread bucket", |it| unread_bucket_count(it) == 0).await;
 
     // A new row in a bucket that was already resent is found too. Accepting it clears the finding without sending it.
     fixture
         .keyspace
         .insert(OutboxRow { bucket: "other".into(), ..OutboxRow::aged(7, 2, 9000) })
         .await;
-    has_words(&succeeds(&fixture.settings, "audit --accept --reason test"), &["1 row"]);
-    succeeds(&fixture.settings, "audit");
-    assert_eq!(fixture.resent().len(), 5);
+    assert_contains_all(
+        &run_successfully(&fixture.settings, "audit --accept --reason test"),
+        &["1 row"],
+    );
+    run_successfully(&fixture.settings, "audit");
+    assert_eq!(fixture.resent_numbers().len(), 5);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_stray_bucket_reaches_its_shard() {
-    let mut fixture = Scene::without_group().await;
-    let shards = [0, 1].map(|index| fixture.with("shard", json!({"index": index, "of": 2})));
-    succeeds(&shards[0], "init");
+    let mut fixture = Fixture::without_group().await;
+    let shards = [0, 1].map(|index| {
+        fixture.settings_with_source_option("shard", json!({"index": index, "of": 2}))
+    });
+    run_successfully(&shards[0], "init");
 
     // These rows fill 60 stray buckets: two minutes in each of the partitions -1 to -30.
     for n in 0..60_u32 {
@@ -87,19 +97,19 @@ async fn every_stray_bucket_reaches_its_shard() {
 
     // `wait` covers all shards, so it times out while only one is running.
     let _first = Relay::streaming(&shards[0]).await;
-    fails(&shards[0], "wait --timeout 3s", &["timed out"]);
+    assert_fails_with(&shards[0], "wait --timeout 3s", &["timed out"]);
     let _second = Relay::streaming(&shards[1]).await;
     // This row is not inserted. It only provides an offset for the current time.
     fixture.wait_committed("billing", &OutboxRow::new(0, 0)).await;
-    succeeds(&shards[1], "audit --resend");
-    let mut resent = fixture.resent();
+    run_successfully(&shards[1], "audit --resend");
+    let mut resent = fixture.resent_numbers();
     resent.sort_unstable();
     assert_eq!(resent, Vec::from_iter(0..60));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_keeps_a_misplaced_row_from_before_the_adopted_offset() {
-    let mut fixture = Scene::without_group().await;
+    let mut fixture = Fixture::without_group().await;
     // Event 2 is in the bucket of event 1, which is three hours older, so no consumer has read it.
     let consumed = fixture.keyspace.insert(OutboxRow::aged(1, 0, 6 * 3600)).await;
     fixture
@@ -108,14 +118,17 @@ async fn retention_keeps_a_misplaced_row_from_before_the_adopted_offset() {
         .await;
     // These two rows only provide offsets. The previous consumer stopped 15 minutes ago in all four partitions.
     let present = OutboxRow::new(0, 0);
-    fixture.keyspace.commit("billing", [&*OutboxRow::aged(0, 0, 900).id(); 4]).await;
-    succeeds(&fixture.settings, "init");
+    fixture.keyspace.commit_offsets("billing", [&*OutboxRow::aged(0, 0, 900).id(); 4]).await;
+    run_successfully(&fixture.settings, "init");
 
-    has_words(&succeeds(&fixture.settings, "clean --keep 5m"), &["1 row by the audit"]);
+    assert_contains_all(
+        &run_successfully(&fixture.settings, "clean --keep 5m"),
+        &["1 row by the audit"],
+    );
     let _relay = Relay::streaming(&fixture.settings).await;
     fixture.wait_committed("billing", &present).await;
-    succeeds(&fixture.settings, "audit --resend");
-    assert_eq!(fixture.resent(), [2]);
+    run_successfully(&fixture.settings, "audit --resend");
+    assert_eq!(fixture.resent_numbers(), [2]);
     // Retention can now empty the table. The empty CQL condition counts all rows.
     fixture.clean_until("", 0).await;
 }

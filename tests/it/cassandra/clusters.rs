@@ -12,15 +12,17 @@ use scylla::client::session_builder::SessionBuilder;
 use serde_json::json;
 use time::OffsetDateTime;
 
-use super::scene::{Scene, command, fails, first_numbers, succeeds};
+use super::fixture::{
+    Fixture, assert_fails_with, deduplicated_numbers, exit_code_and_output, run_successfully,
+};
 use crate::support::{
-    Certificates, Keyspace, OutboxRow, PrivateCassandra, Relay, sized, wait_until,
-    wait_while_moving,
+    Certificates, Keyspace, OutboxRow, PrivateCassandra, Relay, small_unless_soak, wait_until,
+    wait_while_progressing,
 };
 
 /// Waits until `peers` other nodes have joined `node`, and then creates a keyspace and runs `init --create-table`.
 /// `replicas` gives the replication factor of each data center, in CQL.
-async fn scene_on(node: &PrivateCassandra, peers: i64, replicas: &str) -> Scene {
+async fn fixture_on_cluster(node: &PrivateCassandra, peers: i64, replicas: &str) -> Fixture {
     let system =
         Keyspace::connect(&node.address(), "dc1", "system".to_owned(), SessionBuilder::new()).await;
     wait_until("the other nodes to join", async || {
@@ -32,11 +34,12 @@ async fn scene_on(node: &PrivateCassandra, peers: i64, replicas: &str) -> Scene 
     })
     .await;
 
-    let fixture =
-        Scene::on(Keyspace::create_on(&node.address(), replicas, SessionBuilder::new()).await)
-            .await;
-    wait_while_moving("the tables", async || {
-        let (code, text) = command(&fixture.settings, "init --create-table");
+    let fixture = Fixture::for_keyspace(
+        Keyspace::create_on(&node.address(), replicas, SessionBuilder::new()).await,
+    )
+    .await;
+    wait_while_progressing("the tables", async || {
+        let (code, text) = exit_code_and_output(&fixture.settings, "init --create-table");
         if code == 0 { Ok(()) } else { Err(text) }
     })
     .await;
@@ -48,13 +51,15 @@ async fn one_of_three_replicas_is_killed_and_restarted_under_load() {
     // The first node needs no extra configuration. Nodes 2 and 3 join its data center.
     let first = PrivateCassandra::start("").await;
     let (_second, mut third) = tokio::join!(first.start_peer(2, "dc1"), first.start_peer(3, "dc1"));
-    let mut fixture = scene_on(&first, 2, "'dc1': 3").await;
+    let mut fixture = fixture_on_cluster(&first, 2, "'dc1': 3").await;
     // An insert that waits for the killed node is late, and needs a sweep.
-    let relay = Relay::streaming(&fixture.with("sweeps", json!(["1s", "30s"]))).await;
+    let relay =
+        Relay::streaming(&fixture.settings_with_source_option("sweeps", json!(["1s", "30s"])))
+            .await;
     let wait_for_more_deliveries = async || {
         let count = async || relay.counter("pgoutbox_events_delivered_total", &[]).await;
         let goal = count().await + 100.0;
-        wait_while_moving("100 more events", async || {
+        wait_while_progressing("100 more events", async || {
             let count = count().await;
             if count >= goal { Ok(()) } else { Err(count.to_string()) }
         })
@@ -63,7 +68,7 @@ async fn one_of_three_replicas_is_killed_and_restarted_under_load() {
 
     // The writer spreads rows over seven keys, and remembers those that Cassandra has acknowledged.
     let mut written = HashSet::new();
-    let mut ticks = tokio::time::interval(Duration::from_millis(sized(50, 20)));
+    let mut ticks = tokio::time::interval(Duration::from_millis(small_unless_soak(50, 20)));
     let load = async {
         for n in 0..u32::MAX {
             ticks.tick().await;
@@ -74,7 +79,7 @@ async fn one_of_three_replicas_is_killed_and_restarted_under_load() {
     };
     let faults = async {
         wait_for_more_deliveries().await;
-        third.end("KILL").await;
+        third.stop_with_signal("KILL").await;
         wait_for_more_deliveries().await;
         third.restart().await;
         wait_for_more_deliveries().await;
@@ -87,7 +92,7 @@ async fn one_of_three_replicas_is_killed_and_restarted_under_load() {
     assert!(written.len() > 100);
     fixture.reader.read_until("every acknowledged row", |records| {
         records.len() >= written.len()
-            && written.is_subset(&first_numbers(records).into_iter().collect())
+            && written.is_subset(&deduplicated_numbers(records).into_iter().collect())
     });
 }
 
@@ -95,7 +100,7 @@ async fn one_of_three_replicas_is_killed_and_restarted_under_load() {
 async fn rows_written_while_a_data_center_is_down_arrive_after_it_returns() {
     let mut first = PrivateCassandra::start("").await;
     let second = first.start_peer(2, "dc2").await;
-    let mut fixture = scene_on(&first, 1, "'dc1': 1, 'dc2': 1").await;
+    let mut fixture = fixture_on_cluster(&first, 1, "'dc1': 1, 'dc2': 1").await;
     let writer = Keyspace::connect(
         &second.address(),
         "dc2",
@@ -104,7 +109,7 @@ async fn rows_written_while_a_data_center_is_down_arrive_after_it_returns() {
     )
     .await;
     // No sweep runs during the test, so the first read must see the other data center's rows.
-    let mut relay = Relay::streaming(&fixture.with("sweeps", "1h")).await;
+    let mut relay = Relay::streaming(&fixture.settings_with_source_option("sweeps", "1h")).await;
 
     // The relay needs a quorum in each data center, so it delivers nothing while one is down.
     first.stop().await;
@@ -129,15 +134,18 @@ async fn rows_written_while_a_data_center_is_down_arrive_after_it_returns() {
     )
     .await;
     assert_eq!(local.rows::<(i64,)>("SELECT count(*) FROM $k.outbox_events").await, [(0,)]);
-    let _relay =
-        Relay::start(&fixture.with("datacenter", "dc1").with("source.cassandra.sweeps", "1h"));
-    fixture.delivers(&Vec::from_iter(0..100));
+    let _relay = Relay::start(
+        &fixture
+            .settings_with_source_option("datacenter", "dc1")
+            .with("source.cassandra.sweeps", "1h"),
+    );
+    fixture.assert_delivered(&Vec::from_iter(0..100));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_permissions_and_tls_fail_with_fixes_that_work() {
     let certificates = Certificates::new("tests", "127.0.0.1");
-    let identity = certificates.identity();
+    let identity = certificates.pem_keystore();
     let other_certificates = Certificates::new("other", "127.0.0.1");
     let mut node = PrivateCassandra::start(&format!(
         "authenticator: PasswordAuthenticator\nauthorizer: CassandraAuthorizer\npermissions_validity: 0ms\n\
@@ -147,59 +155,65 @@ async fn logins_permissions_and_tls_fail_with_fixes_that_work() {
     ))
     .await;
     let mut tls = SslConnector::builder(SslMethod::tls_client()).unwrap();
-    tls.set_ca_file(certificates.authority()).unwrap();
-    tls.set_ca_file(other_certificates.authority()).unwrap();
+    tls.set_ca_file(certificates.ca_certificate()).unwrap();
+    tls.set_ca_file(other_certificates.ca_certificate()).unwrap();
     let admin = SessionBuilder::new()
         .user("cassandra", "cassandra")
         .tls_context(Some(OpenSsl010Config::new(tls)));
     let mut fixture =
-        Scene::on(Keyspace::create_on(&node.address(), "'dc1': 1", admin).await).await;
+        Fixture::for_keyspace(Keyspace::create_on(&node.address(), "'dc1': 1", admin).await).await;
     fixture.keyspace.run("CREATE ROLE relay WITH LOGIN = true AND PASSWORD = 'right-secret'").await;
 
     // Each step fixes the previous error, and reveals the next one.
-    fails(&fixture.settings, "check", &["`tls`"]);
-    fails(
-        &fixture.with("tls.ca_file", json!(other_certificates.authority())),
+    assert_fails_with(&fixture.settings, "check", &["`tls`"]);
+    assert_fails_with(
+        &fixture
+            .settings_with_source_option("tls.ca_file", json!(other_certificates.ca_certificate())),
         "check",
         &["certificate verify failed"],
     );
-    fixture.settings = fixture.with("tls.ca_file", json!(certificates.authority()));
-    fails(&fixture.settings, "check", &["requires a login"]);
     fixture.settings =
-        fixture.with("user", "relay").with("source.cassandra.password", "right-secret");
-    let text = fails(
-        &fixture.with("password", "wrong-secret"),
+        fixture.settings_with_source_option("tls.ca_file", json!(certificates.ca_certificate()));
+    assert_fails_with(&fixture.settings, "check", &["requires a login"]);
+    fixture.settings = fixture
+        .settings_with_source_option("user", "relay")
+        .with("source.cassandra.password", "right-secret");
+    let text = assert_fails_with(
+        &fixture.settings_with_source_option("password", "wrong-secret"),
         "check",
         &["correct `user` and `password`"],
     );
     assert!(!text.contains("wrong-secret"));
 
     // The role may not create tables, so the administrator runs the printed script, and later each printed `GRANT`.
-    fails(
+    assert_fails_with(
         &fixture.settings,
         "init --create-table",
         &["CREATE permission", "--print --create-table"],
     );
-    fixture.keyspace.run(&succeeds(&fixture.settings, "init --create-table --print")).await;
-    succeeds(&fixture.settings, "init");
+    fixture.keyspace.run(&run_successfully(&fixture.settings, "init --create-table --print")).await;
+    run_successfully(&fixture.settings, "init");
     for revoked in
         ["SELECT ON $k.outbox_events", "MODIFY ON $k.consumer_lock", "MODIFY ON $k.pgoutbox_sent"]
     {
         fixture.keyspace.run(&format!("REVOKE {revoked} FROM relay")).await;
-        let text = fails(&fixture.settings, "check", &["permission"]);
+        let text = assert_fails_with(&fixture.settings, "check", &["permission"]);
         fixture.keyspace.run(text.split('`').find(|it| it.starts_with("GRANT")).unwrap()).await;
     }
 
     let row = fixture.insert(1, 0).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
     fixture.wait_committed("billing", &row).await;
-    assert_eq!(first_numbers(fixture.reader.read_to_end()), [1]);
-    assert!(!(relay.log() + &succeeds(&fixture.settings, "config show")).contains("right-secret"));
+    assert_eq!(deduplicated_numbers(fixture.reader.read_to_end()), [1]);
+    assert!(
+        !(relay.log() + &run_successfully(&fixture.settings, "config show"))
+            .contains("right-secret")
+    );
 
     // The node returns with a certificate of another CA, which the relay must reread.
     for (new, old) in [
-        (other_certificates.identity(), identity),
-        (other_certificates.authority(), certificates.authority()),
+        (other_certificates.pem_keystore(), identity),
+        (other_certificates.ca_certificate(), certificates.ca_certificate()),
     ] {
         std::fs::write(old, std::fs::read(new).unwrap()).unwrap();
     }
@@ -213,7 +227,7 @@ async fn logins_permissions_and_tls_fail_with_fixes_that_work() {
             .ok()
     })
     .await;
-    fixture.delivers(&[1, 2]);
+    fixture.assert_delivered(&[1, 2]);
 
     // With a replication factor of 3 on a single node, `system_auth` has no quorum. The relay must treat that as an outage,
     // and not as a missing permission.
@@ -223,8 +237,8 @@ async fn logins_permissions_and_tls_fail_with_fixes_that_work() {
         .await;
     assert_ne!(status["state"], "halted");
     // On a busy machine the connection can time out first, and `check` then reports that instead.
-    let exit_code = wait_while_moving("`check` to name the outage", async || {
-        let (code, text) = command(&fixture.settings, "check");
+    let exit_code = wait_while_progressing("`check` to name the outage", async || {
+        let (code, text) = exit_code_and_output(&fixture.settings, "check");
         if text.contains("nodetool status system_auth") { Ok(code) } else { Err(text) }
     })
     .await;

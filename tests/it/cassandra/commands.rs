@@ -6,15 +6,17 @@
 use regex::Regex;
 use serde_json::{Value, json};
 
-use super::scene::{Scene, command, fails, has_words, succeeds};
+use super::fixture::{
+    Fixture, assert_contains_all, assert_fails_with, exit_code_and_output, run_successfully,
+};
 use crate::support::{Browser, OutboxRow, Relay, Settings, free_port};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_setting_gets_one_error_with_a_fix() {
-    let fixture = Scene::new().await;
+    let fixture = Fixture::new().await;
     // Event 1 has key 3, which puts it in partition 3, the last of four.
     fixture.insert(1, 3).await;
-    succeeds(&fixture.settings, "check");
+    run_successfully(&fixture.settings, "check");
 
     let closed_address = json!(format!("127.0.0.1:{}", free_port()));
     for (key, value, words) in [
@@ -29,34 +31,53 @@ async fn a_wrong_setting_gets_one_error_with_a_fix() {
         ("buckets.time_zone", json!("+03:00"), ["do not match", "time_zone: '+00:00'"]),
         ("buckets.minutes", json!("%Y%m%d%H%M"), ["do not match", "'%Y-%m-%dT%H:%M'"]),
     ] {
-        let text = fails(&fixture.with(key, value), "check", &words);
+        let text =
+            assert_fails_with(&fixture.settings_with_source_option(key, value), "check", &words);
         assert_eq!(text.lines().filter(|line| line.starts_with("error")).count(), 1, "{text}");
     }
 
-    fails(&fixture.with("partitions", 2), "run", &["partition 3"]);
-    fails(&fixture.with("buckets.time_zone", "+03:00"), "run", &["do not match"]);
+    assert_fails_with(
+        &fixture.settings_with_source_option("partitions", 2),
+        "run",
+        &["partition 3"],
+    );
+    assert_fails_with(
+        &fixture.settings_with_source_option("buckets.time_zone", "+03:00"),
+        "run",
+        &["do not match"],
+    );
 
     // The error about credentials in an address does not repeat the password.
-    let text = fails(&fixture.with("contact_points", "me:secret@a"), "check", &["`user`"]);
+    let text = assert_fails_with(
+        &fixture.settings_with_source_option("contact_points", "me:secret@a"),
+        "check",
+        &["`user`"],
+    );
     assert!(!text.contains("secret"));
 }
 
 #[test]
-fn other_commands_need_postgresql() {
+fn postgresql_only_commands_fail_with_one_line() {
     let source = json!({"contact_points": "127.0.0.1:1", "keyspace": "k", "group": "g", "topics": "t", "partitions": 1});
     let settings = Settings::from(json!({"source": {"cassandra": source}}));
     for line in ["recover", "verify", "tail", "init --inbox", "init --notify"] {
-        assert_eq!(fails(&settings, line, &["needs PostgreSQL"]).lines().count(), 1, "{line}");
+        assert_eq!(
+            assert_fails_with(&settings, line, &["needs PostgreSQL"]).lines().count(),
+            1,
+            "{line}"
+        );
     }
 }
 
 /// The relay deliberately reads `delay` behind the present, here 20 minutes, which must not count as lag.
 #[tokio::test(flavor = "multi_thread")]
 async fn monitoring_excludes_the_delay_and_mentions_no_slot() {
-    let fixture = Scene::new().await;
+    let fixture = Fixture::new().await;
     // No route matches payload version 2, so this event is parked.
     fixture.keyspace.insert(OutboxRow { version: 2, ..OutboxRow::aged(1, 0, 1800) }).await;
-    let settings = fixture.with("delay", "20m").with("routes.0.match.payload_version", "1");
+    let settings = fixture
+        .settings_with_source_option("delay", "20m")
+        .with("routes.0.match.payload_version", "1");
     let mut relay = Relay::streaming(&settings).await;
     let is_current =
         |status: &Value| status["monitor"]["lag_seconds"].as_f64().is_some_and(|lag| lag < 60.0);
@@ -71,20 +92,20 @@ async fn monitoring_excludes_the_delay_and_mentions_no_slot() {
     browser.open(&format!("http://127.0.0.1:{}/", settings.http_port())).await;
     let page = browser.wait_for("body", &["not counting the delay", "no route"]).await;
     let visible = browser.evaluate("document.body.innerText").await;
-    has_words(&page, &["1 event"]);
+    assert_contains_all(&page, &["1 event"]);
 
     // No output may use PostgreSQL's terms.
     let postgres_terms =
         Regex::new(r"(?i).*(slot|\bwal\b|_wal_|lsn|postgres|publication).*").unwrap();
     let (_, metrics) = relay.get("/metrics").await.unwrap();
-    let (_, status_text) = command(&settings, "status");
+    let (_, status_text) = exit_code_and_output(&settings, "status");
     let texts = [
         format!("{status:#}"),
         visible.as_str().unwrap().to_owned(),
         metrics,
         status_text,
         relay.log(),
-        succeeds(&settings, "parked list"),
+        run_successfully(&settings, "parked list"),
     ];
     let found: Vec<_> = texts
         .iter()
@@ -96,15 +117,15 @@ async fn monitoring_excludes_the_delay_and_mentions_no_slot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_example_delivers_a_row() {
-    let mut fixture = Scene::on(crate::support::Keyspace::create().await).await;
+    let mut fixture = Fixture::for_keyspace(crate::support::Keyspace::create().await).await;
     let example = include_str!("../../../connectors/cassandra.yaml")
         .replace("keyspace: shop", &format!("keyspace: {}", fixture.keyspace.name))
         .replace("outbox.event.", &fixture.topics.name(""));
     // The example's `http` section is cut off, so that the relay gets a free port.
-    let settings = Settings::written(example.split("\nhttp:").next().unwrap());
-    succeeds(&settings, "init --create-table");
+    let settings = Settings::from_yaml(example.split("\nhttp:").next().unwrap());
+    run_successfully(&settings, "init --create-table");
     fixture.keyspace.insert(OutboxRow::aged(1, 0, 60)).await;
-    succeeds(&settings, "check");
+    run_successfully(&settings, "check");
     let _relay = Relay::streaming(&settings).await;
-    fixture.delivers(&[1]);
+    fixture.assert_delivered(&[1]);
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::scene::{Scene, number, succeeds};
+use super::fixture::{Fixture, event_number_of, run_successfully};
 use crate::common::nats::NatsServer;
 use crate::support::{
     EXCHANGE, Keyspace, OutboxRow, Proxy, QueueKind, Rabbit, RabbitReader, RabbitVersion, Relay,
@@ -18,7 +18,7 @@ use crate::support::{
 };
 
 /// Creates a virtual host in which the queue `orders` receives everything that is published to [`EXCHANGE`].
-fn rabbit() -> Rabbit {
+fn rabbit_with_orders_queue() -> Rabbit {
     let rabbit = Rabbit::create(RabbitVersion::Newest, "cassandra");
     rabbit.create_exchange(EXCHANGE, "topic", json!({}));
     rabbit.create_queue("orders", QueueKind::Classic, json!({}));
@@ -28,8 +28,8 @@ fn rabbit() -> Rabbit {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_are_routed_by_version_and_header_to_both_brokers() {
-    let mut fixture = Scene::new().await;
-    let rabbit = rabbit();
+    let mut fixture = Fixture::new().await;
+    let rabbit = rabbit_with_orders_queue();
     let routes = json!([
         {"match": {"payload_version": "0"}, "drop": true},
         {"match": {"headers.kind": "task"}, "sink": "tasks", "exchange": EXCHANGE, "routing_key": "${topic}"},
@@ -77,12 +77,12 @@ async fn rows_are_routed_by_version_and_header_to_both_brokers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_offset_is_committed_only_after_the_acknowledgement() {
-    let fixture = Scene::new().await;
-    let rabbit = rabbit();
+    let fixture = Fixture::new().await;
+    let rabbit = rabbit_with_orders_queue();
     let url = rabbit.relay_url();
     let port = url.rsplit(':').next().unwrap().split('/').next().unwrap().parse().unwrap();
     let proxy = Proxy::start(port).await;
-    let settings = fixture.with("sweeps", json!(["1s", "5s", "20s"]));
+    let settings = fixture.settings_with_source_option("sweeps", json!(["1s", "5s", "20s"]));
     let settings = settings
         .with(
             "sinks",
@@ -128,26 +128,28 @@ async fn an_offset_is_committed_only_after_the_acknowledgement() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_late_row_is_marked_and_followed_by_its_keys_later_rows() {
-    let mut fixture = Scene::new().await;
+async fn a_late_row_gets_a_header_and_is_followed_by_its_keys_later_rows() {
+    let mut fixture = Fixture::new().await;
     // Event 1 is inserted only after 2 and 3 are delivered. Event 2 has its key, and event 3 only shares its partition.
     let late = OutboxRow::aged(1, 0, 90);
     fixture.insert(2, 0).await;
     let last = fixture.insert(3, 4).await;
-    let mut relay = Relay::streaming(&fixture.with("sweeps", "1h")).await;
+    let mut relay = Relay::streaming(&fixture.settings_with_source_option("sweeps", "1h")).await;
     fixture.wait_committed("billing", &last).await;
     relay.terminate().await;
     let before = fixture.reader.read_to_end().len();
     fixture.keyspace.insert(late).await;
 
     let mut relay = Relay::streaming(
-        &fixture.with("sweeps", json!(["1s", "2s"])).with("source.cassandra.lease", "60s"),
+        &fixture
+            .settings_with_source_option("sweeps", json!(["1s", "2s"]))
+            .with("source.cassandra.lease", "60s"),
     )
     .await;
     relay.wait_for_log(&["sent late rows"]).await;
     let records = &fixture.reader.read_count(before + 2)[before..];
     let late_headers: Vec<_> =
-        records.iter().map(|it| (number(it), it.header("pgoutbox-late"))).collect();
+        records.iter().map(|it| (event_number_of(it), it.header("pgoutbox-late"))).collect();
     assert_eq!(late_headers, [(1, Some("true")), (2, None)]);
     assert_eq!(relay.metric("pgoutbox_late_events_total", &[]).await, Some(1.0));
 }
@@ -155,8 +157,8 @@ async fn a_late_row_is_marked_and_followed_by_its_keys_later_rows() {
 /// With `buckets.pool`, writers spread rows over a fixed set of buckets instead of using one per minute. The relay must merge
 /// those buckets by offset, also in a table with custom column names, types and clustering order.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pool_with_other_names_and_types_is_merged_by_offset() {
-    let mut fixture = Scene::on(Keyspace::create().await).await;
+async fn a_bucket_pool_in_a_custom_table_is_merged_by_offset() {
+    let mut fixture = Fixture::for_keyspace(Keyspace::create().await).await;
     let table = r#"CREATE TABLE $k."Events" (t text, p smallint, b int, o timeuuid, k bigint, v text, h text,
         PRIMARY KEY ((t, p, b), o)) WITH CLUSTERING ORDER BY (o DESC)"#;
     fixture.keyspace.run(table).await;
@@ -175,14 +177,14 @@ async fn a_pool_with_other_names_and_types_is_merged_by_offset() {
         "payload_version": null, "headers": "h",
     });
     let settings = fixture
-        .with("table", r#""Events""#)
+        .settings_with_source_option("table", r#""Events""#)
         .with("source.cassandra.columns", columns)
         .with("source.cassandra.page_size", 2)
         .with("source.cassandra.sweeps", "1s")
         .with("source.cassandra.buckets.pool", json!([0, 1, 2]));
-    succeeds(&settings, "init --create-table");
+    run_successfully(&settings, "init --create-table");
     let _relay = Relay::streaming(&settings).await;
-    fixture.delivers(&Vec::from_iter(1..=30));
+    fixture.assert_delivered(&Vec::from_iter(1..=30));
     let first = &fixture.reader.records()[0];
     assert_eq!((first.key.as_deref(), first.header("n")), (Some(&b"17"[..]), Some("1")));
 
@@ -190,7 +192,7 @@ async fn a_pool_with_other_names_and_types_is_merged_by_offset() {
     let count =
         async || fixture.keyspace.rows::<(i64,)>(r#"SELECT count(*) FROM $k."Events""#).await[0].0;
     wait_until("the old rows to be deleted", async || {
-        succeeds(&settings, "clean --keep 30m");
+        run_successfully(&settings, "clean --keep 30m");
         (count().await == 1).then_some(())
     })
     .await;
@@ -198,7 +200,7 @@ async fn a_pool_with_other_names_and_types_is_merged_by_offset() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backlog_of_many_pages_and_minutes_keeps_its_order() {
-    let mut fixture = Scene::without_group().await;
+    let mut fixture = Fixture::without_group().await;
     let start = time::OffsetDateTime::now_utc() - time::Duration::hours(3);
     for n in 0..300 {
         // Three rows of different keys share each time. The first half is dense, so that a minute takes several pages,
@@ -208,12 +210,13 @@ async fn a_backlog_of_many_pages_and_minutes_keeps_its_order() {
         fixture.keyspace.insert(OutboxRow::at(n, n % 7, time)).await;
     }
 
-    let settings = fixture.with("page_size", 16);
-    succeeds(&settings, "init");
+    let settings = fixture.settings_with_source_option("page_size", 16);
+    run_successfully(&settings, "init");
     let _relay = Relay::streaming(&settings).await;
-    let records =
-        fixture.reader.read_until("all rows", |it| super::scene::first_numbers(it).len() == 300);
-    let numbers = super::scene::first_numbers(records);
+    let records = fixture
+        .reader
+        .read_until("all rows", |it| super::fixture::deduplicated_numbers(it).len() == 300);
+    let numbers = super::fixture::deduplicated_numbers(records);
     for key in 0..7 {
         assert!(numbers.iter().filter(|n| *n % 7 == key).is_sorted(), "{numbers:?}");
     }
@@ -223,7 +226,7 @@ async fn a_backlog_of_many_pages_and_minutes_keeps_its_order() {
 /// that repetition as a duplicate.
 #[tokio::test(flavor = "multi_thread")]
 async fn nats_does_not_deduplicate_the_rows_that_follow_a_late_row() {
-    let mut fixture = Scene::new().await;
+    let mut fixture = Fixture::new().await;
     let server = NatsServer::start("");
     let streams = server.streams().await;
     streams
@@ -236,13 +239,15 @@ async fn nats_does_not_deduplicate_the_rows_that_follow_a_late_row() {
 
     let late = OutboxRow::aged(1, 0, 90);
     let last = fixture.insert(2, 0).await;
-    let mut relay = Relay::streaming(&fixture.with("sweeps", "1h")).await;
+    let mut relay = Relay::streaming(&fixture.settings_with_source_option("sweeps", "1h")).await;
     fixture.wait_committed("billing", &last).await;
     relay.terminate().await;
     fixture.keyspace.insert(late).await;
 
-    let mut relay =
-        Relay::streaming(&fixture.with("sweeps", "1s").with("source.cassandra.lease", "60s")).await;
+    let mut relay = Relay::streaming(
+        &fixture.settings_with_source_option("sweeps", "1s").with("source.cassandra.lease", "60s"),
+    )
+    .await;
     relay.wait_for_log(&["sent late rows"]).await;
     relay
         .wait_status("both acknowledgements", |status| {

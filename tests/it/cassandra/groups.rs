@@ -8,12 +8,15 @@
 
 use serde_json::json;
 
-use super::scene::{Scene, fails, first_numbers, has_words, number, succeeds};
-use crate::support::{OutboxRow, Relay, typed};
+use super::fixture::{
+    Fixture, assert_contains_all, assert_fails_with, deduplicated_numbers, event_number_of,
+    run_successfully,
+};
+use crate::support::{OutboxRow, Relay, code_spans};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_existing_offset_is_adopted_and_handed_back() {
-    let mut fixture = Scene::without_group().await;
+    let mut fixture = Fixture::without_group().await;
     let consumed = fixture.keyspace.insert(OutboxRow::aged(1, 0, 300)).await;
     // Partition 1 has no committed offset, so its row must be delivered although it is older than the consumed one.
     fixture.keyspace.insert(OutboxRow::aged(2, 1, 400)).await;
@@ -28,18 +31,18 @@ async fn an_existing_offset_is_adopted_and_handed_back() {
         )
     };
     fixture.keyspace.run(&lock("2100-01-01")).await;
-    fails(
+    assert_fails_with(
         &fixture.settings,
         "init",
         &["is in use by another consumer", "stop the group's other consumers"],
     );
     fixture.keyspace.run(&lock("2020-01-01")).await;
-    has_words(&succeeds(&fixture.settings, "init"), &["for 1 of 4 partitions"]);
+    assert_contains_all(&run_successfully(&fixture.settings, "init"), &["for 1 of 4 partitions"]);
 
     let mut relay = Relay::streaming(&fixture.settings).await;
     fixture.wait_committed("billing", &last).await;
     relay.terminate().await;
-    assert_eq!(first_numbers(fixture.reader.read_to_end()), [2, 3]);
+    assert_eq!(deduplicated_numbers(fixture.reader.read_to_end()), [2, 3]);
 
     // The old consumers take over again. A relay that is started by mistake stands by until their lock expires.
     let take_lock = "UPDATE $k.consumer_lock SET locked_till = '2100-01-01'
@@ -55,22 +58,25 @@ async fn an_existing_offset_is_adopted_and_handed_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shards_split_a_group_and_another_group_gets_everything() {
-    let mut fixture = Scene::without_group().await;
+    let mut fixture = Fixture::without_group().await;
     let with_relay_header = |settings: crate::support::Settings, name: &str| {
         settings.with("routes.0.headers.relay", name)
     };
     let shard = |index: u32| {
         with_relay_header(
-            fixture.with("shard", json!({"index": index, "of": 2})),
+            fixture.settings_with_source_option("shard", json!({"index": index, "of": 2})),
             &index.to_string(),
         )
     };
-    let configurations =
-        [shard(0), shard(1), with_relay_header(fixture.with("group", "audit"), "audit")];
+    let configurations = [
+        shard(0),
+        shard(1),
+        with_relay_header(fixture.settings_with_source_option("group", "audit"), "audit"),
+    ];
     for settings in &configurations {
-        succeeds(settings, "init");
+        run_successfully(settings, "init");
     }
-    fails(&fixture.settings, "run", &["has 2 shards", "source.cassandra.shard.of"]);
+    assert_fails_with(&fixture.settings, "run", &["has 2 shards", "source.cassandra.shard.of"]);
 
     for n in 0..8 {
         fixture.insert(n, n).await;
@@ -79,7 +85,7 @@ async fn shards_split_a_group_and_another_group_gets_everything() {
 
     let numbers_sent_by = |records: &[crate::support::Record], name: &str| {
         let own = records.iter().filter(|it| it.header("relay") == Some(name));
-        Vec::from_iter(own.map(number).collect::<std::collections::BTreeSet<_>>())
+        Vec::from_iter(own.map(event_number_of).collect::<std::collections::BTreeSet<_>>())
     };
     let by_relay = |records: &[_]| ["0", "1", "audit"].map(|name| numbers_sent_by(records, name));
     let records = fixture.reader.read_until("16 events", |it| by_relay(it).concat().len() >= 16);
@@ -87,16 +93,16 @@ async fn shards_split_a_group_and_another_group_gets_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_frozen_holder_is_fenced_and_stands_by() {
-    let mut fixture = Scene::new().await;
-    let mut holder = Relay::streaming(&fixture.with("delay", "2s")).await;
-    let mut standby = Relay::start(&fixture.with("delay", "2s"));
+async fn a_frozen_lease_holder_is_fenced_and_stands_by() {
+    let mut fixture = Fixture::new().await;
+    let mut holder = Relay::streaming(&fixture.settings_with_source_option("delay", "2s")).await;
+    let mut standby = Relay::start(&fixture.settings_with_source_option("delay", "2s"));
     standby.wait_state("standby").await;
 
     holder.signal("STOP");
     fixture.insert(1, 0).await;
     standby.wait_state("streaming").await;
-    fixture.delivers(&[1]);
+    fixture.assert_delivered(&[1]);
 
     holder.signal("CONT");
     holder.wait_state("standby").await;
@@ -105,8 +111,8 @@ async fn a_frozen_holder_is_fenced_and_stands_by() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rows_of_an_added_partition_are_found_behind_the_cursor() {
-    let mut fixture = Scene::new().await;
+async fn old_rows_of_an_added_partition_are_delivered() {
+    let mut fixture = Fixture::new().await;
     let first = fixture.insert(1, 0).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
     fixture.wait_committed("billing", &first).await;
@@ -114,22 +120,25 @@ async fn rows_of_an_added_partition_are_found_behind_the_cursor() {
 
     // This row is older than the relay's position, and is in a partition that is not configured yet.
     fixture.keyspace.insert(OutboxRow { partition: 5, ..OutboxRow::aged(2, 5, 7200) }).await;
-    has_words(&succeeds(&fixture.settings, "check"), &["partition 5", "at least 6"]);
-    fails(&fixture.settings, "audit", &["partition 5"]);
-    let _relay = Relay::streaming(&fixture.with("partitions", 6)).await;
-    fixture.delivers(&[1, 2]);
+    assert_contains_all(
+        &run_successfully(&fixture.settings, "check"),
+        &["partition 5", "at least 6"],
+    );
+    assert_fails_with(&fixture.settings, "audit", &["partition 5"]);
+    let _relay = Relay::streaming(&fixture.settings_with_source_option("partitions", 6)).await;
+    fixture.assert_delivered(&[1, 2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn skipped_rows_are_counted_and_can_be_resent() {
-    let mut fixture = Scene::without_group().await;
+    let mut fixture = Fixture::without_group().await;
     fixture.keyspace.insert(OutboxRow::aged(1, 0, 300)).await;
-    let output = succeeds(&fixture.settings, "init --existing skip");
-    has_words(&output, &["1 row of topic orders"]);
+    let output = run_successfully(&fixture.settings, "init --existing skip");
+    assert_contains_all(&output, &["1 row of topic orders"]);
     let _relay = Relay::streaming(&fixture.settings).await;
     // `init` has printed the `resend` command that sends the skipped rows.
-    for command in typed(&output) {
-        Relay::follow(&fixture.settings, &command);
+    for command in code_spans(&output) {
+        Relay::run_command_line(&fixture.settings, &command);
     }
-    fixture.delivers(&[1]);
+    fixture.assert_delivered(&[1]);
 }

@@ -3,25 +3,28 @@
 //! A row is built from an event number, which is its payload, and a key number. `OutboxRow::aged` adds an age in seconds.
 //! `$k` in CQL expands to the test's keyspace.
 
-use super::scene::{Scene, fails, has_words, number, succeeds};
+use super::fixture::{
+    Fixture, assert_contains_all, assert_fails_with, event_number_of, run_successfully,
+};
 use crate::support::{OutboxRow, Relay};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_period_is_replayed_with_the_later_rows_of_its_keys() {
-    let mut fixture = Scene::without_group().await;
+async fn a_period_is_resent_with_the_later_rows_of_its_keys() {
+    let mut fixture = Fixture::without_group().await;
     for (n, key, age_minutes) in [(1, 0, 50), (2, 1, 30), (3, 0, 25), (4, 2, 10), (5, 1, 5)] {
         fixture.keyspace.insert(OutboxRow::aged(n, key, age_minutes * 60)).await;
     }
-    succeeds(&fixture.settings, "init");
+    run_successfully(&fixture.settings, "init");
     let last = fixture.insert(6, 3).await;
     // Retention waits for the sweeps, which read a period again to find late inserts, so they must finish soon.
-    fixture.settings = fixture.with("lease", "60s").with("source.cassandra.sweeps", "1s");
+    fixture.settings =
+        fixture.settings_with_source_option("lease", "60s").with("source.cassandra.sweeps", "1s");
     let _relay = Relay::streaming(&fixture.settings).await;
-    fixture.delivers(&[1, 2, 3, 4, 5, 6]);
+    fixture.assert_delivered(&[1, 2, 3, 4, 5, 6]);
 
     // A row can be resent only once the relay's stored position has passed it.
     crate::support::wait_until("the cursor to be stored", async || {
-        let (code, _) = super::scene::command(
+        let (code, _) = super::fixture::exit_code_and_output(
             &fixture.settings,
             &format!("resend --dry-run --id {}", last.id()),
         );
@@ -30,75 +33,89 @@ async fn a_period_is_replayed_with_the_later_rows_of_its_keys() {
     .await;
 
     // The period contains events 2 and 3. Event 5 follows, because it is a later event of the key of event 2.
-    has_words(
-        &succeeds(&fixture.settings, "resend --since 40m --until 20m"),
+    assert_contains_all(
+        &run_successfully(&fixture.settings, "resend --since 40m --until 20m"),
         &["3 events of 2 keys", "3 of 3 events"],
     );
     let records =
         fixture.reader.read_to_end().iter().filter(|it| it.header("pgoutbox-resent").is_some());
-    assert_eq!(records.map(number).collect::<Vec<_>>(), [2, 3, 5]);
+    assert_eq!(records.map(event_number_of).collect::<Vec<_>>(), [2, 3, 5]);
 
     // Once retention has deleted event 1, its period cannot be resent.
     crate::support::wait_until("the first row to be deleted", async || {
-        super::scene::command(&fixture.settings, "clean --keep 40m");
+        super::fixture::exit_code_and_output(&fixture.settings, "clean --keep 40m");
         (fixture.keyspace.rows::<(i64,)>("SELECT count(*) FROM $k.outbox_events").await == [(5,)])
             .then_some(())
     })
     .await;
-    fails(&fixture.settings, "resend --since 2h --until 40m", &["retention has deleted"]);
-    fails(&fixture.settings, "resend --type x", &["`--type` needs PostgreSQL"]);
+    assert_fails_with(
+        &fixture.settings,
+        "resend --since 2h --until 40m",
+        &["retention has deleted"],
+    );
+    assert_fails_with(&fixture.settings, "resend --type x", &["`--type` needs PostgreSQL"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_resend_can_omit_later_rows_use_another_topic_and_stop() {
-    let mut fixture = Scene::without_group().await;
+async fn a_resend_can_omit_later_rows_use_another_topic_and_be_canceled() {
+    let mut fixture = Fixture::without_group().await;
     fixture.topics.create("rebuild", 1, 1, &[("cleanup.policy", "compact")]).await;
     let first = fixture.keyspace.insert(OutboxRow::aged(0, 0, 600)).await;
     for n in 1..300 {
         fixture.keyspace.insert(OutboxRow::aged(n, 0, 300)).await;
     }
-    succeeds(&fixture.settings, "init");
+    run_successfully(&fixture.settings, "init");
     let _relay = Relay::streaming(&fixture.settings).await;
-    succeeds(&fixture.settings, "wait --timeout 5m");
+    run_successfully(&fixture.settings, "wait --timeout 5m");
 
     // All 300 events have one key. `--only` resends the first without the 299 later ones.
     let resend = format!("resend --id {}", first.id());
     let rebuild = fixture.topics.name("rebuild");
-    has_words(&succeeds(&fixture.settings, &format!("{resend} --dry-run")), &["299 later events"]);
-    succeeds(&fixture.settings, &format!("{resend} --only"));
-    assert_eq!(fixture.resent(), [0]);
+    assert_contains_all(
+        &run_successfully(&fixture.settings, &format!("{resend} --dry-run")),
+        &["299 later events"],
+    );
+    run_successfully(&fixture.settings, &format!("{resend} --only"));
+    assert_eq!(fixture.resent_numbers(), [0]);
 
     // A compacted topic would be left with an old event, so it must get the whole key.
-    fails(&fixture.settings, &format!("{resend} --only --to-topic {rebuild}"), &["is compacted"]);
+    assert_fails_with(
+        &fixture.settings,
+        &format!("{resend} --only --to-topic {rebuild}"),
+        &["is compacted"],
+    );
     let plan = format!("300 events to `{rebuild}` instead of");
     let redirect = format!("{resend} --topic {rebuild} --strict");
-    has_words(&succeeds(&fixture.settings, &redirect), &[&plan, "300 of 300"]);
+    assert_contains_all(&run_successfully(&fixture.settings, &redirect), &[&plan, "300 of 300"]);
     let records = fixture.reader.read_to_end().iter().filter(|it| it.topic == rebuild);
-    assert_eq!(records.map(number).collect::<Vec<_>>(), Vec::from_iter(0..300));
+    assert_eq!(records.map(event_number_of).collect::<Vec<_>>(), Vec::from_iter(0..300));
 
     // Cancel a slow resend after its first record, which follows 300 original and 301 resent records.
-    succeeds(&fixture.settings, "resend --all --rate 1 --no-wait");
+    run_successfully(&fixture.settings, "resend --all --rate 1 --no-wait");
     fixture.reader.read_count(602);
-    has_words(
-        &succeeds(&fixture.settings, "resend --cancel --no-wait"),
+    assert_contains_all(
+        &run_successfully(&fixture.settings, "resend --cancel --no-wait"),
         &["still follow", "--force"],
     );
-    has_words(&succeeds(&fixture.settings, "resend --cancel --force"), &["canceled"]);
+    assert_contains_all(
+        &run_successfully(&fixture.settings, "resend --cancel --force"),
+        &["canceled"],
+    );
     // Without the cancellation, there would be 601 resent records.
-    assert!(fixture.resent().len() < 500);
+    assert!(fixture.resent_numbers().len() < 500);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redirected_resend_fails_if_the_newest_event_of_a_key_is_rejected() {
-    let fixture = Scene::without_group().await;
+    let fixture = Fixture::without_group().await;
     fixture.topics.create("small", 1, 1, &[("max.message.bytes", "1000")]).await;
     // Random bytes do not compress, so the topic rejects this value as too large.
     let value = Some((0..4000).map(|_| rand::random()).collect());
     fixture.keyspace.insert(OutboxRow::aged(1, 0, 600)).await;
     fixture.keyspace.insert(OutboxRow { value, ..OutboxRow::aged(2, 0, 300) }).await;
-    succeeds(&fixture.settings, "init");
+    run_successfully(&fixture.settings, "init");
     let _relay = Relay::streaming(&fixture.settings).await;
-    succeeds(&fixture.settings, "wait --timeout 5m");
+    run_successfully(&fixture.settings, "wait --timeout 5m");
     let resend = format!("resend --all --to-topic {}", fixture.topics.name("small"));
-    fails(&fixture.settings, &resend, &["may end with an old event"]);
+    assert_fails_with(&fixture.settings, &resend, &["may end with an old event"]);
 }

@@ -7,10 +7,13 @@
 //! A row is built from an event number, which is its payload, and a key number. `OutboxRow::aged` adds an age in seconds.
 //! `$k` in CQL expands to the test's keyspace.
 
-use super::scene::{Scene, command, fails, first_numbers, has_words, succeeds};
+use super::fixture::{
+    Fixture, assert_contains_all, assert_fails_with, deduplicated_numbers, exit_code_and_output,
+    run_successfully,
+};
 use crate::support::{OutboxRow, Relay, Settings, wait_until};
 
-async fn left(fixture: &Scene) -> Vec<u32> {
+async fn remaining_event_numbers(fixture: &Fixture) -> Vec<u32> {
     let rows: Vec<(Vec<u8>,)> = fixture.keyspace.rows("SELECT value FROM $k.outbox_events").await;
     let parse_number = |value: Vec<u8>| String::from_utf8(value).unwrap().parse::<u32>().unwrap();
     let mut numbers: Vec<u32> = rows.into_iter().map(|(value,)| parse_number(value)).collect();
@@ -19,7 +22,7 @@ async fn left(fixture: &Scene) -> Vec<u32> {
 }
 
 /// Runs a relay until the offsets of `group` have passed the row `last`, and stops it.
-async fn consume(fixture: &Scene, settings: &Settings, group: &str, last: &OutboxRow) {
+async fn consume(fixture: &Fixture, settings: &Settings, group: &str, last: &OutboxRow) {
     let mut relay = Relay::streaming(settings).await;
     fixture.wait_committed(group, last).await;
     relay.terminate().await;
@@ -28,14 +31,14 @@ async fn consume(fixture: &Scene, settings: &Settings, group: &str, last: &Outbo
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_stay_until_every_group_has_consumed_them() {
     // With `--keep 7m`, rows 1 and 2 have expired.
-    let fixture = Scene::without_group().await;
+    let fixture = Fixture::without_group().await;
     let first = fixture.keyspace.insert(OutboxRow::aged(1, 0, 900)).await;
     fixture.keyspace.insert(OutboxRow::aged(2, 0, 600)).await;
     let last = fixture.insert(3, 0).await;
     let billing = &fixture.settings;
-    let audit = &fixture.with("group", "audit");
-    succeeds(billing, "init");
-    succeeds(audit, "init");
+    let audit = &fixture.settings_with_source_option("group", "audit");
+    run_successfully(billing, "init");
+    run_successfully(audit, "init");
     // A third group, which has no relay, has read only row 1.
     let legacy = format!(
         "INSERT INTO $k.consumer_lock (group_id, topic, partition_id, offset) VALUES ('legacy', 'orders', 0, {})",
@@ -43,17 +46,17 @@ async fn rows_stay_until_every_group_has_consumed_them() {
     );
     fixture.keyspace.run(&legacy).await;
     let clean = || {
-        let (_exit_code, output) = command(billing, "clean --keep 7m");
+        let (_exit_code, output) = exit_code_and_output(billing, "clean --keep 7m");
         output
     };
 
     // Nothing is deleted until both relays have read the rows and swept their periods.
     consume(&fixture, billing, "billing", &last).await;
-    has_words(&clean(), &["group `audit`, which has not read them"]);
-    assert_eq!(left(&fixture).await, [1, 2, 3]);
+    assert_contains_all(&clean(), &["group `audit`, which has not read them"]);
+    assert_eq!(remaining_event_numbers(&fixture).await, [1, 2, 3]);
     consume(&fixture, audit, "audit", &last).await;
-    has_words(&clean(), &["whose last sweep is pending"]);
-    assert_eq!(left(&fixture).await, [1, 2, 3]);
+    assert_contains_all(&clean(), &["whose last sweep is pending"]);
+    assert_eq!(remaining_event_numbers(&fixture).await, [1, 2, 3]);
 
     // After the sweeps, row 1 is deleted, and only `legacy` holds back row 2.
     let _relays =
@@ -61,19 +64,19 @@ async fn rows_stay_until_every_group_has_consumed_them() {
     let text =
         wait_until("the sweeps", async || Some(clean()).filter(|it| it.contains("group `legacy`")))
             .await;
-    assert_eq!(left(&fixture).await, [2, 3]);
+    assert_eq!(remaining_event_numbers(&fixture).await, [2, 3]);
 
     // The printed fix removes the offset of `legacy`. A dry run then deletes nothing, and a real one deletes row 2.
     let printed_fix = text.split('`').find(|span| span.starts_with("DELETE")).unwrap();
     fixture.keyspace.run(printed_fix).await;
     wait_until("the second row to be swept", async || {
-        let (_exit_code, output) = command(billing, "clean --keep 7m --dry-run");
+        let (_exit_code, output) = exit_code_and_output(billing, "clean --keep 7m --dry-run");
         (!output.contains("held back")).then_some(())
     })
     .await;
-    assert_eq!(left(&fixture).await, [2, 3]);
+    assert_eq!(remaining_event_numbers(&fixture).await, [2, 3]);
     clean();
-    assert_eq!(left(&fixture).await, [3]);
+    assert_eq!(remaining_event_numbers(&fixture).await, [3]);
 
     // `pgoutbox_sent` records the deliveries by minute. Only the minute of row 3 remains, once for each relay.
     let query = "SELECT DISTINCT relay, topic, minute FROM $k.pgoutbox_sent";
@@ -83,81 +86,84 @@ async fn rows_stay_until_every_group_has_consumed_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_row_that_the_sweeps_have_missed_is_delivered_before_it_is_deleted() {
-    let mut fixture = Scene::new().await;
+    let mut fixture = Fixture::new().await;
     let last = fixture.insert(1, 0).await;
-    let settings = fixture.with("sweeps", "1h");
+    let settings = fixture.settings_with_source_option("sweeps", "1h");
     consume(&fixture, &settings, "billing", &last).await;
     fixture.keyspace.insert(OutboxRow::aged(2, 1, 900)).await;
-    fails(&settings, "drop", &["1 undelivered late row"]);
+    assert_fails_with(&settings, "drop", &["1 undelivered late row"]);
     // This row precedes the group's start, so no scheduled sweep ever covers it.
     fixture.keyspace.insert(OutboxRow::aged(3, 1, 86_400)).await;
 
-    let (_exit_code, output) = command(&settings, "clean --keep 7m");
-    has_words(&output, &["whose sweeps have missed them"]);
-    fails(&settings, "drop", &["2 undelivered late rows"]);
+    let (_exit_code, output) = exit_code_and_output(&settings, "clean --keep 7m");
+    assert_contains_all(&output, &["whose sweeps have missed them"]);
+    assert_fails_with(&settings, "drop", &["2 undelivered late rows"]);
 
     // While the relay skips its sweeps, the late rows are neither delivered nor deleted.
     let mut sabotaged = settings.clone();
     sabotaged.sabotage = Some("skip_sweep");
     let mut relay = Relay::streaming(&sabotaged).await;
-    let (_exit_code, output) = command(&settings, "clean --keep 7m");
-    has_words(&output, &["whose sweeps have missed them"]);
+    let (_exit_code, output) = exit_code_and_output(&settings, "clean --keep 7m");
+    assert_contains_all(&output, &["whose sweeps have missed them"]);
     let row_at_current_time = OutboxRow::new(0, 0);
     fixture.wait_committed("billing", &row_at_current_time).await;
     relay.terminate().await;
     assert_eq!(
-        (left(&fixture).await, first_numbers(fixture.reader.read_to_end())),
+        (
+            remaining_event_numbers(&fixture).await,
+            deduplicated_numbers(fixture.reader.read_to_end())
+        ),
         (vec![1, 2, 3], vec![1])
     );
 
     // An intact relay delivers them, oldest first, and then they can be deleted.
     let mut relay = Relay::streaming(&settings).await;
-    fixture.delivers(&[1, 3, 2]);
+    fixture.assert_delivered(&[1, 3, 2]);
     relay.terminate().await;
-    let _relay = Relay::streaming(&fixture.with("sweeps", "1s")).await;
+    let _relay = Relay::streaming(&fixture.settings_with_source_option("sweeps", "1s")).await;
     wait_until("the rows to be deleted", async || {
-        command(&settings, "clean --keep 7m");
-        (left(&fixture).await == [1]).then_some(())
+        exit_code_and_output(&settings, "clean --keep 7m");
+        (remaining_event_numbers(&fixture).await == [1]).then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dropped_group_or_pruned_topic_resumes_where_its_sweeps_were() {
-    let mut fixture = Scene::new().await;
+async fn a_dropped_group_or_pruned_topic_resumes_its_pending_sweeps() {
+    let mut fixture = Fixture::new().await;
     let first = fixture.insert(1, 0).await;
     let settings = fixture.settings.clone();
     let mut relay = Relay::streaming(&settings).await;
     fixture.wait_committed("billing", &first).await;
-    fails(&settings, "drop --shard 0", &["removes all shards", "is in use by pid"]);
+    assert_fails_with(&settings, "drop --shard 0", &["removes all shards", "is in use by pid"]);
     relay.terminate().await;
 
     // `drop` leaves only a `handover` row, from which the group's next relay resumes the sweeps.
-    succeeds(&settings, "drop");
+    run_successfully(&settings, "drop");
     assert_eq!(
         fixture.keyspace.rows::<(String,)>("SELECT kind FROM $k.pgoutbox_state").await,
         [("handover".to_owned(),)]
     );
     assert_eq!(fixture.keyspace.rows::<(String,)>("SELECT relay FROM $k.pgoutbox_sent").await, []);
-    fails(&settings, "run", &["has no relay state", "pgoutbox init"]);
-    fails(
-        &fixture.with("table", "other"),
+    assert_fails_with(&settings, "run", &["has no relay state", "pgoutbox init"]);
+    assert_fails_with(
+        &fixture.settings_with_source_option("table", "other"),
         "init --create-table",
         &["belong to table `outbox_events`"],
     );
 
     // After a new `init`, the relay finds a late row from before the drop.
-    succeeds(&settings, "init");
+    run_successfully(&settings, "init");
     fixture.keyspace.insert(OutboxRow::aged(2, 1, 600)).await;
     let mut relay = Relay::streaming(&settings).await;
-    fixture.delivers(&[1, 2]);
+    fixture.assert_delivered(&[1, 2]);
     let row_at_current_time = OutboxRow::new(0, 0);
     fixture.wait_committed("billing", &row_at_current_time).await;
     relay.terminate().await;
 
     // `init --prune` removes the state of the topic `orders`. Once it is configured again, its late row is found too.
-    succeeds(&fixture.with("topics", "other"), "init --prune");
+    run_successfully(&fixture.settings_with_source_option("topics", "other"), "init --prune");
     fixture.keyspace.insert(OutboxRow::aged(3, 1, 300)).await;
-    let _relay = Relay::streaming(&fixture.with("sweeps", "1s")).await;
-    fixture.delivers(&[1, 2, 3]);
+    let _relay = Relay::streaming(&fixture.settings_with_source_option("sweeps", "1s")).await;
+    fixture.assert_delivered(&[1, 2, 3]);
 }

@@ -69,7 +69,7 @@ impl History {
         self.rolled_back.contains(id)
     }
 
-    pub(crate) fn rolled_back(&self) -> usize {
+    pub(crate) fn rolled_back_count(&self) -> usize {
         self.rolled_back.len()
     }
 }

@@ -67,17 +67,17 @@ pub(crate) struct Report {
 pub(crate) fn judge(
     history: &History,
     deliveries: &[Delivery],
-    destinations: impl Fn(&Event) -> Vec<Expected>,
+    destinations: impl Fn(&Event) -> Vec<ExpectedMessage>,
 ) -> Report {
     let mut report = Report { written: history.len(), ..Report::default() };
     // The key is the destination and the event ID.
     let mut first_deliveries: HashMap<(&str, Uuid), &Delivery> = HashMap::new();
-    let mut order = Order::default();
-    let mut last_records = Ends::default();
+    let mut order = OrderChecker::default();
+    let mut last_records = LastRecords::default();
 
     for delivery in deliveries {
         let Some(event) = delivery.id.and_then(|id| history.get(&id)) else {
-            report.unexpected.push(describe(history, delivery));
+            report.unexpected.push(describe_uncommitted(history, delivery));
             continue;
         };
         let destination = delivery.lane.0.as_str();
@@ -88,7 +88,7 @@ pub(crate) fn judge(
             continue;
         };
 
-        last_records.pass(event, delivery);
+        last_records.record(event, delivery);
         if let Some(earlier) = first_deliveries.get(&(destination, event.id)) {
             report.duplicates += 1;
             if earlier.content != delivery.content {
@@ -101,13 +101,13 @@ pub(crate) fn judge(
         if !expected.matches(event, &delivery.content) {
             report.altered.push(event.id);
         }
-        if !order.follows(event, delivery) {
+        if !order.record_and_check(event, delivery) {
             report.reordered.push(event.id);
         }
     }
 
     for event in history.committed() {
-        let arrived = |candidate: &Expected| {
+        let arrived = |candidate: &ExpectedMessage| {
             first_deliveries.contains_key(&(candidate.destination.as_str(), event.id))
         };
         if destinations(event).iter().all(arrived) {
@@ -122,7 +122,7 @@ pub(crate) fn judge(
 
 /// The message that an event must produce at one destination. Its value must be the event's payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Expected {
+pub(crate) struct ExpectedMessage {
     /// The name of the topic or queue.
     pub(crate) destination: String,
     pub(crate) key: Option<Vec<u8>>,
@@ -130,7 +130,7 @@ pub(crate) struct Expected {
     pub(crate) headers: Vec<(String, Vec<u8>)>,
 }
 
-impl Expected {
+impl ExpectedMessage {
     fn matches(&self, event: &Event, content: &Content) -> bool {
         let has_header = |(name, value): &(String, Vec<u8>)| {
             content.headers.iter().any(|(found_name, found_value)| {
@@ -145,35 +145,36 @@ impl Expected {
 
 /// Tracks the order of first deliveries, by destination, aggregate type and aggregate ID.
 #[derive(Default)]
-struct Order<'a>(HashMap<(&'a str, &'a str, &'a str), Reached<'a>>);
+struct OrderChecker<'a>(HashMap<(&'a str, &'a str, &'a str), AggregateProgress<'a>>);
 
 /// How far one aggregate has been delivered to one destination.
-struct Reached<'a> {
+struct AggregateProgress<'a> {
     /// The highest sequence number so far. `Event::n` numbers an aggregate's events in commit order.
-    n: i64,
+    highest_number: i64,
     /// The lane in which the aggregate's first event arrived.
     lane: &'a Lane,
 }
 
-impl<'a> Order<'a> {
+impl<'a> OrderChecker<'a> {
     /// Records an event's first delivery, and returns whether it is in order: newer than the aggregate's earlier deliveries,
     /// and in the same lane. An aggregate must stay in one lane, because no broker keeps order between lanes.
-    fn follows(&mut self, event: &'a Event, delivery: &'a Delivery) -> bool {
+    fn record_and_check(&mut self, event: &'a Event, delivery: &'a Delivery) -> bool {
         let lane = &delivery.lane;
         let key = (lane.0.as_str(), event.aggregate_type.as_str(), event.aggregate_id.as_str());
-        let progress = self.0.entry(key).or_insert(Reached { n: event.n - 1, lane });
-        let is_in_order = event.n > progress.n && progress.lane == lane;
-        progress.n = event.n.max(progress.n);
+        let progress =
+            self.0.entry(key).or_insert(AggregateProgress { highest_number: event.n - 1, lane });
+        let is_in_order = event.n > progress.highest_number && progress.lane == lane;
+        progress.highest_number = event.n.max(progress.highest_number);
         is_in_order
     }
 }
 
 /// Maps a lane, an aggregate type and an aggregate ID to the highest sequence number and the event that arrived last.
 #[derive(Default)]
-struct Ends<'a>(HashMap<(&'a Lane, &'a str, &'a str), (i64, &'a Event)>);
+struct LastRecords<'a>(HashMap<(&'a Lane, &'a str, &'a str), (i64, &'a Event)>);
 
-impl<'a> Ends<'a> {
-    fn pass(&mut self, event: &'a Event, delivery: &'a Delivery) {
+impl<'a> LastRecords<'a> {
+    fn record(&mut self, event: &'a Event, delivery: &'a Delivery) {
         let key = (&delivery.lane, event.aggregate_type.as_str(), event.aggregate_id.as_str());
         let (newest, last) = self.0.entry(key).or_insert((event.n, event));
         *newest = event.n.max(*newest);
@@ -187,7 +188,7 @@ impl<'a> Ends<'a> {
     }
 }
 
-fn describe(history: &History, delivery: &Delivery) -> String {
+fn describe_uncommitted(history: &History, delivery: &Delivery) -> String {
     match delivery.id {
         Some(id) if history.was_rolled_back(&id) => format!("{id}, rolled back"),
         Some(id) => format!("{id}, never written"),

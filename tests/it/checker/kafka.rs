@@ -4,24 +4,24 @@ use std::collections::HashSet;
 
 use uuid::Uuid;
 
-use super::{Content, Delivery, Event, Expected, History, Report, judge};
+use super::{Content, Delivery, Event, ExpectedMessage, History, Report, judge};
 use crate::support::{Reader, Record, Topics};
 
 /// Converts records to deliveries, sorted by topic, partition and offset.
-pub(crate) fn record_deliveries(records: &[Record]) -> Vec<Delivery> {
+pub(crate) fn deliveries_from_records(records: &[Record]) -> Vec<Delivery> {
     let mut records: Vec<&Record> = records.iter().collect();
     records.sort_by_key(|record| (&record.topic, record.partition, record.offset));
     records.into_iter().map(delivery).collect()
 }
 
 /// Reads until every committed event has arrived at least once, and then to the end of each partition.
-pub(crate) fn read_all<'a>(history: &History, reader: &'a mut Reader) -> &'a [Record] {
+pub(crate) fn read_all_committed<'a>(history: &History, reader: &'a mut Reader) -> &'a [Record] {
     let mut missing: HashSet<Uuid> = history.committed().map(|event| event.id).collect();
     let mut checked_count = 0;
     let description = format!("all of {} events", history.len());
     reader.read_until(&description, |records| {
         for record in &records[checked_count..] {
-            if let Some(id) = id(record) {
+            if let Some(id) = event_id(record) {
                 missing.remove(&id);
             }
         }
@@ -34,12 +34,14 @@ pub(crate) fn read_all<'a>(history: &History, reader: &'a mut Reader) -> &'a [Re
 /// Judges a relay with the default route: a topic for each aggregate type, the aggregate id as key,
 /// and the headers `id` and `eventType`.
 pub(crate) fn judge_topics(history: &History, records: &[Record], topics: &Topics) -> Report {
-    judge(history, &record_deliveries(records), |event| vec![in_topic(event, topics)])
+    judge(history, &deliveries_from_records(records), |event| {
+        vec![expected_in_topic(event, topics)]
+    })
 }
 
 /// Returns the record that the default route must produce for an event.
-pub(crate) fn in_topic(event: &Event, topics: &Topics) -> Expected {
-    Expected {
+pub(crate) fn expected_in_topic(event: &Event, topics: &Topics) -> ExpectedMessage {
+    ExpectedMessage {
         destination: topics.name(&event.aggregate_type),
         key: Some(event.aggregate_id.clone().into_bytes()),
         headers: vec![
@@ -49,13 +51,13 @@ pub(crate) fn in_topic(event: &Event, topics: &Topics) -> Expected {
     }
 }
 
-fn id(record: &Record) -> Option<Uuid> {
+fn event_id(record: &Record) -> Option<Uuid> {
     Uuid::parse_str(record.header("id")?).ok()
 }
 
 fn delivery(record: &Record) -> Delivery {
     Delivery {
-        id: id(record),
+        id: event_id(record),
         lane: (record.topic.clone(), record.partition),
         content: Content {
             key: record.key.clone(),

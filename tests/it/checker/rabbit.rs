@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, HashSet};
 
 use uuid::Uuid;
 
-use super::{Content, Delivery, Event, Expected, History, Report, judge};
+use super::{Content, Delivery, Event, ExpectedMessage, History, Report, judge};
 use crate::support::{EXCHANGE, Message, RabbitReader};
 
 /// Converts messages to deliveries, grouped by queue. The order within each queue is kept.
-pub(crate) fn message_deliveries(messages: &[Message]) -> Vec<Delivery> {
+pub(crate) fn deliveries_from_messages(messages: &[Message]) -> Vec<Delivery> {
     let mut messages: Vec<&Message> = messages.iter().collect();
     messages.sort_by_key(|message| &message.queue);
     messages.into_iter().map(delivery).collect()
@@ -19,12 +19,12 @@ pub(crate) fn message_deliveries(messages: &[Message]) -> Vec<Delivery> {
 
 /// Reads until every committed event has arrived at least once in each queue that `queues` returns for it, and then drains
 /// the queues. Queues that `reader` does not consume are ignored.
-pub(crate) async fn read_queues_of<'a>(
+pub(crate) async fn read_expected_messages<'a>(
     history: &History,
     reader: &'a mut RabbitReader,
-    queues: impl Fn(&Event) -> Vec<Expected>,
+    queues: impl Fn(&Event) -> Vec<ExpectedMessage>,
 ) -> &'a [Message] {
-    let mut missing = Missing::default();
+    let mut missing = MissingMessages::default();
     for event in history.committed() {
         let consumed =
             queues(event).into_iter().filter(|expected| reader.reads(&expected.destination));
@@ -35,7 +35,7 @@ pub(crate) async fn read_queues_of<'a>(
     reader
         .read_until(&description, |messages| {
             for message in &messages[checked_count..] {
-                if let Some(id) = id(message) {
+                if let Some(id) = event_id(message) {
                     missing.0.remove(&(message.queue.clone(), id));
                 }
             }
@@ -48,9 +48,9 @@ pub(crate) async fn read_queues_of<'a>(
 
 /// The queue and event ID of each outstanding message. If the test panics, up to five per queue are printed.
 #[derive(Default)]
-struct Missing(HashSet<(String, Uuid)>);
+struct MissingMessages(HashSet<(String, Uuid)>);
 
-impl Drop for Missing {
+impl Drop for MissingMessages {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             return;
@@ -70,21 +70,25 @@ pub(crate) async fn read_queues<'a>(
     history: &History,
     reader: &'a mut RabbitReader,
 ) -> &'a [Message] {
-    read_queues_of(history, reader, |event| vec![in_queue(event)]).await
+    read_expected_messages(history, reader, |event| vec![expected_in_queue(event)]).await
 }
 
 /// Checks the messages of a relay that uses the standard layout and sets the headers `id` and `eventType`.
 pub(crate) fn judge_queues(history: &History, messages: &[Message]) -> Report {
-    judge(history, &message_deliveries(messages), |event| vec![in_queue(event)])
+    judge(history, &deliveries_from_messages(messages), |event| vec![expected_in_queue(event)])
 }
 
 /// Returns the message that an event must produce in the standard layout.
-pub(crate) fn in_queue(event: &Event) -> Expected {
-    by_key(event, &event.aggregate_type, &event.aggregate_type)
+pub(crate) fn expected_in_queue(event: &Event) -> ExpectedMessage {
+    expected_with_routing_key(event, &event.aggregate_type, &event.aggregate_type)
 }
 
 /// Returns the message that `queue` must receive if the event is published to [`EXCHANGE`] with `routing_key`.
-pub(crate) fn by_key(event: &Event, queue: &str, routing_key: &str) -> Expected {
+pub(crate) fn expected_with_routing_key(
+    event: &Event,
+    queue: &str,
+    routing_key: &str,
+) -> ExpectedMessage {
     let headers = [
         ("id", event.id.to_string()),
         ("eventType", event.event_type.clone()),
@@ -94,22 +98,22 @@ pub(crate) fn by_key(event: &Event, queue: &str, routing_key: &str) -> Expected 
         // Delivery mode 2 means persistent.
         (":delivery-mode", "2".to_owned()),
     ];
-    Expected {
+    ExpectedMessage {
         destination: queue.to_owned(),
         key: Some(routing_key.as_bytes().to_vec()),
         headers: headers.map(|(name, value)| (name.to_owned(), value.into_bytes())).to_vec(),
     }
 }
 
-fn id(message: &Message) -> Option<Uuid> {
+fn event_id(message: &Message) -> Option<Uuid> {
     Uuid::parse_str(message.id()?).ok()
 }
 
 fn delivery(message: &Message) -> Delivery {
     let mut headers = message.headers();
-    headers.extend(properties(message));
+    headers.extend(pseudo_headers(message));
     Delivery {
-        id: id(message),
+        id: event_id(message),
         // A queue has no partitions, so it counts as partition 0.
         lane: (message.queue.clone(), 0),
         content: Content {
@@ -122,7 +126,7 @@ fn delivery(message: &Message) -> Delivery {
 }
 
 /// Returns the exchange and each property that is set, as the name and value of a pseudo-header.
-fn properties(message: &Message) -> impl Iterator<Item = (String, Option<Vec<u8>>)> {
+fn pseudo_headers(message: &Message) -> impl Iterator<Item = (String, Option<Vec<u8>>)> {
     let properties = &message.properties;
     let text = |text: &Option<lapin::types::ShortString>| text.as_ref().map(ToString::to_string);
     let number = |number: &Option<u8>| number.map(|n| n.to_string());

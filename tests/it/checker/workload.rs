@@ -18,7 +18,7 @@ use tokio_postgres::{Client, Statement};
 use uuid::{Builder, Uuid};
 
 use super::{Event, History};
-use crate::support::{Database, Sql, is_soak, sized};
+use crate::support::{Database, Sql, is_soak, small_unless_soak};
 
 /// Describes what to write. The default is small, and includes concurrent writers, rollbacks and savepoints.
 #[derive(Clone, Debug)]
@@ -64,16 +64,16 @@ impl Default for Workload {
 const FULL_PACE_TIME: Duration = Duration::from_secs(30);
 
 /// How many times longer the interval between transactions is after [`FULL_PACE_TIME`].
-const SLOWDOWN: u32 = 3;
+const SLOWDOWN_FACTOR: u32 = 3;
 
 /// The probability that a transaction is rolled back.
-const ROLLBACK: f64 = 0.15;
+const ROLLBACK_PROBABILITY: f64 = 0.15;
 
 /// The probability that one aggregate's rows in a transaction are rolled back to a savepoint.
-const SAVEPOINT: f64 = 0.2;
+const SAVEPOINT_ROLLBACK_PROBABILITY: f64 = 0.2;
 
 /// Creates the counter table, in which `n` is an aggregate's last sequence number.
-const COUNTERS: &str = "
+const CREATE_COUNTERS_SQL: &str = "
     CREATE TABLE IF NOT EXISTS checker_counter (
       aggregate_type text, aggregate_id text, n bigint NOT NULL DEFAULT 0,
       PRIMARY KEY (aggregate_type, aggregate_id))";
@@ -84,15 +84,15 @@ impl Workload {
         Self {
             transactions: usize::MAX,
             rows: 1..=6,
-            pace: Some(Duration::from_millis(sized(250, 100))),
+            pace: Some(Duration::from_millis(small_unless_soak(250, 100))),
             ..Self::default()
         }
     }
 
     /// Starts the writers on the table `outbox`. Their sequence numbers continue those of any earlier workload.
-    pub(crate) async fn start(&self, database: &Database) -> Load {
+    pub(crate) async fn start(&self, database: &Database) -> RunningWorkload {
         eprintln!("{self:?}");
-        database.sql().run(COUNTERS).await;
+        database.sql().run(CREATE_COUNTERS_SQL).await;
         for aggregate_type in self.types {
             let insert = format!(
                 "INSERT INTO checker_counter SELECT '{aggregate_type}', 'a-' || i
@@ -113,7 +113,7 @@ impl Workload {
             };
             writers.push(tokio::spawn(writer.run(database.connect().await)));
         }
-        Load { writers, stop }
+        RunningWorkload { writers, stop }
     }
 
     /// Runs the workload to completion.
@@ -123,12 +123,12 @@ impl Workload {
 }
 
 /// A handle to the writer tasks of a started workload.
-pub(crate) struct Load {
+pub(crate) struct RunningWorkload {
     writers: Vec<JoinHandle<History>>,
     stop: Arc<AtomicBool>,
 }
 
-impl Load {
+impl RunningWorkload {
     /// Waits for every writer to finish, and returns their combined history.
     pub(crate) async fn finish(self) -> History {
         let mut history = History::default();
@@ -155,7 +155,7 @@ struct Writer {
 /// A writer's prepared statements.
 struct Statements {
     /// Advances an aggregate's counter, and returns the last of the reserved sequence numbers.
-    count: Statement,
+    reserve_numbers: Statement,
     insert: Statement,
 }
 
@@ -167,7 +167,7 @@ impl Statements {
              SELECT id::uuid, $1, $2, type, payload::jsonb
              FROM unnest($3::text[], $4::text[], $5::text[]) AS row (id, type, payload)";
         Self {
-            count: client.prepare(reserve_numbers).await.unwrap(),
+            reserve_numbers: client.prepare(reserve_numbers).await.unwrap(),
             insert: client.prepare(insert).await.unwrap(),
         }
     }
@@ -187,7 +187,7 @@ impl Writer {
             if let Some(ticks) = &mut ticks {
                 ticks.tick().await;
                 if self.workload.slows_down && started.elapsed() > FULL_PACE_TIME {
-                    let slow_pace = ticks.period() * SLOWDOWN;
+                    let slow_pace = ticks.period() * SLOWDOWN_FACTOR;
                     ticks.reset_after(slow_pace);
                 }
             }
@@ -195,16 +195,21 @@ impl Writer {
                 break;
             }
             let is_big = self.workload.big > 0 && transaction == self.workload.transactions / 2;
-            self.transaction(client, &statements, is_big).await;
+            self.run_transaction(client, &statements, is_big).await;
         }
         self.history
     }
 
     /// Runs one random transaction and records its outcome. `is_big` selects the large one, which always commits.
-    async fn transaction(&mut self, client: &mut Client, statements: &Statements, is_big: bool) {
+    async fn run_transaction(
+        &mut self,
+        client: &mut Client,
+        statements: &Statements,
+        is_big: bool,
+    ) {
         let mut transaction = client.transaction().await.unwrap();
         let mut kept = Vec::new();
-        for (aggregate_type, aggregate_id) in self.aggregates() {
+        for (aggregate_type, aggregate_id) in self.random_aggregates() {
             let rows = match is_big {
                 true => self.workload.big,
                 false => self.random.random_range(self.workload.rows.clone()),
@@ -213,12 +218,12 @@ impl Writer {
             let savepoint = transaction.savepoint("part").await.unwrap();
             let count = i64::try_from(rows).unwrap();
             let counter_row = savepoint
-                .query_one(&statements.count, &[&aggregate_type, &aggregate_id, &count])
+                .query_one(&statements.reserve_numbers, &[&aggregate_type, &aggregate_id, &count])
                 .await
                 .unwrap();
             let first_number = counter_row.get::<_, i64>(0) - count + 1;
 
-            let events = self.events(aggregate_type, &aggregate_id, first_number, rows);
+            let events = self.random_events(aggregate_type, &aggregate_id, first_number, rows);
             let ids: Vec<String> = events.iter().map(|event| event.id.to_string()).collect();
             let types: Vec<&str> = events.iter().map(|event| event.event_type.as_str()).collect();
             let payloads: Vec<&str> = events.iter().map(|event| event.payload.as_str()).collect();
@@ -230,7 +235,7 @@ impl Writer {
                 .await
                 .unwrap();
 
-            if self.random.random_bool(SAVEPOINT) {
+            if self.random.random_bool(SAVEPOINT_ROLLBACK_PROBABILITY) {
                 savepoint.rollback().await.unwrap();
                 self.history.roll_back(events);
             } else {
@@ -239,7 +244,7 @@ impl Writer {
             }
         }
 
-        if !is_big && self.random.random_bool(ROLLBACK) {
+        if !is_big && self.random.random_bool(ROLLBACK_PROBABILITY) {
             transaction.rollback().await.unwrap();
             self.history.roll_back(kept);
         } else {
@@ -249,7 +254,7 @@ impl Writer {
     }
 
     /// Picks one to three aggregates, as type and ID. They are sorted, so that all writers lock in one order and cannot deadlock.
-    fn aggregates(&mut self) -> BTreeSet<(&'static str, String)> {
+    fn random_aggregates(&mut self) -> BTreeSet<(&'static str, String)> {
         let Workload { types, aggregates, .. } = self.workload;
         let count = self.random.random_range(1..=3);
         (0..count)
@@ -261,7 +266,7 @@ impl Writer {
             .collect()
     }
 
-    fn events(
+    fn random_events(
         &mut self,
         aggregate_type: &str,
         aggregate_id: &str,
@@ -269,22 +274,22 @@ impl Writer {
         rows: usize,
     ) -> Vec<Event> {
         let mut event = |n| Event {
-            id: self.id(),
+            id: self.random_id(),
             aggregate_type: aggregate_type.to_owned(),
             aggregate_id: aggregate_id.to_owned(),
             event_type: ["created", "changed", "closed"][self.random.random_range(0..3)].to_owned(),
-            payload: self.payload(n),
+            payload: self.random_payload(n),
             n,
         };
         (first_number..).take(rows).map(&mut event).collect()
     }
 
-    fn id(&mut self) -> Uuid {
+    fn random_id(&mut self) -> Uuid {
         Builder::from_random_bytes(self.random.random()).into_uuid()
     }
 
     /// Returns a payload exactly as PostgreSQL prints `jsonb`, with shorter keys first, so that the bytes can be compared.
-    fn payload(&mut self, n: i64) -> String {
+    fn random_payload(&mut self, n: i64) -> String {
         // The padding covers characters of one, two and three bytes, and a JSON escape.
         const PADS: [&str; 4] = ["-", "ö", "客", "\\\""];
         let pad = PADS[self.random.random_range(0..PADS.len())];

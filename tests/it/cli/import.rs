@@ -5,13 +5,13 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-quick!(flags_choose_and_complete_a_connector);
+quick!(flags_select_a_connector_and_supply_its_missing_settings);
 
 /// A connector's JSON, with the placeholder `NAME`. Its password, `hush`, must never be printed.
 const CONNECTOR: &str = r#"{"name": "NAME", "config": {"connector.class": "PostgresConnector",
   "database.password": "hush", "plugin.name": "pgoutput", "transforms": "t", "transforms.t.type": "EventRouter"}}"#;
 
-fn flags_choose_and_complete_a_connector() {
+fn flags_select_a_connector_and_supply_its_missing_settings() {
     // The input is a script that registers two connectors. It would create the file `ran` if the import executed it.
     let dir = TempDir::new().unwrap();
     let script =

@@ -12,7 +12,7 @@ quick!(tail_shows_new_events_and_needs_no_broker);
 on_postgres!(tail_shows_what_a_relay_has_not_confirmed_and_leaves_its_slot_alone);
 
 /// Counts the temporary slots that are ready to stream.
-const TEMPORARY: &str = "SELECT count(*) FROM pg_replication_slots
+const COUNT_TEMPORARY_SLOTS: &str = "SELECT count(*) FROM pg_replication_slots
                          WHERE temporary AND database = current_database()
                            AND confirmed_flush_lsn IS NOT NULL";
 
@@ -38,7 +38,9 @@ async fn tail_shows_what_a_relay_has_not_confirmed_and_leaves_its_slot_alone(ser
     // This closure checks how `tail` shows the three events, and returns the LSN of the unmatched one.
     let check_tail_output = || {
         let output = Relay::command(&settings, "tail", &["--unconfirmed", "-n", "3", "--json"]);
-        let [unmatched, noise, order] = &events(&output)[..] else { panic!("{output:?}") };
+        let [unmatched, noise, order] = &parse_printed_events(&output)[..] else {
+            panic!("{output:?}")
+        };
         let reason = unmatched["not_sent"].as_str().unwrap();
         assert!(reason.contains("no route matches it"), "{reason}");
         let consequence = "the relay halts, and the later events of its ordering key wait";
@@ -76,12 +78,12 @@ async fn tail_shows_new_events_and_needs_no_broker(server: Server) {
     assert!(ended.status.success() && ended.stdout.is_empty(), "{ended:?}");
 
     let tail = spawn_blocking(move || Relay::command(&settings, "tail", &["-n", "1", "--json"]));
-    let temporary_slot_count = async || database.sql().value(TEMPORARY).await.unwrap();
+    let temporary_slot_count = async || database.sql().value(COUNT_TEMPORARY_SLOTS).await.unwrap();
     wait_until("a temporary slot", async || (temporary_slot_count().await == "1").then_some(()))
         .await;
     database.insert("order", "b", 2).await;
     let output = tail.await.unwrap();
-    let [event] = &events(&output)[..] else { panic!("{output:?}") };
+    let [event] = &parse_printed_events(&output)[..] else { panic!("{output:?}") };
     assert_eq!((&event["sink"], &event["payload"]), (&json!("events"), &json!("{\"n\": 2}")));
     let log = String::from_utf8(output.stderr).unwrap();
     assert!(log.contains("retains WAL until the process exits"), "{log}");
@@ -89,7 +91,7 @@ async fn tail_shows_new_events_and_needs_no_broker(server: Server) {
         .await;
 }
 
-fn events(output: &Output) -> Vec<Value> {
+fn parse_printed_events(output: &Output) -> Vec<Value> {
     assert!(output.status.success(), "{output:?}");
     let lines = std::str::from_utf8(&output.stdout).unwrap().lines();
     lines.map(|line| serde_json::from_str(line).unwrap()).collect()

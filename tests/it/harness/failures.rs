@@ -57,8 +57,8 @@ async fn a_failed_test_saves_the_log_of_every_start_of_a_server() {
 }
 
 #[tokio::test]
-async fn a_failed_metrics_request_is_not_taken_for_a_counter_of_zero() {
-    let not_listening = Relay::typed("pgoutbox --version");
+async fn a_failed_metrics_request_panics_instead_of_returning_zero() {
+    let not_listening = Relay::start_in_shell("pgoutbox --version");
     let counter = not_listening.counter("pgoutbox_events_delivered_total", &[]);
     assert!(panic::AssertUnwindSafe(counter).catch_unwind().await.is_err());
 }

@@ -14,13 +14,13 @@ use crate::support::{
 };
 
 on_rabbitmq!(
-    the_reader_gives_each_queue_in_its_order_and_to_its_end,
-    the_checker_sees_through_rabbitmq,
-    a_user_may_publish_and_nothing_else,
-    a_full_queue_refuses_and_a_reader_makes_room,
+    the_reader_drains_each_queue_in_order,
+    the_checker_detects_changed_duplicates_and_unexpected_rabbitmq_messages,
+    the_relays_user_may_only_publish,
+    a_full_queue_nacks_until_a_reader_drains_it,
 );
 
-async fn the_reader_gives_each_queue_in_its_order_and_to_its_end(version: RabbitVersion) {
+async fn the_reader_drains_each_queue_in_order(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "reader");
     rabbit.create_exchange(EXCHANGE, "direct", json!({}));
     let kinds = [QueueKind::Classic, QueueKind::Quorum, QueueKind::Stream];
@@ -56,7 +56,9 @@ async fn the_reader_gives_each_queue_in_its_order_and_to_its_end(version: Rabbit
     assert_eq!(reader.read_to_end().await.len(), 50);
 }
 
-async fn the_checker_sees_through_rabbitmq(version: RabbitVersion) {
+async fn the_checker_detects_changed_duplicates_and_unexpected_rabbitmq_messages(
+    version: RabbitVersion,
+) {
     let rabbit = Rabbit::create(version, "checker");
     rabbit.create_layout(QueueKind::Quorum);
     let event = |aggregate_type: &str, n: i64| Event {
@@ -93,7 +95,7 @@ async fn the_checker_sees_through_rabbitmq(version: RabbitVersion) {
     assert_eq!((orders.delivered, orders.unexpected.len()), (20, 21));
 }
 
-async fn a_user_may_publish_and_nothing_else(version: RabbitVersion) {
+async fn the_relays_user_may_only_publish(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "rights");
     rabbit.create_layout(QueueKind::Classic);
     let publisher = Publisher::connect(&rabbit.relay_url()).await;
@@ -108,7 +110,7 @@ async fn a_user_may_publish_and_nothing_else(version: RabbitVersion) {
     assert!(refused.unwrap_err().to_string().contains("ACCESS_REFUSED"));
 }
 
-async fn a_full_queue_refuses_and_a_reader_makes_room(version: RabbitVersion) {
+async fn a_full_queue_nacks_until_a_reader_drains_it(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "full");
     rabbit.create_exchange(EXCHANGE, "direct", json!({}));
     let limits = json!({"x-max-length": 2, "x-overflow": "reject-publish"});

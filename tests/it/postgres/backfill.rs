@@ -1,27 +1,28 @@
 //! Tests the backfill of rows that exist before the relay's first start, which `pgoutbox init --existing send` requests.
 
-use super::polling::kill_on_the_way;
-use crate::checker::{Report, Workload, judge_topics, read_all};
+use super::polling::kill_during_switch_to_slot;
+use crate::checker::{Report, Workload, judge_topics, read_all_committed};
 use crate::support::{
-    Database, Reader, Relay, Server, Settings, Topics, first_texts, kafka_brokers, sized,
+    Database, Reader, Relay, Server, Settings, Topics, deduplicated_texts, kafka_brokers,
+    small_unless_soak,
 };
 
 quick!(existing_rows_are_sent_once);
 on_postgres!(
     existing_rows_come_first_under_load,
-    no_wal_is_kept_for_a_backlog,
-    only_what_a_poller_has_left_is_sent,
-    existing_rows_are_skipped_unless_asked_for,
-    existing_rows_need_no_column_for_their_order
+    no_wal_is_retained_during_the_initial_backfill,
+    only_rows_that_a_previous_poller_has_not_sent_are_backfilled,
+    existing_rows_are_skipped_by_default,
+    existing_rows_are_sent_in_physical_order_without_an_order_column
 );
 
-struct Scene {
+struct Fixture {
     database: Database,
     topics: Topics,
     settings: Settings,
 }
 
-impl Scene {
+impl Fixture {
     /// Creates an outbox, but does not run `init`. `columns` completes `ALTER TABLE outbox ADD COLUMN`.
     async fn new(server: Server, columns: &str) -> Self {
         let database = Database::create(server, "backfill").await;
@@ -49,13 +50,14 @@ impl Scene {
     }
 }
 
-/// Adds columns for the insert order and the writer's transaction ID. `Fixture::new` supplies the first `ADD COLUMN`.
-const XID: &str = "seq bigserial, ADD COLUMN xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
+/// Adds columns for the insert order and the writer's transaction ID. `Fixture::with_setup_sql` supplies the first `ADD COLUMN`.
+const SEQ_AND_XID_COLUMNS: &str =
+    "seq bigserial, ADD COLUMN xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
 
 /// No event is lost or reordered, although the relay is killed repeatedly while the application writes.
 async fn existing_rows_come_first_under_load(server: Server) {
-    for columns in [XID, "seq bigserial"] {
-        let fixture = Scene::new(server, columns).await;
+    for columns in [SEQ_AND_XID_COLUMNS, "seq bigserial"] {
+        let fixture = Fixture::new(server, columns).await;
         let existing_rows = Workload { transactions: 100, pace: None, ..Workload::endless() };
         let mut history = existing_rows.run(&fixture.database).await;
         let load = Workload::endless().start(&fixture.database).await;
@@ -63,10 +65,11 @@ async fn existing_rows_come_first_under_load(server: Server) {
         assert!(stdout.contains("backfill ") && stdout.contains("deferred slot"), "{stdout}");
 
         let mut reader = Reader::new(&fixture.topics);
-        kill_on_the_way(&fixture.settings, &mut reader, sized(5, 12)).await;
+        kill_during_switch_to_slot(&fixture.settings, &mut reader, small_unless_soak(5, 12)).await;
         let _relay = Relay::streaming(&fixture.settings).await;
         history.merge(load.stop().await);
-        let report = judge_topics(&history, read_all(&history, &mut reader), &fixture.topics);
+        let report =
+            judge_topics(&history, read_all_committed(&history, &mut reader), &fixture.topics);
         // A duplicate may differ from the original here, because one can come from the table and the other from the WAL.
         Report { changed_duplicates: Vec::new(), ..report }.assert_clean();
     }
@@ -74,7 +77,7 @@ async fn existing_rows_come_first_under_load(server: Server) {
 
 /// No row is delivered by both the backfill and the slot.
 async fn existing_rows_are_sent_once(server: Server) {
-    let fixture = Scene::new(server, XID).await;
+    let fixture = Fixture::new(server, SEQ_AND_XID_COLUMNS).await;
     let load = Workload::endless().start(&fixture.database).await;
     fixture.insert(1..=20).await;
     fixture.init(&["--existing", "send"]);
@@ -88,8 +91,8 @@ async fn existing_rows_are_sent_once(server: Server) {
 }
 
 /// The slot is created only after the existing rows have been delivered.
-async fn no_wal_is_kept_for_a_backlog(server: Server) {
-    let fixture = Scene::new(server, XID).await;
+async fn no_wal_is_retained_during_the_initial_backfill(server: Server) {
+    let fixture = Fixture::new(server, SEQ_AND_XID_COLUMNS).await;
     fixture.insert(1..=100).await;
     fixture.init(&["--existing", "send"]);
 
@@ -111,11 +114,11 @@ async fn no_wal_is_kept_for_a_backlog(server: Server) {
 }
 
 /// By default, `processed_at` says which rows a previous poller has sent. `--existing-where` gives another condition.
-async fn only_what_a_poller_has_left_is_sent(server: Server) {
+async fn only_rows_that_a_previous_poller_has_not_sent_are_backfilled(server: Server) {
     let columns =
         "seq bigserial, ADD COLUMN processed_at timestamptz, ADD COLUMN status text DEFAULT 'new'";
     for (condition, expected) in [(None, [3, 4, 5]), (Some("status = 'new'"), [2, 4, 5])] {
-        let fixture = Scene::new(server, columns).await;
+        let fixture = Fixture::new(server, columns).await;
         fixture.insert(1..=4).await;
         let sent = "UPDATE outbox SET processed_at = now() WHERE payload->>'n' IN ('1', '2');
                     UPDATE outbox SET status = 'sent' WHERE payload->>'n' IN ('1', '3')";
@@ -131,12 +134,12 @@ async fn only_what_a_poller_has_left_is_sent(server: Server) {
         let mut reader = Reader::new(&fixture.topics);
         reader.read_count(3);
         let expected = expected.map(|n| format!("{{\"n\": {n}}}"));
-        assert_eq!(first_texts(reader.read_to_end()), expected);
+        assert_eq!(deduplicated_texts(reader.read_to_end()), expected);
     }
 }
 
-async fn existing_rows_are_skipped_unless_asked_for(server: Server) {
-    let fixture = Scene::new(server, XID).await;
+async fn existing_rows_are_skipped_by_default(server: Server) {
+    let fixture = Fixture::new(server, SEQ_AND_XID_COLUMNS).await;
     fixture.insert(1..=2).await;
     let stdout = fixture.init(&[]);
     assert!(
@@ -147,12 +150,12 @@ async fn existing_rows_are_skipped_unless_asked_for(server: Server) {
     fixture.insert(3..=3).await;
     let mut reader = Reader::new(&fixture.topics);
     reader.read_count(1);
-    assert_eq!(first_texts(reader.read_to_end()), ["{\"n\": 3}"]);
+    assert_eq!(deduplicated_texts(reader.read_to_end()), ["{\"n\": 3}"]);
 }
 
 /// The scan must continue past a long range of blocks whose rows have all been deleted.
-async fn existing_rows_need_no_column_for_their_order(server: Server) {
-    let fixture = Scene::new(server, "filler text, ALTER COLUMN filler SET STORAGE PLAIN").await;
+async fn existing_rows_are_sent_in_physical_order_without_an_order_column(server: Server) {
+    let fixture = Fixture::new(server, "filler text, ALTER COLUMN filler SET STORAGE PLAIN").await;
     fixture.insert(1..=2).await;
     // Each filler row occupies one block. Together they span more than two scan queries, which read 512 blocks each.
     let fill = "INSERT INTO outbox (aggregate_type, aggregate_id, type, filler)
@@ -165,5 +168,5 @@ async fn existing_rows_need_no_column_for_their_order(server: Server) {
     let mut reader = Reader::new(&fixture.topics);
     reader.read_count(4);
     let expected = [1, 2, 3, 4].map(|n| format!("{{\"n\": {n}}}"));
-    assert_eq!(first_texts(reader.read_to_end()), expected);
+    assert_eq!(deduplicated_texts(reader.read_to_end()), expected);
 }

@@ -1,9 +1,9 @@
 //! Tests `retention` and `pgoutbox clean`: which rows and daily partitions are deleted, and why others are kept.
 //! This file holds what the submodules share.
 
-mod beside;
-mod days;
-mod names;
+mod concurrent_writers;
+mod daily_partitions;
+mod quoted_names;
 mod rows;
 
 use serde_json::{Value, json};
@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use crate::support::{Database, Relay, Server, Settings, wait_until};
 
 /// The retention period. It is so short that the relay's cleaner runs every few seconds.
-const KEEP: &str = "1m";
+const RETENTION_PERIOD: &str = "1m";
 
 /// Creates the partition `outbox_old`, which covers the three days before yesterday.
-const OLD_DAY: &str = "DO $$ BEGIN EXECUTE format(
+const CREATE_EXPIRED_PARTITION: &str = "DO $$ BEGIN EXECUTE format(
     'CREATE TABLE outbox_old PARTITION OF outbox FOR VALUES FROM (%L) TO (%L)',
     date_trunc('day', now(), 'UTC') - interval '4 days',
     date_trunc('day', now(), 'UTC') - interval '1 day'); END $$";
@@ -29,42 +29,42 @@ fn clean(settings: &Settings, arguments: &[&str]) -> Value {
 }
 
 fn with_retention(settings: Settings) -> Settings {
-    let table = json!({"table": "public.outbox", "retention": {"keep": KEEP}});
+    let table = json!({"table": "public.outbox", "retention": {"keep": RETENTION_PERIOD}});
     settings.with("source.postgres.tables", json!([table]))
 }
 
 /// Commits `count` events whose `created_at` is two days ago.
-async fn insert_old(database: &Database, count: usize) {
-    database.sql().run(&old_rows(count)).await;
+async fn insert_expired_rows(database: &Database, count: usize) {
+    database.sql().run(&expired_rows_sql(count)).await;
 }
 
 /// Commits an event with a future `created_at`, so that it does not expire during the test.
-async fn insert_new(database: &Database) {
+async fn insert_unexpired_row(database: &Database) {
     let new = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, created_at)
                VALUES ('order', 'new', 'happened', '{}', now() + interval '30 minutes')";
     database.sql().run(new).await;
 }
 
 /// Returns an `INSERT` of `count` events whose `created_at` is two days ago.
-fn old_rows(count: usize) -> String {
+fn expired_rows_sql(count: usize) -> String {
     format!(
         "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, created_at)
          SELECT 'order', n, 'old', '{{}}', now() - interval '2 days' FROM generate_series(1, {count}) n"
     )
 }
 
-async fn count(database: &Database) -> usize {
+async fn outbox_row_count(database: &Database) -> usize {
     database.sql().value("SELECT count(*) FROM outbox").await.unwrap().parse().unwrap()
 }
 
-async fn wait_count(database: &Database, expected: usize) {
+async fn wait_for_row_count(database: &Database, expected: usize) {
     wait_until(&format!("{expected} rows"), async || {
-        (count(database).await == expected).then_some(())
+        (outbox_row_count(database).await == expected).then_some(())
     })
     .await;
 }
 
-async fn outbox(server: Server, name_hint: &str) -> Database {
+async fn database_with_outbox(server: Server, name_hint: &str) -> Database {
     let database = Database::create(server, name_hint).await;
     database.create_outbox().await;
     database

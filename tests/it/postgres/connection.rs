@@ -1,7 +1,7 @@
 //! Tests the relay's SQL and replication connections to PostgreSQL: TLS, authentication, connection strings, failover, and
 //! independence from the server's settings. This file holds what the submodules share.
 
-mod bytes;
+mod server_settings;
 mod failover;
 #[cfg(feature = "aws")]
 mod iam;
@@ -16,7 +16,7 @@ use pgoutbox::internals::replication::Connection;
 use crate::support::{Database, Settings, Sql, Topics, kafka_brokers, wait_until};
 
 /// Returns the settings of a relay named `orders` that connects to `url` and prints its events, so it needs no broker.
-fn settings(database: &Database, url: &str) -> Settings {
+fn settings_for_url(database: &Database, url: &str) -> Settings {
     Settings::new(database, &Topics::new(&kafka_brokers(), "connection"))
         .with("source.postgres.url", url)
         .with("sinks", serde_json::json!({"events": {"stdout": {}}}))
@@ -34,7 +34,7 @@ async fn connect_both(url: &str) -> (SqlSession, Connection) {
 }
 
 /// Returns the failures of an SQL connection and a replication connection, in that order. Panics if either succeeds.
-async fn refusals(url: &str) -> [Failure; 2] {
+async fn connection_failures(url: &str) -> [Failure; 2] {
     let password = None;
     let settings = ConnectionSettings::parse(url, password).unwrap();
     let sql_failure = postgres::connect(&settings, "pgoutbox tests").await.unwrap_err();
@@ -46,7 +46,7 @@ async fn refusals(url: &str) -> [Failure; 2] {
 
 /// Waits until the relay has exactly three connections, and returns whether each uses TLS. The SQL sessions of the WAL guard
 /// and the slot monitor come first, and the replication connection is last.
-async fn encrypted(sql: &Sql) -> [bool; 3] {
+async fn tls_use_per_connection(sql: &Sql) -> [bool; 3] {
     wait_until("three connections", async || {
         let query = "SELECT s.ssl FROM pg_stat_ssl s JOIN pg_stat_activity a USING (pid)
                      WHERE a.application_name LIKE 'pgoutbox:orders%'

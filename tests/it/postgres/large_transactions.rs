@@ -4,20 +4,20 @@
 //! `large_transactions: stream`, it uses protocol 2 and discards the streamed changes. If they may include an event, it
 //! *falls back* to protocol 1 and reads the transaction again.
 
-mod busy;
+mod busy_walsender;
 mod differential;
 
 use crate::support::{Database, PrivatePostgres, Relay, Server, Settings, wait_until};
 
 on_each_postgres!(an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_again);
-on_postgres!(spill_files_are_shown_with_the_setting_that_avoids_them);
+on_postgres!(status_reports_spill_files_and_suggests_streaming);
 
 /// Writes enough to a table other than the outbox to make its transaction large.
-const BULK: &str = "INSERT INTO other SELECT generate_series(1, 3000)";
-const FALLBACK: &str = "falling back to pgoutput protocol 1";
+const BULK_INSERT: &str = "INSERT INTO other SELECT generate_series(1, 3000)";
+const FALLBACK_LOG_MESSAGE: &str = "falling back to pgoutput protocol 1";
 
 /// Starts a server with minimal decoding memory and the table `other`, whose long values are stored uncompressed.
-async fn start(server: Server) -> (PrivatePostgres, Database, Settings) {
+async fn start_server(server: Server) -> (PrivatePostgres, Database, Settings) {
     let options = [
         ("logical_decoding_work_mem", "64kB"),
         ("max_prepared_transactions", "5"),
@@ -31,12 +31,12 @@ async fn start(server: Server) -> (PrivatePostgres, Database, Settings) {
     (postgres, database, settings)
 }
 
-fn streaming(settings: &Settings) -> Settings {
+fn with_streamed_transactions(settings: &Settings) -> Settings {
     settings.clone().with("source.postgres.large_transactions", "stream")
 }
 
 /// Creates the outbox and starts a relay. Returns once the relay has delivered and confirmed an initial event.
-async fn start_relay(database: &Database, settings: &Settings) -> Relay {
+async fn start_relay_and_deliver_one_event(database: &Database, settings: &Settings) -> Relay {
     database.create_outbox().await;
     Relay::init(settings, &database.admin_url());
     let mut relay = Relay::streaming(settings).await;
@@ -57,24 +57,25 @@ async fn wait_for_output(settings: &Settings, command: &str, words: &str) {
 }
 
 async fn an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_again(server: Server) {
-    let (_postgres, database, settings) = start(server).await;
+    let (_postgres, database, settings) = start_server(server).await;
     // With the server's timeout of 8 s, a stall of 4 s would make the relay reconnect.
     let settings = settings.with("source.postgres.wal_sender_timeout", "60s");
-    let mut relay = start_relay(&database, &streaming(&settings)).await;
+    let mut relay =
+        start_relay_and_deliver_one_event(&database, &with_streamed_transactions(&settings)).await;
     let sql = database.sql();
     for round in 0..2 {
         // A large transaction without an event causes neither a spill nor a fallback.
         sql.run("SELECT pg_stat_reset_replication_slot(NULL)").await;
-        sql.run(&format!("{BULK}; CREATE SCHEMA unrelated{round}; {BULK}")).await;
+        sql.run(&format!("{BULK_INSERT}; CREATE SCHEMA unrelated{round}; {BULK_INSERT}")).await;
         database.wait_confirmed(database.wal_end().await).await;
         let has_streamed =
             "SELECT stream_bytes > 0 AND spill_bytes = 0 FROM pg_stat_replication_slots";
         assert_eq!(sql.value(has_streamed).await.unwrap(), "t");
-        assert_eq!(relay.log().matches(FALLBACK).count(), round);
+        assert_eq!(relay.log().matches(FALLBACK_LOG_MESSAGE).count(), round);
 
         // A large transaction with an event causes a fallback, which ends once the slot has passed it.
         database.insert("order", "a", 1).await;
-        sql.run(&format!("BEGIN; {BULK}")).await;
+        sql.run(&format!("BEGIN; {BULK_INSERT}")).await;
         database.insert("order", "a", 2).await;
         sql.run("COMMIT").await;
         wait_for_output(&settings, "status", "protocol 1, which spills").await;
@@ -99,12 +100,12 @@ async fn an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_aga
     assert_eq!(relay.printed().len(), 5);
 }
 
-async fn spill_files_are_shown_with_the_setting_that_avoids_them(server: Server) {
-    let (_postgres, database, settings) = start(server).await;
+async fn status_reports_spill_files_and_suggests_streaming(server: Server) {
+    let (_postgres, database, settings) = start_server(server).await;
     database.sql().run(&format!("GRANT pg_monitor TO {}", database.name())).await;
-    let mut relay = start_relay(&database, &settings).await;
+    let mut relay = start_relay_and_deliver_one_event(&database, &settings).await;
     let job = database.connect().await;
-    job.run(&format!("BEGIN; {BULK}")).await;
+    job.run(&format!("BEGIN; {BULK_INSERT}")).await;
     database.insert("order", "a", 1).await;
     relay
         .wait_status("the files", |status| {

@@ -3,10 +3,10 @@
 //! The monitor samples the slot periodically, and `/status` shows its latest *report* under the key `monitor`.
 //! This file holds what the submodules share.
 
-mod figures;
-mod danger;
+mod metrics;
+mod warnings;
 mod forecast;
-mod away;
+mod unavailable_server;
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::support::{Database, PrivatePostgres, Relay, Server, Settings, wait_until};
 
 /// A short value for `monitor.interval`, so that tests do not wait long for the next sample.
-const INTERVAL: &str = "200ms";
+const SAMPLE_INTERVAL: &str = "200ms";
 
 /// Waits for a report that satisfies `condition`, and returns it. `description` appears in the timeout message.
 async fn wait_report(
@@ -32,19 +32,19 @@ async fn wait_report(
 }
 
 /// Returns whether an entry of `report[list]`, such as one of its `warnings`, contains all of `words`.
-fn has_line(report: &Value, list: &str, words: &[&str]) -> bool {
+fn has_entry_containing(report: &Value, list: &str, words: &[&str]) -> bool {
     let lines = report[list].as_array().unwrap().iter().map(|line| line.as_str().unwrap());
     lines.into_iter().any(|line| words.iter().all(|word| line.contains(word)))
 }
 
 /// A private server and a relay whose broker is unreachable. The relay never reads its slot, which therefore never advances.
-struct Stuck {
+struct StalledSlot {
     relay: Relay,
     database: Database,
     postgres: PrivatePostgres,
 }
 
-impl Stuck {
+impl StalledSlot {
     async fn start(
         server: Server,
         server_settings: &[(&str, &str)],
@@ -66,12 +66,16 @@ impl Stuck {
     }
 
     /// Commits about `bytes` of WAL that contains no event.
-    async fn write(&self, bytes: usize) {
+    async fn write_wal(&self, bytes: usize) {
         let emit = format!("SELECT pg_logical_emit_message(true, 'it', repeat('x', {bytes}))");
         self.database.sql().run(&emit).await;
     }
 
-    async fn report(&self, description: &str, condition: impl FnMut(&Value) -> bool) -> Value {
+    async fn wait_for_report(
+        &self,
+        description: &str,
+        condition: impl FnMut(&Value) -> bool,
+    ) -> Value {
         wait_report(&self.relay, description, condition).await
     }
 }
@@ -79,4 +83,4 @@ impl Stuck {
 const MIB: usize = 1 << 20;
 
 /// The interval between the commits of the writer in the forecast tests.
-const PACE: Duration = Duration::from_millis(100);
+const WRITE_INTERVAL: Duration = Duration::from_millis(100);

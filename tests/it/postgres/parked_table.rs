@@ -12,10 +12,10 @@ mod values;
 use std::sync::Arc;
 
 use pgoutbox::internals::config::Config;
-use pgoutbox::internals::failure::{Class, Failure};
+use pgoutbox::internals::failure::{Failure, FailureClass};
 use pgoutbox::internals::outbox::{Column, OutboxEvent, Shape, Transaction, Tuple, Value};
 use pgoutbox::internals::parked::{
-    self, Fate, OTHER_HOLDER, ParkedEvent, ParkedTotals, ParkingHolder, Place, Refusal,
+    self, EPOCH_LOST, EpochHolder, ParkedEvent, ParkedState, ParkedTotals, Place, Refusal,
 };
 use pgoutbox::internals::postgres::{self, SqlSession};
 use pgoutbox::internals::timestamp::Timestamp;
@@ -26,27 +26,27 @@ use crate::support::{Database, Relay, Server, Settings, Sql, Topics, kafka_broke
 const SLOT: &str = "parked";
 
 on_postgres!(
-    only_the_relay_that_took_the_slot_last_writes,
+    only_the_latest_holder_can_write,
     a_key_is_read_in_order_and_in_pages,
-    an_event_without_a_key_is_alone,
-    an_event_that_comes_again_is_kept_once,
-    a_missing_table_is_named_with_init
+    each_event_without_a_key_has_its_own_queue,
+    an_event_that_is_parked_twice_is_stored_once,
+    check_reports_a_missing_privilege_or_table_and_init_restores_it
 );
 
 /// A database with the relay's tables and an outbox, and an SQL session that writes as the holder.
-struct Scene {
+struct Fixture {
     database: Database,
     session: SqlSession,
-    holder: ParkingHolder,
+    holder: EpochHolder,
     config: Config,
 }
 
-impl Scene {
+impl Fixture {
     async fn new(server: Server) -> Self {
-        Self::on(Database::create(server, "parked").await).await
+        Self::in_database(Database::create(server, "parked").await).await
     }
 
-    async fn on(database: Database) -> Self {
+    async fn in_database(database: Database) -> Self {
         database.create_outbox().await;
         let tables = concat!(
             include_str!("../../../migrations/0002_relay.sql"),
@@ -60,8 +60,8 @@ impl Scene {
         let text = "source: {postgres: {url: x, max_event_size: 1KiB, messages: [{prefix: note}]}}";
         let file = None;
         let config = Config::parse(text, file, &|_env_name| None).unwrap();
-        let session = session(&database).await;
-        let holder = ParkingHolder::take(&session, SLOT).await.unwrap();
+        let session = connect_as_admin(&database).await;
+        let holder = EpochHolder::take(&session, SLOT).await.unwrap();
         Self { database, session, holder, config }
     }
 
@@ -76,7 +76,7 @@ impl Scene {
 
     /// Loads one page from each of `first_places` onward within its queue, with up to `max_rows` events per page and
     /// `max_bytes` in total. Returns each page's events, and the place at which its queue continues, if it does.
-    async fn load(
+    async fn load_pages(
         &self,
         first_places: &[Place],
         max_rows: usize,
@@ -115,19 +115,19 @@ impl Scene {
         let columns = names.iter().copied().map(column).collect();
         let table = self.config.source.postgres().unwrap().table(schema, table).unwrap();
         OutboxEvent {
-            shape: Arc::new(Shape::of(&table, columns)),
+            shape: Arc::new(Shape::resolve_lenient(&table, columns)),
             tuple: Tuple::from_values(values),
         }
     }
 }
 
-async fn session(database: &Database) -> SqlSession {
+async fn connect_as_admin(database: &Database) -> SqlSession {
     let settings = postgres::Settings::parse(&database.admin_url(), None).unwrap();
     postgres::connect(&settings, "pgoutbox tests").await.unwrap()
 }
 
 /// Returns the place of the event at index `ordinal` in the transaction that commits at the LSN `commit`.
-fn at(commit: u64, ordinal: u32) -> Place {
+fn place_at(commit: u64, ordinal: u32) -> Place {
     Place { commit_lsn: Lsn::new(commit), ordinal }
 }
 
@@ -151,38 +151,45 @@ fn parked_event(
         destination: "refund".to_owned(),
         key,
         refusal: None,
-        fate: Fate::Parked,
+        state: ParkedState::Parked,
     }
 }
 
 /// Builds a broker's rejection with this error code, and arbitrary times and attempts.
-fn refusal(code: &str) -> Refusal {
+fn rejection_with_code(code: &str) -> Refusal {
     let failure = Failure::fixable("topic `refund`: not authorized").code(code).fix("allow it");
     let [first_at, last_at] = [7, 1_796_029_500_000_252].map(Timestamp::from_micros);
-    Refusal { failure, attempts: 3, first_at, last_at, letter: None }
+    Refusal {
+        failure,
+        attempts: 3,
+        first_failed_at: first_at,
+        last_failed_at: last_at,
+        letter: None,
+    }
 }
 
 fn places(events: &[ParkedEvent]) -> Vec<Place> {
     events.iter().map(|event| event.place).collect()
 }
 
-async fn only_the_relay_that_took_the_slot_last_writes(server: Server) {
-    let fixture = Scene::new(server).await;
-    let event = fixture.event(at(9, 0), Some("1"));
-    let halted = ParkedEvent { fate: Fate::Halted, ..fixture.event(at(9, 1), Some("2")) };
+async fn only_the_latest_holder_can_write(server: Server) {
+    let fixture = Fixture::new(server).await;
+    let event = fixture.event(place_at(9, 0), Some("1"));
+    let halted =
+        ParkedEvent { state: ParkedState::Halted, ..fixture.event(place_at(9, 1), Some("2")) };
     assert_eq!(fixture.park(&[event.clone(), halted]).await, []);
 
     // A second relay takes over, which raises the epoch and deletes the halted copies.
-    let other = session(&fixture.database).await;
-    let next_holder = ParkingHolder::take(&other, SLOT).await.unwrap();
+    let other = connect_as_admin(&fixture.database).await;
+    let next_holder = EpochHolder::take(&other, SLOT).await.unwrap();
     assert_eq!(next_holder.epoch, fixture.holder.epoch + 1);
     let copies = "SELECT count(*) FROM pgoutbox.parked WHERE fate = 'halted'";
     assert_eq!(fixture.sql().value(copies).await.unwrap(), "0");
 
     // The former holder can neither park nor remove events.
-    let late = [fixture.event(at(9, 2), Some("1"))];
+    let late = [fixture.event(place_at(9, 2), Some("1"))];
     let failure = parked::park(&fixture.session, &fixture.holder, &late).await.unwrap_err();
-    assert_eq!((failure.peer_code(), failure.class()), (Some(OTHER_HOLDER), Class::Definite));
+    assert_eq!((failure.error_code(), failure.class()), (Some(EPOCH_LOST), FailureClass::Definite));
     parked::remove(&fixture.session, &fixture.holder, &[event.place]).await.unwrap_err();
     let totals = parked::totals(&other, SLOT).await.unwrap();
     assert_eq!(totals.events, 1);
@@ -195,87 +202,97 @@ async fn only_the_relay_that_took_the_slot_last_writes(server: Server) {
 }
 
 async fn a_key_is_read_in_order_and_in_pages(server: Server) {
-    let fixture = Scene::new(server).await;
+    let fixture = Fixture::new(server).await;
     let mut events: Vec<_> = [(8, 1), (8, 0), (7, 3), (9, 0)]
-        .map(|(commit, ordinal)| fixture.event(at(commit, ordinal), Some("1")))
+        .map(|(commit, ordinal)| fixture.event(place_at(commit, ordinal), Some("1")))
         .into();
-    events.push(fixture.event(at(8, 2), Some("2")));
-    events[2].refusal = Some(refusal("29"));
+    events.push(fixture.event(place_at(8, 2), Some("2")));
+    events[2].refusal = Some(rejection_with_code("29"));
     fixture.park(&events).await;
 
-    let units = parked::units(&fixture.session, SLOT).await.unwrap();
+    let units = parked::queues(&fixture.session, SLOT).await.unwrap();
     let shown: Vec<_> = units.iter().map(|unit| (unit.first, unit.events)).collect();
-    assert_eq!(shown, [(at(7, 3), 4), (at(8, 2), 1)]);
+    assert_eq!(shown, [(place_at(7, 3), 4), (place_at(8, 2), 1)]);
     let first = &units[0];
     assert_eq!(first.key, events[0].key);
     assert_eq!((&*first.id, &*first.destination), ("e-0/7:3", "refund"));
     let got = first.refusal.clone().unwrap();
-    let given = refusal("29");
+    let given = rejection_with_code("29");
     assert_eq!(format!("{got:?}"), format!("{given:?}"));
     assert_eq!(got.failure.to_string(), "topic `refund`: not authorized (29)");
 
     let first = units[0].first;
     let other = units[1].first;
-    let pages = fixture.load(&[other, first], 3, usize::MAX).await;
+    let pages = fixture.load_pages(&[other, first], 3, usize::MAX).await;
     let read: Vec<_> = pages.iter().map(|(events, next)| (places(events), *next)).collect();
     assert_eq!(
         read,
-        [(vec![at(8, 2)], None), (vec![at(7, 3), at(8, 0), at(8, 1)], Some(at(9, 0)))]
+        [
+            (vec![place_at(8, 2)], None),
+            (vec![place_at(7, 3), place_at(8, 0), place_at(8, 1)], Some(place_at(9, 0)))
+        ]
     );
 
     // A page can start in the middle of a queue, and has at least one event even with a limit of one byte.
-    let (events, next) = fixture.load(&[at(8, 0), other], 9, 1).await.remove(0);
-    assert_eq!((places(&events), next), (vec![at(8, 0)], Some(at(8, 1))));
+    let (events, next) = fixture.load_pages(&[place_at(8, 0), other], 9, 1).await.remove(0);
+    assert_eq!((places(&events), next), (vec![place_at(8, 0)], Some(place_at(8, 1))));
 
     // A place without an event gives an empty page.
-    let pages = fixture.load(&[at(1, 1), other], 9, 1).await;
+    let pages = fixture.load_pages(&[place_at(1, 1), other], 9, 1).await;
     let mut found: Vec<_> = pages.iter().map(|(events, _)| events.len()).collect();
     found.sort_unstable();
     assert_eq!(found, [0, 1]);
 }
 
-async fn an_event_without_a_key_is_alone(server: Server) {
-    let fixture = Scene::new(server).await;
-    let events = [7, 8].map(|commit| fixture.event(at(commit, 0), None));
+async fn each_event_without_a_key_has_its_own_queue(server: Server) {
+    let fixture = Fixture::new(server).await;
+    let events = [7, 8].map(|commit| fixture.event(place_at(commit, 0), None));
     fixture.park(&events).await;
-    let units = parked::units(&fixture.session, SLOT).await.unwrap();
+    let units = parked::queues(&fixture.session, SLOT).await.unwrap();
     assert_eq!(units.iter().map(|unit| unit.events).collect::<Vec<_>>(), [1, 1]);
-    let (page, next) = fixture.load(&[at(7, 0)], 9, usize::MAX).await.remove(0);
-    assert_eq!((places(&page), next), (vec![at(7, 0)], None));
+    let (page, next) = fixture.load_pages(&[place_at(7, 0)], 9, usize::MAX).await.remove(0);
+    assert_eq!((places(&page), next), (vec![place_at(7, 0)], None));
 }
 
 /// A configuration change can give another event the same place, so the ID must also match for an event to count as stored.
-async fn an_event_that_comes_again_is_kept_once(server: Server) {
-    let fixture = Scene::new(server).await;
+async fn an_event_that_is_parked_twice_is_stored_once(server: Server) {
+    let fixture = Fixture::new(server).await;
     // Parking the event again only updates its rejection.
-    let event = fixture.event(at(7, 0), Some("1"));
-    let again = ParkedEvent { refusal: Some(refusal("7")), ..event.clone() };
+    let event = fixture.event(place_at(7, 0), Some("1"));
+    let again = ParkedEvent { refusal: Some(rejection_with_code("7")), ..event.clone() };
     assert_eq!(fixture.park(std::slice::from_ref(&event)).await, []);
     assert_eq!(fixture.park(&[again]).await, []);
     let code = "SELECT string_agg(code, '') FROM pgoutbox.parked";
     assert_eq!(fixture.sql().value(code).await.unwrap(), "7");
-    parked::refuse(&fixture.session, &fixture.holder, at(7, 0), &refusal("9")).await.unwrap();
+    parked::record_rejection(
+        &fixture.session,
+        &fixture.holder,
+        place_at(7, 0),
+        &rejection_with_code("9"),
+    )
+    .await
+    .unwrap();
     assert_eq!(fixture.sql().value(code).await.unwrap(), "9");
 
     // Another event can take the place only once the first is a dead letter. Parking does not revive that one.
     let other_event = ParkedEvent { id: "other".to_owned(), ..event.clone() };
-    assert_eq!(fixture.park(std::slice::from_ref(&other_event)).await, [at(7, 0)]);
-    let dead = ParkedEvent { fate: Fate::Dead, ..event.clone() };
+    assert_eq!(fixture.park(std::slice::from_ref(&other_event)).await, [place_at(7, 0)]);
+    let dead = ParkedEvent { state: ParkedState::Dead, ..event.clone() };
     assert_eq!(fixture.park(&[dead]).await, []);
     assert_eq!(fixture.park(&[other_event, event]).await, []);
 
     // Both count as stored from LSN 7 on. Removing the place keeps the dead letter.
     let fates = "SELECT string_agg(id || ' ' || fate, ', ' ORDER BY id) FROM pgoutbox.parked";
     assert_eq!(fixture.sql().value(fates).await.unwrap(), "e-0/7:0 dead, other parked");
-    let kept = parked::kept_since(&fixture.session, SLOT, Lsn::new(7)).await.unwrap();
-    let expected = ["e-0/7:0", "other"].map(|id| (at(7, 0), id.to_owned()));
+    let kept = parked::settled_since(&fixture.session, SLOT, Lsn::new(7)).await.unwrap();
+    let expected = ["e-0/7:0", "other"].map(|id| (place_at(7, 0), id.to_owned()));
     assert_eq!(kept, expected.into());
-    assert!(parked::kept_since(&fixture.session, SLOT, Lsn::new(8)).await.unwrap().is_empty());
-    parked::remove(&fixture.session, &fixture.holder, &[at(7, 0)]).await.unwrap();
+    assert!(parked::settled_since(&fixture.session, SLOT, Lsn::new(8)).await.unwrap().is_empty());
+    parked::remove(&fixture.session, &fixture.holder, &[place_at(7, 0)]).await.unwrap();
     assert_eq!(fixture.sql().value(fates).await.unwrap(), "e-0/7:0 dead");
 }
 
-async fn a_missing_table_is_named_with_init(server: Server) {
+async fn check_reports_a_missing_privilege_or_table_and_init_restores_it(server: Server) {
     let database = Database::create(server, "parked").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "parked");

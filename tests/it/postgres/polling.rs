@@ -4,39 +4,44 @@
 mod backlog;
 mod crashes;
 mod columns;
-mod holders;
-mod marks;
-mod notified;
+mod takeover;
+mod status_column;
+mod notifications;
 mod setting_up;
 mod order;
-mod switches;
+mod mode_switches;
 mod tenants;
-mod watching;
+mod load_and_status;
 
 use rand::Rng;
 
 use crate::support::{
-    Database, Reader, Relay, Server, Settings, Topics, kafka_brokers, wait_until, wait_while_moving,
+    Database, Reader, Relay, Server, Settings, Topics, kafka_brokers, wait_until,
+    wait_while_progressing,
 };
 
 /// The log message that begins each phase of the switch to a slot. The first phase, which reads the tables, needs none.
-const WAY_TO_SLOT: [&str; 4] =
+const SWITCH_PHASES: [&str; 4] =
     ["", "slot creation started", "slot creation finished", "replication started"];
 
 /// Starts and kills a relay `kills` times. The kills are spread evenly over the phases of the switch, in order.
-pub(crate) async fn kill_on_the_way(settings: &Settings, reader: &mut Reader, kills: usize) {
+pub(crate) async fn kill_during_switch_to_slot(
+    settings: &Settings,
+    reader: &mut Reader,
+    kills: usize,
+) {
     for round in 0..kills {
-        let phase = round * WAY_TO_SLOT.len() / kills;
-        kill_at(phase, settings, reader).await;
+        let phase = round * SWITCH_PHASES.len() / kills;
+        kill_in_phase(phase, settings, reader).await;
     }
 }
 
 /// Starts a relay, and kills it after it has reached at least `SWITCH_PHASES[phase]` and up to 99 more events have arrived.
-async fn kill_at(phase: usize, settings: &Settings, reader: &mut Reader) {
+async fn kill_in_phase(phase: usize, settings: &Settings, reader: &mut Reader) {
     let mut relay = Relay::start(settings);
-    wait_until(WAY_TO_SLOT[phase], async || {
+    wait_until(SWITCH_PHASES[phase], async || {
         let log = relay.log();
-        WAY_TO_SLOT[phase..].iter().any(|words| log.contains(words)).then_some(())
+        SWITCH_PHASES[phase..].iter().any(|words| log.contains(words)).then_some(())
     })
     .await;
     let kill_immediately = phase > 0 && rand::rng().random_bool(0.5);
@@ -83,7 +88,7 @@ impl PolledOutbox {
              FROM pgoutbox.relay WHERE slot = '{}'",
             self.database.name()
         );
-        wait_while_moving("every row to be settled", async || {
+        wait_while_progressing("every row to be settled", async || {
             let row = self.database.sql().rows(&query).await.remove(0);
             if row[0].as_deref() == Some("t") { Ok(()) } else { Err(row) }
         })

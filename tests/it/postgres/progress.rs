@@ -3,7 +3,7 @@
 //! Most tests are *scenarios*: functions that take a fixture, and return an `Err` if the relay violates a guarantee.
 //! A scenario may name a *fault*, which is a sabotage that disables the rule under test.
 
-use self::scene::run as run_scenario;
+use self::fixture::run as run_scenario;
 
 /// Registers each `async fn(Fixture) -> ScenarioResult` as a test named `holds`. With `unless "fault"`, it adds a second
 /// test, which enables that sabotage and requires the scenario to fail.
@@ -25,19 +25,19 @@ macro_rules! scenarios {
     )*};
 }
 
-mod scene;
+mod fixture;
 mod tables;
 mod backfills;
 mod slots;
 mod servers;
-mod existing;
+mod existing_rows;
 mod polling;
 mod parked;
 mod repeated_reads;
-mod defaults;
+mod database_defaults;
 mod maintenance;
-mod conversion;
-mod detached;
+mod partition_conversion;
+mod detached_partitions;
 mod large_tables;
 mod other_status;
 mod skipped;

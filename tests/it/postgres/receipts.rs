@@ -23,14 +23,14 @@ struct Outbox {
 impl Outbox {
     /// Creates a database and its outbox table, without running `init`. `extra_columns` is empty or starts with a comma,
     /// and `table_options` follows the column list, as `PARTITION BY` does.
-    async fn create(server: Server, extra_columns: &str, table_options: &str) -> Self {
+    async fn create_with_ddl(server: Server, extra_columns: &str, table_options: &str) -> Self {
         Self::create_in(Database::create(server, "receipts").await, extra_columns, table_options)
             .await
     }
 
     /// Creates an outbox that has only the standard columns and no primary key, without running `init`.
     async fn uninitialized(server: Server) -> Self {
-        Self::create(server, "", "").await
+        Self::create_with_ddl(server, "", "").await
     }
 
     /// Creates the outbox table in an existing database. The other parameters are those of `create_with_ddl`.
@@ -39,16 +39,16 @@ impl Outbox {
         let settings =
             Settings::stdout(&database).with("routes", routes).with("monitor.interval", "200ms");
         let this = Self { database, settings };
-        this.run(&format!(
-            "CREATE TABLE outbox (id bigserial, {COLUMNS}{extra_columns}) {table_options}"
+        this.run_sql(&format!(
+            "CREATE TABLE outbox (id bigserial, {COLUMNS_WITHOUT_ID}{extra_columns}) {table_options}"
         ))
         .await;
         this
     }
 
     /// Creates an outbox with a primary key, and runs `init`.
-    async fn new(server: Server) -> Self {
-        let this = Self::create(server, ", PRIMARY KEY (id)", "").await;
+    async fn initialized(server: Server) -> Self {
+        let this = Self::create_with_ddl(server, ", PRIMARY KEY (id)", "").await;
         this.init().await;
         this
     }
@@ -56,31 +56,31 @@ impl Outbox {
     /// Runs `pgoutbox init`, and allows the relay's role to delete rows.
     async fn init(&self) {
         Relay::init(&self.settings, &self.database.admin_url());
-        self.run("GRANT DELETE ON outbox TO $name").await;
+        self.run_sql("GRANT DELETE ON outbox TO $name").await;
     }
 
     /// Sets a key of `source.postgres`.
-    fn set(&mut self, key: &str, value: impl Into<Value>) {
+    fn set_source_option(&mut self, key: &str, value: impl Into<Value>) {
         self.settings = self.settings.clone().with(&format!("source.postgres.{key}"), value);
     }
 
     /// Runs SQL as the administrator. `$name` stands for the relay's role, slot and publication.
-    async fn run(&self, statements: &str) {
+    async fn run_sql(&self, statements: &str) {
         self.database.sql().run(&statements.replace("$name", self.database.name())).await;
     }
 
     /// Returns the query's single value as text, or an empty string if there is none.
-    async fn value(&self, query: &str) -> String {
+    async fn query_value(&self, query: &str) -> String {
         self.database.sql().value(query).await.unwrap_or_default()
     }
 
     async fn insert(&self, id: u32, event_type: &str, key: &str) {
-        self.run(&row("outbox", id, event_type, key)).await;
+        self.run_sql(&insert_row_sql("outbox", id, event_type, key)).await;
     }
 
     /// Runs `pgoutbox` with the space-separated arguments in `line`. Returns its exit code, and its standard output
     /// followed by its standard error.
-    fn command(&self, line: &str) -> (i32, String) {
+    fn run_command(&self, line: &str) -> (i32, String) {
         let words: Vec<_> = line.split(' ').collect();
         let output =
             tokio::task::block_in_place(|| Relay::command(&self.settings, words[0], &words[1..]));
@@ -92,8 +92,8 @@ impl Outbox {
 
     /// Runs a command, and asserts that it exits with `code` and prints all of `words`.
     #[track_caller]
-    fn says(&self, line: &str, code: i32, words: &[&str]) {
-        let (found, text) = self.command(line);
+    fn assert_exit_and_output(&self, line: &str, code: i32, words: &[&str]) {
+        let (found, text) = self.run_command(line);
         assert!(
             found == code && words.iter().all(|it| text.contains(it)),
             "`{line}` exits {found}:\n{text}"
@@ -102,21 +102,21 @@ impl Outbox {
 
     /// Runs a command with `--json`, and parses the JSON value at the start of its output. An error message may follow it.
     #[track_caller]
-    fn json(&self, line: &str) -> Value {
-        let (_, text) = self.command(&format!("{line} --json"));
+    fn command_json(&self, line: &str) -> Value {
+        let (_, text) = self.run_command(&format!("{line} --json"));
         let first = serde_json::Deserializer::from_str(&text).into_iter().next();
         first.and_then(Result::ok).unwrap_or_else(|| panic!("`{line}`: {text}"))
     }
 
     /// Returns the state that `pgoutbox trace` reports for an event, such as `delivered` or `parked`.
     #[track_caller]
-    fn state(&self, id: u32) -> Value {
-        self.json(&format!("trace {id}"))["events"][0]["state"].clone()
+    fn traced_state(&self, id: u32) -> Value {
+        self.command_json(&format!("trace {id}"))["events"][0]["state"].clone()
     }
 
     /// Waits until the stored progress of every shard covers all rows.
-    async fn wait_published(&self) {
-        let xid = self.value("SELECT max(xid) FROM outbox").await;
+    async fn wait_processed(&self) {
+        let xid = self.query_value("SELECT max(xid) FROM outbox").await;
         // In each state row, `polled` holds the progress, which must see the newest transaction. `resend` holds the
         // entries of the tables, of which none may be pinned.
         let query = format!(
@@ -125,30 +125,30 @@ impl Outbox {
              FROM pgoutbox.relay WHERE slot LIKE '%/state'"
         );
         wait_until("every row to be published", async || {
-            (self.value(&query).await == "t").then_some(())
+            (self.query_value(&query).await == "t").then_some(())
         })
         .await;
     }
 
-    async fn wait_value(&self, query: &str, expected: &str) {
+    async fn wait_for_query_value(&self, query: &str, expected: &str) {
         wait_until(&format!("`{query}` to return {expected}"), async || {
-            (self.value(query).await == expected).then_some(())
+            (self.query_value(query).await == expected).then_some(())
         })
         .await;
     }
 
     /// Inserts a row that counts as processed but has no receipt, because it copies the table's oldest `xid` and no relay
     /// reads it. A polled `table` must have a processed row.
-    async fn insert_missed(&self, table: &str, id: u32) {
-        self.run(&format!(
+    async fn insert_unaccounted_row(&self, table: &str, id: u32) {
+        self.run_sql(&format!(
             "INSERT INTO {table} (id, payload, xid) SELECT {id}, '{id}', min(xid) FROM {table}"
         ))
         .await;
     }
 
     /// Returns the IDs of the processed rows without a receipt that `pgoutbox audit` lists.
-    fn unaccounted(&self) -> Vec<String> {
-        let audit = self.json("audit");
+    fn unaccounted_ids(&self) -> Vec<String> {
+        let audit = self.command_json("audit");
         audit["unaccounted"]
             .as_array()
             .unwrap()
@@ -158,27 +158,28 @@ impl Outbox {
     }
 
     /// Repeats `pgoutbox clean` until only the rows in `remaining` are left. It lists ascending IDs, separated by spaces.
-    async fn wait_cleaned(&self, remaining: &str) {
+    async fn clean_until_remaining_ids(&self, remaining: &str) {
         wait_until(&format!("only the rows `{remaining}` to remain"), async || {
-            self.says("clean --keep 1ms", 0, &[]);
-            let ids = self.value("SELECT string_agg(id::text, ' ' ORDER BY id) FROM outbox").await;
+            self.assert_exit_and_output("clean --keep 1ms", 0, &[]);
+            let ids =
+                self.query_value("SELECT string_agg(id::text, ' ' ORDER BY id) FROM outbox").await;
             (ids == remaining).then_some(())
         })
         .await;
     }
 }
 
-const COLUMNS: &str =
+const COLUMNS_WITHOUT_ID: &str =
     "aggregate_type text DEFAULT 'order', aggregate_id text, type text DEFAULT 'order', payload text,
     created_at timestamptz NOT NULL DEFAULT now(), xid xid8 DEFAULT pg_current_xact_id()";
 
 /// Returns the statement that inserts one event, whose payload is its ID.
-fn row(table: &str, id: u32, event_type: &str, key: &str) -> String {
+fn insert_row_sql(table: &str, id: u32, event_type: &str, key: &str) -> String {
     format!(
         "INSERT INTO {table} (id, type, aggregate_id, payload) VALUES ({id}, '{event_type}', '{key}', '{id}')"
     )
 }
 
-fn payloads(relay: &Relay) -> Vec<String> {
+fn delivered_payloads(relay: &Relay) -> Vec<String> {
     relay.printed().iter().map(|event| event["payload"].as_str().unwrap().to_owned()).collect()
 }

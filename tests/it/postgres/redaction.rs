@@ -15,12 +15,15 @@ on_postgres!(
 /// The value in each test's payload that must not leak.
 const SECRET: &str = "alice@private.example";
 /// The column list of an INSERT. Like the values below, it lacks the closing parenthesis, so that a test can extend it.
-const ROW: &str = "(aggregate_type, aggregate_id, event_type, payload";
-const VALUES: &str = "VALUES ('order', '1', 'a', '{\"to\": \"alice@private.example\"}'";
+const OPEN_COLUMN_LIST: &str = "(aggregate_type, aggregate_id, event_type, payload";
+const OPEN_VALUES_LIST: &str = "VALUES ('order', '1', 'a', '{\"to\": \"alice@private.example\"}'";
 
 /// Creates an outbox, and runs `init` with the settings that `adjust` returns. Also creates the trigger function
 /// `quote_row`, which quotes the whole row in a warning, and in an error with the code 55000.
-async fn outbox(server: Server, adjust: impl FnOnce(Settings) -> Settings) -> (Database, Settings) {
+async fn initialized_outbox(
+    server: Server,
+    adjust: impl FnOnce(Settings) -> Settings,
+) -> (Database, Settings) {
     let database = Database::create(server, "redaction").await;
     database.sql().run(
         "CREATE TABLE outbox (id bigserial PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text, payload jsonb,
@@ -53,7 +56,7 @@ async fn expect_redacted(settings: &Settings, words: &[&str]) {
 
 async fn a_rejected_scheduled_row_is_not_quoted(server: Server) {
     let rules = json!([{"schedule_errors": {"above": 0, "for": "0s"}}]);
-    let (database, settings) = outbox(server, |settings| {
+    let (database, settings) = initialized_outbox(server, |settings| {
         settings.with("source.postgres.tables.0.schedule", true).with("alerts.rules", rules)
     })
     .await;
@@ -61,7 +64,7 @@ async fn a_rejected_scheduled_row_is_not_quoted(server: Server) {
     let sql = database.sql();
     // The cast in this constraint fails with invalid_text_representation (22P02), whose message quotes the value.
     sql.run("ALTER TABLE outbox ADD CONSTRAINT known CHECK ((payload ->> 'to')::int > 0)").await;
-    sql.run(&format!("INSERT INTO pgoutbox.scheduled_outbox {ROW}, deliver_at) {VALUES}, now())"))
+    sql.run(&format!("INSERT INTO pgoutbox.scheduled_outbox {OPEN_COLUMN_LIST}, deliver_at) {OPEN_VALUES_LIST}, now())"))
         .await;
     expect_redacted(&settings, &["alert firing", "`schedule_id 1`: 22P02"]).await;
     // The schedule table holds the payload anyway, so it keeps the full error.
@@ -75,7 +78,7 @@ async fn a_rejected_scheduled_row_is_not_quoted(server: Server) {
 }
 
 async fn a_failed_mark_is_not_quoted(server: Server) {
-    let (database, settings) = outbox(server, |settings| {
+    let (database, settings) = initialized_outbox(server, |settings| {
         settings
             .with("source.postgres.mode", "table")
             .with("source.postgres.tables.0.mark", "sent_at")
@@ -85,7 +88,7 @@ async fn a_failed_mark_is_not_quoted(server: Server) {
         .sql()
         .run(&format!(
         "CREATE TRIGGER quoting BEFORE UPDATE ON outbox FOR EACH ROW EXECUTE FUNCTION quote_row();
-         INSERT INTO outbox {ROW}) {VALUES})"
+         INSERT INTO outbox {OPEN_COLUMN_LIST}) {OPEN_VALUES_LIST})"
     ))
         .await;
     expect_redacted(&settings, &["55000", "quote_row()"]).await;
@@ -93,7 +96,7 @@ async fn a_failed_mark_is_not_quoted(server: Server) {
 
 /// The context of a JSON syntax error has an excerpt of the value, which can resemble the frame of a PL/pgSQL function.
 async fn malformed_json_is_not_quoted(server: Server) {
-    let (database, settings) = outbox(server, |settings| {
+    let (database, settings) = initialized_outbox(server, |settings| {
         settings
             .with("source.postgres.mode", "table")
             .with("source.postgres.tables.0.mark", "sent_at")
@@ -105,20 +108,24 @@ async fn malformed_json_is_not_quoted(server: Server) {
     // The text contains `PL/`, like such a frame. Its cast fails with invalid_text_representation (22P02).
     let unterminated_string = format!("\"FV/PL/2026 {SECRET}");
     let payload = json!({"invoice": unterminated_string});
-    sql.run(&format!("INSERT INTO outbox {ROW}) VALUES ('order', '1', 'a', '{payload}')")).await;
+    sql.run(&format!(
+        "INSERT INTO outbox {OPEN_COLUMN_LIST}) VALUES ('order', '1', 'a', '{payload}')"
+    ))
+    .await;
     expect_redacted(&settings, &["22P02"]).await;
 }
 
 async fn a_failed_deletion_is_not_quoted(server: Server) {
     let retention = json!({"keep": "1m"});
-    let (database, settings) =
-        outbox(server, |settings| settings.with("source.postgres.tables.0.retention", retention))
-            .await;
+    let (database, settings) = initialized_outbox(server, |settings| {
+        settings.with("source.postgres.tables.0.retention", retention)
+    })
+    .await;
     database
         .sql()
         .run(&format!(
         "CREATE TRIGGER quoting BEFORE DELETE ON outbox FOR EACH ROW EXECUTE FUNCTION quote_row();
-         INSERT INTO outbox {ROW}) {VALUES})"
+         INSERT INTO outbox {OPEN_COLUMN_LIST}) {OPEN_VALUES_LIST})"
     ))
         .await;
     let mut relay = Relay::streaming(&settings).await;
@@ -128,13 +135,16 @@ async fn a_failed_deletion_is_not_quoted(server: Server) {
 }
 
 async fn a_failed_row_filter_is_not_quoted(server: Server) {
-    let (database, settings) = outbox(server, |settings| settings).await;
+    let (database, settings) = initialized_outbox(server, |settings| settings).await;
     // The secret is not a time zone, so the filter fails with invalid_parameter_value (22023), which quotes it.
     let filter = "WHERE (timezone(payload ->> 'to', created_at) IS NOT NULL)";
     let name = database.name();
     database.sql().run(&format!("ALTER PUBLICATION {name} SET TABLE outbox {filter}")).await;
     Relay::init(&settings, &database.admin_url());
     Relay::streaming(&settings).await.terminate().await;
-    database.sql().run(&format!("INSERT INTO outbox {ROW}) {VALUES})")).await;
+    database
+        .sql()
+        .run(&format!("INSERT INTO outbox {OPEN_COLUMN_LIST}) {OPEN_VALUES_LIST})"))
+        .await;
     expect_redacted(&settings, &["22023"]).await;
 }

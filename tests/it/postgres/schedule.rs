@@ -14,20 +14,20 @@ use crate::support::{Database, PrivatePostgres, Relay, Server, Settings, wait_un
 
 quick!(an_event_is_sent_when_due_unless_it_was_cancelled);
 on_postgres!(
-    a_polled_event_gets_fresh_values,
+    a_moved_row_gets_fresh_values_so_that_polling_finds_it,
     rows_behind_dead_index_entries_are_found,
     shards_move_each_row_once_and_in_order
 );
 
-const TABLE: &str = "pgoutbox.scheduled_outbox";
+const SCHEDULE_TABLE: &str = "pgoutbox.scheduled_outbox";
 
 /// A database, and the settings of a relay that has a schedule table and prints its events.
-struct Schedule {
+struct Fixture {
     database: Database,
     settings: Settings,
 }
 
-impl Schedule {
+impl Fixture {
     /// Creates a database, in which `init` creates the standard outbox and its schedule table.
     async fn initialized(server: Server) -> Self {
         Self::with_settings(server, |settings| settings).await
@@ -35,23 +35,23 @@ impl Schedule {
 
     /// Creates a database with the standard outbox, and runs `init` with the settings that `adjust` returns.
     async fn with_settings(server: Server, adjust: impl FnOnce(Settings) -> Settings) -> Self {
-        Self::new(server, "", adjust).await
+        Self::with_setup_sql(server, "", adjust).await
     }
 
     /// Creates a database, runs `setup_sql` in it, and runs `init` with the settings that `adjust` returns.
     /// Unless `setup_sql` creates an outbox table, `init` creates the standard one.
-    async fn new(
+    async fn with_setup_sql(
         server: Server,
         setup_sql: &str,
         adjust: impl FnOnce(Settings) -> Settings,
     ) -> Self {
-        let this = Self::without_init(server, setup_sql).await;
+        let this = Self::uninitialized_with_setup_sql(server, setup_sql).await;
         let this = Self { settings: adjust(this.settings), ..this };
         this.init().unwrap();
         this
     }
 
-    async fn without_init(server: Server, setup_sql: &str) -> Self {
+    async fn uninitialized_with_setup_sql(server: Server, setup_sql: &str) -> Self {
         let database = Database::create(server, "schedule").await;
         database.sql().run(setup_sql).await;
         Self::in_database(database)
@@ -59,7 +59,7 @@ impl Schedule {
 
     /// Creates a database on a private server, without running `init`. A test that keeps a transaction open needs such
     /// a server, because every new slot on the same server waits for that transaction.
-    async fn on(postgres: &PrivatePostgres) -> Self {
+    async fn uninitialized_on(postgres: &PrivatePostgres) -> Self {
         Self::in_database(Database::create_on(&postgres.cluster(), "schedule").await)
     }
 
@@ -75,46 +75,49 @@ impl Schedule {
 
     /// Runs `pgoutbox init --create-table` as the administrator, and returns its output or its error.
     fn init(&self) -> Result<String, String> {
-        self.command("init", &["--create-table", "--url", &self.database.admin_url()])
+        self.run_command("init", &["--create-table", "--url", &self.database.admin_url()])
     }
 
     /// Runs a `pgoutbox` subcommand. Returns its standard output if it succeeds, and otherwise its standard error.
-    fn command(&self, name: &str, arguments: &[&str]) -> Result<String, String> {
+    fn run_command(&self, name: &str, arguments: &[&str]) -> Result<String, String> {
         let output = Relay::command(&self.settings, name, arguments);
         let text = |bytes| String::from_utf8(bytes).unwrap();
         if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
     }
 
-    async fn run(&self, sql: &str) {
+    async fn run_sql(&self, sql: &str) {
         self.database.sql().run(sql).await;
     }
 
-    async fn value(&self, sql: &str) -> String {
+    async fn query_value(&self, sql: &str) -> String {
         self.database.sql().value(sql).await.unwrap()
     }
 
     /// Schedules events like `add_events_for_key`, for the key `k`.
-    async fn add(&self, types: &str, delay: &str) {
-        self.add_for("k", types, delay).await;
+    async fn add_events(&self, types: &str, delay: &str) {
+        self.add_events_for_key("k", types, delay).await;
     }
 
     /// Schedules one event for each of the comma-separated `types`. `delay` is the SQL interval from now until they are
     /// due, and is negative for overdue events.
-    async fn add_for(&self, key: &str, types: &str, delay: &str) {
-        self.run(&format!("INSERT INTO {TABLE} (aggregate_type, aggregate_id, event_type, deliver_at) SELECT 'order', '{key}', unnest('{{{types}}}'::text[]), now() + '{delay}'")).await;
+    async fn add_events_for_key(&self, key: &str, types: &str, delay: &str) {
+        self.run_sql(&format!("INSERT INTO {SCHEDULE_TABLE} (aggregate_type, aggregate_id, event_type, deliver_at) SELECT 'order', '{key}', unnest('{{{types}}}'::text[]), now() + '{delay}'")).await;
     }
 
     /// Waits until a row of the schedule table satisfies the SQL `condition`.
-    async fn wait_for_row(&self, condition: &str) {
+    async fn wait_for_scheduled_row(&self, condition: &str) {
         wait_until(condition, async || {
-            self.database.sql().value(&format!("SELECT 1 FROM {TABLE} WHERE {condition}")).await
+            self.database
+                .sql()
+                .value(&format!("SELECT 1 FROM {SCHEDULE_TABLE} WHERE {condition}"))
+                .await
         })
         .await;
     }
 }
 
 /// Waits until the relay has printed `count` events, and returns the types of the printed events in order.
-async fn types(relay: &mut Relay, count: usize) -> Vec<Value> {
+async fn wait_for_event_types(relay: &mut Relay, count: usize) -> Vec<Value> {
     relay
         .wait_printed(count)
         .await
@@ -124,60 +127,66 @@ async fn types(relay: &mut Relay, count: usize) -> Vec<Value> {
 }
 
 async fn an_event_is_sent_when_due_unless_it_was_cancelled(server: Server) {
-    let fixture = Schedule::initialized(server).await;
-    fixture.add("cancelled,later,pending", "1 day").await;
-    fixture.add("second", "-1 min").await;
-    fixture.add("first", "-1 year").await;
+    let fixture = Fixture::initialized(server).await;
+    fixture.add_events("cancelled,later,pending", "1 day").await;
+    fixture.add_events("second", "-1 min").await;
+    fixture.add_events("first", "-1 year").await;
 
     // `wait` covers the two overdue events, but not those that are due tomorrow.
-    assert!(fixture.command("wait", &["--timeout", "1ms"]).unwrap_err().contains(TABLE));
+    assert!(
+        fixture.run_command("wait", &["--timeout", "1ms"]).unwrap_err().contains(SCHEDULE_TABLE)
+    );
     let mut relay = Relay::start(&fixture.settings);
-    fixture.command("wait", &[]).unwrap();
-    assert_eq!(fixture.value("SELECT count(*) FROM outbox").await, "2");
+    fixture.run_command("wait", &[]).unwrap();
+    assert_eq!(fixture.query_value("SELECT count(*) FROM outbox").await, "2");
 
-    let id = fixture.value(&format!("SELECT id FROM {TABLE} WHERE event_type = 'later'")).await;
+    let id = fixture
+        .query_value(&format!("SELECT id FROM {SCHEDULE_TABLE} WHERE event_type = 'later'"))
+        .await;
     let traced_state = || {
-        let output = fixture.command("trace", &[&id, "--json"]).unwrap();
+        let output = fixture.run_command("trace", &[&id, "--json"]).unwrap();
         let mut trace: Value = serde_json::from_str(&output).unwrap();
         trace["events"][0]["state"].take()
     };
     assert_eq!(traced_state(), "scheduled");
 
     // Cancel one event, and bring `later` forward. It must not enter the outbox before its new time.
-    fixture.run(&format!("DELETE FROM {TABLE} WHERE event_type = 'cancelled'")).await;
-    let due = fixture.value(&format!("UPDATE {TABLE} SET deliver_at = now() + '2 s' WHERE event_type <> 'pending' RETURNING deliver_at")).await;
-    assert_eq!(types(&mut relay, 3).await, ["first", "second", "later"]);
+    fixture.run_sql(&format!("DELETE FROM {SCHEDULE_TABLE} WHERE event_type = 'cancelled'")).await;
+    let due = fixture.query_value(&format!("UPDATE {SCHEDULE_TABLE} SET deliver_at = now() + '2 s' WHERE event_type <> 'pending' RETURNING deliver_at")).await;
+    assert_eq!(wait_for_event_types(&mut relay, 3).await, ["first", "second", "later"]);
     // The slot can deliver a commit before other sessions see it.
     let was_due = format!("SELECT created_at >= '{due}' FROM outbox WHERE id = '{id}'");
     let was_due =
         wait_until("the row to be visible", async || fixture.database.sql().value(&was_due).await)
             .await;
     assert_eq!(was_due, "t");
-    fixture.command("wait", &[]).unwrap();
+    fixture.run_command("wait", &[]).unwrap();
     assert_eq!(traced_state(), "delivered");
 
     // `drop` keeps the schedule table with its pending event, and says so.
     relay.terminate().await;
     assert!(
         fixture
-            .command("drop", &["--force", "--url", &fixture.database.admin_url()])
+            .run_command("drop", &["--force", "--url", &fixture.database.admin_url()])
             .unwrap()
-            .contains(TABLE)
+            .contains(SCHEDULE_TABLE)
     );
     assert_eq!(
-        fixture.value(&format!("SELECT string_agg(event_type, ',') FROM {TABLE}")).await,
+        fixture
+            .query_value(&format!("SELECT string_agg(event_type, ',') FROM {SCHEDULE_TABLE}"))
+            .await,
         "pending"
     );
 }
 
 /// The event `old` is scheduled first but moved last, and the poller must still find it. The test polls the standard
 /// outbox by transaction ID, and then a custom outbox by its status column.
-async fn a_polled_event_gets_fresh_values(server: Server) {
+async fn a_moved_row_gets_fresh_values_so_that_polling_finds_it(server: Server) {
     let outbox_with_status_column = "CREATE TYPE state AS ENUM ('new', 'sent');
         CREATE TABLE outbox (id bigserial PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text, payload jsonb,
             created_at timestamp NOT NULL, status state NOT NULL, error int, size int GENERATED ALWAYS AS (length(event_type)) STORED)";
     for setup_sql in ["", outbox_with_status_column] {
-        let fixture = Schedule::new(server, setup_sql, |settings| {
+        let fixture = Fixture::with_setup_sql(server, setup_sql, |settings| {
             let settings = settings.with("source.postgres.mode", "table");
             let mark = json!({"column": "status", "unsent": "new", "sent": "sent"});
             if setup_sql.is_empty() {
@@ -189,11 +198,11 @@ async fn a_polled_event_gets_fresh_values(server: Server) {
         .await;
 
         let mut relay = Relay::streaming(&fixture.settings).await;
-        fixture.add("old", "1 day").await;
-        fixture.add("new", "0").await;
-        fixture.command("wait", &[]).unwrap();
-        fixture.run(&format!("UPDATE {TABLE} SET deliver_at = '-infinity'")).await;
-        assert_eq!(types(&mut relay, 2).await, ["new", "old"]);
+        fixture.add_events("old", "1 day").await;
+        fixture.add_events("new", "0").await;
+        fixture.run_command("wait", &[]).unwrap();
+        fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET deliver_at = '-infinity'")).await;
+        assert_eq!(wait_for_event_types(&mut relay, 2).await, ["new", "old"]);
     }
 }
 
@@ -201,45 +210,48 @@ async fn a_polled_event_gets_fresh_values(server: Server) {
 /// find the rows before them: one that is backdated, and one whose lock is released.
 async fn rows_behind_dead_index_entries_are_found(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
-    let fixture = Schedule::on(&postgres).await;
+    let fixture = Fixture::uninitialized_on(&postgres).await;
     fixture.init().unwrap();
-    fixture.add("locked", "-2 hours").await;
+    fixture.add_events("locked", "-2 hours").await;
     let dump = fixture.database.connect().await;
     let application = fixture.database.connect().await;
 
     // An old snapshot, like that of pg_dump, keeps the index entries of the deleted rows from being removed.
     dump.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
-    fixture.add(&["cancelled"; 50_000].join(","), "-1 hour").await;
-    fixture.run(&format!("DELETE FROM {TABLE} WHERE event_type = 'cancelled'")).await;
+    fixture.add_events(&["cancelled"; 50_000].join(","), "-1 hour").await;
+    fixture.run_sql(&format!("DELETE FROM {SCHEDULE_TABLE} WHERE event_type = 'cancelled'")).await;
     // This uncommitted deletion locks the event `locked`, behind which `follower` must wait.
-    application.run(&format!("BEGIN; DELETE FROM {TABLE}")).await;
-    fixture.add_for("other", "first", "0").await;
+    application.run(&format!("BEGIN; DELETE FROM {SCHEDULE_TABLE}")).await;
+    fixture.add_events_for_key("other", "first", "0").await;
 
     let mut relay = Relay::start(&fixture.settings);
     relay.wait_printed(1).await;
-    fixture.add("backdated", "-1 day").await;
+    fixture.add_events("backdated", "-1 day").await;
     relay.wait_printed(2).await;
-    fixture.add("follower", "0").await;
-    fixture.add_for("other", "second", "0").await;
+    fixture.add_events("follower", "0").await;
+    fixture.add_events_for_key("other", "second", "0").await;
     relay.wait_printed(3).await;
     application.run("ROLLBACK").await;
-    assert_eq!(types(&mut relay, 5).await, ["first", "backdated", "second", "locked", "follower"]);
+    assert_eq!(
+        wait_for_event_types(&mut relay, 5).await,
+        ["first", "backdated", "second", "locked", "follower"]
+    );
 }
 
 async fn shards_move_each_row_once_and_in_order(server: Server) {
-    let fixture = Schedule::with_settings(server, |settings| settings.with_shards(2)).await;
+    let fixture = Fixture::with_settings(server, |settings| settings.with_shards(2)).await;
     // The event type is the number `n`, and a higher number is due earlier.
     fixture
-        .run(&format!(
-            "INSERT INTO {TABLE} (aggregate_type, aggregate_id, event_type, deliver_at)
+        .run_sql(&format!(
+            "INSERT INTO {SCHEDULE_TABLE} (aggregate_type, aggregate_id, event_type, deliver_at)
          SELECT 'order', n % 50, n, now() - n * interval '1 ms' FROM generate_series(1, 2000) AS n"
         ))
         .await;
 
     let relays = [0, 1].map(|shard| Relay::start_shard(&fixture.settings, shard));
-    fixture.command("wait", &[]).unwrap();
+    fixture.run_command("wait", &[]).unwrap();
     let order = "SELECT count(*) = 2000 AND array_agg(id ORDER BY seq) = array_agg(id ORDER BY event_type::int DESC) FROM outbox";
-    assert_eq!(fixture.value(order).await, "t");
+    assert_eq!(fixture.query_value(order).await, "t");
     wait_until("every event", async || {
         let delivered: usize = relays.iter().map(|relay| relay.printed().len()).sum();
         (delivered >= 2000).then_some(())

@@ -8,26 +8,26 @@ mod commands;
 mod crashes;
 mod refusals;
 mod resharding;
-mod rows;
-mod watching;
+mod row_assignment;
+mod monitoring;
 
 use serde_json::json;
 
-use crate::checker::{History, Workload, judge_topics, read_all};
+use crate::checker::{History, Workload, judge_topics, read_all_committed};
 use crate::support::{Database, Reader, Relay, Server, Settings, Topics, kafka_brokers};
 
 /// The values of `source.postgres.mode`.
-const MODES: [&str; 2] = ["wal", "table"];
+const SOURCE_MODES: [&str; 2] = ["wal", "table"];
 
 /// An outbox that can be streamed or polled, and its topic of orders.
-struct Scene {
+struct Fixture {
     database: Database,
     topics: Topics,
     /// The settings of an unsharded relay, from which those of each set are derived.
     settings: Settings,
 }
 
-impl Scene {
+impl Fixture {
     async fn new(server: Server, mode: &str) -> Self {
         Self::in_database(Database::create(server, "shards").await, mode).await
     }
@@ -47,41 +47,46 @@ impl Scene {
     }
 
     /// Returns the configuration of a set of `count` shards, with new HTTP ports. It creates nothing in the database.
-    fn set(&self, count: u16) -> Set {
-        Set { settings: self.settings.clone().with_shards(count), count }
+    fn configure_set(&self, count: u16) -> ShardSet {
+        ShardSet { settings: self.settings.clone().with_shards(count), count }
     }
 
     /// Configures a set of `count` shards, and runs `pgoutbox init` for it.
-    fn init(&self, count: u16) -> Set {
-        let set = self.set(count);
-        self.admin(&set.settings, "init", &[]).unwrap();
+    fn init_set(&self, count: u16) -> ShardSet {
+        let set = self.configure_set(count);
+        self.admin_command(&set.settings, "init", &[]).unwrap();
         set
     }
 
     /// Runs the subcommand `name` with the administrator's URL, and returns its output, as an `Err` if it failed.
-    fn admin(&self, settings: &Settings, name: &str, arguments: &[&str]) -> Result<String, String> {
-        command(settings, name, &[arguments, &["--url", &self.database.admin_url()]].concat())
+    fn admin_command(
+        &self,
+        settings: &Settings,
+        name: &str,
+        arguments: &[&str],
+    ) -> Result<String, String> {
+        run_command(settings, name, &[arguments, &["--url", &self.database.admin_url()]].concat())
     }
 
     /// Starts `pgoutbox reshard`, and returns its process without waiting for it to exit.
-    fn start_reshard(&self, to: &Set) -> Relay {
+    fn start_reshard(&self, to: &ShardSet) -> Relay {
         let arguments = ["--to", &to.count.to_string(), "--url", &self.database.admin_url()];
         Relay::start_command(&to.settings, "reshard", &arguments)
     }
 
     /// Runs `pgoutbox reshard`, which must succeed.
-    async fn reshard(&self, to: &Set) {
-        succeeds(self.start_reshard(to)).await;
+    async fn reshard(&self, to: &ShardSet) {
+        wait_for_success(self.start_reshard(to)).await;
     }
 
     /// Returns the name of a shard's slot, which is also the name of its stored state and its publication.
-    fn slot(&self, index: u16, count: u16) -> String {
+    fn slot_name(&self, index: u16, count: u16) -> String {
         let name = self.database.name();
         if count == 1 { name.to_owned() } else { format!("{name}_{index}of{count}") }
     }
 
     /// Returns an aggregate ID that belongs to shard `index` of `count`.
-    async fn key(&self, index: u16, count: u16) -> String {
+    async fn key_in_shard(&self, index: u16, count: u16) -> String {
         // This repeats the shards' row filter: the low 31 bits of the key's hash, modulo the number of shards.
         let query = format!(
             "SELECT n FROM generate_series(1, 1000) n
@@ -91,26 +96,26 @@ impl Scene {
     }
 
     /// Commits event `n` with a key of shard `index` of `count`.
-    async fn insert(&self, index: u16, count: u16, n: u32) {
-        self.database.insert("order", &self.key(index, count).await, n).await;
+    async fn insert_in_shard(&self, index: u16, count: u16, n: u32) {
+        self.database.insert("order", &self.key_in_shard(index, count).await, n).await;
     }
 
     /// Creates the topic with a limit of 2,000 bytes, and commits event `n` for shard `index` of `count`, with a payload
     /// that exceeds the limit even when compressed.
-    async fn insert_oversized(&self, index: u16, count: u16, n: u32) {
+    async fn insert_oversized_in_shard(&self, index: u16, count: u16, n: u32) {
         // The topic has one partition and one replica.
         self.topics.create("order", 1, 1, &[("max.message.bytes", "2000")]).await;
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
              SELECT 'order', '{}', 'big', jsonb_build_object('n', {n}, 'pad', string_agg(md5(i::text), ''))
              FROM generate_series(1, 300) i",
-            self.key(index, count).await
+            self.key_in_shard(index, count).await
         );
         self.database.sql().run(&insert).await;
     }
 
     /// Lists the slots, publications and relay states in the database, as `slot NAME`, `publication NAME` and `state NAME`.
-    async fn objects(&self) -> Vec<String> {
+    async fn slots_publications_and_states(&self) -> Vec<String> {
         let sql = self.database.sql();
         let mut query = "SELECT 'slot ' || slot_name FROM pg_replication_slots
                          WHERE database = current_database()
@@ -125,9 +130,9 @@ impl Scene {
     }
 
     /// Asserts that nothing remains of any other set.
-    async fn assert_only(&self, set: &Set) {
-        let slots: Vec<_> = (0..set.count).map(|index| self.slot(index, set.count)).collect();
-        for object in self.objects().await {
+    async fn assert_no_other_set_remains(&self, set: &ShardSet) {
+        let slots: Vec<_> = (0..set.count).map(|index| self.slot_name(index, set.count)).collect();
+        for object in self.slots_publications_and_states().await {
             // Take the name after the kind, without the suffix `/state` that a relay's second state row has.
             let name = object.split([' ', '/']).nth(1).unwrap();
             assert!(slots.iter().any(|slot| slot == name), "{object} remains");
@@ -137,18 +142,19 @@ impl Scene {
     /// Reads every committed event, and asserts that none is altered or out of order.
     fn assert_delivered(&self, history: &History) {
         let mut reader = Reader::new(&self.topics);
-        judge_topics(history, read_all(history, &mut reader), &self.topics).assert_clean();
+        judge_topics(history, read_all_committed(history, &mut reader), &self.topics)
+            .assert_clean();
     }
 }
 
 /// The one configuration that all shards of a set share.
-struct Set {
+struct ShardSet {
     settings: Settings,
     count: u16,
 }
 
-impl Set {
-    fn start(&self, index: u16) -> Relay {
+impl ShardSet {
+    fn start_shard(&self, index: u16) -> Relay {
         match self.count {
             1 => Relay::start(&self.settings),
             _ => Relay::start_shard(&self.settings, index),
@@ -156,37 +162,37 @@ impl Set {
     }
 
     fn start_all(&self) -> Vec<Relay> {
-        (0..self.count).map(|index| self.start(index)).collect()
+        (0..self.count).map(|index| self.start_shard(index)).collect()
     }
 
     /// Starts every shard, and waits until all report the state `streaming`.
-    async fn streaming(&self) -> Vec<Relay> {
+    async fn start_all_and_wait(&self) -> Vec<Relay> {
         let mut relays = self.start_all();
-        wait_all(&mut relays, "streaming").await;
+        wait_all_in_state(&mut relays, "streaming").await;
         relays
     }
 }
 
-async fn wait_all(relays: &mut [Relay], state: &str) {
+async fn wait_all_in_state(relays: &mut [Relay], state: &str) {
     for relay in relays {
         relay.wait_state(state).await;
     }
 }
 
 /// Waits for the end of a command, which must succeed.
-async fn succeeds(mut command: Relay) {
+async fn wait_for_success(mut command: Relay) {
     assert!(command.wait_exit().await.success(), "{}", command.whole_log());
 }
 
 /// Runs the `pgoutbox` subcommand `name` until it exits. Returns its standard output if it succeeded, and otherwise an
 /// `Err` with its standard output and standard error.
-fn command(settings: &Settings, name: &str, arguments: &[&str]) -> Result<String, String> {
+fn run_command(settings: &Settings, name: &str, arguments: &[&str]) -> Result<String, String> {
     let output = tokio::task::block_in_place(|| Relay::command(settings, name, arguments));
     let [out, errors] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
     if output.status.success() { Ok(out) } else { Err(out + &errors) }
 }
 
 /// Returns a workload that writes orders until it is stopped, with enough aggregates to reach every shard.
-fn orders() -> Workload {
+fn order_workload() -> Workload {
     Workload { types: &["order"], aggregates: 30, ..Workload::endless() }
 }

@@ -23,7 +23,7 @@ const TO_FORMAT_0: &str = "
         DROP format, DROP probe_epoch";
 
 /// Initializes a relay that has a route only for orders, and then runs `sql`, which may be empty, to edit its state.
-async fn initialized(server: Server, sql: &str) -> (Database, Settings) {
+async fn init_and_edit_state(server: Server, sql: &str) -> (Database, Settings) {
     let database = Database::create(server, "format").await;
     database.create_outbox().await;
     let routes = json!([{"match": {"aggregate_type": "order"}, "sink": "out"}]);
@@ -45,8 +45,8 @@ async fn every_command_refuses_a_newer_checkpoint(server: Server) {
 
 /// Edits the state with `sql`, and asserts that every command then fails and names format 3.
 async fn assert_refused(server: Server, sql: &str) {
-    let (database, settings) = initialized(server, sql).await;
-    Refusal::of(&settings, &[]).await.says(1, &["state format 3"]);
+    let (database, settings) = init_and_edit_state(server, sql).await;
+    Refusal::from_run(&settings, &[]).await.assert_error(1, &["state format 3"]);
 
     let commands: [&[&str]; 8] = [
         &["init"],
@@ -69,11 +69,11 @@ async fn assert_refused(server: Server, sql: &str) {
 }
 
 async fn format_0_halts_at_an_undeliverable_event_until_init_enables_parking(server: Server) {
-    let (database, settings) = initialized(server, TO_FORMAT_0).await;
+    let (database, settings) = init_and_edit_state(server, TO_FORMAT_0).await;
     let mut relay = Relay::start_with(&settings, &["--init"], &[]);
     database.insert("unrouted", "a", 1).await;
     let status = relay.wait_status("a halt", |status| status["state"] == "halted").await;
-    assert_eq!(status["halted_events"][0]["id"], database.id(1).await);
+    assert_eq!(status["halted_events"][0]["id"], database.event_id(1).await);
     // `hint` is an older name of `fix`, which the status still provides.
     assert!(status["hint"].is_string() && status["hint"] == status["fix"], "{status}");
     let warning: Value =
@@ -86,7 +86,7 @@ async fn format_0_halts_at_an_undeliverable_event_until_init_enables_parking(ser
 }
 
 async fn run_skip_skips_only_undeliverable_events(server: Server) {
-    let (database, settings) = initialized(server, "").await;
+    let (database, settings) = init_and_edit_state(server, "").await;
     database.insert("unrouted", "a", 1).await;
     database.insert("unrouted", "b", 2).await;
     let mut relay = Relay::streaming(&settings).await;
@@ -96,9 +96,9 @@ async fn run_skip_skips_only_undeliverable_events(server: Server) {
     database.insert("order", "d", 4).await;
 
     // `--skip` applies to the parked event 1 and to event 3, which has no route either. Event 4 is delivered despite it.
-    let parked = database.id(1).await;
-    let live = database.id(3).await;
-    let valid = database.id(4).await;
+    let parked = database.event_id(1).await;
+    let live = database.event_id(3).await;
+    let valid = database.event_id(4).await;
     let mut relay =
         Relay::start_with(&settings, &["--skip", &parked, "--skip", &live, "--skip", &valid], &[]);
     assert_eq!(relay.wait_printed(1).await[0]["id"], valid);
@@ -107,10 +107,10 @@ async fn run_skip_skips_only_undeliverable_events(server: Server) {
 }
 
 async fn format_0_still_detects_a_lost_slot(server: Server) {
-    let (database, settings) = initialized(server, TO_FORMAT_0).await;
+    let (database, settings) = init_and_edit_state(server, TO_FORMAT_0).await;
     database.insert("order", "a", 1).await;
     database.drop_slots().await;
-    assert!(Refusal::of(&settings, &["--init"]).await.fix.contains("pgoutbox recover"));
+    assert!(Refusal::from_run(&settings, &["--init"]).await.fix.contains("pgoutbox recover"));
     // `init` migrates the state tables, and then fails because of the lost slot.
     assert!(!Relay::command(&settings, "init", &["--url", &database.admin_url()]).status.success());
     assert!(Relay::command(&settings, "recover", &[]).status.success());

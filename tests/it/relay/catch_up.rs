@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::task::block_in_place;
 
 use crate::support::{
-    OutageScene, OutageSink, Relay, Server, Settings, wait_until, wait_while_moving,
+    OutageFixture, OutageSink, Relay, Server, Settings, wait_until, wait_while_progressing,
 };
 
 const MIB: u64 = 1 << 20;
@@ -21,21 +21,21 @@ const TRANSACTION_EVENTS: usize = 100;
 const BACKLOG_EVENTS: usize = BACKLOG_TRANSACTIONS * TRANSACTION_EVENTS;
 
 /// Creates the servers and the settings, with a WAL budget so small that every outage here makes the relay park events.
-async fn create_fixture(sink: OutageSink) -> OutageScene {
+async fn create_fixture(sink: OutageSink) -> OutageFixture {
     let source = json!({"wal_budget": "1MiB", "window": {"events": WINDOW_EVENTS}});
-    let mut fixture = OutageScene::new(Server::Newest, sink, source).await;
+    let mut fixture = OutageFixture::new(Server::Newest, sink, source).await;
     fixture.settings = fixture.settings.with_short_waits().with("monitor.interval", "300ms");
     fixture
 }
 
 /// Returns settings under which the backlog takes 40 s, so that a test can act in the middle of it.
-fn slowed(fixture: &OutageScene) -> Settings {
+fn rate_limited_settings(fixture: &OutageFixture) -> Settings {
     fixture.settings.clone().with("max_rate", 100).with("parking.max_events", MAX_PARKED_EVENTS)
 }
 
 /// Stops the sink, and writes a backlog. The relay parks only about 400 of its events, because parking may take at most a tenth
 /// of the WAL written during the outage. Returns the position after the first 900, which is more than a window past those.
-async fn park_start_of_backlog(fixture: &mut OutageScene, relay: &mut Relay) -> Lsn {
+async fn park_start_of_backlog(fixture: &mut OutageFixture, relay: &mut Relay) -> Lsn {
     fixture.sink.stop().await;
     let mut transaction_ends = Vec::new();
     for _ in 0..BACKLOG_TRANSACTIONS {
@@ -53,24 +53,24 @@ async fn park_start_of_backlog(fixture: &mut OutageScene, relay: &mut Relay) -> 
 }
 
 /// Stops the sink, and writes events with enough unrelated WAL for the relay to park all of them.
-async fn park_events(fixture: &mut OutageScene, events: u64) {
+async fn park_events(fixture: &mut OutageFixture, events: u64) {
     fixture.sink.stop().await;
     fixture.write(events, 5, 24 * MIB).await;
-    wait_while_moving("every event to be parked", async || {
-        let parked = fixture.parked().await;
+    wait_while_progressing("every event to be parked", async || {
+        let parked = fixture.parked_count().await;
         if parked == events { Ok(()) } else { Err(parked) }
     })
     .await;
 }
 
-async fn delivered(relay: &Relay) -> usize {
+async fn delivered_count(relay: &Relay) -> usize {
     relay.counter("pgoutbox_events_delivered_total", &[]).await as usize
 }
 
 /// Waits for the slot to reach `position`, and asserts that the relay is still far from the end of the backlog by then.
-async fn assert_confirmed_within_backlog(fixture: &OutageScene, relay: &Relay, position: Lsn) {
+async fn assert_confirmed_within_backlog(fixture: &OutageFixture, relay: &Relay, position: Lsn) {
     fixture.database.wait_confirmed(position).await;
-    let delivered = delivered(relay).await;
+    let delivered = delivered_count(relay).await;
     // The relay reads ahead of its deliveries, and reading the whole backlog would release the slot too. The margin
     // covers the events that may be read but undelivered: the parked ones and a few windows.
     let unread_margin = MAX_PARKED_EVENTS + 3 * WINDOW_EVENTS;
@@ -83,7 +83,7 @@ async fn assert_confirmed_within_backlog(fixture: &OutageScene, relay: &Relay, p
 #[tokio::test(flavor = "multi_thread")]
 async fn the_slot_advances_and_a_graceful_stop_repeats_at_most_a_window() {
     let mut fixture = create_fixture(OutageSink::webhook().await).await;
-    let mut relay = Relay::streaming(&slowed(&fixture)).await;
+    let mut relay = Relay::streaming(&rate_limited_settings(&fixture)).await;
     let past_parked_events = park_start_of_backlog(&mut fixture, &mut relay).await;
 
     fixture.sink.start().await;
@@ -107,7 +107,7 @@ async fn the_slot_waits_until_every_listed_standby_has_the_removal_of_parked_eve
            ALTER ROLE {role} SET pg_failover_slots.standby_slot_names = 'Near, "far"'"#
     );
     fixture.database.sql().run(&list_standbys).await;
-    let mut relay = Relay::streaming(&slowed(&fixture)).await;
+    let mut relay = Relay::streaming(&rate_limited_settings(&fixture)).await;
     let past_parked_events = park_start_of_backlog(&mut fixture, &mut relay).await;
     fixture.sink.start().await;
     let flush_on = async |standby: &str| {
@@ -117,9 +117,9 @@ async fn the_slot_waits_until_every_listed_standby_has_the_removal_of_parked_eve
     };
 
     // While only one standby keeps up, the slot waits, although deliveries are well past the 900th event.
-    wait_while_moving("1,200 events to be delivered", async || {
+    wait_while_progressing("1,200 events to be delivered", async || {
         flush_on("near").await;
-        let delivered = delivered(&relay).await;
+        let delivered = delivered_count(&relay).await;
         if delivered >= 1200 { Ok(()) } else { Err(delivered) }
     })
     .await;
@@ -138,7 +138,7 @@ async fn the_slot_waits_until_every_listed_standby_has_the_removal_of_parked_eve
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failover_in_the_middle_of_a_catch_up_loses_nothing() {
     let mut fixture = create_fixture(OutageSink::webhook().await).await;
-    let standby = fixture.server.start_successor().await;
+    let standby = fixture.server.start_failover_standby().await;
     let name = fixture.database.name();
     let hosts = format!(
         "127.0.0.1:{},127.0.0.1:{}",
@@ -147,7 +147,7 @@ async fn a_failover_in_the_middle_of_a_catch_up_loses_nothing() {
     );
     let url = format!("postgres://{name}:relay@{hosts}/{name}");
     fixture.settings = fixture.settings.with("source.postgres.url", url);
-    let mut relay = Relay::streaming(&slowed(&fixture)).await;
+    let mut relay = Relay::streaming(&rate_limited_settings(&fixture)).await;
 
     let on_standby = standby.cluster().connect("postgres").await;
     let synced_slot_query =

@@ -8,15 +8,15 @@ mod keys;
 mod destinations;
 mod routes;
 mod commands;
-mod page;
+mod web_ui;
 mod summary;
 mod limits;
 mod brokers;
-mod settings;
+mod topic_settings;
 mod restarts;
 mod removal;
 mod rerouting;
-mod marks;
+mod status_column;
 mod converters;
 #[cfg(feature = "sabotage")]
 mod crashes;
@@ -27,24 +27,24 @@ use std::ops::RangeInclusive;
 use serde_json::Value;
 
 use crate::support::{
-    Database, Reader, Record, Relay, Server, Settings, Topics, first_texts, kafka_brokers,
+    Database, Reader, Record, Relay, Server, Settings, Topics, deduplicated_texts, kafka_brokers,
 };
 
 /// A topic with this setting rejects every event, because each timestamp is in the past.
-const REFUSES: [(&str, &str); 1] = [("message.timestamp.before.max.ms", "0")];
+const REJECT_ALL_EVENTS: [(&str, &str); 1] = [("message.timestamp.before.max.ms", "0")];
 
 /// A topic with this setting rejects the events of [`Fixture::write_large_event`], and accepts smaller ones.
-const TAKES_SMALL: [(&str, &str); 1] = [("max.message.bytes", "2000")];
+const REJECT_LARGE_EVENTS: [(&str, &str); 1] = [("max.message.bytes", "2000")];
 
 /// An initialized outbox and its topics, by default `order` and `refund`, which start with Kafka's default settings.
-struct Scene {
+struct Fixture {
     settings: Settings,
     reader: Reader,
     topics: Topics,
     database: Database,
 }
 
-impl Scene {
+impl Fixture {
     async fn new(server: Server, name_hint: &str) -> Self {
         Self::with_topics(server, name_hint, &kafka_brokers(), &["order", "refund"]).await
     }
@@ -75,16 +75,16 @@ impl Scene {
     }
 
     /// Commits events of one key in one transaction.
-    async fn write(&self, aggregate_type: &str, key: &str, numbers: RangeInclusive<u32>) {
-        self.write_sized(aggregate_type, key, numbers, 0).await;
+    async fn write_events(&self, aggregate_type: &str, key: &str, numbers: RangeInclusive<u32>) {
+        self.write_padded_events(aggregate_type, key, numbers, 0).await;
     }
 
     /// Commits event number `n`, with a payload that exceeds the limit of [`REJECT_LARGE_EVENTS`].
-    async fn write_big(&self, aggregate_type: &str, key: &str, n: u32) {
-        self.write_sized(aggregate_type, key, n..=n, 3000).await;
+    async fn write_large_event(&self, aggregate_type: &str, key: &str, n: u32) {
+        self.write_padded_events(aggregate_type, key, n..=n, 3000).await;
     }
 
-    async fn write_sized(
+    async fn write_padded_events(
         &self,
         aggregate_type: &str,
         key: &str,
@@ -101,7 +101,7 @@ impl Scene {
     }
 
     /// Waits for the events with these numbers, and asserts that the topic has exactly those in order, ignoring duplicates.
-    fn reads(&mut self, topic_suffix: &str, numbers: impl IntoIterator<Item = u32>) {
+    fn assert_delivered(&mut self, topic_suffix: &str, numbers: impl IntoIterator<Item = u32>) {
         let topic = self.topics.name(topic_suffix);
         let numbers: Vec<u32> = numbers.into_iter().collect();
         let description = format!("{} events of {topic}", numbers.len());
@@ -114,30 +114,30 @@ impl Scene {
             seen = all.len();
             ids.len() >= numbers.len()
         });
-        assert_eq!(in_topic(records, &topic), numbers, "in {topic}");
+        assert_eq!(numbers_in_topic(records, &topic), numbers, "in {topic}");
     }
 
     /// Returns the numbers of the events that are in the topic now, without duplicates.
-    fn has(&mut self, topic_suffix: &str) -> Vec<u32> {
+    fn delivered_numbers(&mut self, topic_suffix: &str) -> Vec<u32> {
         let topic = self.topics.name(topic_suffix);
-        in_topic(self.reader.read_to_end(), &topic)
+        numbers_in_topic(self.reader.read_to_end(), &topic)
     }
 
     /// Waits until the relay has confirmed everything written so far.
-    async fn all_is_confirmed(&self) {
+    async fn wait_all_confirmed(&self) {
         let end = self.database.wal_end().await;
         self.database.wait_confirmed(end).await;
     }
 }
 
 /// Returns the numbers of the events in `topic` in order, without duplicates. The topic must have one partition.
-fn in_topic(records: &[Record], topic: &str) -> Vec<u32> {
+fn numbers_in_topic(records: &[Record], topic: &str) -> Vec<u32> {
     let records: Vec<Record> = records.iter().filter(|it| it.topic == topic).cloned().collect();
-    first_texts(&records).into_iter().map(number).collect()
+    deduplicated_texts(&records).into_iter().map(event_number).collect()
 }
 
 /// Returns the member `n` of a JSON payload.
-fn number(payload: &str) -> u32 {
+fn event_number(payload: &str) -> u32 {
     let payload: Value = serde_json::from_str(payload).unwrap();
     payload["n"].as_u64().unwrap().try_into().unwrap()
 }

@@ -6,20 +6,20 @@
 
 use serde_json::json;
 
-use crate::support::{OutageScene, OutageSink, Relay, Server, wait_until};
+use crate::support::{OutageFixture, OutageSink, Relay, Server, wait_until};
 
-const RECOVERING: &str = "recovering the invalidated slot";
+const RECOVERY_LOG_MESSAGE: &str = "recovering the invalidated slot";
 /// This much unrelated WAL exceeds the fixture's `wal_budget`, so that the relay parks events during an outage.
 const OVER_BUDGET_BYTES: u64 = 2 << 20;
 
-async fn create_fixture(server: Server) -> OutageScene {
+async fn create_fixture(server: Server) -> OutageFixture {
     let source = json!({"on_slot_lost": "recover", "wal_budget": "1MiB"});
-    let mut fixture = OutageScene::new(server, OutageSink::webhook().await, source).await;
+    let mut fixture = OutageFixture::new(server, OutageSink::webhook().await, source).await;
     fixture.settings = fixture.settings.with_short_waits().with("monitor.interval", "300ms");
     fixture
 }
 
-async fn expect_exit(fixture: &OutageScene, message: &str) {
+async fn assert_start_fails_with(fixture: &OutageFixture, message: &str) {
     let mut relay = Relay::start(&fixture.settings);
     assert!(!relay.wait_exit().await.success());
     assert!(relay.whole_log().contains(message));
@@ -37,7 +37,7 @@ async fn two_replicas_recover_once_and_keep_parked_events_in_order() {
     fixture.sink.stop().await;
     fixture.write(30, 4, 0).await;
     fixture.write(30, 4, OVER_BUDGET_BYTES).await;
-    wait_until("parked events", async || (fixture.parked().await > 0).then_some(())).await;
+    wait_until("parked events", async || (fixture.parked_count().await > 0).then_some(())).await;
     fixture.invalidate_slot().await;
     fixture.write(30, 4, 0).await;
     fixture.sink.start().await;
@@ -53,7 +53,7 @@ async fn two_replicas_recover_once_and_keep_parked_events_in_order() {
         );
     }
     let recoveries: usize =
-        relays.iter().map(|relay| relay.log().matches(RECOVERING).count()).sum();
+        relays.iter().map(|relay| relay.log().matches(RECOVERY_LOG_MESSAGE).count()).sum();
     assert_eq!(recoveries, 1);
 }
 
@@ -71,7 +71,7 @@ async fn a_start_recovers_only_an_existing_slot_whose_tables_can_be_backfilled()
         "{check:?}"
     );
     fixture.invalidate_slot().await;
-    expect_exit(&fixture, "automatic recovery is not safe").await;
+    assert_start_fails_with(&fixture, "automatic recovery is not safe").await;
     sql.run("ALTER TABLE outbox ALTER seq SET CACHE 1").await;
 
     // Without the cache, the next start recovers the slot.
@@ -85,12 +85,12 @@ async fn a_start_recovers_only_an_existing_slot_whose_tables_can_be_backfilled()
     // A column that was added after the slot was last read does not give the order of the existing rows.
     fixture.invalidate_slot().await;
     sql.run("ALTER TABLE outbox DROP seq, ADD seq bigint GENERATED ALWAYS AS IDENTITY").await;
-    expect_exit(&fixture, "after the slot was last read").await;
+    assert_start_fails_with(&fixture, "after the slot was last read").await;
 
     // A slot that was dropped, rather than invalidated, is not recreated.
     fixture.database.drop_slots().await;
-    expect_exit(&fixture, "no longer exists").await;
-    assert_eq!(fixture.number("SELECT count(*) FROM pg_replication_slots").await, 0);
+    assert_start_fails_with(&fixture, "no longer exists").await;
+    assert_eq!(fixture.query_number("SELECT count(*) FROM pg_replication_slots").await, 0);
 
     // A backfill cannot filter rows by replication origin, so `origin: none` rules out automatic recovery.
     let invalid = Relay::command(
@@ -105,7 +105,7 @@ async fn a_start_recovers_only_an_existing_slot_whose_tables_can_be_backfilled()
 async fn an_unreachable_sink_does_not_keep_the_backfill_from_ending() {
     let sink = OutageSink::proxied_kafka().await;
     let source = json!({"on_slot_lost": "recover"});
-    let mut fixture = OutageScene::new(Server::Newest, sink, source).await;
+    let mut fixture = OutageFixture::new(Server::Newest, sink, source).await;
     fixture.sink.stop().await;
     fixture.write(10, 2, 0).await;
     fixture.invalidate_slot().await;
@@ -120,7 +120,7 @@ async fn an_unreachable_sink_does_not_keep_the_backfill_from_ending() {
 /// The stored progress predates the parked events, so their rows are part of the gap. The backfill would send them in
 /// `seq` order, so the relay must keep the parked events, which are in commit order, wherever it can.
 #[tokio::test(flavor = "multi_thread")]
-async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpublished() {
+async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unprocessed() {
     let mut fixture = create_fixture(Server::Newest).await;
     let sql = fixture.database.connect().await;
     sql.run("CREATE TABLE second (LIKE outbox INCLUDING ALL)").await;
@@ -141,7 +141,7 @@ async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpu
          WHERE {is_state_row} AND resend @? '$.tables.*.name.table ? (@ == \"second\")' AND NOT resend @? '$.tables.*.pin'"
     );
     wait_until("the second table to be streamed", async || {
-        (fixture.number(&streams_both_tables).await == 1).then_some(())
+        (fixture.query_number(&streams_both_tables).await == 1).then_some(())
     })
     .await;
 
@@ -162,7 +162,7 @@ async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpu
         .await;
     }
     fixture.write(0, 1, OVER_BUDGET_BYTES).await;
-    wait_until("parked events", async || (fixture.parked().await == 8).then_some(())).await;
+    wait_until("parked events", async || (fixture.parked_count().await == 8).then_some(())).await;
     relay.terminate().await;
 
     // Restore the saved progress, as if the slot had been lost before the relay stored a newer one.
@@ -177,7 +177,7 @@ async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpu
     relay.wait_for_log(&["backfill started"]).await;
     // Of the eight parked events, only that of key 1 has been discarded.
     let count_kept = format!("SELECT count(*) FROM pgoutbox.parked WHERE parked_at < '{lost_at}'");
-    assert_eq!(fixture.number(&count_kept).await, 7);
+    assert_eq!(fixture.query_number(&count_kept).await, 7);
     fixture.sink.start().await;
     fixture.verify().await;
 }
@@ -188,7 +188,7 @@ async fn the_switch_to_the_new_slot_repeats_no_parked_event() {
     let mut relay = Relay::streaming(&fixture.settings).await;
     fixture.sink.stop().await;
     fixture.write(6, 1, OVER_BUDGET_BYTES).await;
-    wait_until("parked events", async || (fixture.parked().await == 6).then_some(())).await;
+    wait_until("parked events", async || (fixture.parked_count().await == 6).then_some(())).await;
     relay.terminate().await;
 
     fixture.invalidate_slot().await;
@@ -196,6 +196,6 @@ async fn the_switch_to_the_new_slot_repeats_no_parked_event() {
     // The rate limit keeps the delivery of the parked events going while the relay switches to the new slot.
     let mut relay = Relay::start(&fixture.settings.clone().with("max_rate", 2));
     relay.wait_for_log(&["replication started"]).await;
-    wait_until("an empty store", async || (fixture.parked().await == 0).then_some(())).await;
+    wait_until("an empty store", async || (fixture.parked_count().await == 0).then_some(())).await;
     assert_eq!(relay.counter("pgoutbox_events_delivered_total", &[]).await, 6.0);
 }

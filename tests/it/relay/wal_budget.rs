@@ -15,15 +15,15 @@
 use serde_json::{Value, json};
 
 use crate::support::{
-    Database, OutageScene, OutageSink, PrivateAlertmanager, PrivatePostgres, Relay, Server,
-    Settings, wait_until, wait_while_moving,
+    Database, OutageFixture, OutageSink, PrivateAlertmanager, PrivatePostgres, Relay, Server,
+    Settings, wait_until, wait_while_progressing,
 };
 
 const MIB: u64 = 1 << 20;
 
 /// Creates the servers and the settings. `source` has additional settings for `source.postgres`.
-async fn create_fixture(sink: OutageSink, source: Value) -> OutageScene {
-    let mut fixture = OutageScene::new(Server::Newest, sink, source).await;
+async fn create_fixture(sink: OutageSink, source: Value) -> OutageFixture {
+    let mut fixture = OutageFixture::new(Server::Newest, sink, source).await;
     fixture.settings = fixture
         .settings
         .with_short_waits()
@@ -32,32 +32,32 @@ async fn create_fixture(sink: OutageSink, source: Value) -> OutageScene {
     fixture
 }
 
-async fn wait_budget(relay: &mut Relay, state: &str) -> Value {
+async fn wait_budget_state(relay: &mut Relay, state: &str) -> Value {
     relay.wait_status(state, |it| it["wal_budget"]["state"] == state).await
 }
 
-async fn wait_released(fixture: &OutageScene) {
+async fn wait_all_confirmed(fixture: &OutageFixture) {
     fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_slot_advances_above_the_budget_even_after_a_restart() {
     let mut fixture = create_fixture(OutageSink::proxied_kafka().await, json!({})).await;
-    fixture.database.sql().set("max_slot_wal_keep_size", "64MB").await;
+    fixture.database.sql().alter_system("max_slot_wal_keep_size", "64MB").await;
     let mut relay = Relay::streaming(&fixture.settings).await;
 
     // The default budget is a quarter of that limit, and nothing is parked below it.
     fixture.sink.stop().await;
     fixture.write(20, 3, MIB).await;
-    assert_eq!(wait_budget(&mut relay, "waiting").await["wal_budget"]["bytes"], 16 * MIB);
-    assert_eq!(fixture.parked().await, 0);
+    assert_eq!(wait_budget_state(&mut relay, "waiting").await["wal_budget"]["bytes"], 16 * MIB);
+    assert_eq!(fixture.parked_count().await, 0);
 
     // Once the budget has been exceeded, later events are parked even without further unrelated WAL.
     for unrelated_bytes in [16 * MIB, 0] {
         fixture.write(20, 3, unrelated_bytes).await;
-        wait_released(&fixture).await;
+        wait_all_confirmed(&fixture).await;
     }
-    assert_eq!(fixture.parked().await, 60);
+    assert_eq!(fixture.parked_count().await, 60);
 
     // Only the parked copies remain. `pgoutbox wait` must keep waiting until they are delivered.
     fixture.database.sql().run("DELETE FROM outbox").await;
@@ -67,10 +67,10 @@ async fn the_slot_advances_above_the_budget_even_after_a_restart() {
     relay.kill();
     fixture.write(20, 3, 17 * MIB).await;
     let mut relay = Relay::start(&fixture.settings);
-    wait_released(&fixture).await;
-    assert_eq!(wait_budget(&mut relay, "parking").await["state"], "blocked");
+    wait_all_confirmed(&fixture).await;
+    assert_eq!(wait_budget_state(&mut relay, "parking").await["state"], "blocked");
     assert!(
-        !relay.log().contains(r#""state":"streaming""#) && wait_command.ended().is_none(),
+        !relay.log().contains(r#""state":"streaming""#) && wait_command.exit_status().is_none(),
         "{}",
         relay.log()
     );
@@ -78,7 +78,7 @@ async fn the_slot_advances_above_the_budget_even_after_a_restart() {
     fixture.sink.start().await;
     assert_eq!(fixture.verify().await, 0);
     assert!(wait_command.wait_exit().await.success());
-    wait_budget(&mut relay, "idle").await;
+    wait_budget_state(&mut relay, "idle").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -88,14 +88,14 @@ async fn a_relay_that_started_without_its_broker_becomes_ready_without_an_event(
     fixture.sink.stop().await;
     fixture.write(0, 1, 2 * MIB).await;
     let mut relay = Relay::start(&fixture.settings);
-    wait_released(&fixture).await;
+    wait_all_confirmed(&fixture).await;
     relay.wait_state("blocked").await;
     fixture.sink.start().await;
     relay.wait_state("streaming").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_cap_pauses_parking_and_other_wal_ends_the_lookahead() {
+async fn capped_parking_resumes_after_unrelated_wal_is_written() {
     let source = json!({"wal_budget": "1MiB", "window": {"events": 400}});
     let mut fixture = create_fixture(OutageSink::webhook().await, source).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
@@ -105,13 +105,13 @@ async fn the_cap_pauses_parking_and_other_wal_ends_the_lookahead() {
     for _ in 0..20 {
         fixture.write(100, 50, 0).await;
     }
-    wait_budget(&mut relay, "capped").await;
+    wait_budget_state(&mut relay, "capped").await;
     relay.wait_for_log(&["reading ahead"]).await;
-    assert!(fixture.parked().await < 200);
+    assert!(fixture.parked_count().await < 200);
 
     // Unrelated WAL raises the cap, so the relay stops reading ahead and parks the rest.
     fixture.write(0, 1, 40 * MIB).await;
-    wait_released(&fixture).await;
+    wait_all_confirmed(&fixture).await;
     fixture.sink.start().await;
     fixture.verify().await;
 }
@@ -126,9 +126,9 @@ async fn a_halting_route_and_an_adopted_slot_park_nothing() {
     fixture.sink.stop().await;
     fixture.write(10, 5, 4 * MIB).await;
     fixture.write(10, 5, 4 * MIB).await;
-    wait_budget(&mut relay, "halted").await;
+    wait_budget_state(&mut relay, "halted").await;
     relay.terminate().await;
-    assert_eq!(fixture.parked().await, 0);
+    assert_eq!(fixture.parked_count().await, 0);
 
     // Without its stored state, the relay adopts the slot as one that someone else created, which has no default budget.
     fixture.database.sql().run("DELETE FROM pgoutbox.relay").await;
@@ -143,7 +143,7 @@ async fn a_halting_route_and_an_adopted_slot_park_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_outage_is_one_notification_and_a_reload_resolves_nothing() {
+async fn an_outage_inhibits_its_secondary_alerts_and_a_reload_resolves_none() {
     let mut fixture =
         create_fixture(OutageSink::proxied_kafka().await, json!({"wal_budget": "1MiB"})).await;
     let alertmanager = PrivateAlertmanager::start().await;
@@ -156,9 +156,11 @@ async fn an_outage_is_one_notification_and_a_reload_resolves_nothing() {
     let settings = fixture.settings.clone().with("alerts", alerts).with("parking.max_events", 20);
     let mut relay = Relay::streaming(&settings).await;
     let wait_for_alerts = async |active: &[&str], inhibited: &[&str]| {
-        wait_while_moving("the alerts", async || {
-            let found =
-                [alertmanager.names("active").await, alertmanager.names("suppressed").await];
+        wait_while_progressing("the alerts", async || {
+            let found = [
+                alertmanager.alert_names("active").await,
+                alertmanager.alert_names("suppressed").await,
+            ];
             if found == [active, inhibited] { Ok(()) } else { Err(found) }
         })
         .await;

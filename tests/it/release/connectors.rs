@@ -10,7 +10,7 @@ use std::fs;
 use regex::Regex;
 use serde_json::json;
 
-use super::deploy::read;
+use super::deploy::read_repo_file;
 use crate::common::nats::NatsServer;
 use crate::common::nginx::Nginx;
 use crate::support::{
@@ -62,69 +62,69 @@ fn every_file_has_a_test() {
 }
 
 /// Creates an outbox whose rows contain their own topic, key and headers.
-const KAFKA_OUTBOX: &str = "
+const CREATE_KAFKA_OUTBOX_SQL: &str = "
     CREATE TABLE kafka_outbox (id bigserial PRIMARY KEY, event_id uuid DEFAULT gen_random_uuid(), topic text, key text,
       payload jsonb, headers jsonb, created_at timestamptz DEFAULT now(), status text DEFAULT 'new', updated_at timestamptz)";
 
-const PARTITIONED: &str = r#"
+const CREATE_PARTITIONED_OUTBOX_SQL: &str = r#"
     CREATE TABLE kafka_outbox (event_id uuid DEFAULT gen_random_uuid(), topic text, key text, payload jsonb, headers jsonb,
       created_at timestamptz DEFAULT now(), "offset" bigserial, transaction_id xid8 DEFAULT pg_current_xact_id())
       PARTITION BY RANGE (created_at);
     CREATE TABLE kafka_outbox_old PARTITION OF kafka_outbox FOR VALUES FROM (MINVALUE) TO ('2020-01-01');
     CREATE TABLE kafka_outbox_now PARTITION OF kafka_outbox FOR VALUES FROM ('2020-01-01') TO (MAXVALUE)"#;
 
-const OUTBOX: &str = "
+const CREATE_OUTBOX_SQL: &str = "
     CREATE TABLE outbox (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text, event_type text,
       payload jsonb, created_at timestamptz DEFAULT now(), processed_at timestamptz, version int DEFAULT 1)";
 
-const DEBEZIUM_OUTBOX: &str = "
+const CREATE_DEBEZIUM_OUTBOX_SQL: &str = "
     CREATE TABLE outboxevent (id uuid PRIMARY KEY, aggregatetype text, aggregateid text, type text, payload jsonb)";
 
 const PAYLOAD: &str = r#"{"n": 1}"#;
 
 async fn rows_with_a_topic_column(file: &str, database: &Database) {
-    database.sql().run(KAFKA_OUTBOX).await;
-    to_kafka(file, database, row_to).await;
+    database.sql().run(CREATE_KAFKA_OUTBOX_SQL).await;
+    start_and_deliver_to_kafka(file, database, insert_row_with_topic_sql).await;
 }
 
 async fn rows_with_a_status(file: &str, database: &Database) {
-    database.sql().run(KAFKA_OUTBOX).await;
-    let _relay = to_kafka(file, database, row_to).await;
+    database.sql().run(CREATE_KAFKA_OUTBOX_SQL).await;
+    let _relay = start_and_deliver_to_kafka(file, database, insert_row_with_topic_sql).await;
     wait_marked(database, "SELECT status = 'sent' FROM kafka_outbox").await;
 }
 
 async fn partitions_that_are_polled(file: &str, database: &Database) {
-    database.sql().run(PARTITIONED).await;
-    to_kafka(file, database, row_to).await;
+    database.sql().run(CREATE_PARTITIONED_OUTBOX_SQL).await;
+    start_and_deliver_to_kafka(file, database, insert_row_with_topic_sql).await;
 }
 
 async fn rows_with_an_aggregate(file: &str, database: &Database) {
-    database.sql().run(OUTBOX).await;
-    to_kafka(file, database, aggregate_of).await;
+    database.sql().run(CREATE_OUTBOX_SQL).await;
+    start_and_deliver_to_kafka(file, database, insert_event_sql).await;
 }
 
 async fn rows_with_an_aggregate_that_are_polled(file: &str, database: &Database) {
-    database.sql().run(OUTBOX).await;
-    let _relay = to_kafka(file, database, aggregate_of).await;
+    database.sql().run(CREATE_OUTBOX_SQL).await;
+    let _relay = start_and_deliver_to_kafka(file, database, insert_event_sql).await;
     wait_marked(database, "SELECT processed_at IS NOT NULL FROM outbox").await;
 }
 
 async fn rows_as_cloudevents(file: &str, database: &Database) {
-    database.sql().run(OUTBOX).await;
-    let _relay = started(file, database, None).await;
-    let record = delivered_to_kafka(database, aggregate_of).await;
+    database.sql().run(CREATE_OUTBOX_SQL).await;
+    let _relay = start_example_relay(file, database, None).await;
+    let record = insert_and_read_from_kafka(database, insert_event_sql).await;
     assert_eq!(record.header("ce_source"), Some("/shop/orders"));
-    assert_eq!(record.header("ce_id"), Some(&*database.id(1).await));
+    assert_eq!(record.header("ce_id"), Some(&*database.event_id(1).await));
 }
 
 async fn rows_with_debezium_columns(file: &str, database: &Database) {
-    database.sql().run(DEBEZIUM_OUTBOX).await;
+    database.sql().run(CREATE_DEBEZIUM_OUTBOX_SQL).await;
     let insert = |aggregate_type: &str| {
         format!(
             "INSERT INTO outboxevent VALUES (gen_random_uuid(), '{aggregate_type}', 'ord-1', 'OrderPaid', '{PAYLOAD}')"
         )
     };
-    to_kafka(file, database, insert).await;
+    start_and_deliver_to_kafka(file, database, insert).await;
 }
 
 async fn messages_without_a_table(file: &str, database: &Database) {
@@ -134,28 +134,28 @@ async fn messages_without_a_table(file: &str, database: &Database) {
                'aggregate_id', 'ord-1', 'event_type', 'OrderPaid', 'payload', '{PAYLOAD}'::json)::text)"
         )
     };
-    to_kafka(file, database, emit).await;
+    start_and_deliver_to_kafka(file, database, emit).await;
 }
 
 async fn rows_for_standard_output(file: &str, database: &Database) {
-    database.sql().run(OUTBOX).await;
-    let mut relay = started(file, database, None).await;
-    database.sql().run(&aggregate_of("order")).await;
+    database.sql().run(CREATE_OUTBOX_SQL).await;
+    let mut relay = start_example_relay(file, database, None).await;
+    database.sql().run(&insert_event_sql("order")).await;
     assert_eq!(relay.wait_printed(1).await[0]["payload"], PAYLOAD);
 }
 
 async fn payments_for_rabbitmq(file: &str, database: &Database) {
-    database.sql().run(OUTBOX).await;
-    let rabbit = rabbit_with("payments");
-    let _relay = started(file, database, Some(&rabbit)).await;
+    database.sql().run(CREATE_OUTBOX_SQL).await;
+    let rabbit = rabbit_with_exchange_and_queue("payments");
+    let _relay = start_example_relay(file, database, Some(&rabbit)).await;
     assert_payment_is_delivered(database, &rabbit).await;
 }
 
 async fn rows_for_both_brokers(file: &str, database: &Database) {
-    database.sql().run(OUTBOX).await;
-    let rabbit = rabbit_with("payments");
-    let _relay = started(file, database, Some(&rabbit)).await;
-    delivered_to_kafka(database, aggregate_of).await;
+    database.sql().run(CREATE_OUTBOX_SQL).await;
+    let rabbit = rabbit_with_exchange_and_queue("payments");
+    let _relay = start_example_relay(file, database, Some(&rabbit)).await;
+    insert_and_read_from_kafka(database, insert_event_sql).await;
     assert_payment_is_delivered(database, &rabbit).await;
 }
 
@@ -166,8 +166,8 @@ async fn messages_for_rabbitmq(file: &str, database: &Database) {
                                        created_at timestamptz DEFAULT now(), processed_at timestamptz)",
     )
     .await;
-    let rabbit = rabbit_with("messages");
-    let _relay = started(file, database, Some(&rabbit)).await;
+    let rabbit = rabbit_with_exchange_and_queue("messages");
+    let _relay = start_example_relay(file, database, Some(&rabbit)).await;
     sql.run("INSERT INTO outbox_messages (type, payload) VALUES ('OrderPaid', '{\"n\": 1}')").await;
     let mut reader = RabbitReader::new(&rabbit, &["messages"]).await;
     let message = reader.read_count(1).await[0].clone();
@@ -179,7 +179,7 @@ async fn messages_for_rabbitmq(file: &str, database: &Database) {
 async fn rows_for_nats(file: &str, database: &Database) {
     let extra_config = "";
     let server = NatsServer::start(extra_config);
-    delivered_to_port(file, database, server.port).await;
+    assert_delivers_to_port(file, database, server.port).await;
     // Read the stream `OUTBOX` from its start. A message's destination is its subject.
     let messages = server.streams().await.read("OUTBOX", 0).await;
     assert_eq!(messages[0].destination, "outbox.event.order.OrderPaid");
@@ -187,15 +187,15 @@ async fn rows_for_nats(file: &str, database: &Database) {
 
 async fn rows_for_a_webhook(file: &str, database: &Database) {
     let nginx = Nginx::start("if ($request_uri = /hooks/order?type=OrderPaid) { return 204; }");
-    delivered_to_port(file, database, nginx.port).await;
+    assert_delivers_to_port(file, database, nginx.port).await;
 }
 
 /// Replaces the file's NATS or webhook address with the local `port`, and asserts that its relay delivers one event.
-async fn delivered_to_port(file: &str, database: &Database, port: u16) {
-    let text = read(&format!("connectors/{file}"));
+async fn assert_delivers_to_port(file: &str, database: &Database, port: u16) {
+    let text = read_repo_file(&format!("connectors/{file}"));
     let text =
         Regex::new("localhost:(4222|8080)").unwrap().replace(&text, format!("127.0.0.1:{port}"));
-    let settings = adapted(text.into_owned(), database, None);
+    let settings = settings_for_test_servers(text.into_owned(), database, None);
 
     let init =
         Relay::command(&settings, "init", &["--url", &database.admin_url(), "--create-table"]);
@@ -205,19 +205,19 @@ async fn delivered_to_port(file: &str, database: &Database, port: u16) {
     );
 
     let mut relay = Relay::streaming(&settings).await;
-    database.sql().run(&aggregate_of("order")).await;
+    database.sql().run(&insert_event_sql("order")).await;
     relay.wait_status("the delivery", |it| it["sinks"][0]["delivered"] == 1).await;
 }
 
 /// Returns an `INSERT` into `kafka_outbox` of a row that names the default topic of `aggregate_type`.
-fn row_to(aggregate_type: &str) -> String {
+fn insert_row_with_topic_sql(aggregate_type: &str) -> String {
     format!(
         "INSERT INTO kafka_outbox (topic, key, payload, headers)
          VALUES ('outbox.event.{aggregate_type}', 'ord-1', '{PAYLOAD}', '{{\"trace\": \"t-1\"}}')"
     )
 }
 
-fn aggregate_of(aggregate_type: &str) -> String {
+fn insert_event_sql(aggregate_type: &str) -> String {
     format!(
         "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
          VALUES ('{aggregate_type}', 'ord-1', 'OrderPaid', '{PAYLOAD}')"
@@ -225,15 +225,22 @@ fn aggregate_of(aggregate_type: &str) -> String {
 }
 
 /// Starts the file's relay, checks that it delivers the event that `insert` writes, and returns the running relay.
-async fn to_kafka(file: &str, database: &Database, insert: impl Fn(&str) -> String) -> Relay {
-    let relay = started(file, database, None).await;
-    let record = delivered_to_kafka(database, insert).await;
+async fn start_and_deliver_to_kafka(
+    file: &str,
+    database: &Database,
+    insert: impl Fn(&str) -> String,
+) -> Relay {
+    let relay = start_example_relay(file, database, None).await;
+    let record = insert_and_read_from_kafka(database, insert).await;
     assert!(record.header("id").is_some(), "{record:?}");
     relay
 }
 
 /// Runs the statement that `insert` builds for a unique aggregate type, and checks the record on that type's topic.
-async fn delivered_to_kafka(database: &Database, insert: impl Fn(&str) -> String) -> Record {
+async fn insert_and_read_from_kafka(
+    database: &Database,
+    insert: impl Fn(&str) -> String,
+) -> Record {
     let topics = Topics::named(&kafka_brokers(), &format!("outbox.event.{}", database.name()));
     database.sql().run(&insert(database.name())).await;
     let record = Reader::new(&topics).read_count(1)[0].clone();
@@ -242,7 +249,7 @@ async fn delivered_to_kafka(database: &Database, insert: impl Fn(&str) -> String
 }
 
 async fn assert_payment_is_delivered(database: &Database, rabbit: &Rabbit) {
-    let id = database.sql().value(&format!("{} RETURNING id", aggregate_of("payment"))).await;
+    let id = database.sql().value(&format!("{} RETURNING id", insert_event_sql("payment"))).await;
     let mut reader = RabbitReader::new(rabbit, &["payments"]).await;
     let message = &reader.read_count(1).await[0];
     assert_eq!((message.id(), message.text()), (id.as_deref(), PAYLOAD));
@@ -250,7 +257,7 @@ async fn assert_payment_is_delivered(database: &Database, rabbit: &Rabbit) {
 }
 
 /// Creates a virtual host with a topic exchange and a queue bound to it, both called `name`.
-fn rabbit_with(name: &str) -> Rabbit {
+fn rabbit_with_exchange_and_queue(name: &str) -> Rabbit {
     let rabbit = Rabbit::create(RabbitVersion::Newest, name);
     rabbit.create_exchange(name, "topic", json!({}));
     rabbit.create_queue(name, QueueKind::Quorum, json!({}));
@@ -258,13 +265,17 @@ fn rabbit_with(name: &str) -> Rabbit {
     rabbit
 }
 
-fn written(file: &str, database: &Database, rabbit: Option<&Rabbit>) -> Settings {
-    adapted(read(&format!("connectors/{file}")), database, rabbit)
+fn example_settings(file: &str, database: &Database, rabbit: Option<&Rabbit>) -> Settings {
+    settings_for_test_servers(read_repo_file(&format!("connectors/{file}")), database, rabbit)
 }
 
 /// Returns the configuration `text` with its default values, pointed at the test's servers. The slot name and the HTTP
 /// port are replaced too, because tests run concurrently. `rabbit` is `None` for a file without a RabbitMQ sink.
-fn adapted(mut text: String, database: &Database, rabbit: Option<&Rabbit>) -> Settings {
+fn settings_for_test_servers(
+    mut text: String,
+    database: &Database,
+    rabbit: Option<&Rabbit>,
+) -> Settings {
     let mut replace = |pattern: &str, with: &str| {
         text = Regex::new(pattern).unwrap().replace_all(&text, with).into_owned();
     };
@@ -286,12 +297,12 @@ fn adapted(mut text: String, database: &Database, rabbit: Option<&Rabbit>) -> Se
     replace(r"(?m)^    slot: \w+", &format!("    slot: {}", database.name()));
     replace("(?m)^http: .*", "");
     assert!(!text.contains("localhost"), "an unexpected default address:\n{text}");
-    Settings::written(&text)
+    Settings::from_yaml(&text)
 }
 
 /// Runs `init` and `check` with the file, and starts its relay. `rabbit` is `None` for a file without a RabbitMQ sink.
-async fn started(file: &str, database: &Database, rabbit: Option<&Rabbit>) -> Relay {
-    let settings = written(file, database, rabbit);
+async fn start_example_relay(file: &str, database: &Database, rabbit: Option<&Rabbit>) -> Relay {
+    let settings = example_settings(file, database, rabbit);
     Relay::init(&settings, &database.admin_url());
     let check = Relay::command(&settings, "check", &[]);
     assert!(check.status.success(), "{check:?}");

@@ -17,16 +17,16 @@ use std::path::{Path, PathBuf};
 use pgoutbox::internals::metrics::{self, Family};
 
 /// Returns the absolute path of `name`, which is relative to the repository's root.
-fn path(name: &str) -> PathBuf {
+fn repo_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
 }
 
-pub(crate) fn read(name: &str) -> String {
-    fs::read_to_string(path(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+pub(crate) fn read_repo_file(name: &str) -> String {
+    fs::read_to_string(repo_path(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
 /// Returns every metric family that the relay exports.
-fn families() -> Vec<Family> {
+fn metric_families() -> Vec<Family> {
     // Rendering the metrics once registers all of them.
     metrics::metrics_at_start();
     metrics::families()

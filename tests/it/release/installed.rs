@@ -8,7 +8,7 @@ mod service;
 use std::fs;
 use std::process::Command;
 
-use machine::{Machine, RELEASES, made};
+use machine::{DEBIAN_RELEASES, Machine, dist_artifact};
 use tempfile::TempDir;
 
 use crate::support::{Database, Process, Server, Settings, run_to_end};
@@ -16,7 +16,7 @@ use crate::support::{Database, Process, Server, Settings, run_to_end};
 /// Runs `program`, a relay that delivers to standard output, until it has printed an event.
 ///
 /// The relay creates its slot at startup and misses earlier rows, so this keeps inserting events while it waits.
-async fn prints_an_event(program: Command, database: &Database) {
+async fn assert_prints_an_event(program: Command, database: &Database) {
     let dir = TempDir::new().unwrap();
     let mut process = Process::start(program, &dir.path().join("log"));
     let insert_and_check_log = async |log: &str| {
@@ -27,7 +27,7 @@ async fn prints_an_event(program: Command, database: &Database) {
 }
 
 /// Creates a database with an outbox table. Returns it with the settings of a relay that prints its events.
-async fn outbox() -> (Database, Settings) {
+async fn set_up_outbox() -> (Database, Settings) {
     let database = Database::create(Server::Newest, "installed").await;
     database.create_outbox().await;
     let settings = Settings::bare(&database)
@@ -38,15 +38,19 @@ async fn outbox() -> (Database, Settings) {
 
 #[test]
 #[ignore = "make test-dist"]
-fn lintian_has_nothing_to_say() {
-    run_to_end(Command::new("lintian").args(["--fail-on", "error,warning"]).arg(made(".deb")));
+fn lintian_reports_no_errors_or_warnings() {
+    run_to_end(
+        Command::new("lintian").args(["--fail-on", "error,warning"]).arg(dist_artifact(".deb")),
+    );
 }
 
 #[test]
 #[ignore = "make test-dist"]
-fn links_between_installed_documents_lead_somewhere() {
+fn relative_links_in_the_installed_documents_resolve() {
     let dir = TempDir::new().unwrap();
-    run_to_end(Command::new("tar").arg("-xzf").arg(made(".tar.gz")).arg("-C").arg(dir.path()));
+    run_to_end(
+        Command::new("tar").arg("-xzf").arg(dist_artifact(".tar.gz")).arg("-C").arg(dir.path()),
+    );
     let unpacked = fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap();
     let documents = unpacked.path().join("share/doc/pgoutbox");
     let pages = fs::read_dir(documents.join("docs")).unwrap().map(|page| page.unwrap().path());
@@ -71,8 +75,8 @@ fn links_between_installed_documents_lead_somewhere() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make test-dist"]
 async fn a_bare_debian_with_the_package_prints_an_event() {
-    for release in RELEASES {
-        let (database, settings) = outbox().await;
+    for release in DEBIAN_RELEASES {
+        let (database, settings) = set_up_outbox().await;
         let machine = Machine::boot(release).await;
         let version = machine.run("pgoutbox --version");
         assert!(version.stdout.starts_with(b"pgoutbox "), "{version:?}");
@@ -84,9 +88,9 @@ async fn a_bare_debian_with_the_package_prints_an_event() {
             "{verification:?}"
         );
 
-        machine.configure(&settings);
+        machine.write_config(&settings);
         let mut program = machine.command("pgoutbox");
         program.args(["run", "-c", "/etc/pgoutbox/pgoutbox.yaml"]);
-        prints_an_event(program, &database).await;
+        assert_prints_an_event(program, &database).await;
     }
 }

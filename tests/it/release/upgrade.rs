@@ -4,7 +4,7 @@
 //! from the schema and state that they wrote, which `dev/test-upgrade record` saves in `tests/upgrade`.
 
 mod release;
-mod leftovers;
+mod unfinished_work;
 mod deployment;
 mod fixture;
 mod scenario;

@@ -59,21 +59,22 @@ pub(super) async fn each_topic_is_encoded_with_its_registered_schemas(
     assert_eq!(records[1].value, framed(string_id, b"\x02\x10{\"n\": 2}"));
 
     database.wait_parked([]).await;
-    Relay::follow(&settings, "pgoutbox wait");
+    Relay::run_command_line(&settings, "pgoutbox wait");
     let (is_complete, report) = verify(&settings, &[]);
     assert!(is_complete, "{report}");
 
     // `check` also accepts the URL of the registry's native Apicurio API.
     let native_api_url = format!("http://127.0.0.1:{}/apis/registry/v2", registry.port());
-    let passed =
-        check(&settings.clone().with("routes.0.avro.registry", native_api_url)).await.of("ok");
+    let passed = check(&settings.clone().with("routes.0.avro.registry", native_api_url))
+        .await
+        .findings("ok");
     assert!(passed.iter().any(|it| it.contains("2 recent rows passed")), "{passed:?}");
 
     // `check` reports a local schema file that differs from the registered schema.
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/schemas/money.avsc");
     check(&settings.clone().with("routes.0.avro.key.file", file))
         .await
-        .fix("error", &["differs from the schema of subject `key`"]);
+        .expect_finding_and_get_fix("error", &["differs from the schema of subject `key`"]);
 
     // `trace` decodes a record with the schema version that encoded it, not with the latest.
     registry.register(&topics.name("order-value"), "AVRO", r#"{"type": "long"}"#).await;
@@ -82,7 +83,7 @@ pub(super) async fn each_topic_is_encoded_with_its_registered_schemas(
     assert_eq!((&record["decoded_key"], &record["decoded_value"]), (&json!("k"), &decoded));
 }
 
-pub(super) async fn a_new_version_reaches_a_standby_and_resends(
+pub(super) async fn a_standby_loads_a_new_schema_version_and_resends_keep_their_encoding(
     server: Server,
     registry: &PrivateRegistry,
 ) {
@@ -101,14 +102,14 @@ pub(super) async fn a_new_version_reaches_a_standby_and_resends(
     let mut standby = Relay::start(&settings.clone().with_free_http_port());
     standby.wait_state("standby").await;
     database.insert("order", "k", 1).await;
-    Relay::follow(&settings, "pgoutbox wait");
+    Relay::run_command_line(&settings, "pgoutbox wait");
 
     // The standby loads a new version, and uses it after the takeover.
     let new_id = registry.register("standby", "AVRO", &schema_with_field("m")).await;
     standby.wait_for_log(&["configuration reloaded"]).await;
     active.terminate().await;
     database.sql().run(r#"INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', 'k', 'x', '{"m": 2}')"#).await;
-    Relay::follow(&settings, "pgoutbox wait");
+    Relay::run_command_line(&settings, "pgoutbox wait");
     let records = Reader::new(&topics).read_count(2).to_vec();
     // Bytes 1 to 4 of a value are its schema ID.
     assert_eq!(records[1].value.as_ref().unwrap()[1..5], new_id.to_be_bytes());
@@ -116,7 +117,7 @@ pub(super) async fn a_new_version_reaches_a_standby_and_resends(
     // After a restart, a resend produces the same two values, although they need different versions.
     standby.terminate().await;
     let _relay = Relay::streaming(&settings).await;
-    tokio::task::block_in_place(|| Relay::follow(&settings, "pgoutbox resend --key k"));
+    tokio::task::block_in_place(|| Relay::run_command_line(&settings, "pgoutbox resend --key k"));
     let values =
         Vec::from_iter(Reader::new(&topics).read_count(4).iter().map(|it| it.value.clone()));
     assert_eq!(values[..2], values[2..]);
@@ -126,7 +127,7 @@ pub(super) async fn a_new_version_reaches_a_standby_and_resends(
     std::fs::write(&file, schema_with_field("n")).unwrap();
     let pinned =
         settings.with("routes.0.avro.value.file", json!(file.path())).with_free_http_port();
-    let passed = check(&pinned).await.of("ok");
+    let passed = check(&pinned).await.findings("ok");
     assert!(passed.iter().any(|it| it.ends_with(&format!("has schema ID {old_id}"))), "{passed:?}");
 
     // If the records have a schema ID other than the configured one, `verify` names the setting that selects a version.

@@ -13,14 +13,14 @@ use serde_json::{Value, json};
 use crate::support::{Database, Reader, Record, Relay, Server, Settings, Topics, kafka_brokers};
 
 /// A running relay that delivers from a test's own tables to Kafka.
-struct Scene {
+struct Fixture {
     relay: Relay,
     settings: Settings,
     topics: Topics,
     database: Database,
 }
 
-impl Scene {
+impl Fixture {
     /// Runs the SQL `create_tables`, publishes all tables, and starts a relay. `configure` adapts its default settings.
     async fn start(
         server: Server,
@@ -38,7 +38,7 @@ impl Scene {
 
     /// Runs the SQL `insert`, and asserts that the topics then receive exactly `count` records in total. Returns them
     /// sorted by topic and event ID.
-    async fn records(&self, insert: &str, count: usize) -> Vec<Record> {
+    async fn insert_and_read(&self, insert: &str, count: usize) -> Vec<Record> {
         self.database.sql().run(insert).await;
         let mut reader = Reader::new(&self.topics);
         reader.read_count(count);
@@ -50,12 +50,12 @@ impl Scene {
     }
 
     /// Returns the name of the record's topic without the test's prefix.
-    fn word<'a>(&self, record: &'a Record) -> &'a str {
+    fn topic_suffix<'a>(&self, record: &'a Record) -> &'a str {
         record.topic.strip_prefix(self.topics.prefix()).unwrap()
     }
 }
 
 /// Returns an entry of `source.postgres.tables` that has only the table's name.
-fn table(name: &str) -> Value {
+fn table_config(name: &str) -> Value {
     json!({"table": format!("public.{name}")})
 }

@@ -10,20 +10,20 @@ use serde_json::{Value, json};
 use self::cases::Case;
 use crate::support::{Database, Reader, Record, Relay, Server, Settings, Topics, kafka_brokers};
 
-const PAGE: &str = include_str!("../../../docs/frameworks.md");
+const FRAMEWORKS_PAGE: &str = include_str!("../../../docs/frameworks.md");
 
 /// Defines a test for each `test_name: CASE` pair, and one which checks that every documented mapping has a case.
 macro_rules! frameworks {
     ($($name:ident: $case:ident),*) => {
         $(#[tokio::test(flavor = "multi_thread")]
         async fn $name() {
-            the_documented_mapping_gives_the_record(&cases::$case).await;
-            the_guessed_mapping_gives_the_value(&cases::$case).await;
+            assert_documented_mapping(&cases::$case).await;
+            assert_guessed_mapping(&cases::$case).await;
         })*
 
         #[test]
         fn every_documented_mapping_is_tested() {
-            assert_eq!(PAGE.matches("```yaml").count(), [$(&cases::$case),*].len());
+            assert_eq!(FRAMEWORKS_PAGE.matches("```yaml").count(), [$(&cases::$case),*].len());
         }
     };
 }
@@ -41,43 +41,44 @@ frameworks!(
 );
 
 /// Checks the whole record that results from the first YAML block in the case's section of the manual.
-async fn the_documented_mapping_gives_the_record(case: &Case) {
-    let (_, section) = PAGE.split_once(&format!("\n## {}\n", case.section)).unwrap();
+async fn assert_documented_mapping(case: &Case) {
+    let (_, section) = FRAMEWORKS_PAGE.split_once(&format!("\n## {}\n", case.section)).unwrap();
     let (_, from_yaml) = section.split_once("```yaml\n").unwrap();
     let (yaml, _) = from_yaml.split_once("```").unwrap();
 
-    let database = database(case.tables).await;
-    let records = relayed(&database, yaml, &case.rows()).await;
+    let database = create_database_with_tables(case.tables).await;
+    let records = relay_rows(&database, yaml, &case.rows_sql()).await;
     let [record] = &records[..] else { panic!("{records:?}") };
-    assert_eq!(record.topic, case.topic);
-    assert_eq!(record.key.as_deref(), Some(case.key.as_bytes()));
-    assert_eq!(record.text(), case.value);
-    for (name, value) in case.headers {
+    assert_eq!(record.topic, case.expected_topic);
+    assert_eq!(record.key.as_deref(), Some(case.expected_key.as_bytes()));
+    assert_eq!(record.text(), case.expected_value);
+    for (name, value) in case.expected_headers {
         assert_eq!(record.header(name), Some(*value), "{name}");
     }
 }
 
 /// Checks the keys and values that result from the mapping of `init --example`.
-async fn the_guessed_mapping_gives_the_value(case: &Case) {
-    let database = database(case.tables).await;
-    let yaml = example(&database, &[]);
+async fn assert_guessed_mapping(case: &Case) {
+    let database = create_database_with_tables(case.tables).await;
+    let yaml = example_config(&database, &[]);
     // The Rails case has the aggregate type `Billing::Invoice`, which is not valid in a topic name. Only the documented
     // route strips the Ruby module, so remove it from the row here.
-    let records = relayed(&database, &yaml, &case.rows().replace("Billing::", "")).await;
+    let records = relay_rows(&database, &yaml, &case.rows_sql().replace("Billing::", "")).await;
     for record in records {
         assert_eq!(record.key.as_deref(), case.guessed_key.map(str::as_bytes), "{yaml}");
-        assert_eq!(record.text(), case.value, "{yaml}");
+        assert_eq!(record.text(), case.expected_value, "{yaml}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_named_table_is_mapped_whatever_its_name_contains() {
-    let database =
-        database(r#"CREATE TABLE "Log ${env:HOME}" ("EventId" int, "Key" text, "Body" text)"#)
-            .await;
-    let yaml = example(&database, &["--table", "Log ${env:HOME}"]);
+    let database = create_database_with_tables(
+        r#"CREATE TABLE "Log ${env:HOME}" ("EventId" int, "Key" text, "Body" text)"#,
+    )
+    .await;
+    let yaml = example_config(&database, &["--table", "Log ${env:HOME}"]);
     let records =
-        relayed(&database, &yaml, r#"INSERT INTO "Log ${env:HOME}" VALUES (1, 'k', 'b')"#).await;
+        relay_rows(&database, &yaml, r#"INSERT INTO "Log ${env:HOME}" VALUES (1, 'k', 'b')"#).await;
     let [record] = &records[..] else { panic!("{records:?}") };
     assert_eq!((record.key.as_deref(), record.text()), (Some(&b"k"[..]), "b"));
 }
@@ -85,20 +86,20 @@ async fn a_named_table_is_mapped_whatever_its_name_contains() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_type_is_mapped_beside_standard_columns() {
     let columns = "id int, aggregatetype text, aggregateid text, eventtype text, payload text";
-    let database = database(&format!("CREATE TABLE outbox ({columns})")).await;
+    let database = create_database_with_tables(&format!("CREATE TABLE outbox ({columns})")).await;
     let row = "INSERT INTO outbox VALUES (1, 'order', 'k', 'Changed', 'b')";
-    let records = relayed(&database, &example(&database, &[]), row).await;
+    let records = relay_rows(&database, &example_config(&database, &[]), row).await;
     assert_eq!(records[0].header("eventType"), Some("Changed"));
 }
 
-async fn database(tables: &str) -> Database {
+async fn create_database_with_tables(tables: &str) -> Database {
     let database = Database::create(Server::Newest, "frameworks").await;
     database.sql().run(tables).await;
     database
 }
 
 /// Returns the YAML configuration that `pgoutbox init --example` prints for the database.
-fn example(database: &Database, arguments: &[&str]) -> String {
+fn example_config(database: &Database, arguments: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
     command.args(["init", "--example", "--url", &database.relay_url()]).args(arguments);
     let output = command.output().unwrap();
@@ -108,7 +109,7 @@ fn example(database: &Database, arguments: &[&str]) -> String {
 
 /// Starts a relay with the tables and routes of `yaml`, runs the SQL `rows`, and returns the delivered records. The
 /// topics get a prefix that is unique to the test, which is removed again from the returned records.
-async fn relayed(database: &Database, yaml: &str, rows: &str) -> Vec<Record> {
+async fn relay_rows(database: &Database, yaml: &str, rows: &str) -> Vec<Record> {
     let topics = Topics::new(&kafka_brokers(), "frameworks");
     let mut file: Value = serde_saphyr::from_str(yaml).unwrap();
     for route in file["routes"].as_array_mut().unwrap() {

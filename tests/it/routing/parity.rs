@@ -5,9 +5,9 @@
 
 mod record;
 mod case;
-mod stage;
+mod fixture;
 mod relays;
-mod verified;
+mod migration_check;
 mod avro;
 
 use std::fs;
@@ -17,26 +17,26 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 
 use case::Case;
+use fixture::Fixture;
 use record::Outcome;
-use stage::Stage;
 
 use crate::support::Server;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_imported_connector_sends_the_records_of_debezium() {
     let cases = Case::all();
-    let fixture = Stage::start(Server::Oldest).await;
-    let outcomes = fixture.play(&cases, relays::pgoutbox).await;
-    assert_no_surprises(&cases, &outcomes);
+    let fixture = Fixture::start(Server::Oldest).await;
+    let outcomes = fixture.run_cases(&cases, relays::run_pgoutbox).await;
+    assert_only_listed_differences(&cases, &outcomes);
 }
 
 /// Runs the cases in polling mode, on a server without logical replication.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_polled_table_gives_the_same_records() {
-    let cases = Case::polled();
-    let fixture = Stage::without_wal(Server::Oldest).await;
-    let outcomes = fixture.play(&cases, relays::pgoutbox).await;
-    assert_no_surprises(&cases, &outcomes);
+    let cases = Case::for_polling();
+    let fixture = Fixture::start_for_polling(Server::Oldest).await;
+    let outcomes = fixture.run_cases(&cases, relays::run_pgoutbox).await;
+    assert_only_listed_differences(&cases, &outcomes);
 }
 
 #[test]
@@ -45,10 +45,10 @@ fn the_import_reports_every_difference() {
         let database =
             json!({"database.hostname": "db", "database.user": "u", "database.dbname": "d"});
         let file = NamedTempFile::new().unwrap();
-        fs::write(&file, case.connector(database).to_string()).unwrap();
+        fs::write(&file, case.connector_config(database).to_string()).unwrap();
         let mut import = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
         let output = import.args(["import", "debezium"]).arg(file.path()).output().unwrap();
-        case.unreported(&String::from_utf8(output.stderr).unwrap())
+        case.unreported_differences(&String::from_utf8(output.stderr).unwrap())
     };
     let unreported: Vec<String> = Case::all().iter().flat_map(unreported_in_case).collect();
     assert_eq!(unreported, Vec::<String>::new());
@@ -57,15 +57,16 @@ fn the_import_reports_every_difference() {
 #[tokio::test(flavor = "multi_thread")]
 async fn verify_finds_exactly_the_listed_differences() {
     let cases = Case::all();
-    let fixture = Stage::start(Server::Oldest).await;
-    let verify =
-        async |fixture: &Stage, prepared: &[_]| verified::verdicts(&cases, fixture, prepared).await;
-    let outcomes = fixture.play(&cases, verify).await;
+    let fixture = Fixture::start(Server::Oldest).await;
+    let verify = async |fixture: &Fixture, prepared: &[_]| {
+        migration_check::check_reports(&cases, fixture, prepared).await
+    };
+    let outcomes = fixture.run_cases(&cases, verify).await;
 
     // `verify --migration` has run in place of a relay, so an outcome's failure describes a wrong report.
     let mut failures = Vec::new();
     for (case, outcome) in cases.iter().zip(outcomes) {
-        if let Some(failure) = outcome.stopped {
+        if let Some(failure) = outcome.failure {
             failures.push(format!("{}: {}", case.name, failure));
         }
     }
@@ -76,16 +77,16 @@ async fn verify_finds_exactly_the_listed_differences() {
 #[ignore = "it writes to tests/parity what Debezium sends: make parity"]
 async fn debezium_is_recorded() {
     let cases = Case::all();
-    let fixture = Stage::start(Server::Oldest).await;
-    let outcomes = fixture.play(&cases, relays::debezium).await;
+    let fixture = Fixture::start(Server::Oldest).await;
+    let outcomes = fixture.run_cases(&cases, relays::run_debezium).await;
     for (case, outcome) in cases.iter().zip(&outcomes) {
-        case.record(outcome);
+        case.save_recording(outcome);
     }
 }
 
 /// Asserts that each case's outcome differs from Debezium's recording in exactly the ways that the case lists.
-fn assert_no_surprises(cases: &[Case], outcomes: &[Outcome]) {
+fn assert_only_listed_differences(cases: &[Case], outcomes: &[Outcome]) {
     let mismatches: Vec<String> =
-        cases.iter().zip(outcomes).flat_map(|(case, outcome)| case.surprises(outcome)).collect();
+        cases.iter().zip(outcomes).flat_map(|(case, outcome)| case.mismatches(outcome)).collect();
     assert!(mismatches.is_empty(), "{} surprises:\n{}", mismatches.len(), mismatches.join("\n"));
 }

@@ -2,9 +2,10 @@
 //! scenario does.
 
 use super::avro::{
-    a_new_version_reaches_a_standby_and_resends, each_topic_is_encoded_with_its_registered_schemas,
+    a_standby_loads_a_new_schema_version_and_resends_keep_their_encoding,
+    each_topic_is_encoded_with_its_registered_schemas,
 };
-use super::schema::payloads_begin_with_the_id_that_their_registry_gives;
+use super::schema::payloads_are_prefixed_with_their_registered_schema_id;
 use super::schema_evolution::a_rolling_deployment_rejects_nothing;
 use crate::support::{PrivateRegistry, Server};
 
@@ -14,8 +15,11 @@ on_postgres!(avro_and_schema_ids_follow_the_registered_versions);
 async fn avro_and_schema_ids_follow_the_registered_versions(server: Server) {
     let registry = PrivateRegistry::start().await;
     Box::pin(each_topic_is_encoded_with_its_registered_schemas(server, &registry)).await;
-    Box::pin(a_new_version_reaches_a_standby_and_resends(server, &registry)).await;
+    Box::pin(a_standby_loads_a_new_schema_version_and_resends_keep_their_encoding(
+        server, &registry,
+    ))
+    .await;
     Box::pin(a_rolling_deployment_rejects_nothing(server, &registry)).await;
     // This scenario must be the last, because it stops the registry.
-    Box::pin(payloads_begin_with_the_id_that_their_registry_gives(server, registry)).await;
+    Box::pin(payloads_are_prefixed_with_their_registered_schema_id(server, registry)).await;
 }

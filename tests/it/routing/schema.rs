@@ -10,12 +10,12 @@ use crate::support::{
 };
 
 /// The test in `real_registry.rs` runs this scenario, which stops the registry.
-pub(super) async fn payloads_begin_with_the_id_that_their_registry_gives(
+pub(super) async fn payloads_are_prefixed_with_their_registered_schema_id(
     server: Server,
     registry: PrivateRegistry,
 ) {
-    let first_version_id = registry.register("order", "AVRO", &record("a")).await;
-    registry.register("order", "AVRO", &record("a_b")).await;
+    let first_version_id = registry.register("order", "AVRO", &avro_schema_with_field("a")).await;
+    registry.register("order", "AVRO", &avro_schema_with_field("a_b")).await;
     let messages = r#"syntax = "proto3"; message A { string a = 1; } message B { string b = 1; }"#;
     let protobuf_id = registry.register("payment", "PROTOBUF", messages).await;
 
@@ -37,11 +37,13 @@ pub(super) async fn payloads_begin_with_the_id_that_their_registry_gives(
     // With an unknown subject, `run` exits with code 1 and `check` reports an error.
     let unknown = settings.clone().with("routes.0.schema.subject", "orders");
     let expected_text = ["no version `1` of subject `orders`"];
-    Refusal::of(&unknown, &[]).await.says(1, &expected_text);
-    check(&unknown).await.fix("error", &expected_text);
+    Refusal::from_run(&unknown, &[]).await.assert_error(1, &expected_text);
+    check(&unknown).await.expect_finding_and_get_fix("error", &expected_text);
 
     // For a route that names no version, `check` suggests setting the current one.
-    let fix = check(&settings).await.fix("ok", &["version 1 of subject `payment`", "the latest"]);
+    let fix = check(&settings)
+        .await
+        .expect_finding_and_get_fix("ok", &["version 1 of subject `payment`", "the latest"]);
     assert!(fix.contains("`version: 1`"), "{fix}");
 
     // The relay waits at startup while the registry is unavailable.
@@ -79,7 +81,7 @@ pub(super) async fn payloads_begin_with_the_id_that_their_registry_gives(
 }
 
 /// Returns an Avro record schema with one string field.
-fn record(field: &str) -> String {
+fn avro_schema_with_field(field: &str) -> String {
     let fields = json!([{"name": field, "type": "string", "default": ""}]);
     json!({"type": "record", "name": "Order", "fields": fields}).to_string()
 }

@@ -20,12 +20,12 @@ on_postgres!(
 );
 
 /// Returns an Avro record schema with the integer field `n` and an optional integer field named `member`.
-fn record(member: &str) -> Value {
+fn avro_schema_with(member: &str) -> Value {
     let optional = json!({"name": member, "type": ["null", "int"], "default": null});
     json!({"type": "record", "name": "R", "fields": [{"name": "n", "type": "int"}, optional]})
 }
 
-async fn outbox(server: Server) -> Database {
+async fn create_outbox_database(server: Server) -> Database {
     let database = Database::create(server, "evolution").await;
     database.create_outbox().await;
     database
@@ -33,7 +33,7 @@ async fn outbox(server: Server) -> Database {
 
 /// Inserts one event for each of `numbers`, spread over four keys. Its payload has the number as `n`, and a second member
 /// with the value 1. `member` is an SQL expression for the name of that member.
-async fn write(
+async fn insert_events(
     database: &Database,
     aggregate_type: &str,
     numbers: std::ops::Range<u8>,
@@ -49,7 +49,7 @@ async fn write(
 
 /// Reads `count` records, checks the order within each key, and maps each event's number to its schema ID. The numbers
 /// must be below 64, so that Avro encodes them in one byte.
-fn read(topics: &Topics, count: usize) -> HashMap<u8, u32> {
+fn read_schema_ids(topics: &Topics, count: usize) -> HashMap<u8, u32> {
     let mut ids = HashMap::new();
     let mut newest_by_key = HashMap::new();
     for record in Reader::new(topics).read_count(count) {
@@ -81,8 +81,8 @@ pub(super) async fn a_rolling_deployment_rejects_nothing(
 ) {
     let topics = Topics::new(&kafka_brokers(), "rolling");
     topics.create("order", 1, 1, &[]).await;
-    let old_id = registry.register("rolling", "AVRO", &record("fax").to_string()).await;
-    let database = outbox(server).await;
+    let old_id = registry.register("rolling", "AVRO", &avro_schema_with("fax").to_string()).await;
+    let database = create_outbox_database(server).await;
     let avro =
         json!({"registry": PrivateRegistry::url(registry.port()), "value": {"subject": "rolling"}});
     let settings = Settings::new(&database, &topics)
@@ -91,18 +91,18 @@ pub(super) async fn a_rolling_deployment_rejects_nothing(
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
 
-    let new_id = registry.register("rolling", "AVRO", &record("mail").to_string()).await;
+    let new_id = registry.register("rolling", "AVRO", &avro_schema_with("mail").to_string()).await;
     let mixed = "CASE n % 3 WHEN 0 THEN 'mail' ELSE 'fax' END";
-    write(&database, "order", 0..30, mixed).await;
-    Relay::follow(&settings, "pgoutbox wait");
+    insert_events(&database, "order", 0..30, mixed).await;
+    Relay::run_command_line(&settings, "pgoutbox wait");
     relay.terminate().await;
     assert_nothing_was_rejected(&mut relay);
 
     // A restarted relay falls back to the old version too. Of its 30 events, 20 have `fax`.
     let relay = Relay::streaming(&settings).await;
-    write(&database, "order", 30..60, mixed).await;
+    insert_events(&database, "order", 30..60, mixed).await;
     let expected = (0..60).map(|n| (n, if n % 3 == 0 { new_id } else { old_id }));
-    assert_eq!(read(&topics, 60), expected.collect());
+    assert_eq!(read_schema_ids(&topics, 60), expected.collect());
     let fallbacks = async || relay.counter("pgoutbox_schema_fallbacks_total", &[]).await;
     wait_until("the fallbacks", async || (fallbacks().await == 20.0).then_some(())).await;
 }
@@ -111,8 +111,8 @@ async fn invalid_events_are_dropped_after_a_refresh_or_a_timeout(server: Server)
     let registry = MockRegistry::start().await;
     let topics = Topics::new(&kafka_brokers(), "invalid");
     topics.create("order", 1, 1, &[]).await;
-    registry.register("order", "AVRO", &record("fax"));
-    let database = outbox(server).await;
+    registry.register("order", "AVRO", &avro_schema_with("fax"));
+    let database = create_outbox_database(server).await;
     let avro = json!({"registry": registry.url, "value": {"subject": "order"}});
     let settings = Settings::new(&database, &topics)
         .with("routes.0.avro", avro)
@@ -123,13 +123,13 @@ async fn invalid_events_are_dropped_after_a_refresh_or_a_timeout(server: Server)
 
     // Every tenth event matches no version, and is dropped after a refresh has found none.
     let some_invalid = "CASE n % 10 WHEN 0 THEN 'unknown' ELSE 'fax' END";
-    write(&database, "order", 0..20, some_invalid).await;
-    assert_eq!(read(&topics, 18).len(), 18);
+    insert_events(&database, "order", 0..20, some_invalid).await;
+    assert_eq!(read_schema_ids(&topics, 18).len(), 18);
 
     // While the registry is down, the invalid events are dropped when their wait for a refresh times out.
     registry.set_down(true);
-    write(&database, "order", 20..40, some_invalid).await;
-    assert_eq!(read(&topics, 36).len(), 36);
+    insert_events(&database, "order", 20..40, some_invalid).await;
+    assert_eq!(read_schema_ids(&topics, 36).len(), 36);
     let is_stale = |status: &Value| status["problems"].to_string().contains("stale_schemas");
     relay.wait_status("the warning", is_stale).await;
     registry.set_down(false);
@@ -143,7 +143,7 @@ async fn invalid_events_are_dropped_after_a_refresh_or_a_timeout(server: Server)
 
 async fn a_new_version_delivers_parked_events_and_an_old_json_schema_is_not_used(server: Server) {
     let registry = MockRegistry::start().await;
-    let database = outbox(server).await;
+    let database = create_outbox_database(server).await;
     let register = |maximum| {
         registry.register("order", "JSON", &json!({"properties": {"n": {"maximum": maximum}}}))
     };
@@ -177,8 +177,12 @@ async fn a_new_version_delivers_parked_events_and_an_old_json_schema_is_not_used
 
 async fn deleting_an_incompatible_version_restores_the_fallbacks(server: Server) {
     let registry = MockRegistry::start().await;
-    let database = outbox(server).await;
-    for schema in [record("fax"), record("mail"), json!({"type": "array", "items": "int"})] {
+    let database = create_outbox_database(server).await;
+    for schema in [
+        avro_schema_with("fax"),
+        avro_schema_with("mail"),
+        json!({"type": "array", "items": "int"}),
+    ] {
         registry.register("order", "AVRO", &schema);
     }
     let route = json!([{"avro": {"registry": registry.url, "value": {"subject": "order"}}, "refused": "drop"}]);
@@ -188,7 +192,7 @@ async fn deleting_an_incompatible_version_restores_the_fallbacks(server: Server)
 
     // The latest version is the incompatible array. Once it is deleted, the event can fall back to the first.
     registry.delete_latest("order");
-    write(&database, "order", 0..1, "'fax'").await;
+    insert_events(&database, "order", 0..1, "'fax'").await;
     assert_eq!(relay.wait_printed(1).await.len(), 1);
 }
 
@@ -199,20 +203,20 @@ async fn subjects_load_at_first_use_among_thousands(server: Server) {
     for team in 0..5000 {
         registry.register(&topics.name(&format!("team{team}-value")), "AVRO", &json!("string"));
     }
-    let database = outbox(server).await;
+    let database = create_outbox_database(server).await;
     let avro = json!({"registry": registry.url, "value": {"version": 1}});
     let settings = Settings::new(&database, &topics).with("routes.0.avro", avro);
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
 
-    let id = registry.register(&topics.name("refund-value"), "AVRO", &record("fax"));
-    write(&database, "refund", 0..8, "'fax'").await;
-    assert_eq!(read(&topics, 8), (0..8).map(|n| (n, id)).collect());
+    let id = registry.register(&topics.name("refund-value"), "AVRO", &avro_schema_with("fax"));
+    insert_events(&database, "refund", 0..8, "'fax'").await;
+    assert_eq!(read_schema_ids(&topics, 8), (0..8).map(|n| (n, id)).collect());
     relay.terminate().await;
     assert_nothing_was_rejected(&mut relay);
 
     // A resend loads the subject too. Key 0 has two of the eight events.
     let _relay = Relay::streaming(&settings).await;
-    tokio::task::block_in_place(|| Relay::follow(&settings, "pgoutbox resend --key 0"));
+    tokio::task::block_in_place(|| Relay::run_command_line(&settings, "pgoutbox resend --key 0"));
     assert_eq!(Reader::new(&topics).read_to_end().len(), 10);
 }

@@ -24,15 +24,15 @@ use crate::support::{
 
 quick!(the_writer_the_relay_and_the_consumer_share_one_trace);
 on_postgres!(
-    a_hanging_collector_costs_only_spans,
-    a_span_is_named_without_its_key_and_counted_if_rejected
+    a_hanging_collector_drops_spans_but_no_events,
+    a_span_is_named_after_the_topic_template_and_counted_if_rejected
 );
 
 /// The start of an `INSERT` statement. A test appends the expression for the `trace` column.
-const INSERT: &str =
+const INSERT_WITH_TRACE: &str =
     "INSERT INTO outbox (aggregate_type, aggregate_id, type, trace) SELECT 'order', 'k', 'x',";
 /// A W3C `traceparent` without its flags. A test appends `-01` for a sampled trace, or `-00` for an unsampled one.
-const IDS: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331";
+const TRACEPARENT_PREFIX: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331";
 
 async fn the_writer_the_relay_and_the_consumer_share_one_trace(server: Server) {
     let collector = MockCollector::start().await;
@@ -42,7 +42,7 @@ async fn the_writer_the_relay_and_the_consumer_share_one_trace(server: Server) {
         (request.uri().path(), request.headers()["token"].to_str().unwrap()),
         ("/v1/traces", "t")
     );
-    assert_one_child(request.body(), &writer);
+    assert_one_child_span(request.body(), &writer);
 }
 
 /// Runs a Go program built on the OpenTelemetry Collector's receiver. It prints `ready`, and then each request in Base64.
@@ -62,10 +62,10 @@ async fn the_collectors_receiver_accepts_the_spans() {
         output.lines().nth(1).map(str::to_owned)
     })
     .await;
-    assert_one_child(&base64::prelude::BASE64_STANDARD.decode(line).unwrap(), &writer);
+    assert_one_child_span(&base64::prelude::BASE64_STANDARD.decode(line).unwrap(), &writer);
 }
 
-async fn a_hanging_collector_costs_only_spans(server: Server) {
+async fn a_hanging_collector_drops_spans_but_no_events(server: Server) {
     let (database, topics, settings) = set_up(server).await;
     // This listener never answers, and the span queue is so small that most of the 100 spans overflow it.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -77,7 +77,10 @@ async fn a_hanging_collector_costs_only_spans(server: Server) {
     ];
     let mut relay = Relay::start_with(&settings, &[], &environment);
 
-    database.sql().run(&format!("{INSERT} '{IDS}-01' FROM generate_series(1, 100)")).await;
+    database
+        .sql()
+        .run(&format!("{INSERT_WITH_TRACE} '{TRACEPARENT_PREFIX}-01' FROM generate_series(1, 100)"))
+        .await;
     Reader::new(&topics).read_count(100);
     wait_until("dropped spans", async || {
         (relay.counter("pgoutbox_spans_total", &["dropped"]).await > 50.0).then_some(())
@@ -86,9 +89,9 @@ async fn a_hanging_collector_costs_only_spans(server: Server) {
     assert!(relay.terminate().await.success());
 }
 
-async fn a_span_is_named_without_its_key_and_counted_if_rejected(server: Server) {
+async fn a_span_is_named_after_the_topic_template_and_counted_if_rejected(server: Server) {
     // The response is the Protobuf encoding of an OTLP partial success, with one rejected span and the message "too old".
-    let collector = MockCollector::answering("\x0a\x0b\x08\x01\x12\x07too old").await;
+    let collector = MockCollector::start_with_response("\x0a\x0b\x08\x01\x12\x07too old").await;
     let (database, topics, settings) = set_up(server).await;
     topics.create("k", 1, 1, &[]).await;
     let template = topics.name("${aggregate_id}");
@@ -102,7 +105,7 @@ async fn a_span_is_named_without_its_key_and_counted_if_rejected(server: Server)
     let mut relay =
         Relay::start_with(&settings.with("routes.0.topic", &*template), &[], &environment);
 
-    database.sql().run(&format!("{INSERT} '{IDS}-01'")).await;
+    database.sql().run(&format!("{INSERT_WITH_TRACE} '{TRACEPARENT_PREFIX}-01'")).await;
     relay.wait_for_log(&["the collector rejected 1 span: too old"]).await;
     assert_eq!(relay.counter("pgoutbox_spans_total", &["failed"]).await, 1.0);
     let request = collector.requests.lock().pop().unwrap();
@@ -138,7 +141,10 @@ async fn relay_traced_events(
     propagator.inject_context(&writer, &mut carrier);
     database
         .sql()
-        .run(&format!("{INSERT} unnest(ARRAY['00-nonsense', '{IDS}-00', '{}'])", json!(carrier)))
+        .run(&format!(
+            "{INSERT_WITH_TRACE} unnest(ARRAY['00-nonsense', '{TRACEPARENT_PREFIX}-00', '{}'])",
+            json!(carrier)
+        ))
         .await;
 
     let environment = [
@@ -168,7 +174,7 @@ async fn relay_traced_events(
 }
 
 /// Asserts that the body of an OTLP `request` has exactly one span: the relay's send span, as a child of `writer`.
-fn assert_one_child(request: &[u8], writer: &SpanContext) {
+fn assert_one_child_span(request: &[u8], writer: &SpanContext) {
     let exported = TracesData::decode(request).unwrap().resource_spans.remove(0);
     assert!(format!("{:?}", exported.resource).contains("shop-relay"));
     let [span] = &*exported.scope_spans[0].spans else { panic!("{exported:?}") };

@@ -34,7 +34,9 @@ async fn an_invalid_event_is_delivered_in_order_after_the_schema_is_corrected(se
         .await;
     // The payload's value must not leak into the status or the log.
     assert!(!format!("{status}{}", relay.log()).contains("987654321"));
-    check(&settings).await.fix("warning", &["1 recent row", "`$.n` fails `maximum`"]);
+    check(&settings)
+        .await
+        .expect_finding_and_get_fix("warning", &["1 recent row", "`$.n` fails `maximum`"]);
 
     fs::write(&schema, r#"{"required": ["n"]}"#).unwrap();
     relay.reload(&settings);

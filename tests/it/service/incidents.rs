@@ -3,7 +3,7 @@
 //! A test causes two incidents, resolves them, and checks the reports after every step. The *headline* at the top of the
 //! web UI must describe the most severe incident, and the other problems are listed below it.
 
-mod scene;
+mod fixture;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -13,8 +13,10 @@ use serde_json::Value;
 use self::Incident::{
     AllBrokersDown, Backfill, Gap, LostSlot, OneBrokerDown, Parked, StoppedShard,
 };
-use self::scene::Scene;
-use crate::support::{Browser, Database, Relay, Server, Settings, wait_until, wait_while_moving};
+use self::fixture::Fixture;
+use crate::support::{
+    Browser, Database, Relay, Server, Settings, wait_until, wait_while_progressing,
+};
 
 /// The incidents are ordered from the most severe to the least, so the first of a sorted set determines the headline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -106,7 +108,7 @@ macro_rules! pairs {
     ($($name:ident: $begin:expr, $end:expr;)+) => {
         $(#[tokio::test(flavor = "multi_thread")]
         async fn $name() {
-            Box::pin(run($begin, $end)).await;
+            Box::pin(cause_and_resolve($begin, $end)).await;
         })+
     };
 }
@@ -119,20 +121,20 @@ pairs! {
     a_dead_broker_outranks_a_stopped_shard: [StoppedShard, OneBrokerDown], [OneBrokerDown, StoppedShard];
 }
 
-async fn run(cause_order: [Incident; 2], resolve_order: [Incident; 2]) {
-    let mut fixture = Scene::new(&cause_order).await;
+async fn cause_and_resolve(cause_order: [Incident; 2], resolve_order: [Incident; 2]) {
+    let mut fixture = Fixture::new(&cause_order).await;
     let mut browser = Browser::start().await;
     let mut active = BTreeSet::new();
     browser.open(&format!("http://127.0.0.1:{}/", fixture.settings.http_port())).await;
     // A backfill runs from the relay's start, so it has no healthy state to check first.
     if cause_order[0] != Backfill {
-        check(&fixture, &mut browser, &active).await;
+        check_reports(&fixture, &mut browser, &active).await;
     }
 
     for incident in cause_order {
         fixture.cause(incident).await;
         active.insert(incident);
-        check(&fixture, &mut browser, &active).await;
+        check_reports(&fixture, &mut browser, &active).await;
     }
     let most_severe = *active.first().unwrap();
     check_commands(&fixture, expected(most_severe).headline);
@@ -140,7 +142,7 @@ async fn run(cause_order: [Incident; 2], resolve_order: [Incident; 2]) {
     for incident in resolve_order {
         fixture.resolve(incident).await;
         active.remove(&incident);
-        check(&fixture, &mut browser, &active).await;
+        check_reports(&fixture, &mut browser, &active).await;
     }
 
     // Without a running relay, `status` fails but still reports the lag of the slot, or of both shards.
@@ -155,14 +157,14 @@ async fn run(cause_order: [Incident; 2], resolve_order: [Incident; 2]) {
 }
 
 /// Waits until `/page.json` reports exactly the `active` incidents, and then checks `/readyz` and the rendered web UI.
-async fn check(fixture: &Scene, browser: &mut Browser, active: &BTreeSet<Incident>) {
+async fn check_reports(fixture: &Fixture, browser: &mut Browser, active: &BTreeSet<Incident>) {
     let expectations = Vec::from_iter(active.iter().copied().map(expected));
     let Expected { tone, headline, .. } = expectations.first().copied().unwrap_or(HEALTHY);
     let kinds = Vec::from_iter(expectations.iter().flat_map(|it| it.problem_kinds.split(' ')));
     let alerts =
         BTreeSet::from_iter(expectations.iter().flat_map(|it| it.alerts.split_whitespace()));
 
-    let page = wait_while_moving(&format!("{active:?}"), async || {
+    let page = wait_while_progressing(&format!("{active:?}"), async || {
         let (_, body) = fixture.relay.get("/page.json").await.unwrap();
         let page: Value = serde_json::from_str(&body).unwrap();
         let field_of_each =
@@ -252,7 +254,7 @@ async fn check_widths(browser: &mut Browser, name: &str) {
             browser.evaluate(SHORTEN_PATHS).await;
             std::fs::write(
                 Path::new(&directory).join(format!("{name}-{width}.png")),
-                browser.picture().await,
+                browser.screenshot().await,
             )
             .unwrap();
         }
@@ -260,7 +262,7 @@ async fn check_widths(browser: &mut Browser, name: &str) {
 }
 
 /// Asserts that `status` prints `headline` as its first critical problem, and `check` in its line on the running relay.
-fn check_commands(fixture: &Scene, headline: &str) {
+fn check_commands(fixture: &Fixture, headline: &str) {
     for (command, marker) in [("status", "critical  "), ("check", "running relay")] {
         let output = tokio::task::block_in_place(|| {
             Relay::command(&fixture.settings, command, &["--shard", "0"])

@@ -10,7 +10,7 @@ use crate::support::{Browser, Database, Relay, Server, Settings, wait_until};
 
 /// Creates and initializes an outbox in a database named after `name_hint`. The returned settings print orders to standard
 /// output, drop `audit` events, and have no route for any other aggregate type.
-async fn scene(name_hint: &str) -> (Database, Settings) {
+async fn set_up_outbox(name_hint: &str) -> (Database, Settings) {
     let database = Database::create(Server::Newest, name_hint).await;
     database.create_outbox().await;
     database.sql().run(&format!("GRANT pg_monitor TO {}", database.name())).await;
@@ -24,16 +24,16 @@ async fn scene(name_hint: &str) -> (Database, Settings) {
     (database, settings)
 }
 
-fn address(settings: &Settings) -> String {
+fn web_ui_url(settings: &Settings) -> String {
     format!("http://127.0.0.1:{}/", settings.http_port())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_relay_that_streams_is_shown_from_top_to_bottom() {
-    let (database, settings) = scene("page").await;
+async fn every_section_of_the_web_ui_works_for_a_streaming_relay() {
+    let (database, settings) = set_up_outbox("page").await;
     let _relay = Relay::streaming(&settings).await;
     let mut browser = Browser::start().await;
-    browser.open(&address(&settings)).await;
+    browser.open(&web_ui_url(&settings)).await;
     browser.wait_for("#state", &["streaming", "since"]).await;
     // The first letter of "all" is omitted, so that its case does not matter.
     browser.wait_for("#sentence", &["ll received events are settled"]).await;
@@ -80,7 +80,7 @@ async fn a_relay_that_streams_is_shown_from_top_to_bottom() {
 
     // The filter hides every event that does not match.
     browser.evaluate("document.querySelector('#filter').focus()").await;
-    browser.write("a-1").await;
+    browser.type_text("a-1").await;
     wait_until("nothing but what is chosen", async || {
         let events = browser.text("#events ol").await?;
         (events.contains("a-1") && !events.contains("acknowledged")).then_some(())
@@ -120,15 +120,15 @@ async fn a_relay_that_streams_is_shown_from_top_to_bottom() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_state_is_shown_with_its_cause_and_what_to_type() {
-    let (database, settings) = scene("states").await;
+async fn standby_blocked_and_halted_states_are_shown_with_cause_and_fix() {
+    let (database, settings) = set_up_outbox("states").await;
     let mut browser = Browser::start().await;
     let mut first = Relay::streaming(&settings).await;
 
     let standby_settings = settings.clone().with_free_http_port();
     let mut standby = Relay::start(&standby_settings);
     standby.wait_state("standby").await;
-    browser.open(&address(&standby_settings)).await;
+    browser.open(&web_ui_url(&standby_settings)).await;
     browser.wait_for("#state", &["standby"]).await;
     // The expected texts "slot" and "the window" omit their first letter, so that its case does not matter.
     browser.wait_for("#sentence", &["lot", "is held by client"]).await;
@@ -145,7 +145,7 @@ async fn every_state_is_shown_with_its_cause_and_what_to_type() {
         database.insert("invoice", &n.to_string(), n).await;
     }
     blocked.wait_state("blocked").await;
-    browser.open(&address(&settings)).await;
+    browser.open(&web_ui_url(&settings)).await;
     browser.wait_for("#state", &["blocked"]).await;
     browser.wait_for("#sentence", &["he window is full"]).await;
     browser.wait_for("#held", &["event", "no route"]).await;

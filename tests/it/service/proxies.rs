@@ -9,7 +9,11 @@ use crate::support::{Certificates, HttpMock, free_port};
 
 /// Runs `pgoutbox` with trace logging and no other variables than `environment`, and returns its standard output and
 /// standard error. Its configuration sends alerts to the Alertmanager URL `receiver`.
-async fn printed(arguments: &[&str], receiver: &str, environment: &[(&str, &str)]) -> String {
+async fn run_with_environment(
+    arguments: &[&str],
+    receiver: &str,
+    environment: &[(&str, &str)],
+) -> String {
     let config = json!({
         "source": {"postgres": {"url": "postgres://relay@127.0.0.1/unused"}},
         "sinks": {"out": {"stdout": {}}},
@@ -32,28 +36,34 @@ async fn requests_use_the_proxy_unless_the_host_is_exempt() {
     let receiver = format!("{}/am?tenant=a", server.url);
     let proxy_variable = ("http_proxy", &*proxy.url);
 
-    printed(&["alerts", "test"], &receiver, &[proxy_variable]).await;
+    run_with_environment(&["alerts", "test"], &receiver, &[proxy_variable]).await;
     let expected = format!("POST {}/am/api/v2/alerts?tenant=a ", server.url);
     assert!(proxy.take_requests()[0].starts_with(&expected));
     assert!(server.take_requests().is_empty());
 
-    printed(&["alerts", "test"], &receiver, &[proxy_variable, ("NO_PROXY", "127.0.0.0/8")]).await;
+    run_with_environment(
+        &["alerts", "test"],
+        &receiver,
+        &[proxy_variable, ("NO_PROXY", "127.0.0.0/8")],
+    )
+    .await;
     assert!(server.take_requests()[0].starts_with("POST /am/api/v2/alerts?tenant=a "));
 
     // `status` connects to the relay directly, even without `NO_PROXY`.
-    printed(&["status", "--url", &server.url], &receiver, &[proxy_variable]).await;
+    run_with_environment(&["status", "--url", &server.url], &receiver, &[proxy_variable]).await;
     assert!(server.take_requests()[0].starts_with("GET /status "));
     assert!(proxy.take_requests().is_empty());
 }
 
 #[tokio::test]
-async fn a_request_that_the_proxy_fails_is_sent_directly_with_a_warning() {
+async fn a_request_is_sent_directly_with_a_warning_if_the_proxy_fails() {
     let server = HttpMock::start(|_| (200, String::new())).await;
     let refusing = HttpMock::start(|_| (403, String::new())).await;
     let failing = HttpMock::start(|_| (502, String::new())).await;
     let unreachable_url = format!("http://127.0.0.1:{}", free_port());
     for proxy in [&refusing.url, &failing.url, &unreachable_url] {
-        let text = printed(&["alerts", "test"], &server.url, &[("http_proxy", proxy)]).await;
+        let text =
+            run_with_environment(&["alerts", "test"], &server.url, &[("http_proxy", proxy)]).await;
         assert!(text.contains("add the host to `NO_PROXY`"), "{text}");
         assert!(server.take_requests()[0].starts_with("POST /api/v2/alerts "));
     }
@@ -65,11 +75,11 @@ async fn a_proxy_that_refuses_a_tunnel_is_named_without_its_password() {
     // The proxy's password and the receiver's path are both the secret `hush`.
     let with_login = proxy.url.replace("//", "//relay:hush@");
     let certificates = Certificates::new("proxy", "localhost");
-    let ca_file = certificates.authority();
+    let ca_file = certificates.ca_certificate();
     let receiver = format!("https://127.0.0.1:{}/hush", free_port());
     let environment = [("HTTPS_PROXY", &*with_login), ("SSL_CERT_FILE", ca_file.to_str().unwrap())];
 
-    let text = printed(&["alerts", "test"], &receiver, &environment).await;
+    let text = run_with_environment(&["alerts", "test"], &receiver, &environment).await;
     assert!(text.contains("cannot connect through the proxy `127.0.0.1:"), "{text}");
     assert!(!text.contains("hush"), "{text}");
     let request = proxy.take_requests().remove(0);

@@ -11,15 +11,15 @@ use crate::support::{Database, Process, Relay, Server, Settings, wait_until};
 
 quick!(a_relay_that_streams_is_shown_and_ready);
 on_postgres!(
-    a_relay_that_an_event_halts_is_shown_with_the_way_out,
-    a_parked_event_is_shown_with_what_to_type_and_the_relay_is_ready,
-    a_polling_relay_is_drained_until_an_event_is_parked,
-    watching_goes_on_while_the_relay_is_away_and_ends_cleanly,
-    watching_on_a_terminal_keeps_the_state_in_sight
+    a_halted_relay_is_shown_with_the_event_and_the_fix,
+    a_parked_event_is_shown_and_the_relay_stays_ready,
+    a_polling_relay_is_shown_as_caught_up_until_an_event_is_parked,
+    watch_continues_through_a_relay_restart_and_exits_cleanly,
+    watch_keeps_the_state_visible_on_a_small_terminal
 );
 
 /// Creates and initializes an outbox. Returns it with the settings of a relay that delivers to standard output.
-async fn scene(server: Server) -> (Database, Settings) {
+async fn set_up_outbox(server: Server) -> (Database, Settings) {
     let database = Database::create(server, "status").await;
     database.create_outbox().await;
     database.sql().run(&format!("GRANT pg_monitor TO {}", database.name())).await;
@@ -29,7 +29,7 @@ async fn scene(server: Server) -> (Database, Settings) {
 }
 
 /// Runs `pgoutbox status`, and returns its exit code, standard output and standard error.
-fn status(settings: &Settings, arguments: &[&str]) -> (Option<i32>, String, String) {
+fn run_status(settings: &Settings, arguments: &[&str]) -> (Option<i32>, String, String) {
     let Output { status, stdout, stderr } = Relay::command(settings, "status", arguments);
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     (status.code(), text(stdout), text(stderr))
@@ -37,13 +37,13 @@ fn status(settings: &Settings, arguments: &[&str]) -> (Option<i32>, String, Stri
 
 /// Returns the rest of the line of `stdout` that starts with `label`. The command pads its labels to 12 columns.
 #[track_caller]
-fn line<'a>(stdout: &'a str, label: &str) -> &'a str {
+fn labeled_value<'a>(stdout: &'a str, label: &str) -> &'a str {
     let found = stdout.lines().find_map(|line| line.strip_prefix(&format!("{label:12}")));
     found.unwrap_or_else(|| panic!("no `{label}` in:\n{stdout}"))
 }
 
 async fn a_relay_that_streams_is_shown_and_ready(server: Server) {
-    let (database, settings) = scene(server).await;
+    let (database, settings) = set_up_outbox(server).await;
     let mut relay = Relay::streaming(&settings).await;
     database.insert("order", "a", 1).await;
     relay.wait_printed(1).await;
@@ -55,36 +55,36 @@ async fn a_relay_that_streams_is_shown_and_ready(server: Server) {
     })
     .await;
 
-    let (code, stdout, stderr) = status(&settings, &[]);
+    let (code, stdout, stderr) = run_status(&settings, &[]);
     assert_eq!((code, stderr.as_str()), (Some(0), ""), "{stdout}");
-    assert_eq!(line(&stdout, "state"), "streaming");
-    assert!(line(&stdout, "relay").starts_with("orders, version "), "{stdout}");
-    assert_eq!(line(&stdout, "events"), "received 0.0/s, delivered 0.0/s");
-    assert_eq!(line(&stdout, "held by"), "nothing");
-    assert_eq!(line(&stdout, "sinks"), "out: connected, delivered 1");
-    assert_eq!(line(&stdout, "last error"), "none");
+    assert_eq!(labeled_value(&stdout, "state"), "streaming");
+    assert!(labeled_value(&stdout, "relay").starts_with("orders, version "), "{stdout}");
+    assert_eq!(labeled_value(&stdout, "events"), "received 0.0/s, delivered 0.0/s");
+    assert_eq!(labeled_value(&stdout, "held by"), "nothing");
+    assert_eq!(labeled_value(&stdout, "sinks"), "out: connected, delivered 1");
+    assert_eq!(labeled_value(&stdout, "last error"), "none");
     let slot_prefix = format!("{}: active (pid ", database.name());
-    assert!(line(&stdout, "slot").starts_with(&slot_prefix), "{stdout}");
-    assert!(line(&stdout, "walsender").contains("async"), "{stdout}");
+    assert!(labeled_value(&stdout, "slot").starts_with(&slot_prefix), "{stdout}");
+    assert!(labeled_value(&stdout, "walsender").contains("async"), "{stdout}");
     assert!(!stdout.contains('\x1b'), "no colour in a pipe: {stdout:?}");
 
     // `--json` prints the status document, and `--url` overrides the configured address.
     let url = format!("http://127.0.0.1:{}", settings.http_port());
     let (code, document, _) =
-        status(&settings.with("http.listen", "off"), &["--json", "--url", &url]);
+        run_status(&settings.with("http.listen", "off"), &["--json", "--url", &url]);
     assert_eq!(code, Some(0));
     let document: Value = serde_json::from_str(&document).unwrap();
     assert_eq!((&document["state"], &document["name"]), (&json!("streaming"), &json!("orders")));
     assert_eq!(document["events_received"], 1);
 }
 
-async fn a_relay_that_an_event_halts_is_shown_with_the_way_out(server: Server) {
-    let (database, settings) = scene(server).await;
+async fn a_halted_relay_is_shown_with_the_event_and_the_fix(server: Server) {
+    let (database, settings) = set_up_outbox(server).await;
     let routes = json!([{"sink": "out", "match": {"aggregate_type": "order"}}]);
     let settings = settings.with("routes", routes).halting();
     let mut relay = Relay::streaming(&settings).await;
     database.insert("invoice", "a", 1).await;
-    let id = database.id(1).await;
+    let id = database.event_id(1).await;
     relay.wait_state("halted").await;
     wait_until("the relay's alert", async || {
         let status = relay.status().await?;
@@ -92,21 +92,21 @@ async fn a_relay_that_an_event_halts_is_shown_with_the_way_out(server: Server) {
     })
     .await;
 
-    let (code, stdout, stderr) = status(&settings, &[]);
+    let (code, stdout, stderr) = run_status(&settings, &[]);
     assert_eq!((code, stderr.as_str()), (Some(1), ""), "{stdout}");
-    assert!(line(&stdout, "alerts").starts_with("critical PgoutboxHalted"), "{stdout}");
-    assert_eq!(line(&stdout, "state"), "halted");
-    assert!(line(&stdout, "critical").contains(&id), "{stdout}");
+    assert!(labeled_value(&stdout, "alerts").starts_with("critical PgoutboxHalted"), "{stdout}");
+    assert_eq!(labeled_value(&stdout, "state"), "halted");
+    assert!(labeled_value(&stdout, "critical").contains(&id), "{stdout}");
     let fix_command = "pgoutbox parked skip";
     assert!(stdout.lines().any(|it| it.contains("fix: ") && it.contains(fix_command)), "{stdout}");
-    assert!(line(&stdout, "unsettled").starts_with("1 event ("), "{stdout}");
-    assert!(line(&stdout, "held by").starts_with(&format!("event `{id}`")), "{stdout}");
+    assert!(labeled_value(&stdout, "unsettled").starts_with("1 event ("), "{stdout}");
+    assert!(labeled_value(&stdout, "held by").starts_with(&format!("event `{id}`")), "{stdout}");
     // The last error is omitted, because it would repeat the reason for the halt.
     assert!(!stdout.contains("last error"), "the reason says it: {stdout}");
 }
 
-async fn a_parked_event_is_shown_with_what_to_type_and_the_relay_is_ready(server: Server) {
-    let (database, settings) = scene(server).await;
+async fn a_parked_event_is_shown_and_the_relay_stays_ready(server: Server) {
+    let (database, settings) = set_up_outbox(server).await;
     let routes = json!([{"sink": "out", "match": {"aggregate_type": "order"}}]);
     let settings = settings.with("routes", routes);
     let mut relay = Relay::streaming(&settings).await;
@@ -114,19 +114,22 @@ async fn a_parked_event_is_shown_with_what_to_type_and_the_relay_is_ready(server
     database.wait_parked([1]).await;
     relay.wait_status("a parked event", |it| it["parked"]["events"] == 1).await;
 
-    let (code, stdout, stderr) = status(&settings, &[]);
+    let (code, stdout, stderr) = run_status(&settings, &[]);
     assert_eq!((code, stderr.as_str()), (Some(0), ""), "{stdout}");
-    assert_eq!(line(&stdout, "state"), "streaming");
-    assert!(line(&stdout, "parked").starts_with("1 event has been parked since "), "{stdout}");
-    assert_eq!(line(&stdout, "held by"), "nothing");
+    assert_eq!(labeled_value(&stdout, "state"), "streaming");
+    assert!(
+        labeled_value(&stdout, "parked").starts_with("1 event has been parked since "),
+        "{stdout}"
+    );
+    assert_eq!(labeled_value(&stdout, "held by"), "nothing");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_relay_that_does_not_run_is_one_clear_error() {
-    let (_database, settings) = scene(Server::Newest).await;
+async fn a_stopped_relay_is_reported_with_one_error_and_a_fix() {
+    let (_database, settings) = set_up_outbox(Server::Newest).await;
     let url = format!("http://127.0.0.1:{}", settings.http_port());
     for arguments in [&[][..], &["--json"]] {
-        let (code, stdout, stderr) = status(&settings, arguments);
+        let (code, stdout, stderr) = run_status(&settings, arguments);
         assert_eq!(code, Some(1));
         // With `--json`, the line about the slot goes to standard error too.
         let is_json = arguments == ["--json"];
@@ -143,22 +146,22 @@ async fn a_relay_that_does_not_run_is_one_clear_error() {
     }
 
     // A disabled HTTP endpoint is a configuration error, which has exit code 2.
-    let (code, _, stderr) = status(&settings.with("http.listen", "off"), &[]);
+    let (code, _, stderr) = run_status(&settings.with("http.listen", "off"), &[]);
     assert_eq!(code, Some(2), "{stderr}");
     assert!(stderr.contains("`http.listen` is `off`"), "{stderr}");
 }
 
-async fn watching_goes_on_while_the_relay_is_away_and_ends_cleanly(server: Server) {
-    let (_database, settings) = scene(server).await;
+async fn watch_continues_through_a_relay_restart_and_exits_cleanly(server: Server) {
+    let (_database, settings) = set_up_outbox(server).await;
     let mut relay = Relay::streaming(&settings).await;
     let mut watch = Watch::start(&settings);
-    watch.wait_for("state       streaming").await;
+    watch.wait_for_line("state       streaming").await;
 
     assert!(relay.terminate().await.success());
     let url = format!("http://127.0.0.1:{}", settings.http_port());
-    watch.wait_for(&format!("error: the relay at `{url}` is not running")).await;
+    watch.wait_for_line(&format!("error: the relay at `{url}` is not running")).await;
     let mut relay = Relay::streaming(&settings).await;
-    watch.wait_for("state       streaming").await;
+    watch.wait_for_line("state       streaming").await;
 
     watch.process.signal("INT");
     let exit_status = watch.process.wait().await;
@@ -169,8 +172,8 @@ async fn watching_goes_on_while_the_relay_is_away_and_ends_cleanly(server: Serve
 
 /// On a terminal of 30 columns and 5 rows, a frame has only the first lines, truncated to that width, and a last line
 /// that says how many were omitted.
-async fn watching_on_a_terminal_keeps_the_state_in_sight(server: Server) {
-    let (_database, settings) = scene(server).await;
+async fn watch_keeps_the_state_visible_on_a_small_terminal(server: Server) {
+    let (_database, settings) = set_up_outbox(server).await;
     let mut relay = Relay::streaming(&settings).await;
     let url = format!("http://127.0.0.1:{}", settings.http_port());
     let program = env!("CARGO_BIN_EXE_pgoutbox");
@@ -179,12 +182,12 @@ async fn watching_on_a_terminal_keeps_the_state_in_sight(server: Server) {
     terminal.args(["--quiet", "--flush", "--command", &shell, "/dev/null"]).env("NO_COLOR", "1");
     // `script` provides the terminal. It would report on standard error that it was terminated.
     terminal.stderr(Stdio::null());
-    let mut watch = Watch::of(&mut terminal);
+    let mut watch = Watch::spawn(&mut terminal);
 
     // The text of each line follows the escape sequence that erases the line, and a frame's last line starts with `…`.
     // Wait for two such lines, so that a whole frame is collected between them.
-    watch.wait_for("\x1b[K… ").await;
-    watch.wait_for("\x1b[K… ").await;
+    watch.wait_for_line("\x1b[K… ").await;
+    watch.wait_for_line("\x1b[K… ").await;
     let lines = watch.lines.lock().unwrap().clone();
     let frame_end = lines.iter().rposition(|line| line.starts_with("\x1b[K… ")).unwrap();
     let texts: Vec<_> = lines[..=frame_end]
@@ -214,10 +217,10 @@ impl Watch {
     fn start(settings: &Settings) -> Self {
         let url = format!("http://127.0.0.1:{}", settings.http_port());
         let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
-        Self::of(command.args(["status", "--watch", "--url", &url]))
+        Self::spawn(command.args(["status", "--watch", "--url", &url]))
     }
 
-    fn of(command: &mut Command) -> Self {
+    fn spawn(command: &mut Command) -> Self {
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
         let lines = Arc::new(Mutex::new(Vec::new()));
@@ -231,7 +234,7 @@ impl Watch {
     }
 
     /// Discards the lines collected so far, and waits for a new one that starts with `prefix`.
-    async fn wait_for(&mut self, prefix: &str) {
+    async fn wait_for_line(&mut self, prefix: &str) {
         self.lines.lock().unwrap().clear();
         wait_until(&format!("a line `{prefix}`"), async || {
             self.lines.lock().unwrap().iter().any(|line| line.starts_with(prefix)).then_some(())
@@ -240,7 +243,7 @@ impl Watch {
     }
 }
 
-async fn a_polling_relay_is_drained_until_an_event_is_parked(server: Server) {
+async fn a_polling_relay_is_shown_as_caught_up_until_an_event_is_parked(server: Server) {
     let database = Database::create(server, "status").await;
     database.create_outbox().await;
     database.sql().run("ALTER TABLE outbox ADD processed_at timestamptz").await;

@@ -47,8 +47,8 @@ async fn the_endpoint_follows_a_certificate_rotation(server: Server) {
     assert!(can_connect(&with_tls(&new)) && !can_connect(&with_tls(&old)));
 
     // With `ca_file`, a command trusts that CA, even though its settings name the old certificate.
-    let trusting_new_ca = with_tls(&old).with("http.tls.ca_file", json!(new.authority()));
-    Relay::follow(
+    let trusting_new_ca = with_tls(&old).with("http.tls.ca_file", json!(new.ca_certificate()));
+    Relay::run_command_line(
         &trusting_new_ca,
         &format!("pgoutbox status --json --url https://localhost:{}", plain.http_port()),
     );

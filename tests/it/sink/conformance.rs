@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::outbox::{SinkOutbox, assert_complete_and_ordered, number, run};
+use super::outbox::{SinkOutbox, assert_complete_and_ordered, event_number_in, run_pgoutbox};
 use crate::common::nats::NatsServer;
 use crate::common::webhook_server::{SIGNING_SECRET, WebhookServer};
 use crate::support::{
     Proxy, QueueKind, Rabbit, RabbitReader, RabbitVersion, Reader, Relay, Topics, kafka_brokers,
-    skip, wait_until,
+    skip_parked, wait_until,
 };
 
 /// Every sink is set up to reject a message that is larger than this.
-const LIMIT: usize = 20_000;
+const MAX_MESSAGE_BYTES: usize = 20_000;
 
 /// Defines a module for each test function, with one test per sink. That test passes it the sink's [`Setup`].
 macro_rules! on_every_sink {
@@ -34,7 +34,7 @@ macro_rules! on_every_sink {
 
 on_every_sink!(
     nothing_is_lost_or_reordered_by_outages_and_crashes,
-    a_slow_sink_is_backpressure_and_a_hanging_one_gives_up_the_window,
+    a_slow_sink_causes_backpressure_and_a_hanging_one_does_not_block_other_sinks,
     a_rejected_event_parks_only_its_key_and_commands_work
 );
 
@@ -48,20 +48,22 @@ enum Receiver {
 
 impl Receiver {
     /// Returns the number of every event received so far, in order of arrival.
-    async fn numbers(&mut self) -> Vec<u32> {
+    async fn received_numbers(&mut self) -> Vec<u32> {
         match self {
             Self::Kafka(topics) => Reader::new(topics)
                 .read_to_end()
                 .iter()
-                .map(|it| number(it.text().as_bytes()))
+                .map(|it| event_number_in(it.text().as_bytes()))
                 .collect(),
             Self::RabbitMq { reader, .. } => {
-                reader.read_to_end().await.iter().map(|it| number(&it.body)).collect()
+                reader.read_to_end().await.iter().map(|it| event_number_in(&it.body)).collect()
             }
-            Self::Http(server) => server.read(0).iter().map(|it| number(&it.body)).collect(),
+            Self::Http(server) => {
+                server.read(0).iter().map(|it| event_number_in(&it.body)).collect()
+            }
             Self::Nats(server) => {
                 let messages = server.streams().await.read("S", 0).await;
-                messages.iter().map(|it| number(&it.body)).collect()
+                messages.iter().map(|it| event_number_in(&it.body)).collect()
             }
         }
     }
@@ -70,16 +72,16 @@ impl Receiver {
 /// An outbox whose sink `out` reaches the receiver through the proxy, which lets a test inject network faults.
 type Setup = (SinkOutbox, Proxy, Receiver);
 
-fn port(url: &str) -> u16 {
+fn port_of_url(url: &str) -> u16 {
     url.rsplit(':').next().unwrap().split('/').next().unwrap().parse().unwrap()
 }
 
 async fn kafka() -> Setup {
     let topics = Topics::new(&kafka_brokers(), "conformance");
-    let proxy = Proxy::start_for_broker(port(&kafka_brokers())).await;
-    topics.create("order", 1, 1, &[("max.message.bytes", &LIMIT.to_string())]).await;
+    let proxy = Proxy::start_for_broker(port_of_url(&kafka_brokers())).await;
+    topics.create("order", 1, 1, &[("max.message.bytes", &MAX_MESSAGE_BYTES.to_string())]).await;
     // The topic's limit applies to a compressed batch, so keep batches below it and padded events above it.
-    let properties = json!({"compression.type": "none", "batch.size": LIMIT / 2});
+    let properties = json!({"compression.type": "none", "batch.size": MAX_MESSAGE_BYTES / 2});
     let sink = json!({"brokers": format!("127.0.0.1:{}", proxy.port()), "properties": properties});
     (
         SinkOutbox::create(json!({"kafka": sink}), json!({"topic": topics.name("order")})).await,
@@ -92,8 +94,8 @@ async fn rabbitmq() -> Setup {
     let rabbit = Rabbit::create(RabbitVersion::Newest, "conformance");
     rabbit.allow_everything();
     rabbit.create_queue("q", QueueKind::Classic, json!({}));
-    let proxy = Proxy::start(port(&rabbit.relay_url())).await;
-    let sink = json!({"url": rabbit.relay_url_through(proxy.port()), "max_message_size": LIMIT});
+    let proxy = Proxy::start(port_of_url(&rabbit.relay_url())).await;
+    let sink = json!({"url": rabbit.relay_url_through(proxy.port()), "max_message_size": MAX_MESSAGE_BYTES});
     let outbox =
         SinkOutbox::create(json!({"rabbitmq": sink}), json!({"exchange": "", "routing_key": "q"}))
             .await;
@@ -108,7 +110,7 @@ async fn rabbitmq() -> Setup {
 }
 
 async fn http() -> Setup {
-    let server = WebhookServer::start(&format!("client_max_body_size {LIMIT};")).await;
+    let server = WebhookServer::start(&format!("client_max_body_size {MAX_MESSAGE_BYTES};")).await;
     let proxy = Proxy::start(server.nginx.port).await;
     let url = format!("http://127.0.0.1:{}", proxy.port());
     let sink = json!({"http": {"url": url, "signing_secrets": SIGNING_SECRET}});
@@ -121,7 +123,7 @@ async fn nats() -> Setup {
     server
         .streams()
         .await
-        .create("S", json!({"subjects": ["outbox.>"], "max_msg_size": LIMIT}))
+        .create("S", json!({"subjects": ["outbox.>"], "max_msg_size": MAX_MESSAGE_BYTES}))
         .await;
     let proxy = Proxy::start(server.port).await;
     let sink = json!({"nats": {"servers": format!("127.0.0.1:{}", proxy.port())}});
@@ -134,7 +136,7 @@ async fn nothing_is_lost_or_reordered_by_outages_and_crashes(
     let mut relay = Relay::streaming(&outbox.settings).await;
     let database = &outbox.database;
     outbox.insert_many(0..100).await;
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
 
     // Crash the relay while the proxy forwards nothing. Any event that it had wrongly confirmed would be lost.
     proxy.freeze();
@@ -148,17 +150,17 @@ async fn nothing_is_lost_or_reordered_by_outages_and_crashes(
     let mut relay = Relay::streaming(&outbox.settings).await;
     outbox.insert_many(300..600).await;
     proxy.reset();
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
 
     // An outage of the whole sink must not park any event.
     proxy.close().await;
     proxy.reset();
     outbox.insert_many(600..700).await;
     relay.wait_status("the outage", |it| it["sinks"][0]["connected"] == false).await;
-    assert_eq!(database.parked("parked").await, Vec::<u32>::new());
+    assert_eq!(database.parked_numbers("parked").await, Vec::<u32>::new());
     proxy.listen().await;
-    outbox.settle([]).await;
-    assert_complete_and_ordered(&receiver.numbers().await, 700);
+    outbox.wait_settled_with_parked([]).await;
+    assert_complete_and_ordered(&receiver.received_numbers().await, 700);
     assert!(relay.terminate().await.success());
 }
 
@@ -167,32 +169,32 @@ async fn a_rejected_event_parks_only_its_key_and_commands_work(
 ) {
     let settings = &outbox.settings;
     let database = &outbox.database;
-    let (passed, output) = run(settings, "check", &[]);
+    let (passed, output) = run_pgoutbox(settings, "check", &[]);
     assert!(passed, "{output}");
 
     let _relay = Relay::streaming(settings).await;
     // Event 0 is padded beyond the size limit. Event 1 has the same key, and is parked behind it.
-    outbox.insert_with("a", 0, LIMIT, json!({})).await;
+    outbox.insert_with_padding_and_headers("a", 0, MAX_MESSAGE_BYTES, json!({})).await;
     database.insert("order", "a", 1).await;
     database.insert("order", "b", 2).await;
-    outbox.settle([0, 1]).await;
-    assert_eq!(receiver.numbers().await, [2]);
-    skip(settings, &[&database.id(0).await]);
-    outbox.settle([]).await;
-    assert_eq!(receiver.numbers().await, [2, 1]);
+    outbox.wait_settled_with_parked([0, 1]).await;
+    assert_eq!(receiver.received_numbers().await, [2]);
+    skip_parked(settings, &[&database.event_id(0).await]);
+    outbox.wait_settled_with_parked([]).await;
+    assert_eq!(receiver.received_numbers().await, [2, 1]);
 
-    let (passed, output) = run(settings, "trace", &[&database.id(2).await]);
+    let (passed, output) = run_pgoutbox(settings, "trace", &[&database.event_id(2).await]);
     assert!(passed && output.contains("delivered"), "{output}");
-    let (passed, output) = run(settings, "resend", &["--key", "b"]);
+    let (passed, output) = run_pgoutbox(settings, "resend", &["--key", "b"]);
     assert!(passed, "{output}");
     // The receiver's deduplication must not discard the resent event.
     wait_until("a copy that is not deduplicated", async || {
-        (receiver.numbers().await == [2, 1, 2]).then_some(())
+        (receiver.received_numbers().await == [2, 1, 2]).then_some(())
     })
     .await;
 }
 
-async fn a_slow_sink_is_backpressure_and_a_hanging_one_gives_up_the_window(
+async fn a_slow_sink_causes_backpressure_and_a_hanging_one_does_not_block_other_sinks(
     (outbox, proxy, mut receiver): Setup,
 ) {
     let mut route = outbox.route.clone();
@@ -215,7 +217,7 @@ async fn a_slow_sink_is_backpressure_and_a_hanging_one_gives_up_the_window(
     let mut relay = Relay::streaming(&settings).await;
     proxy.slow_down(Duration::from_millis(100));
     outbox.insert_many(0..200).await;
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
     assert!(!relay.log().contains("cannot be delivered"), "{}", relay.log());
 
     // The hanging sink's events fill the window: 200 are delivered, and 100 more fit. The event for the healthy sink
@@ -231,6 +233,6 @@ async fn a_slow_sink_is_backpressure_and_a_hanging_one_gives_up_the_window(
 
     proxy.reset();
     proxy.resume();
-    outbox.settle([]).await;
-    assert_complete_and_ordered(&receiver.numbers().await, 600);
+    outbox.wait_settled_with_parked([]).await;
+    assert_complete_and_ordered(&receiver.received_numbers().await, 600);
 }

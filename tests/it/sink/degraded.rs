@@ -7,8 +7,8 @@ use std::process::Command;
 
 use serde_json::json;
 
-use super::http::webhook;
-use super::outbox::{SinkOutbox, assert_complete_and_ordered, number, run};
+use super::http::set_up_webhook;
+use super::outbox::{SinkOutbox, assert_complete_and_ordered, event_number_in, run_pgoutbox};
 use crate::common::webhook_server::{HANG, WebhookServer};
 use crate::support::{
     Browser, KafkaOptions, PrivateKafka, Reader, Relay, Topics, kafka_brokers, kafka_libraries,
@@ -16,69 +16,69 @@ use crate::support::{
 };
 
 /// Returns the numbers of the events that the webhook has accepted, except for the first `skipped` ones.
-fn numbers(server: &WebhookServer, skipped: usize) -> Vec<u32> {
-    server.read(skipped).iter().map(|it| number(&it.body)).collect()
+fn accepted_numbers(server: &WebhookServer, skipped: usize) -> Vec<u32> {
+    server.read(skipped).iter().map(|it| event_number_in(&it.body)).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hanging_path_is_parked_with_few_attempts_and_shown_as_an_open_breaker() {
-    let (server, outbox) = webhook(json!({"path": "/${aggregate_type}"})).await;
+    let (server, outbox) = set_up_webhook(json!({"path": "/${aggregate_type}"})).await;
     server.respond_with(|it| if it.destination.contains("report") { HANG } else { 204 });
     let settings = outbox.settings.clone().with("sinks.out.http.timeout", "3s");
     let mut relay = Relay::streaming(&settings).await;
 
-    outbox.insert_keys("report", 0..300, 0).await;
+    outbox.insert_with_distinct_keys("report", 0..300, 0).await;
     relay
         .wait_status("the breaker", |status| {
             status["sinks"][0]["open_breakers"][0]["destination"] == "/report"
         })
         .await;
     outbox.database.insert("order", "a", 300).await;
-    outbox.settle(0..300).await;
+    outbox.wait_settled_with_parked(0..300).await;
     // The open breaker parks most of the 300 events without a request.
     assert!(server.requests() < 150, "{}", server.requests());
 
     assert_eq!(relay.metric("pgoutbox_sink_breaker_open", &[]).await, Some(1.0));
-    let (_, status_output) = run(&settings, "status", &[]);
+    let (_, status_output) = run_pgoutbox(&settings, "status", &[]);
     assert!(status_output.contains("circuit breaker open"));
     let mut browser = Browser::start().await;
     browser.open(&format!("http://127.0.0.1:{}/", settings.http_port())).await;
     browser.wait_for("#sinks", &["/report (circuit breaker open)"]).await;
 
     server.respond_with(|_| 204);
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
     assert_eq!(server.read(0).len(), 301);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rate_limit_is_shown_and_not_flooded() {
-    let (server, outbox) = webhook(json!({})).await;
+async fn a_rate_limited_receiver_is_shown_as_throttled_and_is_not_flooded() {
+    let (server, outbox) = set_up_webhook(json!({})).await;
     server.limit_rate(20);
     let mut relay = Relay::streaming(&outbox.settings).await;
-    outbox.insert_keys("order", 0..200, 0).await;
+    outbox.insert_with_distinct_keys("order", 0..200, 0).await;
     relay.wait_status("the throttling", |it| it["sinks"][0]["throttled"].is_string()).await;
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
     // The relay needs fewer than two attempts per event on average.
     assert!(server.requests() < 400, "{}", server.requests());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rejection_counts_towards_the_attempt_limit() {
-    let (server, outbox) = webhook(json!({})).await;
-    server.respond_with(|it| if number(&it.body) == 0 { 422 } else { 204 });
+    let (server, outbox) = set_up_webhook(json!({})).await;
+    server.respond_with(|it| if event_number_in(&it.body) == 0 { 422 } else { 204 });
     let _relay = Relay::streaming(&outbox.settings.clone().with("parking.max_attempts", 1)).await;
     outbox.insert_many(0..21).await;
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
 
     // Event 0 becomes a dead letter after one attempt, so event 20 of the same key is delivered with the others.
-    assert_eq!(outbox.database.parked("dead").await, [0]);
+    assert_eq!(outbox.database.parked_numbers("dead").await, [0]);
     assert_eq!(server.read(0).len(), 20);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stop_under_load_confirms_the_events_that_it_parks() {
-    let (server, outbox) = webhook(json!({})).await;
-    server.respond_with(|it| if number(&it.body) == 0 { 422 } else { 204 });
+    let (server, outbox) = set_up_webhook(json!({})).await;
+    server.respond_with(|it| if event_number_in(&it.body) == 0 { 422 } else { 204 });
     // With the default delays, the rejected event 0 stays held in memory until the stop parks it.
     let mut settings = outbox.settings.clone();
     settings.has_short_waits = false;
@@ -106,20 +106,20 @@ async fn a_stop_under_load_confirms_the_events_that_it_parks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_resend_keeps_order_through_a_failure_and_stops_only_a_dead_key() {
-    let (server, outbox) = webhook(json!({})).await;
+async fn a_resend_retries_in_order_and_abandons_only_a_key_that_keeps_failing() {
+    let (server, outbox) = set_up_webhook(json!({})).await;
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.insert_many(0..100).await;
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
 
     // Event 20 of key 0 fails once. Event 21 of key 1 always fails, so it and that key's three later events are not resent.
     let mut first_failure = Some(404);
-    server.respond_with(move |request| match number(&request.body) {
+    server.respond_with(move |request| match event_number_in(&request.body) {
         20 => first_failure.take().unwrap_or(204),
         21 => 404,
         _ => 204,
     });
-    let (passed, output) = run(&outbox.settings, "resend", &["--all"]);
+    let (passed, output) = run_pgoutbox(&outbox.settings, "resend", &["--all"]);
     assert!(
         !passed
             && output.contains("1 key may end with an old event")
@@ -127,7 +127,7 @@ async fn a_resend_keeps_order_through_a_failure_and_stops_only_a_dead_key() {
         "{output}"
     );
     let resent_for_key =
-        |key| Vec::from_iter(numbers(&server, 100).into_iter().filter(|n| n % 20 == key));
+        |key| Vec::from_iter(accepted_numbers(&server, 100).into_iter().filter(|n| n % 20 == key));
     assert_eq!([resent_for_key(0), resent_for_key(1)], [vec![0, 20, 40, 60, 80], vec![1]]);
     // The requests are the original deliveries, the resent events, one failure of event 20 and four of event 21.
     assert_eq!(server.requests(), 100 + 96 + 1 + 4);
@@ -135,14 +135,14 @@ async fn a_resend_keeps_order_through_a_failure_and_stops_only_a_dead_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_canceled_resend_says_so_if_it_cannot_complete_its_keys() {
-    let (server, outbox) = webhook(json!({})).await;
+    let (server, outbox) = set_up_webhook(json!({})).await;
     let mut relay = Relay::streaming(&outbox.settings).await;
     outbox.insert_many(0..40).await;
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
     server.respond_with(|_| 401);
-    Relay::follow(&outbox.settings, "pgoutbox resend --all --no-wait");
+    Relay::run_command_line(&outbox.settings, "pgoutbox resend --all --no-wait");
     relay.wait_for_log(&["cannot resend events"]).await;
-    let (_, output) = run(&outbox.settings, "resend", &["--cancel"]);
+    let (_, output) = run_pgoutbox(&outbox.settings, "resend", &["--cancel"]);
     assert!(output.contains("keys in progress may end with an old event"), "{output}");
     relay.wait_for_log(&["cannot complete the keys"]).await;
 }
@@ -172,9 +172,9 @@ async fn a_kafka_quota_is_named_and_causes_no_outage_or_duplicate() {
     let outbox = SinkOutbox::create(json!({"kafka": sink}), json!({"topic": name})).await;
     let mut relay = Relay::streaming(&outbox.settings).await;
     // These 1,200 events of about 1 kB each far exceed the quota.
-    outbox.insert_keys("order", 0..1200, 1000).await;
+    outbox.insert_with_distinct_keys("order", 0..1200, 1000).await;
     relay.wait_status("the quota", |it| it["problems"].to_string().contains("Kafka quota")).await;
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
     // The relay must not report the sink as blocked, replace a producer or resize the producer pool.
     assert!(
         !["blocked", "replacing", "resized"].iter().any(|it| relay.log().contains(it)),
@@ -210,27 +210,28 @@ async fn a_hanging_kafka_leader_does_not_stop_the_topics_of_another() {
     let settings = outbox.settings.clone().with("source.postgres.window", json!({"events": 200}));
     let _relay = Relay::streaming(&settings).await;
     outbox.insert_many(0..100).await;
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
 
     // Freeze the second broker, whose index is 1. Its events must be parked, so that the healthy event 1000 gets through.
     kafka.signal(1, "STOP");
     outbox.insert_many(100..1000).await;
     outbox.database.insert("healthy", "a", 1000).await;
     outbox.database.wait_confirmed(outbox.database.wal_end().await).await;
-    let parked = outbox.database.parked("parked").await;
+    let parked = outbox.database.parked_numbers("parked").await;
     assert!(!parked.is_empty() && !parked.contains(&1000), "{parked:?}");
 
     kafka.signal(1, "CONT");
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
     let mut reader = Reader::new(&topics);
-    let numbers = reader.read_to_end().iter().map(|it| number(it.value.as_deref().unwrap()));
+    let numbers =
+        reader.read_to_end().iter().map(|it| event_number_in(it.value.as_deref().unwrap()));
     assert_complete_and_ordered(&Vec::from_iter(numbers.filter(|n| *n < 1000)), 1000);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failing_event_does_not_stop_a_switch_to_polling() {
-    let (server, outbox) = webhook(json!({})).await;
-    server.respond_with(|it| if number(&it.body) == 0 { 500 } else { 204 });
+    let (server, outbox) = set_up_webhook(json!({})).await;
+    server.respond_with(|it| if event_number_in(&it.body) == 0 { 500 } else { 204 });
     let database = &outbox.database;
     let columns = "ALTER TABLE outbox ADD IF NOT EXISTS seq bigserial, ADD IF NOT EXISTS xid xid8 DEFAULT pg_current_xact_id()";
     database.sql().run(columns).await;
@@ -243,7 +244,10 @@ async fn a_failing_event_does_not_stop_a_switch_to_polling() {
     wait_until("the first attempt", async || (server.requests() > 0).then_some(())).await;
     database.insert("order", "bad", 1).await;
     database.insert("order", "good", 2).await;
-    wait_until("the other key", async || (numbers(&server, 0) == [2]).then_some(())).await;
+    wait_until("the other key", async || (accepted_numbers(&server, 0) == [2]).then_some(())).await;
     server.respond_with(|_| 204);
-    wait_until("the parked key", async || (numbers(&server, 0) == [2, 0, 1]).then_some(())).await;
+    wait_until("the parked key", async || {
+        (accepted_numbers(&server, 0) == [2, 0, 1]).then_some(())
+    })
+    .await;
 }

@@ -13,16 +13,16 @@ use bytes::Bytes;
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::metrics::{Metrics, SinkMetrics};
 use pgoutbox::internals::outbox::{OutboxEvent, RoleSource, Shape, Transaction, Tuple};
-use pgoutbox::internals::relay::Order;
+use pgoutbox::internals::relay::DeliveryQueue;
 use pgoutbox::internals::routing::{
-    Content, Destination, Headers, RouteIndex, RoutedEvent, SinkIndex,
+    ContentKind, Destination, Headers, RouteIndex, RoutedEvent, SinkIndex,
 };
 use pgoutbox::internals::sink::{DeliveryId, Mailbox, Outcome, Report, Sink, SinkClient};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::support::next_move;
+use crate::support::with_stall_timeout;
 
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// What happens to a rejected event.
 #[derive(Clone, Copy, PartialEq)]
@@ -34,7 +34,7 @@ pub(crate) enum Policy {
 
 /// One failed attempt after which the sink returned the event.
 #[derive(Clone, Debug)]
-pub(crate) struct Returned {
+pub(crate) struct ReturnedEvent {
     /// The event's number.
     pub(crate) id: u64,
     /// The broker's error code, or `?` if the failure has none.
@@ -47,7 +47,7 @@ pub(crate) struct SinkDriver {
     sink: Sink,
     mailbox: Mailbox,
     /// The core's lane scheduler, which holds the numbers of the queued and in-flight events.
-    order: Order<u64>,
+    order: DeliveryQueue<u64>,
     /// Every pushed event, indexed by its number.
     events: Vec<RoutedEvent>,
     parked: BTreeSet<u64>,
@@ -55,12 +55,12 @@ pub(crate) struct SinkDriver {
     blocked: BTreeMap<Option<String>, String>,
     pub(crate) policy: Policy,
     /// Whether returned events are retried. If not, they are settled without a delivery.
-    pub(crate) tries_again: bool,
+    pub(crate) retries_returned: bool,
     pub(crate) metrics: SinkMetrics,
     pub(crate) acked: BTreeSet<u64>,
     /// The number of each rejected event, with the reason.
     pub(crate) poison: Vec<(u64, Failure)>,
-    pub(crate) returned: Vec<Returned>,
+    pub(crate) returned: Vec<ReturnedEvent>,
     /// The events that the sink has withdrawn before a reset, which means that the broker will never receive them.
     pub(crate) withdrawn: Vec<u64>,
     /// How often the sink has discarded its in-flight events and asked for them to be enqueued again.
@@ -77,14 +77,14 @@ impl SinkDriver {
         let metrics = Metrics::new("test", ["sink"]).unwrap().sink("sink").unwrap().clone();
         let sink = Box::new(start(mailbox.clone(), metrics.clone()).await?);
         Ok(Self {
-            order: Order::new(sink.lanes()),
+            order: DeliveryQueue::new(sink.lane_limit()),
             sink,
             mailbox,
             events: Vec::new(),
             parked: BTreeSet::new(),
             blocked: BTreeMap::new(),
             policy,
-            tries_again: true,
+            retries_returned: true,
             metrics,
             acked: BTreeSet::new(),
             poison: Vec::new(),
@@ -98,50 +98,50 @@ impl SinkDriver {
     pub(crate) fn push(&mut self, events: impl IntoIterator<Item = RoutedEvent>) {
         let first = self.events.len() as u64;
         self.events.extend(events);
-        self.schedule(first..self.events.len() as u64);
+        self.queue_and_send(first..self.events.len() as u64);
     }
 
-    pub(crate) fn retry(&mut self) {
+    pub(crate) fn retry_parked(&mut self) {
         let parked = std::mem::take(&mut self.parked);
-        self.schedule(parked);
+        self.queue_and_send(parked);
     }
 
     /// Skips a parked event, and retries all others.
-    pub(crate) fn settle(&mut self, number: u64) {
+    pub(crate) fn skip_parked(&mut self, number: u64) {
         self.parked.remove(&number);
-        self.retry();
+        self.retry_parked();
     }
 
     /// Asks the sink to stop transmitting its in-flight events and hand them back, as the relay does during an outage.
-    pub(crate) fn give_back(&mut self) {
-        self.sink.give_back();
+    pub(crate) fn recall_in_flight(&mut self) {
+        self.sink.withdraw_all();
     }
 
     /// Ends the sink's backoffs, as the relay does after an operator has fixed something.
-    pub(crate) fn hurry(&mut self) {
-        self.sink.hurry();
+    pub(crate) fn end_backoffs(&mut self) {
+        self.sink.cancel_backoff();
     }
 
     pub(crate) fn is_connected(&self) -> bool {
         self.mailbox.is_connected()
     }
 
-    pub(crate) fn out(&self) -> usize {
-        self.order.out().len()
+    pub(crate) fn in_flight_count(&self) -> usize {
+        self.order.in_flight_ids().len()
     }
 
-    pub(crate) fn parked(&self) -> usize {
+    pub(crate) fn parked_count(&self) -> usize {
         self.parked.len()
     }
 
     /// Returns how many events are queued or in flight.
-    pub(crate) fn unsettled(&self) -> usize {
-        self.order.unsettled()
+    pub(crate) fn unsettled_count(&self) -> usize {
+        self.order.unsettled_count()
     }
 
     /// Returns how many events were acknowledged, dropped or skipped. Unlike in the relay, parked events do not count.
-    pub(crate) fn settled(&self) -> usize {
-        self.events.len() - self.unsettled() - self.parked()
+    pub(crate) fn settled_count(&self) -> usize {
+        self.events.len() - self.unsettled_count() - self.parked_count()
     }
 
     pub(crate) fn is_acked(&self, number: u64) -> bool {
@@ -149,25 +149,28 @@ impl SinkDriver {
     }
 
     /// Returns how many attempts the sink has returned with the broker's error `code`.
-    pub(crate) fn returns(&self, code: &str) -> usize {
+    pub(crate) fn returned_count(&self, code: &str) -> usize {
         self.returned.iter().filter(|it| it.code == code).count()
     }
 
     /// Returns the broker's error code if `destination` is blocked. Pass `None` to ask about the whole sink.
-    pub(crate) fn blocked(&self, destination: Option<&str>) -> Option<&str> {
+    pub(crate) fn blocked_code(&self, destination: Option<&str>) -> Option<&str> {
         self.blocked.get(&destination.map(str::to_owned)).map(String::as_str)
     }
 
-    pub(crate) async fn run_to_end(&mut self) {
-        self.run_until("all are settled or parked", |it| it.unsettled() == 0).await;
+    pub(crate) async fn run_until_settled(&mut self) {
+        self.run_until("all are settled or parked", |it| it.unsettled_count() == 0).await;
     }
 
     /// Handles reports until `done` returns true. If the sink stalls, this panics with `what`, the awaited condition.
     pub(crate) async fn run_until(&mut self, what: &str, done: impl Fn(&Self) -> bool) {
         while !done(self) {
-            let what =
-                format!("{what}; {} unsettled, blocked: {:?}", self.unsettled(), self.blocked);
-            next_move(&what, self.step()).await;
+            let what = format!(
+                "{what}; {} unsettled, blocked: {:?}",
+                self.unsettled_count(),
+                self.blocked
+            );
+            with_stall_timeout(&what, self.step()).await;
         }
     }
 
@@ -183,14 +186,14 @@ impl SinkDriver {
     async fn step(&mut self) {
         // If no retry is pending, an hour stands for no deadline.
         let due = self.order.next_due().unwrap_or(Instant::now() + Duration::from_secs(3600));
-        timeout_at(due, self.mailbox.arrived()).await.ok();
+        timeout_at(due, self.mailbox.wait_for_report()).await.ok();
 
         let mut reports = Vec::new();
         let now = Instant::now();
         self.mailbox.take(&mut reports);
         for report in reports {
             match report {
-                Report::Outcome(id, outcome) => self.record(id, outcome, now),
+                Report::Outcome(id, outcome) => self.record_outcome(id, outcome, now),
                 Report::Reset(pace) => {
                     self.order.reset(pace, now);
                     self.resets += 1;
@@ -205,10 +208,11 @@ impl SinkDriver {
                 Report::Room | Report::Stalled { .. } => {}
                 Report::Relane(lane) => {
                     // The events in this lane may now belong elsewhere, for example because a topic's partitions are known.
-                    self.order.relane(lane, now, |n| self.sink.lane(&self.events[*n as usize]));
+                    self.order
+                        .reassign_lane(lane, now, |n| self.sink.lane(&self.events[*n as usize]));
                 }
                 Report::Blocked { destination, failure } => {
-                    self.blocked.insert(destination, code(&failure));
+                    self.blocked.insert(destination, broker_error_code(&failure));
                 }
                 Report::Unblocked { destination } => {
                     self.blocked.remove(&destination);
@@ -217,11 +221,11 @@ impl SinkDriver {
         }
 
         // Resume the lanes whose retry delay has passed, and send without queuing any new event.
-        self.order.wake(now);
-        self.schedule([]);
+        self.order.resume_due_lanes(now);
+        self.queue_and_send([]);
     }
 
-    fn record(&mut self, id: DeliveryId, outcome: Outcome, now: Instant) {
+    fn record_outcome(&mut self, id: DeliveryId, outcome: Outcome, now: Instant) {
         let number = self.order.get(id).expect("a delivery has one outcome").event;
         match outcome {
             Outcome::Acknowledged | Outcome::Appended(_) => {
@@ -234,9 +238,13 @@ impl SinkDriver {
                 self.poison.push((number, failure));
             }
             Outcome::Returned(failure) => {
-                self.returned.push(Returned { id: number, code: code(&failure), failure });
-                if self.tries_again {
-                    let was_in_flight = self.order.give_back(id, now + RETRY_PAUSE);
+                self.returned.push(ReturnedEvent {
+                    id: number,
+                    code: broker_error_code(&failure),
+                    failure,
+                });
+                if self.retries_returned {
+                    let was_in_flight = self.order.requeue(id, now + RETRY_DELAY);
                     assert!(was_in_flight, "{number} was not in flight");
                     return;
                 }
@@ -246,7 +254,7 @@ impl SinkDriver {
     }
 
     /// Queues the events `numbers` in their lanes, and then passes ready events to the sink until it declines one.
-    fn schedule(&mut self, numbers: impl IntoIterator<Item = u64>) {
+    fn queue_and_send(&mut self, numbers: impl IntoIterator<Item = u64>) {
         let event = |n: u64| &self.events[n as usize];
         let now = Instant::now();
         for number in numbers {
@@ -264,22 +272,26 @@ impl SinkDriver {
             self.parked.extend(behind_parked);
         }
 
-        while let Some((id, lane, number)) = self.order.next()
+        while let Some((id, lane, number)) = self.order.peek_ready()
             && self.sink.enqueue(id, lane, event(*number))
         {
-            self.order.sent();
+            self.order.record_next_sent();
         }
         // No more events follow for now, so the sink can send those that it has buffered.
-        self.sink.seal();
+        self.sink.end_batch();
     }
 }
 
-fn code(failure: &Failure) -> String {
-    failure.peer_code().unwrap_or("?").to_owned()
+fn broker_error_code(failure: &Failure) -> String {
+    failure.error_code().unwrap_or("?").to_owned()
 }
 
 /// Builds an event with the header `id` and an arbitrary fixed time. It has neither a message key nor an ordering key.
-pub(crate) fn routed(destination: Destination, id: &str, body: impl Into<Bytes>) -> RoutedEvent {
+pub(crate) fn routed_event(
+    destination: Destination,
+    id: &str,
+    body: impl Into<Bytes>,
+) -> RoutedEvent {
     let missing = || RoleSource::Missing;
     RoutedEvent {
         id: Bytes::copy_from_slice(id.as_bytes()),
@@ -288,7 +300,7 @@ pub(crate) fn routed(destination: Destination, id: &str, body: impl Into<Bytes>)
         destination,
         key: None,
         value: Some(body.into()),
-        content: Content::Text,
+        content: ContentKind::Text,
         timestamp_micros: Some(1_700_000_000_000_000),
         partition: None,
         headers: Headers {

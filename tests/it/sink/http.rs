@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use super::outbox::{SinkOutbox, number, run};
+use super::outbox::{SinkOutbox, event_number_in, run_pgoutbox};
 use crate::common::nginx::Nginx;
 use crate::common::webhook_server::{HANG, SIGNING_SECRET, WebhookServer};
-use crate::support::{Certificates, Relay, next_move, parked, wait_until};
+use crate::support::{Certificates, Relay, run_parked_ok, wait_until, with_stall_timeout};
 
 /// Starts a webhook receiver, and creates an outbox that delivers to it with the single `route`.
-pub(super) async fn webhook(route: Value) -> (WebhookServer, SinkOutbox) {
+pub(super) async fn set_up_webhook(route: Value) -> (WebhookServer, SinkOutbox) {
     let server = WebhookServer::start("").await;
     let outbox = SinkOutbox::create(webhook_sink(&server), route).await;
     (server, outbox)
@@ -33,7 +33,7 @@ pub(super) fn webhook_sink(server: &WebhookServer) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_row_cannot_change_the_path_or_reserved_headers() {
-    let (server, outbox) = webhook(json!({
+    let (server, outbox) = set_up_webhook(json!({
         "path": "/${aggregate_type}?k=${aggregate_id}",
         "headers_from": "headers",
         "cloudevents": {"source": "/shop"},
@@ -48,15 +48,17 @@ async fn a_row_cannot_change_the_path_or_reserved_headers() {
     for (n, (name, value)) in
         (5..).zip([("Host", "other"), ("a", "b\r\nc: d"), ("Webhook-Id", "1"), ("a b", "c")])
     {
-        outbox.insert_with(&n.to_string(), n, 0, json!({name: value})).await;
+        outbox.insert_with_padding_and_headers(&n.to_string(), n, 0, json!({name: value})).await;
     }
 
     // Event 9 is delivered with its special characters percent-encoded.
     outbox.database.insert("%2e?#@", "é &/", 9).await;
-    outbox.settle(0..9).await;
+    outbox.wait_settled_with_parked(0..9).await;
     // Event 10 is delivered, but its headers cannot override those of the sink and the relay.
-    outbox.insert_with("z", 10, 0, json!({"x-key": "other", "ID": "other"})).await;
-    outbox.settle(0..9).await;
+    outbox
+        .insert_with_padding_and_headers("z", 10, 0, json!({"x-key": "other", "ID": "other"}))
+        .await;
+    outbox.wait_settled_with_parked(0..9).await;
 
     let [encoded, overriding] = &*server.read(0) else { panic!("{:?}", server.read(0)) };
     assert_eq!(encoded.destination, "/hunter2/%252e%3F%23%40?key=hunter2&k=%C3%A9%20%26%2F");
@@ -66,14 +68,14 @@ async fn a_row_cannot_change_the_path_or_reserved_headers() {
     );
     assert_eq!(
         ["x-key", "id"].map(|it| &overriding.headers[it]),
-        ["hunter2", &outbox.database.id(10).await]
+        ["hunter2", &outbox.database.event_id(10).await]
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_2xx_is_delivery_and_no_secret_is_shown() {
     let (server, outbox) =
-        webhook(json!({"path": "/${aggregate_id}", "dead_letter": {"path": "/dead"}})).await;
+        set_up_webhook(json!({"path": "/${aggregate_id}", "dead_letter": {"path": "/dead"}})).await;
     // The path is `/hunter2/KEY`, and each event's key is the status to respond with. The dead letter path gets 204.
     server.respond_with(|request| request.destination[9..12].parse().unwrap_or(204));
     let mut relay = Relay::streaming(&outbox.settings).await;
@@ -84,15 +86,15 @@ async fn only_2xx_is_delivery_and_no_secret_is_shown() {
     outbox.database.wait_parked([307, 401, 404]).await;
     let dead = wait_until("the dead letter", async || server.read(0).pop()).await;
     assert_eq!(
-        (server.read(0).len(), number(&dead.body), &*dead.headers["pgoutbox-code"]),
+        (server.read(0).len(), event_number_in(&dead.body), &*dead.headers["pgoutbox-code"]),
         (1, 422, "HTTP_422")
     );
 
     let outputs = [
         relay.log(),
         relay.status().await.unwrap().to_string(),
-        parked(&outbox.settings, &["list"]),
-        run(&outbox.settings, "check", &[]).1,
+        run_parked_ok(&outbox.settings, &["list"]),
+        run_pgoutbox(&outbox.settings, "check", &[]).1,
         String::from_utf8(Relay::subcommand(&outbox.settings, "config", &["show"]).stdout).unwrap(),
     ];
     // `whsec` is the prefix of the signing secret.
@@ -104,7 +106,7 @@ async fn only_2xx_is_delivery_and_no_secret_is_shown() {
     }
 
     server.respond_with(|_| 204);
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
     assert_eq!(server.read(0).len(), 5);
 
     // The receiver sends 429 with a `Retry-After` of one minute.
@@ -117,10 +119,10 @@ async fn only_2xx_is_delivery_and_no_secret_is_shown() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn mutual_tls_basic_login_and_structured_cloudevents() {
+async fn a_structured_cloudevent_is_delivered_with_mutual_tls_and_basic_auth() {
     let files = Certificates::new("hooks", "127.0.0.1");
-    let ca = files.authority();
-    let (certificate, key) = files.client("relay");
+    let ca = files.ca_certificate();
+    let (certificate, key) = files.issue_client_certificate("relay");
     let identity = format!(
         "ssl_certificate {:?}; ssl_certificate_key {:?};",
         files.certificate(),
@@ -136,12 +138,12 @@ async fn mutual_tls_basic_login_and_structured_cloudevents() {
         SinkOutbox::create(sink, json!({"cloudevents": {"source": "/", "mode": "structured"}}))
             .await;
 
-    let (passed, output) = run(&outbox.settings, "check", &[]);
+    let (passed, output) = run_pgoutbox(&outbox.settings, "check", &[]);
     assert!(!passed && output.contains("ca_file"), "{output}");
     let tls = json!({"ca_file": ca, "cert_file": certificate, "key_file": key});
     let _relay = Relay::streaming(&outbox.settings.clone().with("sinks.out.http.tls", tls)).await;
     outbox.insert_many(7..8).await;
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
     let request = server.read(0).remove(0);
     // `dTpw` is the URL's login `u:p` in Base64.
     assert_eq!(request.headers["authorization"], "Basic dTpw");
@@ -172,9 +174,9 @@ async fn silent_slow_and_endless_responses_are_cut_off() {
             while is_endless && socket.write_all(&[0; 4096]).await.is_ok() {}
             socket.read_to_end(&mut Vec::new()).await.ok();
         };
-        next_move("the relay to close the connection", serve).await;
+        with_stall_timeout("the relay to close the connection", serve).await;
     }
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -183,7 +185,7 @@ async fn run_with_a_url_posts_to_a_webhook() {
     let database = SinkOutbox::create(json!({"stdout": {}}), json!({})).await.database;
     let url = database.admin_url();
     let port = nginx.port;
-    let mut relay = Relay::typed(&format!(
+    let mut relay = Relay::start_in_shell(&format!(
         "pgoutbox run --url '{url}' --webhook http://127.0.0.1:{port}/hunter2"
     ));
     relay.wait_for_log(&["reading"]).await;
@@ -195,8 +197,8 @@ async fn run_with_a_url_posts_to_a_webhook() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failing_keys_do_not_hold_back_a_healthy_key_on_the_same_path() {
-    let (server, outbox) = webhook(json!({})).await;
-    server.respond_with(|it| if number(&it.body) < 20 { 404 } else { 204 });
+    let (server, outbox) = set_up_webhook(json!({})).await;
+    server.respond_with(|it| if event_number_in(&it.body) < 20 { 404 } else { 204 });
     let mut relay = Relay::streaming(&outbox.settings).await;
     // The events 0 to 19 have different keys. Insert the first five one at a time, because the core counts a failure only
     // while no other event is in flight.
@@ -209,7 +211,7 @@ async fn failing_keys_do_not_hold_back_a_healthy_key_on_the_same_path() {
             .await;
     }
     outbox.insert_many(5..20).await;
-    outbox.settle(0..20).await;
+    outbox.wait_settled_with_parked(0..20).await;
     outbox.database.insert("order", "healthy", 20).await;
     outbox.database.wait_confirmed(outbox.database.wal_end().await).await;
     assert_eq!(server.read(0).len(), 1, "the healthy event was parked without an attempt");
@@ -217,7 +219,7 @@ async fn failing_keys_do_not_hold_back_a_healthy_key_on_the_same_path() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failing_key_at_the_end_of_a_backfill_holds_back_no_other() {
-    let (server, outbox) = webhook(json!({"path": "/${aggregate_id}"})).await;
+    let (server, outbox) = set_up_webhook(json!({"path": "/${aggregate_id}"})).await;
     server.respond_with(|it| if it.destination.contains("failing") { 503 } else { 204 });
     outbox.database.insert("order", "failing", 0).await;
 
@@ -225,25 +227,26 @@ async fn a_failing_key_at_the_end_of_a_backfill_holds_back_no_other() {
     let drop_slot = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
                      WHERE database = current_database()";
     outbox.database.sql().run(drop_slot).await;
-    let (is_recovered, output) = run(&outbox.settings, "recover", &[]);
+    let (is_recovered, output) = run_pgoutbox(&outbox.settings, "recover", &[]);
     assert!(is_recovered, "{output}");
     let relay = Relay::start(&outbox.settings);
     let has_read = async || relay.log().contains("the backfill has read all rows").then_some(());
     wait_until("the end of the backfill", has_read).await;
 
     outbox.database.insert("order", "healthy", 1).await;
-    outbox.settle([0]).await;
-    assert_dry_run_does_not_promise_the_failing_key(&outbox);
+    outbox.wait_settled_with_parked([0]).await;
+    assert_dry_run_warns_of_the_parked_key(&outbox);
     server.respond_with(|_| 204);
-    outbox.settle([]).await;
-    assert_eq!(Vec::from_iter(server.read(0).iter().map(|it| number(&it.body))), [1, 0]);
+    outbox.wait_settled_with_parked([]).await;
+    assert_eq!(Vec::from_iter(server.read(0).iter().map(|it| event_number_in(&it.body))), [1, 0]);
 }
 
 /// Asserts that `resend --dry-run` warns that it may omit a key with parked events. The outbox must have one delivered
 /// event of the key `healthy`, and one event of the key `failing` that a 503 has parked.
-fn assert_dry_run_does_not_promise_the_failing_key(outbox: &SinkOutbox) {
-    let dry_run =
-        |arguments: &[&str]| run(&outbox.settings, "resend", &[arguments, &["--dry-run"]].concat());
+fn assert_dry_run_warns_of_the_parked_key(outbox: &SinkOutbox) {
+    let dry_run = |arguments: &[&str]| {
+        run_pgoutbox(&outbox.settings, "resend", &[arguments, &["--dry-run"]].concat())
+    };
     for arguments in [["--all", "--strict"], ["--key", "failing"]] {
         let (passed, output) = dry_run(&arguments);
         assert!(!passed && output.contains("may be omitted"), "{output}");
@@ -261,7 +264,7 @@ fn assert_dry_run_does_not_promise_the_failing_key(outbox: &SinkOutbox) {
 /// A polled row without a creation time has no stable timestamp, but its `webhook-id` must be the same after a restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_polled_text_row_without_a_time_has_a_charset_and_keeps_its_id() {
-    let (server, outbox) = webhook(json!({})).await;
+    let (server, outbox) = set_up_webhook(json!({})).await;
     let routes = json!([
         {"match": {"aggregate_type": "binary"}, "cloudevents": {"source": "/"}},
         {"cloudevents": {"source": "/", "mode": "structured"}},
@@ -270,7 +273,7 @@ async fn a_polled_text_row_without_a_time_has_a_charset_and_keeps_its_id() {
         outbox.settings.clone().with("source.postgres.mode", "table").with("routes", routes);
 
     // Set the outbox up again for polling, with a text payload and no creation time.
-    Relay::follow(
+    Relay::run_command_line(
         &outbox.settings,
         &format!("pgoutbox drop --force --url {}", outbox.database.admin_url()),
     );
@@ -287,7 +290,7 @@ async fn a_polled_text_row_without_a_time_has_a_charset_and_keeps_its_id() {
     outbox.database.insert("binary", "a", 0).await;
     outbox.database.insert("structured", "b", 1).await;
     let original_ids =
-        next_move("both requests", async { [ids.recv().await, ids.recv().await] }).await;
+        with_stall_timeout("both requests", async { [ids.recv().await, ids.recv().await] }).await;
 
     relay.kill();
     server.respond_with(|_| 204);
@@ -311,8 +314,10 @@ async fn a_refused_tunnel_and_unusable_certificates_are_explained() {
     // The certificate of the relay's own HTTP endpoint has expired, and the receiver presents a CA certificate as its own.
     let endpoint = Certificates::new("own", "127.0.0.1");
     let receiver = Certificates::new("hook", "127.0.0.1");
-    endpoint.spoil("127.0.0.1", |params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
-    receiver.spoil("127.0.0.1", |params| {
+    endpoint.reissue_server_certificate("127.0.0.1", |params| {
+        params.not_after = rcgen::date_time_ymd(2020, 1, 1)
+    });
+    receiver.reissue_server_certificate("127.0.0.1", |params| {
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     });
     let server = Nginx::start(&format!(
@@ -326,7 +331,7 @@ async fn a_refused_tunnel_and_unusable_certificates_are_explained() {
         json!({"sink": "out"}),
     )
     .await;
-    let direct = json!({"url": format!("https://127.0.0.1:{}", server.port), "tls": {"ca_file": receiver.authority()}});
+    let direct = json!({"url": format!("https://127.0.0.1:{}", server.port), "tls": {"ca_file": receiver.ca_certificate()}});
     let settings = outbox
         .settings
         .clone()
@@ -339,7 +344,7 @@ async fn a_refused_tunnel_and_unusable_certificates_are_explained() {
     relay.wait_for_log(&["refused a tunnel to `hooks.invalid:443`"]).await;
 
     // With the direct connection, `check` explains both certificate problems.
-    let (_, output) = run(&settings, "check", &[]);
+    let (_, output) = run_pgoutbox(&settings, "check", &[]);
     for text in ["CA:FALSE", "expired on Jan"] {
         assert!(output.contains(text), "{text}: {output}");
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::outbox::{SinkOutbox, assert_complete_and_ordered, number};
+use super::outbox::{SinkOutbox, assert_complete_and_ordered, event_number_in};
 use crate::common::proxy::Proxy;
 use crate::support::{
     KafkaListener, KafkaOptions, PrivateKafka, Reader, Relay, TokenCheck, TokenServer, Topics,
@@ -24,12 +24,16 @@ async fn distant_broker() -> (Proxy, String) {
     (proxy, address)
 }
 
-fn resizes(relay: &Relay) -> usize {
+fn resize_count(relay: &Relay) -> usize {
     relay.log().matches("resized the producer pool").count()
 }
 
-fn delivered(topics: &Topics) -> Vec<u32> {
-    Reader::new(topics).read_to_end().iter().map(|it| number(it.text().as_bytes())).collect()
+fn delivered_numbers(topics: &Topics) -> Vec<u32> {
+    Reader::new(topics)
+        .read_to_end()
+        .iter()
+        .map(|it| event_number_in(it.text().as_bytes()))
+        .collect()
 }
 
 /// Inserts batches of events until `is_done` returns true. `written` counts the events, and so is the next event's number.
@@ -49,7 +53,7 @@ async fn write_until(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_grows_for_a_distant_broker_and_shrinks_when_idle_without_duplicates() {
+async fn the_pool_grows_for_a_distant_broker_and_shrinks_when_idle_without_duplicates() {
     let topics = Topics::new(&kafka_brokers(), "pool");
     let (_proxy, brokers) = distant_broker().await;
     topics.create("order", 40, 1, &[]).await;
@@ -62,21 +66,21 @@ async fn it_grows_for_a_distant_broker_and_shrinks_when_idle_without_duplicates(
         (relay.metric("pgoutbox_kafka_producers", &[]).await == Some(size)).then_some(())
     };
     wait_until("three producers", async || {
-        outbox.insert_keys("order", written..written + 100, 0).await;
+        outbox.insert_with_distinct_keys("order", written..written + 100, 0).await;
         written += 100;
         has_size(3.0).await
     })
     .await;
 
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
     wait_until("one producer", async || has_size(1.0).await).await;
-    let mut numbers = delivered(&topics);
+    let mut numbers = delivered_numbers(&topics);
     numbers.sort_unstable();
     assert_eq!(numbers, Vec::from_iter(0..written));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_passes_the_rejected_first_batch_of_a_new_producer() {
+async fn no_event_overtakes_the_rejected_first_batch_of_a_new_producer() {
     let topics = Topics::new(&kafka_brokers(), "first");
     let (_proxy, brokers) = distant_broker().await;
     // A compacted topic rejects a record with a null key, which the relay cannot know before it sends one.
@@ -91,17 +95,17 @@ async fn nothing_passes_the_rejected_first_batch_of_a_new_producer() {
 
     // The first acknowledgement ends the partition's slow start, after which several events may be in flight.
     outbox.insert_many(0..1).await;
-    outbox.settle([]).await;
-    let before = resizes(&relay);
-    wait_until("a resize", async || (resizes(&relay) > before).then_some(())).await;
+    outbox.wait_settled_with_parked([]).await;
+    let before = resize_count(&relay);
+    wait_until("a resize", async || (resize_count(&relay) > before).then_some(())).await;
 
     // The four events share an ordering key. Event 1 has a null record key, so all four must be parked.
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, record_key)
                   SELECT 'order', 0, 'happened', jsonb_build_object('n', n), nullif(n, 1) FROM generate_series(1, 4) n";
     outbox.database.sql().run(insert).await;
     outbox.database.wait_confirmed(outbox.database.wal_end().await).await;
-    assert_eq!(delivered(&topics), [0]);
-    outbox.settle(1..=4).await;
+    assert_eq!(delivered_numbers(&topics), [0]);
+    outbox.wait_settled_with_parked(1..=4).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,27 +131,29 @@ async fn resizes_keep_the_order_through_token_refreshes_and_kills() {
 
     // Write through two token refreshes, and then until the pool has resized again and has had all four sizes.
     let mut written = 0;
-    let initial_tokens = server.given();
-    write_until(&outbox, &mut written, "an expired token", || server.given() >= initial_tokens + 2)
-        .await;
-    let before = resizes(&relay);
-    write_until(&outbox, &mut written, "each size", || resizes(&relay) > before.max(3)).await;
-    outbox.settle([]).await;
-    assert_eq!(delivered(&topics).len(), written as usize, "a resize repeats nothing");
+    let initial_tokens = server.issued_count();
+    write_until(&outbox, &mut written, "an expired token", || {
+        server.issued_count() >= initial_tokens + 2
+    })
+    .await;
+    let before = resize_count(&relay);
+    write_until(&outbox, &mut written, "each size", || resize_count(&relay) > before.max(3)).await;
+    outbox.wait_settled_with_parked([]).await;
+    assert_eq!(delivered_numbers(&topics).len(), written as usize, "a resize repeats nothing");
 
     // Kill the relay twice, each time just after a resize.
     for _ in 0..2 {
-        let before = resizes(&relay);
-        write_until(&outbox, &mut written, "a resize", || resizes(&relay) > before).await;
+        let before = resize_count(&relay);
+        write_until(&outbox, &mut written, "a resize", || resize_count(&relay) > before).await;
         relay.kill();
         relay = Relay::streaming(&settings).await;
     }
-    outbox.settle([]).await;
-    assert_complete_and_ordered(&delivered(&topics), written);
+    outbox.wait_settled_with_parked([]).await;
+    assert_complete_and_ordered(&delivered_numbers(&topics), written);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_falls_back_to_one_producer_at_a_connection_limit() {
+async fn the_pool_falls_back_to_one_producer_at_a_connection_limit() {
     let topics = Topics::new(&kafka_brokers(), "limit");
     let (proxy, brokers) = distant_broker().await;
     topics.create("order", 16, 1, &[]).await;
@@ -168,12 +174,12 @@ async fn it_falls_back_to_one_producer_at_a_connection_limit() {
         ["replacing", "\"to\":1"].iter().any(|it| relay.log().contains(it))
     })
     .await;
-    outbox.settle([]).await;
-    assert_complete_and_ordered(&delivered(&topics), written);
+    outbox.wait_settled_with_parked([]).await;
+    assert_complete_and_ordered(&delivered_numbers(&topics), written);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_starts_with_min_producers() {
+async fn the_pool_starts_with_min_producers() {
     let topics = Topics::new(&kafka_brokers(), "minimum");
     topics.create("order", 6, 1, &[]).await;
     let sink = json!({"kafka": {"brokers": kafka_brokers(), "min_producers": 3}});
@@ -181,9 +187,9 @@ async fn it_starts_with_min_producers() {
     let relay = Relay::streaming(&outbox.settings).await;
 
     outbox.insert_many(0..100).await;
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
 
     assert_eq!(relay.metric("pgoutbox_kafka_producers", &[]).await, Some(3.0));
-    assert_eq!(resizes(&relay), 0);
-    assert_complete_and_ordered(&delivered(&topics), 100);
+    assert_eq!(resize_count(&relay), 0);
+    assert_complete_and_ordered(&delivered_numbers(&topics), 100);
 }

@@ -15,20 +15,21 @@ use serde_json::json;
 use tokio::join;
 
 use super::http::webhook_sink;
-use super::outbox::{SinkOutbox, number};
+use super::outbox::{SinkOutbox, event_number_in};
 use crate::common::proxy::Proxy;
 use crate::common::webhook_server::{HANG, WebhookServer};
-use crate::support::{Database, PrivatePostgres, Relay, Server, parked, wait_until};
+use crate::support::{Database, PrivatePostgres, Relay, Server, run_parked_ok, wait_until};
 
-const XID: &str = "ALTER TABLE outbox ADD xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
-const STATUS: &str = "ALTER TABLE outbox ADD processed_at timestamptz";
-const LOCK_FIRST: &str = "BEGIN; SELECT FROM outbox WHERE seq = 1 FOR UPDATE";
+const ADD_XID_COLUMN: &str =
+    "ALTER TABLE outbox ADD xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
+const ADD_STATUS_COLUMN: &str = "ALTER TABLE outbox ADD processed_at timestamptz";
+const LOCK_FIRST_ROW: &str = "BEGIN; SELECT FROM outbox WHERE seq = 1 FOR UPDATE";
 /// Events below this number have the key `a`.
-const OTHERS: u32 = 100;
+const FIRST_OTHER_KEY_EVENT: u32 = 100;
 /// The number of the event that marks the end of the history of the key `a`.
-const SENTINEL_EVENT: u32 = OTHERS - 1;
+const SENTINEL_EVENT: u32 = FIRST_OTHER_KEY_EVENT - 1;
 
-struct Scene {
+struct Fixture {
     server: WebhookServer,
     outbox: SinkOutbox,
     /// The numbers of the events that the webhook has accepted, in order. Dead letters are not included.
@@ -36,7 +37,7 @@ struct Scene {
     _postgres: Option<PrivatePostgres>,
 }
 
-impl Scene {
+impl Fixture {
     /// Creates an outbox, alters it with `ddl` and runs `init`. The source `mode` is `wal`, or `table` for polling.
     async fn new(mode: &str, ddl: &str) -> Self {
         let database = Database::create(Server::Newest, "sink").await;
@@ -63,7 +64,7 @@ impl Scene {
         let mut outbox = SinkOutbox::create_in(database, webhook_sink(&server), route).await;
 
         // Undo the outbox's own `init`, which must run again after the table and the mode have changed.
-        Relay::follow(
+        Relay::run_command_line(
             &outbox.settings,
             &format!("pgoutbox drop --force --url {}", outbox.database.admin_url()),
         );
@@ -71,13 +72,13 @@ impl Scene {
         outbox.settings.sabotage = sabotage;
 
         let mut fixture = Self { server, outbox, accepted: Arc::default(), _postgres: None };
-        fixture.set("source.postgres.mode", json!(mode));
+        fixture.set_config("source.postgres.mode", json!(mode));
         fixture.init();
-        fixture.respond(|_| 204);
+        fixture.respond_by_event_number(|_| 204);
         fixture
     }
 
-    fn set(&mut self, path: &str, value: serde_json::Value) {
+    fn set_config(&mut self, path: &str, value: serde_json::Value) {
         self.outbox.settings = self.outbox.settings.clone().with(path, value);
     }
 
@@ -85,22 +86,22 @@ impl Scene {
         Relay::init(&self.outbox.settings, &self.outbox.database.admin_url());
     }
 
-    fn start(&self) -> Relay {
+    fn start_relay(&self) -> Relay {
         Relay::start(&self.outbox.settings)
     }
 
     /// Makes the webhook answer each event with the HTTP status for its number, and accept all dead letters.
-    fn respond(&self, status: fn(u32) -> u16) {
-        self.respond_with_letters(status, 204);
+    fn respond_by_event_number(&self, status: fn(u32) -> u16) {
+        self.respond_with_dead_letter_status(status, 204);
     }
 
-    fn respond_with_letters(&self, status: fn(u32) -> u16, dead_letter_status: u16) {
+    fn respond_with_dead_letter_status(&self, status: fn(u32) -> u16, dead_letter_status: u16) {
         let accepted = Arc::clone(&self.accepted);
         self.server.respond_with(move |request| {
             if request.destination.contains("dead") {
                 return dead_letter_status;
             }
-            let n = number(&request.body);
+            let n = event_number_in(&request.body);
             if status(n) == 204 {
                 accepted.lock().push(n);
             }
@@ -109,13 +110,13 @@ impl Scene {
     }
 
     /// Inserts events of the key `a`, with one statement each.
-    async fn write(&self, numbers: impl IntoIterator<Item = u32>) {
+    async fn insert_events(&self, numbers: impl IntoIterator<Item = u32>) {
         for n in numbers {
             self.outbox.database.insert("order", "a", n).await;
         }
     }
 
-    async fn wait_for(&self, n: u32) {
+    async fn wait_for_delivery(&self, n: u32) {
         wait_until("a delivery", async || self.accepted.lock().contains(&n).then_some(())).await;
     }
 
@@ -124,7 +125,7 @@ impl Scene {
     }
 
     /// Removes the table from the publication and adds it again, which makes the relay backfill it.
-    async fn republish(&self) {
+    async fn drop_and_readd_to_publication(&self) {
         for verb in ["DROP", "ADD"] {
             let database = &self.outbox.database;
             database
@@ -135,15 +136,15 @@ impl Scene {
     }
 
     /// Writes a sentinel event, and returns the events of the key `a` that the webhook accepted before it.
-    async fn history(&self) -> Vec<u32> {
-        self.write([SENTINEL_EVENT]).await;
-        self.wait_for(SENTINEL_EVENT).await;
+    async fn delivery_history(&self) -> Vec<u32> {
+        self.insert_events([SENTINEL_EVENT]).await;
+        self.wait_for_delivery(SENTINEL_EVENT).await;
         self.accepted
             .lock()
             .iter()
             .copied()
             .take_while(|n| *n != SENTINEL_EVENT)
-            .filter(|n| *n < OTHERS)
+            .filter(|n| *n < FIRST_OTHER_KEY_EVENT)
             .collect()
     }
 }
@@ -151,79 +152,83 @@ impl Scene {
 /// Runs a scenario concurrently with a correct relay and a sabotaged one, and returns the results in that order.
 ///
 /// Both fixtures are ready before either run begins, because their commands would block the task that both runs share.
-async fn without_and_with<T>(
+async fn run_without_and_with_sabotage<T>(
     sabotage: &'static str,
     mode: &str,
     ddl: &str,
-    run: impl AsyncFn(Scene) -> T,
+    run: impl AsyncFn(Fixture) -> T,
 ) -> (T, T) {
-    let correct = Scene::on_private_server(mode, ddl, None).await;
-    let broken = Scene::on_private_server(mode, ddl, Some(sabotage)).await;
+    let correct = Fixture::on_private_server(mode, ddl, None).await;
+    let broken = Fixture::on_private_server(mode, ddl, Some(sabotage)).await;
     join!(run(correct), run(broken))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_row_is_marked_before_a_locked_one_of_its_key() {
-    let run = async |fixture: Scene| {
-        fixture.write(1..=2).await;
-        fixture.outbox.database.insert("order", "b", OTHERS).await;
+    let run = async |fixture: Fixture| {
+        fixture.insert_events(1..=2).await;
+        fixture.outbox.database.insert("order", "b", FIRST_OTHER_KEY_EVENT).await;
         let locker = fixture.outbox.database.connect().await;
-        locker.run(LOCK_FIRST).await;
+        locker.run(LOCK_FIRST_ROW).await;
 
-        let mut relay = fixture.start();
+        let mut relay = fixture.start_relay();
         fixture
             .wait_for_row("SELECT 1 FROM outbox WHERE seq = 3 AND processed_at IS NOT NULL")
             .await;
         relay.terminate().await;
         locker.run("COMMIT").await;
-        let _relay = fixture.start();
-        fixture.history().await
+        let _relay = fixture.start_relay();
+        fixture.delivery_history().await
     };
 
     // If row 2 were marked while row 1 is locked, the restart would repeat only event 1.
     assert_eq!(
-        without_and_with("mark_past_lock", "table", STATUS, run).await,
+        run_without_and_with_sabotage("mark_past_lock", "table", ADD_STATUS_COLUMN, run).await,
         (vec![1, 2, 1, 2], vec![1, 2, 1])
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_newest_row_of_each_destination_stays_unmarked_behind_a_locked_one() {
-    let mut fixture = Scene::on_private_server(
+    let mut fixture = Fixture::on_private_server(
         "table",
-        &format!("{STATUS}, ADD path text DEFAULT 'first'"),
+        &format!("{ADD_STATUS_COLUMN}, ADD path text DEFAULT 'first'"),
         None,
     )
     .await;
-    fixture.set("routes.0.path", json!("/${path}"));
+    fixture.set_config("routes.0.path", json!("/${path}"));
 
     // Events 1 to 3 go to one destination, and 998 rows of event 4 to another. That exceeds the 1,000 rows that may wait
     // for their mark, so the relay marks all but the locked row and the newest row of each destination.
-    fixture.write(1..=3).await;
+    fixture.insert_events(1..=3).await;
     let locker = fixture.outbox.database.connect().await;
     locker.run(r#"INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, path)
                   SELECT 'order', 'a', type, '{"n": 4}', 'second' FROM outbox, generate_series(1, 998) WHERE seq = 1"#).await;
-    locker.run(LOCK_FIRST).await;
+    locker.run(LOCK_FIRST_ROW).await;
 
-    let mut relay = fixture.start();
+    let mut relay = fixture.start_relay();
     fixture.wait_for_row("SELECT 1 FROM outbox HAVING count(processed_at) >= 998").await;
     relay.terminate().await;
     locker.run("COMMIT").await;
-    let _relay = fixture.start();
+    let _relay = fixture.start_relay();
     // After the 1,001 first deliveries, only the three unmarked rows are repeated.
-    assert_eq!(fixture.history().await[1001..], [1, 3, 4]);
+    assert_eq!(fixture.delivery_history().await[1001..], [1, 3, 4]);
 }
 
 /// Streams two events, and prepares polling by a status column.
-async fn before_switch_to_polling() -> Scene {
-    let mut fixture = Scene::on_private_server("wal", &format!("{XID}; {STATUS}"), None).await;
+async fn before_switch_to_polling() -> Fixture {
+    let mut fixture =
+        Fixture::on_private_server("wal", &format!("{ADD_XID_COLUMN}; {ADD_STATUS_COLUMN}"), None)
+            .await;
     let mut relay = Relay::streaming(&fixture.outbox.settings).await;
-    fixture.write(1..=2).await;
-    fixture.outbox.settle([]).await;
+    fixture.insert_events(1..=2).await;
+    fixture.outbox.wait_settled_with_parked([]).await;
     relay.terminate().await;
-    fixture.set("source.postgres.mode", json!("table"));
-    fixture
-        .set("source.postgres.tables", json!([{"table": "public.outbox", "mark": "processed_at"}]));
+    fixture.set_config("source.postgres.mode", json!("table"));
+    fixture.set_config(
+        "source.postgres.tables",
+        json!([{"table": "public.outbox", "mark": "processed_at"}]),
+    );
     fixture.init();
     fixture
 }
@@ -232,8 +237,8 @@ async fn before_switch_to_polling() -> Scene {
 async fn a_new_event_that_reuses_the_id_of_a_locked_row_is_sent() {
     let fixture = before_switch_to_polling().await;
     let locker = fixture.outbox.database.connect().await;
-    locker.run(LOCK_FIRST).await;
-    let mut relay = fixture.start();
+    locker.run(LOCK_FIRST_ROW).await;
+    let mut relay = fixture.start_relay();
     // The stored state, in the column `resend`, lists the locked row as processed but not yet marked.
     fixture.wait_for_row("SELECT 1 FROM pgoutbox.relay WHERE resend::text LIKE '%unmarked%'").await;
     relay.terminate().await;
@@ -241,88 +246,95 @@ async fn a_new_event_that_reuses_the_id_of_a_locked_row_is_sent() {
     // Event 3 takes the ID and the sequence value of that row.
     let id = locker.value("SELECT id FROM outbox WHERE seq = 1").await.unwrap();
     locker.run("DELETE FROM outbox; ALTER SEQUENCE outbox_seq_seq RESTART; COMMIT").await;
-    fixture.write([3]).await;
+    fixture.insert_events([3]).await;
     locker.run(&format!("UPDATE outbox SET id = '{id}'")).await;
-    let _relay = fixture.start();
-    assert_eq!(fixture.history().await, [1, 2, 3]);
+    let _relay = fixture.start_relay();
+    assert_eq!(fixture.delivery_history().await, [1, 2, 3]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_row_that_is_locked_during_a_switch_to_polling_is_marked_later() {
     let fixture = before_switch_to_polling().await;
     let locker = fixture.outbox.database.connect().await;
-    locker.run(LOCK_FIRST).await;
-    let _relay = fixture.start();
+    locker.run(LOCK_FIRST_ROW).await;
+    let _relay = fixture.start_relay();
     fixture.wait_for_row("SELECT 1 FROM outbox WHERE seq = 2 AND processed_at IS NOT NULL").await;
-    assert_eq!(fixture.history().await, [1, 2]);
+    assert_eq!(fixture.delivery_history().await, [1, 2]);
     locker.run("COMMIT").await;
     fixture.wait_for_row("SELECT 1 FROM outbox HAVING count(processed_at) = 3").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_locked_table_resumes_its_read_at_the_cursor() {
-    let run = async |mut fixture: Scene| {
+    let run = async |mut fixture: Fixture| {
         // The other keys fill the small window, so the read stops midway. Without its cursor, it would repeat event 1.
-        fixture.set("source.postgres.window", json!({"events": 4}));
-        fixture.respond(|n| if n < OTHERS { 204 } else { 503 });
-        fixture.write([1]).await;
-        fixture.outbox.insert_many(OTHERS..400).await;
-        let mut relay = fixture.start();
-        fixture.wait_for(1).await;
+        fixture.set_config("source.postgres.window", json!({"events": 4}));
+        fixture.respond_by_event_number(|n| if n < FIRST_OTHER_KEY_EVENT { 204 } else { 503 });
+        fixture.insert_events([1]).await;
+        fixture.outbox.insert_many(FIRST_OTHER_KEY_EVENT..400).await;
+        let mut relay = fixture.start_relay();
+        fixture.wait_for_delivery(1).await;
 
         let locker = fixture.outbox.database.connect().await;
         locker.run("BEGIN; LOCK outbox").await;
-        fixture.respond(|_| 204);
+        fixture.respond_by_event_number(|_| 204);
         relay.wait_for_log(&["is suspended"]).await;
         locker.run("COMMIT").await;
-        fixture.history().await
+        fixture.delivery_history().await
     };
-    assert_eq!(without_and_with("drop_cursor", "table", XID, run).await, (vec![1], vec![1, 1]));
+    assert_eq!(
+        run_without_and_with_sabotage("drop_cursor", "table", ADD_XID_COLUMN, run).await,
+        (vec![1], vec![1, 1])
+    );
 }
 
 /// After a crash, the poller compares its parked events with the rows that it will read again. A table lock makes that
 /// comparison fail. If the relay continued regardless, the parked event 2 would arrive before the repeat of event 1.
 #[tokio::test(flavor = "multi_thread")]
 async fn parked_events_wait_until_their_table_can_be_compared() {
-    let run = async |fixture: Scene| {
+    let run = async |fixture: Fixture| {
         // The request for the other key hangs, so the page of rows is never recorded as processed.
-        fixture.respond(|n| match n {
+        fixture.respond_by_event_number(|n| match n {
             1 => 204,
             2 => 422,
             _ => HANG,
         });
-        fixture.write(1..=2).await;
-        fixture.outbox.database.insert("order", "b", OTHERS).await;
+        fixture.insert_events(1..=2).await;
+        fixture.outbox.database.insert("order", "b", FIRST_OTHER_KEY_EVENT).await;
         let mut relay =
             Relay::start(&fixture.outbox.settings.clone().with("sinks.out.http.timeout", "5m"));
         fixture.outbox.database.wait_parked([2]).await;
         relay.kill();
 
-        fixture.respond(|n| if n == 2 { 422 } else { 204 });
+        fixture.respond_by_event_number(|n| if n == 2 { 422 } else { 204 });
         let locker = fixture.outbox.database.connect().await;
         locker.run("BEGIN; LOCK outbox").await;
-        let mut relay = fixture.start();
+        let mut relay = fixture.start_relay();
         relay.wait_for_log(&["is suspended"]).await;
         locker.run("COMMIT").await;
-        fixture.wait_for(OTHERS).await;
-        fixture.respond(|_| 204);
-        fixture.history().await
+        fixture.wait_for_delivery(FIRST_OTHER_KEY_EVENT).await;
+        fixture.respond_by_event_number(|_| 204);
+        fixture.delivery_history().await
     };
     assert_eq!(
-        without_and_with("ignore_failed_comparison", "table", XID, run).await,
+        run_without_and_with_sabotage("ignore_failed_comparison", "table", ADD_XID_COLUMN, run)
+            .await,
         (vec![1, 1, 2], vec![1, 2, 1])
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_poller_stops_sending_before_its_lease_expires() {
-    let mut fixture = Scene::new("table", XID).await;
+    let mut fixture = Fixture::new("table", ADD_XID_COLUMN).await;
     let proxy = Proxy::start(fixture.outbox.database.cluster().port()).await;
-    fixture.set("source.postgres.url", json!(fixture.outbox.database.relay_url_at(proxy.port())));
-    fixture.set("max_rate", json!(2));
-    fixture.write(1..=40).await;
-    let mut relay = fixture.start();
-    fixture.wait_for(1).await;
+    fixture.set_config(
+        "source.postgres.url",
+        json!(fixture.outbox.database.relay_url_at(proxy.port())),
+    );
+    fixture.set_config("max_rate", json!(2));
+    fixture.insert_events(1..=40).await;
+    let mut relay = fixture.start_relay();
+    fixture.wait_for_delivery(1).await;
 
     // Cut the relay off from PostgreSQL. Once its lease has expired, at most one request in flight may still arrive.
     proxy.freeze();
@@ -337,20 +349,23 @@ async fn a_poller_stops_sending_before_its_lease_expires() {
     relay.wait_status("the pause", |it| it["state"] != "streaming").await;
 
     proxy.resume();
-    assert_eq!(fixture.history().await.last(), Some(&40));
+    assert_eq!(fixture.delivery_history().await.last(), Some(&40));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_behind_a_hanging_proxy_stops_sending_before_it_loses_the_slot() {
-    let mut fixture = Scene::new("wal", XID).await;
+    let mut fixture = Fixture::new("wal", ADD_XID_COLUMN).await;
     let proxy = Proxy::start(fixture.outbox.database.cluster().port()).await;
-    fixture.set("source.postgres.url", json!(fixture.outbox.database.relay_url_at(proxy.port())));
-    fixture.set("source.postgres.wal_sender_timeout", json!("8s"));
-    fixture.set("source.postgres.window", json!({"events": 4}));
-    fixture.set("max_rate", json!(2));
-    fixture.write(1..=90).await;
-    let relay = fixture.start();
-    fixture.wait_for(1).await;
+    fixture.set_config(
+        "source.postgres.url",
+        json!(fixture.outbox.database.relay_url_at(proxy.port())),
+    );
+    fixture.set_config("source.postgres.wal_sender_timeout", json!("8s"));
+    fixture.set_config("source.postgres.window", json!({"events": 4}));
+    fixture.set_config("max_rate", json!(2));
+    fixture.insert_events(1..=90).await;
+    let relay = fixture.start_relay();
+    fixture.wait_for_delivery(1).await;
 
     // Cut the relay off from PostgreSQL. Once the slot is free, at most one request in flight may still arrive.
     proxy.freeze();
@@ -365,47 +380,52 @@ async fn a_relay_behind_a_hanging_proxy_stops_sending_before_it_loses_the_slot()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_letter_is_parked_alone_and_stays_a_letter_after_a_restart() {
-    let mut fixture = Scene::new("wal", XID).await;
-    fixture.set("routes.0.dead_letter", json!({"path": "/dead"}));
-    fixture.respond_with_letters(|n| if n == 1 { 422 } else { 204 }, 503);
+async fn a_dead_letter_is_parked_alone_and_stays_a_dead_letter_after_a_restart() {
+    let mut fixture = Fixture::new("wal", ADD_XID_COLUMN).await;
+    fixture.set_config("routes.0.dead_letter", json!({"path": "/dead"}));
+    fixture.respond_with_dead_letter_status(|n| if n == 1 { 422 } else { 204 }, 503);
     let mut relay = Relay::streaming(&fixture.outbox.settings).await;
-    fixture.write(1..=2).await;
-    fixture.outbox.settle([1]).await;
-    assert!(parked(&fixture.outbox.settings, &["list"]).contains("/dead"));
+    fixture.insert_events(1..=2).await;
+    fixture.outbox.wait_settled_with_parked([1]).await;
+    assert!(run_parked_ok(&fixture.outbox.settings, &["list"]).contains("/dead"));
     relay.terminate().await;
 
     // The route would now accept event 1, but it must not follow event 2 there.
-    fixture.respond(|_| 204);
-    let _relay = fixture.start();
-    fixture.outbox.settle([]).await;
-    assert_eq!(fixture.history().await, [2]);
+    fixture.respond_by_event_number(|_| 204);
+    let _relay = fixture.start_relay();
+    fixture.outbox.wait_settled_with_parked([]).await;
+    assert_eq!(fixture.delivery_history().await, [2]);
     assert!(fixture.server.read(1)[0].headers["pgoutbox-reason"].contains("422"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_letters_that_fill_the_window_do_not_stall_polling() {
-    let mut fixture = Scene::new("table", XID).await;
-    fixture.set("routes.0.dead_letter", json!({"path": "/dead"}));
-    fixture.set("source.postgres.window", json!({"events": 50}));
-    fixture.respond_with_letters(|n| if n < OTHERS { 204 } else { 422 }, 503);
+    let mut fixture = Fixture::new("table", ADD_XID_COLUMN).await;
+    fixture.set_config("routes.0.dead_letter", json!({"path": "/dead"}));
+    fixture.set_config("source.postgres.window", json!({"events": 50}));
+    fixture.respond_with_dead_letter_status(
+        |n| if n < FIRST_OTHER_KEY_EVENT { 204 } else { 422 },
+        503,
+    );
     let mut relay = Relay::streaming(&fixture.outbox.settings).await;
 
     // The lock keeps the window full until the relay has seen an outage.
     let locker = fixture.outbox.database.connect().await;
     locker.run("BEGIN; LOCK pgoutbox.parked IN SHARE MODE").await;
-    fixture.outbox.insert_many(OTHERS..OTHERS + 120).await;
-    fixture.outbox.database.insert("order", "a", OTHERS + 120).await;
-    fixture.write([1]).await;
+    fixture.outbox.insert_many(FIRST_OTHER_KEY_EVENT..FIRST_OTHER_KEY_EVENT + 120).await;
+    fixture.outbox.database.insert("order", "a", FIRST_OTHER_KEY_EVENT + 120).await;
+    fixture.insert_events([1]).await;
     relay.wait_for_log(&["no destination is accepting events", "the window"]).await;
     locker.run("COMMIT").await;
-    assert_eq!(fixture.history().await, [1]);
+    assert_eq!(fixture.delivery_history().await, [1]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recover_warns_before_it_repeats_events_to_a_webhook() {
-    let fixture = Scene::new("wal", XID).await;
-    let warns = |command| Relay::follow(&fixture.outbox.settings, command).contains("`webhook-id`");
+    let fixture = Fixture::new("wal", ADD_XID_COLUMN).await;
+    let warns = |command| {
+        Relay::run_command_line(&fixture.outbox.settings, command).contains("`webhook-id`")
+    };
     assert!(warns("pgoutbox recover --all --dry-run"));
     assert!(!warns("pgoutbox recover --dry-run"));
 
@@ -417,11 +437,11 @@ async fn recover_warns_before_it_repeats_events_to_a_webhook() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deferred_mark_is_not_applied_to_a_new_event_with_the_same_id() {
-    let fixture = Scene::on_private_server("table", STATUS, None).await;
-    fixture.write(1..=2).await;
+    let fixture = Fixture::on_private_server("table", ADD_STATUS_COLUMN, None).await;
+    fixture.insert_events(1..=2).await;
     let locker = fixture.outbox.database.connect().await;
-    locker.run(LOCK_FIRST).await;
-    let mut relay = fixture.start();
+    locker.run(LOCK_FIRST_ROW).await;
+    let mut relay = fixture.start_relay();
     relay.wait_for_log(&["delivered rows are locked"]).await;
 
     // Replace the two rows with events 3 and 4, which have the same IDs.
@@ -435,32 +455,36 @@ async fn a_deferred_mark_is_not_applied_to_a_new_event_with_the_same_id() {
         )
         .await;
     fixture.wait_for_row("SELECT 1 FROM outbox HAVING count(processed_at) = 2").await;
-    assert_eq!(fixture.history().await, [1, 2, 3, 4]);
+    assert_eq!(fixture.delivery_history().await, [1, 2, 3, 4]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_update_does_not_repeat_an_unmarked_row_of_a_table_without_a_key() {
+async fn an_update_does_not_repeat_an_unmarked_row_of_a_table_without_a_unique_key() {
     // A primary key is not unique across inheritance children.
-    let fixture =
-        Scene::new("table", &format!("{STATUS}; CREATE TABLE child () INHERITS (outbox)")).await;
-    fixture.write(1..=2).await;
+    let fixture = Fixture::new(
+        "table",
+        &format!("{ADD_STATUS_COLUMN}; CREATE TABLE child () INHERITS (outbox)"),
+    )
+    .await;
+    fixture.insert_events(1..=2).await;
     let updater = fixture.outbox.database.connect().await;
     updater.run("BEGIN; UPDATE outbox SET type = type WHERE seq = 1").await;
-    let _relay = fixture.start();
-    fixture.wait_for(2).await;
+    let _relay = fixture.start_relay();
+    fixture.wait_for_delivery(2).await;
     updater.run("COMMIT").await;
     fixture.wait_for_row("SELECT 1 FROM outbox HAVING count(processed_at) = 2").await;
-    assert_eq!(fixture.history().await, [1, 2]);
+    assert_eq!(fixture.delivery_history().await, [1, 2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_with_another_payload_is_not_marked_with_its_original() {
-    let fixture = Scene::new("table", &format!("{STATUS}, DROP CONSTRAINT outbox_pkey")).await;
-    fixture.write([1]).await;
+async fn a_duplicate_row_with_another_payload_is_not_marked_with_its_original() {
+    let fixture =
+        Fixture::new("table", &format!("{ADD_STATUS_COLUMN}, DROP CONSTRAINT outbox_pkey")).await;
+    fixture.insert_events([1]).await;
     let locker = fixture.outbox.database.connect().await;
-    locker.run(LOCK_FIRST).await;
-    let _relay = fixture.start();
-    fixture.wait_for(1).await;
+    locker.run(LOCK_FIRST_ROW).await;
+    let _relay = fixture.start_relay();
+    fixture.wait_for_delivery(1).await;
 
     locker
         .run(
@@ -468,5 +492,5 @@ async fn a_copy_with_another_payload_is_not_marked_with_its_original() {
                   INSERT INTO outbox OVERRIDING SYSTEM VALUE TABLE new; COMMIT"#,
         )
         .await;
-    assert_eq!(fixture.history().await, [1, 2]);
+    assert_eq!(fixture.delivery_history().await, [1, 2]);
 }

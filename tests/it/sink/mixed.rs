@@ -10,12 +10,12 @@ use crate::support::{
 
 quick!(each_event_goes_to_its_broker_and_the_position_waits_for_both);
 on_rabbitmq!(
-    a15_what_rabbitmq_cannot_route_halts_its_key_and_nothing_else,
-    a31_a_full_queue_blocks_by_name_and_flows_again
+    an_unroutable_event_halts_only_its_own_key,
+    a_full_queue_is_reported_as_blocked_and_resumes_when_drained
 );
 
 async fn each_event_goes_to_its_broker_and_the_position_waits_for_both(version: RabbitVersion) {
-    let fixture = Scene::new(version, "both").await;
+    let fixture = Fixture::new(version, "both").await;
     fixture.rabbit.bind(EXCHANGE, "payments", "happened");
     let mut relay = Relay::streaming(&fixture.settings).await;
     for n in 0..50 {
@@ -29,7 +29,10 @@ async fn each_event_goes_to_its_broker_and_the_position_waits_for_both(version: 
     let mut kafka = Reader::new(&fixture.topics);
     let orders: Vec<_> = kafka.read_to_end().iter().map(|it| it.text().to_owned()).collect();
     assert_eq!(orders, expected(0).collect::<Vec<_>>());
-    assert_eq!(texts(&fixture.read().await), expected(1).collect::<Vec<_>>());
+    assert_eq!(
+        deduplicated_bodies(&fixture.read_payments().await),
+        expected(1).collect::<Vec<_>>()
+    );
 
     let healthy_sink =
         |name| json!({"name": name, "connected": true, "blocked": [], "delivered": 25});
@@ -42,13 +45,13 @@ async fn each_event_goes_to_its_broker_and_the_position_waits_for_both(version: 
 }
 
 /// No queue is bound to the routing key `lost` at first.
-async fn a15_what_rabbitmq_cannot_route_halts_its_key_and_nothing_else(version: RabbitVersion) {
-    let fixture = Scene::new(version, "no_route").await;
+async fn an_unroutable_event_halts_only_its_own_key(version: RabbitVersion) {
+    let fixture = Fixture::new(version, "no_route").await;
     fixture.rabbit.bind(EXCHANGE, "payments", "made");
     let mut relay = Relay::streaming(&fixture.settings).await;
-    fixture.payment("lost", "b", 0).await;
-    fixture.payment("made", "b", 1).await;
-    fixture.payment("made", "c", 2).await;
+    fixture.insert_payment("lost", "b", 0).await;
+    fixture.insert_payment("made", "b", 1).await;
+    fixture.insert_payment("made", "c", 2).await;
     fixture.database.insert("order", "a", 3).await;
     relay.wait_state("halted").await;
 
@@ -67,8 +70,8 @@ async fn a15_what_rabbitmq_cannot_route_halts_its_key_and_nothing_else(version: 
     assert!(status["fix"].is_string(), "{status}");
     assert_eq!(status["sinks"][1]["blocked"][0]["destination"], json!(destination));
     assert_eq!(relay.get("/readyz").await.unwrap().0, 503);
-    assert_eq!(texts(reader.messages()), [r#"{"n": 2}"#]);
-    let first_commit_end = fixture.database.commit_ends().await[0];
+    assert_eq!(deduplicated_bodies(reader.messages()), [r#"{"n": 2}"#]);
+    let first_commit_end = fixture.database.commit_end_lsns().await[0];
     assert!(
         fixture.database.confirmed().await < Some(first_commit_end),
         "confirmed what was returned"
@@ -79,20 +82,20 @@ async fn a15_what_rabbitmq_cannot_route_halts_its_key_and_nothing_else(version: 
     let end = fixture.database.wal_end().await;
     fixture.database.wait_confirmed(end).await;
     let read = reader.read_to_end().await;
-    assert_eq!(texts(read), [r#"{"n": 2}"#, r#"{"n": 0}"#, r#"{"n": 1}"#]);
+    assert_eq!(deduplicated_bodies(read), [r#"{"n": 2}"#, r#"{"n": 0}"#, r#"{"n": 1}"#]);
     assert!(relay.metric("pgoutbox_events_resent_total", &[r#"sink="tasks""#]).await >= Some(1.0));
 }
 
 /// The nack of a full queue looks like any other. After ten of them, the relay's status names the destination.
-async fn a31_a_full_queue_blocks_by_name_and_flows_again(version: RabbitVersion) {
-    let fixture = Scene::new(version, "full").await;
+async fn a_full_queue_is_reported_as_blocked_and_resumes_when_drained(version: RabbitVersion) {
+    let fixture = Fixture::new(version, "full").await;
     let limits = json!({"x-max-length": 1, "x-overflow": "reject-publish"});
     fixture.rabbit.create_queue("small", QueueKind::Classic, limits);
     fixture.rabbit.bind(EXCHANGE, "small", "small");
     fixture.rabbit.bind(EXCHANGE, "payments", "made");
     let mut relay = Relay::streaming(&fixture.settings).await;
     for n in 0..4 {
-        fixture.payment("small", "b", n).await;
+        fixture.insert_payment("small", "b", n).await;
     }
     relay.wait_state("blocked").await;
     let status = relay.status().await.unwrap();
@@ -100,12 +103,12 @@ async fn a31_a_full_queue_blocks_by_name_and_flows_again(version: RabbitVersion)
     assert!(reason.contains(&format!("exchange {EXCHANGE}, routing key small")), "{reason}");
 
     // Another key of the same exchange flows.
-    fixture.payment("made", "c", 9).await;
+    fixture.insert_payment("made", "c", 9).await;
     let mut reader = RabbitReader::new(&fixture.rabbit, &["payments"]).await;
     reader.read_until("the other key", |read| !read.is_empty()).await;
     assert_eq!(relay.state().await.as_deref(), Some("blocked"));
     // Only the first event fits into the queue, so the second commit must not be confirmed.
-    let end = fixture.database.commit_ends().await[1];
+    let end = fixture.database.commit_end_lsns().await[1];
     assert!(fixture.database.confirmed().await < Some(end), "confirmed what was refused");
 
     let mut small = RabbitReader::new(&fixture.rabbit, &["small"]).await;
@@ -117,25 +120,25 @@ async fn a31_a_full_queue_blocks_by_name_and_flows_again(version: RabbitVersion)
     .await;
     small.read_to_end().await;
     let expected: Vec<_> = (0..4).map(|n| format!("{{\"n\": {n}}}")).collect();
-    assert_eq!(texts(small.messages()), expected);
+    assert_eq!(deduplicated_bodies(small.messages()), expected);
     relay.wait_state("streaming").await;
 }
 
 /// Returns the bodies of the messages, without those whose ID has occurred before.
-fn texts(messages: &[Message]) -> Vec<&str> {
+fn deduplicated_bodies(messages: &[Message]) -> Vec<&str> {
     let mut seen = std::collections::HashSet::new();
     let first = messages.iter().filter(|message| seen.insert(message.id()));
     first.map(Message::text).collect()
 }
 
-struct Scene {
+struct Fixture {
     settings: Settings,
     database: Database,
     topics: Topics,
     rabbit: Rabbit,
 }
 
-impl Scene {
+impl Fixture {
     /// Creates a topic for orders, a direct exchange and the unbound queue `payments`. A payment's event type is its
     /// routing key. The relay is configured to halt instead of parking.
     async fn new(version: RabbitVersion, name_hint: &str) -> Self {
@@ -160,11 +163,11 @@ impl Scene {
             .halting();
         Relay::init(&settings, &database.admin_url());
         // The tests use this second slot to read the LSN of each commit.
-        database.create_witness().await;
+        database.create_witness_slot().await;
         Self { settings, database, topics, rabbit }
     }
 
-    async fn payment(&self, event_type: &str, aggregate_id: &str, n: u32) {
+    async fn insert_payment(&self, event_type: &str, aggregate_id: &str, n: u32) {
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
              VALUES ('payment', '{aggregate_id}', '{event_type}', '{{\"n\": {n}}}')"
@@ -172,7 +175,7 @@ impl Scene {
         self.database.sql().run(&insert).await;
     }
 
-    async fn read(&self) -> Vec<Message> {
+    async fn read_payments(&self) -> Vec<Message> {
         let mut reader = RabbitReader::new(&self.rabbit, &["payments"]).await;
         reader.read_to_end().await.to_vec()
     }

@@ -2,11 +2,11 @@
 
 use serde_json::json;
 
-use super::outbox::{SinkOutbox, assert_complete_and_ordered, number, run};
+use super::outbox::{SinkOutbox, assert_complete_and_ordered, event_number_in, run_pgoutbox};
 use crate::admin::setup::check;
 use crate::common::nats::NatsServer;
 use crate::common::nginx::Nginx;
-use crate::support::{Browser, Certificates, Relay, free_port, parked, wait_until};
+use crate::support::{Browser, Certificates, Relay, free_port, run_parked_ok, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_lost_or_reordered_when_the_stream_leader_is_killed() {
@@ -36,10 +36,13 @@ async fn nothing_is_lost_or_reordered_when_the_stream_leader_is_killed() {
     wait_until("the first deliveries", async || (delivered().await > 0.0).then_some(())).await;
     nodes[0].process.kill();
     outbox.insert_many(4000..4200).await;
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
 
     let stored = nodes[1].streams().await.read("S", 0).await;
-    assert_complete_and_ordered(&Vec::from_iter(stored.iter().map(|it| number(&it.body))), 4200);
+    assert_complete_and_ordered(
+        &Vec::from_iter(stored.iter().map(|it| event_number_in(&it.body))),
+        4200,
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -53,7 +56,7 @@ async fn unsafe_denied_and_unbound_subjects_are_parked() {
     let outbox = SinkOutbox::create(sink, route).await;
     // The second run shows that `check` has not created the stream.
     for _ in 0..2 {
-        let (_, output) = run(&outbox.settings, "check", &[]);
+        let (_, output) = run_pgoutbox(&outbox.settings, "check", &[]);
         assert!(output.contains("`OUTBOX` for `a.>` does not exist yet"), "{output}");
     }
 
@@ -65,13 +68,13 @@ async fn unsafe_denied_and_unbound_subjects_are_parked() {
     {
         outbox.database.insert("order", subject, n).await;
     }
-    outbox.insert_with("a.7", 7, 0, json!({"Nats-Rollup": "all"})).await;
-    outbox.insert_with("a.8", 8, 10_000, json!({})).await;
+    outbox.insert_with_padding_and_headers("a.7", 7, 0, json!({"Nats-Rollup": "all"})).await;
+    outbox.insert_with_padding_and_headers("a.8", 8, 10_000, json!({})).await;
     outbox.database.insert("order", "B", 9).await;
     outbox.database.insert("order", "a.é", 10).await;
-    outbox.settle(0..10).await;
+    outbox.wait_settled_with_parked(0..10).await;
 
-    let listed = parked(&outbox.settings, &["list", "--json"]);
+    let listed = run_parked_ok(&outbox.settings, &["list", "--json"]);
     for reason in [
         "not a legal subject",
         "may not publish",
@@ -91,8 +94,8 @@ async fn unsafe_denied_and_unbound_subjects_are_parked() {
 
     // A stream for the subject `B` releases event 9.
     streams.create("B", json!({"storage": "memory", "max_msgs": 10})).await;
-    outbox.settle(0..9).await;
-    let (_, output) = run(&outbox.settings, "check", &[]);
+    outbox.wait_settled_with_parked(0..9).await;
+    let (_, output) = run_pgoutbox(&outbox.settings, "check", &[]);
     for risk in ["is stored in memory", "has one replica", "discards its oldest"] {
         assert!(output.contains(&format!("stream `B` {risk}")), "{output}");
     }
@@ -118,16 +121,16 @@ async fn a_redelivery_is_deduplicated_but_a_reused_id_is_not() {
         outbox.database.sql().run(&reinsert).await;
     }
 
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
     let stored = server.streams().await.read("OUTBOX", 0).await;
-    assert_eq!(Vec::from_iter(stored.iter().map(|it| number(&it.body))), [0, 1]);
+    assert_eq!(Vec::from_iter(stored.iter().map(|it| event_number_in(&it.body))), [0, 1]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_work_over_mutual_tls() {
     let files = Certificates::new("nats", "127.0.0.1");
-    let ca = files.authority();
-    let (certificate, key) = files.client("relay");
+    let ca = files.ca_certificate();
+    let (certificate, key) = files.issue_client_certificate("relay");
     let user = nkeys::KeyPair::new_user();
     let tls = json!({"cert_file": files.certificate(), "key_file": files.key(), "ca_file": ca, "verify": true});
     let outbox = SinkOutbox::create(json!({"stdout": {}}), json!({})).await;
@@ -149,11 +152,11 @@ async fn logins_work_over_mutual_tls() {
         sink["servers"] = server.url().into();
         sink["tls"] = json!({"ca_file": ca, "cert_file": certificate, "key_file": key});
         let settings = outbox.settings.clone().with("sinks.out", json!({"nats": sink}));
-        let (passed, output) = run(&settings, "check", &[]);
+        let (passed, output) = run_pgoutbox(&settings, "check", &[]);
         assert!(passed, "{output}");
 
         // A wrong secret fails the check, and is not printed.
-        let (passed, output) = run(
+        let (passed, output) = run_pgoutbox(
             &settings.with(&format!("sinks.out.nats.{secret_setting}"), "hunter2"),
             "check",
             &[],
@@ -166,14 +169,15 @@ async fn logins_work_over_mutual_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_resend_never_takes_a_path_for_a_subject() {
+async fn a_resend_rejects_a_path_override_if_routes_have_both_subjects_and_paths() {
     let outbox = SinkOutbox::create(json!({"nats": {"servers": "127.0.0.1:1"}}), json!({})).await;
     outbox.insert_many(0..1).await;
     let settings = outbox.settings.clone().with("sinks.hook.http.url", "http://127.0.0.1:1").with(
         "routes",
         json!([{"match": {"aggregate_type": "order"}, "sink": "out"}, {"sink": "hook"}]),
     );
-    let (passed, output) = run(&settings, "resend", &["--all", "--path", "/again", "--dry-run"]);
+    let (passed, output) =
+        run_pgoutbox(&settings, "resend", &["--all", "--path", "/again", "--dry-run"]);
     assert!(!passed && output.contains("both subjects and paths"), "{output}");
 }
 
@@ -203,7 +207,7 @@ async fn dead_letters_tail_and_the_web_ui_work_beside_a_webhook() {
     let destinations = ["shop.a", "/refunds"];
 
     write().await;
-    let (passed, output) = run(&settings, "tail", &["--unconfirmed", "-n", "2"]);
+    let (passed, output) = run_pgoutbox(&settings, "tail", &["--unconfirmed", "-n", "2"]);
     assert!(passed && destinations.iter().all(|it| output.contains(it)), "{output}");
     assert!(!output.contains("hunter2"), "{output}");
 
@@ -215,10 +219,10 @@ async fn dead_letters_tail_and_the_web_ui_work_beside_a_webhook() {
     browser.wait_for("#events ol", &destinations).await;
 
     // Event 3 is padded beyond the stream's `max_msg_size`.
-    outbox.insert_with("a", 3, 1000, json!({})).await;
+    outbox.insert_with_padding_and_headers("a", 3, 1000, json!({})).await;
     let letter = wait_until("the dead letter", async || streams.read("dead", 0).await.pop()).await;
-    assert_eq!(number(&letter.body), 3);
-    outbox.settle([]).await;
+    assert_eq!(event_number_in(&letter.body), 3);
+    outbox.wait_settled_with_parked([]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -234,7 +238,7 @@ async fn an_account_may_require_a_size_limit_and_its_own_inbox_prefix() {
     let outbox = SinkOutbox::create(json!({"nats": sink}), json!({})).await;
     let relay = Relay::streaming(&outbox.settings).await;
     outbox.insert_many(0..1).await;
-    outbox.settle([]).await;
+    outbox.wait_settled_with_parked([]).await;
     assert!(relay.log().contains("created the stream"));
 }
 
@@ -250,7 +254,7 @@ async fn handshake_first_does_not_wait_for_a_greeting() {
     let sink =
         json!({"servers": format!("127.0.0.1:{}", silent.port), "tls": {"handshake_first": true}});
     let outbox = SinkOutbox::create(json!({"nats": sink}), json!({})).await;
-    let (_, output) = run(&outbox.settings, "check", &[]);
+    let (_, output) = run_pgoutbox(&outbox.settings, "check", &[]);
     assert!(output.contains("specify the CA certificate"), "{output}");
 }
 
@@ -266,7 +270,7 @@ async fn a_recovery_is_not_discarded_as_a_duplicate() {
         wait_until("the event", async || (streams.read("S", 0).await.len() == round).then_some(()))
             .await;
         relay.terminate().await;
-        Relay::follow(&outbox.settings, "pgoutbox recover --all");
+        Relay::run_command_line(&outbox.settings, "pgoutbox recover --all");
     }
 }
 
@@ -288,11 +292,11 @@ async fn a_created_stream_passes_check_on_a_single_server_and_in_a_cluster() {
         let outbox = SinkOutbox::create(sink, json!({})).await;
         let _relay = Relay::streaming(&outbox.settings).await;
         outbox.insert_many(0..1).await;
-        outbox.settle([]).await;
+        outbox.wait_settled_with_parked([]).await;
 
         let checked = check(&outbox.settings).await;
         let mentions =
-            |severity| checked.of(severity).iter().any(|it| it.contains("stream `OUTBOX`"));
+            |severity| checked.findings(severity).iter().any(|it| it.contains("stream `OUTBOX`"));
         assert!(!mentions("warning"), "{checked:?}");
         // Only on a single server does `check` comment on the stream, and that is not a warning.
         assert_eq!(mentions("ok"), replicas == 1, "{checked:?}");

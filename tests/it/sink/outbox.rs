@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::support::{Database, Relay, Server, Settings};
 
 /// How many ordering keys [`SinkOutbox::insert_many`] uses in turn.
-const KEYS: u32 = 20;
+const KEY_COUNT: u32 = 20;
 
 pub(super) struct SinkOutbox {
     pub database: Database,
@@ -41,13 +41,13 @@ impl SinkOutbox {
     pub(super) async fn insert_many(&self, Range { start, end }: Range<u32>) {
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
-             SELECT 'order', n % {KEYS}, 'happened', jsonb_build_object('n', n) FROM generate_series({start}, {end} - 1) n"
+             SELECT 'order', n % {KEY_COUNT}, 'happened', jsonb_build_object('n', n) FROM generate_series({start}, {end} - 1) n"
         );
         self.database.sql().run(&insert).await;
     }
 
     /// Inserts one event for each number in the range, each with a key of its own.
-    pub(super) async fn insert_keys(
+    pub(super) async fn insert_with_distinct_keys(
         &self,
         aggregate_type: &str,
         Range { start, end }: Range<u32>,
@@ -60,7 +60,13 @@ impl SinkOutbox {
         self.database.sql().run(&insert).await;
     }
 
-    pub(super) async fn insert_with(&self, key: &str, n: u32, padding: usize, headers: Value) {
+    pub(super) async fn insert_with_padding_and_headers(
+        &self,
+        key: &str,
+        n: u32,
+        padding: usize,
+        headers: Value,
+    ) {
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, headers)
              VALUES ('order', '{key}', 'happened', jsonb_build_object('n', {n}, 'pad', repeat('x', {padding})), '{headers}')"
@@ -69,19 +75,23 @@ impl SinkOutbox {
     }
 
     /// Waits until everything is confirmed, and exactly these events are parked.
-    pub(super) async fn settle(&self, parked: impl IntoIterator<Item = u32>) {
+    pub(super) async fn wait_settled_with_parked(&self, parked: impl IntoIterator<Item = u32>) {
         self.database.wait_confirmed(self.database.wal_end().await).await;
         self.database.wait_parked(parked).await;
     }
 }
 
 /// Runs a pgoutbox command. Returns whether it succeeded, and its standard output followed by its standard error.
-pub(super) fn run(settings: &Settings, command: &str, arguments: &[&str]) -> (bool, String) {
+pub(super) fn run_pgoutbox(
+    settings: &Settings,
+    command: &str,
+    arguments: &[&str],
+) -> (bool, String) {
     let output = Relay::command(settings, command, arguments);
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
-pub(super) fn number(body: &[u8]) -> u32 {
+pub(super) fn event_number_in(body: &[u8]) -> u32 {
     serde_json::from_slice::<Value>(body).unwrap()["n"].as_u64().unwrap().try_into().unwrap()
 }
 
@@ -92,7 +102,7 @@ pub(super) fn assert_complete_and_ordered(numbers: &[u32], count: u32) {
     let mut newest_by_key = BTreeMap::new();
     for &n in numbers {
         let is_first_delivery = seen.insert(n);
-        if is_first_delivery && let Some(previous) = newest_by_key.insert(n % KEYS, n) {
+        if is_first_delivery && let Some(previous) = newest_by_key.insert(n % KEY_COUNT, n) {
             assert!(previous < n, "{n} was overtaken");
         }
     }

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use crate::admin::setup::check;
 use crate::support::{
-    Database, EXCHANGE, QueueKind, Rabbit, RabbitReader, RabbitVersion, Relay, Settings, listed,
-    run_parked, wait_until,
+    Database, EXCHANGE, QueueKind, Rabbit, RabbitReader, RabbitVersion, Relay, Settings,
+    list_parked, run_parked, wait_until,
 };
 
 on_rabbitmq!(
@@ -19,7 +19,7 @@ on_rabbitmq!(
 
 /// `unroutable: drop` must not drop events that the broker returns only because a queue in `create` was deleted.
 async fn a_deleted_queue_is_declared_again_and_misses_nothing(version: RabbitVersion) {
-    let fixture = Scene::new(version, "deleted").await;
+    let fixture = Fixture::new(version, "deleted").await;
     fixture.rabbit.allow_everything();
     let create = json!({"queues": {"billing": "order"}, "queue_type": "classic"});
     let settings = fixture.settings.clone().with("sinks.tasks.rabbitmq.create", create);
@@ -28,7 +28,8 @@ async fn a_deleted_queue_is_declared_again_and_misses_nothing(version: RabbitVer
     relay.wait_for_log(&["NO_ROUTE", "--destination=billing --routing-key=view"]).await;
     relay.terminate().await;
 
-    let _relay = Relay::streaming(&settings.with("routes", routes("drop"))).await;
+    let _relay =
+        Relay::streaming(&settings.with("routes", routes_with_unroutable_policy("drop"))).await;
     fixture.database.insert("order", "a", 1).await;
     fixture.wait_settled().await;
     fixture.rabbit.delete_queue("billing");
@@ -40,16 +41,16 @@ async fn a_deleted_queue_is_declared_again_and_misses_nothing(version: RabbitVer
 }
 
 async fn events_without_a_subscriber_are_dropped_only_if_the_route_says_so(version: RabbitVersion) {
-    let fixture = Scene::new(version, "unroutable").await;
+    let fixture = Fixture::new(version, "unroutable").await;
     let api = json!({"url": fixture.rabbit.node().management.url(), "username": "guest", "password": "guest"});
     let settings = fixture.settings.clone().with("sinks.tasks.rabbitmq.management", api);
     let mut relay = Relay::streaming(&settings).await;
     fixture.database.insert("view", "a", 1).await;
     relay.wait_for_log(&["NO_ROUTE", "`unroutable: drop`"]).await;
-    check(&settings).await.fix("error", &["no queue is bound", "`view`"]);
+    check(&settings).await.expect_finding_and_get_fix("error", &["no queue is bound", "`view`"]);
     relay.terminate().await;
 
-    let settings = settings.with("routes", routes("drop"));
+    let settings = settings.with("routes", routes_with_unroutable_policy("drop"));
     let relay = Relay::streaming(&settings).await;
     fixture.database.insert("view", "a", 2).await;
     fixture.database.insert("order", "a", 3).await;
@@ -57,16 +58,18 @@ async fn events_without_a_subscriber_are_dropped_only_if_the_route_says_so(versi
     assert_eq!(fixture.read("billing").await, [3]);
     let dropped = relay.metric("pgoutbox_events_dropped_total", &[r#"by="unroutable""#]).await;
     assert_eq!(dropped, Some(2.0));
-    check(&settings).await.fix("ok", &["`view`", "these events are dropped"]);
+    check(&settings)
+        .await
+        .expect_finding_and_get_fix("ok", &["`view`", "these events are dropped"]);
 }
 
 async fn a_skip_warns_of_an_event_that_an_earlier_process_parked(version: RabbitVersion) {
-    let fixture = Scene::new(version, "doubt").await;
+    let fixture = Fixture::new(version, "doubt").await;
     let mut relay = Relay::streaming(&fixture.settings).await;
     fixture.database.insert("view", "a", 1).await;
     fixture.database.insert("view", "b", 2).await;
     wait_until("two parked events", async || {
-        (listed(&fixture.settings, &[]).len() == 2).then_some(())
+        (list_parked(&fixture.settings, &[]).len() == 2).then_some(())
     })
     .await;
 
@@ -85,7 +88,7 @@ async fn a_skip_warns_of_an_event_that_an_earlier_process_parked(version: Rabbit
 }
 
 async fn a_full_queue_does_not_flood_a_healthy_one_with_duplicates(version: RabbitVersion) {
-    let fixture = Scene::new(version, "flood").await;
+    let fixture = Fixture::new(version, "flood").await;
     let limits = json!({"x-max-length": 0, "x-overflow": "reject-publish"});
     fixture.rabbit.create_queue("full", QueueKind::Classic, limits);
     fixture.rabbit.bind(EXCHANGE, "full", "order");
@@ -110,18 +113,18 @@ async fn a_full_queue_does_not_flood_a_healthy_one_with_duplicates(version: Rabb
     assert_eq!(received, Vec::from_iter(1..=100));
 }
 
-fn routes(unroutable: &str) -> Value {
+fn routes_with_unroutable_policy(unroutable: &str) -> Value {
     json!([{"exchange": EXCHANGE, "routing_key": "${aggregate_type}", "unroutable": unroutable}])
 }
 
 /// Holds an outbox, a topic exchange, and the queue `billing` for orders.
-struct Scene {
+struct Fixture {
     settings: Settings,
     database: Database,
     rabbit: Rabbit,
 }
 
-impl Scene {
+impl Fixture {
     async fn new(version: RabbitVersion, name_hint: &str) -> Self {
         let database = Database::create(version.postgres(), name_hint).await;
         database.create_outbox().await;

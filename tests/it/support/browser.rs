@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tokio::sync::mpsc::{Receiver, channel};
 
 use super::services::chromium;
-use super::{next_move, wait_while_moving};
+use super::{wait_while_progressing, with_stall_timeout};
 use crate::common::process::{Process, run};
 
 /// A browser with one page. Dropping it kills the browser.
@@ -21,10 +21,10 @@ pub(crate) struct Browser {
     /// The pipe from which the browser reads commands.
     requests: File,
     /// The responses and events that the browser has sent.
-    answers: Receiver<Value>,
+    messages: Receiver<Value>,
     /// The DevTools session ID, which directs a command to the page. It is `None` until the page is attached.
     session: Option<String>,
-    last: u64,
+    last_request_id: u64,
     _process: Process,
     _dir: TempDir,
 }
@@ -70,9 +70,9 @@ impl Browser {
 
         let mut browser = Self {
             requests,
-            answers: received,
+            messages: received,
             session: None,
-            last: 0,
+            last_request_id: 0,
             _process: process,
             _dir: dir,
         };
@@ -85,8 +85,9 @@ impl Browser {
 
     /// Sends a command, and returns its result. See <https://chromedevtools.github.io/devtools-protocol/>.
     pub(crate) async fn call(&mut self, method: &str, parameters: Value) -> Value {
-        self.last += 1;
-        let mut request = json!({"id": self.last, "method": method, "params": parameters});
+        self.last_request_id += 1;
+        let mut request =
+            json!({"id": self.last_request_id, "method": method, "params": parameters});
         if let Some(session) = &self.session {
             request["sessionId"] = session.as_str().into();
         }
@@ -94,9 +95,9 @@ impl Browser {
 
         // Skip the browser's events until the response arrives.
         loop {
-            let answer = next_move(method, self.answers.recv()).await;
+            let answer = with_stall_timeout(method, self.messages.recv()).await;
             let mut answer = answer.expect("the browser runs");
-            if answer["id"] == self.last {
+            if answer["id"] == self.last_request_id {
                 assert!(answer["error"].is_null(), "{method}: {answer}");
                 return answer["result"].take();
             }
@@ -124,7 +125,7 @@ impl Browser {
     /// Waits until the element that matches `selector` contains all of `words`, and returns its text.
     pub(crate) async fn wait_for(&mut self, selector: &str, words: &[&str]) -> String {
         let description = format!("`{selector}` with {words:?}");
-        wait_while_moving(&description, async || {
+        wait_while_progressing(&description, async || {
             let text = self.text(selector).await.ok_or_else(|| "no such element".to_owned())?;
             if words.iter().all(|word| text.contains(word)) { Ok(text) } else { Err(text) }
         })
@@ -143,7 +144,7 @@ impl Browser {
             json!(selector)
         );
         let description = format!("`{selector}` to click on");
-        wait_while_moving(&description, async || match self.evaluate(&script).await {
+        wait_while_progressing(&description, async || match self.evaluate(&script).await {
             Value::Bool(true) => Ok(()),
             other => Err(other),
         })
@@ -151,7 +152,7 @@ impl Browser {
     }
 
     /// Types into the field that has the focus.
-    pub(crate) async fn write(&mut self, text: &str) {
+    pub(crate) async fn type_text(&mut self, text: &str) {
         self.call("Input.insertText", json!({"text": text})).await;
     }
 
@@ -163,7 +164,7 @@ impl Browser {
     }
 
     /// Returns the visible part of the page as a PNG.
-    pub(crate) async fn picture(&mut self) -> Vec<u8> {
+    pub(crate) async fn screenshot(&mut self) -> Vec<u8> {
         let picture = self.call("Page.captureScreenshot", json!({"format": "png"})).await;
         BASE64_STANDARD.decode(picture["data"].as_str().unwrap()).unwrap()
     }

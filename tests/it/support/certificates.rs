@@ -12,7 +12,7 @@ use rcgen::{
 };
 use tempfile::TempDir;
 
-use crate::common::process::{give_away, server_directory};
+use crate::common::process::{chown_to_server_account, server_directory};
 
 /// A CA and one server certificate that it has signed. Dropping this deletes their files.
 pub(crate) struct Certificates {
@@ -23,11 +23,11 @@ pub(crate) struct Certificates {
 impl Certificates {
     /// Creates a CA with the common name `ca_name`, and a server certificate for `host`.
     pub(crate) fn new(ca_name: &str, host: &str) -> Self {
-        Self::signed(ca_name, host, &PKCS_ECDSA_P256_SHA256)
+        Self::with_algorithm(ca_name, host, &PKCS_ECDSA_P256_SHA256)
     }
 
     /// Creates a CA and a server certificate like [`Self::new`], but the CA signs with `algorithm`.
-    pub(crate) fn signed(
+    pub(crate) fn with_algorithm(
         ca_name: &str,
         host: &str,
         algorithm: &'static SignatureAlgorithm,
@@ -45,14 +45,18 @@ impl Certificates {
     }
 
     /// Replaces the server's certificate with one for `host` whose parameters `change` has modified, such as an expired one.
-    pub(crate) fn spoil(&self, host: &str, change: impl FnOnce(&mut CertificateParams)) {
+    pub(crate) fn reissue_server_certificate(
+        &self,
+        host: &str,
+        change: impl FnOnce(&mut CertificateParams),
+    ) {
         let mut params = CertificateParams::new([host.to_owned()]).unwrap();
         change(&mut params);
         self.sign("server", params);
     }
 
     /// Issues a client certificate with the common name `name`. Returns the paths of the certificate and of its key.
-    pub(crate) fn client(&self, name: &str) -> (PathBuf, PathBuf) {
+    pub(crate) fn issue_client_certificate(&self, name: &str) -> (PathBuf, PathBuf) {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -71,7 +75,7 @@ impl Certificates {
     }
 
     /// Returns the path of the CA's certificate.
-    pub(crate) fn authority(&self) -> PathBuf {
+    pub(crate) fn ca_certificate(&self) -> PathBuf {
         self.path("ca.pem")
     }
 
@@ -81,7 +85,7 @@ impl Certificates {
     }
 
     /// Writes the server's key and certificate to one file, as a Java PEM keystore needs them, and returns its path.
-    pub(crate) fn identity(&self) -> PathBuf {
+    pub(crate) fn pem_keystore(&self) -> PathBuf {
         let text = |path: PathBuf| fs::read_to_string(path).unwrap();
         self.write("both.key", &(text(self.key()) + &text(self.certificate())));
         self.path("both.key")
@@ -109,6 +113,6 @@ impl Certificates {
         fs::write(&path, text).unwrap();
         let mode = if name.ends_with(".key") { 0o600 } else { 0o644 };
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-        give_away(&path);
+        chown_to_server_account(&path);
     }
 }

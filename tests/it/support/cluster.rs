@@ -46,7 +46,7 @@ impl Cluster {
     }
 
     /// Returns the URL with which `role` connects to `database`.
-    pub(crate) fn url_of(&self, role: &str, password: &str, database: &str) -> String {
+    pub(crate) fn url_for_role(&self, role: &str, password: &str, database: &str) -> String {
         let Self { host, port, .. } = self;
         format!("postgres://{role}:{password}@{host}:{port}/{database}")
     }
@@ -74,19 +74,19 @@ impl Cluster {
 pub(crate) struct Sql(Client);
 
 /// A query that takes longer than this fails the test, because the server is assumed to hang.
-const PATIENCE: Duration = Duration::from_secs(300);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Sql {
     /// Runs one or more statements, separated by semicolons.
     pub(crate) async fn run(&self, statements: &str) {
-        match timeout(PATIENCE, self.0.batch_execute(statements)).await.unwrap() {
+        match timeout(QUERY_TIMEOUT, self.0.batch_execute(statements)).await.unwrap() {
             Ok(()) => {}
             Err(error) => panic!("{statements}: {error:?}"),
         }
     }
 
     /// Changes a server setting and requests a reload. The server applies it asynchronously, shortly afterwards.
-    pub(crate) async fn set(&self, setting: &str, value: &str) {
+    pub(crate) async fn alter_system(&self, setting: &str, value: &str) {
         self.run(&format!("ALTER SYSTEM SET {setting} = '{value}'")).await;
         self.run("SELECT pg_reload_conf()").await;
     }
@@ -98,7 +98,7 @@ impl Sql {
 
     /// Returns the rows of `query` in PostgreSQL's text format, with `None` for NULL.
     pub(crate) async fn rows(&self, query: &str) -> Vec<Vec<Option<String>>> {
-        let messages = match timeout(PATIENCE, self.0.simple_query(query)).await.unwrap() {
+        let messages = match timeout(QUERY_TIMEOUT, self.0.simple_query(query)).await.unwrap() {
             Ok(messages) => messages,
             Err(error) => panic!("{query}: {error:?}"),
         };
@@ -123,7 +123,7 @@ impl Sql {
     }
 
     /// Terminates this connection's backend. Any later query fails.
-    pub(crate) async fn end(&self) {
+    pub(crate) async fn terminate(&self) {
         // The statement fails if it works, because the server closes the connection.
         let ended = self.try_run("SELECT pg_terminate_backend(pg_backend_pid())").await;
         assert!(ended.is_err(), "the connection is still there");

@@ -12,13 +12,13 @@ use tokio_postgres::error::SqlState;
 use uuid::Uuid;
 
 use super::cluster::Sql;
-use super::{Cluster, Server, wait_until, wait_while_moving};
+use super::{Cluster, Server, wait_until, wait_while_progressing};
 
 /// The password of every test's role.
 const PASSWORD: &str = "relay";
 
 /// The outbox table that most tests use.
-const OUTBOX: &str = "
+const CREATE_OUTBOX_SQL: &str = "
     CREATE TABLE outbox (
       id uuid PRIMARY KEY DEFAULT gen_random_uuid(),
       aggregate_type text NOT NULL, aggregate_id text NOT NULL, type text NOT NULL,
@@ -29,7 +29,7 @@ const OUTBOX: &str = "
 #[derive(Debug)]
 pub(crate) struct Database {
     cluster: Cluster,
-    shared: bool,
+    is_on_shared_server: bool,
     /// The name of the database, and of the relay's role, slot and publication. It is unique, because the names of slots
     /// and roles are global to the server.
     name: String,
@@ -55,16 +55,17 @@ impl Database {
     /// Creates a database on a shared server, with further `options` for `CREATE DATABASE`.
     pub(crate) async fn create_with(server: Server, name_hint: &str, options: &str) -> Self {
         let is_on_shared_server = true;
-        Self::create_in(server.cluster(), name_hint, is_on_shared_server, options).await
+        Self::create_database_and_role(server.cluster(), name_hint, is_on_shared_server, options)
+            .await
     }
 
     /// Creates a database on a private server.
     pub(crate) async fn create_on(cluster: &Cluster, name_hint: &str) -> Self {
         let is_on_shared_server = false;
-        Self::create_in(cluster.clone(), name_hint, is_on_shared_server, "").await
+        Self::create_database_and_role(cluster.clone(), name_hint, is_on_shared_server, "").await
     }
 
-    async fn create_in(
+    async fn create_database_and_role(
         cluster: Cluster,
         name_hint: &str,
         is_on_shared_server: bool,
@@ -80,7 +81,7 @@ impl Database {
             format!("CREATE DATABASE {name} TEMPLATE template0 STRATEGY file_copy {options}");
         admin.run(&create).await;
         let sql = cluster.connect(&name).await;
-        Self { cluster, shared: is_on_shared_server, name, sql }
+        Self { cluster, is_on_shared_server, name, sql }
     }
 
     /// The database, the role, the slot and the publication all have this name.
@@ -99,7 +100,7 @@ impl Database {
 
     /// Returns the URL of the relay's role, which owns nothing and is not a superuser.
     pub(crate) fn relay_url(&self) -> String {
-        self.cluster.url_of(&self.name, PASSWORD, &self.name)
+        self.cluster.url_for_role(&self.name, PASSWORD, &self.name)
     }
 
     /// Returns [`Self::relay_url`] with another port, such as that of a proxy.
@@ -127,12 +128,12 @@ impl Database {
 
     /// Closes the default connection, for which a smart shutdown would wait. [`Database::reconnect`] opens a new one.
     pub(crate) async fn disconnect(&self) {
-        self.sql.end().await;
+        self.sql.terminate().await;
     }
 
     /// Creates the table `outbox` and a publication of its inserts.
     pub(crate) async fn create_outbox(&self) {
-        self.sql.run(OUTBOX).await;
+        self.sql.run(CREATE_OUTBOX_SQL).await;
         let name = &self.name;
         let publication =
             format!("CREATE PUBLICATION {name} FOR TABLE outbox WITH (publish = 'insert')");
@@ -150,7 +151,7 @@ impl Database {
     }
 
     /// Returns the ID of event number `n`.
-    pub(crate) async fn id(&self, n: u32) -> String {
+    pub(crate) async fn event_id(&self, n: u32) -> String {
         let query = format!("SELECT id FROM outbox WHERE payload->>'n' = '{n}'");
         self.sql.value(&query).await.unwrap()
     }
@@ -170,7 +171,7 @@ impl Database {
 
     /// Waits until the slot's confirmed position (`CONF` in the timeout message) has reached `at_least`.
     pub(crate) async fn wait_confirmed(&self, at_least: Lsn) {
-        wait_while_moving(&format!("CONF to reach {at_least}"), async || {
+        wait_while_progressing(&format!("CONF to reach {at_least}"), async || {
             match self.confirmed().await {
                 Some(lsn) if lsn >= at_least => Ok(lsn),
                 // The wait times out only if this value stops changing.
@@ -207,7 +208,11 @@ impl Database {
 
     /// Repeatedly calls `check` with the walsender's current state, until the relay has sent `count` further status
     /// updates. Tests use this instead of a sleep to show that a condition keeps holding.
-    pub(crate) async fn over_replies(&self, count: usize, mut check: impl AsyncFnMut(Walsender)) {
+    pub(crate) async fn check_during_status_updates(
+        &self,
+        count: usize,
+        mut check: impl AsyncFnMut(Walsender),
+    ) {
         let mut reply_times = HashSet::new();
         wait_until(&format!("{count} status updates"), async || {
             let walsender = self.walsender().await.expect("a connection of the slot");
@@ -220,7 +225,7 @@ impl Database {
     }
 
     /// Creates the witness slot, which the methods that return end LSNs require.
-    pub(crate) async fn create_witness(&self) {
+    pub(crate) async fn create_witness_slot(&self) {
         let query = format!(
             "SELECT pg_create_logical_replication_slot('{}_witness', 'pgoutput')",
             self.name
@@ -230,8 +235,8 @@ impl Database {
 
     /// Returns the end LSN of every transaction that has changed a published table since the witness was created, in
     /// commit order.
-    pub(crate) async fn commit_ends(&self) -> Vec<Lsn> {
-        let messages = self.witnessed();
+    pub(crate) async fn commit_end_lsns(&self) -> Vec<Lsn> {
+        let messages = self.witness_messages_sql();
         // The first byte of a pgoutput message is its type, and `C` is Commit.
         let query = format!("SELECT lsn FROM {messages} WHERE get_byte(data, 0) = ascii('C')");
         let rows = self.sql.rows(&query).await;
@@ -240,8 +245,8 @@ impl Database {
 
     /// Returns the ID of each event in the witness slot, with the end LSN of its transaction. The ID must be a UUID in
     /// the table's first column.
-    pub(crate) async fn event_ends(&self) -> Vec<(String, Lsn)> {
-        let messages = self.witnessed();
+    pub(crate) async fn event_end_lsns(&self) -> Vec<(String, Lsn)> {
+        let messages = self.witness_messages_sql();
         // The query pairs each Insert message with the Commit of its transaction. The UUID's 36 characters start at byte 14,
         // after `I`, the relation (4 bytes), `N`, the number of columns (2), and the column's `t` and length (4).
         let query = format!(
@@ -268,7 +273,7 @@ impl Database {
         sql.run(statements).await;
         sql.run("COMMIT").await;
 
-        let messages = self.witnessed();
+        let messages = self.witness_messages_sql();
         let end_lsn_query = format!(
             "SELECT lsn FROM {messages} WHERE get_byte(data, 0) = ascii('C') AND xid = '{xid}'"
         );
@@ -276,7 +281,7 @@ impl Database {
     }
 
     /// Returns a `FROM` item that yields the pgoutput messages of the witness slot without consuming them.
-    fn witnessed(&self) -> String {
+    fn witness_messages_sql(&self) -> String {
         let name = &self.name;
         format!(
             "pg_logical_slot_peek_binary_changes('{name}_witness', NULL, NULL,
@@ -287,7 +292,7 @@ impl Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
-        if !self.shared {
+        if !self.is_on_shared_server {
             return;
         }
         let cluster = self.cluster.clone();

@@ -24,7 +24,7 @@ impl HttpMock {
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let mut stream = BufReader::new(stream);
-                let Ok(request) = read(&mut stream).await else { continue };
+                let Ok(request) = read_request(&mut stream).await else { continue };
                 let (status, body) = respond(&request);
                 recorded.lock().unwrap().push(request);
 
@@ -52,7 +52,7 @@ impl Drop for HttpMock {
     }
 }
 
-async fn read(stream: &mut BufReader<TcpStream>) -> std::io::Result<String> {
+async fn read_request(stream: &mut BufReader<TcpStream>) -> std::io::Result<String> {
     let mut request = String::new();
     // Read the headers, up to the empty line or the end of the stream.
     while stream.read_line(&mut request).await? > "\r\n".len() {}

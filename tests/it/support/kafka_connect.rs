@@ -9,10 +9,10 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::services::{debezium_libraries, java, kafka_log_settings};
-use super::wait_while_moving;
+use super::wait_while_progressing;
 use crate::common::http;
 use crate::common::port::free_port;
-use crate::common::process::{Process, give_away, server_command, server_directory};
+use crate::common::process::{Process, chown_to_server_account, server_command, server_directory};
 
 /// A worker process, which is killed when it is dropped.
 pub(crate) struct KafkaConnect {
@@ -45,7 +45,7 @@ impl KafkaConnect {
         let write = |name: &str, text: String| {
             let file = dir.path().join(name);
             fs::write(&file, text).unwrap();
-            give_away(&file);
+            chown_to_server_account(&file);
             file.display().to_string()
         };
 
@@ -74,9 +74,13 @@ impl KafkaConnect {
 
     /// Waits until the connector's stored offset has reached `last`, the LSN of the last row, and then returns `None`.
     /// If the connector fails instead, this returns the reason.
-    pub(crate) async fn wait_sent(&self, connector: &str, last: Lsn) -> Option<String> {
+    pub(crate) async fn wait_until_sent_or_failed(
+        &self,
+        connector: &str,
+        last: Lsn,
+    ) -> Option<String> {
         let port = self.port;
-        wait_while_moving(&format!("{connector} to send its last row"), async || {
+        wait_while_progressing(&format!("{connector} to send its last row"), async || {
             let get_json = async |resource: &str| -> Value {
                 let answer = http::get(port, &format!("/connectors/{connector}/{resource}")).await;
                 let body = answer.map(|(_, body)| body).unwrap_or_default();
@@ -84,7 +88,7 @@ impl KafkaConnect {
             };
             let status = get_json("status").await;
             let offsets = get_json("offsets").await;
-            if let Some(reason) = failure(&status) {
+            if let Some(reason) = failure_reason(&status) {
                 return Ok(Some(reason));
             }
 
@@ -92,7 +96,7 @@ impl KafkaConnect {
             match sent.is_some_and(|sent| Lsn::new(sent) >= last) {
                 true => Ok(None),
                 // The wait continues for as long as the offset or the worker's CPU time keeps changing.
-                false => Err((sent, self.process.work())),
+                false => Err((sent, self.process.cpu_seconds())),
             }
         })
         .await
@@ -105,13 +109,13 @@ impl KafkaConnect {
         self.process.pid()
     }
 
-    pub(crate) async fn create(&self, connector: &Value) {
+    pub(crate) async fn create_connector(&self, connector: &Value) {
         let body = serde_json::json!({"name": connector["name"], "config": connector});
         let answer = http::exchange(self.port, "POST", "/connectors", &body.to_string()).await;
         assert!(answer.as_ref().is_some_and(|(code, _)| *code == 201), "{answer:?}");
     }
 
-    pub(crate) async fn delete(&self, connector: &str) {
+    pub(crate) async fn delete_connector(&self, connector: &str) {
         let answer =
             http::exchange(self.port, "DELETE", &format!("/connectors/{connector}"), "").await;
         assert!(answer.as_ref().is_some_and(|(code, _)| *code == 204), "{answer:?}");
@@ -137,7 +141,7 @@ async fn launch(arguments: &[String], dir: &Path, port: u16) -> Process {
 }
 
 /// Returns the innermost cause in the stack trace of a failed connector or task, or `None` if neither has failed.
-fn failure(status: &Value) -> Option<String> {
+fn failure_reason(status: &Value) -> Option<String> {
     let trace = status["connector"]["trace"].as_str().or(status["tasks"][0]["trace"].as_str())?;
     let mut causes = trace.lines().filter_map(|line| line.strip_prefix("Caused by: "));
     Some(causes.next_back().or(trace.lines().next())?.to_owned())

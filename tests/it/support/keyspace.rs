@@ -20,7 +20,7 @@ use time::OffsetDateTime;
 use uuid::Uuid;
 
 use super::services::cassandra_node;
-use super::{Settings, Topics, wait_until, wait_while_moving};
+use super::{Settings, Topics, wait_until, wait_while_progressing};
 
 /// The number of 100 ns ticks from the UUID epoch, 1582-10-15, to the Unix epoch.
 const UUID_TICKS_AT_UNIX_EPOCH: u64 = 0x01B2_1DD2_1381_4000;
@@ -127,7 +127,7 @@ impl Keyspace {
             .keyspaces_to_fetch([&name]);
 
         let connect = async || builder.build().await.map_err(|error| error.to_string());
-        let session = wait_while_moving("a Cassandra session", connect).await;
+        let session = wait_while_progressing("a Cassandra session", connect).await;
         Self {
             session: Arc::new(CachingSession::from(session, STATEMENT_CACHE_SIZE)),
             name,
@@ -223,7 +223,7 @@ impl Keyspace {
     }
 
     /// Stores the offsets up to which `group` has read, as one CQL expression for each partition.
-    pub(crate) async fn commit(&self, group: &str, offsets: [&str; 4]) {
+    pub(crate) async fn commit_offsets(&self, group: &str, offsets: [&str; 4]) {
         for (partition, offset) in offsets.iter().enumerate() {
             self.run(&format!("UPDATE $k.consumer_lock SET offset = {offset} WHERE group_id = '{group}' AND topic = 'orders' AND partition_id = {partition}")).await;
         }

@@ -12,7 +12,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::Value;
 
 /// How long to wait for the broker's response.
-const PATIENCE: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A client for the management API of one node, which logs in as the administrator `guest`.
 #[derive(Clone, Copy, Debug)]
@@ -40,12 +40,12 @@ impl Management {
     ///
     /// Panics with the broker's response if the request fails.
     pub(crate) fn put(self, path: &[&str], body: &Value) {
-        self.demand("PUT", path, body);
+        self.request_or_panic("PUT", path, body);
     }
 
     /// Posts `body` to the resource at `path`, and panics if the request fails.
     pub(crate) fn post(self, path: &[&str], body: &Value) {
-        self.demand("POST", path, body);
+        self.request_or_panic("POST", path, body);
     }
 
     /// Returns the resource at `path`, or `None` if it does not exist. Panics if the broker is unavailable.
@@ -65,7 +65,7 @@ impl Management {
         let _ignored = self.request("DELETE", path, "");
     }
 
-    fn demand(self, method: &str, path: &[&str], body: &Value) {
+    fn request_or_panic(self, method: &str, path: &[&str], body: &Value) {
         let (code, answer) = self
             .request(method, path, &body.to_string())
             .unwrap_or_else(|error| panic!("{method} {path:?}: {error}"));
@@ -75,9 +75,9 @@ impl Management {
     /// Sends one request, and returns the status code and the body. The segments of `path` may contain any character.
     fn request(self, method: &str, path: &[&str], body: &str) -> std::io::Result<(u16, String)> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
 
-        let path: String = path.iter().map(|part| format!("/{}", escape(part))).collect();
+        let path: String = path.iter().map(|part| format!("/{}", percent_encode(part))).collect();
         let login = BASE64_STANDARD.encode("guest:guest");
         // With HTTP/1.0, the response is not chunked, and ends when the connection closes.
         let request = format!(
@@ -96,7 +96,7 @@ impl Management {
 }
 
 /// Percent-encodes one component of a URL.
-pub(crate) fn escape(part: &str) -> String {
+pub(crate) fn percent_encode(part: &str) -> String {
     let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);
     let encode_byte = |byte: u8| {
         if is_unreserved(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }

@@ -11,7 +11,7 @@ use tokio::task::block_in_place;
 use super::{
     Database, KafkaOptions, PrivateKafka, PrivatePostgres, PrivateRabbit, QueueKind, Rabbit,
     RabbitReader, RabbitVersion, Reader, Relay, Server, Settings, Topics, kafka_brokers,
-    wait_until, wait_while_moving,
+    wait_until, wait_while_progressing,
 };
 use crate::common::proxy::Proxy;
 use crate::common::webhook_server::{SIGNING_SECRET, WebhookServer};
@@ -28,7 +28,7 @@ pub(crate) enum OutageSink {
 }
 
 /// A database on which `init` has run, and the configuration of a relay from it to `sink`.
-pub(crate) struct OutageScene {
+pub(crate) struct OutageFixture {
     pub(crate) database: Database,
     pub(crate) settings: Settings,
     pub(crate) sink: OutageSink,
@@ -38,12 +38,15 @@ pub(crate) struct OutageScene {
 impl OutageSink {
     pub(crate) async fn kafka() -> Self {
         let kafka = PrivateKafka::start(&KafkaOptions::default()).await;
-        Self::Kafka(topics(&kafka.brokers()).await, kafka)
+        Self::Kafka(create_order_topic(&kafka.brokers()).await, kafka)
     }
 
     pub(crate) async fn proxied_kafka() -> Self {
         let port = kafka_brokers().rsplit(':').next().unwrap().parse().unwrap();
-        Self::ProxiedKafka(topics(&kafka_brokers()).await, Proxy::start_for_broker(port).await)
+        Self::ProxiedKafka(
+            create_order_topic(&kafka_brokers()).await,
+            Proxy::start_for_broker(port).await,
+        )
     }
 
     pub(crate) async fn rabbit() -> Self {
@@ -107,13 +110,13 @@ impl OutageSink {
 }
 
 /// Creates the topic `order` with six partitions and a replication factor of 1.
-async fn topics(brokers: &str) -> Topics {
+async fn create_order_topic(brokers: &str) -> Topics {
     let topics = Topics::new(brokers, "outage");
     topics.create("order", 6, 1, &[]).await;
     topics
 }
 
-impl OutageScene {
+impl OutageFixture {
     /// Starts the server and runs `init`. `source` is an object of additional settings under `source.postgres`.
     pub(crate) async fn new(server: Server, sink: OutageSink, source: Value) -> Self {
         let server = PrivatePostgres::start(server, &[]).await;
@@ -144,7 +147,7 @@ impl OutageScene {
     }
 
     /// Evaluates an SQL expression or scalar query as an integer. `NULL` counts as 0.
-    pub(crate) async fn number(&self, sql: &str) -> u64 {
+    pub(crate) async fn query_number(&self, sql: &str) -> u64 {
         self.database
             .sql()
             .value(&format!("SELECT coalesce(({sql}), 0)::bigint"))
@@ -154,8 +157,8 @@ impl OutageScene {
             .unwrap()
     }
 
-    pub(crate) async fn parked(&self) -> u64 {
-        self.number("SELECT count(*) FROM pgoutbox.parked").await
+    pub(crate) async fn parked_count(&self) -> u64 {
+        self.query_number("SELECT count(*) FROM pgoutbox.parked").await
     }
 
     /// Lowers `max_slot_wal_keep_size` until PostgreSQL has invalidated the slot, and then removes the limit.
@@ -165,21 +168,21 @@ impl OutageScene {
         let open_transaction = self.database.connect().await;
         open_transaction.run("BEGIN; SELECT pg_logical_emit_message(true, 'other', '')").await;
 
-        sql.set("max_slot_wal_keep_size", "1MB").await;
+        sql.alter_system("max_slot_wal_keep_size", "1MB").await;
         wait_until("the slot to be invalidated", async || {
             sql.run("SELECT pg_logical_emit_message(true, 'other', ''), pg_switch_wal(); CHECKPOINT").await;
             let count_valid_slots = "SELECT count(*) FROM pg_replication_slots WHERE wal_status <> 'lost' AND confirmed_flush_lsn IS NOT NULL";
-            (self.number(count_valid_slots).await == 0).then_some(())
+            (self.query_number(count_valid_slots).await == 0).then_some(())
         })
         .await;
 
-        sql.set("max_slot_wal_keep_size", "-1").await;
+        sql.alter_system("max_slot_wal_keep_size", "-1").await;
         open_transaction.run("ROLLBACK").await;
     }
 
     /// Waits for every event, checks each key's order, and returns the number of duplicates.
     pub(crate) async fn verify(&self) -> usize {
-        let written = self.number("SELECT last_value FROM number").await as usize;
+        let written = self.query_number("SELECT last_value FROM number").await as usize;
         self.verify_count(written).await
     }
 
@@ -190,7 +193,8 @@ impl OutageScene {
             OutageSink::Kafka(topics, _) | OutageSink::ProxiedKafka(topics, _) => {
                 block_in_place(|| {
                     Reader::new(topics).read_until("all events", |records| {
-                        let distinct = arrivals.add(records, |record| record.text().as_bytes());
+                        let distinct =
+                            arrivals.check_and_count(records, |record| record.text().as_bytes());
                         distinct == written
                     });
                 });
@@ -200,21 +204,21 @@ impl OutageScene {
                 let mut reader = RabbitReader::new(vhost, &["order"]).await;
                 reader
                     .read_until("all events", |messages| {
-                        let distinct = arrivals.add(messages, |message| &message.body);
+                        let distinct = arrivals.check_and_count(messages, |message| &message.body);
                         distinct == written
                     })
                     .await;
             }
             OutageSink::Webhook(server) => {
-                wait_while_moving("all events", async || {
+                wait_while_progressing("all events", async || {
                     let all_requests = server.read(0);
-                    let count = arrivals.add(&all_requests, |request| &request.body);
+                    let count = arrivals.check_and_count(&all_requests, |request| &request.body);
                     if count == written { Ok(()) } else { Err(count) }
                 })
                 .await;
             }
         }
-        arrivals.read - written
+        arrivals.message_count - written
     }
 }
 
@@ -222,30 +226,30 @@ impl OutageScene {
 #[derive(Default)]
 struct Arrivals {
     /// The number of messages examined so far, including duplicates.
-    read: usize,
-    seen: HashSet<u64>,
-    newest: HashMap<u64, u64>,
+    message_count: usize,
+    seen_event_numbers: HashSet<u64>,
+    newest_number_by_key: HashMap<u64, u64>,
 }
 
 impl Arrivals {
     /// Examines the new messages at the end of `all`, and returns the number of distinct events so far.
     /// `body` extracts a message's payload. Panics if an event first arrives after a later event of its key.
-    fn add<T>(&mut self, all: &[T], body: fn(&T) -> &[u8]) -> usize {
-        let new_messages = &all[self.read..];
-        self.read = all.len();
+    fn check_and_count<T>(&mut self, all: &[T], body: fn(&T) -> &[u8]) -> usize {
+        let new_messages = &all[self.message_count..];
+        self.message_count = all.len();
 
         for message in new_messages {
             let payload: Value = serde_json::from_slice(body(message)).unwrap();
             let [key, number] = ["key", "n"].map(|it| payload[it].as_u64().unwrap());
-            let is_first_arrival = self.seen.insert(number);
+            let is_first_arrival = self.seen_event_numbers.insert(number);
             if is_first_arrival {
-                let previous = self.newest.insert(key, number);
+                let previous = self.newest_number_by_key.insert(key, number);
                 assert!(
                     previous.is_none_or(|previous| previous < number),
                     "event {number} was overtaken"
                 );
             }
         }
-        self.seen.len()
+        self.seen_event_numbers.len()
     }
 }

@@ -6,12 +6,12 @@ use std::process::Output;
 
 use serde_json::Value;
 
-use super::{Database, Relay, Settings, wait_while_moving};
+use super::{Database, Relay, Settings, wait_while_progressing};
 
 impl Database {
     /// Returns the numbers of the events in `pgoutbox.parked` that are in `state`, in commit order.
     /// The column `fate` holds the state: `parked`, `skipped` or `dead`.
-    pub(crate) async fn parked(&self, state: &str) -> Vec<u32> {
+    pub(crate) async fn parked_numbers(&self, state: &str) -> Vec<u32> {
         let query = format!(
             "SELECT outbox.payload->>'n' FROM pgoutbox.parked
              JOIN outbox ON outbox.id::text = parked.id
@@ -24,8 +24,8 @@ impl Database {
     /// Waits until exactly these events are parked.
     pub(crate) async fn wait_parked(&self, numbers: impl IntoIterator<Item = u32>) {
         let numbers: Vec<u32> = numbers.into_iter().collect();
-        wait_while_moving(&format!("{numbers:?} to be parked"), async || {
-            let parked = self.parked("parked").await;
+        wait_while_progressing(&format!("{numbers:?} to be parked"), async || {
+            let parked = self.parked_numbers("parked").await;
             if parked == numbers { Ok(()) } else { Err(parked) }
         })
         .await;
@@ -39,7 +39,7 @@ pub(crate) fn run_parked(settings: &Settings, arguments: &[&str]) -> Output {
 
 /// Runs `pgoutbox parked` with `arguments`, asserts that it succeeds, and returns its standard output.
 #[track_caller]
-pub(crate) fn parked(settings: &Settings, arguments: &[&str]) -> String {
+pub(crate) fn run_parked_ok(settings: &Settings, arguments: &[&str]) -> String {
     let output = run_parked(settings, arguments);
     let [out, errors] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
     assert!(output.status.success(), "parked {arguments:?}: {}\n{out}{errors}", output.status);
@@ -48,14 +48,14 @@ pub(crate) fn parked(settings: &Settings, arguments: &[&str]) -> String {
 
 /// Makes the running relay skip the parked events with these IDs.
 #[track_caller]
-pub(crate) fn skip(settings: &Settings, ids: &[&str]) {
+pub(crate) fn skip_parked(settings: &Settings, ids: &[&str]) {
     let ids: Vec<&str> = ids.iter().flat_map(|id| ["--id", id]).collect();
-    parked(settings, &[&["skip", "--reason", "a test"], &ids[..]].concat());
+    run_parked_ok(settings, &[&["skip", "--reason", "a test"], &ids[..]].concat());
 }
 
 /// Returns the events that `pgoutbox parked list --json` prints with the additional `options`.
 #[track_caller]
-pub(crate) fn listed(settings: &Settings, options: &[&str]) -> Vec<Value> {
-    let lines = parked(settings, &[&["list", "--json"], options].concat());
+pub(crate) fn list_parked(settings: &Settings, options: &[&str]) -> Vec<Value> {
+    let lines = run_parked_ok(settings, &[&["list", "--json"], options].concat());
     lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }

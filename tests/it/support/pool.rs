@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
-use crate::common::blocking::pause;
+use crate::common::blocking::pause_ms;
 
 /// How long a returned server keeps running. Tests run in the order of their names, so those that borrow a server come
 /// in groups, and this time is long enough to keep the server between the tests of a group.
@@ -70,7 +70,7 @@ impl<T: Send> Pool<T> {
 
         // This needs a thread, because the test's runtime ends with the test.
         thread::spawn(move || {
-            pause(MAX_IDLE_TIME.as_millis().try_into().unwrap());
+            pause_ms(MAX_IDLE_TIME.as_millis().try_into().unwrap());
             self.idle.lock().unwrap().retain(|idle| idle.since.elapsed() < MAX_IDLE_TIME);
         });
     }

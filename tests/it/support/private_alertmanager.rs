@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use super::services::alertmanager;
 use super::{Certificates, http, wait_until};
 use crate::common::port::free_port;
-use crate::common::process::{Process, give_away, server_command, server_directory};
+use crate::common::process::{Process, chown_to_server_account, server_command, server_directory};
 
 /// A configuration that sends no notifications, and includes the inhibition rules that pgoutbox ships.
 const CONFIGURATION: &str = concat!(
@@ -22,7 +22,7 @@ pub(crate) const USER: &str = "relay";
 pub(crate) const PASSWORD: &str = "U*U";
 
 /// The bcrypt hash of [`PASSWORD`], which is one of bcrypt's well-known test vectors.
-const HASH: &str = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
+const PASSWORD_HASH: &str = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
 
 /// An Alertmanager; dropping it kills it.
 pub(crate) struct PrivateAlertmanager {
@@ -38,7 +38,7 @@ impl PrivateAlertmanager {
         let port = free_port();
         let file = dir.path().join("alertmanager.yml");
         fs::write(&file, CONFIGURATION).unwrap();
-        give_away(&file);
+        chown_to_server_account(&file);
         let mut this = Self { process: launch(dir.path(), port), port, dir };
         this.wait_ready().await;
         this
@@ -49,14 +49,14 @@ impl PrivateAlertmanager {
         let dir = server_directory();
         let port = free_port();
         let web = format!(
-            "tls_server_config: {{cert_file: {}, key_file: {}}}\nbasic_auth_users: {{{USER}: {HASH}}}\n",
+            "tls_server_config: {{cert_file: {}, key_file: {}}}\nbasic_auth_users: {{{USER}: {PASSWORD_HASH}}}\n",
             certificates.certificate().display(),
             certificates.key().display(),
         );
         for (name, text) in [("alertmanager.yml", CONFIGURATION), ("web.yml", &web)] {
             let file = dir.path().join(name);
             fs::write(&file, text).unwrap();
-            give_away(&file);
+            chown_to_server_account(&file);
         }
         let mut this = Self { process: launch(dir.path(), port), port, dir };
         this.wait_listening().await;
@@ -91,7 +91,7 @@ impl PrivateAlertmanager {
     }
 
     /// Returns the sorted names of the alerts in `state` (`active` or `suppressed`), without the prefix `Pgoutbox`.
-    pub(crate) async fn names(&self, state: &str) -> Vec<String> {
+    pub(crate) async fn alert_names(&self, state: &str) -> Vec<String> {
         let alerts =
             self.alerts().await.into_iter().filter(|alert| alert["status"]["state"] == state);
         let mut names =

@@ -5,10 +5,10 @@ use std::fs;
 use tempfile::TempDir;
 
 use crate::common::port::free_port;
-use crate::common::process::{Process, give_away, server_command, server_directory};
+use crate::common::process::{Process, chown_to_server_account, server_command, server_directory};
 
 /// The shell script that configures and runs a node.
-const NODE: &str = include_str!("../../../dev/lib/cassandra-node");
+const NODE_SCRIPT: &str = include_str!("../../../dev/lib/cassandra-node");
 
 /// One node. Dropping it kills the process and deletes its data.
 pub(crate) struct PrivateCassandra {
@@ -37,7 +37,7 @@ impl PrivateCassandra {
         let mut this = Self { process: None, dir: server_directory(), number, datacenter, ports };
         let extra = this.dir.path().join("extra.yaml");
         fs::write(&extra, yaml).unwrap();
-        give_away(&extra);
+        chown_to_server_account(&extra);
         this.restart().await;
         this
     }
@@ -50,11 +50,11 @@ impl PrivateCassandra {
 
     /// Stops the node gracefully, because killing the only replica would lose acknowledged writes.
     pub(crate) async fn stop(&mut self) {
-        self.end("TERM").await;
+        self.stop_with_signal("TERM").await;
     }
 
     /// Sends `signal`, such as `KILL`, and waits for the node to exit. Does nothing if the node is stopped.
-    pub(crate) async fn end(&mut self, signal: &str) {
+    pub(crate) async fn stop_with_signal(&mut self, signal: &str) {
         if let Some(mut process) = self.process.take() {
             process.signal(signal);
             process.wait().await;
@@ -67,7 +67,7 @@ impl PrivateCassandra {
 
         let mut command = server_command("bash");
         let number = self.number;
-        command.args(["-c", NODE, "cassandra-node"]).arg(self.dir.path());
+        command.args(["-c", NODE_SCRIPT, "cassandra-node"]).arg(self.dir.path());
         command
             .args([format!("127.0.0.{number}"), self.datacenter.to_owned()])
             .args(self.ports.map(|it| it.to_string()));

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use super::certificates::Certificates;
 use super::pool::{Lent, Pool};
 use super::services::{java, kafka_arguments, kafka_libraries};
-use super::{Topics, wait_while_moving};
+use super::{Topics, wait_while_progressing};
 use crate::common::port::free_port;
 use crate::common::process::{Process, run, server_command, server_directory};
 
@@ -24,10 +24,10 @@ use crate::common::process::{Process, run, server_command, server_directory};
 const CLUSTER_ID: &str = "cGdvdXRib3gtdGVzdHMtMQ";
 
 /// The file in a broker's directory that holds the key set of [`TokenCheck::Keys`].
-const TOKEN_KEYS: &str = "keys.json";
+const TOKEN_KEYS_FILE: &str = "keys.json";
 
 /// The folder in a broker's directory that holds the compiled Java validator of [`TokenCheck::SignedUrls`].
-const CLASSES: &str = "classes";
+const CLASSES_DIR: &str = "classes";
 
 /// The options of a private cluster. The default is one broker without TLS or authentication.
 #[derive(Clone, Debug, Default)]
@@ -66,7 +66,7 @@ pub(crate) struct KafkaTls {
 
 impl From<&Certificates> for KafkaTls {
     fn from(certificates: &Certificates) -> Self {
-        Self { identity: certificates.identity(), authority: certificates.authority() }
+        Self { identity: certificates.pem_keystore(), authority: certificates.ca_certificate() }
     }
 }
 
@@ -86,12 +86,12 @@ pub(crate) enum KafkaListener {
     /// SASL OAUTHBEARER without TLS.
     Token,
     /// Like `Plain`, but the brokers advertise another port, which is closed unless the test listens on it.
-    Elsewhere,
+    Misadvertised,
 }
 
 impl KafkaListener {
     /// Returns the listener's name and security protocol, as written in `server.properties`.
-    fn name(self) -> (&'static str, &'static str) {
+    fn name_and_protocol(self) -> (&'static str, &'static str) {
         match self {
             Self::Plain => ("PLAIN", "PLAINTEXT"),
             Self::Sasl => ("SASL", "SASL_PLAINTEXT"),
@@ -99,7 +99,7 @@ impl KafkaListener {
             Self::Mutual => ("MUTUAL", "SSL"),
             Self::Scram => ("SCRAM", "SASL_SSL"),
             Self::Token => ("TOKEN", "SASL_PLAINTEXT"),
-            Self::Elsewhere => ("ELSEWHERE", "PLAINTEXT"),
+            Self::Misadvertised => ("ELSEWHERE", "PLAINTEXT"),
         }
     }
 }
@@ -111,17 +111,17 @@ pub(crate) struct PrivateKafka {
 
 struct Broker {
     process: Process,
-    controller: u16,
+    controller_port: u16,
     /// Each listener with the port that it is bound to.
     listeners: Vec<(KafkaListener, u16)>,
     /// The port that the broker advertises for [`KafkaListener::Misadvertised`].
-    elsewhere: u16,
+    misadvertised_port: u16,
     dir: TempDir,
 }
 
 impl KafkaOptions {
     fn listeners(&self) -> impl Iterator<Item = KafkaListener> {
-        let mut listeners = vec![KafkaListener::Plain, KafkaListener::Elsewhere];
+        let mut listeners = vec![KafkaListener::Plain, KafkaListener::Misadvertised];
         if self.acls {
             listeners.push(KafkaListener::Sasl);
         }
@@ -137,14 +137,14 @@ impl KafkaOptions {
 
 impl PrivateKafka {
     /// Borrows a cluster of one broker, with ACLs enabled, from a pool of at most two such clusters.
-    pub(crate) async fn lent() -> Lent<Self> {
+    pub(crate) async fn from_pool() -> Lent<Self> {
         static POOL: Pool<PrivateKafka> = Pool::new(2);
         let two_brokers = false;
         Self::lend(&POOL, two_brokers).await
     }
 
     /// Borrows the only pooled cluster of two brokers, with ACLs enabled.
-    pub(crate) async fn lent_pair() -> Lent<Self> {
+    pub(crate) async fn two_brokers_from_pool() -> Lent<Self> {
         static POOL: Pool<PrivateKafka> = Pool::new(1);
         let two_brokers = true;
         Self::lend(&POOL, two_brokers).await
@@ -170,7 +170,7 @@ impl PrivateKafka {
     /// Restarts or resumes the brokers that the previous test stopped or froze.
     async fn heal(&mut self) -> Result<(), String> {
         for broker in &mut self.brokers {
-            if broker.process.ended().is_some() {
+            if broker.process.exit_status().is_some() {
                 broker.process = launch(broker.dir.path());
             }
             broker.process.signal("CONT");
@@ -191,7 +191,8 @@ impl PrivateKafka {
     pub(crate) async fn start(options: &KafkaOptions) -> Self {
         let mut brokers: Vec<Broker> = Vec::new();
         for node_id in 1..=options.more_brokers + 1 {
-            let controller_port = brokers.first().map_or_else(free_port, |first| first.controller);
+            let controller_port =
+                brokers.first().map_or_else(free_port, |first| first.controller_port);
             brokers.push(Broker::start(node_id, controller_port, options));
         }
         let mut this = Self { brokers };
@@ -220,8 +221,8 @@ impl PrivateKafka {
     }
 
     /// Returns the address that the first broker advertises for [`KafkaListener::Misadvertised`].
-    pub(crate) fn elsewhere(&self) -> String {
-        format!("127.0.0.1:{}", self.brokers[0].elsewhere)
+    pub(crate) fn misadvertised_address(&self) -> String {
+        format!("127.0.0.1:{}", self.brokers[0].misadvertised_port)
     }
 
     /// A broker's process ID.
@@ -294,14 +295,15 @@ impl PrivateKafka {
     async fn wait_metadata(&self, what: &str, condition: impl Fn(&Metadata) -> bool) {
         let mut properties = ClientConfig::new();
         properties.set("bootstrap.servers", self.brokers()).set("log_level", "0");
-        wait_while_moving(what, async || {
+        wait_while_progressing(what, async || {
             // Each attempt uses a new client, because one that has received an empty broker list never recovers.
             let client: BaseConsumer = properties.create().unwrap();
             let fetch_all_topics = || client.fetch_metadata(None, Duration::from_secs(2));
             let metadata = tokio::task::block_in_place(fetch_all_topics);
 
             // The wait continues for as long as the brokers' CPU time grows.
-            let cpu_seconds: u64 = self.brokers.iter().map(|broker| broker.process.work()).sum();
+            let cpu_seconds: u64 =
+                self.brokers.iter().map(|broker| broker.process.cpu_seconds()).sum();
             match metadata {
                 Ok(metadata) if condition(&metadata) => Ok(()),
                 _ => Err(cpu_seconds),
@@ -329,7 +331,7 @@ impl Broker {
         }
 
         let misadvertised_port = free_port();
-        let lines = properties(
+        let lines = server_properties(
             dir.path(),
             node_id,
             controller_port,
@@ -340,31 +342,27 @@ impl Broker {
         fs::write(dir.path().join("server.properties"), lines).unwrap();
         match &options.tokens {
             Some(TokenCheck::Keys(keys)) => {
-                fs::write(dir.path().join(TOKEN_KEYS), keys.to_string()).unwrap();
+                fs::write(dir.path().join(TOKEN_KEYS_FILE), keys.to_string()).unwrap();
             }
-            Some(TokenCheck::SignedUrls) => compile(&dir.path().join(CLASSES)),
+            Some(TokenCheck::SignedUrls) => {
+                compile_signed_url_validator(&dir.path().join(CLASSES_DIR))
+            }
             None => {}
         }
         fs::write(
-            dir.path().join(JVM_OPTIONS),
-            if options.production_jvm { PRODUCTION_JVM } else { "" },
+            dir.path().join(JVM_OPTIONS_FILE),
+            if options.production_jvm { PRODUCTION_JVM_OPTIONS } else { "" },
         )
         .unwrap();
 
         run(&mut format_storage);
-        Self {
-            process: launch(dir.path()),
-            controller: controller_port,
-            listeners,
-            elsewhere: misadvertised_port,
-            dir,
-        }
+        Self { process: launch(dir.path()), controller_port, listeners, misadvertised_port, dir }
     }
 }
 
 /// The Java argument file in a broker's directory, which is empty or holds [`PRODUCTION_JVM_OPTIONS`].
-const JVM_OPTIONS: &str = "jvm.options";
-const PRODUCTION_JVM: &str =
+const JVM_OPTIONS_FILE: &str = "jvm.options";
+const PRODUCTION_JVM_OPTIONS: &str =
     "-XX:TieredStopAtLevel=4 -XX:-UseSerialGC -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -Xms1g -Xmx1g";
 
 fn launch(dir: &Path) -> Process {
@@ -373,26 +371,26 @@ fn launch(dir: &Path) -> Process {
     if cfg!(debug_assertions) {
         command.args(["-XX:+UseTransparentHugePages", "-XX:MetaspaceSize=128m"]);
     }
-    let keys = format!("file://{}", path(&dir.join(TOKEN_KEYS)));
+    let keys = format!("file://{}", path_string(&dir.join(TOKEN_KEYS_FILE)));
     command
         .args(["-Xms64m", "-Xmx256m"])
         .arg(format!("-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={keys}"))
         .arg(format!("@{}", kafka_arguments()))
-        .arg(format!("@{}", path(&dir.join(JVM_OPTIONS))));
-    let classes = dir.join(CLASSES);
+        .arg(format!("@{}", path_string(&dir.join(JVM_OPTIONS_FILE))));
+    let classes = dir.join(CLASSES_DIR);
     if classes.exists() {
-        command.args(["-cp", &format!("{}/*:{}", kafka_libraries(), path(&classes))]);
+        command.args(["-cp", &format!("{}/*:{}", kafka_libraries(), path_string(&classes))]);
     }
     command.arg("kafka.Kafka").arg(dir.join("server.properties"));
     Process::start(command, &dir.join("log"))
 }
 
 /// Compiles `SignedUrls.java` into `classes`. It calls the Java runtime's compiler module, so it needs no `javac`.
-fn compile(classes: &Path) {
+fn compile_signed_url_validator(classes: &Path) {
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/sink/kafka_sink/SignedUrls.java");
     let libraries = kafka_libraries();
     let mut files = fs::read_dir(&libraries).unwrap().map(|file| file.unwrap().path());
-    let is_client = |file: &PathBuf| path(file).contains("/kafka-clients-");
+    let is_client = |file: &PathBuf| path_string(file).contains("/kafka-clients-");
     run(server_command(java())
         .args(["-m", "jdk.compiler/com.sun.tools.javac.Main", "-d"])
         .arg(classes)
@@ -408,7 +406,7 @@ fn java_command(class: &str) -> Command {
 }
 
 /// Returns the content of a broker's `server.properties`.
-fn properties(
+fn server_properties(
     dir: &Path,
     node_id: usize,
     controller_port: u16,
@@ -418,7 +416,7 @@ fn properties(
 ) -> String {
     let mut lines = vec![
         ("node.id", node_id.to_string()),
-        ("log.dirs", path(&dir.join("data"))),
+        ("log.dirs", path_string(&dir.join("data"))),
         ("controller.quorum.bootstrap.servers", format!("127.0.0.1:{controller_port}")),
         ("controller.listener.names", "CONTROLLER".to_owned()),
         ("inter.broker.listener.name", "PLAIN".to_owned()),
@@ -442,11 +440,11 @@ fn properties(
     let mut addresses = Vec::new();
     let mut advertised = Vec::new();
     for (listener, port) in listeners {
-        let (name, protocol) = listener.name();
+        let (name, protocol) = listener.name_and_protocol();
         protocols.push_str(&format!(",{name}:{protocol}"));
         addresses.push(format!("{name}://127.0.0.1:{port}"));
         let advertised_port =
-            if *listener == KafkaListener::Elsewhere { &misadvertised_port } else { port };
+            if *listener == KafkaListener::Misadvertised { &misadvertised_port } else { port };
         advertised.push(format!("{name}://127.0.0.1:{advertised_port}"));
     }
     let addresses = addresses.join(",");
@@ -492,9 +490,9 @@ fn acl_properties() -> [(&'static str, String); 5] {
 fn tls_properties(tls: &KafkaTls) -> [(&'static str, String); 7] {
     [
         ("ssl.keystore.type", "PEM".to_owned()),
-        ("ssl.keystore.location", path(&tls.identity)),
+        ("ssl.keystore.location", path_string(&tls.identity)),
         ("ssl.truststore.type", "PEM".to_owned()),
-        ("ssl.truststore.location", path(&tls.authority)),
+        ("ssl.truststore.location", path_string(&tls.authority)),
         ("listener.name.mutual.ssl.client.auth", "required".to_owned()),
         ("sasl.enabled.mechanisms", "SCRAM-SHA-512".to_owned()),
         (
@@ -515,7 +513,10 @@ fn token_properties(dir: &Path, check: &TokenCheck) -> [(&'static str, String); 
     [
         ("sasl.enabled.mechanisms", "OAUTHBEARER".to_owned()),
         ("connections.max.reauth.ms", "3600000".to_owned()),
-        ("sasl.oauthbearer.jwks.endpoint.url", format!("file://{}", path(&dir.join(TOKEN_KEYS)))),
+        (
+            "sasl.oauthbearer.jwks.endpoint.url",
+            format!("file://{}", path_string(&dir.join(TOKEN_KEYS_FILE))),
+        ),
         ("sasl.oauthbearer.expected.audience", "kafka".to_owned()),
         ("sasl.oauthbearer.expected.issuer", "tests".to_owned()),
         ("listener.name.token.oauthbearer.sasl.server.callback.handler.class", handler.to_owned()),
@@ -527,6 +528,6 @@ fn token_properties(dir: &Path, check: &TokenCheck) -> [(&'static str, String); 
     ]
 }
 
-fn path(path: &Path) -> String {
+fn path_string(path: &Path) -> String {
     path.to_str().unwrap().to_owned()
 }

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use super::services::pgbouncer;
 use super::{Cluster, Database, wait_until};
 use crate::common::port::free_port;
-use crate::common::process::{Process, give_away, server_command, server_directory};
+use crate::common::process::{Process, chown_to_server_account, server_command, server_directory};
 
 /// A pooler in transaction mode; dropping it kills it.
 pub(crate) struct PrivatePooler {
@@ -18,7 +18,7 @@ pub(crate) struct PrivatePooler {
 
 impl PrivatePooler {
     /// The number of server connections that all clients share.
-    pub(crate) const SESSIONS: u32 = 3;
+    pub(crate) const POOL_SIZE: u32 = 3;
 
     /// Starts PgBouncer in front of the server of `database`, and waits until the relay's role can log in through it.
     pub(crate) async fn start(database: &Database) -> Self {
@@ -33,12 +33,12 @@ impl PrivatePooler {
              listen_port = {port}\nunix_socket_dir =\nauth_type = trust\nauth_file = {}\n\
              pool_mode = transaction\ndefault_pool_size = {}\n",
             users.display(),
-            Self::SESSIONS
+            Self::POOL_SIZE
         );
         let file = dir.path().join("pgbouncer.ini");
         for (path, text) in [(&users, format!("\"{role}\" \"relay\"\n")), (&file, settings)] {
             fs::write(path, text).unwrap();
-            give_away(path);
+            chown_to_server_account(path);
         }
 
         let mut command = server_command(pgbouncer());

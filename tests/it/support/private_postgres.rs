@@ -27,9 +27,9 @@ pub(crate) struct PrivatePostgres {
 
 /// The result of `pg_ctl stop`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Stop {
+pub(crate) struct StopOutcome {
     /// Whether the server has stopped.
-    pub(crate) done: bool,
+    pub(crate) has_stopped: bool,
     /// How long `pg_ctl` took.
     pub(crate) took: Duration,
 }
@@ -37,11 +37,11 @@ pub(crate) struct Stop {
 impl PrivatePostgres {
     /// Starts a fresh server with the settings.
     pub(crate) async fn start(server: Server, settings: &[(&str, &str)]) -> Self {
-        Self::start_behind(None, server, settings).await
+        Self::start_in_namespace(None, server, settings).await
     }
 
     /// Starts a fresh server inside the network `namespace`, or on the loopback interface if that is `None`.
-    pub(crate) async fn start_behind(
+    pub(crate) async fn start_in_namespace(
         namespace: Option<Namespace>,
         server: Server,
         settings: &[(&str, &str)],
@@ -56,7 +56,7 @@ impl PrivatePostgres {
 
     /// Starts a standby that synchronizes this server's failover slots. From then on, those slots stream only the WAL
     /// that the standby has received.
-    pub(crate) async fn start_successor(&self) -> Self {
+    pub(crate) async fn start_failover_standby(&self) -> Self {
         let admin = self.cluster().connect("postgres").await;
         admin.value("SELECT pg_create_physical_replication_slot('standby', true)").await;
         let settings = [
@@ -65,7 +65,7 @@ impl PrivatePostgres {
             ("sync_replication_slots", "on"),
         ];
         let standby = self.start_standby(&settings).await;
-        admin.set("synchronized_standby_slots", "standby").await;
+        admin.alter_system("synchronized_standby_slots", "standby").await;
         standby
     }
 
@@ -90,13 +90,13 @@ impl PrivatePostgres {
     /// Stops this server, upgrades it to the version `server` with `pg_upgrade`, and starts the upgraded server.
     pub(crate) async fn upgrade(mut self, server: Server) -> Self {
         self.clear_column_options().await;
-        assert!(self.stop("fast").done);
+        assert!(self.stop("fast").has_stopped);
 
         // This runs `initdb`, because a copy of the template could have the old server's system identifier.
         // Data checksums are on by default from PostgreSQL 18, but `pg_upgrade` needs them to match the old server's.
         let is_from_older_version = self.server != server;
         let files =
-            init(server, if is_from_older_version { &["--no-data-checksums"] } else { &[] });
+            initdb(server, if is_from_older_version { &["--no-data-checksums"] } else { &[] });
         configure(&files, free_port(), server, &[]);
         files.upgrade_from(&self.files).unwrap();
         Self::start_in(files, server, &[]).await
@@ -139,7 +139,7 @@ impl PrivatePostgres {
     }
 
     /// Runs `pg_ctl stop` in the shutdown `mode`, such as `fast`, and waits for at most 15 s.
-    pub(crate) fn stop(&mut self, mode: &str) -> Stop {
+    pub(crate) fn stop(&mut self, mode: &str) -> StopOutcome {
         let begin = Instant::now();
         let status = self
             .files
@@ -150,7 +150,7 @@ impl PrivatePostgres {
             .args(["-m", mode, "-t", "15", "-s"])
             .status()
             .unwrap();
-        Stop { done: status.success(), took: begin.elapsed() }
+        StopOutcome { has_stopped: status.success(), took: begin.elapsed() }
     }
 
     /// Kills the whole server as a crash of the machine would.
@@ -172,7 +172,7 @@ impl PrivatePostgres {
     }
 
     /// Replaces the data directory with the copy that [`PrivatePostgres::take_snapshot`] made.
-    pub(crate) fn put_back(&self) {
+    pub(crate) fn restore_snapshot(&self) {
         fs::remove_dir_all(self.data_directory()).unwrap();
         fs::rename(self.files.directory().join("snapshot"), self.data_directory()).unwrap();
     }
@@ -237,7 +237,7 @@ fn template(server: Server) -> PathBuf {
     let version = version.trim().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     let template = Path::new(env!("CARGO_TARGET_TMPDIR")).join(version);
     if !template.exists() {
-        let files = init(server, &[]);
+        let files = initdb(server, &[]);
         // Several tests may create the template at once. The first rename succeeds, and the others discard their copies.
         let staging = template.with_extension(Uuid::new_v4().simple().to_string());
         run(Command::new("cp").arg("-a").arg(files.data()).arg(&staging));
@@ -248,6 +248,6 @@ fn template(server: Server) -> PathBuf {
     template
 }
 
-fn init(server: Server, options: &[&str]) -> PostgresFiles {
+fn initdb(server: Server, options: &[&str]) -> PostgresFiles {
     PostgresFiles::initdb(server.programs(), &[&["-A", "scram-sha-256"], options].concat()).unwrap()
 }

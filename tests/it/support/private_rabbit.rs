@@ -15,7 +15,7 @@ use super::pool::{Lent, Pool};
 use super::rabbit_node::RabbitNode;
 use super::services::{RabbitVersion, rabbit_port_mapper};
 use crate::common::port::free_port;
-use crate::common::process::{Process, give_away, server_command, server_directory};
+use crate::common::process::{Process, chown_to_server_account, server_command, server_directory};
 
 /// The shell script that runs a node or one of its CLI tools. The shared nodes of `dev/services` use it too.
 const SCRIPT: &str = include_str!("../../../dev/lib/rabbitmq-node");
@@ -30,7 +30,7 @@ pub(crate) struct PrivateRabbit {
 impl PrivateRabbit {
     /// Borrows the pooled node of this version. A test that raises a resource alarm must clear it, because the next test
     /// reuses the node.
-    pub(crate) async fn lent(version: RabbitVersion) -> Lent<Self> {
+    pub(crate) async fn from_pool(version: RabbitVersion) -> Lent<Self> {
         static OLDEST: Pool<PrivateRabbit> = Pool::new(1);
         static NEWEST: Pool<PrivateRabbit> = Pool::new(1);
         let pool = match version {
@@ -42,7 +42,7 @@ impl PrivateRabbit {
 
     /// Restarts or resumes a node that the last test killed or froze.
     async fn heal(&mut self) -> Result<(), String> {
-        if self.process.ended().is_some() {
+        if self.process.exit_status().is_some() {
             self.process = launch(self.dir.path());
         }
         self.signal("CONT");
@@ -75,7 +75,7 @@ impl PrivateRabbit {
     ) -> Self {
         let path = |path: std::path::PathBuf| path.to_str().unwrap().to_owned();
         let files = [
-            ("ssl_options.cacertfile", path(certificates.authority())),
+            ("ssl_options.cacertfile", path(certificates.ca_certificate())),
             ("ssl_options.certfile", path(certificates.certificate())),
             ("ssl_options.keyfile", path(certificates.key())),
         ];
@@ -181,7 +181,7 @@ fn configure(dir: &Path, version: RabbitVersion, node: &RabbitNode, settings: &[
     ] {
         let file = dir.join(file);
         fs::write(&file, text).unwrap();
-        give_away(&file);
+        chown_to_server_account(&file);
     }
     fs::set_permissions(dir.join("run"), fs::Permissions::from_mode(0o755)).unwrap();
 }

@@ -10,7 +10,7 @@ use crate::common::port::free_port;
 use crate::common::process::{Process, server_command, server_directory};
 
 /// The base path of the Confluent-compatible API.
-const API: &str = "/apis/ccompat/v6";
+const API_PATH: &str = "/apis/ccompat/v6";
 
 /// A registry that starts empty. Dropping it kills it.
 pub(crate) struct PrivateRegistry {
@@ -30,7 +30,7 @@ impl PrivateRegistry {
             .arg(format!("@{}", registry_arguments()));
         let mut process = Process::start(command, &dir.path().join("log"));
 
-        let path = format!("{API}/subjects");
+        let path = format!("{API_PATH}/subjects");
         let is_ready =
             async |_log: &str| http::get(port, &path).await.is_some_and(|(code, _)| code == 200);
         process.wait_ready(is_ready).await;
@@ -43,7 +43,7 @@ impl PrivateRegistry {
 
     /// Returns the URL for a relay's configuration. `port` belongs to the registry or to a proxy in front of it.
     pub(crate) fn url(port: u16) -> String {
-        format!("http://127.0.0.1:{port}{API}")
+        format!("http://127.0.0.1:{port}{API_PATH}")
     }
 
     /// Registers the next version of a subject, and returns its schema ID.
@@ -53,7 +53,7 @@ impl PrivateRegistry {
 
     /// Like [`Self::register`], but takes the whole request body.
     pub(crate) async fn register_with(&self, subject: &str, body: Value) -> u32 {
-        let path = format!("{API}/subjects/{subject}/versions");
+        let path = format!("{API_PATH}/subjects/{subject}/versions");
         let body = body.to_string();
         // The first request can time out on a busy machine, and a retry that overlaps it gets a 500. Registering the same
         // schema again returns the same ID.

@@ -5,7 +5,7 @@
 
 use std::process::ExitStatus;
 
-use super::wait_while_moving;
+use super::wait_while_progressing;
 use crate::common::log;
 use crate::common::process::Process;
 
@@ -13,7 +13,7 @@ impl Process {
     /// Waits for the process to exit, for as long as it keeps using CPU time.
     pub(crate) async fn wait(&mut self) -> ExitStatus {
         let what = format!("the end of process {}", self.pid());
-        wait_while_moving(&what, async || self.ended().ok_or(self.work())).await
+        wait_while_progressing(&what, async || self.exit_status().ok_or(self.cpu_seconds())).await
     }
 
     /// Waits until `is_ready`, which receives the server's log so far, returns true.
@@ -32,8 +32,8 @@ impl Process {
     ) -> Result<(), String> {
         let (log_path, _) = self.output();
         let what = format!("the server of {}", log_path.display());
-        wait_while_moving(&what, async || {
-            let ended = self.ended();
+        wait_while_progressing(&what, async || {
+            let ended = self.exit_status();
             let (_, text) = &self.output();
             if let Some(status) = ended {
                 self.save_log();
@@ -45,7 +45,7 @@ impl Process {
             if is_ready(text).await {
                 return Ok(Ok(()));
             }
-            let progress = (text.len(), self.work());
+            let progress = (text.len(), self.cpu_seconds());
             Err(progress)
         })
         .await

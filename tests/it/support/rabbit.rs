@@ -130,7 +130,7 @@ impl Rabbit {
     }
 
     /// Returns the queue names of the standard layout.
-    pub(crate) fn layout() -> &'static [&'static str] {
+    pub(crate) fn layout_queues() -> &'static [&'static str] {
         &QUEUES
     }
 
@@ -183,13 +183,13 @@ impl Rabbit {
 
     /// Makes a quorum queue of one member lose its majority, by adding a second Raft member that is not running.
     pub(crate) fn lose_majority(&self, queue: &str) {
-        let (member, other) = self.members(queue);
+        let (member, other) = self.raft_member_ids(queue);
         self.eval(&format!("{{ok, _, _}} = ra:add_member({member}, {other}, 10000)."));
     }
 
     /// Restores the majority by starting the member that [`Self::lose_majority`] added, configured as RabbitMQ would.
     pub(crate) fn regain_majority(&self, queue: &str) {
-        let (member, other) = self.members(queue);
+        let (member, other) = self.raft_member_ids(queue);
         let name = format!("rabbit_misc:r(<<\"{}\">>, queue, <<\"{queue}\">>)", self.name);
         self.eval(&format!(
             "Name = {name}, {{Cluster, _}} = {member}, Uid = ra:new_uid(<<\"other\">>),
@@ -202,7 +202,7 @@ impl Rabbit {
     }
 
     /// Returns the Raft server IDs of the queue's original member and of the added one, as Erlang terms.
-    fn members(&self, queue: &str) -> (String, String) {
+    fn raft_member_ids(&self, queue: &str) -> (String, String) {
         let member = |suffix| format!("{{'{}_{queue}{suffix}', node()}}", self.name);
         (member(""), member("_other"))
     }

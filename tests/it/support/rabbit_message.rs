@@ -5,11 +5,11 @@ use lapin::message::Delivery;
 use lapin::types::{AMQPValue, FieldTable};
 
 /// The headers that the broker adds to a message: its delivery counts and its stream offset.
-const BROKERS_HEADERS: [&str; 3] = ["x-delivery-count", "x-acquired-count", "x-stream-offset"];
+const BROKER_ADDED_HEADERS: [&str; 3] = ["x-delivery-count", "x-acquired-count", "x-stream-offset"];
 
 /// The `type` property of an end marker. The reader publishes such a message to a queue, and knows that it has read
 /// everything before it once the marker arrives.
-pub(super) const MARK: &str = "pgoutbox-tests-mark";
+pub(super) const END_MARKER_TYPE: &str = "pgoutbox-tests-mark";
 
 /// One consumed message.
 #[derive(Clone, Debug, PartialEq)]
@@ -35,15 +35,15 @@ impl Message {
             properties: delivery.properties,
             offset: None,
         };
-        this.offset = match this.field("x-stream-offset") {
+        this.offset = match this.raw_header("x-stream-offset") {
             Some(AMQPValue::LongLongInt(offset)) => Some(*offset),
             _ => None,
         };
         this
     }
 
-    pub(super) fn is_mark(&self) -> bool {
-        self.properties.kind().as_ref().is_some_and(|kind| kind.as_str() == MARK)
+    pub(super) fn is_end_marker(&self) -> bool {
+        self.properties.kind().as_ref().is_some_and(|kind| kind.as_str() == END_MARKER_TYPE)
     }
 
     /// Returns the `message_id` property.
@@ -57,13 +57,13 @@ impl Message {
     }
 
     /// Returns a header's AMQP value, whatever its type.
-    pub(crate) fn field(&self, name: &str) -> Option<&AMQPValue> {
+    pub(crate) fn raw_header(&self, name: &str) -> Option<&AMQPValue> {
         self.properties.headers().as_ref()?.inner().get(name)
     }
 
     /// Returns a header's text, or `None` if the header is missing or is not a string.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        match self.field(name)? {
+        match self.raw_header(name)? {
             AMQPValue::LongString(text) => std::str::from_utf8(text.as_bytes()).ok(),
             _ => None,
         }
@@ -74,7 +74,7 @@ impl Message {
     pub(crate) fn headers(&self) -> Vec<(String, Option<Vec<u8>>)> {
         let fields = self.properties.headers().iter().flat_map(FieldTable::inner);
         fields
-            .filter(|(name, _)| !BROKERS_HEADERS.contains(&name.as_str()))
+            .filter(|(name, _)| !BROKER_ADDED_HEADERS.contains(&name.as_str()))
             .map(|(name, value)| {
                 let value = match value {
                     AMQPValue::LongString(text) => Some(text.as_bytes().to_vec()),

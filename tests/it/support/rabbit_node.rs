@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::management::{Management, escape};
+use super::management::{Management, percent_encode};
 use crate::common::process::{run, server_command};
 
 /// The ports and administration tools of one node.
@@ -32,7 +32,7 @@ impl RabbitNode {
     }
 
     /// Runs a shell command line that begins with `rabbitmqctl`, as an operator would.
-    pub(crate) fn type_line(&self, line: &str) {
+    pub(crate) fn run_shell_line(&self, line: &str) {
         // The shell function redirects `rabbitmqctl` to the wrapper script, which is passed as `$0`.
         let script = format!("rabbitmqctl() {{ \"$0\" rabbitmqctl \"$@\"; }}\n{line}");
         run(Command::new("bash").arg("-c").arg(script).arg(&self.script));
@@ -57,5 +57,10 @@ impl RabbitNode {
 
 /// Returns the AMQP URL of a broker, or of a proxy in front of it, on a loopback port.
 pub(crate) fn url(port: u16, user: &str, password: &str, vhost: &str) -> String {
-    format!("amqp://{}:{}@127.0.0.1:{port}/{}", escape(user), escape(password), escape(vhost))
+    format!(
+        "amqp://{}:{}@127.0.0.1:{port}/{}",
+        percent_encode(user),
+        percent_encode(password),
+        percent_encode(vhost)
+    )
 }

@@ -20,18 +20,18 @@ use lapin::{BasicProperties, Channel, Connection, ConnectionProperties, Consumer
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
-use super::rabbit_message::{MARK, Message};
-use super::{Rabbit, wait_while_moving};
+use super::rabbit_message::{END_MARKER_TYPE, Message};
+use super::{Rabbit, wait_while_progressing};
 
 /// The maximum number of unacknowledged messages per consumer.
 const PREFETCH: u16 = 1000;
 
 /// How long one attempt to connect and subscribe may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A reader of a stream reconnects after this long without a message, because RabbitMQ 3.10 can forget a consumer that
 /// subscribed while the stream was starting.
-const SILENCE: Duration = Duration::from_secs(10);
+const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// AMQP's reply code for a normal close.
 const REPLY_SUCCESS: u16 = 200;
@@ -44,26 +44,26 @@ const PERSISTENT_DELIVERY_MODE: u8 = 2;
 /// is harmless because they look like any other identical duplicate.
 pub(crate) struct RabbitReader {
     url: String,
-    queues: Vec<Place>,
+    queues: Vec<QueueCursor>,
     /// This is `None` while the reader is disconnected.
-    open: Option<Open>,
+    subscription: Option<Subscription>,
     inbox: Arc<Inbox>,
     messages: Vec<Message>,
     /// When the reader last connected or received a message.
-    heard: Instant,
+    last_activity: Instant,
 }
 
 /// A queue, and how far it has been read.
-struct Place {
+struct QueueCursor {
     queue: String,
     /// The next offset to read, or `None` if the queue is not a stream.
-    next: Option<i64>,
+    next_stream_offset: Option<i64>,
     /// The ID of the last end marker that was received from this queue.
-    mark: Option<String>,
+    last_marker_id: Option<String>,
 }
 
 /// An open connection, and its channel that consumes all the queues.
-struct Open {
+struct Subscription {
     channel: Channel,
     connection: Connection,
 }
@@ -73,24 +73,24 @@ struct Open {
 struct Inbox {
     messages: Mutex<Vec<Message>>,
     /// Whether a consumer was canceled or has lost its connection.
-    is_over: AtomicBool,
+    has_consumer_ended: AtomicBool,
 }
 
 impl RabbitReader {
     /// Starts consuming `queues`, which must exist.
     pub(crate) async fn new(rabbit: &Rabbit, queues: &[&str]) -> Self {
-        let cursor = |&queue: &&str| Place {
+        let cursor = |&queue: &&str| QueueCursor {
             queue: queue.to_owned(),
-            next: rabbit.is_stream(queue).then_some(0),
-            mark: None,
+            next_stream_offset: rabbit.is_stream(queue).then_some(0),
+            last_marker_id: None,
         };
         let mut this = Self {
             url: rabbit.admin_url(),
             queues: queues.iter().map(cursor).collect(),
-            open: None,
+            subscription: None,
             inbox: Arc::default(),
             messages: Vec::new(),
-            heard: Instant::now(),
+            last_activity: Instant::now(),
         };
         this.connect().await.unwrap_or_else(|error| panic!("reader of {queues:?}: {error}"));
         this
@@ -107,7 +107,7 @@ impl RabbitReader {
         what: &str,
         mut condition: impl FnMut(&[Message]) -> bool,
     ) -> &[Message] {
-        wait_while_moving(what, async || {
+        wait_while_progressing(what, async || {
             self.poll().await;
             if condition(&self.messages) { Ok(()) } else { Err(self.messages.len()) }
         })
@@ -125,9 +125,9 @@ impl RabbitReader {
     pub(crate) async fn read_to_end(&mut self) -> &[Message] {
         let marker_id = Uuid::new_v4().to_string();
         let mut queues_with_marker = HashSet::new();
-        wait_while_moving("the ends of the queues", async || {
+        wait_while_progressing("the ends of the queues", async || {
             self.poll().await;
-            match self.unfinished(&marker_id, &mut queues_with_marker).await {
+            match self.count_unfinished_queues(&marker_id, &mut queues_with_marker).await {
                 Some(0) => Ok(()),
                 _ => Err(self.messages.len()),
             }
@@ -138,17 +138,18 @@ impl RabbitReader {
 
     /// Returns how many queues have not been read to their end, or `None` if the broker is unavailable.
     /// Publishes the end marker to each queue that still needs it, and records that in `queues_with_marker`.
-    async fn unfinished(
+    async fn count_unfinished_queues(
         &self,
         marker_id: &str,
         queues_with_marker: &mut HashSet<String>,
     ) -> Option<usize> {
         let mut left = 0;
-        for cursor in self.queues.iter().filter(|cursor| cursor.mark.as_deref() != Some(marker_id))
+        for cursor in
+            self.queues.iter().filter(|cursor| cursor.last_marker_id.as_deref() != Some(marker_id))
         {
-            let channel = &self.open.as_ref()?.channel;
-            if let Some(next_offset) = cursor.next {
-                let end_offset = depth(channel, &cursor.queue).await?;
+            let channel = &self.subscription.as_ref()?.channel;
+            if let Some(next_offset) = cursor.next_stream_offset {
+                let end_offset = stream_length(channel, &cursor.queue).await?;
                 if next_offset != end_offset {
                     left += 1;
                 }
@@ -156,7 +157,7 @@ impl RabbitReader {
                 left += 1;
                 // A full queue may reject the marker, in which case the next call tries again.
                 if !queues_with_marker.contains(&cursor.queue)
-                    && put_mark(channel, &cursor.queue, marker_id).await.unwrap_or(false)
+                    && publish_end_marker(channel, &cursor.queue, marker_id).await.unwrap_or(false)
                 {
                     queues_with_marker.insert(cursor.queue.clone());
                 }
@@ -177,46 +178,46 @@ impl RabbitReader {
     }
 
     async fn disconnect(&mut self) {
-        if let Some(subscription) = self.open.take() {
+        if let Some(subscription) = self.subscription.take() {
             // The timeout is short, because an unavailable broker does not respond, and has lost the connection anyway.
             let close = subscription.connection.close(REPLY_SUCCESS, "the test is over".into());
-            let _closed = timeout(PATIENCE / 5, close).await;
+            let _closed = timeout(CONNECT_TIMEOUT / 5, close).await;
         }
     }
 
     /// Collects the new messages, and tries to reconnect if that is necessary.
     async fn poll(&mut self) {
-        self.fetch();
+        self.drain_inbox();
 
         // A consumer is not always notified when its connection closes.
         let is_connected = self
-            .open
+            .subscription
             .as_ref()
             .is_some_and(|subscription| subscription.connection.status().connected());
-        let reads_a_stream = self.queues.iter().any(|cursor| cursor.next.is_some());
-        let is_silent = self.heard.elapsed() > SILENCE && reads_a_stream;
+        let reads_a_stream = self.queues.iter().any(|cursor| cursor.next_stream_offset.is_some());
+        let is_silent = self.last_activity.elapsed() > STREAM_IDLE_TIMEOUT && reads_a_stream;
         if is_silent {
             eprintln!("reader: reads anew, after {} messages", self.messages.len());
         }
 
         let must_reconnect =
-            self.inbox.is_over.load(Ordering::SeqCst) || !is_connected || is_silent;
+            self.inbox.has_consumer_ended.load(Ordering::SeqCst) || !is_connected || is_silent;
         if must_reconnect && let Err(error) = self.connect().await {
             // The next poll retries, and the caller's wait times out if the broker stays unavailable.
             eprintln!("reader: {error}");
         }
     }
 
-    fn fetch(&mut self) {
+    fn drain_inbox(&mut self) {
         for message in self.inbox.messages.lock().unwrap().drain(..) {
-            self.heard = Instant::now();
+            self.last_activity = Instant::now();
             let cursor =
                 self.queues.iter_mut().find(|cursor| cursor.queue == message.queue).unwrap();
             if let Some(offset) = message.offset {
-                cursor.next = Some(offset + 1);
+                cursor.next_stream_offset = Some(offset + 1);
             }
-            if message.is_mark() {
-                cursor.mark = message.id().map(str::to_owned);
+            if message.is_end_marker() {
+                cursor.last_marker_id = message.id().map(str::to_owned);
             } else {
                 self.messages.push(message);
             }
@@ -227,23 +228,23 @@ impl RabbitReader {
     /// have been acknowledged.
     async fn connect(&mut self) -> Result<(), String> {
         self.disconnect().await;
-        self.fetch();
-        self.inbox.is_over.store(false, Ordering::SeqCst);
+        self.drain_inbox();
+        self.inbox.has_consumer_ended.store(false, Ordering::SeqCst);
         let subscription =
-            timeout(PATIENCE, self.consume()).await.map_err(|_| "no answer".to_owned())?;
-        self.open = Some(subscription.map_err(|error| error.to_string())?);
-        self.heard = Instant::now();
+            timeout(CONNECT_TIMEOUT, self.consume()).await.map_err(|_| "no answer".to_owned())?;
+        self.subscription = Some(subscription.map_err(|error| error.to_string())?);
+        self.last_activity = Instant::now();
         Ok(())
     }
 
-    async fn consume(&self) -> lapin::Result<Open> {
+    async fn consume(&self) -> lapin::Result<Subscription> {
         let connection = Connection::connect(&self.url, ConnectionProperties::default()).await?;
         let channel = connection.create_channel().await?;
         channel.confirm_select(ConfirmSelectOptions::default()).await?;
         channel.basic_qos(PREFETCH, BasicQosOptions::default()).await?;
         for cursor in &self.queues {
             let mut arguments = FieldTable::default();
-            if let Some(next) = cursor.next {
+            if let Some(next) = cursor.next_stream_offset {
                 arguments.insert("x-stream-offset".into(), AMQPValue::LongLongInt(next));
             }
             let queue = cursor.queue.as_str();
@@ -253,21 +254,25 @@ impl RabbitReader {
             let inbox = Arc::clone(&self.inbox);
             consumer.set_delegate(Collector { queue: queue.to_owned(), inbox });
         }
-        Ok(Open { channel, connection })
+        Ok(Subscription { channel, connection })
     }
 }
 
 /// Returns the number of messages in a stream, which is its end offset as long as retention has deleted none.
-async fn depth(channel: &Channel, queue: &str) -> Option<i64> {
+async fn stream_length(channel: &Channel, queue: &str) -> Option<i64> {
     let options = QueueDeclareOptions { passive: true, ..QueueDeclareOptions::default() };
     let queue = channel.queue_declare(queue.into(), options, FieldTable::default()).await.ok()?;
     Some(queue.message_count().into())
 }
 
 /// Publishes an end marker to `queue`, and returns whether the broker accepted it.
-async fn put_mark(channel: &Channel, queue: &str, marker_id: &str) -> lapin::Result<bool> {
+async fn publish_end_marker(
+    channel: &Channel,
+    queue: &str,
+    marker_id: &str,
+) -> lapin::Result<bool> {
     let properties = BasicProperties::default()
-        .with_type(MARK.into())
+        .with_type(END_MARKER_TYPE.into())
         .with_message_id(marker_id.into())
         .with_delivery_mode(PERSISTENT_DELIVERY_MODE);
     let options = BasicPublishOptions::default();
@@ -288,7 +293,7 @@ impl ConsumerDelegate for Collector {
         delivery: DeliveryResult,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let Ok(Some(delivery)) = delivery else {
-            self.inbox.is_over.store(true, Ordering::SeqCst);
+            self.inbox.has_consumer_ended.store(true, Ordering::SeqCst);
             return Box::pin(std::future::ready(()));
         };
         let acker = delivery.acker.clone();

@@ -10,10 +10,10 @@ use rdkafka::message::{BorrowedMessage, Headers, Message};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use tokio::time::Instant;
 
-use super::{Patience, Topics};
+use super::{Topics, WaitTimer};
 
 /// How long one request for metadata or watermarks may take.
-const STEP: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often to check for new partitions. Each check fetches the metadata of all tests' topics.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
@@ -46,7 +46,7 @@ impl Record {
 
 /// Returns the values that a deduplicating consumer sees: the text of the first record with each `id` header.
 /// The order is meaningful only within one partition.
-pub(crate) fn first_texts(records: &[Record]) -> Vec<&str> {
+pub(crate) fn deduplicated_texts(records: &[Record]) -> Vec<&str> {
     let mut seen = HashSet::new();
     records
         .iter()
@@ -62,13 +62,13 @@ pub(crate) struct Reader {
     config: ClientConfig,
     consumer: BaseConsumer,
     /// A separate client for end offsets. On `consumer`, each such request would wait half a second behind a fetch.
-    asking: BaseConsumer,
+    watermark_client: BaseConsumer,
     prefix: String,
     /// The next offset to read, by topic and partition.
-    next: HashMap<(String, i32), i64>,
+    next_offsets: HashMap<(String, i32), i64>,
     records: Vec<Record>,
     /// When `read_until` last checked for new partitions, or `None` before the first check.
-    looked: Option<Instant>,
+    last_discovery: Option<Instant>,
 }
 
 impl Reader {
@@ -84,12 +84,12 @@ impl Reader {
             .set("allow.auto.create.topics", "false");
         Self {
             consumer: config.create().unwrap(),
-            asking: config.create().unwrap(),
+            watermark_client: config.create().unwrap(),
             config,
             prefix: topics.prefix().to_owned(),
-            next: HashMap::new(),
+            next_offsets: HashMap::new(),
             records: Vec::new(),
-            looked: None,
+            last_discovery: None,
         }
     }
 
@@ -103,14 +103,14 @@ impl Reader {
         what: &str,
         mut done: impl FnMut(&[Record]) -> bool,
     ) -> &[Record] {
-        let mut timer = Patience::new(what);
+        let mut timer = WaitTimer::new(what);
         while !done(&self.records) {
-            let poll_timeout = timer.pause_after(self.records.len());
+            let poll_timeout = timer.next_pause_for_progress(self.records.len());
             tokio::task::block_in_place(|| {
-                if self.looked.is_none_or(|at| at.elapsed() > DISCOVERY_INTERVAL) {
+                if self.last_discovery.is_none_or(|at| at.elapsed() > DISCOVERY_INTERVAL) {
                     // An error is ignored, because the test may have stopped a broker on purpose.
-                    let _ignored = self.find_partitions();
-                    self.looked = Some(Instant::now());
+                    let _ignored = self.discover_partitions();
+                    self.last_discovery = Some(Instant::now());
                 }
                 self.poll(poll_timeout);
             });
@@ -127,22 +127,23 @@ impl Reader {
     /// Reads up to the current end of every partition, and returns all records so far. This does not support Kafka
     /// transactions: it would wait in vain for the offset of a commit marker at the end of a partition.
     pub(crate) fn read_to_end(&mut self) -> &[Record] {
-        let mut timer = Patience::new("the ends of the topics");
+        let mut timer = WaitTimer::new("the ends of the topics");
         // A broker that has just restarted may not know its end offsets yet, so errors are retried.
         let ends = loop {
-            match tokio::task::block_in_place(|| self.find_partitions().and_then(|()| self.ends()))
-            {
+            match tokio::task::block_in_place(|| {
+                self.discover_partitions().and_then(|()| self.end_offsets())
+            }) {
                 Ok(ends) => break ends,
                 Err(error) => {
-                    let poll_timeout = timer.pause_after(error.to_string());
+                    let poll_timeout = timer.next_pause_for_progress(error.to_string());
                     tokio::task::block_in_place(|| self.poll(poll_timeout));
                 }
             }
         };
 
-        let mut timer = Patience::new("the last records of the topics");
-        while ends.iter().any(|(partition, end)| self.next[partition] < *end) {
-            let poll_timeout = timer.pause_after(self.records.len());
+        let mut timer = WaitTimer::new("the last records of the topics");
+        while ends.iter().any(|(partition, end)| self.next_offsets[partition] < *end) {
+            let poll_timeout = timer.next_pause_for_progress(self.records.len());
             tokio::task::block_in_place(|| self.poll(poll_timeout));
         }
         &self.records
@@ -163,8 +164,9 @@ impl Reader {
         let Some(polled) = self.consumer.poll(timeout) else { return };
         match polled {
             Ok(message) => {
-                let record = copy(&message);
-                self.next.insert((record.topic.clone(), record.partition), record.offset + 1);
+                let record = to_record(&message);
+                self.next_offsets
+                    .insert((record.topic.clone(), record.partition), record.offset + 1);
                 self.records.push(record);
             }
             // librdkafka retries automatically, and the caller's wait times out if that does not help.
@@ -173,22 +175,22 @@ impl Reader {
     }
 
     /// Assigns to the consumer the partitions that have appeared since the last call.
-    fn find_partitions(&mut self) -> KafkaResult<()> {
-        let metadata = self.consumer.fetch_metadata(None, STEP).inspect_err(|_| {
+    fn discover_partitions(&mut self) -> KafkaResult<()> {
+        let metadata = self.consumer.fetch_metadata(None, REQUEST_TIMEOUT).inspect_err(|_| {
             // The clients are replaced, because one that has received an empty broker list never recovers.
             self.consumer = self.config.create().unwrap();
-            self.asking = self.config.create().unwrap();
+            self.watermark_client = self.config.create().unwrap();
         })?;
 
         for topic in metadata.topics().iter().filter(|t| t.name().starts_with(&self.prefix)) {
             for partition in topic.partitions() {
-                self.next.entry((topic.name().to_owned(), partition.id())).or_insert(0);
+                self.next_offsets.entry((topic.name().to_owned(), partition.id())).or_insert(0);
             }
         }
 
-        if self.consumer.assignment()?.count() < self.next.len() {
+        if self.consumer.assignment()?.count() < self.next_offsets.len() {
             let mut list = TopicPartitionList::new();
-            for ((topic, partition), next) in &self.next {
+            for ((topic, partition), next) in &self.next_offsets {
                 list.add_partition_offset(topic, *partition, Offset::Offset(*next)).unwrap();
             }
             self.consumer.assign(&list)?;
@@ -197,16 +199,17 @@ impl Reader {
     }
 
     /// Returns the high watermark of each known `(topic, partition)`.
-    fn ends(&self) -> KafkaResult<Vec<((String, i32), i64)>> {
+    fn end_offsets(&self) -> KafkaResult<Vec<((String, i32), i64)>> {
         let end = |(topic, partition): &(String, i32)| {
-            let (_low, high) = self.asking.fetch_watermarks(topic, *partition, STEP)?;
+            let (_low, high) =
+                self.watermark_client.fetch_watermarks(topic, *partition, REQUEST_TIMEOUT)?;
             Ok(((topic.clone(), *partition), high))
         };
-        self.next.keys().map(end).collect()
+        self.next_offsets.keys().map(end).collect()
     }
 }
 
-fn copy(message: &BorrowedMessage<'_>) -> Record {
+fn to_record(message: &BorrowedMessage<'_>) -> Record {
     let headers = message.headers().into_iter().flat_map(Headers::iter);
     Record {
         topic: message.topic().to_owned(),

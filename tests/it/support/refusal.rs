@@ -15,7 +15,7 @@ pub(crate) struct Refusal {
 
 impl Refusal {
     /// Runs `pgoutbox run` with `arguments`. The relay must exit on its own, with exactly one error line.
-    pub(crate) async fn of(settings: &Settings, arguments: &[&str]) -> Self {
+    pub(crate) async fn from_run(settings: &Settings, arguments: &[&str]) -> Self {
         let mut relay = Relay::start_with(settings, arguments, &[]);
         let status = relay.wait_exit().await;
         let log = relay.whole_log();
@@ -34,7 +34,7 @@ impl Refusal {
 
     /// Asserts that the exit code is `code`, and that the error contains all of `words`.
     #[track_caller]
-    pub(crate) fn says(self, code: i32, words: &[&str]) -> Self {
+    pub(crate) fn assert_error(self, code: i32, words: &[&str]) -> Self {
         assert_eq!(self.code, code, "{self:#?}");
         for word in words {
             assert!(self.error.contains(word), "`{word}` in {self:#?}");
@@ -44,6 +44,6 @@ impl Refusal {
 }
 
 /// Returns the parts of `fix` between backticks: the commands, statements and settings that an operator would copy.
-pub(crate) fn typed(fix: &str) -> Vec<String> {
+pub(crate) fn code_spans(fix: &str) -> Vec<String> {
     fix.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }

@@ -13,7 +13,7 @@ use std::{env, fs};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{Settings, wait_while_moving};
+use super::{Settings, wait_while_progressing};
 use crate::common::binary::{Binary, status};
 use crate::common::process::Process;
 use crate::common::{http, log};
@@ -71,17 +71,18 @@ impl Relay {
     }
 
     /// Starts a shell command line as a user would type it, without generating a configuration file.
-    pub(crate) fn typed(line: &str) -> Self {
-        let mut command = typed(line);
+    pub(crate) fn start_in_shell(line: &str) -> Self {
+        let mut command = shell_command(line);
         command.stdin(Stdio::null());
         Self::spawn(command, NO_HTTP_PORT, None)
     }
 
     /// Starts a shell command line on a pseudo-terminal, which `script` provides, and types `answer` into it.
-    pub(crate) fn typed_on_a_terminal(line: &str, answer: &str) -> Self {
+    pub(crate) fn start_on_terminal(line: &str, answer: &str) -> Self {
         // A test suite that runs in the background ignores SIGINT, and its children inherit that.
         // `--default-signal` undoes it. It is an option of `env`, through which `shell_command` runs the line.
-        let mut command = typed(&format!("--default-signal=INT script -qec '{line}' /dev/null"));
+        let mut command =
+            shell_command(&format!("--default-signal=INT script -qec '{line}' /dev/null"));
         command.stdin(Stdio::piped());
         let mut this = Self::spawn(command, NO_HTTP_PORT, None);
         this.process.write(answer);
@@ -97,8 +98,8 @@ impl Relay {
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let lines = Lines::default();
         let collectors = vec![
-            collect(child.stdout.take().unwrap(), &lines),
-            collect(child.stderr.take().unwrap(), &lines),
+            spawn_line_collector(child.stdout.take().unwrap(), &lines),
+            spawn_line_collector(child.stderr.take().unwrap(), &lines),
         ];
         Self { process: Process::new(child), port, lines, collectors, file }
     }
@@ -113,7 +114,7 @@ impl Relay {
     /// Runs `pgoutbox init` as the administrator of `admin_url`, and asserts that it succeeds.
     pub(crate) fn init(settings: &Settings, admin_url: &str) {
         let output = Self::command(settings, "init", &["--url", admin_url]);
-        assert!(output.status.success(), "init: {}", text(&output));
+        assert!(output.status.success(), "init: {}", combined_output(&output));
     }
 
     /// Runs `pgoutbox COMMAND -c FILE ARGUMENTS` to completion.
@@ -131,15 +132,15 @@ impl Relay {
 
     /// Runs a `pgoutbox` command line, usually from a printed fix, with the configuration `settings`.
     /// Asserts that it succeeds, and returns its standard output followed by its standard error.
-    pub(crate) fn follow(settings: &Settings, line: &str) -> String {
+    pub(crate) fn run_command_line(settings: &Settings, line: &str) -> String {
         // The program's name and a leading `-c FILE` are replaced by those of `settings`.
         let words = line.split_whitespace().skip(1).collect::<Vec<_>>();
         let (command, arguments) = words.split_first().expect("a command");
         let arguments =
             arguments.strip_prefix(&["-c"]).map_or(arguments, |file_and_rest| &file_and_rest[1..]);
         let output = Self::command(settings, command, arguments);
-        assert!(output.status.success(), "{line}: {}", text(&output));
-        text(&output)
+        assert!(output.status.success(), "{line}: {}", combined_output(&output));
+        combined_output(&output)
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -153,7 +154,7 @@ impl Relay {
 
     /// Returns the complete output of the process, which must have exited.
     pub(crate) fn whole_log(&mut self) -> String {
-        assert!(self.process.ended().is_some(), "the relay runs still");
+        assert!(self.process.exit_status().is_some(), "the relay runs still");
         for collector in self.collectors.drain(..) {
             collector.join().unwrap();
         }
@@ -266,7 +267,7 @@ impl Relay {
     }
 
     /// Sends later HTTP requests to the port in `settings`, for example after a reload has moved the endpoint.
-    pub(crate) fn asks(&mut self, settings: &Settings) {
+    pub(crate) fn use_http_port_of(&mut self, settings: &Settings) {
         self.port = settings.http_port();
     }
 
@@ -287,8 +288,8 @@ impl Relay {
     }
 
     /// Returns the exit status, or `None` while the process is running.
-    pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
-        self.process.ended()
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.process.exit_status()
     }
 
     /// Waits for the process to exit on its own.
@@ -304,10 +305,10 @@ impl Relay {
         mut probe: impl AsyncFnMut() -> Result<T, S>,
     ) -> T {
         let process = &mut self.process;
-        wait_while_moving(what, async || {
+        wait_while_progressing(what, async || {
             let value = probe().await;
             if value.is_err()
-                && let Some(status) = process.ended()
+                && let Some(status) = process.exit_status()
             {
                 panic!("the relay ended while a test waited for {what}: {status}");
             }
@@ -330,7 +331,7 @@ impl Drop for Relay {
 }
 
 /// Starts a thread that appends the lines of `stream` to `lines`.
-fn collect(stream: impl Read + Send + 'static, lines: &Lines) -> JoinHandle<()> {
+fn spawn_line_collector(stream: impl Read + Send + 'static, lines: &Lines) -> JoinHandle<()> {
     let lines = Arc::clone(lines);
     thread::spawn(move || {
         for line in BufReader::new(stream).lines().map_while(Result::ok) {
@@ -341,7 +342,7 @@ fn collect(stream: impl Read + Send + 'static, lines: &Lines) -> JoinHandle<()> 
 
 /// Returns a command that runs `line` in a shell, with the built `pgoutbox` on the `PATH`. The line is passed to `env`, so
 /// it may begin with variable assignments.
-fn typed(line: &str) -> Command {
+fn shell_command(line: &str) -> Command {
     let folder = Path::new(env!("CARGO_BIN_EXE_pgoutbox")).parent().unwrap();
     let mut command = Command::new("sh");
     command.args(["-c", &format!("exec env {line}")]);
@@ -350,7 +351,7 @@ fn typed(line: &str) -> Command {
 }
 
 /// Returns the standard output followed by the standard error.
-fn text(output: &Output) -> String {
+fn combined_output(output: &Output) -> String {
     [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes)).concat()
 }
 

@@ -27,7 +27,7 @@ impl Server {
     pub(crate) fn major(self) -> u8 {
         match self {
             Self::Oldest => 15,
-            Self::Newest => variable("POSTGRES_VERSION").parse().unwrap(),
+            Self::Newest => required_env_var("POSTGRES_VERSION").parse().unwrap(),
         }
     }
 
@@ -42,7 +42,7 @@ impl Server {
 
     /// Returns the `bin` directory of this version.
     pub(crate) fn programs(self) -> PathBuf {
-        PathBuf::from(variable(match self {
+        PathBuf::from(required_env_var(match self {
             Self::Oldest => "POSTGRES_OLDEST_BIN",
             Self::Newest => "POSTGRES_BIN",
         }))
@@ -79,7 +79,7 @@ impl RabbitVersion {
 
     /// Where this version is installed.
     pub(crate) fn home(self) -> PathBuf {
-        variable(&self.variable_name("HOME")).into()
+        required_env_var(&self.variable_name("HOME")).into()
     }
 
     /// Returns the PostgreSQL version to pair with this one, so that two runs cover both versions of both servers.
@@ -117,47 +117,47 @@ pub(crate) fn kafka_brokers() -> String {
 
 /// Returns the path of the Alertmanager executable.
 pub(crate) fn alertmanager() -> PathBuf {
-    PathBuf::from(variable("ALERTMANAGER"))
+    PathBuf::from(required_env_var("ALERTMANAGER"))
 }
 
 /// Returns the path of the Chromium executable.
 pub(super) fn chromium() -> PathBuf {
-    PathBuf::from(variable("CHROMIUM"))
+    PathBuf::from(required_env_var("CHROMIUM"))
 }
 
 /// Returns the path of the PgBouncer executable.
 pub(crate) fn pgbouncer() -> PathBuf {
-    PathBuf::from(variable("PGBOUNCER"))
+    PathBuf::from(required_env_var("PGBOUNCER"))
 }
 
 /// Returns the path of the Java argument file (`@file`) that starts a schema registry.
 pub(crate) fn registry_arguments() -> String {
-    variable("REGISTRY_ARGUMENTS")
+    required_env_var("REGISTRY_ARGUMENTS")
 }
 
 /// Returns the path of a `java` executable that can run Kafka.
 pub(crate) fn java() -> PathBuf {
-    PathBuf::from(variable("JAVA"))
+    PathBuf::from(required_env_var("JAVA"))
 }
 
 /// The folder of Kafka's jars.
 pub(crate) fn kafka_libraries() -> String {
-    variable("KAFKA_LIBS")
+    required_env_var("KAFKA_LIBS")
 }
 
 /// Returns the path of the Java argument file (`@file`) with Kafka's class path and the JVM options for a fast start.
 pub(crate) fn kafka_arguments() -> String {
-    variable("KAFKA_ARGUMENTS")
+    required_env_var("KAFKA_ARGUMENTS")
 }
 
 /// Returns the path of the Log4j configuration for Kafka's programs.
 pub(crate) fn kafka_log_settings() -> String {
-    variable("KAFKA_CONF") + "/log4j2.properties"
+    required_env_var("KAFKA_CONF") + "/log4j2.properties"
 }
 
 /// The directory of Debezium's libraries, and those of the Kafka Connect that it runs in.
 pub(crate) fn debezium_libraries() -> String {
-    variable("DEBEZIUM_LIBS")
+    required_env_var("DEBEZIUM_LIBS")
 }
 
 /// The address of the shared Cassandra node.
@@ -165,7 +165,7 @@ pub(crate) fn cassandra_node() -> String {
     address("cassandra", "CASSANDRA_NODES")
 }
 
-fn variable(name: &str) -> String {
+fn required_env_var(name: &str) -> String {
     env::var(name).unwrap_or_else(|_| {
         panic!("{name} is not set: run `make test`, or eval \"$(dev/services env)\"")
     })

@@ -16,7 +16,7 @@ pub(crate) struct Settings {
     /// The content of the configuration file.
     file: Value,
     /// If set, this text is written to the configuration file instead of `file`.
-    written: Option<String>,
+    literal_yaml: Option<String>,
     /// The `pgoutbox` executable. Benchmarks change it to compare an older build with this one.
     pub(crate) program: PathBuf,
     /// The fault to inject into the relay and its commands.
@@ -152,16 +152,16 @@ impl Settings {
     }
 
     /// Uses `yaml` verbatim, and appends an `http` section with a free port.
-    pub(crate) fn written(yaml: &str) -> Self {
+    pub(crate) fn from_yaml(yaml: &str) -> Self {
         let this = Self::from(json!({})).with_free_http_port();
         let written = Some(format!("{yaml}\nhttp: {}\n", this.file["http"]));
-        Self { written, ..this }
+        Self { literal_yaml: written, ..this }
     }
 
     /// The text of the file.
     pub(crate) fn text(&self) -> String {
         let json = || serde_json::to_string_pretty(&self.file).unwrap();
-        self.written.clone().unwrap_or_else(json)
+        self.literal_yaml.clone().unwrap_or_else(json)
     }
 
     /// The port of the HTTP endpoint.
@@ -176,7 +176,7 @@ impl From<Value> for Settings {
         let program = env::var_os("TEST_BIN").unwrap_or(env!("CARGO_BIN_EXE_pgoutbox").into());
         Self {
             file,
-            written: None,
+            literal_yaml: None,
             sabotage: None,
             has_short_waits: false,
             environment: Vec::new(),

@@ -27,7 +27,7 @@ struct Signer {
     key: EcdsaKeyPair,
     /// How long a token that is issued over HTTP stays valid.
     lifetime: Duration,
-    given: AtomicUsize,
+    issued_count: AtomicUsize,
 }
 
 impl Drop for TokenServer {
@@ -43,14 +43,14 @@ impl TokenServer {
         let random = SystemRandom::new();
         let key = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
         let key = EcdsaKeyPair::from_pkcs8(algorithm, key.as_ref(), &random).unwrap();
-        let signer = Arc::new(Signer { key, lifetime, given: AtomicUsize::new(0) });
+        let signer = Arc::new(Signer { key, lifetime, issued_count: AtomicUsize::new(0) });
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let task_signer = Arc::clone(&signer);
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let _ignored_io_error = answer(stream, &task_signer).await;
+                let _ignored_io_error = serve_token_request(stream, &task_signer).await;
             }
         });
         Self { port, signer, task }
@@ -70,8 +70,8 @@ impl TokenServer {
     }
 
     /// Returns how many tokens have been issued over HTTP.
-    pub(crate) fn given(&self) -> usize {
-        self.signer.given.load(Ordering::SeqCst)
+    pub(crate) fn issued_count(&self) -> usize {
+        self.signer.issued_count.load(Ordering::SeqCst)
     }
 
     /// A token for `audience` that outlives the test, since nothing renews it.
@@ -95,7 +95,7 @@ impl Signer {
     }
 }
 
-async fn answer(mut stream: TcpStream, signer: &Signer) -> std::io::Result<()> {
+async fn serve_token_request(mut stream: TcpStream, signer: &Signer) -> std::io::Result<()> {
     // The request is complete once this expected body has arrived.
     const FORM: &str = "grant_type=client_credentials&scope=write%3Aall";
     let mut request = String::new();
@@ -110,7 +110,7 @@ async fn answer(mut stream: TcpStream, signer: &Signer) -> std::io::Result<()> {
 
     let login = format!("Basic {}", STANDARD.encode("relay:hush hush"));
     let (status, body) = if request.contains(&login) {
-        signer.given.fetch_add(1, Ordering::SeqCst);
+        signer.issued_count.fetch_add(1, Ordering::SeqCst);
         let lifetime = signer.lifetime.as_secs();
         (
             200,

@@ -16,12 +16,12 @@ use rdkafka::types::RDKafkaErrorCode;
 use tokio::runtime::Handle;
 use uuid::Uuid;
 
-use super::wait::{wait_blocked, wait_until};
+use super::wait::{wait_until, wait_until_blocking};
 
 /// How long an admin request may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a request may take that is repeated while waiting for a change.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The topics of one test. They are not deleted afterwards, because the brokers are discarded with all their data.
 pub(crate) struct Topics {
@@ -75,7 +75,7 @@ impl Topics {
         }
 
         let admin = self.admin();
-        let results = admin.create_topics([&topic], &options()).await.unwrap();
+        let results = admin.create_topics([&topic], &admin_options()).await.unwrap();
         for result in results {
             // The shared broker creates topics at their first use, which may have been just now.
             let already_exists = matches!(&result, Err((_, RDKafkaErrorCode::TopicAlreadyExists)));
@@ -83,8 +83,8 @@ impl Topics {
         }
 
         // On a busy machine, a broker can take half a minute to learn of a topic that the controller has created.
-        wait_blocked("a topic to be known", || {
-            let found = admin.inner().fetch_metadata(Some(&name), LOOK);
+        wait_until_blocking("a topic to be known", || {
+            let found = admin.inner().fetch_metadata(Some(&name), POLL_TIMEOUT);
             let has_partitions =
                 |topic: &MetadataTopic| topic.error().is_none() && !topic.partitions().is_empty();
             found.is_ok_and(|found| found.topics().iter().any(has_partitions))
@@ -96,7 +96,7 @@ impl Topics {
     pub(crate) async fn create_led_by_first(&self, suffix: &str) {
         let name = self.name(suffix);
         let topic = NewTopic::new(&name, 1, TopicReplication::Variable(&[&[1, 2]]));
-        let results = self.admin().create_topics([&topic], &options()).await.unwrap();
+        let results = self.admin().create_topics([&topic], &admin_options()).await.unwrap();
         for result in results {
             result.unwrap();
         }
@@ -112,17 +112,17 @@ impl Topics {
         let name = self.name(suffix);
         let partitions = replicas.len().try_into().unwrap();
         let topic = NewTopic::new(&name, partitions, TopicReplication::Variable(replicas));
-        let results = self.admin().create_topics([&topic], &options()).await.unwrap();
+        let results = self.admin().create_topics([&topic], &admin_options()).await.unwrap();
         for result in results {
             result.unwrap();
         }
     }
 
     /// Raises a topic's total number of partitions to `partitions`.
-    pub(crate) async fn grow(&self, suffix: &str, partitions: usize) {
+    pub(crate) async fn increase_partitions_to(&self, suffix: &str, partitions: usize) {
         let name = self.name(suffix);
         let change = NewPartitions::new(&name, partitions);
-        let results = self.admin().create_partitions([&change], &options()).await.unwrap();
+        let results = self.admin().create_partitions([&change], &admin_options()).await.unwrap();
         for result in results {
             result.unwrap();
         }
@@ -136,7 +136,7 @@ impl Topics {
             change = change.set(key, value);
         }
         let admin = self.admin();
-        let results = admin.alter_configs([&change], &options()).await.unwrap();
+        let results = admin.alter_configs([&change], &admin_options()).await.unwrap();
         for result in results {
             result.unwrap();
         }
@@ -144,8 +144,8 @@ impl Topics {
         // The controller accepts a change before the broker knows it.
         let expected: BTreeMap<_, _> =
             config.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-        wait_blocked(&format!("the settings {expected:?} of {name}"), || {
-            let found = Handle::current().block_on(own_settings(&admin, &name));
+        wait_until_blocking(&format!("the settings {expected:?} of {name}"), || {
+            let found = Handle::current().block_on(config_overrides(&admin, &name));
             found.is_some_and(|found| found == expected)
         })
         .await;
@@ -159,7 +159,7 @@ impl Topics {
     pub(crate) fn partitions(&self, suffix: &str) -> usize {
         let name = self.name(suffix);
         // This fetches all topics, because a request for one by its name might create it.
-        let metadata = self.admin().inner().fetch_metadata(None, PATIENCE).unwrap();
+        let metadata = self.admin().inner().fetch_metadata(None, REQUEST_TIMEOUT).unwrap();
         let topic = metadata.topics().iter().find(|topic| topic.name() == name);
         topic.map_or(0, |topic| topic.partitions().len())
     }
@@ -168,7 +168,7 @@ impl Topics {
     pub(crate) async fn delete(&self, suffix: &str) {
         let name = self.name(suffix);
         wait_until(&format!("{name} to go"), async || {
-            match self.admin().delete_topics(&[&name], &options()).await.unwrap().remove(0) {
+            match self.admin().delete_topics(&[&name], &admin_options()).await.unwrap().remove(0) {
                 Err((_, RDKafkaErrorCode::UnknownTopicOrPartition)) => Some(()),
                 _ => None,
             }
@@ -178,11 +178,11 @@ impl Topics {
 }
 
 /// The settings of a topic that are not defaults, or `None` if no broker answers in time.
-async fn own_settings(
+async fn config_overrides(
     admin: &AdminClient<DefaultClientContext>,
     topic: &str,
 ) -> Option<BTreeMap<String, String>> {
-    let options = AdminOptions::new().request_timeout(Some(LOOK));
+    let options = AdminOptions::new().request_timeout(Some(POLL_TIMEOUT));
     let resource = ResourceSpecifier::Topic(topic);
     let described = admin.describe_configs([&resource], &options).await.ok()?.pop()?.ok()?;
     let overrides =
@@ -190,6 +190,8 @@ async fn own_settings(
     Some(overrides.map(|entry| (entry.name, entry.value.unwrap_or_default())).collect())
 }
 
-fn options() -> AdminOptions {
-    AdminOptions::new().request_timeout(Some(PATIENCE)).operation_timeout(Some(PATIENCE))
+fn admin_options() -> AdminOptions {
+    AdminOptions::new()
+        .request_timeout(Some(REQUEST_TIMEOUT))
+        .operation_timeout(Some(REQUEST_TIMEOUT))
 }

@@ -22,6 +22,6 @@ pub(crate) fn versions_of<T: Copy>(test_name: &str, [oldest, newest]: [T; 2]) ->
 }
 
 /// Returns `full` in a soak run, and otherwise `small`, which must still be enough to exercise the behavior.
-pub(crate) fn sized<T>(small: T, full: T) -> T {
+pub(crate) fn small_unless_soak<T>(small: T, full: T) -> T {
     if is_soak() { full } else { small }
 }

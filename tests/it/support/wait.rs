@@ -13,19 +13,20 @@ use tokio::time::{Instant, sleep, timeout};
 use super::is_soak;
 
 /// The pause between two probes is a tenth of the wait so far, within these bounds.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+const PROBE_INTERVAL_BOUNDS: (Duration, Duration) =
+    (Duration::from_millis(10), Duration::from_millis(200));
 
 /// A probe that runs a command costs far more CPU than a request. The pause after a probe is at least as long as the probe
 /// was, up to this limit.
-const LONGEST_REST: Duration = Duration::from_secs(1);
+const MAX_PAUSE_AFTER_SLOW_PROBE: Duration = Duration::from_secs(1);
 
 /// A wait fails once its pauses add up to this long without progress. The probes' own time is not counted, so a slow
 /// machine gets more time, up to [`HARD_STALL_TIMEOUT`].
-const PATIENCE: Duration = Duration::from_secs(90);
+const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The longest time without a change, probes included. One probe may use all of it, because it may run a command that
 /// needs more than a minute on a busy machine.
-const LIMIT: Duration = Duration::from_secs(300);
+const HARD_STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Calls `probe` until it returns `Some`. Use this for a condition that has no measure of progress.
 ///
@@ -33,7 +34,7 @@ const LIMIT: Duration = Duration::from_secs(300);
 ///
 /// Panics if the probe still returns `None` after the stall timeout.
 pub(crate) async fn wait_until<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
-    wait_while_moving(what, async || probe().await.ok_or(())).await
+    wait_while_progressing(what, async || probe().await.ok_or(())).await
 }
 
 /// Calls `probe` until it returns `Ok`. An `Err` holds the progress so far, and each change restarts the stall timeout.
@@ -41,30 +42,32 @@ pub(crate) async fn wait_until<T>(what: &str, mut probe: impl AsyncFnMut() -> Op
 /// # Panics
 ///
 /// Panics with the last progress if that stays unchanged for the stall timeout.
-pub(crate) async fn wait_while_moving<T, S: PartialEq + Debug>(
+pub(crate) async fn wait_while_progressing<T, S: PartialEq + Debug>(
     what: &str,
     mut probe: impl AsyncFnMut() -> Result<T, S>,
 ) -> T {
-    let mut timer = Patience::new(what);
+    let mut timer = WaitTimer::new(what);
     loop {
         let began = Instant::now();
-        match timeout(LIMIT, probe()).await {
+        match timeout(HARD_STALL_TIMEOUT, probe()).await {
             Ok(Ok(value)) => return value,
             Ok(Err(progress)) => {
-                let regular_pause = timer.pause_after(progress);
-                let minimum_pause = began.elapsed().min(LONGEST_REST);
+                let regular_pause = timer.next_pause_for_progress(progress);
+                let minimum_pause = began.elapsed().min(MAX_PAUSE_AFTER_SLOW_PROBE);
                 sleep(regular_pause.max(minimum_pause)).await;
             }
-            Err(_) => panic!("waited for {what}; one probe did not return within {LIMIT:?}"),
+            Err(_) => {
+                panic!("waited for {what}; one probe did not return within {HARD_STALL_TIMEOUT:?}")
+            }
         }
     }
 }
 
 /// Like [`wait_until`], but for a synchronous `condition` that blocks its thread.
-pub(crate) async fn wait_blocked(what: &str, mut condition: impl FnMut() -> bool) {
-    let mut timer = Patience::new(what);
+pub(crate) async fn wait_until_blocking(what: &str, mut condition: impl FnMut() -> bool) {
+    let mut timer = WaitTimer::new(what);
     while !tokio::task::block_in_place(&mut condition) {
-        sleep(timer.pause_after(())).await;
+        sleep(timer.next_pause_for_progress(())).await;
     }
 }
 
@@ -73,32 +76,32 @@ pub(crate) async fn wait_blocked(what: &str, mut condition: impl FnMut() -> bool
 /// # Panics
 ///
 /// Panics if the step takes longer than [`STALL_TIMEOUT`], or the whole test run has taken too long.
-pub(crate) async fn next_move<T>(what: &str, step: impl Future<Output = T>) -> T {
+pub(crate) async fn with_stall_timeout<T>(what: &str, step: impl Future<Output = T>) -> T {
     assert!(!is_run_too_long(), "the whole run took too long: {what}");
-    let result = timeout(PATIENCE, step).await;
+    let result = timeout(STALL_TIMEOUT, step).await;
     result.unwrap_or_else(|_| panic!("nothing moves any more: {what}"))
 }
 
 /// Paces the probes of one wait, and fails the test if its progress, of type `S`, stalls.
-pub(crate) struct Patience<'a, S> {
+pub(crate) struct WaitTimer<'a, S> {
     what: &'a str,
     /// The progress that the previous probe reported, or `None` before the first probe.
-    seen: Option<S>,
+    last_progress: Option<S>,
     /// The sum of all pauses of this wait.
-    waited: Duration,
+    total_paused: Duration,
     /// The sum of the pauses since the progress last changed.
-    still: Duration,
-    moved: Instant,
+    paused_since_progress: Duration,
+    last_progress_at: Instant,
 }
 
-impl<'a, S: PartialEq + Debug> Patience<'a, S> {
+impl<'a, S: PartialEq + Debug> WaitTimer<'a, S> {
     pub(crate) fn new(what: &'a str) -> Self {
         Self {
             what,
-            seen: None,
-            waited: Duration::ZERO,
-            still: Duration::ZERO,
-            moved: Instant::now(),
+            last_progress: None,
+            total_paused: Duration::ZERO,
+            paused_since_progress: Duration::ZERO,
+            last_progress_at: Instant::now(),
         }
     }
 
@@ -107,14 +110,15 @@ impl<'a, S: PartialEq + Debug> Patience<'a, S> {
     /// # Panics
     ///
     /// Panics if the progress has been unchanged for too long, or the whole test run has taken too long.
-    pub(crate) fn pause_after(&mut self, progress: S) -> Duration {
+    pub(crate) fn next_pause_for_progress(&mut self, progress: S) -> Duration {
         let what = self.what;
-        if self.seen.as_ref() != Some(&progress) {
-            self.still = Duration::ZERO;
-            self.moved = Instant::now();
+        if self.last_progress.as_ref() != Some(&progress) {
+            self.paused_since_progress = Duration::ZERO;
+            self.last_progress_at = Instant::now();
         }
 
-        let is_within_timeouts = self.still < PATIENCE && self.moved.elapsed() < LIMIT;
+        let is_within_timeouts = self.paused_since_progress < STALL_TIMEOUT
+            && self.last_progress_at.elapsed() < HARD_STALL_TIMEOUT;
         assert!(
             is_within_timeouts,
             "waited for {what}; nothing moves any more, seen: {progress:?}"
@@ -123,12 +127,12 @@ impl<'a, S: PartialEq + Debug> Patience<'a, S> {
             !is_run_too_long(),
             "waited for {what} when the whole run took too long: {progress:?}"
         );
-        self.seen = Some(progress);
+        self.last_progress = Some(progress);
 
-        let (shortest, longest) = PAUSES;
-        let pause = (self.waited / 10).clamp(shortest, longest);
-        self.waited += pause;
-        self.still += pause;
+        let (shortest, longest) = PROBE_INTERVAL_BOUNDS;
+        let pause = (self.total_paused / 10).clamp(shortest, longest);
+        self.total_paused += pause;
+        self.paused_since_progress += pause;
         pause
     }
 }

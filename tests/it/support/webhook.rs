@@ -17,7 +17,7 @@ pub(crate) struct Webhook {
 
 /// The state that the test shares with the connections' tasks.
 struct Shared {
-    code: AtomicU16,
+    response_status: AtomicU16,
     requests: Mutex<Vec<Request>>,
 }
 
@@ -33,9 +33,11 @@ impl Webhook {
     pub(crate) async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let shared =
-            Arc::new(Shared { code: AtomicU16::new(200), requests: Mutex::new(Vec::new()) });
-        let task = tokio::spawn(accept(listener, Arc::clone(&shared)));
+        let shared = Arc::new(Shared {
+            response_status: AtomicU16::new(200),
+            requests: Mutex::new(Vec::new()),
+        });
+        let task = tokio::spawn(accept_connections(listener, Arc::clone(&shared)));
         Self { port, shared, task }
     }
 
@@ -44,8 +46,8 @@ impl Webhook {
     }
 
     /// Responds with the HTTP status `code` from now on. The initial status is 200.
-    pub(crate) fn answer(&self, code: u16) {
-        self.shared.code.store(code, Ordering::SeqCst);
+    pub(crate) fn set_response_status(&self, code: u16) {
+        self.shared.response_status.store(code, Ordering::SeqCst);
     }
 
     /// Returns all requests so far, including those that got an error response.
@@ -60,16 +62,16 @@ impl Drop for Webhook {
     }
 }
 
-async fn accept(listener: TcpListener, shared: Arc<Shared>) {
+async fn accept_connections(listener: TcpListener, shared: Arc<Shared>) {
     while let Ok((stream, _)) = listener.accept().await {
         let shared = Arc::clone(&shared);
         tokio::spawn(async move {
-            let _ignored_io_error = answer(stream, &shared).await;
+            let _ignored_io_error = serve_request(stream, &shared).await;
         });
     }
 }
 
-async fn answer(stream: TcpStream, shared: &Shared) -> std::io::Result<()> {
+async fn serve_request(stream: TcpStream, shared: &Shared) -> std::io::Result<()> {
     let mut stream = BufReader::new(stream);
     let mut head = String::new();
     let mut length = 0;
@@ -90,7 +92,7 @@ async fn answer(stream: TcpStream, shared: &Shared) -> std::io::Result<()> {
     let body = serde_json::from_slice(&body).unwrap();
     shared.requests.lock().unwrap().push(Request { head, body });
 
-    let code = shared.code.load(Ordering::SeqCst);
+    let code = shared.response_status.load(Ordering::SeqCst);
     let answer = format!("HTTP/1.1 {code} So\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
     stream.get_mut().write_all(answer.as_bytes()).await
 }

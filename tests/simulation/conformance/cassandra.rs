@@ -12,14 +12,14 @@ use pgoutbox::internals::outbox::Position;
 use pgoutbox::internals::relay::{Store, StoreAnswer, StoreContent, StoreJob};
 use tokio::sync::{Mutex, OnceCell};
 
-use super::subjects::Subject;
+use super::subjects::StoreUnderTest;
 use crate::fixtures;
 
-const KEYSPACE: &str = "CREATE KEYSPACE IF NOT EXISTS conformance
+const CREATE_KEYSPACE: &str = "CREATE KEYSPACE IF NOT EXISTS conformance
     WITH replication = {'class': 'NetworkTopologyStrategy', 'dc1': 1}";
 
 pub struct Cassandra {
-    rows: StatePartition,
+    partition: StatePartition,
     /// The handle to the store of the current session. It is `None` only during construction.
     worker: Option<Store>,
 }
@@ -41,33 +41,33 @@ impl Cassandra {
         let client = Client::connect(&config).await.unwrap();
         let table = schema::state(&config);
         let create = async || {
-            for statement in [KEYSPACE, &table.ddl()] {
-                client.create(&table.name, statement).await.unwrap();
+            for statement in [CREATE_KEYSPACE, &table.ddl()] {
+                client.run_ddl(&table.name, statement).await.unwrap();
             }
         };
         CREATED.get_or_init(create).await;
 
         let partition = StatePartition::new(&client, &config, uuid::Uuid::new_v4().to_string());
         LeaseRow::create(&partition).await.unwrap();
-        let mut subject = Self { rows: partition, worker: None };
+        let mut subject = Self { partition, worker: None };
         subject.open(0).await;
         subject
     }
 
     /// Takes over the lease on the partition, which fences the writes of its previous holder.
     async fn take_lease(&self) -> Lease {
-        let row = LeaseRow::read(&self.rows).await.unwrap().unwrap();
-        let mut lease = Lease::after(self.rows.clone(), &row);
+        let row = LeaseRow::read(&self.partition).await.unwrap().unwrap();
+        let mut lease = Lease::for_takeover(self.partition.clone(), &row);
         lease.save(&row.progress).await.unwrap();
         lease
     }
 }
 
-impl Subject for Cassandra {
+impl StoreUnderTest for Cassandra {
     async fn open(&mut self, start: u64) -> StoreContent {
         let lease = Arc::new(Mutex::new(self.take_lease().await));
         let config = fixtures::config(&[]);
-        let table_config = config.source.kinds()[0];
+        let table_config = config.source.table_configs()[0];
         let store = ParkedStore::open(&lease, table_config).await.unwrap();
         let (worker, content) = store.start(Position::new(start, 0));
         self.worker = Some(worker);
@@ -83,11 +83,11 @@ impl Subject for Cassandra {
     }
 
     async fn answer(&mut self) -> StoreAnswer {
-        self.worker.as_mut().unwrap().answer().await.unwrap()
+        self.worker.as_mut().unwrap().next_answer().await.unwrap()
     }
 
     /// Expects no barrier, because a parked event is as durable as the relay's stored position once it is written.
-    fn is_later(&self, barrier: Option<Position>, _: Option<Position>) -> bool {
+    fn is_valid_barrier(&self, barrier: Option<Position>, _: Option<Position>) -> bool {
         barrier.is_none()
     }
 }

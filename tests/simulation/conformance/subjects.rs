@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, resume_unwind};
 
 use futures_util::FutureExt as _;
 use pgoutbox::internals::outbox::Position;
-use pgoutbox::internals::parked::ParkingHolder;
+use pgoutbox::internals::parked::EpochHolder;
 use pgoutbox::internals::postgres::{self, Connector, Settings, SqlSession};
 use pgoutbox::internals::relay::{Store, StoreAnswer, StoreContent, StoreJob};
 use pgoutbox::lsn::Lsn;
@@ -15,7 +15,7 @@ use crate::fixtures;
 use crate::source::Wal;
 use crate::store::{Lease, MemoryStore};
 
-pub trait Subject {
+pub trait StoreUnderTest {
     /// Replaces the session with one whose stream starts at this LSN.
     async fn open(&mut self, start: u64) -> StoreContent;
     /// Lets another process take over the store, which fences the current session.
@@ -24,7 +24,7 @@ pub trait Subject {
     async fn answer(&mut self) -> StoreAnswer;
 
     /// Returns whether a write's `barrier` is valid, given the barrier from `before` that write. By default, it must advance.
-    fn is_later(&self, barrier: Option<Position>, before: Option<Position>) -> bool {
+    fn is_valid_barrier(&self, barrier: Option<Position>, before: Option<Position>) -> bool {
         barrier.is_some_and(|barrier| before.is_none_or(|before| barrier > before))
     }
 
@@ -53,7 +53,7 @@ impl Memory {
     }
 }
 
-impl Subject for Memory {
+impl StoreUnderTest for Memory {
     async fn open(&mut self, start: u64) -> StoreContent {
         let (lease, content) = self.store.open(Position::new(start, 0), &mut self.wal);
         self.lease = Some(lease);
@@ -111,13 +111,13 @@ pub async fn with_postgres(case: impl AsyncFnOnce(&mut Postgres)) {
     result.unwrap_or_else(|panic| resume_unwind(panic));
 }
 
-impl Subject for Postgres {
+impl StoreUnderTest for Postgres {
     async fn open(&mut self, start: u64) -> StoreContent {
         // Taking over the parked events fences their previous holder.
-        let holder = ParkingHolder::take(&self.session, NAME).await.unwrap();
+        let holder = EpochHolder::take(&self.session, NAME).await.unwrap();
         let config = fixtures::config(&[]).postgres().unwrap();
         let start = Lsn::new(start);
-        let content = postgres::store::content(&self.session, &holder, start).await.unwrap();
+        let content = postgres::store::read_content(&self.session, &holder, start).await.unwrap();
         let connector = Connector::new(&config, &self.settings);
         let receipt_writer = None;
         let worker = postgres::store::start(
@@ -133,7 +133,7 @@ impl Subject for Postgres {
     }
 
     async fn supersede(&mut self) {
-        ParkingHolder::take(&self.session, NAME).await.unwrap();
+        EpochHolder::take(&self.session, NAME).await.unwrap();
     }
 
     fn submit(&mut self, job: StoreJob) {
@@ -142,7 +142,7 @@ impl Subject for Postgres {
 
     async fn answer(&mut self) -> StoreAnswer {
         loop {
-            let answer = self.worker.as_mut().unwrap().answer().await.unwrap();
+            let answer = self.worker.as_mut().unwrap().next_answer().await.unwrap();
             // A report of durability answers no job, and can come at any time.
             if !matches!(answer, StoreAnswer::Durable(_)) {
                 return answer;

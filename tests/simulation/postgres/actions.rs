@@ -34,7 +34,7 @@ pub enum RowKind {
 
 /// One of the application's connections.
 pub type Connection = usize;
-pub const CONNECTIONS: usize = 3;
+pub const CONNECTION_COUNT: usize = 3;
 
 /// One step of the application, the server, an operator or the relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

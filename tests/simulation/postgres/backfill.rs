@@ -12,7 +12,7 @@ use pgoutbox::internals::config::Config;
 use pgoutbox::internals::outbox::{Position, Transaction};
 use pgoutbox::internals::parked::CopyFilter;
 use pgoutbox::internals::progress::{
-    Action, BackfillCursor, Catalog, Phase, Progress, Repair, State, Table, digest,
+    BackfillCursor, BackfillPhase, Catalog, Progress, Repair, SessionAction, State, Table, digest,
 };
 use pgoutbox::internals::relay::{Change, ReadFrom};
 
@@ -47,7 +47,9 @@ pub struct Backfill {
 impl Backfill {
     pub fn new(world: &mut World<'_>, catalog: Catalog, fence: Fence, start: Position) -> Self {
         let data = &world.server.data;
-        world.coverage.mark_if(Reached::BackfillResumed, data.state.checkpoint.backfill.is_some());
+        world
+            .coverage
+            .record_if(Reached::BackfillResumed, data.state.checkpoint.backfill.is_some());
         Self {
             confirmed: start,
             is_complete: false,
@@ -67,7 +69,10 @@ impl Backfill {
     pub fn read(&mut self, world: &mut World<'_>, limit: usize) -> Vec<Change> {
         let current = self.state.checkpoint.backfill.as_ref().map(|cursor| cursor.oid);
         let ready = self.catalog.tables.values().filter_map(|table| {
-            Some((table, self.state.target(self.config.source.postgres().unwrap(), table)?))
+            Some((
+                table,
+                self.state.backfill_target(self.config.source.postgres().unwrap(), table)?,
+            ))
         });
         // Continue with the cursor's table, or else begin the first one that has a target.
         let Some((table, target)) = ready.min_by_key(|(table, _)| Some(table.oid) != current)
@@ -75,14 +80,14 @@ impl Backfill {
             return Vec::new();
         };
         let oid = table.oid;
-        let id = TableId::of(table.oid);
+        let id = TableId::from_oid(table.oid);
         let target = target.clone();
         let table = Arc::clone(table);
 
         let definition = world.server.data.tables[id as usize];
         let has_table_changed =
             definition.lacks_column || id.describe(definition).name != table.name;
-        if !self.fence.holds(&world.server) || has_table_changed {
+        if !self.fence.permits_writes(&world.server) || has_table_changed {
             self.has_failed = true;
         }
         if self.has_failed {
@@ -92,7 +97,7 @@ impl Backfill {
         let mut rows = if target.repeats_keys {
             with_rest_of_keys(&world.server, &self.state, id)
         } else {
-            pending(&world.server, &self.state, id)
+            pending_rows(&world.server, &self.state, id)
         };
         if let Some((first, last)) = target.bounds() {
             rows.retain(|row| (first..=last).contains(&(*row as i64)));
@@ -111,23 +116,23 @@ impl Backfill {
 
         // A full page of an ordered table moves the cursor. Any other page completes the table.
         if let Some(last) = rows.get(limit - 1)
-            && id.is_ordered()
+            && id.has_order_column()
         {
-            let phase = Phase::Ordered;
+            let phase = BackfillPhase::Ordered;
             let after = Some(*last as i128);
             self.state.checkpoint.backfill =
                 Some(BackfillCursor { oid, phase, after, files: String::new(), rows: None });
         } else {
-            self.state.backfilled(oid, &target.progress);
+            self.state.complete_backfill(oid, &target.progress);
         }
 
         let copies = self.copies.entry(oid).or_default();
         let ordering = table.ordering();
         rows.retain(|row| copies.should_send(&world.server.event(*row, &table), &ordering));
         world.print(("backfilled", &rows, self.position));
-        world.coverage.mark_if(Reached::Backfilled, !rows.is_empty());
+        world.coverage.record_if(Reached::Backfilled, !rows.is_empty());
 
-        let first = self.position.next_row();
+        let first = self.position.next_row_place();
         let events = rows.iter().map(|row| world.server.event(*row, &table));
         let events: Vec<_> = events.collect();
         self.position =
@@ -150,30 +155,30 @@ impl Backfill {
 
     /// Stores the state after the last settled page.
     pub fn flush(&mut self, world: &mut World<'_>, process: &mut Process) {
-        if !self.fence.holds(&world.server) {
+        if !self.fence.permits_writes(&world.server) {
             self.has_failed = true;
         }
         while let Some((_, mut state, digests)) =
             self.pages.pop_front_if(|(end, ..)| *end <= self.confirmed && !self.has_failed)
         {
             // The digests let a later streaming session recognize the events that were backfilled.
-            process.overlap.extend(digests);
+            process.backfilled_digests.extend(digests);
             // Production applies only its changes to the stored state, so audit exemptions stored meanwhile must survive.
             for (oid, stored) in &world.server.data.state.registry.tables {
-                state.edit(*oid, |entry| entry.exemptions.clone_from(&stored.exemptions));
+                state.edit_entry(*oid, |entry| entry.exemptions.clone_from(&stored.exemptions));
             }
             world.add_exemptions(&mut state);
             self.is_complete = state.action(self.config.source.postgres().unwrap(), &self.catalog)
-                != Action::Backfill;
+                != SessionAction::Backfill;
             world.server.execute(server::Change::State(state, self.fence.epoch));
         }
     }
 }
 
-/// Models the SQL of `ParkingHolder::copies`, which finds the parked events whose rows a backfill will read.
+/// Models the SQL of `EpochHolder::find_copies`, which finds the parked events whose rows a backfill will read.
 fn copies(server: &Server, table: TableId) -> CopyFilter {
-    let will_be_read = pending(server, &server.data.state, table);
-    let order_value = |row: RowId| table.is_ordered().then_some(row as i64);
+    let will_be_read = pending_rows(server, &server.data.state, table);
+    let order_value = |row: RowId| table.has_order_column().then_some(row as i64);
     let mut filter = CopyFilter::default();
     let mut queue_ends = BTreeMap::new();
     for event in server.data.parked.rows.values() {
@@ -192,15 +197,15 @@ fn copies(server: &Server, table: TableId) -> CopyFilter {
 }
 
 /// Returns the table's unprocessed rows that the backfill has yet to read.
-fn pending(server: &Server, state: &State, table: TableId) -> Vec<RowId> {
-    after_cursor(server.unsent(table, &state.progress(table.oid())), state, table)
+fn pending_rows(server: &Server, state: &State, table: TableId) -> Vec<RowId> {
+    after_cursor(server.unprocessed_rows(table, &state.progress(table.oid())), state, table)
 }
 
 /// Returns the table's unprocessed rows and all later rows of their keys, as far as the backfill has yet to read them.
 fn with_rest_of_keys(server: &Server, state: &State, table: TableId) -> Vec<RowId> {
-    let unprocessed = server.unsent(table, &state.progress(table.oid()));
+    let unprocessed = server.unprocessed_rows(table, &state.progress(table.oid()));
     // Empty progress selects every row.
-    let mut rows = server.unsent(table, &Progress::default());
+    let mut rows = server.unprocessed_rows(table, &Progress::default());
     rows.retain(|row| {
         unprocessed
             .iter()
@@ -218,7 +223,7 @@ fn after_cursor(mut rows: Vec<RowId>, state: &State, table: TableId) -> Vec<RowI
 }
 
 /// Removes the copies at the end of each queue from the store, because the backfill will read their rows again.
-pub fn release_copies(
+pub fn remove_parked_copies(
     world: &mut World<'_>,
     store: &mut MemoryStore,
     state: &State,
@@ -226,12 +231,12 @@ pub fn release_copies(
 ) {
     let config = world.settings.config();
     let source = config.source.postgres().unwrap();
-    if !state.backfills(source, table) || store.rows.is_empty() {
+    if !state.will_backfill(source, table) || store.rows.is_empty() {
         return;
     }
-    let id = TableId::of(table.oid);
-    let range = state.target(source, table).and_then(|it| it.range);
-    let mut will_be_read = pending(&world.server, state, id);
+    let id = TableId::from_oid(table.oid);
+    let range = state.backfill_target(source, table).and_then(|it| it.range);
+    let mut will_be_read = pending_rows(&world.server, state, id);
     will_be_read
         .retain(|row| range.is_none_or(|(first, last)| (first..=last).contains(&(*row as i64))));
 
@@ -250,6 +255,6 @@ pub fn release_copies(
             finished_keys.push(&event.key);
         }
     }
-    world.coverage.mark_if(Reached::CopyReleased, !released.is_empty());
+    world.coverage.record_if(Reached::CopyReleased, !released.is_empty());
     store.rows.retain(|place, _| !released.contains(place));
 }

@@ -3,7 +3,7 @@
 //! `ensure!` takes the kind of violation, the condition that must hold, and a message. Row IDs ascend in insertion
 //! order, and the server lists each row as its ID and its `xmin`.
 
-use pgoutbox::internals::parked::{Fate, ParkedEvent};
+use pgoutbox::internals::parked::{ParkedEvent, ParkedState};
 
 use super::actions::{RowKind, TableId};
 use super::server::RowId;
@@ -52,7 +52,7 @@ pub fn row_id(event: &ParkedEvent) -> RowId {
 
 impl World<'_> {
     /// Checks that no row counts as processed before it is settled, and that the audit raises no false alarm.
-    pub fn check_published(&self) -> Checked {
+    pub fn check_processed_rows(&self) -> Checked {
         let server = &self.server;
         let state = self.stored_state();
         let is_parked = |id| {
@@ -61,12 +61,12 @@ impl World<'_> {
                 .parked
                 .rows
                 .values()
-                .any(|event| event.fate == Fate::Parked && row_id(event) == id)
+                .any(|event| event.state == ParkedState::Parked && row_id(event) == id)
         };
         for table in TableId::ALL {
             let progress = state.progress(table.oid());
             for row @ (id, _) in
-                server.visible(table).filter(|row| server.is_published(&progress, *row))
+                server.visible(table).filter(|row| server.is_processed(&progress, *row))
             {
                 if server.rows[id].kind == RowKind::Filtered || is_parked(id) {
                     continue;
@@ -139,7 +139,7 @@ impl World<'_> {
 
         for table in TableId::ALL {
             let progress = server.data.state.progress(table.oid());
-            let left = server.visible(table).find(|row| !server.is_published(&progress, *row));
+            let left = server.visible(table).find(|row| !server.is_processed(&progress, *row));
             ensure!(Drain, left.is_none(), "row {left:?} stays unpublished");
         }
         self.check_last_records()
@@ -155,7 +155,7 @@ impl World<'_> {
             let key = rows[last].key;
             let is_committed =
                 data.deleted.contains(&last) || data.rows.iter().any(|(id, _)| *id == last);
-            let is_ordered = |id: RowId| table.is_ordered() || !self.facts[id].is_unordered;
+            let is_ordered = |id: RowId| table.has_order_column() || !self.facts[id].is_unordered;
             // A failover can lose the stored note that a backfill must be repeated, which excuses rows that the slot lacks.
             let was_forgotten = |id: RowId| self.has_lost_commits && !rows[id].is_streamed();
             let newer = self.server.visible(table).map(|(id, _)| id).find(|&id| {

@@ -6,14 +6,14 @@ use rand::distr::weighted::WeightedIndex;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::actions::{Action, CONNECTIONS, Execution, RowKind, TableId};
-use crate::generate::{pick, random_weight, subset};
+use super::actions::{Action, CONNECTION_COUNT, Execution, RowKind, TableId};
+use crate::generate::{pick, random_subset, random_weight};
 
 /// Draws the actions of one history from its tables, keys and kinds of row. A repeated entry is more likely.
 struct Generator {
     rng: SmallRng,
     tables: Vec<TableId>,
-    keys: u8,
+    key_count: u8,
     kinds: Vec<RowKind>,
 }
 
@@ -77,8 +77,8 @@ pub fn history(seed: u64) -> Vec<Action> {
     let length = rng.random_range(20..160);
     let mut generator = Generator {
         tables: (0..rng.random_range(1..=3)).map(|_| pick(&mut rng, &TableId::ALL)).collect(),
-        keys: rng.random_range(1..=3),
-        kinds: [subset(&mut rng, &kinds), vec![RowKind::Event; 2]].concat(),
+        key_count: rng.random_range(1..=3),
+        kinds: [random_subset(&mut rng, &kinds), vec![RowKind::Event; 2]].concat(),
         rng,
     };
 
@@ -124,7 +124,7 @@ impl Generator {
     }
 
     fn connection(&mut self) -> usize {
-        self.rng.random_range(0..CONNECTIONS)
+        self.rng.random_range(0..CONNECTION_COUNT)
     }
 
     fn table(&mut self) -> TableId {
@@ -132,7 +132,7 @@ impl Generator {
     }
 
     fn key(&mut self) -> u8 {
-        self.rng.random_range(0..self.keys)
+        self.rng.random_range(0..self.key_count)
     }
 
     fn kind(&mut self) -> RowKind {

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::parked::OTHER_HOLDER;
+use pgoutbox::internals::parked::EPOCH_LOST;
 use pgoutbox::internals::progress::{
-    Effects, Incarnation, Input, OwnTransactions, OwnedState, Permit, Protocol, Query, Response,
+    Effects, Input, OwnTransactions, OwnedState, Permit, Protocol, Query, Response, ServerRun,
     SlotSample, StreamReport, Tracker, TrackerConfig, Urgency, WalSnapshot,
 };
 use pgoutbox::lsn::Lsn;
 
 use super::actions::{Execution, TableId};
 use super::checks::Reached;
-use super::schema::signature;
+use super::schema::catalog_signature;
 use super::server::{Change, Server};
 use super::surveys::Surveys;
 use super::world::World;
@@ -25,7 +25,7 @@ use super::world::World;
 pub struct Fence {
     /// The fencing epoch, which every takeover of the stored state increments.
     pub epoch: u32,
-    pub incarnation: Incarnation,
+    pub server_run: ServerRun,
 }
 
 pub struct Guard {
@@ -42,17 +42,17 @@ pub struct Guard {
     own_transactions: OwnTransactions,
     is_connected: bool,
     /// The reader's or a survey's request for a check, which waits until the current check has ended.
-    request: Option<Urgency>,
+    requested_check: Option<Urgency>,
 }
 
 impl Fence {
-    pub fn holds(&self, server: &Server) -> bool {
-        self.epoch == server.data.epoch && self.incarnation == server.incarnation()
+    pub fn permits_writes(&self, server: &Server) -> bool {
+        self.epoch == server.data.epoch && self.server_run == server.server_run()
     }
 }
 
 pub fn snapshot(world: &World<'_>) -> WalSnapshot {
-    let progress = world.server.progress();
+    let progress = world.server.current_progress();
     let wal_end = world.server.wal_end();
     // The length of the WAL serves as the server's time.
     WalSnapshot { progress, wal_end, at: Some(wal_end.to_string()) }
@@ -84,16 +84,17 @@ impl Guard {
             surveys: Surveys::default(),
             fence,
             is_connected: false,
-            request: None,
+            requested_check: None,
         };
         guard.step(world, Input::Tick);
         guard
     }
 
     /// Requests a check, unless `urgency` is `None`. Of several requests, the most urgent one counts.
-    pub fn request(&mut self, urgency: Option<Urgency>) {
+    pub fn request_check(&mut self, urgency: Option<Urgency>) {
         if let Some(urgency) = urgency {
-            self.request = Some(self.request.map_or(urgency, |earlier| earlier.max(urgency)));
+            self.requested_check =
+                Some(self.requested_check.map_or(urgency, |earlier| earlier.max(urgency)));
         }
     }
 
@@ -108,17 +109,17 @@ impl Guard {
     }
 
     /// Passes on a request for a check, unless one is in progress.
-    pub fn listen(&mut self, world: &World<'_>) {
+    pub fn forward_check_request(&mut self, world: &World<'_>) {
         if self.is_connected
             && self.effects.query.is_none()
-            && let Some(urgency) = self.request.take()
+            && let Some(urgency) = self.requested_check.take()
         {
             self.step(world, Input::CheckRequested(urgency));
         }
     }
 
     /// Starts a check if one is due, and runs one query with the outcome `execution`. Returns whether the check continues.
-    pub fn query(&mut self, world: &mut World<'_>, execution: Execution) -> bool {
+    pub fn run_next_query(&mut self, world: &mut World<'_>, execution: Execution) -> bool {
         if self.permit.fenced.is_some() {
             return false;
         }
@@ -126,7 +127,7 @@ impl Guard {
             self.is_connected = true;
             self.step(world, Input::Connected);
         } else if self.effects.query.is_none() {
-            self.listen(world);
+            self.forward_check_request(world);
             self.step(world, Input::Tick);
         }
 
@@ -134,7 +135,7 @@ impl Guard {
         let Some(query) = self.effects.query.take() else { return false };
         world
             .coverage
-            .mark_if(Reached::UncertainWrite, is_write && execution == Execution::Uncertain);
+            .record_if(Reached::UncertainWrite, is_write && execution == Execution::Uncertain);
         let lost = || Failure::transient("connection lost");
         let result = match execution {
             Execution::Complete => self.execute(world, query),
@@ -144,7 +145,7 @@ impl Guard {
 
         self.is_connected = result.is_ok();
         self.step(world, result.map_or_else(Input::Failed, Input::Response));
-        world.coverage.mark_if(Reached::Gap, self.permit.gap.is_some());
+        world.coverage.record_if(Reached::Gap, self.permit.coverage_gap.is_some());
         self.effects.query.is_some()
     }
 
@@ -154,10 +155,10 @@ impl Guard {
     }
 
     /// Advances each running survey by a step, and requests a check to collect the outcomes.
-    pub fn survey(&mut self, world: &mut World<'_>) {
-        let is_same_server = self.fence.incarnation == world.server.incarnation();
+    pub fn step_surveys(&mut self, world: &mut World<'_>) {
+        let is_same_server = self.fence.server_run == world.server.server_run();
         if self.surveys.step(world, is_same_server) {
-            self.request(Some(Urgency::Immediate));
+            self.request_check(Some(Urgency::Immediate));
         }
     }
 
@@ -171,15 +172,15 @@ impl Guard {
         let server = &world.server;
         let settings = world.settings;
         Ok(match query {
-            Query::Snapshot | Query::Write(_) if !self.fence.holds(server) => {
-                return Err(Failure::transient("fenced").code(OTHER_HOLDER));
+            Query::Snapshot | Query::Write(_) if !self.fence.permits_writes(server) => {
+                return Err(Failure::transient("fenced").code(EPOCH_LOST));
             }
             Query::Statistics(oids) => Response::Statistics(
-                oids.iter().map(|oid| server.inserts[TableId::of(*oid) as usize]).sum(),
+                oids.iter().map(|oid| server.inserts[TableId::from_oid(*oid) as usize]).sum(),
             ),
             Query::Snapshot => Response::Snapshot(snapshot(world)),
             Query::Catalog { current, known } => {
-                let is_stale = current.signature != signature(&server.data.tables);
+                let is_stale = current.signature != catalog_signature(&server.data.tables);
                 Response::Catalog(is_stale.then(|| settings.catalog(&server.data.tables, &known)))
             }
             Query::Survey { state, tables } => Response::Surveys(self.surveys.sync(&state, tables)),
@@ -196,7 +197,7 @@ impl Guard {
                 world.add_exemptions(&mut state);
                 world
                     .coverage
-                    .mark_if(Reached::Rejoined, was_pinned && state.pin_of(legacy).is_none());
+                    .record_if(Reached::Rejoined, was_pinned && state.pin_of(legacy).is_none());
                 world.print((
                     "write",
                     world.server.wal_end(),
@@ -210,7 +211,7 @@ impl Guard {
             }
             Query::Slot => {
                 let next_xid = server.next_xid;
-                let confirmed = server.slot.last().copied();
+                let confirmed = server.slot_positions.last().copied();
                 Response::Slot(SlotSample {
                     next_xid,
                     wal_end: server.wal_end(),

@@ -6,7 +6,9 @@
 use std::rc::Rc;
 
 use pgoutbox::internals::parked::Place;
-use pgoutbox::internals::progress::{Exemption, Horizon, LossCause, ReceiptLoss, Source, State};
+use pgoutbox::internals::progress::{
+    Exemption, LossCause, ReceiptHorizon, ReceiptLoss, Source, State,
+};
 use pgoutbox::internals::relay::ReceiptBatch;
 use pgoutbox::internals::timestamp::Timestamp;
 
@@ -24,12 +26,15 @@ impl World<'_> {
             return;
         }
         let timeline = (state.checkpoint.source == Source::Slot).then_some(self.server.timeline);
-        state.expect_receipts(self.horizon(), timeline, &self.catalog(state));
+        state.expect_receipts(self.current_receipt_horizon(), timeline, &self.catalog(state));
     }
 
     /// Returns a receipt horizon that lies after all rows committed so far.
-    fn horizon(&self) -> Horizon {
-        Horizon { xid: self.server.progress().snapshot.xmax, time: created(self.server.rows.len()) }
+    fn current_receipt_horizon(&self) -> ReceiptHorizon {
+        ReceiptHorizon {
+            xid: self.server.current_progress().snapshot.xmax,
+            time: creation_time(self.server.rows.len()),
+        }
     }
 
     /// Checks that each receipt belongs to a delivered row. Then stores the receipts, or discards them if this write is to fail.
@@ -47,30 +52,31 @@ impl World<'_> {
             );
         }
 
-        if std::mem::take(&mut self.fails_receipts) {
-            self.discarded.add(ReceiptLoss::at(LossCause::WriteFailure, self.now.wall), batches);
-            self.has_discarded = true;
-            self.coverage.mark(Reached::DiscardedReceipts);
+        if std::mem::take(&mut self.fails_next_receipt_write) {
+            self.discarded_receipts
+                .add(ReceiptLoss::at(LossCause::WriteFailure, self.now.wall), batches);
+            self.has_discarded_receipts = true;
+            self.coverage.record(Reached::DiscardedReceipts);
             return Ok(());
         }
 
         let mut store = MemoryStore::clone(&self.server.data.parked);
-        store.record(batches);
+        store.record_receipts(batches);
         self.server.execute(Change::Parked(Rc::new(store)));
         Ok(())
     }
 
     /// Adds the exemptions for discarded receipts to the state that is about to be written, as every write in production does.
     pub fn add_exemptions(&self, next: &mut State) {
-        let pending = self.discarded.pending();
+        let pending = self.discarded_receipts.pending();
         let stored = &self.server.data.state;
-        pending.apply(stored, next, self.horizon());
-        self.discarded.remove(&pending);
+        pending.apply(stored, next, self.current_receipt_horizon());
+        self.discarded_receipts.clear_stored(&pending);
     }
 
     /// Exempts the parked events at `places` from the audit before they are removed, if this process has discarded receipts.
     pub fn exempt_parked(&mut self, places: &[Place]) {
-        if !self.has_discarded {
+        if !self.has_discarded_receipts {
             return;
         }
         let mut state = self.server.data.state.clone();
@@ -81,8 +87,8 @@ impl World<'_> {
             state.exempt_parked(
                 self.server.rows[id].table.oid(),
                 loss,
-                self.horizon(),
-                &[created(id)],
+                self.current_receipt_horizon(),
+                &[creation_time(id)],
             );
         }
         self.server.execute(Change::State(state, self.server.data.epoch));
@@ -93,30 +99,30 @@ impl World<'_> {
         let server = &self.server;
         let table = self.server.rows[id].table;
         // A horizon whose transaction ID lies in the future is judged by its time alone.
-        let is_after_horizon = |horizon: Horizon| {
-            created(id) >= horizon.time
-                && (xmin >= horizon.xid || server.progress().snapshot.xmax < horizon.xid)
+        let is_after_horizon = |horizon: ReceiptHorizon| {
+            creation_time(id) >= horizon.time
+                && (xmin >= horizon.xid || server.current_progress().snapshot.xmax < horizon.xid)
         };
         let exempts = |exemption: &Exemption| {
             let precedes_loss = exemption
                 .after
                 .as_ref()
-                .is_some_and(|progress| server.is_published(progress, (id, xmin)));
+                .is_some_and(|progress| server.is_processed(progress, (id, xmin)));
             let follows_loss = exemption.before.is_some_and(is_after_horizon);
             let matches_creation_time = exemption.created.as_ref().is_none_or(|ranges| {
-                ranges.iter().any(|(first, last)| (*first..=*last).contains(&created(id)))
+                ranges.iter().any(|(first, last)| (*first..=*last).contains(&creation_time(id)))
             });
             !precedes_loss && !follows_loss && matches_creation_time
         };
 
         !server.data.parked.has_receipt(id)
             && state
-                .horizon(table.oid(), &table.describe(server.data.tables[table as usize]))
+                .receipt_horizon(table.oid(), &table.describe(server.data.tables[table as usize]))
                 .is_some_and(is_after_horizon)
             && !state.entry(table.oid()).unwrap().exemptions.iter().any(exempts)
     }
 }
 
-fn created(id: RowId) -> Timestamp {
+fn creation_time(id: RowId) -> Timestamp {
     Timestamp::from_micros(id as i64)
 }

@@ -46,7 +46,7 @@ fn a_new_table_that_is_renamed_and_renamed_back_keeps_its_order() {
 }
 
 #[test]
-fn a_failure_after_a_stored_target_does_not_prevent_the_backfill() {
+fn a_failed_query_after_the_backfill_range_is_stored_does_not_prevent_the_backfill() {
     let query = Query(Complete);
     let pin = [Publish(Tenant), Insert(1, Tenant, 1, Event), CheckUntilWrite, query, Commit(1)];
     let survey = [query, query, Wait(6000), Survey, Survey];
@@ -54,7 +54,7 @@ fn a_failure_after_a_stored_target_does_not_prevent_the_backfill() {
 }
 
 #[test]
-fn a_rewrite_between_the_snapshot_and_the_catalog_is_published() {
+fn rows_rewritten_between_the_snapshot_and_the_catalog_query_become_processed() {
     replay(&[
         Write(Legacy, 0, Event),
         Run,

@@ -31,16 +31,16 @@ use super::actions::TableId::*;
 use super::world;
 use crate::checks::Check::{Deleted, Delivery, Drain, LastRecord, Order, Published, Receipt};
 
-const ORDER: Action = Write(Orders, 0, Event);
-const LEGACY: Action = Write(Legacy, 0, Event);
+const WRITE_ORDERS: Action = Write(Orders, 0, Event);
+const WRITE_LEGACY: Action = Write(Legacy, 0, Event);
 /// Writes a row that the slot lacks, and a later one of its key that the slot has.
-const GAP: [Action; 4] = [Unpublish(Orders), ORDER, Publish(Orders), ORDER];
+const GAP: [Action; 4] = [Unpublish(Orders), WRITE_ORDERS, Publish(Orders), WRITE_ORDERS];
 /// Completes the survey of a detected gap, and starts the session that backfills it.
 const START_BACKFILL: [Action; 5] = [Survey, Survey, Wait(2500), Check, Wait(300)];
 
 /// Asserts that the concatenated `parts` pass without `fault`, and violate `check` with it.
 #[track_caller]
-fn is_caught(fault: Fault, check: crate::checks::Check, parts: &[&[Action]]) {
+fn assert_caught(fault: Fault, check: crate::checks::Check, parts: &[&[Action]]) {
     let history = parts.concat();
     let prints_trace = true;
     if let Err(violation) = world::run(&history, prints_trace) {
@@ -54,34 +54,38 @@ fn is_caught(fault: Fault, check: crate::checks::Check, parts: &[&[Action]]) {
 
 /// Rule 1.
 #[test]
-fn rule_1_a_table_without_a_proof_is_pinned() {
-    is_caught(Fault::NeverPin, Published, &[&[Unpublish(Legacy), LEGACY]]);
+fn a_table_that_leaves_the_publication_is_pinned() {
+    assert_caught(Fault::NeverPin, Published, &[&[Unpublish(Legacy), WRITE_LEGACY]]);
 }
 
 /// Rule 16.
 #[test]
-fn rule_16_a_row_from_before_a_gap_repeats_the_backfill() {
-    is_caught(Fault::NeverRepeatBackfill, LastRecord, &[&[ORDER], &[Delete(0)], &GAP[..3]]);
+fn a_streamed_row_from_before_a_gap_repeats_the_backfill() {
+    assert_caught(
+        Fault::NeverRepeatBackfill,
+        LastRecord,
+        &[&[WRITE_ORDERS], &[Delete(0)], &GAP[..3]],
+    );
 }
 
 /// Rule 2.
 #[test]
-fn rule_2_a_new_table_has_published_nothing() {
-    is_caught(Fault::TrustNewTables, Published, &[&[CreateTenant, Write(Tenant, 0, Event)]]);
+fn the_rows_of_a_new_table_are_unprocessed() {
+    assert_caught(Fault::TrustNewTables, Published, &[&[CreateTenant, Write(Tenant, 0, Event)]]);
 }
 
 /// Rule 3.
 #[test]
-fn rule_3_the_horizon_covers_rows_without_an_xid() {
-    is_caught(Fault::IgnoreHorizon, Drain, &[&[Write(Orders, 0, WithoutXid)]]);
+fn a_row_with_a_null_xid_becomes_processed_by_its_xmin() {
+    assert_caught(Fault::IgnoreHorizon, Drain, &[&[Write(Orders, 0, WithoutXid)]]);
 }
 
 /// Rule 4.
 #[test]
-fn rule_4_a_snapshot_is_not_stored_on_a_promoted_standby() {
+fn a_snapshot_of_the_old_primary_is_not_stored_on_a_promoted_standby() {
     let row = Write(Tenant, 0, Event);
     let filtered = Write(Tenant, 1, Filtered);
-    is_caught(
+    assert_caught(
         Fault::IgnoreIncarnation,
         Deleted,
         &[
@@ -104,31 +108,31 @@ fn rule_4_a_snapshot_is_not_stored_on_a_promoted_standby() {
 
 /// Rule 5.
 #[test]
-fn rule_5_restored_state_is_not_trusted() {
-    is_caught(Fault::TrustCopies, Published, &[&[Restore, ORDER]]);
+fn restored_state_is_not_trusted() {
+    assert_caught(Fault::TrustCopies, Published, &[&[Restore, WRITE_ORDERS]]);
 }
 
 /// Rule 7.
 #[test]
-fn rule_7_a_replaced_slot_is_detected() {
-    is_caught(Fault::TrustSlot, Published, &[&[ORDER, ReplaceSlot]]);
+fn a_replaced_slot_is_detected() {
+    assert_caught(Fault::TrustSlot, Published, &[&[WRITE_ORDERS, ReplaceSlot]]);
 }
 
 /// Rule 7.
 #[test]
-fn rule_7_no_standby_has_a_position_without_its_pins() {
-    is_caught(
+fn a_pin_is_replicated_before_the_slot_passes_the_missed_rows() {
+    assert_caught(
         Fault::SkipBarrier,
         Deleted,
-        &[&[LEGACY, ToggleLegacy, Read(50), Flush, Failover(2, true), ToggleLegacy]],
+        &[&[WRITE_LEGACY, ToggleLegacy, Read(50), Flush, Failover(2, true), ToggleLegacy]],
     );
 }
 
 /// Rule 8.
 #[test]
-fn rule_8_a_survey_waits_for_earlier_writers() {
+fn a_survey_waits_for_earlier_writers() {
     let open = Insert(0, Orders, 0, Event);
-    is_caught(
+    assert_caught(
         Fault::SkipFirstWait,
         Published,
         &[&[Unpublish(Orders), open, Publish(Orders), Check, Survey]],
@@ -137,9 +141,9 @@ fn rule_8_a_survey_waits_for_earlier_writers() {
 
 /// Rule 8.
 #[test]
-fn rule_8_a_survey_waits_for_the_writers_within_its_range() {
+fn a_survey_waits_for_the_writers_within_its_range() {
     let late = Insert(1, Orders, 1, Event);
-    is_caught(
+    assert_caught(
         Fault::SkipSecondWait,
         Order,
         &[
@@ -150,9 +154,9 @@ fn rule_8_a_survey_waits_for_the_writers_within_its_range() {
                 Check,
                 Survey,
                 late,
-                ORDER,
+                WRITE_ORDERS,
                 late,
-                ORDER,
+                WRITE_ORDERS,
                 Commit(0),
             ],
             &START_BACKFILL,
@@ -163,37 +167,42 @@ fn rule_8_a_survey_waits_for_the_writers_within_its_range() {
 
 /// Rule 8.
 #[test]
-fn rule_8_a_backfill_leaves_later_rows_to_the_slot() {
+fn a_backfill_leaves_later_rows_to_the_slot() {
     let late = Insert(1, Orders, 1, Event);
-    is_caught(
+    assert_caught(
         Fault::UnboundedBackfill,
         Order,
-        &[&GAP, &[Read(50), Check], &START_BACKFILL, &[late, ORDER, late, Read(3), Commit(1)]],
+        &[
+            &GAP,
+            &[Read(50), Check],
+            &START_BACKFILL,
+            &[late, WRITE_ORDERS, late, Read(3), Commit(1)],
+        ],
     );
 }
 
 /// Rule 9.
 #[test]
-fn rule_9_the_first_row_waits_for_a_catalog_check() {
-    is_caught(Fault::SkipGate, Order, &[&GAP]);
+fn the_first_row_after_a_relation_message_waits_for_a_catalog_check() {
+    assert_caught(Fault::SkipGate, Order, &[&GAP]);
 }
 
 /// Rule 10.
 #[test]
-fn rule_10_only_backfilled_events_are_suppressed() {
-    is_caught(Fault::DiscardOverlap, Delivery, &[&GAP, &[Delete(0)]]);
+fn only_backfilled_events_are_suppressed_in_the_stream() {
+    assert_caught(Fault::DiscardOverlap, Delivery, &[&GAP, &[Delete(0)]]);
 }
 
 /// Rule 10.
 #[test]
-fn rule_10_a_repeated_event_is_followed_by_the_rest_of_its_key() {
-    is_caught(Fault::SuppressPerEvent, LastRecord, &[&GAP, &[ORDER, Delete(1)]]);
+fn a_repeated_event_is_followed_by_the_rest_of_its_key() {
+    assert_caught(Fault::SuppressPerEvent, LastRecord, &[&GAP, &[WRITE_ORDERS, Delete(1)]]);
 }
 
 #[test]
 fn a_backfill_repeats_a_rewritten_row_with_the_rest_of_its_key() {
-    let processed = [Write(Orders, 0, WithoutXid), ORDER, Run, Wait(600_000), Run];
-    is_caught(
+    let processed = [Write(Orders, 0, WithoutXid), WRITE_ORDERS, Run, Wait(600_000), Run];
+    assert_caught(
         Fault::BackfillRowAlone,
         LastRecord,
         &[&processed, &[Unpublish(Orders), Rewrite(Orders)]],
@@ -202,25 +211,35 @@ fn a_backfill_repeats_a_rewritten_row_with_the_rest_of_its_key() {
 
 /// Rule 11.
 #[test]
-fn rule_11_a_table_without_an_order_is_not_backfilled_automatically() {
-    is_caught(Fault::BackfillUnordered, Order, &[&[Unpublish(Legacy), LEGACY, LEGACY]]);
+fn a_table_without_an_order_column_is_not_backfilled_automatically() {
+    assert_caught(
+        Fault::BackfillUnordered,
+        Order,
+        &[&[Unpublish(Legacy), WRITE_LEGACY, WRITE_LEGACY]],
+    );
 }
 
 /// Rule 12.
 #[test]
-fn rule_12_the_slot_is_drained_before_polling() {
-    is_caught(Fault::DropUndrained, Delivery, &[&[ORDER, Delete(0), SwitchToPolling]]);
+fn the_slot_is_drained_before_polling() {
+    assert_caught(Fault::DropUndrained, Delivery, &[&[WRITE_ORDERS, Delete(0), SwitchToPolling]]);
 }
 
 /// Rule 13.
 #[test]
-fn rule_13_backfilled_events_are_parked_before_streamed_ones() {
-    is_caught(
+fn backfilled_events_are_parked_before_streamed_ones() {
+    assert_caught(
         Fault::NumberBackfillLast,
         Order,
         &[
-            &[Unpublish(Orders), Publish(Tenant), Write(Orders, 0, Poison), Publish(Orders), ORDER],
-            &[Read(50), Check, Wait(11_000), Survey, Survey, Check, Wait(10), Run, ORDER],
+            &[
+                Unpublish(Orders),
+                Publish(Tenant),
+                Write(Orders, 0, Poison),
+                Publish(Orders),
+                WRITE_ORDERS,
+            ],
+            &[Read(50), Check, Wait(11_000), Survey, Survey, Check, Wait(10), Run, WRITE_ORDERS],
             &[Insert(2, Tenant, 0, Event), Insert(2, Tenant, 0, Poison), Commit(2)],
             &[Unpublish(Tenant), Write(Tenant, 0, Event)],
         ],
@@ -229,13 +248,17 @@ fn rule_13_backfilled_events_are_parked_before_streamed_ones() {
 
 #[test]
 fn progress_passes_discarded_receipts_only_with_their_exemption() {
-    is_caught(Fault::OmitExemption, Receipt, &[&[Run, Action::FailReceipts, ORDER, Run]]);
+    assert_caught(
+        Fault::OmitExemption,
+        Receipt,
+        &[&[Run, Action::FailReceipts, WRITE_ORDERS, Run]],
+    );
 }
 
 #[test]
-fn the_slot_tells_the_next_process_of_discarded_receipts() {
-    let confirmed = [ORDER, Read(50), Check, Read(50), RunSink, RunStore, Flush];
-    is_caught(
+fn the_next_process_detects_discarded_receipts_from_the_slot_position() {
+    let confirmed = [WRITE_ORDERS, Read(50), Check, Read(50), RunSink, RunStore, Flush];
+    assert_caught(
         Fault::IgnoreReceiptTag,
         Receipt,
         &[&[Run, Action::FailReceipts], &confirmed, &[Action::Crash]],
@@ -243,14 +266,18 @@ fn the_slot_tells_the_next_process_of_discarded_receipts() {
 }
 
 #[test]
-fn a_failover_exempts_the_unpublished_rows() {
-    let unreplicated_receipt = [ORDER, Read(50), Check, Read(50), RunSink, RunStore, Flush];
-    is_caught(Fault::KeepHorizon, Receipt, &[&[Run], &unreplicated_receipt, &[Failover(1, true)]]);
+fn a_failover_exempts_the_unprocessed_rows_from_the_audit() {
+    let unreplicated_receipt = [WRITE_ORDERS, Read(50), Check, Read(50), RunSink, RunStore, Flush];
+    assert_caught(
+        Fault::KeepHorizon,
+        Receipt,
+        &[&[Run], &unreplicated_receipt, &[Failover(1, true)]],
+    );
 }
 
 #[test]
 fn the_statistics_are_read_before_the_snapshot() {
-    is_caught(
+    assert_caught(
         Fault::StatisticsAfterSnapshot,
         Drain,
         &[&[Query(Complete), Write(Orders, 0, Filtered)]],
@@ -261,12 +288,12 @@ fn the_statistics_are_read_before_the_snapshot() {
 fn a_snapshot_keeps_the_event_time_of_the_one_that_it_replaces() {
     let history =
         [Write(Legacy, 0, Poison), Run, Insert(0, Legacy, 0, Event), Wait(11_000), Query(Complete)];
-    is_caught(Fault::DropEventTime, Published, &[&history]);
+    assert_caught(Fault::DropEventTime, Published, &[&history]);
 }
 
 #[test]
 fn a_renamed_table_holds_its_backlog_behind_its_gap() {
-    is_caught(
+    assert_caught(
         Fault::StreamRenamedGap,
         Order,
         &[&GAP, &[Check, Rename(Orders), Wait(11_000), Check, Run]],
@@ -275,12 +302,12 @@ fn a_renamed_table_holds_its_backlog_behind_its_gap() {
 
 #[test]
 fn rows_wait_behind_a_gap_while_a_column_is_missing() {
-    is_caught(Fault::StreamPastBlockedGap, Order, &[&GAP, &[RenameColumn(Orders), Run]]);
+    assert_caught(Fault::StreamPastBlockedGap, Order, &[&GAP, &[RenameColumn(Orders), Run]]);
 }
 
 #[test]
 fn rows_wait_behind_a_gap_during_a_drain() {
-    is_caught(
+    assert_caught(
         Fault::StreamPastBlockedGap,
         Order,
         &[&GAP, &[Unpublish(Orders), SwitchToPolling, Run]],
@@ -289,7 +316,7 @@ fn rows_wait_behind_a_gap_during_a_drain() {
 
 #[test]
 fn a_streamed_transaction_with_rows_is_read_again() {
-    is_caught(
+    assert_caught(
         Fault::DiscardStreamedRows,
         Published,
         &[&[Run, Bulk(0), Insert(0, Orders, 0, Event)]],
@@ -299,13 +326,13 @@ fn a_streamed_transaction_with_rows_is_read_again() {
 #[test]
 fn a_streamed_transaction_that_overlaps_ddl_is_read_again() {
     let history = [Run, Bulk(0), Rewrite(Orders), Insert(0, Orders, 0, Event), Commit(0), Read(50)];
-    is_caught(Fault::IgnoreCatalogChange, Published, &[&history]);
-    is_caught(Fault::SkipCommitCheck, Published, &[&history]);
+    assert_caught(Fault::IgnoreCatalogChange, Published, &[&history]);
+    assert_caught(Fault::SkipCommitCheck, Published, &[&history]);
 }
 
 #[test]
-fn a_slot_that_moves_during_a_fallback_is_detected() {
-    is_caught(
+fn a_slot_that_moves_during_the_fallback_to_protocol_1_is_detected() {
+    assert_caught(
         Fault::TrustReconnect,
         Published,
         &[&[Run, MoveSlotAtReconnect, Bulk(0), Insert(0, Orders, 0, Event)]],

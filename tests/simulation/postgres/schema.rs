@@ -31,7 +31,7 @@ pub struct Definition {
     /// The number of the DDL statement that added the table to the publication, or `None` if it is not published.
     pub published_by: Option<u64>,
     /// The ID of the last transaction that added the table to the publication or removed it.
-    pub publisher: u64,
+    pub publication_xid: u64,
     /// The number of its last DDL statement.
     pub version: u64,
 }
@@ -44,15 +44,15 @@ pub struct Settings {
     pub omits_legacy: bool,
     /// The relay has `mode: table`.
     pub polls: bool,
-    pub streams: bool,
+    pub streams_large_transactions: bool,
 }
 
 /// A table, whether it is renamed, and whether it lacks a required column.
-type Variant = (TableId, bool, bool);
+type TableVariant = (TableId, bool, bool);
 
 thread_local! {
     static CONFIGS: RefCell<HashMap<Settings, Rc<Config>>> = RefCell::default();
-    static TABLES: RefCell<HashMap<Variant, Arc<Table>>> = RefCell::default();
+    static TABLES: RefCell<HashMap<TableVariant, Arc<Table>>> = RefCell::default();
 }
 
 impl TableId {
@@ -60,12 +60,12 @@ impl TableId {
         FIRST_TABLE_OID + self as u32
     }
 
-    pub fn of(oid: u32) -> Self {
+    pub fn from_oid(oid: u32) -> Self {
         Self::ALL[(oid - FIRST_TABLE_OID) as usize]
     }
 
     /// Returns whether the table has the order column `seq`, and with it the column `xid`.
-    pub fn is_ordered(self) -> bool {
+    pub fn has_order_column(self) -> bool {
         self != Self::Legacy
     }
 
@@ -78,7 +78,7 @@ impl TableId {
     pub fn describe(self, definition: Definition) -> Arc<Table> {
         let variant = (self, definition.is_renamed, definition.lacks_column);
         TABLES.with_borrow_mut(|cache| {
-            Arc::clone(cache.entry(variant).or_insert_with(|| parse(variant)))
+            Arc::clone(cache.entry(variant).or_insert_with(|| build_table(variant)))
         })
     }
 }
@@ -89,7 +89,7 @@ impl Settings {
             let orders = TableId::Orders.name(self.lists_new_name);
             let legacy = if self.omits_legacy { "" } else { "public.legacy, " };
             let mode = if self.polls { "table" } else { "wal" };
-            let large = if self.streams { "stream" } else { "spill" };
+            let large = if self.streams_large_transactions { "stream" } else { "spill" };
             let text = format!(
                 "source: {{postgres: {{url: unused, slot: simulation, mode: {mode}, large_transactions: {large}, tables: [public.{orders}, {legacy}'public.tenant_*']}}}}
 sinks: {{rabbitmq: {{kafka: {{brokers: 'unused:1'}}}}}}
@@ -101,7 +101,7 @@ routes: [{{sink: rabbitmq, topic: t0}}]"
     }
 
     /// Returns whether the configuration includes the table under the name that it has in `definition`.
-    pub fn reads(self, table: TableId, definition: Definition) -> bool {
+    pub fn includes_table(self, table: TableId, definition: Definition) -> bool {
         match table {
             TableId::Orders => definition.is_renamed == self.lists_new_name,
             TableId::Legacy => !self.omits_legacy,
@@ -112,21 +112,21 @@ routes: [{{sink: rabbitmq, topic: t0}}]"
     /// Returns the catalog of the configured tables. It lists other tables only if their OIDs are among the `known` ones.
     pub fn catalog(self, definitions: &[Definition; 3], known: &[u32]) -> Catalog {
         let mut catalog = Catalog::of([]);
-        catalog.signature = signature(definitions);
+        catalog.signature = catalog_signature(definitions);
         for (id, definition) in TableId::ALL.into_iter().zip(*definitions) {
             if !definition.exists {
                 continue;
             }
-            let list = if self.reads(id, definition) {
+            let list = if self.includes_table(id, definition) {
                 &mut catalog.tables
             } else if known.contains(&id.oid()) {
-                &mut catalog.others
+                &mut catalog.unconfigured
             } else {
                 continue;
             };
 
             let mut table = Table::clone(&id.describe(definition));
-            table.covered_by = vec![definition.publisher as u32];
+            table.coverage_xids = vec![definition.publication_xid as u32];
             table.fingerprint = definition.published_by.map(|it| it.to_string());
             list.insert(id.oid(), Arc::new(table));
         }
@@ -136,27 +136,27 @@ routes: [{{sink: rabbitmq, topic: t0}}]"
     /// Whether every named table exists, and the publication covers every configured one.
     pub fn is_covered(self, definitions: &[Definition; 3]) -> bool {
         let is_complete = |(id, definition): (TableId, Definition)| {
-            let is_needed = definition.exists && self.reads(id, definition);
+            let is_needed = definition.exists && self.includes_table(id, definition);
             !is_needed || (definition.published_by.is_some() && !definition.lacks_column)
         };
-        self.reads(TableId::Orders, definitions[TableId::Orders as usize])
+        self.includes_table(TableId::Orders, definitions[TableId::Orders as usize])
             && TableId::ALL.into_iter().zip(*definitions).all(is_complete)
     }
 }
 
 /// Returns a text that changes with every DDL statement.
-pub fn signature(definitions: &[Definition; 3]) -> String {
+pub fn catalog_signature(definitions: &[Definition; 3]) -> String {
     format!("{:?}", definitions.map(|it| it.version))
 }
 
 /// Builds the JSON that the catalog query would return for this table, and parses it with the production code.
-fn parse((id, is_renamed, lacks_column): Variant) -> Arc<Table> {
+fn build_table((id, is_renamed, lacks_column): TableVariant) -> Arc<Table> {
     let payload = if lacks_column { "body" } else { "payload" };
     // Each column has a name, a type OID, a `typcategory` and a default.
     let mut columns = ["id", "aggregate_type", "aggregate_id", "type", payload]
         .map(|name| (name, TEXT_OID, "S", None))
         .to_vec();
-    if id.is_ordered() {
+    if id.has_order_column() {
         columns.extend([
             ("seq", INT8_OID, "N", Some("nextval()")),
             ("xid", XID8_OID, "U", Some("pg_current_xact_id()")),
@@ -184,8 +184,8 @@ fn parse((id, is_renamed, lacks_column): Variant) -> Arc<Table> {
     catalog.add(config.source.postgres().unwrap(), &description.to_string()).unwrap();
     let table = catalog.tables.into_values().next().unwrap();
     assert_eq!(
-        (table.check_shape().is_err(), table.order.is_some()),
-        (lacks_column, id.is_ordered())
+        (table.check_shape().is_err(), table.order_column.is_some()),
+        (lacks_column, id.has_order_column())
     );
     table
 }

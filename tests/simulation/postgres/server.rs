@@ -7,18 +7,18 @@ use std::rc::Rc;
 
 use pgoutbox::internals::outbox::OutboxEvent;
 use pgoutbox::internals::progress::{
-    Incarnation, PgSnapshot, Progress, State, Table, Writer, untagged,
+    PgSnapshot, Progress, ServerRun, State, Table, Writer, untagged,
 };
 use pgoutbox::lsn::Lsn;
 
-use super::actions::{CONNECTIONS, Connection, RowKind, TableId};
+use super::actions::{CONNECTION_COUNT, Connection, RowKind, TableId};
 use super::schema::Definition;
 use crate::actions::{Key, Kind};
 use crate::fixtures;
 use crate::store::MemoryStore;
 
 /// The length of every WAL record. PostgreSQL aligns them to 8 bytes.
-const RECORD: u64 = 16;
+const RECORD_BYTES: u64 = 16;
 const FIRST_XID: u64 = 1000;
 
 /// An index into [`Server::rows`]. It is also the event's ID, and the value of the order column `seq`.
@@ -29,7 +29,7 @@ pub struct Row {
     pub table: TableId,
     pub key: Key,
     pub kind: RowKind,
-    pub writer: u64,
+    pub writer_xid: u64,
     /// The table at the time of the insert, by which the walsender decodes the row.
     pub definition: Definition,
     /// The table changed after the transaction began, so pgoutput protocol 2 omits the row from an in-progress transaction.
@@ -73,7 +73,7 @@ pub struct Data {
     /// The fencing epoch of the session that owns `state`.
     pub epoch: u32,
     /// The state was restored from a dump, and has not been written since.
-    pub is_copy: bool,
+    pub is_restored: bool,
     pub parked: Rc<MemoryStore>,
 }
 
@@ -93,15 +93,15 @@ pub struct Server {
     pub wal: Vec<Record>,
     pub data: Data,
     /// Every position that the slot has had; empty if it does not exist.
-    pub slot: Vec<Lsn>,
+    pub slot_positions: Vec<Lsn>,
     /// The number of records that every standby has.
-    pub replicated: usize,
+    pub replicated_records: usize,
     pub restarts: u32,
     pub timeline: u32,
     /// The statistics' count of inserts, by table.
     pub inserts: [i64; 3],
     /// The open transaction of each of the application's connections.
-    open: [Option<Transaction>; CONNECTIONS],
+    open: [Option<Transaction>; CONNECTION_COUNT],
     ddl_statements: u64,
     pub next_xid: u64,
     /// One more than the latest transaction that has ended.
@@ -109,13 +109,13 @@ pub struct Server {
 }
 
 /// Returns the LSN at which the record with this index starts.
-pub fn lsn(index: usize) -> Lsn {
-    Lsn::new((index as u64 + 1) * RECORD)
+pub fn record_lsn(index: usize) -> Lsn {
+    Lsn::new((index as u64 + 1) * RECORD_BYTES)
 }
 
 /// Returns the index of the first record that starts at or after `position`.
 pub fn record_at(position: Lsn) -> usize {
-    position.as_u64().div_ceil(RECORD).saturating_sub(1) as usize
+    position.as_u64().div_ceil(RECORD_BYTES).saturating_sub(1) as usize
 }
 
 impl Row {
@@ -131,16 +131,16 @@ impl Server {
     }
 
     pub fn wal_end(&self) -> Lsn {
-        lsn(self.wal.len())
+        record_lsn(self.wal.len())
     }
 
     /// Identifies the current run of the server, which changes with every restart.
-    pub fn incarnation(&self) -> Incarnation {
-        Incarnation::new("started", &self.restarts.to_string())
+    pub fn server_run(&self) -> ServerRun {
+        ServerRun::new("started", &self.restarts.to_string())
     }
 
     /// Takes a snapshot, as the progress of a relay that has processed every visible row.
-    pub fn progress(&self) -> Progress {
+    pub fn current_progress(&self) -> Progress {
         let mut running: Vec<_> = self
             .open
             .iter()
@@ -151,7 +151,9 @@ impl Server {
         running.sort_unstable();
         let list: Vec<_> = running.iter().map(u64::to_string).collect();
         // The text of a snapshot is `xmin:xmax:running`.
-        Progress::of(format!("0:{}:{}", self.xmax, list.join(",")).parse::<PgSnapshot>().unwrap())
+        Progress::from_snapshot(
+            format!("0:{}:{}", self.xmax, list.join(",")).parse::<PgSnapshot>().unwrap(),
+        )
     }
 
     /// Lists the open transactions and the tables that they write to, with one entry per row.
@@ -180,17 +182,17 @@ impl Server {
     ///
     /// A row is processed if the snapshot sees its `xid` column, or if its `xmin` precedes the progress horizon.
     /// A horizon of 0 covers no row.
-    pub fn is_published(&self, progress: &Progress, (id, xmin): (RowId, u64)) -> bool {
+    pub fn is_processed(&self, progress: &Progress, (id, xmin): (RowId, u64)) -> bool {
         let row = &self.rows[id];
         let horizon = progress.effective_horizon();
-        let has_xid = row.table.is_ordered() && row.kind != RowKind::WithoutXid;
+        let has_xid = row.table.has_order_column() && row.kind != RowKind::WithoutXid;
         let is_recent = horizon == 0 || (horizon..self.xmax).contains(&xmin);
-        (has_xid && progress.snapshot.sees(row.writer)) || !is_recent
+        (has_xid && progress.snapshot.sees(row.writer_xid)) || !is_recent
     }
 
     /// The visible events that `progress` does not cover, in the order of `seq`.
-    pub fn unsent(&self, table: TableId, progress: &Progress) -> Vec<RowId> {
-        let unprocessed = self.visible(table).filter(|it| !self.is_published(progress, *it));
+    pub fn unprocessed_rows(&self, table: TableId, progress: &Progress) -> Vec<RowId> {
+        let unprocessed = self.visible(table).filter(|it| !self.is_processed(progress, *it));
         let mut ids: Vec<_> = unprocessed
             .map(|(id, _)| id)
             .filter(|id| self.rows[*id].kind != RowKind::Filtered)
@@ -213,7 +215,7 @@ impl Server {
     pub fn execute(&mut self, change: Change) -> u64 {
         let xid = self.assign_xid();
         self.append(xid, change);
-        self.end(xid);
+        self.advance_xmax_past(xid);
         xid
     }
 
@@ -237,13 +239,23 @@ impl Server {
         if has_changed {
             self.ddl_statements += 1;
             let xid = self.assign_xid();
-            let publisher =
-                if after.published_by == before.published_by { before.publisher } else { xid };
+            let publisher = if after.published_by == before.published_by {
+                before.publication_xid
+            } else {
+                xid
+            };
             self.append(
                 xid,
-                Change::Ddl(table, Definition { version: self.ddl_statements, publisher, ..after }),
+                Change::Ddl(
+                    table,
+                    Definition {
+                        version: self.ddl_statements,
+                        publication_xid: publisher,
+                        ..after
+                    },
+                ),
             );
-            self.end(xid);
+            self.advance_xmax_past(xid);
         }
         has_changed
     }
@@ -280,7 +292,14 @@ impl Server {
         let mut transaction = self.take_or_begin(connection);
         let follows_ddl = definition.version > transaction.catalog_version;
         transaction.rows.push(self.rows.len());
-        self.rows.push(Row { table, key, kind, writer: transaction.xid, definition, follows_ddl });
+        self.rows.push(Row {
+            table,
+            key,
+            kind,
+            writer_xid: transaction.xid,
+            definition,
+            follows_ddl,
+        });
         match connection {
             Some(connection) => self.open[connection] = Some(transaction),
             None => {
@@ -291,7 +310,7 @@ impl Server {
     }
 
     /// Makes the connection's transaction so large that the walsender streams it before its commit.
-    pub fn bulk(&mut self, connection: Connection) {
+    pub fn write_bulk(&mut self, connection: Connection) {
         let transaction = self.take_or_begin(Some(connection));
         if !transaction.has_commit_record {
             self.append(transaction.xid, Change::Bulk(transaction.rows.clone()));
@@ -326,7 +345,7 @@ impl Server {
 
     pub fn commit_all(&mut self) {
         let commits = true;
-        for connection in 0..CONNECTIONS {
+        for connection in 0..CONNECTION_COUNT {
             self.end_transaction(connection, commits);
         }
     }
@@ -335,7 +354,7 @@ impl Server {
     pub fn create_slot(&mut self) -> Lsn {
         self.commit_all();
         self.execute(Change::Other);
-        self.slot = vec![self.wal_end()];
+        self.slot_positions = vec![self.wal_end()];
         self.wal_end()
     }
 
@@ -346,7 +365,7 @@ impl Server {
         }
         self.wal.truncate(records);
         let end = self.wal_end();
-        self.slot.retain(|position| untagged(*position) <= end);
+        self.slot_positions.retain(|position| untagged(*position) <= end);
 
         self.data = Data::default();
         self.open = Default::default();
@@ -369,8 +388,8 @@ impl Server {
         self.next_xid = FIRST_XID / 2;
         self.xmax = self.next_xid;
         self.execute(Change::Restore);
-        self.slot = Vec::new();
-        self.replicated = self.wal.len();
+        self.slot_positions = Vec::new();
+        self.replicated_records = self.wal.len();
         self.timeline += 1;
     }
 
@@ -391,10 +410,10 @@ impl Server {
         if !has_commit_record {
             self.append(xid, if commits { Change::Inserts(rows) } else { Change::Other });
         }
-        self.end(xid);
+        self.advance_xmax_past(xid);
     }
 
-    fn end(&mut self, xid: u64) {
+    fn advance_xmax_past(&mut self, xid: u64) {
         self.xmax = self.xmax.max(xid + 1);
     }
 
@@ -424,14 +443,14 @@ impl Data {
             Change::State(state, epoch) => {
                 self.state = state.clone();
                 self.epoch = *epoch;
-                self.is_copy = false;
+                self.is_restored = false;
             }
             Change::Parked(store) => self.parked = Rc::clone(store),
             Change::Restore => {
                 for (_, xmin) in &mut self.rows {
                     *xmin = *xid;
                 }
-                self.is_copy = true;
+                self.is_restored = true;
             }
             Change::Bulk(_) | Change::Other => {}
         }

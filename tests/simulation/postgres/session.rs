@@ -13,7 +13,7 @@ use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::outbox::Position;
 use pgoutbox::internals::progress::{self, Repair, untagged};
 use pgoutbox::internals::relay::{
-    Batch, Change, Core, Effects, End, Health, Input, StoreAnswer, StoreJob,
+    Batch, Change, Core, Effects, Health, Input, SessionEnd, StoreAnswer, StoreJob,
 };
 use pgoutbox::internals::replication::Window;
 use pgoutbox::lsn::Lsn;
@@ -37,7 +37,7 @@ const MAX_BACKFILL_PAGE_ROWS: usize = 3;
 const CLOSE_ROUNDS: usize = 4;
 
 /// One round of work for every component. [`Action::Run`] performs three.
-const RUN: [Action; 7] = [
+const RUN_ROUND: [Action; 7] = [
     Action::Read(LARGE_READ_MESSAGES),
     Action::RunSink,
     Action::RunStore,
@@ -76,7 +76,7 @@ pub struct Session<'a, 'h> {
     window: Window,
     source: Source,
     /// Whether this session streams, backfills, or empties the slot before a switch to polling.
-    action: progress::Action,
+    mode: progress::SessionAction,
     /// Detects that another session has taken over, or that the server has restarted.
     fence: Fence,
     /// The session's right to write to the in-memory store.
@@ -98,9 +98,9 @@ impl Log for Barrier {
 
 impl Barrier {
     /// Returns the barrier of the next store job, which adds a WAL record if `is_write`. It is zero unless the session streams.
-    fn of(action: progress::Action, world: &World<'_>, is_write: bool) -> Self {
-        let end = server::lsn(world.server.wal.len() + usize::from(is_write));
-        Self(if action == progress::Action::Stream { end } else { Lsn::ZERO }.into())
+    fn for_next_job(action: progress::SessionAction, world: &World<'_>, is_write: bool) -> Self {
+        let end = server::record_lsn(world.server.wal.len() + usize::from(is_write));
+        Self(if action == progress::SessionAction::Stream { end } else { Lsn::ZERO }.into())
     }
 }
 
@@ -115,7 +115,7 @@ impl Session<'_, '_> {
             } else if let Some(end) = self.effects.end.take() {
                 return self.finish(&end);
             } else if self.world.has_ended_round() {
-                match self.unfinished() {
+                match self.end_drain_round() {
                     Some(reason) => unfinished_reason = reason,
                     None => return self.check_complete().map(|()| Exit::Drained),
                 }
@@ -134,7 +134,7 @@ impl Session<'_, '_> {
         let world = &mut *self.world;
         match (action, &mut self.source) {
             (Action::Run, _) => {
-                for action in RUN.repeat(3) {
+                for action in RUN_ROUND.repeat(3) {
                     if self.effects.end.is_none() {
                         self.apply(action)?;
                     }
@@ -143,23 +143,24 @@ impl Session<'_, '_> {
             (Action::Read(limit), _) => self.read(limit)?,
             (Action::Flush, _) => self.flush(),
             (Action::Query(execution), Source::Stream(stream)) => {
-                _ = stream.guard.query(world, execution);
+                _ = stream.guard.run_next_query(world, execution);
             }
             (Action::Check, Source::Stream(stream)) => {
-                while stream.guard.query(world, Execution::Complete) {}
+                while stream.guard.run_next_query(world, Execution::Complete) {}
             }
             (Action::CheckUntilWrite, Source::Stream(stream)) => {
-                while !stream.guard.is_writing() && stream.guard.query(world, Execution::Complete) {
-                }
+                while !stream.guard.is_writing()
+                    && stream.guard.run_next_query(world, Execution::Complete)
+                {}
             }
-            (Action::Survey, Source::Stream(stream)) => stream.guard.survey(world),
+            (Action::Survey, Source::Stream(stream)) => stream.guard.step_surveys(world),
             (Action::RunSink, _) => self.run_sink()?,
             (Action::RunStore, _) => self.run_store()?,
             (Action::ReportDurable, Source::Stream(_))
-                if world.is_synchronized && self.fence.holds(&world.server) =>
+                if world.is_synchronized && self.fence.permits_writes(&world.server) =>
             {
-                world.server.replicated = world.server.wal.len();
-                let position = server::lsn(world.server.replicated).into();
+                world.server.replicated_records = world.server.wal.len();
+                let position = server::record_lsn(world.server.replicated_records).into();
                 self.step(Input::Store(StoreAnswer::Durable(position)))?;
             }
             (Action::Wait(_), _) => self.tick()?,
@@ -176,8 +177,8 @@ impl Session<'_, '_> {
         }
 
         if let Source::Stream(stream) = &mut self.source {
-            stream.guard.listen(self.world);
-            if stream.guard.permit.gap.is_some() {
+            stream.guard.forward_check_request(self.world);
+            if stream.guard.permit.coverage_gap.is_some() {
                 stream.last_event_end = None;
             }
         }
@@ -187,7 +188,7 @@ impl Session<'_, '_> {
         let may_differ = (wal_length, restarts) != (server.wal.len(), server.restarts)
             || matches!(action, Action::Commit(_));
         if may_differ {
-            self.world.check_published()?;
+            self.world.check_processed_rows()?;
         }
         Ok(None)
     }
@@ -225,7 +226,7 @@ impl Session<'_, '_> {
             && self.core.accepts_batch()
             && let Some(changes) = self.batches.pop_front()
         {
-            let batch = Batch { changes, share: self.window.try_take(1).unwrap() };
+            let batch = Batch { changes, share: self.window.try_reserve(1).unwrap() };
             self.step(Input::Batches(&mut iter::once(batch)))?;
         }
         Ok(())
@@ -249,14 +250,14 @@ impl Session<'_, '_> {
                 let permit = &stream.guard.permit;
                 (
                     permit.reopen.is_some(),
-                    permit.gap.clone(),
+                    permit.coverage_gap.clone(),
                     permit.fenced.is_some() || stream.has_failed,
                 )
             }
             Source::Backfill(backfill) => (backfill.is_complete, None, backfill.has_failed),
         };
 
-        self.world.coverage.mark_if(Reached::Fenced, has_failed);
+        self.world.coverage.record_if(Reached::Fenced, has_failed);
         self.step(Input::Tick(Health { needs_reopen, gap, ..Health::default() }))?;
         if has_failed { self.lose_source() } else { Ok(()) }
     }
@@ -298,7 +299,7 @@ impl Session<'_, '_> {
             let answer = if let StoreJob::Record(batches) = &job {
                 self.world.store_receipts(batches)?;
                 Some(StoreAnswer::Recorded)
-            } else if self.fence.holds(&self.world.server) {
+            } else if self.fence.permits_writes(&self.world.server) {
                 if let StoreJob::Remove(places, _) = &job {
                     self.world.exempt_parked(places);
                 }
@@ -307,10 +308,10 @@ impl Session<'_, '_> {
                 let answer = store.execute(
                     self.lease,
                     &job,
-                    &mut Barrier::of(self.action, self.world, is_write(&job)),
+                    &mut Barrier::for_next_job(self.mode, self.world, is_write(&job)),
                 );
-                let is_backfill = self.action == progress::Action::Backfill;
-                self.world.coverage.mark_if(
+                let is_backfill = self.mode == progress::SessionAction::Backfill;
+                self.world.coverage.record_if(
                     Reached::BackfillParked,
                     is_backfill && matches!(job, StoreJob::Park(_)),
                 );
@@ -334,7 +335,7 @@ impl Session<'_, '_> {
 
     /// Returns why the drain needs another round, or `None` if it is complete. Also runs `recover` if the table `Legacy`
     /// stays pinned, because the relay cannot backfill that table automatically.
-    fn unfinished(&mut self) -> Option<&'static str> {
+    fn end_drain_round(&mut self) -> Option<&'static str> {
         let server = &self.world.server;
         let is_idle = self.wal_length == server.wal.len();
         self.wal_length = server.wal.len();
@@ -348,16 +349,16 @@ impl Session<'_, '_> {
         let reasons = [
             (!is_idle, "the relay keeps writing"),
             (
-                self.action != progress::Action::Stream || !self.core.is_running(),
+                self.mode != progress::SessionAction::Stream || !self.core.is_running(),
                 "the session does not end",
             ),
             (
-                state.oids().into_iter().any(|oid| state.pin_of(oid).is_some()),
+                state.table_oids().into_iter().any(|oid| state.pin_of(oid).is_some()),
                 "a table stays pinned",
             ),
             (self.core.unsettled() > 0 || !server.data.parked.rows.is_empty(), "events remain"),
             (
-                server.slot.last().copied().map(untagged) != Some(server.wal_end()),
+                server.slot_positions.last().copied().map(untagged) != Some(server.wal_end()),
                 "the slot does not advance",
             ),
         ];
@@ -378,11 +379,11 @@ impl Session<'_, '_> {
     }
 
     /// Ends the session as the core has decided. After a lost source, the process keeps only the position to resume from.
-    fn finish(&mut self, end: &End) -> Checked<Exit> {
-        if let End::SourceLost(_) = end {
+    fn finish(&mut self, end: &SessionEnd) -> Checked<Exit> {
+        if let SessionEnd::SourceLost(_) = end {
             *self.process = Process::default();
             let (position, unrecorded) = self.core.resume_point();
-            self.world.coverage.mark_if(Reached::CarriedReceipts, !unrecorded.is_empty());
+            self.world.coverage.record_if(Reached::CarriedReceipts, !unrecorded.is_empty());
             self.world.store_receipts(&unrecorded)?;
             if let Source::Stream(stream) = &self.source {
                 let epoch = self.fence.epoch;
@@ -395,7 +396,7 @@ impl Session<'_, '_> {
 
         self.close()?;
         self.flush();
-        Ok(if matches!(end, End::Reopen) { Exit::Session } else { Exit::Process })
+        Ok(if matches!(end, SessionEnd::Reopen) { Exit::Session } else { Exit::Process })
     }
 
     /// Stores the final checkpoint, and confirms the positions up to its end.
@@ -405,11 +406,11 @@ impl Session<'_, '_> {
         for _ in 0..CLOSE_ROUNDS {
             let Source::Stream(stream) = &mut self.source else { unreachable!() };
             while stream.guard.effects.final_position.is_none()
-                && stream.guard.query(self.world, Execution::Complete)
+                && stream.guard.run_next_query(self.world, Execution::Complete)
             {}
             self.world
                 .coverage
-                .mark_if(Reached::CleanStop, stream.guard.effects.final_position.is_some());
+                .record_if(Reached::CleanStop, stream.guard.effects.final_position.is_some());
             self.read_source(LARGE_READ_MESSAGES);
         }
 
@@ -418,7 +419,7 @@ impl Session<'_, '_> {
         {
             self.step(Input::FinalBatch(Batch {
                 changes,
-                share: self.window.try_take(1).unwrap(),
+                share: self.window.try_reserve(1).unwrap(),
             }))?;
         }
         Ok(())

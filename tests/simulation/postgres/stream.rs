@@ -17,7 +17,7 @@ use pgoutbox::lsn::Lsn;
 use super::actions::TableId;
 use super::checks::Reached;
 use super::guard::Guard;
-use super::server::{self, RowId, lsn, record_at};
+use super::server::{self, RowId, record_at, record_lsn};
 use super::world::World;
 
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +47,7 @@ pub struct Stream {
     /// The index of the next WAL record to decode.
     next_record: usize,
     /// The transactions of which this walsender has sent a block.
-    streamed: Vec<u32>,
+    streamed_xids: Vec<u32>,
     /// The reader has reconnected, and waits until the tracker has verified that the slot did not move meanwhile.
     is_reconnecting: bool,
     /// The last position that the walsender has sent.
@@ -65,7 +65,7 @@ pub struct Stream {
 impl Stream {
     /// Starts streaming at the slot's position, or at `resume` if that is later.
     pub fn new(world: &World<'_>, guard: Guard, tables: Vec<Arc<Table>>, resume: Lsn) -> Self {
-        let start = resume.max(*world.server.slot.last().unwrap());
+        let start = resume.max(*world.server.slot_positions.last().unwrap());
         Self {
             progress: StreamState::new(resume, guard.report.protocol, Arc::clone(&guard.permit)),
             guard,
@@ -77,7 +77,7 @@ impl Stream {
             restarts: world.server.restarts,
             next_record: record_at(start),
             sent: Lsn::ZERO,
-            streamed: Vec::new(),
+            streamed_xids: Vec::new(),
             is_reconnecting: false,
             messages: VecDeque::new(),
             described: [None; 3],
@@ -120,49 +120,54 @@ impl Stream {
 
         if self.open.is_none() && !self.is_halted {
             changes.extend(
-                self.progress.take_idle().map(|position| Change::Progress(position.into())),
+                self.progress
+                    .take_idle_position()
+                    .map(|position| Change::Progress(position.into())),
             );
         }
-        self.publish();
+        self.report_to_guard();
         changes
     }
 
     /// Sends a standby status update.
     pub fn flush(&mut self, world: &mut World<'_>) {
         self.progress.set_permit(Arc::clone(&self.guard.permit));
-        let lacks_receipts = !world.discarded.is_empty();
+        let lacks_receipts = !world.discarded_receipts.is_empty();
         let position = self.progress.flush_position(self.guard.confirmed, lacks_receipts);
         self.progress.set_flushed(position);
-        self.publish();
+        self.report_to_guard();
 
-        if self.is_connected(world) && world.server.slot.last().is_some_and(|slot| *slot < position)
+        if self.is_connected(world)
+            && world.server.slot_positions.last().is_some_and(|slot| *slot < position)
         {
             world.trace(("flushed", position));
             // WAL records are aligned to 8 bytes. The relay tags a position that it has not stored by making it unaligned.
-            world.coverage.mark_if(Reached::Tagged, !position.as_u64().is_multiple_of(8));
-            world.server.slot.push(position);
+            world.coverage.record_if(Reached::Tagged, !position.as_u64().is_multiple_of(8));
+            world.server.slot_positions.push(position);
         }
     }
 
     /// Starts a new walsender with another protocol version.
     fn reconnect(&mut self, world: &mut World<'_>, protocol: Protocol) {
-        world.coverage.mark(if protocol == Protocol::V1 {
+        world.coverage.record(if protocol == Protocol::V1 {
             Reached::FellBack
         } else {
             Reached::ReturnedToProtocol2
         });
-        if self.is_connected(world) && std::mem::take(&mut world.moves_slot) {
+        if self.is_connected(world) && std::mem::take(&mut world.moves_slot_at_reconnect) {
             // Another client advances the slot between the two connections.
-            world.server.slot.push(world.server.wal_end());
+            world.server.slot_positions.push(world.server.wal_end());
             world.was_slot_disturbed = true;
-            world.forfeit_deleted(Lsn::ZERO);
+            world.record_rows_missed_by_slot_from(Lsn::ZERO);
         }
 
         self.next_record = record_at(
-            self.progress.received().max(world.server.slot.last().copied().unwrap_or_default()),
+            self.progress
+                .received()
+                .max(world.server.slot_positions.last().copied().unwrap_or_default()),
         );
         self.messages.clear();
-        self.streamed.clear();
+        self.streamed_xids.clear();
         self.described = Default::default();
         self.sent = Lsn::ZERO;
         self.progress.on_reconnected(protocol);
@@ -170,7 +175,7 @@ impl Stream {
     }
 
     /// The messages of protocol 2 for the next record, if it belongs to a streamed transaction.
-    fn streamed(&mut self, server: &server::Server) -> Option<Vec<Streamed>> {
+    fn decode_streamed_block(&mut self, server: &server::Server) -> Option<Vec<Streamed>> {
         if self.progress.protocol() != Protocol::V2 {
             return None;
         }
@@ -178,14 +183,14 @@ impl Stream {
         let xid = record.xid as u32;
         let (ids, end) = match &record.change {
             server::Change::Bulk(ids) => (ids, None),
-            _ if !self.streamed.contains(&xid) => return None,
+            _ if !self.streamed_xids.contains(&xid) => return None,
             server::Change::Inserts(ids) => {
-                (ids, Some(Streamed::Commit { xid, end_lsn: lsn(self.next_record + 1) }))
+                (ids, Some(Streamed::Commit { xid, end_lsn: record_lsn(self.next_record + 1) }))
             }
             _ => return Some(vec![Streamed::Abort { xid, subxid: xid }]),
         };
 
-        self.streamed.push(xid);
+        self.streamed_xids.push(xid);
         // A block omits the rows of a table that has changed since the transaction began.
         let has_content =
             ids.iter().map(|id| &server.rows[*id]).any(|row| row.is_streamed() && !row.follows_ddl);
@@ -198,21 +203,21 @@ impl Stream {
         Some(block.into_iter().flatten().collect())
     }
 
-    fn publish(&mut self) {
-        let request = self.progress.publish(&mut self.guard.report);
-        self.guard.request(request);
+    fn report_to_guard(&mut self) {
+        let request = self.progress.share_report(&mut self.guard.report);
+        self.guard.request_check(request);
     }
 
     /// Queues the next transaction that has published rows, or else a keepalive for the skipped record.
     fn decode(&mut self, world: &mut World<'_>) {
         let server = &mut world.server;
-        if let Some(messages) = self.streamed(server) {
+        if let Some(messages) = self.decode_streamed_block(server) {
             self.next_record += 1;
             self.messages.extend(messages.into_iter().map(Message::Streamed));
-            self.messages.push_back(Message::Keepalive(lsn(self.next_record)));
+            self.messages.push_back(Message::Keepalive(record_lsn(self.next_record)));
         } else if let Some(record) = server.wal.get(self.next_record) {
             let xid = record.xid as u32;
-            let commit_lsn = lsn(self.next_record);
+            let commit_lsn = record_lsn(self.next_record);
             self.next_record += 1;
             let ids = if let server::Change::Inserts(ids) = &record.change { &**ids } else { &[] };
             for id in ids.iter().copied().filter(|id| server.rows[*id].is_streamed()) {
@@ -229,18 +234,18 @@ impl Stream {
                     commit_lsn,
                     commit_time_micros: 0,
                 }));
-                self.messages.push_back(Message::Commit(lsn(self.next_record)));
+                self.messages.push_back(Message::Commit(record_lsn(self.next_record)));
             }
         }
 
         let previously_sent = self.sent;
-        self.sent = lsn(self.next_record);
+        self.sent = record_lsn(self.next_record);
         if previously_sent < self.sent && self.messages.is_empty() {
             self.messages.push_back(Message::Keepalive(self.sent));
         }
         if world.is_synchronized {
             // With `synchronized_standby_slots`, the standby has whatever the walsender has sent.
-            server.replicated = server.replicated.max(self.next_record);
+            server.replicated_records = server.replicated_records.max(self.next_record);
         }
     }
 
@@ -254,14 +259,14 @@ impl Stream {
         match message {
             Message::Begin(transaction) => {
                 self.is_drained =
-                    !self.progress.begin(transaction.commit_lsn, || world.now.instant);
+                    !self.progress.admit_transaction(transaction.commit_lsn, || world.now.instant);
                 self.open = Some((transaction, 0, false));
             }
-            Message::Relation(table) => self.progress.relation(table.oid()),
+            Message::Relation(table) => self.progress.on_relation(table.oid()),
             Message::Insert(id) => return self.insert(world, id, changes),
             Message::Commit(end) => {
                 let (_, _, has_events) = self.open.take().unwrap();
-                self.progress.commit(end, has_events);
+                self.progress.on_commit(end, has_events);
                 if has_events {
                     self.last_event_end = Some(end);
                 }
@@ -270,7 +275,7 @@ impl Stream {
             Message::Streamed(message) => {
                 let is_handled = self.progress.on_streamed(world.now.instant, message);
                 let is_discarded = is_handled && !self.progress.needs_fallback();
-                world.coverage.mark_if(
+                world.coverage.record_if(
                     Reached::DiscardedLarge,
                     is_discarded && matches!(message, Streamed::Commit { .. }),
                 );
@@ -278,7 +283,7 @@ impl Stream {
             }
             Message::Keepalive(position) => {
                 let in_transaction = false;
-                self.progress.keepalive(position, in_transaction);
+                self.progress.on_keepalive(position, in_transaction);
             }
         }
         true
@@ -289,7 +294,9 @@ impl Stream {
         let server::Row { table, definition, .. } = world.server.rows[id];
         let current = world.server.data.tables[table as usize];
         let oid = table.oid();
-        if !world.settings.reads(table, definition) && !world.settings.reads(table, current) {
+        if !world.settings.includes_table(table, definition)
+            && !world.settings.includes_table(table, current)
+        {
             // The reader skips a published table that it is not configured for. It halts at a renamed outbox, which can
             // only be `Orders`, and at a table that has left the publication.
             self.is_halted = table == TableId::Orders || current.published_by.is_none();
@@ -312,7 +319,7 @@ impl Stream {
             if !self.progress.admit(world.now.instant, oid, &event, transaction) {
                 world
                     .coverage
-                    .mark_if(Reached::Held, world.server.data.state.pin_of(oid).is_some());
+                    .record_if(Reached::Held, world.server.data.state.pin_of(oid).is_some());
                 return false;
             }
             self.has_failed = is_new && self.progress.has_stale_name(oid, &table.shape);
@@ -321,9 +328,9 @@ impl Stream {
             }
         }
 
-        if let Some(change) = self.progress.insert(oid, event, transaction.commit_lsn) {
+        if let Some(change) = self.progress.on_insert(oid, event, transaction.commit_lsn) {
             let is_backfilled = matches!(change, Change::Overlap { is_backfilled: true, .. });
-            world.coverage.mark_if(Reached::Overlap, is_backfilled);
+            world.coverage.record_if(Reached::Overlap, is_backfilled);
             world.print(("streamed", id, transaction.commit_lsn, is_backfilled));
             changes.extend([Change::Begin(*transaction, *ordinal, ReadFrom::Stream), change]);
             *has_events = true;

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::progress::{
-    Goal, Outcome, Progress, State, Survey, SurveyRequest, SurveyStep, Table, Target, digest,
+    BackfillTarget, Progress, State, Survey, SurveyGoal, SurveyOutcome, SurveyRequest, SurveyStep,
+    Table, digest,
 };
 use pgoutbox::lsn::Lsn;
 
@@ -25,7 +26,7 @@ struct Job {
     /// The table's progress when the survey began. It replaces the request's SQL condition for unprocessed rows.
     progress: Progress,
     survey: Survey,
-    outcome: Outcome,
+    outcome: SurveyOutcome,
 }
 
 impl Surveys {
@@ -34,22 +35,22 @@ impl Surveys {
     pub fn sync(
         &mut self,
         state: &State,
-        wanted: Vec<(Arc<Table>, Goal)>,
-    ) -> Vec<(Arc<Table>, Outcome)> {
+        wanted: Vec<(Arc<Table>, SurveyGoal)>,
+    ) -> Vec<(Arc<Table>, SurveyOutcome)> {
         let mut earlier = std::mem::take(&mut self.0);
         let mut outcomes = Vec::new();
         for (table, goal) in wanted {
             let progress = state.progress(table.oid);
             let request = SurveyRequest::new(state, table, goal);
-            let known = earlier.extract_if(.., |job| job.request.answers(&request)).next();
-            let outcome = known.as_ref().map_or(Outcome::Running, |job| job.outcome.clone());
+            let known = earlier.extract_if(.., |job| job.request.is_equivalent_to(&request)).next();
+            let outcome = known.as_ref().map_or(SurveyOutcome::Running, |job| job.outcome.clone());
             outcomes.push((Arc::clone(&request.table), outcome));
-            let known = known.filter(|job| !matches!(job.outcome, Outcome::Failed(..)));
+            let known = known.filter(|job| !matches!(job.outcome, SurveyOutcome::Failed(..)));
             self.0.push(known.unwrap_or(Job {
                 request,
                 progress,
                 survey: Survey::default(),
-                outcome: Outcome::Running,
+                outcome: SurveyOutcome::Running,
             }));
         }
         outcomes
@@ -62,16 +63,20 @@ impl Surveys {
         for job in self.0.iter_mut().filter(|job| !job.outcome.is_final()) {
             let table = &job.request.table;
             let now = world.now.instant;
-            let id = TableId::of(table.oid);
+            let id = TableId::from_oid(table.oid);
             let current = id.describe(world.server.data.tables[id as usize]);
             job.outcome = if is_same_server && current.name == table.name {
                 job.step(world)
             } else {
-                Outcome::Failed(Failure::transient("the table or the server has changed"), now)
+                SurveyOutcome::Failed(
+                    Failure::transient("the table or the server has changed"),
+                    now,
+                )
             };
-            world
-                .coverage
-                .mark_if(Reached::BlockedSurvey, matches!(job.outcome, Outcome::Blocked(_)));
+            world.coverage.record_if(
+                Reached::BlockedSurvey,
+                matches!(job.outcome, SurveyOutcome::Blocked(_)),
+            );
             world.print(("survey", job.request.table.oid, &job.outcome));
             was_running = true;
         }
@@ -80,12 +85,12 @@ impl Surveys {
 }
 
 impl Job {
-    fn step(&mut self, world: &World<'_>) -> Outcome {
+    fn step(&mut self, world: &World<'_>) -> SurveyOutcome {
         let server = &world.server;
         let table = &self.request.table;
-        let id = TableId::of(table.oid);
-        let rows = server.unsent(id, &self.progress);
-        let progress = server.progress();
+        let id = TableId::from_oid(table.oid);
+        let rows = server.unprocessed_rows(id, &self.progress);
+        let progress = server.current_progress();
         match self.survey.step(world.now.instant, &self.request, &server.writers()) {
             SurveyStep::Wait(outcome) => outcome,
             SurveyStep::Measure => {
@@ -100,9 +105,9 @@ impl Job {
                 };
                 let range =
                     rows.first().zip(last).map(|(first, last)| (*first as i64, last as i64));
-                self.survey.measured(Target {
-                    range: if id.is_ordered() { range } else { None },
-                    has_unordered: !id.is_ordered() && !rows.is_empty(),
+                self.survey.on_measured(BackfillTarget {
+                    range: if id.has_order_column() { range } else { None },
+                    has_unordered: !id.has_order_column() && !rows.is_empty(),
                     writers_before: progress.snapshot.xmax,
                     progress,
                     repeats_keys,
@@ -110,7 +115,7 @@ impl Job {
                     leftovers: None,
                 })
             }
-            SurveyStep::Inventory => Outcome::Inventory {
+            SurveyStep::Inventory => SurveyOutcome::Inventory {
                 progress,
                 end: if rows.is_empty() { Lsn::ZERO } else { server.wal_end() },
                 digests: rows.iter().map(|row| digest(&server.event(*row, table))).collect(),

@@ -11,9 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgoutbox::internals::outbox::Position;
-use pgoutbox::internals::progress::{
-    Catalog, DiscardedReceipts, Incarnation, Repair, Source, State,
-};
+use pgoutbox::internals::progress::{Catalog, DiscardedReceipts, Repair, ServerRun, Source, State};
 use pgoutbox::internals::relay::{Dispatch, Journal, Now, Pipeline};
 use pgoutbox::internals::sink::Sink;
 use pgoutbox::internals::timestamp::Timestamp;
@@ -28,12 +26,12 @@ use super::session::{Exit, Session};
 use crate::actions::{Broker, Key};
 use crate::checks::{Check, Checked, Violation};
 use crate::coverage::Coverage;
-use crate::fixtures::{METRICS, select};
+use crate::fixtures::{METRICS, nth_wrapping};
 use crate::sinks::{Conditions, SharedClient};
 
 /// One round of the drain. The wait, in milliseconds, is the relay's longest backoff.
 const DRAIN_ROUND: [Action; 4] = [Action::Heal, Action::Run, Action::Wait(600_000), Action::Run];
-const DRAIN_ROUNDS: usize = 40;
+const MAX_DRAIN_ROUNDS: usize = 40;
 
 // These tell `Server::alter` whether a DDL statement conflicts with the table's open writers.
 const EXCLUSIVE_LOCK: bool = true;
@@ -61,13 +59,13 @@ pub struct World<'h> {
     /// A failover has lost WAL records.
     pub has_lost_commits: bool,
     /// Another client will advance the slot during the reader's next reconnect.
-    pub moves_slot: bool,
+    pub moves_slot_at_reconnect: bool,
     pub stores_receipts: bool,
-    pub fails_receipts: bool,
+    pub fails_next_receipt_write: bool,
     /// The receipts that the current process could not write, and whose rows the stored state does not exempt yet.
-    pub discarded: DiscardedReceipts,
+    pub discarded_receipts: DiscardedReceipts,
     /// The current process has discarded receipts at some time.
-    pub has_discarded: bool,
+    pub has_discarded_receipts: bool,
     pub coverage: Coverage<Reached>,
     /// The end of the WAL at the switch to polling. The relay must stream up to here before it drops the slot.
     polls_from: Lsn,
@@ -81,9 +79,9 @@ pub struct World<'h> {
 #[derive(Default)]
 pub struct Process {
     /// The digests of the events that its consecutive sessions have backfilled, which the slot may deliver again.
-    pub overlap: VecDeque<u64>,
+    pub backfilled_digests: VecDeque<u64>,
     /// The fencing epoch and the server run of its last session.
-    pub last_session: Option<(u32, Incarnation)>,
+    pub last_session: Option<(u32, ServerRun)>,
     pub resume: Option<Resume>,
 }
 
@@ -126,10 +124,10 @@ impl<'h> World<'h> {
             now: Now { instant: Instant::now(), wall: Timestamp::from_micros(0) },
             server: Server::new(),
             settings: Settings {
-                streams: history.iter().any(|it| matches!(it, Action::Bulk(_))),
+                streams_large_transactions: history.iter().any(|it| matches!(it, Action::Bulk(_))),
                 ..Settings::default()
             },
-            moves_slot: false,
+            moves_slot_at_reconnect: false,
             conditions: Conditions { partitions: 1, ..Conditions::default() },
             facts: Vec::new(),
             last_records: BTreeMap::new(),
@@ -137,9 +135,9 @@ impl<'h> World<'h> {
             was_slot_disturbed: false,
             has_lost_commits: false,
             stores_receipts: true,
-            fails_receipts: false,
-            discarded: DiscardedReceipts::default(),
-            has_discarded: false,
+            fails_next_receipt_write: false,
+            discarded_receipts: DiscardedReceipts::default(),
+            has_discarded_receipts: false,
             coverage: Coverage::default(),
             polls_from: Lsn::ZERO,
             history,
@@ -157,21 +155,21 @@ impl<'h> World<'h> {
         self.publish(TableId::Legacy);
         let mut state = State::default();
         state.checkpoint.position = self.server.create_slot();
-        state.observe(self.settings.config().source.postgres().unwrap(), &self.catalog(&state));
+        state.reconcile(self.settings.config().source.postgres().unwrap(), &self.catalog(&state));
         // New tables start pinned, but these are empty and need no backfill.
-        for oid in state.oids() {
-            state.rejoin(oid, &self.server.progress());
+        for oid in state.table_oids() {
+            state.unpin(oid, &self.server.current_progress());
         }
         self.prepare_receipts(&mut state);
         let epoch = 0;
         self.server.execute(Change::State(state, epoch));
-        self.server.replicated = self.server.wal.len();
+        self.server.replicated_records = self.server.wal.len();
     }
 
     /// Starts a relay process, and opens sessions as its supervisor would, until it ends or the drain is complete.
     fn run_process(&mut self) -> Checked<Exit> {
-        self.discarded = DiscardedReceipts::default();
-        self.has_discarded = false;
+        self.discarded_receipts = DiscardedReceipts::default();
+        self.has_discarded_receipts = false;
 
         let config = self.settings.config();
         let journal = Journal::default();
@@ -201,7 +199,7 @@ impl<'h> World<'h> {
                     self.apply(action).unwrap_or(Exit::Session)
                 }
             };
-            self.check_published()?;
+            self.check_processed_rows()?;
             if exit != Exit::Session {
                 return Ok(exit);
             }
@@ -218,14 +216,14 @@ impl<'h> World<'h> {
             }
             // Without a connection, the insert commits immediately.
             Action::Write(table, key, kind) => server.insert(None, table, key, kind),
-            Action::Bulk(connection) => server.bulk(connection),
-            Action::MoveSlotAtReconnect => self.moves_slot = true,
+            Action::Bulk(connection) => server.write_bulk(connection),
+            Action::MoveSlotAtReconnect => self.moves_slot_at_reconnect = true,
             Action::Commit(connection) => server.end_transaction(connection, COMMIT),
             Action::Rollback(connection) => server.end_transaction(connection, ROLLBACK),
             Action::StartCommit(connection) => server.start_commit(connection),
             Action::Delete(nth) => {
                 let rows: Vec<_> = TableId::ALL.iter().flat_map(|it| server.visible(*it)).collect();
-                if let Some((id, _)) = select(rows.into_iter().rev(), nth) {
+                if let Some((id, _)) = nth_wrapping(rows.into_iter().rev(), nth) {
                     server.execute(Change::Delete(id));
                     self.facts[id].is_unordered = true;
                 }
@@ -252,17 +250,19 @@ impl<'h> World<'h> {
             }
             Action::CrashServer(lost_updates) => {
                 // The slot returns to an earlier position, at most to the one at which it was created.
-                server.slot.truncate(server.slot.len().saturating_sub(lost_updates).max(1));
+                server
+                    .slot_positions
+                    .truncate(server.slot_positions.len().saturating_sub(lost_updates).max(1));
                 server.restart(server.wal.len());
             }
             Action::Failover(lag, has_slot) => {
-                let records = server.wal.len().saturating_sub(lag).max(server.replicated);
+                let records = server.wal.len().saturating_sub(lag).max(server.replicated_records);
                 if records < server.wal.len() {
                     self.has_lost_commits = true;
                 }
-                self.coverage.mark_if(Reached::LaggingFailover, records < server.wal.len());
+                self.coverage.record_if(Reached::LaggingFailover, records < server.wal.len());
                 if !has_slot {
-                    server.slot.clear();
+                    server.slot_positions.clear();
                 }
                 server.restart(records);
                 // The standby may have the slot's position, but not the checkpoint that stores it.
@@ -276,16 +276,16 @@ impl<'h> World<'h> {
             Action::ReplaceSlot => {
                 server.create_slot();
                 self.was_slot_disturbed = true;
-                self.forfeit_deleted(Lsn::ZERO);
+                self.record_rows_missed_by_slot_from(Lsn::ZERO);
                 return Some(Exit::Process);
             }
             Action::InvalidateSlot => {
-                server.slot.clear();
+                server.slot_positions.clear();
                 let mut state = self.stored_state();
                 state.recover_invalidated_slot(self.server.wal_end(), self.now.wall);
                 self.take_over(state);
                 self.was_slot_disturbed = true;
-                self.coverage.mark(Reached::InvalidatedSlot);
+                self.coverage.record(Reached::InvalidatedSlot);
                 return Some(Exit::Process);
             }
             Action::ToggleLegacy => self.settings.omits_legacy = !settings.omits_legacy,
@@ -304,7 +304,7 @@ impl<'h> World<'h> {
                 self.stores_receipts = !self.stores_receipts;
                 return Some(Exit::Process);
             }
-            Action::FailReceipts => self.fails_receipts = true,
+            Action::FailReceipts => self.fails_next_receipt_write = true,
             Action::Wait(millis) => {
                 self.now.instant += Duration::from_millis(millis);
                 self.now.wall =
@@ -334,16 +334,16 @@ impl<'h> World<'h> {
     }
 
     pub fn catalog(&self, state: &State) -> Catalog {
-        self.settings.catalog(&self.server.data.tables, &state.oids())
+        self.settings.catalog(&self.server.data.tables, &state.table_oids())
     }
 
     /// Returns the stored state as every command reads it: without its progress if it was restored from a dump.
     pub fn stored_state(&self) -> State {
         let state = &self.server.data.state;
-        if State::is_trusted(!self.server.data.is_copy) {
+        if State::is_trusted(!self.server.data.is_restored) {
             state.clone()
         } else {
-            state.in_copy(&self.catalog(state))
+            state.for_logical_copy(&self.catalog(state))
         }
     }
 
@@ -355,14 +355,14 @@ impl<'h> World<'h> {
     /// Requests a backfill of every pinned table.
     pub fn recover(&mut self) {
         let mut state = self.stored_state();
-        if !self.server.slot.is_empty()
-            && state.oids().iter().any(|oid| state.pin_of(*oid).is_some())
+        if !self.server.slot_positions.is_empty()
+            && state.table_oids().iter().any(|oid| state.pin_of(*oid).is_some())
         {
-            for oid in state.oids() {
+            for oid in state.table_oids() {
                 state.edit_pin(oid, |pin| pin.repair = Repair::Requested);
             }
             self.take_over(state);
-            self.coverage.mark(Reached::Recovered);
+            self.coverage.record(Reached::Recovered);
         }
     }
 
@@ -370,29 +370,29 @@ impl<'h> World<'h> {
     /// is not modeled, so the relay switches back immediately.
     fn repair_slot(&mut self) {
         let mut state = self.stored_state();
-        if self.server.slot.is_empty() && state.checkpoint.source == Source::Slot {
+        if self.server.slot_positions.is_empty() && state.checkpoint.source == Source::Slot {
             state.abandon_slot("the slot is lost");
         }
         if state.checkpoint.source == Source::Slot {
             return;
         }
 
-        let was_lost = self.server.slot.is_empty();
+        let was_lost = self.server.slot_positions.is_empty();
         self.settings.polls = false;
-        state.observe(self.settings.config().source.postgres().unwrap(), &self.catalog(&state));
+        state.reconcile(self.settings.config().source.postgres().unwrap(), &self.catalog(&state));
         // The slot may repeat rows that are read from the tables, up to a position that is not known yet.
         state.checkpoint.overlap_until = Lsn::new(u64::MAX);
         self.prepare_receipts(&mut state);
         self.take_over(state.clone());
         state.attach_slot(self.server.create_slot());
         self.take_over(state);
-        self.forfeit_deleted(if was_lost { Lsn::ZERO } else { self.polls_from });
-        self.coverage.mark(Reached::NewSlot);
+        self.record_rows_missed_by_slot_from(if was_lost { Lsn::ZERO } else { self.polls_from });
+        self.coverage.record(Reached::NewSlot);
     }
 
     /// Records that the slot will not deliver the rows committed from `position` on, so the checks excuse their loss if the
     /// application deletes them.
-    pub fn forfeit_deleted(&mut self, position: Lsn) {
+    pub fn record_rows_missed_by_slot_from(&mut self, position: Lsn) {
         for record in self.server.wal.iter().skip(record_at(position)) {
             if let Change::Inserts(ids) = &record.change {
                 for id in ids {
@@ -421,7 +421,7 @@ impl<'h> World<'h> {
             }
         }
         self.conditions.accepts_poison = true;
-        self.fails_receipts = false;
+        self.fails_next_receipt_write = false;
         self.settings.omits_legacy = false;
         self.settings.lists_new_name = self.server.data.tables[TableId::Orders as usize].is_renamed;
     }
@@ -436,7 +436,7 @@ impl<'h> World<'h> {
     pub fn next_action(&mut self, unfinished_reason: &str) -> Checked<Action> {
         let action = match self.actions_taken.checked_sub(self.history.len()) {
             None => self.history[self.actions_taken],
-            Some(nth) if nth < DRAIN_ROUNDS * DRAIN_ROUND.len() => {
+            Some(nth) if nth < MAX_DRAIN_ROUNDS * DRAIN_ROUND.len() => {
                 DRAIN_ROUND[nth % DRAIN_ROUND.len()]
             }
             Some(_) => {

@@ -70,7 +70,7 @@ impl Session<'_, '_> {
             Awaited::Visibility { .. } => Reached::ResendAwaitedVisibility,
             Awaited::Backlog { .. } => Reached::ResendAwaitedBacklog,
         };
-        self.world.coverage.mark(situation);
+        self.world.coverage.record(situation);
 
         if now < pending.deadline {
             self.resender.pending = Some(pending);
@@ -86,7 +86,7 @@ impl Session<'_, '_> {
         result: Listing,
         awaits_backlog: bool,
     ) -> Checked<bool> {
-        if !awaits_backlog || self.world.has(Setting::ResendDuringBacklog) {
+        if !awaits_backlog || self.world.has_setting(Setting::ResendDuringBacklog) {
             self.return_listing(result);
             return Ok(true);
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pgoutbox::internals::relay::BudgetState;
 
 use super::Session;
-use crate::actions::{Action, Broker, Kind, Setting, TOPICS};
+use crate::actions::{Action, Broker, Kind, Setting, TOPIC_COUNT};
 use crate::checks::{Checked, ensure};
 use crate::coverage::Reached;
 use crate::source::WAL_BUDGET;
@@ -22,17 +22,23 @@ impl Session<'_, '_> {
     /// `broker` goes down too.
     ///
     /// Returns `false` if nothing was checked, because `broker` has no topic, the relay was busy, or the session ended.
-    pub(super) fn outage(&mut self, broker: Broker, events: u8, is_down: bool) -> Checked<bool> {
-        let topics = (0..TOPICS).filter(|topic| self.world.routing.broker(*topic) == Some(broker));
+    pub(super) fn run_outage(
+        &mut self,
+        broker: Broker,
+        events: u8,
+        is_down: bool,
+    ) -> Checked<bool> {
+        let topics =
+            (0..TOPIC_COUNT).filter(|topic| self.world.routing.broker(*topic) == Some(broker));
         let topics: Vec<_> = topics.collect();
         let Some(&topic) = topics.first() else { return Ok(false) };
-        if !self.is_at_rest() {
+        if !self.is_idle_and_healthy() {
             return Ok(false);
         }
 
         // Wait for the longest backoff, so that the relay forgets earlier failures.
         self.wait(Duration::from_secs(600))?;
-        self.change(|conditions| {
+        self.change_conditions(|conditions| {
             conditions.is_down = Broker::ALL.map(|other| is_down || other != broker);
             for topic in &topics {
                 conditions.is_unavailable[*topic] = true;
@@ -54,18 +60,18 @@ impl Session<'_, '_> {
             return Ok(false);
         }
 
-        self.world.coverage.mark(Reached::Outage);
+        self.world.coverage.record(Reached::Outage);
         let state = self.effects.status.as_ref().map(|status| status.state.name());
         ensure!(Outage, state == Some("blocked"), "the state is {state:?} during an outage");
-        let is_parked = !self.world.store.rows.is_empty() || !self.worker.jobs.is_empty();
+        let is_parked = !self.world.store.rows.is_empty() || !self.store_worker.jobs.is_empty();
         ensure!(Outage, !is_parked, "events were parked during an outage");
         Ok(true)
     }
 
     /// Continues [`Self::run_outage`] with unrelated WAL that exceeds the WAL budget. The relay must then park the events
     /// and confirm them, unless its policy is to halt, its store is too small, or it is looking ahead.
-    pub(super) fn long_outage(&mut self, broker: Broker, events: u8, is_down: bool) -> Checked {
-        if !self.outage(broker, events, is_down)? {
+    pub(super) fn run_long_outage(&mut self, broker: Broker, events: u8, is_down: bool) -> Checked {
+        if !self.run_outage(broker, events, is_down)? {
             return Ok(());
         }
 
@@ -76,7 +82,7 @@ impl Session<'_, '_> {
         for (wal_bytes, max_parked) in
             [(WAL_BUDGET, events_per_key), (100 * WAL_BUDGET, usize::MAX)]
         {
-            self.world.wal.write_other(wal_bytes);
+            self.world.wal.write_unrelated(wal_bytes);
             // Give the relay ample time to park as much as it may.
             for _ in 0..20 {
                 self.wait(ROUND_DURATION)?;
@@ -85,15 +91,15 @@ impl Session<'_, '_> {
             ensure!(Outage, self.world.store.rows.len() <= max_parked, "parking exceeded its cap");
         }
 
-        if self.world.has(Setting::Refused("halt")) {
+        if self.world.has_setting(Setting::Refused("halt")) {
             ensure!(Outage, self.world.store.rows.is_empty(), "events were parked behind a halt");
         } else if self.core.is_running()
-            && !self.world.has(Setting::SmallStore)
+            && !self.world.has_setting(Setting::SmallStore)
             && !self.core.is_looking_ahead()
         {
             let state = self.effects.status.as_ref().map(|status| status.state.name());
             ensure!(Outage, state == Some("blocked"), "the state is {state:?} under WAL pressure");
-            self.world.coverage.mark(Reached::SlotReleased);
+            self.world.coverage.record(Reached::SlotReleased);
             self.expect_confirmed()?;
         }
         Ok(())
@@ -113,20 +119,20 @@ impl Session<'_, '_> {
     }
 
     /// Returns whether the relay has no work left and no fault is active.
-    pub(super) fn is_at_rest(&self) -> bool {
+    pub(super) fn is_idle_and_healthy(&self) -> bool {
         let world = &*self.world;
-        self.undrained().is_none()
+        self.unfinished_work().is_none()
             && self.is_owner()
             && self.effects.end.is_none()
             && !self.core.is_looking_ahead()
-            && self.worker.answers.is_empty()
+            && self.store_worker.answers.is_empty()
             && self.stream.events.end == world.wal.events.len()
             && self.clients.iter().all(|client| client.0.lock().is_idle())
             && world.wal.uncommitted.is_empty()
             && world.wal.table_read.is_none()
             && world.store.rows.is_empty()
-            && world.conditions.degraded == [None; TOPICS]
+            && world.conditions.degraded == [None; TOPIC_COUNT]
             && world.conditions.is_down == [false; 2]
-            && !(0..TOPICS).any(|topic| world.conditions.refuses(topic))
+            && !(0..TOPIC_COUNT).any(|topic| world.conditions.rejects_writes_to(topic))
     }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pgoutbox::internals::relay::TICK;
+use pgoutbox::internals::relay::TICK_INTERVAL;
 
 use super::Session;
 use crate::actions::{Action, Key};
@@ -59,7 +59,7 @@ impl Session<'_, '_> {
     }
 
     fn run_round(&mut self) -> Checked {
-        self.wait(TICK)?;
+        self.wait(TICK_INTERVAL)?;
         self.apply(Action::ReportDurable)?;
         self.apply(Action::Run)
     }

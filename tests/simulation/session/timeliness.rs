@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
-use pgoutbox::internals::relay::{Health, Input, TICK};
+use pgoutbox::internals::relay::{Health, Input, TICK_INTERVAL};
 
 use super::Session;
-use crate::actions::{Action, Broker, Degradation, Key, Kind, NO_KEY, Setting, TOPICS, Topic};
+use crate::actions::{Action, Broker, Degradation, Key, Kind, NO_KEY, Setting, TOPIC_COUNT, Topic};
 use crate::checks::{Checked, ensure};
 use crate::coverage::Reached;
-use crate::sinks::TIMEOUT;
+use crate::sinks::RESPONSE_TIMEOUT;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The ordering key of the events that must not be delayed.
@@ -20,59 +20,65 @@ const HEALTHY_KEY: Key = 0;
 impl Session<'_, '_> {
     /// Degrades `topic`, and runs the check for that kind of degradation. The check is skipped if the relay is busy or has
     /// another fault.
-    pub(super) fn isolate(&mut self, topic: Topic, degradation: Degradation) -> Checked {
+    pub(super) fn check_isolation(&mut self, topic: Topic, degradation: Degradation) -> Checked {
         self.apply(Action::Run)?;
         // With these settings, healthy events are expected to wait.
         let delaying_settings = [Setting::SmallStore, Setting::RateLimit, Setting::Refused("halt")];
-        if !self.is_at_rest() || delaying_settings.into_iter().any(|it| self.world.has(it)) {
+        if !self.is_idle_and_healthy()
+            || delaying_settings.into_iter().any(|it| self.world.has_setting(it))
+        {
             return Ok(());
         }
 
         // With `Setting::Webhook`, the model of RabbitMQ acts as the webhook.
-        let is_webhook = self.world.has(Setting::Webhook) && Broker::of(topic) == Broker::RabbitMq;
+        let is_webhook =
+            self.world.has_setting(Setting::Webhook) && Broker::of_topic(topic) == Broker::RabbitMq;
         self.apply(Action::Degrade(topic, degradation))?;
         match degradation {
-            Degradation::Hangs => self.beside_hanging(topic)?,
+            Degradation::Hangs => self.check_hanging_destination(topic)?,
             Degradation::Slow => {
                 let event_count = 20;
-                self.under_backpressure(topic, event_count, TICK)?;
+                self.check_slow_destination(topic, event_count, TICK_INTERVAL)?;
             }
             Degradation::Throttles if is_webhook => {
                 let event_count = 70;
                 // A throttling destination accepts several events per tick, so the clock needs finer steps.
-                self.under_backpressure(topic, event_count, TICK / 10)?;
+                self.check_slow_destination(topic, event_count, TICK_INTERVAL / 10)?;
             }
-            Degradation::FailsKeys(_) if is_webhook => self.beside_failing_keys(topic)?,
+            Degradation::FailsKeys(_) if is_webhook => self.check_failing_keys(topic)?,
             _ => return Ok(()),
         }
-        self.world.coverage.mark(Reached::Isolated);
+        self.world.coverage.record(Reached::Isolated);
         Ok(())
     }
 
     /// Overfills the window with events for the hanging `topic`, and then sends one event to each of the other topics. Only
     /// the first of those may have to wait for the sink's timeout.
-    fn beside_hanging(&mut self, topic: Topic) -> Checked {
+    fn check_hanging_destination(&mut self, topic: Topic) -> Checked {
         let window = self.world.config.source.limits().window_events;
-        self.insert(vec![NO_KEY; window + 8], topic);
-        for (topic_offset, max_delay) in [(1, TIMEOUT + 10 * SECOND), (2, SECOND), (3, SECOND)] {
-            self.insert([NO_KEY], topic);
-            let healthy = self.insert([HEALTHY_KEY], (topic + topic_offset) % TOPICS);
-            self.expect_written(healthy, max_delay, TICK)?;
+        self.commit_events_for_keys(vec![NO_KEY; window + 8], topic);
+        for (topic_offset, max_delay) in
+            [(1, RESPONSE_TIMEOUT + 10 * SECOND), (2, SECOND), (3, SECOND)]
+        {
+            self.commit_events_for_keys([NO_KEY], topic);
+            let healthy =
+                self.commit_events_for_keys([HEALTHY_KEY], (topic + topic_offset) % TOPIC_COUNT);
+            self.expect_written(healthy, max_delay, TICK_INTERVAL)?;
         }
         Ok(())
     }
 
     /// Sends `count` events to a slow or throttling `topic`, advancing the clock by `step` at a time. The topic makes
     /// progress, so the relay must neither park nor become blocked, and must retry at most every second event.
-    fn under_backpressure(&mut self, topic: Topic, count: usize, step: Duration) -> Checked {
-        let last_id = self.insert(vec![NO_KEY; count], topic);
+    fn check_slow_destination(&mut self, topic: Topic, count: usize, step: Duration) -> Checked {
+        let last_id = self.commit_events_for_keys(vec![NO_KEY; count], topic);
         for id in last_id + 1 - count..=last_id {
             self.expect_written(id, 10 * SECOND, step)?;
             let is_treated_as_healthy = self.world.store.rows.is_empty() && !self.is_blocked();
             ensure!(Timeliness, is_treated_as_healthy, "a slow destination counts as failing");
         }
 
-        let requests = self.clients[Broker::of(topic) as usize].0.lock().requests;
+        let requests = self.clients[Broker::of_topic(topic) as usize].0.lock().requests;
         // The relay's adaptive request limit may take up to 80 more requests to find the destination's rate.
         ensure!(
             Timeliness,
@@ -84,19 +90,19 @@ impl Session<'_, '_> {
 
     /// Makes the webhook fail for three keys. Another key must stay timely, and the failing retries must not be mistaken
     /// for an outage.
-    fn beside_failing_keys(&mut self, topic: Topic) -> Checked {
+    fn check_failing_keys(&mut self, topic: Topic) -> Checked {
         // With Kafka down, only the webhook can show the relay that there is no outage.
         self.apply(Action::BrokerDown(Broker::Kafka))?;
         // Keys from 5 up fail, and keys 5, 6 and 7 get one event each.
         self.apply(Action::Degrade(topic, Degradation::FailsKeys(5)))?;
-        let event_of_key_7 = self.insert(5..8, topic);
+        let event_of_key_7 = self.commit_events_for_keys(5..8, topic);
         let event_of_key_5 = event_of_key_7 - 2;
 
         for round in 0..20 {
-            let healthy = self.insert([HEALTHY_KEY], topic);
-            self.expect_written(healthy, SECOND, TICK)?;
+            let healthy = self.commit_events_for_keys([HEALTHY_KEY], topic);
+            self.expect_written(healthy, SECOND, TICK_INTERVAL)?;
             for _ in 0..3 {
-                self.pass(SECOND)?;
+                self.advance_and_run(SECOND)?;
             }
             // The relay has two rounds to learn that only some keys fail.
             ensure!(Timeliness, round < 2 || !self.is_blocked(), "a key's repeats are an outage");
@@ -109,7 +115,11 @@ impl Session<'_, '_> {
     }
 
     /// Commits one event to `topic` for each of `keys`, and returns the ID of the last event.
-    fn insert(&mut self, keys: impl IntoIterator<Item = Key>, topic: Topic) -> usize {
+    fn commit_events_for_keys(
+        &mut self,
+        keys: impl IntoIterator<Item = Key>,
+        topic: Topic,
+    ) -> usize {
         self.world.wal.uncommitted.extend(keys.into_iter().map(|key| (key, topic, Kind::Valid)));
         self.world.commit();
         self.world.facts.len() - 1
@@ -124,16 +134,16 @@ impl Session<'_, '_> {
                 self.world.now.instant < deadline,
                 "event {id} is over {max_delay:?} late"
             );
-            self.pass(step)?;
+            self.advance_and_run(step)?;
         }
         Ok(())
     }
 
     /// Advances the clock by `step`, and lets the source, the sinks and the store answer twice.
-    fn pass(&mut self, step: Duration) -> Checked {
+    fn advance_and_run(&mut self, step: Duration) -> Checked {
         self.wait(step)?;
         // A wait that is shorter than a tick does not tick the core.
-        if step < TICK {
+        if step < TICK_INTERVAL {
             self.step(Input::Tick(Health::default()))?;
         }
         self.apply(Action::Run)?;

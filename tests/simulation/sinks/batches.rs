@@ -25,7 +25,7 @@ use pgoutbox::internals::sink::{DeliveryId, Lane, Outcome, Pace};
 use super::{Client, Observation};
 use crate::actions::{BatchError, Broker};
 use crate::coverage::Reached;
-use crate::fixtures::select;
+use crate::fixtures::nth_wrapping;
 
 const MINUTE_MS: i64 = 60_000;
 /// The broker's `producer.id.expiration.ms`, unless the simulation's settings override it.
@@ -109,7 +109,7 @@ impl Client {
         self.producer.was_evicted = true;
     }
 
-    pub(super) fn has_batches(&self) -> bool {
+    pub(super) fn models_kafka_batches(&self) -> bool {
         self.conditions.has_kafka_batches && self.broker == Broker::Kafka
     }
 
@@ -173,21 +173,21 @@ impl Client {
         }
         let batches = &self.producer.batches;
         let candidates = batches.iter().filter(|batch| {
-            let first_message = &self.in_flight[self.position_of(batch.ids[0])];
+            let first_message = &self.in_flight[self.in_flight_index(batch.ids[0])];
             is_wanted(batch.state) && !self.is_delayed(first_message)
         });
-        let lane = select(candidates, nth)?.lane;
+        let lane = nth_wrapping(candidates, nth)?.lane;
         batches.iter().position(|batch| batch.lane == lane && is_wanted(batch.state))
     }
 
     /// Handles the batch at `index` as the broker would: appends it, recognizes it as a duplicate, or rejects it.
     fn handle_batch(&mut self, index: usize) {
         let batch = self.producer.batches[index].clone();
-        let first_message_index = self.position_of(batch.ids[0]);
+        let first_message_index = self.in_flight_index(batch.ids[0]);
         if let Some(topic) = self.in_flight[first_message_index].message.topic
-            && self.conditions.refuses(topic)
+            && self.conditions.rejects_writes_to(topic)
         {
-            self.deny(first_message_index, topic);
+            self.fail_write_to_topic(first_message_index, topic);
             return;
         }
         // The broker looks for expired producers before every request, which is the worst case.
@@ -216,7 +216,10 @@ impl Client {
     }
 
     fn has_poison(&self, batch: &RecordBatch) -> bool {
-        batch.ids.iter().any(|id| self.is_poison(&self.in_flight[self.position_of(*id)].message))
+        batch
+            .ids
+            .iter()
+            .any(|id| self.is_poison(&self.in_flight[self.in_flight_index(*id)].message))
     }
 
     /// Rejects a batch that contains a poison event, and replaces the producer. That identifies the event only if it was
@@ -226,20 +229,20 @@ impl Client {
             self.reset(Pace::OneByOne);
             return;
         };
-        let position = self.position_of(id);
+        let position = self.in_flight_index(id);
         let rejected = self.in_flight.remove(position);
         if rejected.is_written {
             // An earlier attempt was written, which the relay will never learn.
             self.observations.push(Observation::Abandoned(rejected.message.event));
         }
-        self.reject(id, rejected.message);
+        self.reject_as_poison(id, rejected.message);
         self.reset(Pace::SlowStart);
     }
 
     /// Stores the batch's records, and updates what their partition remembers about the producer.
     fn append_batch(&mut self, batch: &RecordBatch) {
         for id in &batch.ids {
-            let position = self.position_of(*id);
+            let position = self.in_flight_index(*id);
             let in_flight = &mut self.in_flight[position];
             in_flight.message.follows_eviction =
                 self.producer.was_evicted && !self.producer.was_predecessor_evicted;
@@ -247,7 +250,7 @@ impl Client {
                 // The first attempt's outcome was lost, and a broker that has forgotten the producer cannot recognize the retry.
                 self.observations.push(Observation::Abandoned(in_flight.message.event));
             }
-            self.store(position);
+            self.store_at_broker(position);
         }
 
         let known = self.producer.broker_states.get(&batch.lane);
@@ -273,7 +276,7 @@ impl Client {
         let mut has_failed = false;
         for (id, offset) in reports {
             if self.producer.pipelines.on_reported(lane, id, offset) == ReportVerdict::Delivered {
-                let position = self.position_of(id);
+                let position = self.in_flight_index(id);
                 self.complete(position, Outcome::Acknowledged);
             } else {
                 has_failed = true;
@@ -285,7 +288,7 @@ impl Client {
     }
 
     /// Returns the index of an event among the messages in flight.
-    fn position_of(&self, id: DeliveryId) -> usize {
+    fn in_flight_index(&self, id: DeliveryId) -> usize {
         self.in_flight.iter().position(|it| it.id == id).expect("a batched event is in flight")
     }
 }

@@ -6,45 +6,48 @@ use std::time::Duration;
 use pgoutbox::internals::failure::{Failure, FailureKind, FailureScope};
 use pgoutbox::internals::sink::{Outcome, Pace, Report};
 
-use super::{CAPACITY, Client, InFlight, Message, Observation};
+use super::{Client, InFlight, MAX_MESSAGES_IN_FLIGHT, Message, Observation};
 use crate::actions::{Broker, Degradation};
 use crate::coverage::Reached;
 use crate::fixtures::TOPIC_NAMES;
 
 /// How long a simulated sink waits for a response before it may give up on a message.
-pub const TIMEOUT: Duration = Duration::from_secs(15);
-const SLOW_RESPONSE: Duration = Duration::from_secs(2);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+const SLOW_RESPONSE_DELAY: Duration = Duration::from_secs(2);
 /// A throttling destination accepts one message in each such interval.
 const THROTTLED_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a partition hangs before Kafka's sink reports it as stalled.
-const KAFKA_STALL: Duration = Duration::from_secs(10);
+const KAFKA_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a partition hangs before Kafka's sink replaces its producer, even if the window has room.
-const KAFKA_PROGRESS: Duration = Duration::from_secs(60);
+const KAFKA_PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Client {
     /// Advances the client's clock, and times out the messages that have hung for too long.
     pub fn wait(&mut self, duration: Duration) {
-        self.rested += duration;
+        self.time_since_last_accepted += duration;
         for in_flight in &mut self.in_flight {
             in_flight.age += duration;
         }
 
-        let failure = self.scoped(Failure::transient("no response").unconfirmed());
+        let failure = self.with_sink_scope(Failure::transient("no response").unacknowledged());
         if self.broker == Broker::Kafka {
             self.age_batches(duration);
-            let stalled = self.in_flight.iter().filter(|it| self.has_hung(it, KAFKA_STALL));
+            let stalled =
+                self.in_flight.iter().filter(|it| self.has_hung_for(it, KAFKA_STALL_TIMEOUT));
             let stalled_partitions =
                 Vec::from_iter(stalled.map(|it| (it.message.lane, it.message.topic)));
             for (lane, topic) in stalled_partitions {
                 let destination = TOPIC_NAMES[topic.unwrap()].to_owned();
                 self.report(Report::Stalled { lane, destination, failure: failure.clone() });
             }
-            self.replace_hanging_producer(KAFKA_PROGRESS);
+            self.replace_hanging_producer(KAFKA_PROGRESS_TIMEOUT);
             return;
         }
 
         // The other sinks time out each message separately, and return it to the relay for a retry.
-        while let Some(index) = self.in_flight.iter().position(|it| self.has_hung(it, TIMEOUT)) {
+        while let Some(index) =
+            self.in_flight.iter().position(|it| self.has_hung_for(it, RESPONSE_TIMEOUT))
+        {
             let lost = Observation::Abandoned(self.in_flight[index].message.event);
             self.observations.extend([lost, Observation::Reached(Reached::TimedOut)]);
             self.complete(index, Outcome::Returned(failure.clone()));
@@ -54,7 +57,7 @@ impl Client {
     /// Replaces Kafka's producer if one of its messages has hung for `timeout`.
     pub(super) fn replace_hanging_producer(&mut self, timeout: Duration) {
         if self.broker == Broker::Kafka
-            && self.in_flight.iter().any(|it| self.has_hung(it, timeout))
+            && self.in_flight.iter().any(|it| self.has_hung_for(it, timeout))
         {
             self.reset(Pace::SlowStart);
         }
@@ -70,18 +73,18 @@ impl Client {
     pub(super) fn has_room(&self) -> bool {
         let occupies_room =
             |in_flight: &&InFlight| self.is_webhook() || !self.is_hanging(in_flight);
-        self.in_flight.iter().filter(occupies_room).count() < CAPACITY
+        self.in_flight.iter().filter(occupies_room).count() < MAX_MESSAGES_IN_FLIGHT
     }
 
     /// Returns whether the message cannot progress now, because its destination hangs or is slow.
     pub(super) fn is_delayed(&self, in_flight: &InFlight) -> bool {
         let is_slow = self.degradation(&in_flight.message) == Some(Degradation::Slow);
-        self.is_hanging(in_flight) || (is_slow && in_flight.age < SLOW_RESPONSE)
+        self.is_hanging(in_flight) || (is_slow && in_flight.age < SLOW_RESPONSE_DELAY)
     }
 
     /// Returns the error with which a degraded destination answers `message`, or `None` if it accepts the message, which
     /// restarts the throttling interval. Kafka neither throttles nor fails for single keys.
-    pub(super) fn partial_failure(&mut self, message: &Message) -> Option<Failure> {
+    pub(super) fn failure_from_degradation(&mut self, message: &Message) -> Option<Failure> {
         if self.broker == Broker::Kafka {
             return None;
         }
@@ -89,19 +92,19 @@ impl Client {
             Degradation::FailsKeys(lowest_failing_key) if message.key >= lowest_failing_key => {
                 Failure::transient("error").code("500")
             }
-            Degradation::Throttles if self.rested < THROTTLED_INTERVAL => {
+            Degradation::Throttles if self.time_since_last_accepted < THROTTLED_INTERVAL => {
                 Failure::transient("too many").code("429").with_kind(FailureKind::Throttled)
             }
             _ => {
-                self.rested = Duration::ZERO;
+                self.time_since_last_accepted = Duration::ZERO;
                 return None;
             }
         };
-        Some(self.scoped(failure))
+        Some(self.with_sink_scope(failure))
     }
 
     /// Gives a webhook's failure an unknown scope: an HTTP error does not say whether it affects other events too.
-    pub(super) fn scoped(&self, failure: Failure) -> Failure {
+    pub(super) fn with_sink_scope(&self, failure: Failure) -> Failure {
         if self.is_webhook() { failure.with_scope(FailureScope::Unknown) } else { failure }
     }
 
@@ -109,7 +112,7 @@ impl Client {
         self.degradation(&in_flight.message) == Some(Degradation::Hangs)
     }
 
-    fn has_hung(&self, in_flight: &InFlight, duration: Duration) -> bool {
+    fn has_hung_for(&self, in_flight: &InFlight, duration: Duration) -> bool {
         self.is_hanging(in_flight) && in_flight.age >= duration
     }
 

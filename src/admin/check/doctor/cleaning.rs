@@ -1,9 +1,11 @@
 //! Checks, for `pgoutbox check`, that retention can delete each table's old rows, and that a table with daily partitions
 //! has one for tomorrow.
 
-use super::default_partition::blocks_tomorrow;
+use super::default_partition::blocked_by_default_partition;
 use crate::config::{OnOperation, Operation, RetentionConfig, TableConfig};
-use crate::postgres::jobs::retention::{AHEAD, CleanedTable, CleaningWay, Days};
+use crate::postgres::jobs::retention::{
+    CleanedTable, CleaningMethod, MissingPartitions, PARTITION_DAYS_AHEAD,
+};
 use crate::postgres::preflight::Context;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
@@ -13,19 +15,19 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::{counted, show_duration};
 use crate::report::finding::Finding;
 
-pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let mut findings = Vec::new();
     // A relay without a configured slot stores no state, so it runs no retention.
     if context.config.source.slot.is_none() {
         return Ok(findings);
     }
-    let tables = publication::tables(context.session, &context.config.source).await?;
+    let tables = publication::configured_tables(context.session, &context.config.source).await?;
     findings.extend(unbounded_growth(&tables));
     for table in &tables {
         if let Some(retention) = &table.retention {
-            findings.extend(cleaning(context, table, retention).await?);
+            findings.extend(check_retention(context, table, retention).await?);
         }
-        findings.extend(next_partitions(context, &TableName::from(table)).await?);
+        findings.extend(check_future_partitions(context, &TableName::from(table)).await?);
     }
     Ok(findings)
 }
@@ -35,7 +37,7 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
 fn unbounded_growth(tables: &[TableConfig]) -> Option<Finding> {
     // A table for which the relay is configured to report a `DELETE` is append-only by choice, and cannot have `retention`.
     let mut growing = tables.iter().filter(|table| {
-        table.retention.is_none() && table.on(Operation::Delete) == OnOperation::Ignore
+        table.retention.is_none() && table.policy_for(Operation::Delete) == OnOperation::Ignore
     });
     let subject = format!("table `{}`", TableName::from(growing.next()?));
     let mut message =
@@ -52,7 +54,7 @@ fn unbounded_growth(tables: &[TableConfig]) -> Option<Finding> {
 }
 
 /// Reports how retention removes the table's old rows, or why it cannot.
-async fn cleaning(
+async fn check_retention(
     context: &Context<'_>,
     table: &TableConfig,
     retention: &RetentionConfig,
@@ -67,20 +69,20 @@ async fn cleaning(
         Err(failure) => return Ok(Some(Finding::from_failure(subject, &failure))),
     };
     // The relay's role needs the privileges to remove the rows.
-    if let Err(failure) = cleaned.denied(settings) {
+    if let Err(failure) = cleaned.require_privileges(settings) {
         return Ok(Some(Finding::from_failure(subject, &failure)));
     }
 
     let keep = show_duration(cleaned.keep);
-    Ok(Some(match cleaned.way {
-        CleaningWay::Delete => {
+    Ok(Some(match cleaned.method {
+        CleaningMethod::Delete => {
             Finding::ok(subject, format!("published rows are deleted once they are {keep} old"))
         }
-        CleaningWay::Days => Finding::ok(
+        CleaningMethod::DropDailyPartitions => Finding::ok(
             subject,
             format!("daily partitions are dropped once they are {keep} old and fully published"),
         ),
-        CleaningWay::Partman => {
+        CleaningMethod::Partman => {
             let message = "is managed by pg_partman, which applies its own `retention` even to \
                            unpublished rows";
             Finding::warning(subject, message)
@@ -91,11 +93,11 @@ async fn cleaning(
 
 /// Checks that the partitions for the coming days exist. Without them, inserts go to the default partition, whose rows
 /// have to be deleted one by one.
-async fn next_partitions(
+async fn check_future_partitions(
     context: &Context<'_>,
     table: &TableName,
 ) -> Result<Option<Finding>, Failure> {
-    let Some(missing) = Days::lacking(context.session, table).await? else {
+    let Some(missing) = MissingPartitions::find(context.session, table).await? else {
         // The table does not have the daily partitions that `init` creates. Other partitioning may need a warning.
         return Ok(live::partitioning(context.session, table).await?.warning(table));
     };
@@ -103,13 +105,13 @@ async fn next_partitions(
     let is_tomorrow_missing = missing.tomorrow;
     if !is_tomorrow_missing {
         // Partitions are created for today, and for a fixed number of days ahead.
-        let expected_days = i64::from(AHEAD) + 1;
+        let expected_days = i64::from(PARTITION_DAYS_AHEAD) + 1;
         let existing_days = expected_days - missing.days;
         let message = format!("exist for {}", counted(existing_days.unsigned_abs(), "day"));
         return Ok(Some(Finding::ok(subject, message)));
     }
 
-    if let Some(blocked) = blocks_tomorrow(context, table, &subject).await? {
+    if let Some(blocked) = blocked_by_default_partition(context, table, &subject).await? {
         return Ok(Some(blocked));
     }
     let fix = format!("`{INIT}`");

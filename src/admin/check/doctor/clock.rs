@@ -15,28 +15,28 @@ const MAX_SKEW_SECONDS: f64 = 1.0;
 
 const SAMPLE_COUNT: usize = 3;
 
-pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let mut readings = Vec::new();
     for _ in 0..SAMPLE_COUNT {
-        let before = now();
+        let before = unix_seconds();
         let row = context.session.query_one("reading the server's clock", NOW, &[]).await?;
-        readings.push([before, row.get(0), now()]);
+        readings.push([before, row.get(0), unix_seconds()]);
     }
 
     // The reading with the shortest round trip is the most precise.
     let round_trip = |[before, _, after]: &[f64; 3]| after - before;
     let quickest =
         readings.into_iter().min_by(|one, other| round_trip(one).total_cmp(&round_trip(other)));
-    Ok(quickest.map(judge).into_iter().collect())
+    Ok(quickest.map(skew_finding).into_iter().collect())
 }
 
-fn now() -> f64 {
+fn unix_seconds() -> f64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
 }
 
 /// Compares the server's time with the local times before and after the query, all in seconds. The skew is known only to
 /// within half the round trip, so this warns only if even the smallest possible skew is too large.
-fn judge([before, server_time, after]: [f64; 3]) -> Finding {
+fn skew_finding([before, server_time, after]: [f64; 3]) -> Finding {
     let difference = server_time - f64::midpoint(before, after);
     let skew = difference.abs();
     let half_trip = (after - before).abs() / 2.0;
@@ -61,24 +61,24 @@ mod tests {
 
     /// Asserts the severity of the finding for one reading, and returns its message.
     #[track_caller]
-    fn check(before: f64, server_time: f64, after: f64, severity: Level) -> String {
-        let finding = judge([before, server_time, after]);
+    fn assert_severity(before: f64, server_time: f64, after: f64, severity: Level) -> String {
+        let finding = skew_finding([before, server_time, after]);
         assert_eq!(finding.severity, severity);
         finding.message
     }
 
     #[test]
-    fn a_slow_answer_is_no_difference() {
-        check(100.0, 100.1, 100.2, Level::Ok);
-        check(100.0, 104.9, 105.0, Level::Ok);
-        check(100.0, 100.9, 100.0, Level::Ok);
+    fn a_small_skew_or_a_slow_response_gets_no_warning() {
+        assert_severity(100.0, 100.1, 100.2, Level::Ok);
+        assert_severity(100.0, 104.9, 105.0, Level::Ok);
+        assert_severity(100.0, 100.9, 100.0, Level::Ok);
     }
 
     #[test]
-    fn a_difference_beyond_the_round_trip_is_told() {
-        let ahead = check(100.0, 105.0, 100.2, Level::Warning);
+    fn a_skew_beyond_the_round_trip_gets_a_warning() {
+        let ahead = assert_severity(100.0, 105.0, 100.2, Level::Warning);
         assert!(ahead.starts_with("the server clock is 4.9 s ahead of"), "{ahead}");
-        let behind = check(100.0, 97.0, 100.0, Level::Warning);
+        let behind = assert_severity(100.0, 97.0, 100.0, Level::Warning);
         assert!(behind.starts_with("the server clock is 3.0 s behind"), "{behind}");
     }
 }

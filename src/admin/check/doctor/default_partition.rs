@@ -20,7 +20,7 @@ WHERE partrelid = to_regclass($1) AND partdefid <> 0";
 
 /// Returns a warning if rows in the default partition keep `init` from creating tomorrow's partition, or if the role lacks
 /// the privilege to rule that out. Call it only if that partition is missing.
-pub(super) async fn blocks_tomorrow(
+pub(super) async fn blocked_by_default_partition(
     context: &Context<'_>,
     table: &TableName,
     subject: &str,

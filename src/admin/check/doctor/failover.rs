@@ -5,7 +5,7 @@
 
 use serde_json::json;
 
-use crate::postgres::client::{Managed, Manager, Settings};
+use crate::postgres::client::{HostingPlatform, ManagedServer, Settings};
 use crate::postgres::preflight::Context;
 use crate::postgres::replication::slot::SlotInfo;
 use crate::postgres::replication::standbys::{self, SlotCopy, StandbySlot};
@@ -36,11 +36,11 @@ SELECT current_setting('synchronized_standby_slots', true),
        EXISTS (SELECT FROM pg_replication_slots
                WHERE slot_type = 'physical' AND catalog_xmin IS NOT NULL)";
 
-const GONE: &str =
+const FAILOVER_CONSEQUENCE: &str =
     "a failover loses the slot, and events committed in the meantime are not delivered";
 
 /// Runs the check. `slot` is the relay's slot, if it exists. Without one, this only looks for a second primary.
-pub(super) async fn ask(
+pub(super) async fn check(
     context: &Context<'_>,
     slot: Option<&SlotInfo>,
 ) -> Result<Vec<Finding>, Failure> {
@@ -53,12 +53,12 @@ pub(super) async fn ask(
     let row = session.query_one("listing standbys", STANDBYS, &[]).await?;
     let standby_slots: Vec<String> = row.get(1);
     let standby_has_logical_slot: bool = row.get(2);
-    let managed = Managed::find(session).await?;
-    let manager = managed.as_ref().map(|managed| managed.by);
+    let managed = ManagedServer::detect(session).await?;
+    let manager = managed.as_ref().map(|managed| managed.platform);
 
     // Query the other hosts of the connection URL for their copies of the slot.
     let drop_stale_copies = false;
-    let copies = standbys::ask(session, settings, name, drop_stale_copies).await?;
+    let copies = standbys::check_slot_copies(session, settings, name, drop_stale_copies).await?;
     if copies.iter().any(|it| it.copy == SlotCopy::Primary) {
         return Ok(copies.iter().filter_map(split_brain).collect());
     }
@@ -70,27 +70,27 @@ pub(super) async fn ask(
     } else {
         copies.iter().any(|it| !matches!(it.copy, SlotCopy::Missing | SlotCopy::Unknown))
     };
-    let is_copied_by_manager =
-        is_copied && matches!(manager, Some(Manager::Patroni | Manager::CloudNativePg));
+    let is_copied_by_manager = is_copied
+        && matches!(manager, Some(HostingPlatform::Patroni | HostingPlatform::CloudNativePg));
     let synchronized_standby_slots: Option<&str> = row.get(0);
     let supports_failover_slots = synchronized_standby_slots.is_some();
     let has_standby = !standby_slots.is_empty();
 
     // Look for a setting that keeps the slot from being copied.
     let setup_problem = match &managed {
-        Some(managed) if managed.by == Manager::Patroni && !is_copied => {
+        Some(managed) if managed.platform == HostingPlatform::Patroni && !is_copied => {
             if has_standby {
-                Some(unknown_to_patroni(name, &settings.dbname, &managed.cluster, slot.failover))
+                Some(patroni_warning(name, &settings.dbname, &managed.cluster, slot.failover))
             } else {
-                Some(no_standby(name))
+                Some(no_patroni_standby_warning(name))
             }
         }
         _ if !has_standby => None,
-        Some(managed) if managed.by == Manager::CloudNativePg && !is_copied => {
-            Some(not_copied(name, &managed.cluster, supports_failover_slots))
+        Some(managed) if managed.platform == HostingPlatform::CloudNativePg && !is_copied => {
+            Some(cloudnativepg_warning(name, &managed.cluster, supports_failover_slots))
         }
         _ if supports_failover_slots && !slot.failover && !is_copied_by_manager => {
-            Some(left_behind(settings, name))
+            Some(not_a_failover_slot_warning(settings, name))
         }
         _ => None,
     };
@@ -99,11 +99,11 @@ pub(super) async fn ask(
     let listed = copies
         .iter()
         .filter(|standby| setup_problem.is_none() || standby.copy != SlotCopy::Missing);
-    let mut findings: Vec<_> = listed.map(|copy| of_copy(name, copy)).collect();
+    let mut findings: Vec<_> = listed.map(|copy| copy_finding(name, copy)).collect();
     if let Some(problem) = setup_problem {
         findings.push(problem);
     } else if slot.failover && synchronized_standby_slots == Some("") && has_standby {
-        findings.push(ahead(standby_slots));
+        findings.push(ahead_of_standbys_warning(standby_slots));
     }
     Ok(findings)
 }
@@ -114,10 +114,10 @@ fn split_brain(server: &StandbySlot) -> Option<Finding> {
 }
 
 /// Reports whether the slot `name` is synchronized to `standby`.
-fn of_copy(name: &str, standby: &StandbySlot) -> Finding {
+fn copy_finding(name: &str, standby: &StandbySlot) -> Finding {
     let subject = format!("slot `{name}`");
     let server = &standby.server;
-    match (standby.problem(name), standby.copy) {
+    match (standby.failover_problem(name), standby.copy) {
         (Some(Advice { cause, fix }), _) => {
             Finding::warning(subject, format!("is not synchronized: {cause}")).fix(fix)
         }
@@ -132,7 +132,7 @@ fn of_copy(name: &str, standby: &StandbySlot) -> Finding {
 }
 
 /// Warns of a Patroni cluster without a connected standby, in which nothing shows whether Patroni knows the slot.
-fn no_standby(slot: &str) -> Finding {
+fn no_patroni_standby_warning(slot: &str) -> Finding {
     let message = "has no copy, because no standby of this Patroni cluster is connected";
     Finding::warning(format!("slot `{slot}`"), message).fix(
         "start a standby and check again; a single node must declare the slot under `slots` in Patroni's configuration, \
@@ -142,19 +142,16 @@ fn no_standby(slot: &str) -> Finding {
 
 /// Warns that no standby of a Patroni cluster has the slot. An ordinary slot must be declared to Patroni. Patroni leaves a
 /// failover slot to PostgreSQL, which must be configured to synchronize it.
-fn unknown_to_patroni(
-    slot: &str,
-    database: &str,
-    cluster: &str,
-    is_failover_slot: bool,
-) -> Finding {
+fn patroni_warning(slot: &str, database: &str, cluster: &str, is_failover_slot: bool) -> Finding {
     let edit = |option: &str, values: &[&str]| {
         let options = values.iter().flat_map(|value| [option, *value]);
         shell::command(["patronictl", "edit-config", cluster].into_iter().chain(options))
     };
     let subject = format!("slot `{slot}`");
     if is_failover_slot {
-        let message = format!("is not synchronized to any standby of this Patroni cluster: {GONE}");
+        let message = format!(
+            "is not synchronized to any standby of this Patroni cluster: {FAILOVER_CONSEQUENCE}"
+        );
         let edit = edit("--pg", &["sync_replication_slots=on", "hot_standby_feedback=on"]);
         return Finding::warning(subject, message).fix(format!(
             "`{edit}` (requires Patroni 4.1 or newer; older versions drop failover slots)"
@@ -173,7 +170,7 @@ fn unknown_to_patroni(
 
 /// Warns that no standby of a CloudNativePG cluster has the slot. It synchronizes logical slots only if configured to, and
 /// needs the extension `pg_failover_slots` for that before PostgreSQL 17.
-fn not_copied(slot: &str, cluster: &str, supports_failover_slots: bool) -> Finding {
+fn cloudnativepg_warning(slot: &str, cluster: &str, supports_failover_slots: bool) -> Finding {
     let (setting, value) = match supports_failover_slots {
         true => ("sync_replication_slots", "on"),
         false => ("pg_failover_slots.synchronize_slot_names", "name_like:%"),
@@ -187,14 +184,14 @@ fn not_copied(slot: &str, cluster: &str, supports_failover_slots: bool) -> Findi
         shell::command(["kubectl", "patch", "cluster", cluster, "--type", "merge", "-p", &patch]);
     Finding::warning(
         format!("slot `{slot}`"),
-        format!("is not synchronized to any standby of this CloudNativePG cluster: {GONE}"),
+        format!("is not synchronized to any standby of this CloudNativePG cluster: {FAILOVER_CONSEQUENCE}"),
     )
     .fix(format!("`{patch}`"))
 }
 
 /// Warns that the slot `name` is not a failover slot. The fix stops the relay, because an active slot cannot be altered,
 /// and uses `psql`, because pgoutbox has no command for this.
-fn left_behind(settings: &Settings, name: &str) -> Finding {
+fn not_a_failover_slot_warning(settings: &Settings, name: &str) -> Finding {
     let (hosts, ports): (Vec<_>, Vec<_>) =
         settings.servers().map(|(host, port)| (host.to_string(), port.to_string())).unzip();
     let host = hosts.join(",");
@@ -207,7 +204,8 @@ fn left_behind(settings: &Settings, name: &str) -> Finding {
 
     let alter = format!("ALTER_REPLICATION_SLOT {name} (FAILOVER true)");
     let psql = shell::command(["psql", &conninfo, "-c", &alter]);
-    let message = format!("is not a failover slot, and this server has a standby: {GONE}");
+    let message =
+        format!("is not a failover slot, and this server has a standby: {FAILOVER_CONSEQUENCE}");
     Finding::warning(format!("slot `{name}`"), message).fix(format!(
         "stop the relay and run `{psql}`; on the standby, set `sync_replication_slots = on` and \
          `hot_standby_feedback = on`"
@@ -224,7 +222,7 @@ fn conninfo_value(value: &str) -> String {
 
 /// Warns that `synchronized_standby_slots` is empty, so the relay may deliver events that a promoted standby never received.
 /// `standby_slots` has each standby's physical slot, or an empty name if it has none.
-fn ahead(mut standby_slots: Vec<String>) -> Finding {
+fn ahead_of_standbys_warning(mut standby_slots: Vec<String>) -> Finding {
     standby_slots.retain(|slot| !slot.is_empty());
     let names = if standby_slots.is_empty() { "…".to_owned() } else { standby_slots.join(", ") };
     let message = "is empty: the relay may deliver events that have not reached a standby and \

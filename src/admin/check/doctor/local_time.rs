@@ -38,7 +38,7 @@ WHERE schema.nspname = $1::text::name AND class.relname = $2::text::name
   AND atttypid = 'timestamp'::regtype
   AND coalesce(pg_get_expr(adbin, adrelid), '') !~* $$'(etc/)?(utc|gmt)'$$";
 
-pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Context { config, session, .. } = context;
     let mut findings = Vec::new();
     let Some(zone) = session.query_opt("reading the time zone", LOCAL_ZONE, &[]).await? else {
@@ -46,7 +46,7 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     };
     let zone: &str = zone.get(0);
 
-    for table in &publication::tables(session, &config.source).await? {
+    for table in &publication::configured_tables(session, &config.source).await? {
         let name = TableName::from(table);
         for (column, effect) in time_columns(table) {
             if holds_local_time(session, &name, column).await? {
@@ -54,7 +54,7 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
                     "column `{column}` is a `timestamp` without time zone and is read as UTC, but \
                      the database's time zone is `{zone}`: if it holds local time, {effect}"
                 );
-                let fix = fix(session, &name, column, zone).await?;
+                let fix = time_zone_fix(session, &name, column, zone).await?;
                 findings.push(Finding::warning(format!("table `{name}`"), message).fix(fix));
             }
         }
@@ -88,7 +88,7 @@ async fn holds_local_time(
 }
 
 /// Returns the fix: convert the column from the time zone `zone` to `timestamptz`, or write UTC to it.
-async fn fix(
+async fn time_zone_fix(
     session: &SqlSession,
     table: &TableName,
     column: &str,

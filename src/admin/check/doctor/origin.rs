@@ -6,7 +6,7 @@ use crate::config::{Origin, PostgresConfig, SourceMode};
 use crate::report::finding::Finding;
 
 /// Returns a warning if polling is combined with `origin: none`. It is not an error, because earlier releases accept it.
-pub(super) fn ignored(source: &PostgresConfig) -> Option<Finding> {
+pub(super) fn ignored_filter_warning(source: &PostgresConfig) -> Option<Finding> {
     (source.mode == SourceMode::Table && source.origin == Origin::None).then(|| {
         let message = "has no effect with `mode: table`: only the WAL records a row's origin, so \
                        replicated and restored rows can be published too";

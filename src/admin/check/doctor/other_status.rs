@@ -7,18 +7,18 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::postgres::preflight::Context;
-use crate::postgres::store::Stored;
+use crate::postgres::store::StoredState;
 use crate::postgres::table::{Catalog, OtherStatus};
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
 /// The time after which no further table is scanned, so that the check stays quick with many tables.
-const BUDGET: Duration = Duration::from_secs(1);
+const SCAN_TIME_BUDGET: Duration = Duration::from_secs(1);
 
-pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let session = context.session;
     let source = &context.config.source;
-    let has_status_column = source.kinds().any(|table| table.mark.is_some());
+    let has_status_column = source.table_configs().any(|table| table.mark.is_some());
     if !has_status_column {
         return Ok(Vec::new());
     }
@@ -26,10 +26,10 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     let catalog = Catalog::read(session, source, Vec::new()).await?;
     let began = Instant::now();
     // Another check reports an unreadable state.
-    let relays = Stored::all(session).await.unwrap_or_default();
+    let relays = StoredState::all(session).await.unwrap_or_default();
     let mut findings = Vec::new();
     for table in catalog.tables.values() {
-        if began.elapsed() >= BUDGET {
+        if began.elapsed() >= SCAN_TIME_BUDGET {
             break;
         }
         let Some(other_status) = OtherStatus::of(table) else { continue };
@@ -38,8 +38,9 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
         }
 
         // Include the rows that had another status, and were set to `unsent` too late for a relay to send them.
-        let reset_rows = relays.iter().filter_map(|relay| relay.current()?.reset_rows(table));
-        let other_status = other_status.with_reset(reset_rows);
+        let reset_rows =
+            relays.iter().filter_map(|relay| relay.current_state()?.reset_rows_sql(table));
+        let other_status = other_status.with_reset_rows(reset_rows);
         if let Some(rows) = other_status.describe(session).await? {
             let message = format!("has {rows}; they may be undelivered, so retention keeps them");
             let subject = format!("table `{}`", table.name);

@@ -30,7 +30,7 @@ ORDER BY level, 1
 LIMIT 1";
 
 /// Returns a warning for each affected table. This applies only to WAL mode: polling ignores a marked row in any partition.
-pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Context { config, session, .. } = context;
     let mut findings = Vec::new();
     // Without a configured slot, the relay uses a temporary one and marks no rows.
@@ -38,7 +38,7 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
         return Ok(findings);
     }
 
-    for table in &publication::tables(session, &config.source).await? {
+    for table in &publication::configured_tables(session, &config.source).await? {
         let Some(mark) = &table.mark else { continue };
         let name = TableName::from(table);
         let column = &mark.column;

@@ -1,10 +1,10 @@
 //! Reports, for `pgoutbox check`, whether receipts are stored, what the audit has found, and which tables it leaves out.
 
 use crate::config::Origin;
-use crate::postgres::jobs::audit::{omission, postponement};
+use crate::postgres::jobs::audit::{omission_reason, postponement_reason};
 use crate::postgres::preflight::Context;
-use crate::postgres::store::Stored;
-use crate::postgres::store::receipts::Findings;
+use crate::postgres::store::StoredState;
+use crate::postgres::store::receipts::AuditStore;
 use crate::postgres::store::receipts::schema::{self, ReceiptAccess};
 use crate::postgres::table::Catalog;
 use crate::primitives::advice::INIT;
@@ -14,9 +14,9 @@ use crate::report::finding::Finding;
 
 const SUBJECT: &str = "receipts";
 /// How many unaudited tables are listed by name. Further ones are only counted.
-const MAX_NAMED: usize = 5;
+const MAX_LISTED_TABLES: usize = 5;
 
-pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let session = context.session;
     let source = &context.config.source;
     let Some(slot) = &source.slot else { return Ok(Vec::new()) };
@@ -26,8 +26,8 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     }
 
     // Another check reports an unreadable state.
-    let stored = Stored::read(session, slot).await.unwrap_or_default();
-    let state = stored.as_ref().and_then(Stored::current);
+    let stored = StoredState::read(session, slot).await.unwrap_or_default();
+    let state = stored.as_ref().and_then(StoredState::current_state);
     let expects_receipts = state.is_some_and(|state| state.registry.receipts.is_some());
 
     // Check that the connected role (`None`) can write receipts.
@@ -54,8 +54,8 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     let (Some(stored), Some(state)) = (&stored, state) else {
         return Ok(Vec::new());
     };
-    let status = Findings { session, relay: stored.set() }.status(state).await?;
-    if let Some(advice) = status.problem() {
+    let status = AuditStore { session, relay: stored.set_name() }.status(state).await?;
+    if let Some(advice) = status.unaccounted_rows_advice() {
         return Ok(vec![Finding::from_advice(SUBJECT, advice)]);
     }
     let Some(summary) = status.summary() else {
@@ -72,10 +72,12 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     let catalog = Catalog::read(session, source, Vec::new()).await?;
     let tables = catalog.tables.values();
     let mut omitted: Vec<_> = tables
-        .filter_map(|table| omission(state, table).or_else(|| postponement(state, table)))
+        .filter_map(|table| {
+            omission_reason(state, table).or_else(|| postponement_reason(state, table))
+        })
         .collect();
-    if omitted.len() > MAX_NAMED {
-        let more = omitted.split_off(MAX_NAMED).len() as u64;
+    if omitted.len() > MAX_LISTED_TABLES {
+        let more = omitted.split_off(MAX_LISTED_TABLES).len() as u64;
         omitted.push(format!("{} not audited either", counted(more, "more table")));
     }
     let messages = [summary].into_iter().chain(status.exemption_summary()).chain(omitted);

@@ -27,19 +27,20 @@ WHERE role.rolname = current_user AND database.datname = current_database()";
 
 /// The connections that a relay needs: one each for replication, the WAL guard, the monitor, the store and the audit, and a
 /// spare one while a connection is renewed.
-const CONNECTIONS: i32 = 6;
+const REQUIRED_CONNECTIONS: i32 = 6;
 
 /// How long before a password expires the warning starts: 30 days.
-const EXPIRY: f64 = 30.0 * 86_400.0;
+const EXPIRY_WARNING_SECONDS: f64 = 30.0 * 86_400.0;
 
-pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Context { config, settings, session } = context;
     let row = session.query_one("reading role attributes", ROLE, &[]).await?;
     let may_monitor = row.get(0);
     let connection_limits = [row.get(1), row.get(2)];
     let expires_in = row.get(3);
     let has_schedule = config.source.tables.iter().any(|it| it.schedule.is_some());
-    let mut findings = of_role(settings, may_monitor, connection_limits, has_schedule, expires_in);
+    let mut findings =
+        role_warnings(settings, may_monitor, connection_limits, has_schedule, expires_in);
     if findings.is_empty() {
         let subject = format!("role `{}`", settings.user);
         findings.push(Finding::ok(subject, "has the privileges required for slot monitoring"));
@@ -48,9 +49,9 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     let timeout = |column| Duration::from_millis(row.get::<_, i64>(column).unsigned_abs());
     // The configuration can override the server's value for the relay's connection.
     let wal_sender = config.source.wal_sender_timeout.unwrap_or_else(|| timeout(4));
-    findings.extend(of_walsender(wal_sender));
+    findings.extend(wal_sender_timeout_warning(wal_sender));
     let tcp_user_timeout = timeout(5);
-    findings.extend(of_tcp(tcp_user_timeout, settings));
+    findings.extend(tcp_user_timeout_warning(tcp_user_timeout, settings));
     Ok(findings)
 }
 
@@ -58,7 +59,7 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
 ///
 /// `connection_limits` has the limits of the role and of the database, where -1 means none. `has_schedule` says that the
 /// relay moves scheduled events, which takes another connection. The password expires in `expires_in` seconds, if at all.
-fn of_role(
+fn role_warnings(
     Settings { user, dbname, .. }: &Settings,
     may_monitor: bool,
     connection_limits: [i32; 2],
@@ -82,7 +83,7 @@ fn of_role(
         (subject.clone(), format!("ROLE {role}")),
         (format!("database `{dbname}`"), format!("DATABASE {database}")),
     ];
-    let needed = if has_schedule { CONNECTIONS + 1 } else { CONNECTIONS };
+    let needed = if has_schedule { REQUIRED_CONNECTIONS + 1 } else { REQUIRED_CONNECTIONS };
     for ((subject, owner), limit) in owners.into_iter().zip(connection_limits) {
         if (0..needed).contains(&limit) {
             // The message does not count the spare connection.
@@ -95,7 +96,9 @@ fn of_role(
         }
     }
 
-    if let Some(seconds_left) = expires_in.filter(|seconds_left| *seconds_left < EXPIRY) {
+    if let Some(seconds_left) =
+        expires_in.filter(|seconds_left| *seconds_left < EXPIRY_WARNING_SECONDS)
+    {
         let message = if seconds_left > 0.0 {
             format!(
                 "password expires in {}, after which new connections fail",
@@ -114,7 +117,7 @@ fn of_role(
 }
 
 /// Warns if `wal_sender_timeout` is disabled (zero), below 5 seconds or above 10 minutes.
-fn of_walsender(timeout: Duration) -> Option<Finding> {
+fn wal_sender_timeout_warning(timeout: Duration) -> Option<Finding> {
     let consequence = match timeout.as_millis() {
         0 => {
             "the server does not detect a crashed or unreachable relay, so the slot stays active \
@@ -136,7 +139,7 @@ fn of_walsender(timeout: Duration) -> Option<Finding> {
 
 /// Warns if `tcp_user_timeout` is set. The server's kernel treats a client that has stopped reading like one that is
 /// unreachable, and closes the connection.
-fn of_tcp(timeout: Duration, settings: &Settings) -> Option<Finding> {
+fn tcp_user_timeout_warning(timeout: Duration, settings: &Settings) -> Option<Finding> {
     let message = format!(
         "is {}: the relay stops reading under broker backpressure, and the server closes the \
          connection after this timeout",
@@ -155,7 +158,7 @@ mod tests {
 
     /// Asserts that a role with these attributes gets exactly these fixes.
     #[track_caller]
-    fn check(
+    fn assert_fixes(
         may_monitor: bool,
         connection_limits: [i32; 2],
         expires_in: Option<f64>,
@@ -163,28 +166,30 @@ mod tests {
     ) {
         let settings = Settings::parse("postgres://relay@db/shop", None).unwrap();
         let has_schedule = false;
-        let found = of_role(&settings, may_monitor, connection_limits, has_schedule, expires_in);
+        let found =
+            role_warnings(&settings, may_monitor, connection_limits, has_schedule, expires_in);
         let found: Vec<_> = found.into_iter().filter_map(|finding| finding.fix).collect();
         assert_eq!(found, fixes);
     }
 
     #[test]
     fn each_limit_has_its_own_fix() {
-        check(true, [-1, -1], None, &[]);
-        check(true, [6, -1], Some(1e9), &[]);
-        check(false, [-1, -1], None, &["`GRANT pg_monitor TO \"relay\"`"]);
-        check(true, [3, -1], None, &["`ALTER ROLE \"relay\" CONNECTION LIMIT -1`"]);
-        check(true, [-1, 0], None, &["`ALTER DATABASE \"shop\" CONNECTION LIMIT -1`"]);
+        assert_fixes(true, [-1, -1], None, &[]);
+        assert_fixes(true, [6, -1], Some(1e9), &[]);
+        assert_fixes(false, [-1, -1], None, &["`GRANT pg_monitor TO \"relay\"`"]);
+        assert_fixes(true, [3, -1], None, &["`ALTER ROLE \"relay\" CONNECTION LIMIT -1`"]);
+        assert_fixes(true, [-1, 0], None, &["`ALTER DATABASE \"shop\" CONNECTION LIMIT -1`"]);
     }
 
     #[test]
-    fn a_password_that_ends_is_reported_in_time() {
+    fn an_expiring_password_is_reported_30_days_ahead() {
         let settings = Settings::parse("postgres://relay@db/shop", None).unwrap();
         let message = |seconds_left| {
             let may_monitor = true;
             let has_schedule = false;
             let found =
-                of_role(&settings, may_monitor, [-1, -1], has_schedule, Some(seconds_left)).pop();
+                role_warnings(&settings, may_monitor, [-1, -1], has_schedule, Some(seconds_left))
+                    .pop();
             found.map(|finding| finding.message)
         };
         assert!(message(86_400.0 * 3.0).unwrap().contains("in 3d"));
@@ -193,15 +198,15 @@ mod tests {
     }
 
     #[test]
-    fn a_usual_timeout_is_silent() {
+    fn a_usual_wal_sender_timeout_gets_no_warning() {
         for seconds in [5, 60, 600] {
-            assert_eq!(of_walsender(Duration::from_secs(seconds)), None);
+            assert_eq!(wal_sender_timeout_warning(Duration::from_secs(seconds)), None);
         }
     }
 
     #[test]
-    fn each_extreme_says_what_comes_of_it() {
-        let message = |timeout| of_walsender(timeout).unwrap().message;
+    fn the_warning_for_an_extreme_wal_sender_timeout_names_its_consequence() {
+        let message = |timeout| wal_sender_timeout_warning(timeout).unwrap().message;
         assert!(message(Duration::ZERO).contains("stays active"));
         assert!(message(Duration::from_secs(1)).contains("redelivered"));
         assert!(message(Duration::from_secs(3_600)).contains("takes over"));

@@ -12,7 +12,7 @@ const SUBJECT: &str = "schedule";
 
 /// Checks the configured schedule tables, and looks for overdue events in any others. Problems are only warnings, because
 /// the relay still starts and delivers unscheduled events.
-pub(super) async fn ask(
+pub(super) async fn check(
     Context { config, session, .. }: &Context<'_>,
 ) -> Result<Vec<Finding>, Failure> {
     let configured = ScheduleTable::all(&config.source);
@@ -20,7 +20,7 @@ pub(super) async fn ask(
     for table in &configured {
         let status = table.status(session).await?;
         // Even without an error, rows can be late, or be left alone because the table is replicated.
-        let delay = status.delay().or_else(|| status.replication());
+        let delay = status.overdue_message().or_else(|| status.subscription_notice());
         findings.push(match (status.error(), delay) {
             (Some((cause, Some(fix))), _) => Finding::warning(SUBJECT, cause).fix(fix),
             (Some((cause, None)), _) | (None, Some(cause)) => Finding::warning(SUBJECT, cause),
@@ -30,7 +30,7 @@ pub(super) async fn ask(
         });
         // An obstacle means that the relay cannot use the table at all, which was reported above.
         if status.obstacle.is_none() {
-            findings.extend(repairs(table, session).await?);
+            findings.extend(check_owner_and_sequence(table, session).await?);
         }
     }
 
@@ -63,7 +63,10 @@ pub(super) async fn ask(
 }
 
 /// Warns if the schedule table has the wrong owner, or if its ID sequence is behind its rows.
-async fn repairs(table: &ScheduleTable, session: &SqlSession) -> Result<Vec<Finding>, Failure> {
+async fn check_owner_and_sequence(
+    table: &ScheduleTable,
+    session: &SqlSession,
+) -> Result<Vec<Finding>, Failure> {
     let owner = table.wrong_owner(session).await?.map(|failure| {
         Finding::warning(SUBJECT, failure.to_string()).fix(failure.known_fix().unwrap_or_default())
     });

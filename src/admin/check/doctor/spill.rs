@@ -9,7 +9,7 @@ use crate::report::finding::Finding;
 
 const SPILLED: &str = "SELECT spill_bytes::float8 FROM pg_stat_replication_slots WHERE slot_name = $1::text AND spill_bytes > 0";
 
-pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let source = &context.config.source;
     let Some(slot) = &source.slot else { return Ok(Vec::new()) };
     if source.streams_large_transactions {

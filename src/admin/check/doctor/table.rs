@@ -6,7 +6,7 @@ use postgres_protocol::escape::escape_identifier;
 use crate::postgres::preflight::{Context, polling};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{TableName, dollar_quote, literal};
-use crate::postgres::store::{Stored, relays};
+use crate::postgres::store::{StoredState, relays};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
@@ -17,7 +17,7 @@ use crate::report::finding::Finding;
 /// 2. The invalid indexes. A partitioned index is left out, because it is invalid merely while a partition lacks its own.
 /// 3. Whether a new column must be a serial rather than an identity, which partitions support only from PostgreSQL 17.
 /// 4. The roles that may insert into the table. They would need a grant on the sequence of a serial.
-const TABLE: &str = "\
+const TABLE_PROPERTIES: &str = "\
 SELECT row_security_active(class.oid),
        ARRAY(SELECT format('%I.%I', index_schema.nspname, index.relname)
              FROM pg_index AS entry
@@ -38,16 +38,19 @@ JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
 WHERE schema.nspname = $1::text::name
   AND class.relname = $2::text::name";
 
-pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let mut findings = Vec::new();
     let role = &context.settings.user;
-    findings.extend(deleted_at_once(context).await?);
+    findings.extend(check_immediate_deletion(context).await?);
 
     let catalog = Catalog::read(context.session, &context.config.source, Vec::new()).await?;
     for table in catalog.tables.values() {
         let name = &table.name;
         let doing = format!("reading catalog entries for `{name}`");
-        let row = context.session.query_opt(&doing, TABLE, &[&name.schema, &name.table]).await?;
+        let row = context
+            .session
+            .query_opt(&doing, TABLE_PROPERTIES, &[&name.schema, &name.table])
+            .await?;
         // The check of the publication reports a table that does not exist.
         let Some(row) = row else { continue };
         let has_row_security: bool = row.get(0);
@@ -55,7 +58,7 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
         let needs_serial: bool = row.get(2);
         let writers: Vec<String> = row.get(3);
 
-        findings.extend(polling::unordered_sequence(table, "backfilled events"));
+        findings.extend(polling::check_sequence_order(table, "backfilled events"));
         let mut warn = |message: String, fix: String| {
             let subject = format!("table `{}`", table.name);
             findings.push(Finding::warning(subject, message).fix(fix));
@@ -65,10 +68,10 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
             let fix = format!("`REINDEX INDEX CONCURRENTLY {index}`");
             warn(format!("index `{index}` {message}"), fix);
         }
-        if table.order.is_none() {
+        if table.order_column.is_none() {
             let message = "has no identity or serial column: if the slot is lost, unpublished \
                            events can be backfilled, but not in order";
-            let add = add_column(&name.sql(), needs_serial, &writers);
+            let add = add_order_column_fix(&name.sql(), needs_serial, &writers);
             let fix = format!("{add} (this rewrites the table under an exclusive lock)");
             warn(message.to_owned(), fix);
         }
@@ -86,20 +89,20 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
 
 /// Warns if all outbox tables are empty although the relay processed an event within the last hour. Rows are then deleted
 /// too soon for a backfill to send them.
-async fn deleted_at_once(context: &Context<'_>) -> Result<Option<Finding>, Failure> {
+async fn check_immediate_deletion(context: &Context<'_>) -> Result<Option<Finding>, Failure> {
     let Context { config, session, .. } = context;
     let Some(slot) = &config.source.slot else { return Ok(None) };
     // The recent events may have been logical messages, which have no row. Without stored state, no event is recorded.
     if !config.source.messages.is_empty()
-        || Stored::read(session, slot).await?.is_none_or(|it| it.current().is_none())
+        || StoredState::read(session, slot).await?.is_none_or(|it| it.current_state().is_none())
     {
         return Ok(None);
     }
 
-    let Some(last_event_at) = relays::published_lately(session, slot).await? else {
+    let Some(last_event_at) = relays::recently_processed_at(session, slot).await? else {
         return Ok(None);
     };
-    for table in &publication::tables(session, &config.source).await? {
+    for table in &publication::configured_tables(session, &config.source).await? {
         let sql = format!("SELECT EXISTS (SELECT FROM {})", TableName::from(table).sql());
         if session.query_one("checking for rows", &sql, &[]).await?.get(0) {
             return Ok(None);
@@ -115,7 +118,7 @@ async fn deleted_at_once(context: &Context<'_>) -> Result<Option<Finding>, Failu
 }
 
 /// Returns the fix that adds an identity column to `table`, or a serial column whose sequence the roles `writers` may use.
-fn add_column(table: &str, needs_serial: bool, writers: &[String]) -> String {
+fn add_order_column_fix(table: &str, needs_serial: bool, writers: &[String]) -> String {
     let kind = match needs_serial {
         true => "bigserial",
         false => "bigint GENERATED BY DEFAULT AS IDENTITY",

@@ -16,7 +16,7 @@ use crate::report::finding::Finding;
 use crate::report::finding::Remedy;
 
 /// Returns the limit in bytes (negative if there is none), and the WAL bytes and seconds since the statistics were reset.
-const RETENTION: &str = "\
+const LIMIT_AND_WAL_WRITTEN: &str = "\
 SELECT (SELECT setting::float8 * 1048576
         FROM pg_settings WHERE name = 'max_slot_wal_keep_size'),
        wal_bytes::float8,
@@ -26,37 +26,39 @@ FROM pg_stat_wal";
 const SUBJECT: &str = "`max_slot_wal_keep_size`";
 
 /// The length of a relay outage that the slot should survive.
-const OUTAGE: f64 = 3_600.0;
+const OUTAGE_SECONDS: f64 = 3_600.0;
 
-const DAY: f64 = 86_400.0;
+const SECONDS_PER_DAY: f64 = 86_400.0;
 
 const MIB: f64 = 1_048_576.0;
 const GIB: f64 = 1_073_741_824.0;
 
 /// Checks the lag of `slot`, if it exists, and compares the WAL limit with the volume's size and the write rate.
-pub(super) async fn retention(
+pub(super) async fn check_retention(
     context: &Context<'_>,
     slot: Option<&SlotInfo>,
 ) -> Result<Vec<Finding>, Failure> {
     let Some(name) = &context.config.source.slot else { return Ok(Vec::new()) };
-    let mut findings: Vec<Finding> = slot.and_then(|slot| behind(name, slot)).into_iter().collect();
+    let mut findings: Vec<Finding> =
+        slot.and_then(|slot| check_wal_status(name, slot)).into_iter().collect();
 
-    let row = context.session.query_one("reading WAL statistics", RETENTION, &[]).await?;
+    let row =
+        context.session.query_one("reading WAL statistics", LIMIT_AND_WAL_WRITTEN, &[]).await?;
     let limit: f64 = row.get(0);
     if limit >= 0.0 {
-        findings.extend(beyond_the_disk(limit, context.config.monitor.wal_volume.as_ref()));
-        findings.push(against_growth(limit, row.get(1), row.get(2)));
+        findings.extend(check_volume_size(limit, context.config.monitor.wal_volume.as_ref()));
+        findings.push(check_write_rate(limit, row.get(1), row.get(2)));
     }
     Ok(findings)
 }
 
 /// Reports how long an outage the `limit`, in bytes, allows on a server that has written `bytes` of WAL in `seconds`.
-fn against_growth(limit: f64, bytes: f64, seconds: f64) -> Finding {
+fn check_write_rate(limit: f64, bytes: f64, seconds: f64) -> Finding {
     // Less than an hour of statistics counts as a full hour. It is not extrapolated, because a new server's initial writes
     // say nothing about its usual load.
-    let bytes_per_second = bytes / seconds.max(OUTAGE);
+    let bytes_per_second = bytes / seconds.max(OUTAGE_SECONDS);
     let seconds_until_limit = limit / bytes_per_second.max(1.0);
-    if seconds_until_limit >= OUTAGE {
+    if seconds_until_limit >= OUTAGE_SECONDS {
         let message = format!(
             "is {}; at {} of WAL per hour, the slot survives a relay outage of {}",
             show_bytes(limit),
@@ -73,14 +75,14 @@ fn against_growth(limit: f64, bytes: f64, seconds: f64) -> Finding {
         show_bytes(bytes),
         show_seconds(seconds)
     );
-    let gib_per_day = (bytes_per_second * DAY / GIB).ceil().max(1.0);
+    let gib_per_day = (bytes_per_second * SECONDS_PER_DAY / GIB).ceil().max(1.0);
     let note = "one day of WAL, if disk space allows";
     let remedy = Remedy::set("max_slot_wal_keep_size", format!("{gib_per_day:.0}GB"), note);
     Finding::warning(SUBJECT, message).remedy(remedy)
 }
 
 /// Warns if the `limit`, in bytes, is at least the size of the WAL volume. This needs `monitor.wal_volume_size`.
-fn beyond_the_disk(limit: f64, volume: Option<&WalVolume>) -> Option<Finding> {
+fn check_volume_size(limit: f64, volume: Option<&WalVolume>) -> Option<Finding> {
     let Some(WalVolume::Size(size)) = volume else { return None };
     #[expect(clippy::cast_precision_loss, reason = "no disk is that large")]
     let size = *size as f64;
@@ -101,13 +103,13 @@ fn beyond_the_disk(limit: f64, volume: Option<&WalVolume>) -> Option<Finding> {
 }
 
 /// Returns a finding if the slot's `wal_status` shows that it is far behind, but not yet lost.
-fn behind(name: &str, slot: &SlotInfo) -> Option<Finding> {
+fn check_wal_status(name: &str, slot: &SlotInfo) -> Option<Finding> {
     if slot.is_lost() {
         return None;
     }
     let status = slot.wal_status.as_deref()?;
     let invalidation_reason = None;
-    let mut danger = Danger::of_wal_status(name, status, invalidation_reason)?;
+    let mut danger = Danger::from_wal_status(name, status, invalidation_reason)?;
 
     // If nothing reads the slot, the fix suggests starting the relay before changing a server setting.
     if slot.holder.is_none()
@@ -119,23 +121,23 @@ fn behind(name: &str, slot: &SlotInfo) -> Option<Finding> {
 }
 
 /// Checks that the monitor can read the free space at `monitor.wal_volume_path`, if that is configured.
-pub(super) async fn volume(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+pub(super) async fn check_volume_path(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Some(WalVolume::Path(path)) = &context.config.monitor.wal_volume else {
         return Ok(Vec::new());
     };
     let owned_path = path.clone();
     // The call can block on a network file system.
-    let result = tokio::task::spawn_blocking(move || look(&owned_path)).await;
+    let result = tokio::task::spawn_blocking(move || stat_volume(&owned_path)).await;
     let result =
         result.map_err(|_| Failure::transient("reading file system statistics was interrupted"))?;
-    Ok(result.err().map(|error| not_seen(path, &error)).into_iter().collect())
+    Ok(result.err().map(|error| inaccessible_volume_warning(path, &error)).into_iter().collect())
 }
 
-fn look(path: &Path) -> io::Result<()> {
+fn stat_volume(path: &Path) -> io::Result<()> {
     rustix::fs::statvfs(path).map(drop).map_err(io::Error::from)
 }
 
-fn not_seen(path: &Path, error: &io::Error) -> Finding {
+fn inaccessible_volume_warning(path: &Path, error: &io::Error) -> Finding {
     let message = format!(
         "`{}` is not accessible, so the relay cannot forecast when WAL will fill the disk: \
          {error}",
@@ -153,40 +155,40 @@ mod tests {
     use crate::report::finding::Level;
 
     #[track_caller]
-    fn check(limit: f64, bytes: f64, seconds: f64, severity: Level) -> Finding {
-        let finding = against_growth(limit, bytes, seconds);
+    fn assert_severity(limit: f64, bytes: f64, seconds: f64, severity: Level) -> Finding {
+        let finding = check_write_rate(limit, bytes, seconds);
         assert_eq!(finding.severity, severity, "{finding}");
         finding
     }
 
     #[test]
-    fn an_hours_outage_should_be_survived() {
+    fn the_limit_must_hold_one_hour_of_wal() {
         // 1 GiB lasts exactly one hour at 24 GiB per day.
-        check(GIB, GIB * 23.0, DAY, Level::Ok);
-        let finding = check(GIB, GIB * 25.0, DAY, Level::Warning);
+        assert_severity(GIB, GIB * 23.0, SECONDS_PER_DAY, Level::Ok);
+        let finding = assert_severity(GIB, GIB * 25.0, SECONDS_PER_DAY, Level::Warning);
         assert!(finding.fix.unwrap().contains("'25GB'"));
     }
 
     #[test]
-    fn a_young_server_is_judged_by_what_it_wrote() {
-        check(GIB, GIB * 0.9, 60.0, Level::Ok);
-        check(GIB, GIB * 1.1, 60.0, Level::Warning);
-        check(GIB, 0.0, 0.0, Level::Ok);
+    fn less_than_an_hour_of_statistics_is_not_extrapolated() {
+        assert_severity(GIB, GIB * 0.9, 60.0, Level::Ok);
+        assert_severity(GIB, GIB * 1.1, 60.0, Level::Warning);
+        assert_severity(GIB, 0.0, 0.0, Level::Ok);
     }
 
     #[test]
-    fn a_limit_beyond_the_volume_is_none() {
+    fn a_limit_as_large_as_the_volume_gets_a_warning() {
         let volume = WalVolume::Size(1 << 30);
-        assert!(beyond_the_disk(GIB, Some(&volume)).is_some());
-        assert!(beyond_the_disk(GIB - 1.0, Some(&volume)).is_none());
-        assert!(beyond_the_disk(GIB, None).is_none());
+        assert!(check_volume_size(GIB, Some(&volume)).is_some());
+        assert!(check_volume_size(GIB - 1.0, Some(&volume)).is_none());
+        assert!(check_volume_size(GIB, None).is_none());
     }
 
     #[test]
-    fn a_slot_that_is_behind_is_told() {
+    fn a_lagging_slot_is_reported_by_its_wal_status() {
         let message_for = |status: &str| {
             let slot = SlotInfo { wal_status: Some(status.to_owned()), ..SlotInfo::default() };
-            behind("s", &slot).map(|finding| finding.message)
+            check_wal_status("s", &slot).map(|finding| finding.message)
         };
         assert_eq!(message_for("reserved"), None);
         assert!(message_for("extended").unwrap().contains("max_wal_size"));
@@ -194,10 +196,10 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_is_not_there_is_named_with_the_known_fix() {
-        assert!(look(&std::env::temp_dir()).is_ok());
+    fn a_missing_volume_path_is_reported_with_a_fix() {
+        assert!(stat_volume(&std::env::temp_dir()).is_ok());
         let path = Path::new("/no/such/volume");
-        let finding = not_seen(path, &look(path).unwrap_err());
+        let finding = inaccessible_volume_warning(path, &stat_volume(path).unwrap_err());
         assert!(finding.message.contains("`/no/such/volume`"), "{finding}");
         assert!(finding.fix.unwrap().contains("`monitor.wal_volume_size`"));
     }

@@ -6,15 +6,15 @@
 use crate::primitives::unit::show_seconds;
 use crate::report::finding::Level;
 use crate::sink::kafka::cluster::{FoundTopic, number};
-use crate::sink::kafka::size_settings::{SizeSettings, raised};
+use crate::sink::kafka::size_settings::{SizeSettings, raise_limits_argument};
 
 /// How old an event may be when it arrives: 24 hours, which covers an outage that lasts overnight.
-const OUTAGE: i64 = 24 * 3_600_000;
+const MAX_EVENT_AGE_MS: i64 = 24 * 3_600_000;
 
 /// How far the source's clock may be ahead of the broker's.
-const SKEW: i64 = 60_000;
+const MAX_CLOCK_SKEW_MS: i64 = 60_000;
 
-const REFUSES_OLD: &str = "an event with an older commit time, for example after an outage, is rejected and blocks its \
+const OLD_EVENTS_REJECTED: &str = "an event with an older commit time, for example after an outage, is rejected and blocks its \
      ordering key";
 
 /// The requirement for a topic setting that depends on the timestamps of records.
@@ -29,27 +29,27 @@ struct TimestampRule {
 const TIMESTAMP_RULES: [TimestampRule; 4] = [
     TimestampRule {
         name: "retention.ms",
-        min_safe_ms: OUTAGE,
+        min_safe_ms: MAX_EVENT_AGE_MS,
         consequence: "retention counts from the commit time, so events delivered after a longer outage may be \
                       deleted before they are consumed",
         recommended_ms: 604_800_000, // 7 days
     },
     TimestampRule {
         name: "message.timestamp.before.max.ms",
-        min_safe_ms: OUTAGE,
-        consequence: REFUSES_OLD,
+        min_safe_ms: MAX_EVENT_AGE_MS,
+        consequence: OLD_EVENTS_REJECTED,
         recommended_ms: i64::MAX,
     },
     // This setting exists up to Kafka 3.x, and limits both past and future timestamps.
     TimestampRule {
         name: "message.timestamp.difference.max.ms",
-        min_safe_ms: OUTAGE,
-        consequence: REFUSES_OLD,
+        min_safe_ms: MAX_EVENT_AGE_MS,
+        consequence: OLD_EVENTS_REJECTED,
         recommended_ms: i64::MAX,
     },
     TimestampRule {
         name: "message.timestamp.after.max.ms",
-        min_safe_ms: SKEW,
+        min_safe_ms: MAX_CLOCK_SKEW_MS,
         consequence: "if the source clock is further ahead of the broker clock than this, events are \
                       rejected and block their ordering keys",
         recommended_ms: 3_600_000, // 1 hour
@@ -75,20 +75,20 @@ pub(super) enum Fix {
 }
 
 /// Returns the faults of `topic`. Settings that could not be read are not checked.
-pub(super) fn of(
+pub(super) fn find(
     topic: &FoundTopic,
     broker_count: usize,
     max_event_size: usize,
 ) -> Vec<TopicFault> {
     let min_in_sync = number(&topic.settings, "min.insync.replicas");
     let faults = [
-        copies(topic.copies, min_in_sync, broker_count),
-        min_in_sync.and_then(|min_in_sync| out_of_sync(topic, min_in_sync)),
-        unclean_election(topic),
-        too_small(topic, max_event_size),
-        compaction(topic),
+        check_replication(topic.replication_factor, min_in_sync, broker_count),
+        min_in_sync.and_then(|min_in_sync| check_in_sync_replicas(topic, min_in_sync)),
+        check_unclean_election(topic),
+        check_size_limits(topic, max_event_size),
+        check_compaction(topic),
     ];
-    faults.into_iter().flatten().chain(by_age(topic)).collect()
+    faults.into_iter().flatten().chain(check_timestamp_settings(topic)).collect()
 }
 
 fn warning(message: impl Into<String>, fix: Fix) -> TopicFault {
@@ -96,13 +96,17 @@ fn warning(message: impl Into<String>, fix: Fix) -> TopicFault {
 }
 
 /// Builds a warning whose fix is to apply `setting`, given as `NAME=VALUE`.
-fn setting(message: impl Into<String>, setting: impl Into<String>) -> TopicFault {
+fn setting_warning(message: impl Into<String>, setting: impl Into<String>) -> TopicFault {
     warning(message, Fix::Setting(setting.into()))
 }
 
 /// Checks that the replication factor and `min.insync.replicas` let the topic lose a broker, without losing acknowledged
 /// events or rejecting writes. A cluster of one broker is not checked, because it can do no better.
-fn copies(replicas: usize, min_in_sync: Option<usize>, broker_count: usize) -> Option<TopicFault> {
+fn check_replication(
+    replicas: usize,
+    min_in_sync: Option<usize>,
+    broker_count: usize,
+) -> Option<TopicFault> {
     let reassign = Fix::Other(
         "increase the replication factor to 3 with `kafka-reassign-partitions.sh`, then set \
          `min.insync.replicas=2`",
@@ -129,13 +133,13 @@ fn copies(replicas: usize, min_in_sync: Option<usize>, broker_count: usize) -> O
     Some(match replicas {
         // With two replicas, no value of the setting is both durable and available.
         2 => warning(message, reassign),
-        _ => setting(message, format!("min.insync.replicas={recommended_min}")),
+        _ => setting_warning(message, format!("min.insync.replicas={recommended_min}")),
     })
 }
 
 /// Reports a partition that has too few in-sync replicas right now. This resolves itself when the broker returns.
-fn out_of_sync(topic: &FoundTopic, min_in_sync: usize) -> Option<TopicFault> {
-    let replicas = topic.copies;
+fn check_in_sync_replicas(topic: &FoundTopic, min_in_sync: usize) -> Option<TopicFault> {
+    let replicas = topic.replication_factor;
     // This is the partition with the fewest in-sync replicas.
     let (partition, in_sync) = topic.in_sync;
     (in_sync < min_in_sync.min(replicas)).then(|| TopicFault {
@@ -148,14 +152,14 @@ fn out_of_sync(topic: &FoundTopic, min_in_sync: usize) -> Option<TopicFault> {
     })
 }
 
-fn unclean_election(topic: &FoundTopic) -> Option<TopicFault> {
+fn check_unclean_election(topic: &FoundTopic) -> Option<TopicFault> {
     let name = "unclean.leader.election.enable";
     (topic.settings.get(name)? == "true").then(|| {
         let message = format!(
             "`{name}` is true: an out-of-sync replica may become the leader, which loses \
              acknowledged events"
         );
-        setting(message, format!("{name}=false"))
+        setting_warning(message, format!("{name}=false"))
     })
 }
 
@@ -163,7 +167,7 @@ fn unclean_election(topic: &FoundTopic) -> Option<TopicFault> {
 const DEFAULT_SIZES: (u32, usize) = (1_048_588, 16 << 20);
 
 /// Checks that the lowest of the topic's size limits admits an event of `max_event_size` bytes.
-fn too_small(topic: &FoundTopic, max_event_size: usize) -> Option<TopicFault> {
+fn check_size_limits(topic: &FoundTopic, max_event_size: usize) -> Option<TopicFault> {
     let settings = SizeSettings::of(&topic.settings);
     let (name, limit) = settings.lowest()?;
     (max_event_size > limit as usize).then(|| {
@@ -174,24 +178,25 @@ fn too_small(topic: &FoundTopic, max_event_size: usize) -> Option<TopicFault> {
         );
         let severity =
             if (limit, max_event_size) == DEFAULT_SIZES { Level::Ok } else { Level::Warning };
-        let raised_limits = raised(&settings.exceeded_by(max_event_size), max_event_size);
-        TopicFault { severity, ..setting(message, raised_limits) }
+        let raised_limits =
+            raise_limits_argument(&settings.exceeded_by(max_event_size), max_event_size);
+        TopicFault { severity, ..setting_warning(message, raised_limits) }
     })
 }
 
-fn compaction(topic: &FoundTopic) -> Option<TopicFault> {
+fn check_compaction(topic: &FoundTopic) -> Option<TopicFault> {
     let policy = topic.settings.get("cleanup.policy")?;
     policy.contains("compact").then(|| {
         let message = format!(
             "`cleanup.policy` is `{policy}`: compaction keeps only the latest event per key, and \
              events without a key (NULL aggregate ID) are rejected"
         );
-        setting(message, "cleanup.policy=delete")
+        setting_warning(message, "cleanup.policy=delete")
     })
 }
 
 /// Returns a fault for each of the [`TIMESTAMP_RULES`] that the topic violates.
-fn by_age(topic: &FoundTopic) -> impl Iterator<Item = TopicFault> {
+fn check_timestamp_settings(topic: &FoundTopic) -> impl Iterator<Item = TopicFault> {
     let is_set_to =
         |name: &str, value: &str| topic.settings.get(name).is_some_and(|it| it == value);
     // If the broker replaces the timestamp with its own time, an event's age does not matter.
@@ -213,6 +218,6 @@ fn by_age(topic: &FoundTopic) -> impl Iterator<Item = TopicFault> {
 
         let time = show_seconds(value_ms as f64 / 1e3);
         let message = format!("`{name}` is {value_ms} ({time}): {consequence}");
-        Some(setting(message, format!("{name}={recommended_ms}")))
+        Some(setting_warning(message, format!("{name}={recommended_ms}")))
     })
 }

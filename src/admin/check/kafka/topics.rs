@@ -9,13 +9,13 @@ use crate::report::finding::Finding;
 use crate::sink::kafka::cluster::{Cluster, FoundTopic};
 
 /// How many topics one finding lists by name. Further ones are only counted.
-const NAMED: usize = 10;
+const MAX_LISTED_TOPICS: usize = 10;
 
 /// Returns the findings for unauthorized topics, missing topics and faults, followed by a summary of what was checked.
-pub(super) fn judge(subject: &str, cluster: &Cluster, max_event_size: usize) -> Vec<Finding> {
+pub(super) fn check(subject: &str, cluster: &Cluster, max_event_size: usize) -> Vec<Finding> {
     let mut faults: Vec<(TopicFault, Vec<&FoundTopic>)> = Vec::new();
     for topic in &cluster.topics {
-        for fault in faults::of(topic, cluster.size, max_event_size) {
+        for fault in faults::find(topic, cluster.broker_count, max_event_size) {
             match faults.iter_mut().find(|(known, _)| *known == fault) {
                 Some((_, topics)) => topics.push(topic),
                 None => faults.push((fault, vec![topic])),
@@ -23,53 +23,65 @@ pub(super) fn judge(subject: &str, cluster: &Cluster, max_event_size: usize) -> 
         }
     }
 
-    let missing = cluster.missing.iter().map(|name| absent(subject, name, cluster));
-    let found = faults.into_iter().map(|(fault, topics)| finding(subject, fault, &topics, cluster));
-    let denied = cluster.forbidden.iter().map(|name| forbidden(subject, name, cluster));
+    let missing = cluster.missing.iter().map(|name| missing_topic_finding(subject, name, cluster));
+    let found =
+        faults.into_iter().map(|(fault, topics)| fault_finding(subject, fault, &topics, cluster));
+    let denied =
+        cluster.forbidden.iter().map(|name| unauthorized_topic_finding(subject, name, cluster));
     denied.chain(missing).chain(found).chain(summary(subject, cluster)).collect()
 }
 
 /// Reports a fault that all of `topics` have. The fix is written for the first of them.
-fn finding(subject: &str, fault: TopicFault, topics: &[&FoundTopic], cluster: &Cluster) -> Finding {
-    let message = format!("{}: {}", names(topics), fault.message);
+fn fault_finding(
+    subject: &str,
+    fault: TopicFault,
+    topics: &[&FoundTopic],
+    cluster: &Cluster,
+) -> Finding {
+    let message = format!("{}: {}", list_topics(topics), fault.message);
     let finding = Finding { severity: fault.severity, ..Finding::warning(subject, message) };
     let others = if topics.len() > 1 { ", and repeat for the other topics" } else { "" };
     match (fault.fix, topics) {
-        (Fix::Setting(setting), [topic, ..]) => {
-            finding.fix(format!("`{}`{others}", cluster.site.configure(&topic.name, &setting)))
+        (Fix::Setting(setting), [topic, ..]) => finding.fix(format!(
+            "`{}`{others}",
+            cluster.error_context.alter_topic_command(&topic.name, &setting)
+        )),
+        (Fix::StartBrokers, [topic, ..]) => {
+            finding.fix(cluster.error_context.start_brokers_fix(&topic.name))
         }
-        (Fix::StartBrokers, [topic, ..]) => finding.fix(cluster.site.start_brokers(&topic.name)),
         (Fix::Setting(_) | Fix::StartBrokers, []) => finding,
         (Fix::Other(fix), _) => finding.fix(fix),
     }
 }
 
-fn forbidden(subject: &str, topic: &str, cluster: &Cluster) -> Finding {
+fn unauthorized_topic_finding(subject: &str, topic: &str, cluster: &Cluster) -> Finding {
     let message = format!("not authorized to access topic `{topic}`: its events are undeliverable");
-    Finding::warning(subject, message).fix(cluster.site.allow_on(topic, &["Write", "Describe"]))
+    Finding::warning(subject, message)
+        .fix(cluster.error_context.topic_access_fix(topic, &["Write", "Describe"]))
 }
 
 /// Reports a topic that does not exist. This is not an error, because it may be created with its first event.
-fn absent(subject: &str, topic: &str, cluster: &Cluster) -> Finding {
+fn missing_topic_finding(subject: &str, topic: &str, cluster: &Cluster) -> Finding {
     if let Some(creation) = &cluster.create_topics {
         let message = format!(
             "topic `{topic}` does not exist yet: `run` creates it with {}",
-            words(creation)
+            describe_creation(creation)
         );
         return Finding::ok(subject, message);
     }
-    let brokers_auto_create = cluster.creates_topics;
+    let brokers_auto_create = cluster.auto_creates_topics;
     let consequence = if brokers_auto_create {
         "the brokers will auto-create it with default settings on first use"
     } else {
         "its events are parked unless the brokers auto-create topics"
     };
     let message = format!("topic `{topic}` does not exist: {consequence}");
-    Finding::warning(subject, message).fix(format!("`{}`", cluster.site.create(topic)))
+    Finding::warning(subject, message)
+        .fix(format!("`{}`", cluster.error_context.create_topic_command(topic)))
 }
 
 /// Describes the settings with which the relay creates a topic, such as "6 partitions, 3 replicas".
-fn words(creation: &CreateTopics) -> String {
+fn describe_creation(creation: &CreateTopics) -> String {
     let count = |count: Option<i32>, one: &str, many: &str| {
         count.map(|count| format!("{count} {}", if count == 1 { one } else { many }))
     };
@@ -93,34 +105,34 @@ fn summary(subject: &str, cluster: &Cluster) -> Vec<Finding> {
         let message = format!(
             "{}: size limits, replication and retention are not checked because the brokers do not \
              support reading the topic configuration (`DescribeConfigs`)",
-            names(&unread)
+            list_topics(&unread)
         );
         findings.push(Finding::ok(subject, message));
     } else if let Some(topic) = unread.first() {
         let message = format!(
             "{}: size limits, replication and retention are not checked because the relay is not \
              authorized to read the topic configuration",
-            names(&unread)
+            list_topics(&unread)
         );
-        let fix = cluster.site.allow_on(&topic.name, &["DescribeConfigs"]);
+        let fix = cluster.error_context.topic_access_fix(&topic.name, &["DescribeConfigs"]);
         findings.push(Finding::ok(subject, message).fix(fix));
     }
     if !read.is_empty() {
-        let message = match cluster.size {
+        let message = match cluster.broker_count {
             1 => "configuration checked; the cluster has one broker, so events are not replicated",
             _ => "configuration checked",
         };
-        findings.push(Finding::ok(subject, format!("{}: {message}", names(&read))));
+        findings.push(Finding::ok(subject, format!("{}: {message}", list_topics(&read))));
     }
     findings
 }
 
 /// Lists the topics for a message, such as "topic `a`" or "topics `a`, `b` and 3 more".
-fn names(topics: &[&FoundTopic]) -> String {
+fn list_topics(topics: &[&FoundTopic]) -> String {
     let quoted: Vec<String> =
-        topics.iter().take(NAMED).map(|topic| format!("`{}`", topic.name)).collect();
+        topics.iter().take(MAX_LISTED_TOPICS).map(|topic| format!("`{}`", topic.name)).collect();
     let word = if topics.len() == 1 { "topic" } else { "topics" };
-    match topics.len().saturating_sub(NAMED) {
+    match topics.len().saturating_sub(MAX_LISTED_TOPICS) {
         0 => format!("{word} {}", quoted.join(", ")),
         more => format!("{word} {} and {more} more", quoted.join(", ")),
     }

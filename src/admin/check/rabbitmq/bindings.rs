@@ -3,15 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use super::topology::{Exchange, Reach, Topology};
+use super::topology::{Exchange, RoutingOutcome, Topology};
 use crate::report::finding::Finding;
 
 /// The most findings of one kind, and the most queue names, that are listed.
-const NAMED: usize = 20;
+const MAX_LISTED: usize = 20;
 
 /// Returns a finding for each problem, and a summary of the bound routing keys. `destinations` are `(exchange, routing key)`
 /// pairs. Those in `optional` need no queue, because their routes drop unroutable events.
-pub(super) fn judge(
+pub(super) fn check(
     subject: &str,
     topology: &Topology,
     destinations: &BTreeSet<(String, String)>,
@@ -23,45 +23,47 @@ pub(super) fn judge(
     let mut queues = BTreeSet::new();
     let mut routed_count = 0;
     for destination @ (exchange, routing_key) in destinations {
-        match topology.reach(exchange, routing_key) {
-            Reach::Queues(found) => {
+        match topology.route(exchange, routing_key) {
+            RoutingOutcome::Queues(found) => {
                 routed_count += 1;
                 queues.extend(found);
             }
-            Reach::Unknown(kind) => {
+            RoutingOutcome::Unknown(kind) => {
                 let message = format!(
                     "routing key `{routing_key}` of exchange `{exchange}` is not checked: \
                      exchanges of type `{kind}` do not route by key alone"
                 );
                 unchecked.push(Finding::ok(subject, message));
             }
-            Reach::Nowhere if optional.contains(destination) => {
+            RoutingOutcome::Unroutable if optional.contains(destination) => {
                 let message = format!(
                     "no queue is bound to exchange `{exchange}` for the routing key `{routing_key}`: \
                      these events are dropped (`unroutable: drop`)"
                 );
                 dropped.push(Finding::ok(subject, message));
             }
-            fault => errors.push(error(subject, exchange, routing_key, &fault)),
+            fault => errors.push(unroutable_error(subject, exchange, routing_key, &fault)),
         }
     }
     // A missing or internal exchange gives the same error for each of its routing keys.
     errors.dedup();
 
     let exchanges: BTreeSet<&String> = destinations.iter().map(|(exchange, _)| exchange).collect();
-    let mut findings: Vec<Finding> =
-        exchanges.into_iter().filter_map(|name| volatile(subject, topology, name)).collect();
+    let mut findings: Vec<Finding> = exchanges
+        .into_iter()
+        .filter_map(|name| transient_exchange_warning(subject, topology, name))
+        .collect();
     for queue in queues.iter().filter_map(|name| topology.queues.get(name)) {
-        findings.extend(queue.losses().into_iter().map(|loss| {
+        findings.extend(queue.loss_risks().into_iter().map(|loss| {
             let message = format!("queue `{}` {}", queue.name, loss.message);
             Finding::warning(subject, message).fix(loss.fix)
         }));
     }
-    findings.extend(first(errors));
-    findings.extend(first(unchecked));
-    findings.extend(first(dropped));
+    findings.extend(truncate_with_count(errors));
+    findings.extend(truncate_with_count(unchecked));
+    findings.extend(truncate_with_count(dropped));
 
-    let names: Vec<&str> = queues.iter().map(String::as_str).take(NAMED).collect();
+    let names: Vec<&str> = queues.iter().map(String::as_str).take(MAX_LISTED).collect();
     let message = match destinations.len() {
         0 => {
             "bindings are not checked: routing keys depend on events, and there are none yet".into()
@@ -80,13 +82,18 @@ pub(super) fn judge(
 }
 
 /// Builds the error that explains why events with this routing key reach no queue.
-fn error(subject: &str, exchange: &str, routing_key: &str, fault: &Reach) -> Finding {
+fn unroutable_error(
+    subject: &str,
+    exchange: &str,
+    routing_key: &str,
+    fault: &RoutingOutcome,
+) -> Finding {
     let (message, fix) = match fault {
-        Reach::NoExchange => (
+        RoutingOutcome::NoExchange => (
             format!("exchange `{exchange}` does not exist"),
             format!("declare the exchange `{exchange}` as durable"),
         ),
-        Reach::Internal => {
+        RoutingOutcome::Internal => {
             let message =
                 format!("exchange `{exchange}` is internal: clients cannot publish to it");
             return Finding::error(subject, message);
@@ -112,7 +119,7 @@ fn error(subject: &str, exchange: &str, routing_key: &str, fault: &Reach) -> Fin
 }
 
 /// Warns if the exchange `name` can disappear, because it is not durable or is auto-deleted.
-fn volatile(subject: &str, topology: &Topology, name: &str) -> Option<Finding> {
+fn transient_exchange_warning(subject: &str, topology: &Topology, name: &str) -> Option<Finding> {
     let exchange = topology.exchanges.get(name)?;
     let why = match exchange {
         Exchange { durable: false, .. } => {
@@ -128,9 +135,9 @@ fn volatile(subject: &str, topology: &Topology, name: &str) -> Option<Finding> {
 }
 
 /// Keeps the first [`MAX_LISTED`] findings, and replaces the rest with one that counts them.
-fn first(mut findings: Vec<Finding>) -> Vec<Finding> {
-    let more = findings.len().saturating_sub(NAMED);
-    findings.truncate(NAMED);
+fn truncate_with_count(mut findings: Vec<Finding>) -> Vec<Finding> {
+    let more = findings.len().saturating_sub(MAX_LISTED);
+    findings.truncate(MAX_LISTED);
     if more > 0
         && let Some(last) = findings.last().cloned()
     {
@@ -173,7 +180,7 @@ mod tests {
     fn lines(topology: &Topology, destinations: &[(&str, &str)]) -> Vec<String> {
         let destinations =
             destinations.iter().map(|(exchange, key)| ((*exchange).into(), (*key).into()));
-        let findings = judge("sink `tasks`", topology, &destinations.collect(), &BTreeSet::new());
+        let findings = check("sink `tasks`", topology, &destinations.collect(), &BTreeSet::new());
         findings.iter().map(|it| format!("{} {}", it.severity, it.message)).collect()
     }
 
@@ -208,13 +215,13 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_known_is_not_called_well() {
+    fn without_destinations_the_bindings_are_reported_as_unchecked() {
         let topology = topology(json!([]), json!([]), json!([]));
         insta::assert_snapshot!(lines(&topology, &[]).join("\n"), @"ok bindings are not checked: routing keys depend on events, and there are none yet");
     }
 
     #[test]
-    fn many_faults_are_counted() {
+    fn errors_beyond_the_listing_limit_are_only_counted() {
         let topology = topology(
             json!([{"name": "a", "type": "direct", "durable": true}]),
             json!([]),
@@ -223,7 +230,7 @@ mod tests {
         let keys: Vec<String> = (0..100).map(|number| number.to_string()).collect();
         let destinations: Vec<(&str, &str)> = keys.iter().map(|key| ("a", key.as_str())).collect();
         let lines = lines(&topology, &destinations);
-        assert_eq!(lines.len(), NAMED + 1);
-        assert_eq!(lines[NAMED], "error and 80 more routing keys like these");
+        assert_eq!(lines.len(), MAX_LISTED + 1);
+        assert_eq!(lines[MAX_LISTED], "error and 80 more routing keys like these");
     }
 }

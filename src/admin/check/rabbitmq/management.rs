@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use super::queue::Queue;
 use super::topology::Topology;
 use crate::config::{Credentials, ManagementConfig, TlsFiles};
-use crate::net::http_client::{HttpError, Peer, path_segment};
+use crate::net::http_client::{HttpError, Peer, encode_url_component};
 use crate::net::password;
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
@@ -54,23 +54,23 @@ pub(super) struct ResourceAlarm {
 ///
 /// The failure is fixable if the API denies access, does not find the virtual host, or returns an unexpected body. It is
 /// transient if the API is unavailable.
-pub(super) async fn topology(
-    api: &Api<'_>,
+pub(super) async fn read_topology(
+    api: &ManagementApi<'_>,
     vhost: &str,
     target_exchanges: Vec<String>,
 ) -> Result<Topology, Failure> {
-    let vhost = path_segment(vhost);
+    let vhost = encode_url_component(vhost);
     let exchanges = api.list(&format!("/api/exchanges/{vhost}"), EXCHANGE_COLUMNS).await?;
     let broker: Overview = api.get("/api/overview?columns=rabbitmq_version").await?;
     let mut queues: Vec<Queue> = api.list(&format!("/api/queues/{vhost}"), QUEUE_COLUMNS).await?;
     for queue in &mut queues {
-        queue.set_defaults(&broker.rabbitmq_version);
+        queue.set_broker_version(&broker.rabbitmq_version);
     }
 
     // A user with only the tag `management` may not read policies. They are needed only to find alternate exchanges.
     let policies = match api.get(&format!("/api/policies/{vhost}")).await {
         Ok(policies) => policies,
-        Err(failure) if matches!(failure.peer_code(), Some("401" | "403")) => Vec::new(),
+        Err(failure) if matches!(failure.error_code(), Some("401" | "403")) => Vec::new(),
         Err(failure) => return Err(failure),
     };
     let mut topology = Topology::new(exchanges, queues, Vec::new(), policies);
@@ -86,28 +86,29 @@ pub(super) async fn topology(
         {
             continue;
         }
-        let path = format!("/api/exchanges/{vhost}/{}/bindings/source", path_segment(&name));
-        topology.bind(api.get(&path).await?);
+        let path =
+            format!("/api/exchanges/{vhost}/{}/bindings/source", encode_url_component(&name));
+        topology.add_bindings(api.get(&path).await?);
         to_visit.extend(topology.next_exchanges(&name));
     }
     Ok(topology)
 }
 
 /// A client of the management API.
-pub(super) struct Api<'a> {
+pub(super) struct ManagementApi<'a> {
     config: &'a ManagementConfig,
-    files: &'a TlsFiles,
+    tls: &'a TlsFiles,
     credentials: Credentials,
 }
 
-impl<'a> Api<'a> {
+impl<'a> ManagementApi<'a> {
     pub(super) async fn new(
         config: &'a ManagementConfig,
         tls: &'a TlsFiles,
     ) -> Result<Self, Failure> {
         let username = config.username.clone();
-        let password = password::wait_for(&config.password, "management").await?;
-        Ok(Self { config, files: tls, credentials: Credentials::Password { username, password } })
+        let password = password::look_up_async(&config.password, "management").await?;
+        Ok(Self { config, tls, credentials: Credentials::Password { username, password } })
     }
 
     /// Returns the cluster's alarms that block publishers, or none if the request fails. Unlike `/api/nodes`, this
@@ -121,7 +122,7 @@ impl<'a> Api<'a> {
 
     /// Returns the address, credentials and TLS settings for an HTTP request.
     fn peer(&self) -> Peer<'_> {
-        let Self { config, files: tls, credentials } = self;
+        let Self { config, tls, credentials } = self;
         Peer { url: &config.url, name: "RabbitMQ", credentials: Some(credentials), tls }
     }
 
@@ -146,15 +147,15 @@ impl<'a> Api<'a> {
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        let response = self.peer().get(path).await.map_err(|error| self.no_answer(error))?;
-        self.judge(response.status())?;
+        let response = self.peer().get(path).await.map_err(|error| self.request_failure(error))?;
+        self.check_status(response.status())?;
         serde_json::from_slice(response.body()).map_err(|error| {
             let problem = "did not return a RabbitMQ management API response";
             Failure::fixable(format!("`{}{path}` {problem}", self.config.url)).cause(error)
         })
     }
 
-    fn no_answer(&self, error: HttpError) -> Failure {
+    fn request_failure(&self, error: HttpError) -> Failure {
         let url = &self.config.url;
         match error {
             HttpError::Tls(failure) => failure,
@@ -163,7 +164,7 @@ impl<'a> Api<'a> {
         }
     }
 
-    fn judge(&self, status: StatusCode) -> Result<(), Failure> {
+    fn check_status(&self, status: StatusCode) -> Result<(), Failure> {
         let ManagementConfig { url, username, .. } = self.config;
         let code = status.as_str();
         match status {

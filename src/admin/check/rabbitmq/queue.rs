@@ -11,7 +11,7 @@ use crate::primitives::shell;
 
 /// How often a quorum queue redelivers a message before it drops it, unless configured otherwise. This default exists from
 /// RabbitMQ 4.0 on. Earlier versions have no limit by default.
-const DELIVERY_LIMIT: i64 = 20;
+const DEFAULT_DELIVERY_LIMIT: i64 = 20;
 
 /// A queue as the management API shows it.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -44,47 +44,48 @@ pub(super) struct Queue {
 
 /// A way in which a queue loses messages that it has confirmed, and what to do about it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Loss {
+pub(super) struct LossRisk {
     pub(super) message: Cow<'static, str>,
     pub(super) fix: Cow<'static, str>,
 }
 
-const fn loss(message: &'static str, fix: &'static str) -> Loss {
-    Loss { message: Cow::Borrowed(message), fix: Cow::Borrowed(fix) }
+const fn loss_risk(message: &'static str, fix: &'static str) -> LossRisk {
+    LossRisk { message: Cow::Borrowed(message), fix: Cow::Borrowed(fix) }
 }
 
-const DURABLE: &str = "declare the queue as durable, non-exclusive and without auto-delete";
+const DURABLE_FIX: &str = "declare the queue as durable, non-exclusive and without auto-delete";
 
-const NOT_DURABLE: Loss = loss("is not durable: a broker restart deletes it", DURABLE);
-const LEAVES: Loss = loss("is deleted when its last consumer or its connection closes", DURABLE);
-const EXPIRES: Loss = loss(
+const NOT_DURABLE: LossRisk = loss_risk("is not durable: a broker restart deletes it", DURABLE_FIX);
+const AUTO_DELETED: LossRisk =
+    loss_risk("is deleted when its last consumer or its connection closes", DURABLE_FIX);
+const EXPIRES: LossRisk = loss_risk(
     "is deleted after a period of inactivity (`x-expires`)",
     "declare the queue without `x-expires`, and clear any policy that sets `expires`",
 );
-const DROPS_HEAD: Loss = loss(
+const DROPS_HEAD: LossRisk = loss_risk(
     "drops its oldest message when it is full (`x-overflow` is `drop-head`, the default)",
     "declare the queue with `x-overflow: reject-publish`, or without `x-overflow` under a policy that sets `overflow: reject-publish`",
 );
-const POLICY_DROPS_HEAD: Loss = loss(
+const POLICY_DROPS_HEAD: LossRisk = loss_risk(
     "drops its oldest message when it is full: on a quorum queue, a policy's `overflow` overrides `x-overflow`, and only `reject-publish` keeps messages",
     "set `overflow: reject-publish` in the queue's policy",
 );
-const UNSUPPORTED_OVERFLOW: Loss = loss(
+const UNSUPPORTED_OVERFLOW: LossRisk = loss_risk(
     "drops its oldest message when it is full: quorum queues do not support `x-overflow: reject-publish-dlx`",
     "declare the queue with `x-overflow: reject-publish`, or set `overflow: reject-publish` in a policy",
 );
-const MESSAGES_END: Loss = loss(
+const MESSAGES_EXPIRE: LossRisk = loss_risk(
     "drops expired messages (`x-message-ttl`) and has no dead letter exchange",
     "add an `x-dead-letter-exchange`, or remove `x-message-ttl`",
 );
 /// After a leader change, the broker's channel resends unconfirmed messages with its own sequence numbers, so the stream
 /// takes later messages for duplicates (rabbitmq-server pull request 12236).
-const STREAM_RESEND: Loss = loss(
+const STREAM_LEADER_CHANGE: LossRisk = loss_risk(
     "is a stream: before version 4.0, RabbitMQ can drop confirmed messages after its leader changes, if the sink also publishes to other queues",
     "upgrade to RabbitMQ 4.0, use a quorum queue, or give the stream a sink of its own",
 );
 
-const DEAD_LETTERS: &str = "declare the queue with an `x-dead-letter-exchange`, or set `dead-letter-exchange` in a \
+const DEAD_LETTER_FIX: &str = "declare the queue with an `x-dead-letter-exchange`, or set `dead-letter-exchange` in a \
      policy";
 
 impl Queue {
@@ -96,16 +97,16 @@ impl Queue {
     }
 
     /// Records the defaults and the behavior that depend on the broker's `version`, such as `4.0.5`.
-    pub(super) fn set_defaults(&mut self, version: &str) {
+    pub(super) fn set_broker_version(&mut self, version: &str) {
         let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
         let has_default_limit = major.is_some_and(|major| major >= 4);
-        self.default_delivery_limit = has_default_limit.then_some(DELIVERY_LIMIT);
+        self.default_delivery_limit = has_default_limit.then_some(DEFAULT_DELIVERY_LIMIT);
         self.is_before_version_4 = major.is_some_and(|major| major < 4);
     }
 
     /// Returns the ways in which the queue can lose confirmed messages. A stream's retention is intended, so it is left out.
-    pub(super) fn losses(&self) -> Vec<Loss> {
-        let has_dead_letters = self.has("dead-letter-exchange");
+    pub(super) fn loss_risks(&self) -> Vec<LossRisk> {
+        let has_dead_letters = self.has_setting("dead-letter-exchange");
         let is_stream = self.kind == "stream";
 
         let mut risks = Vec::new();
@@ -113,31 +114,33 @@ impl Queue {
             risks.push(NOT_DURABLE);
         }
         if self.auto_delete || self.exclusive {
-            risks.push(LEAVES);
+            risks.push(AUTO_DELETED);
         }
-        if self.has("expires") {
+        if self.has_setting("expires") {
             risks.push(EXPIRES);
         }
-        if !is_stream && self.has("message-ttl") && !has_dead_letters {
-            risks.push(MESSAGES_END);
+        if !is_stream && self.has_setting("message-ttl") && !has_dead_letters {
+            risks.push(MESSAGES_EXPIRE);
         }
         if is_stream && self.is_before_version_4 {
-            risks.push(STREAM_RESEND);
+            risks.push(STREAM_LEADER_CHANGE);
         }
-        risks.extend(self.overflow_loss());
+        risks.extend(self.overflow_risk());
         if self.kind == "quorum"
             && !has_dead_letters
             && let Some(limit) = self.delivery_limit()
         {
-            risks.push(self.gives_up(limit));
+            risks.push(self.delivery_limit_risk(limit));
         }
         risks
     }
 
     /// Checks a queue with a length limit, which drops its oldest message when full unless it is set to reject new ones.
     /// On a classic queue, the argument overrides a policy. On a quorum queue, the policy overrides the argument.
-    fn overflow_loss(&self) -> Option<Loss> {
-        if self.kind == "stream" || !(self.has("max-length") || self.has("max-length-bytes")) {
+    fn overflow_risk(&self) -> Option<LossRisk> {
+        if self.kind == "stream"
+            || !(self.has_setting("max-length") || self.has_setting("max-length-bytes"))
+        {
             return None;
         }
         let argument = self.arguments.get("x-overflow").and_then(Value::as_str);
@@ -157,38 +160,40 @@ impl Queue {
 
     /// Returns how often a message can be redelivered before it is dropped, or `None` if that is unlimited.
     fn delivery_limit(&self) -> Option<i64> {
-        match (self.default_delivery_limit, self.delivery_limits().min()) {
+        match (self.default_delivery_limit, self.configured_delivery_limits().min()) {
             (default, None) => default,
             // Before RabbitMQ 4.0, a negative limit acts like 0.
             (None, Some(limit)) => Some(limit.max(0)),
             // From 4.0 on, a negative limit means unlimited, and the lowest other one applies.
-            (Some(_), Some(_)) => self.delivery_limits().filter(|limit| *limit >= 0).min(),
+            (Some(_), Some(_)) => {
+                self.configured_delivery_limits().filter(|limit| *limit >= 0).min()
+            }
         }
     }
 
     /// Returns the delivery limits that the queue's argument and its policies set.
-    fn delivery_limits(&self) -> impl Iterator<Item = i64> {
+    fn configured_delivery_limits(&self) -> impl Iterator<Item = i64> {
         let argument = self.arguments.get("x-delivery-limit");
         let by_policy = self.effective_policy_definition.get("delivery-limit");
         argument.into_iter().chain(by_policy).filter_map(Value::as_i64)
     }
 
     /// Describes the risk of a queue that has this delivery `limit` and no dead letter exchange.
-    fn gives_up(&self, limit: i64) -> Loss {
+    fn delivery_limit_risk(&self, limit: i64) -> LossRisk {
         let message = format!(
             "drops a message that is redelivered more than {limit} times (its delivery limit) and \
              has no dead letter exchange"
         );
-        let fix = match self.delivery_limits().next() {
-            None => self.lift_delivery_limit().into(),
-            Some(_) => Cow::Borrowed(DEAD_LETTERS),
+        let fix = match self.configured_delivery_limits().next() {
+            None => self.unlimited_deliveries_fix().into(),
+            Some(_) => Cow::Borrowed(DEAD_LETTER_FIX),
         };
-        Loss { message: message.into(), fix }
+        LossRisk { message: message.into(), fix }
     }
 
     /// Returns the fix that removes the default delivery limit. It uses an operator policy, which is merged with the
     /// queue's ordinary policy, whereas a second ordinary policy would replace it.
-    fn lift_delivery_limit(&self) -> String {
+    fn unlimited_deliveries_fix(&self) -> String {
         let Self { name, vhost, operator_policy, .. } = self;
         if let Some(policy) = operator_policy {
             return format!("add `\"delivery-limit\": -1` to the operator policy `{policy}`");
@@ -210,7 +215,7 @@ impl Queue {
     }
 
     /// Whether the queue has the argument `x-key`, or a policy sets `key`.
-    fn has(&self, key: &str) -> bool {
+    fn has_setting(&self, key: &str) -> bool {
         let argument = self.arguments.get(format!("x-{key}"));
         argument.or_else(|| self.effective_policy_definition.get(key)).is_some()
     }
@@ -222,13 +227,13 @@ mod tests {
 
     use super::*;
 
-    fn losses(queue: Value) -> Vec<Loss> {
-        serde_json::from_value::<Queue>(queue).unwrap().losses()
+    fn risks_of(queue: Value) -> Vec<LossRisk> {
+        serde_json::from_value::<Queue>(queue).unwrap().loss_risks()
     }
 
     /// Returns the risks of a durable classic queue with these arguments and this policy.
-    fn with(arguments: &Value, policy: &Value) -> Vec<Loss> {
-        losses(json!({
+    fn classic_queue_risks(arguments: &Value, policy: &Value) -> Vec<LossRisk> {
+        risks_of(json!({
             "name": "q", "durable": true, "auto_delete": false, "exclusive": false,
             "type": "classic", "arguments": arguments, "effective_policy_definition": policy,
         }))
@@ -236,32 +241,43 @@ mod tests {
 
     #[test]
     fn a_plain_durable_queue_loses_nothing() {
-        assert_eq!(with(&json!({}), &json!({})), []);
-        assert_eq!(with(&json!([]), &json!([])), [], "as older brokers write an empty map");
-        assert_eq!(losses(json!({"name": "q", "durable": true})), []);
+        assert_eq!(classic_queue_risks(&json!({}), &json!({})), []);
+        assert_eq!(
+            classic_queue_risks(&json!([]), &json!([])),
+            [],
+            "as older brokers write an empty map"
+        );
+        assert_eq!(risks_of(json!({"name": "q", "durable": true})), []);
     }
 
     #[test]
-    fn a_bound_without_a_word_about_overflow_drops() {
+    fn a_length_limit_drops_messages_unless_overflow_rejects_them() {
         let drops = [DROPS_HEAD];
-        assert_eq!(with(&json!({"x-max-length": 5}), &json!({})), drops);
-        assert_eq!(with(&json!({}), &json!({"max-length-bytes": 5})), drops);
+        assert_eq!(classic_queue_risks(&json!({"x-max-length": 5}), &json!({})), drops);
+        assert_eq!(classic_queue_risks(&json!({}), &json!({"max-length-bytes": 5})), drops);
         let rejects = json!({"x-max-length": 5, "x-overflow": "reject-publish"});
-        assert_eq!(with(&rejects, &json!({})), []);
+        assert_eq!(classic_queue_risks(&rejects, &json!({})), []);
         let by_policy = json!({"overflow": "reject-publish-dlx"});
-        assert_eq!(with(&json!({"x-max-length": 5}), &by_policy), []);
-        assert_eq!(with(&json!({"x-overflow": "drop-head"}), &json!({})), [], "never full");
+        assert_eq!(classic_queue_risks(&json!({"x-max-length": 5}), &by_policy), []);
+        assert_eq!(
+            classic_queue_risks(&json!({"x-overflow": "drop-head"}), &json!({})),
+            [],
+            "never full"
+        );
     }
 
     #[test]
-    fn messages_that_end_must_go_somewhere() {
-        assert_eq!(with(&json!({"x-message-ttl": 5}), &json!({})), [MESSAGES_END]);
+    fn a_message_ttl_needs_a_dead_letter_exchange() {
+        assert_eq!(
+            classic_queue_risks(&json!({"x-message-ttl": 5}), &json!({})),
+            [MESSAGES_EXPIRE]
+        );
         let dead_letter = json!({"dead-letter-exchange": "dlx"});
-        assert_eq!(with(&json!({"x-message-ttl": 5}), &dead_letter), []);
+        assert_eq!(classic_queue_risks(&json!({"x-message-ttl": 5}), &dead_letter), []);
     }
 
     #[test]
-    fn a_message_that_comes_back_too_often_must_go_somewhere() {
+    fn the_effective_delivery_limit_is_reported_unless_there_is_a_dead_letter_exchange() {
         // This returns the limit that the warning for a quorum queue names, or `None` if there is no warning.
         let reported_limit = |version, argument: Value, policy: Value| {
             let mut queue: Queue = serde_json::from_value(json!({
@@ -269,8 +285,8 @@ mod tests {
                 "arguments": argument, "effective_policy_definition": policy,
             }))
             .unwrap();
-            queue.set_defaults(version);
-            let losses = queue.losses();
+            queue.set_broker_version(version);
+            let losses = queue.loss_risks();
             assert!(losses.len() < 2, "{losses:?}");
             let loss = losses.into_iter().next()?;
             loss.message.split_whitespace().find_map(|word| word.parse::<i64>().ok())
@@ -291,11 +307,11 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_that_leaves_takes_its_messages_along() {
+    fn each_way_in_which_a_queue_can_be_deleted_is_reported() {
         let queue = json!({
             "name": "q", "durable": false, "exclusive": true, "arguments": {"x-expires": 1},
         });
-        assert_eq!(losses(queue), [NOT_DURABLE, LEAVES, EXPIRES]);
+        assert_eq!(risks_of(queue), [NOT_DURABLE, AUTO_DELETED, EXPIRES]);
     }
 
     #[test]
@@ -303,19 +319,19 @@ mod tests {
         let drops = [("stream", "3.13.7"), ("stream", "4.0.5"), ("quorum", "3.13.7")].map(
             |(kind, version)| {
                 let mut queue = Queue::durable("q", kind);
-                queue.set_defaults(version);
-                queue.losses().contains(&STREAM_RESEND)
+                queue.set_broker_version(version);
+                queue.loss_risks().contains(&STREAM_LEADER_CHANGE)
             },
         );
         assert_eq!(drops, [true, false, false]);
     }
 
     #[test]
-    fn a_streams_retention_is_no_loss() {
+    fn the_retention_of_a_stream_is_not_reported() {
         let stream = json!({
             "name": "q", "durable": true, "type": "stream", "arguments": {"x-max-length-bytes": 5},
         });
-        assert_eq!(losses(stream), []);
+        assert_eq!(risks_of(stream), []);
     }
 
     #[test]
@@ -333,7 +349,7 @@ mod tests {
             ("classic", reject, drop, None),
             ("classic", drop, reject, Some(DROPS_HEAD)),
         ] {
-            let found = losses(json!({
+            let found = risks_of(json!({
                 "name": "q", "durable": true, "type": kind,
                 "arguments": {"x-max-length": 2, "x-overflow": argument},
                 "effective_policy_definition": {"overflow": policy},

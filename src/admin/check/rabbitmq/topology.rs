@@ -59,18 +59,18 @@ pub(super) struct Topology {
     /// The bindings, keyed by the name of their source exchange.
     bindings: BTreeMap<String, Vec<Binding>>,
     /// The alternate exchange that each policy sets, keyed by the name of the policy.
-    alternates: BTreeMap<String, String>,
+    alternate_exchanges: BTreeMap<String, String>,
 }
 
 /// Where messages to one exchange with one routing key go.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Reach {
+pub(super) enum RoutingOutcome {
     /// There is no such exchange.
     NoExchange,
     /// The exchange is internal, so clients cannot publish to it.
     Internal,
     /// The messages reach no queue, so the broker returns them.
-    Nowhere,
+    Unroutable,
     /// The messages reach the queues with these names.
     Queues(BTreeSet<String>),
     /// The outcome depends on an exchange of this type, whose rules are not modeled.
@@ -90,16 +90,16 @@ impl Topology {
             queues: queues.into_iter().map(|it| (it.name.clone(), it)).collect(),
             ..Self::default()
         };
-        topology.bind(bindings);
+        topology.add_bindings(bindings);
         for Policy { name, definition } in policies {
             if let Some(Value::String(alternate)) = definition.get("alternate-exchange") {
-                topology.alternates.insert(name, alternate.clone());
+                topology.alternate_exchanges.insert(name, alternate.clone());
             }
         }
         topology
     }
 
-    pub(super) fn bind(&mut self, bindings: Vec<Binding>) {
+    pub(super) fn add_bindings(&mut self, bindings: Vec<Binding>) {
         for binding in bindings {
             self.bindings.entry(binding.source.clone()).or_default().push(binding);
         }
@@ -111,12 +111,13 @@ impl Topology {
         let bound = bindings
             .filter(|binding| binding.destination_type == "exchange")
             .map(|binding| &*binding.destination);
-        let alternate = self.exchanges.get(source).and_then(|exchange| self.alternate(exchange));
+        let alternate =
+            self.exchanges.get(source).and_then(|exchange| self.alternate_exchange(exchange));
         bound.chain(alternate).map(str::to_owned).collect()
     }
 
     /// Adds to the model the objects that `run` would declare for these `(exchange, routing key)` pairs.
-    pub(super) fn create(
+    pub(super) fn add_planned_objects(
         &mut self,
         creation: &CreateExchanges,
         destinations: &BTreeSet<(String, String)>,
@@ -124,7 +125,7 @@ impl Topology {
         for (source, routing_key) in destinations {
             // On the default exchange, the routing key is the name of a queue.
             if source.is_empty() {
-                self.create_queue(creation, routing_key);
+                self.add_planned_queue(creation, routing_key);
                 continue;
             }
             self.exchanges.entry(source.clone()).or_insert_with(|| Exchange {
@@ -137,7 +138,7 @@ impl Topology {
                 policy: None,
             });
             for (queue, keys) in creation.queues_of(source) {
-                self.create_queue(creation, &queue);
+                self.add_planned_queue(creation, &queue);
                 let bindings = keys.iter().map(|key| Binding {
                     source: source.clone(),
                     destination: queue.clone(),
@@ -149,17 +150,17 @@ impl Topology {
         }
     }
 
-    fn create_queue(&mut self, creation: &CreateExchanges, name: &str) {
+    fn add_planned_queue(&mut self, creation: &CreateExchanges, name: &str) {
         let queue = || Queue::durable(name, creation.queue_type);
         self.queues.entry(name.to_owned()).or_insert_with(queue);
     }
 
     /// Returns where a message goes that is published to `exchange` (the empty name is the default exchange)
     /// with `routing_key`.
-    pub(super) fn reach(&self, exchange: &str, routing_key: &str) -> Reach {
+    pub(super) fn route(&self, exchange: &str, routing_key: &str) -> RoutingOutcome {
         match self.exchanges.get(exchange) {
-            None if !exchange.is_empty() => return Reach::NoExchange,
-            Some(exchange) if exchange.internal => return Reach::Internal,
+            None if !exchange.is_empty() => return RoutingOutcome::NoExchange,
+            Some(exchange) if exchange.internal => return RoutingOutcome::Internal,
             _ => {}
         }
 
@@ -178,7 +179,7 @@ impl Topology {
                 continue;
             }
             let Some(exchange) = self.exchanges.get(name) else { continue };
-            let Some(matches) = rule(&exchange.kind) else {
+            let Some(matches) = key_matcher(&exchange.kind) else {
                 unknown_type.get_or_insert_with(|| exchange.kind.clone());
                 continue;
             };
@@ -189,7 +190,7 @@ impl Topology {
                 .filter(|binding| matches(&binding.routing_key, routing_key))
                 .peekable();
             if matching.peek().is_none() {
-                to_visit.extend(self.alternate(exchange));
+                to_visit.extend(self.alternate_exchange(exchange));
             }
             for Binding { destination, destination_type, .. } in matching {
                 match destination_type.as_str() {
@@ -200,23 +201,24 @@ impl Topology {
         }
 
         match unknown_type {
-            _ if !queues.is_empty() => Reach::Queues(queues),
-            Some(kind) => Reach::Unknown(kind),
-            None => Reach::Nowhere,
+            _ if !queues.is_empty() => RoutingOutcome::Queues(queues),
+            Some(kind) => RoutingOutcome::Unknown(kind),
+            None => RoutingOutcome::Unroutable,
         }
     }
 
     /// Returns the exchange that receives what `exchange` cannot route. Its own argument overrides a policy.
-    fn alternate<'a>(&'a self, exchange: &'a Exchange) -> Option<&'a str> {
+    fn alternate_exchange<'a>(&'a self, exchange: &'a Exchange) -> Option<&'a str> {
         let own = exchange.arguments.get("alternate-exchange").and_then(Value::as_str);
-        let by_policy = || self.alternates.get(exchange.policy.as_ref()?).map(String::as_str);
+        let by_policy =
+            || self.alternate_exchanges.get(exchange.policy.as_ref()?).map(String::as_str);
         own.or_else(by_policy)
     }
 }
 
 /// Returns the function with which an exchange of the type `kind` matches a binding key against a routing key. Returns
 /// `None` for a type that does not route by the keys alone.
-fn rule(kind: &str) -> Option<fn(&str, &str) -> bool> {
+fn key_matcher(kind: &str) -> Option<fn(&str, &str) -> bool> {
     match kind {
         "direct" => Some(|binding, key| binding == key),
         "fanout" => Some(|_, _| true),
@@ -265,44 +267,44 @@ mod tests {
         bindings.iter().map(binding).collect()
     }
 
-    fn to(queues: &[&str]) -> Reach {
-        Reach::Queues(queues.iter().map(|name| (*name).to_owned()).collect())
+    fn to_queues(queues: &[&str]) -> RoutingOutcome {
+        RoutingOutcome::Queues(queues.iter().map(|name| (*name).to_owned()).collect())
     }
 
     #[test]
-    fn each_type_has_its_rule() {
+    fn each_exchange_type_routes_by_its_own_rule() {
         let topology = Topology::new(
             exchanges(&[("D", "direct"), ("F", "fanout"), ("T", "topic"), ("H", "headers")]),
             queues(&["a", "b"]),
             bindings(&[("D", "x", "a"), ("F", "", "a"), ("F", "y", "b"), ("T", "x.*", "b")]),
             Vec::new(),
         );
-        assert_eq!(topology.reach("D", "x"), to(&["a"]));
-        assert_eq!(topology.reach("D", "y"), Reach::Nowhere);
-        assert_eq!(topology.reach("F", "whatever"), to(&["a", "b"]));
-        assert_eq!(topology.reach("T", "x.y"), to(&["b"]));
-        assert_eq!(topology.reach("T", "x"), Reach::Nowhere);
-        assert_eq!(topology.reach("H", "x"), Reach::Unknown("headers".to_owned()));
-        assert_eq!(topology.reach("", "a"), to(&["a"]), "the default exchange");
-        assert_eq!(topology.reach("", "c"), Reach::Nowhere);
-        assert_eq!(topology.reach("gone", "x"), Reach::NoExchange);
+        assert_eq!(topology.route("D", "x"), to_queues(&["a"]));
+        assert_eq!(topology.route("D", "y"), RoutingOutcome::Unroutable);
+        assert_eq!(topology.route("F", "whatever"), to_queues(&["a", "b"]));
+        assert_eq!(topology.route("T", "x.y"), to_queues(&["b"]));
+        assert_eq!(topology.route("T", "x"), RoutingOutcome::Unroutable);
+        assert_eq!(topology.route("H", "x"), RoutingOutcome::Unknown("headers".to_owned()));
+        assert_eq!(topology.route("", "a"), to_queues(&["a"]), "the default exchange");
+        assert_eq!(topology.route("", "c"), RoutingOutcome::Unroutable);
+        assert_eq!(topology.route("gone", "x"), RoutingOutcome::NoExchange);
     }
 
     #[test]
-    fn exchanges_lead_on_to_exchanges_even_in_a_circle() {
+    fn bindings_between_exchanges_are_followed_even_in_a_cycle() {
         let topology = Topology::new(
             exchanges(&[("A", "fanout"), ("B", "direct"), ("C", "fanout")]),
             queues(&["q"]),
             bindings(&[("A", "", "B"), ("B", "x", "C"), ("C", "", "A"), ("C", "", "q")]),
             Vec::new(),
         );
-        assert_eq!(topology.reach("A", "x"), to(&["q"]));
-        assert_eq!(topology.reach("A", "y"), Reach::Nowhere);
+        assert_eq!(topology.route("A", "x"), to_queues(&["q"]));
+        assert_eq!(topology.route("A", "y"), RoutingOutcome::Unroutable);
         assert_eq!(topology.next_exchanges("C"), ["A"]);
     }
 
     #[test]
-    fn what_an_exchange_cannot_route_goes_to_its_alternate() {
+    fn unroutable_messages_go_to_the_alternate_exchange() {
         // `A` gets its alternate exchange from an argument, and `B` from a policy.
         let mut all_exchanges = exchanges(&[("A", "direct"), ("B", "direct"), ("Else", "fanout")]);
         all_exchanges[0].arguments = serde_json::json!({"alternate-exchange": "Else"});
@@ -316,18 +318,18 @@ mod tests {
             bindings(&[("A", "x", "q"), ("Else", "", "rest")]),
             vec![serde_json::from_value(policy).unwrap()],
         );
-        assert_eq!(topology.reach("A", "x"), to(&["q"]));
-        assert_eq!(topology.reach("A", "y"), to(&["rest"]));
-        assert_eq!(topology.reach("B", "y"), to(&["rest"]));
+        assert_eq!(topology.route("A", "x"), to_queues(&["q"]));
+        assert_eq!(topology.route("A", "y"), to_queues(&["rest"]));
+        assert_eq!(topology.route("B", "y"), to_queues(&["rest"]));
         assert_eq!(topology.next_exchanges("B"), ["Else"]);
     }
 
     #[test]
-    fn an_internal_exchange_takes_nothing() {
+    fn an_internal_exchange_accepts_no_messages_from_clients() {
         let mut internal = exchanges(&[("A", "fanout")]);
         internal[0].internal = true;
         let bound = bindings(&[("A", "", "q")]);
         let topology = Topology::new(internal, queues(&["q"]), bound, Vec::new());
-        assert_eq!(topology.reach("A", ""), Reach::Internal);
+        assert_eq!(topology.route("A", ""), RoutingOutcome::Internal);
     }
 }

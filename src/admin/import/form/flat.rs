@@ -6,8 +6,10 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-use super::{Contents, pattern, properties};
-use crate::admin::import::options::{CLASS, Options, Setting, without_server_prefix};
+use super::{FileContents, properties, static_regex};
+use crate::admin::import::options::{
+    CONNECTOR_CLASS_OPTION, Options, Setting, without_server_prefix,
+};
 use crate::admin::import::worker::Worker;
 use crate::config::{ConfigError, Location, Scalar};
 
@@ -23,63 +25,67 @@ const MIXED_CASE: [&str; 8] = [
     "channelBinding",
 ];
 
-const PROFILE: &str = "%prod.";
+const PROD_PROFILE_PREFIX: &str = "%prod.";
 
 /// Reads a properties file, a `.env` file or the output of `env`. `text` begins on `line` of the imported file.
-pub(super) fn read(contents: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
-    contents.count(text.lines().count())?;
-    let variables = variables(text, line);
+pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result<(), ConfigError> {
+    contents.count_towards_limits(text.lines().count())?;
+    let variables = parse_variables(text, line);
     let mut properties = properties::parse(text, line);
     // Debezium Server runs with this Quarkus profile, whose entries take precedence.
-    properties.sort_by_key(|entry| entry.path.starts_with(PROFILE));
+    properties.sort_by_key(|entry| entry.path.starts_with(PROD_PROFILE_PREFIX));
     // The text is an environment if more than half of its entries look like variables.
     let is_environment = variables.len() * 2 > properties.len();
     let entries = if is_environment { &variables } else { &properties };
     let container_image = None;
-    classify(contents, entries, container_image)
+    add_if_recognized(contents, entries, container_image)
 }
 
 /// Adds `entries` to `contents` if they configure a connector, a Debezium Server or a worker. `image` is the image of the
 /// container whose environment they are, if it is known.
-pub(super) fn classify(
-    contents: &mut Contents,
+pub(super) fn add_if_recognized(
+    contents: &mut FileContents,
     entries: &[Scalar],
     image: Option<&str>,
 ) -> Result<(), ConfigError> {
-    let names: Vec<String> = entries.iter().map(|entry| dotted(&entry.path)).collect();
+    let names: Vec<String> = entries.iter().map(|entry| option_name(&entry.path)).collect();
     // Builds options from the entries for which `rename` returns a name.
     let options = |rename: &dyn Fn(&str) -> Option<&str>| {
         let named = names.iter().zip(entries);
-        let settings = named.filter_map(|(name, entry)| Some(Setting::of(rename(name)?, entry)));
-        Options::of(settings).map(respelled)
+        let settings =
+            named.filter_map(|(name, entry)| Some(Setting::from_scalar(rename(name)?, entry)));
+        Options::of(settings).map(restore_alias_spelling)
     };
     let server_options =
         || options(&|name| name.starts_with("debezium.").then(|| without_server_prefix(name)));
 
     // Whatever precedes `connector.class` is the prefix of all of the connector's options.
-    let prefix = names.iter().filter_map(|name| name.strip_suffix(CLASS)).min_by_key(|it| it.len());
+    let prefix = names
+        .iter()
+        .filter_map(|name| name.strip_suffix(CONNECTOR_CLASS_OPTION))
+        .min_by_key(|it| it.len());
     match prefix {
-        Some("debezium.source.") => contents.connector(server_options()?),
+        Some("debezium.source.") => contents.add_connector(server_options()?),
         Some(prefix) if prefix.is_empty() || prefix.ends_with('.') => {
-            contents.connector(options(&|name| name.strip_prefix(prefix))?);
+            contents.add_connector(options(&|name| name.strip_prefix(prefix))?);
         }
-        _ if names.iter().any(|name| is_of_server(name)) => {
-            contents.overrides.push(server_options()?)
+        _ if names.iter().any(|name| is_debezium_server_option(name)) => {
+            contents.server_environments.push(server_options()?)
         }
-        _ => contents.workers.extend(Worker::of(entries, image)?),
+        _ => contents.workers.extend(Worker::from_entries(entries, image)?),
     }
     contents.check_limits()
 }
 
-fn is_of_server(name: &str) -> bool {
+fn is_debezium_server_option(name: &str) -> bool {
     let parts = ["source.", "sink.", "format.", "transforms"];
     name.strip_prefix("debezium.").is_some_and(|rest| parts.iter().any(|it| rest.starts_with(it)))
 }
 
 /// Parses the lines that set an environment variable, as Docker, Compose and a shell read them.
-fn variables(text: &str, line: u32) -> Vec<Scalar> {
+fn parse_variables(text: &str, line: u32) -> Vec<Scalar> {
     static LINE: LazyLock<Regex> =
-        LazyLock::new(|| pattern(r"^[ \t]*(?:export +|ENV +)?([A-Z][A-Z0-9_]*)=(.*)$"));
+        LazyLock::new(|| static_regex(r"^[ \t]*(?:export +|ENV +)?([A-Z][A-Z0-9_]*)=(.*)$"));
     let variable = |(line, text)| {
         let (_, [name, value]) = LINE.captures(text)?.extract();
         let location = Location { line, column: 1 };
@@ -100,9 +106,9 @@ fn unquoted(value: &str) -> String {
 
 /// Converts a variable name to its option name, by the rules of MicroProfile Config: `DEBEZIUM_SINK_TYPE` becomes
 /// `debezium.sink.type`. A name with lowercase letters is an option name already, and only loses its profile.
-fn dotted(name: &str) -> String {
+fn option_name(name: &str) -> String {
     if name.contains(|c: char| c.is_ascii_lowercase()) {
-        return name.trim_start_matches(PROFILE).to_owned();
+        return name.trim_start_matches(PROD_PROFILE_PREFIX).to_owned();
     }
     let lower = name.to_ascii_lowercase();
     let words = lower.split('_').map(|word| {
@@ -112,7 +118,7 @@ fn dotted(name: &str) -> String {
 }
 
 /// Restores the names of transforms and predicates, whose capitals and dashes are lost in a variable's name.
-fn respelled(mut options: Options) -> Options {
+fn restore_alias_spelling(mut options: Options) -> Options {
     const MAX_ALIASES: usize = 100;
 
     for list in ["transforms", "predicates"] {
@@ -121,7 +127,7 @@ fn respelled(mut options: Options) -> Options {
             let flattened_alias = alias.to_ascii_lowercase().replace(['-', '_'], ".");
             let prefix = format!("{list}.{flattened_alias}.");
             for setting in &mut options.settings {
-                let is_from_variable = !setting.written.contains('.');
+                let is_from_variable = !setting.original_name.contains('.');
                 if is_from_variable && let Some(rest) = setting.name.strip_prefix(&prefix) {
                     setting.name = format!("{list}.{alias}.{rest}");
                 }

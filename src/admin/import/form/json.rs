@@ -3,7 +3,7 @@
 
 use serde::de::IgnoredAny;
 
-use super::{Contents, line_after, tree};
+use super::{FileContents, line_after, tree};
 use crate::config::{ConfigError, Location};
 
 /// How many items each top-level value adds to the count that limits the work for one file. Starting a parser costs as
@@ -19,15 +19,15 @@ pub(super) fn is_json(first_line: &str) -> bool {
 }
 
 /// Reads one JSON value, or several in a row as `jq` prints them. `text` begins on `line` of the imported file.
-pub(super) fn read(contents: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
-    let text = strict(text);
+pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result<(), ConfigError> {
+    let text = to_standard_json(text);
     let mut values = serde_json::Deserializer::from_str(&text).into_iter::<IgnoredAny>();
     let mut start = 0;
     let mut first_line = line;
     while let Some(value) = values.next() {
-        value.map_err(|error| invalid(&error, line))?;
+        value.map_err(|error| syntax_error(&error, line))?;
         let value = text.get(start..values.byte_offset()).unwrap_or_default();
-        contents.count(PARSER_START_COST_ITEMS)?;
+        contents.count_towards_limits(PARSER_START_COST_ITEMS)?;
         tree::read(contents, value, first_line)?;
         start = values.byte_offset();
         first_line = line_after(value, first_line);
@@ -37,7 +37,7 @@ pub(super) fn read(contents: &mut Contents, text: &str, line: u32) -> Result<(),
 
 /// Converts lenient JSON to standard JSON. It removes comments and trailing commas, and quotes bare template variables
 /// such as `${PORT}`. Strings are not changed.
-fn strict(text: &str) -> String {
+fn to_standard_json(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars().peekable();
     let mut in_string = false;
@@ -77,10 +77,10 @@ fn strict(text: &str) -> String {
 }
 
 /// Converts a syntax error in a text that begins on `line`, and shifts its location to be relative to the whole file.
-fn invalid(error: &serde_json::Error, line: u32) -> ConfigError {
+fn syntax_error(error: &serde_json::Error, line: u32) -> ConfigError {
     let number = |number| u32::try_from(number).unwrap_or(u32::MAX);
     let location = Location { line: number(error.line()), column: number(error.column()) };
     let message = error.to_string();
     let reason = message.split(" at line ").next().unwrap_or_default();
-    ConfigError::invalid(location, format!("not valid JSON: {reason}")).below(line)
+    ConfigError::invalid(location, format!("not valid JSON: {reason}")).shifted_to_line(line)
 }

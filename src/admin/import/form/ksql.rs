@@ -4,39 +4,40 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-use super::{Contents, line_after, pattern};
+use super::{FileContents, line_after, static_regex};
 use crate::admin::import::options::{Options, Setting};
 use crate::config::{ConfigError, Location, Scalar};
 
 /// Matches a statement up to its opening parenthesis, and captures the connector's name.
-static START: LazyLock<Regex> = LazyLock::new(|| {
-    pattern(concat!(
+static STATEMENT_START: LazyLock<Regex> = LazyLock::new(|| {
+    static_regex(concat!(
         r"(?im-u)^[ \t]*CREATE\s+SOURCE\s+CONNECTOR\s+(?:IF\s+NOT\s+EXISTS\s+)?",
         r#"[`"']?([\w.-]+)[`"']?\s+WITH\s*\("#
     ))
 });
 
 /// Matches the whitespace, commas and comments between two entries. It has no capture groups.
-static GAP: LazyLock<Regex> = LazyLock::new(|| pattern(r"^(?:[ \t\n,]|--.*|/\*(?s:.*?)\*/)*"));
+static SEPARATOR: LazyLock<Regex> =
+    LazyLock::new(|| static_regex(r"^(?:[ \t\n,]|--.*|/\*(?s:.*?)\*/)*"));
 
 /// Matches `'option' = 'value'`, and captures the option's name and the value with its quotes.
 static ENTRY: LazyLock<Regex> = LazyLock::new(|| {
-    pattern(
+    static_regex(
         r#"^[`"']?([A-Za-z0-9_.-]+)[`"']?[ \t\n]*=[ \t\n]*('(?:[^']|'')*'|"[^"]*"|[A-Za-z0-9_.-]+)"#,
     )
 });
 
 pub(super) fn is_ksql(text: &str) -> bool {
-    START.is_match(text)
+    STATEMENT_START.is_match(text)
 }
 
 /// Adds the connector of each statement to `contents`. `text` begins on `line` of the imported file.
-pub(super) fn read(contents: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
+pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result<(), ConfigError> {
     let mut cursor = Cursor { rest: text, line };
-    while let Some([name]) = cursor.take(&START) {
+    while let Some([name]) = cursor.take(&STATEMENT_START) {
         let mut settings = vec![Setting::implied("name", name)];
         loop {
-            cursor.take::<0>(&GAP);
+            cursor.take::<0>(&SEPARATOR);
             if cursor.rest.starts_with(')') {
                 break;
             }
@@ -46,11 +47,11 @@ pub(super) fn read(contents: &mut Contents, text: &str, line: u32) -> Result<(),
                 return Err(ConfigError::invalid(location, message));
             };
             let scalar = Scalar { path: name.to_owned(), text: unquoted(value), location };
-            settings.push(Setting::of(name, &scalar));
-            contents.count(1)?;
+            settings.push(Setting::from_scalar(name, &scalar));
+            contents.count_towards_limits(1)?;
         }
-        contents.connector(Options::of(settings)?);
-        contents.count(1)?;
+        contents.add_connector(Options::of(settings)?);
+        contents.count_towards_limits(1)?;
     }
     Ok(())
 }

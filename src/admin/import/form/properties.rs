@@ -13,12 +13,12 @@ pub(super) fn parse(text: &str, line: u32) -> Vec<Scalar> {
     let mut entries = Vec::new();
     let mut lines = (line..).zip(text.lines());
     while let Some((number, first)) = lines.next() {
-        if is_comment(first.trim_start()) {
+        if is_blank_or_comment(first.trim_start()) {
             continue;
         }
 
         let mut line = first.to_owned();
-        while goes_on(&line) {
+        while is_continued(&line) {
             line.pop();
             match lines.next() {
                 Some((_, next)) => line.push_str(next.trim_start()),
@@ -26,7 +26,7 @@ pub(super) fn parse(text: &str, line: u32) -> Vec<Scalar> {
             }
         }
 
-        let (key, value) = entry(&line);
+        let (key, value) = split_entry(&line);
         let column = line.len().saturating_sub(value.len()).saturating_add(1);
         entries.push(Scalar {
             path: unescaped(key),
@@ -37,19 +37,19 @@ pub(super) fn parse(text: &str, line: u32) -> Vec<Scalar> {
     entries
 }
 
-fn is_comment(line: &str) -> bool {
+fn is_blank_or_comment(line: &str) -> bool {
     line.is_empty() || line.starts_with(['#', '!'])
 }
 
 /// Whether the entry continues on the next line. That takes an odd number of trailing backslashes, because each pair
 /// stands for a literal backslash.
-fn goes_on(line: &str) -> bool {
+fn is_continued(line: &str) -> bool {
     let backslashes = line.bytes().rev().take_while(|byte| *byte == b'\\').count();
     backslashes % 2 == 1
 }
 
 /// Splits a line into its key and value. The key ends at the first unescaped `=`, `:` or whitespace.
-fn entry(line: &str) -> (&str, &str) {
+fn split_entry(line: &str) -> (&str, &str) {
     let line = line.trim_start();
     let mut is_escaped = false;
     let end = line.find(|c: char| {
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn java_s_own_rules_hold() {
+    fn comments_escapes_and_continuation_lines_follow_java() {
         let text = "# a comment\n\n a.b = 1\\\n   2 \\u00e9 \n! another\nc\\=d: e:f=g\nh\n";
         let found: Vec<_> = parse(text, 1).into_iter().map(|it| (it.path, it.text)).collect();
         let expected = [("a.b", "12 \u{e9} "), ("c=d", "e:f=g"), ("h", "")];
@@ -98,13 +98,13 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_found_at_its_place() {
+    fn an_entry_has_the_line_and_column_of_its_value() {
         let [_, slot] = &*parse("x=1\nslot.name = orders", 1) else { panic!("two") };
         assert_eq!(slot.location, Location { line: 2, column: 13 });
     }
 
     #[test]
-    fn yaml_and_json_are_something_else() {
+    fn yaml_and_json_are_not_detected_as_properties() {
         assert!(!is_properties("kind: KafkaConnector"));
         assert!(!is_properties("{\"a\": \"b=c\"}"));
         assert!(!is_properties(""));

@@ -2,7 +2,7 @@
 //!
 //! Each reader takes a `text` that begins on `line` of the imported file, and adds the connectors to `contents`.
 
-use super::{Contents, line_after};
+use super::{FileContents, line_after};
 use crate::config::ConfigError;
 
 const FENCE: &str = "```";
@@ -12,7 +12,11 @@ pub(super) fn is_markdown(text: &str) -> bool {
 }
 
 /// Reads each code block.
-pub(super) fn markdown(contents: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
+pub(super) fn read_markdown(
+    contents: &mut FileContents,
+    text: &str,
+    line: u32,
+) -> Result<(), ConfigError> {
     // Within a code block, this holds the number of its first line and its text so far.
     let mut open_block: Option<(u32, String)> = None;
     for (number, text) in (line..).zip(text.split_inclusive('\n')) {
@@ -21,7 +25,7 @@ pub(super) fn markdown(contents: &mut Contents, text: &str, line: u32) -> Result
                 block.push_str(text);
             }
         } else if let Some((line, block)) = open_block.take() {
-            contents.nested(&block, line)?;
+            contents.read_embedded(&block, line)?;
         } else {
             open_block = Some((number.saturating_add(1), String::new()));
         }
@@ -34,13 +38,17 @@ pub(super) fn is_http(text: &str) -> bool {
 }
 
 /// Reads the body of each request. `###` separates requests.
-pub(super) fn http(contents: &mut Contents, text: &str, mut line: u32) -> Result<(), ConfigError> {
+pub(super) fn read_http(
+    contents: &mut FileContents,
+    text: &str,
+    mut line: u32,
+) -> Result<(), ConfigError> {
     for request in text.split("\n###") {
         if let Some(start) = request.find("\n{") {
             let (head, body) = request.split_at(start);
             // A response handler script, which begins with `>`, can follow the body.
             let body = body.split("\n>").next().unwrap_or(body);
-            contents.nested(body, line_after(head, line))?;
+            contents.read_embedded(body, line_after(head, line))?;
         }
         // The separator contains one more line break.
         line = line_after(request, line).saturating_add(1);

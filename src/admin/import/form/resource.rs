@@ -1,27 +1,27 @@
 //! Reads connectors and Kafka Connect workers from the Kubernetes resources of Strimzi, Confluent for Kubernetes and the
 //! Debezium Operator, for `pgoutbox import`.
 
-use super::{Candidate, Contents};
-use crate::admin::import::options::{CLASS, Options, Setting};
+use super::{Candidate, FileContents};
+use crate::admin::import::options::{CONNECTOR_CLASS_OPTION, Options, Setting};
 use crate::admin::import::worker::Worker;
-use crate::config::{Branch, ConfigError, Tree};
+use crate::config::{ConfigError, Tree, TreeContent};
 
 /// Adds the YAML node `tree` to `contents` if it is one of these resources, and returns whether it was. `outer_name` is
 /// the name in the enclosing map, which applies to a connector without a name of its own.
-pub(super) fn read(
-    contents: &mut Contents,
+pub(super) fn read_if_recognized(
+    contents: &mut FileContents,
     tree: &Tree,
     outer_name: Option<&str>,
 ) -> Result<bool, ConfigError> {
     let settings = match (tree.text_at("kind"), tree.at("spec")) {
         (Some("KafkaConnect"), Some(spec)) => {
-            contents.workers.push(Worker::of_strimzi(name(tree), spec)?);
+            contents.workers.push(Worker::from_strimzi(name(tree), spec)?);
             return Ok(true);
         }
-        (Some("DebeziumServer"), Some(spec)) => server(spec),
-        (_, Some(spec)) if is_connector(spec) => connector(spec),
+        (Some("DebeziumServer"), Some(spec)) => debezium_server_settings(spec),
+        (_, Some(spec)) if is_connector(spec) => connector_settings(spec),
         // A Helm chart's values have the connector's fields without a `spec` around them.
-        _ if is_connector(tree) => connector(tree),
+        _ if is_connector(tree) => connector_settings(tree),
         _ => return Ok(false),
     };
 
@@ -42,36 +42,41 @@ fn is_connector(spec: &Tree) -> bool {
     spec.text_at("class").is_some() && spec.at("config").or_else(|| spec.at("configs")).is_some()
 }
 
-fn connector(spec: &Tree) -> Vec<Setting> {
-    [below(spec, "config", ""), below(spec, "configs", ""), below(spec, "class", CLASS)].concat()
+fn connector_settings(spec: &Tree) -> Vec<Setting> {
+    [
+        settings_under(spec, "config", ""),
+        settings_under(spec, "configs", ""),
+        settings_under(spec, "class", CONNECTOR_CLASS_OPTION),
+    ]
+    .concat()
 }
 
 /// Converts the `spec` of a `DebeziumServer` to the properties that the Debezium Operator would write for it.
-fn server(spec: &Tree) -> Vec<Setting> {
+fn debezium_server_settings(spec: &Tree) -> Vec<Setting> {
     let sink = format!("sink.{}", spec.text_at("sink.type").unwrap_or_default());
-    let mut settings = spec.at("source").map(connector).unwrap_or_default();
-    settings.extend(below(spec, "sink.type", "sink.type"));
-    settings.extend(below(spec, "sink.config", &sink));
+    let mut settings = spec.at("source").map(connector_settings).unwrap_or_default();
+    settings.extend(settings_under(spec, "sink.type", "sink.type"));
+    settings.extend(settings_under(spec, "sink.config", &sink));
     for part in ["format.key", "format.value", "format.header"] {
-        settings.extend(below(spec, &format!("{part}.type"), part));
-        settings.extend(below(spec, &format!("{part}.config"), part));
+        settings.extend(settings_under(spec, &format!("{part}.type"), part));
+        settings.extend(settings_under(spec, &format!("{part}.config"), part));
     }
 
     // Transforms and predicates have the same layout. Each is collected with the prefix of its options.
     let mut plugins: Vec<(String, &Tree)> = Vec::new();
-    if let Some(Branch::List(items)) = spec.at("transforms").map(|it| &it.branch) {
+    if let Some(TreeContent::List(items)) = spec.at("transforms").map(|it| &it.content) {
         // The resource's transforms have no names, so they are numbered.
         let names: Vec<String> = (0..items.len()).map(|index| format!("t{index}")).collect();
         settings.push(Setting::implied("transforms", &names.join(",")));
         plugins.extend(names.iter().map(|name| format!("transforms.{name}")).zip(items));
     }
-    if let Some(Branch::Map(entries)) = spec.at("predicates").map(|it| &it.branch) {
+    if let Some(TreeContent::Map(entries)) = spec.at("predicates").map(|it| &it.content) {
         plugins.extend(entries.iter().map(|(name, it)| (format!("predicates.{name}"), it)));
     }
     for (prefix, plugin) in plugins {
-        settings.extend(below(plugin, "config", &prefix));
+        settings.extend(settings_under(plugin, "config", &prefix));
         for key in ["type", "predicate", "negate"] {
-            settings.extend(below(plugin, key, &format!("{prefix}.{key}")));
+            settings.extend(settings_under(plugin, key, &format!("{prefix}.{key}")));
         }
     }
     settings
@@ -79,10 +84,10 @@ fn server(spec: &Tree) -> Vec<Setting> {
 
 /// Flattens the values at and under `path` into settings, in whose names `prefix` replaces `path`. For example, with the
 /// path `config` and an empty prefix, `config.slot.name` becomes `slot.name`.
-fn below(tree: &Tree, path: &str, prefix: &str) -> Vec<Setting> {
+fn settings_under(tree: &Tree, path: &str, prefix: &str) -> Vec<Setting> {
     let mut scalars = tree.at(path).map(Tree::scalars).unwrap_or_default();
     for scalar in &mut scalars {
         scalar.path = format!("{prefix}.{}", scalar.path).trim_matches('.').to_owned();
     }
-    scalars.iter().map(|scalar| Setting::of(&scalar.path, scalar)).collect()
+    scalars.iter().map(|scalar| Setting::from_scalar(&scalar.path, scalar)).collect()
 }

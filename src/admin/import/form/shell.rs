@@ -7,13 +7,13 @@
 use std::collections::{BTreeSet, HashMap};
 
 /// The limit on the total size of all expansions in one script.
-pub(super) const MAX_EXPANDED: usize = 4 << 20;
+pub(super) const MAX_EXPANDED_BYTES: usize = 4 << 20;
 
 /// How deeply command substitutions may be nested.
 const MAX_DEPTH: usize = 16;
 
 /// Stands for a value that only running the script would give.
-pub(super) const UNKNOWN: &str = "${shell}";
+pub(super) const UNKNOWN_VALUE: &str = "${shell}";
 
 /// A word, or the body of a here-document.
 #[derive(Debug)]
@@ -21,16 +21,16 @@ pub(super) struct Word {
     pub(super) text: String,
     pub(super) line: u32,
     /// Identifies the command or pipeline that the word belongs to.
-    pub(super) command: usize,
+    pub(super) pipeline_id: usize,
     /// The names of the variables that were replaced in this word by values from the script.
-    pub(super) variables: BTreeSet<String>,
+    pub(super) substituted_variables: BTreeSet<String>,
 }
 
 /// Splits `script`, which begins on `line` of its file. Returns `None` if it exceeds `max_words` or another limit.
 pub(super) fn words(script: &str, line: u32, max_words: usize) -> Option<Vec<Word>> {
-    let mut lexer = Lexer { rest: script, line, most: max_words, ..Lexer::default() };
-    lexer.commands();
-    (!lexer.is_exhausted()).then_some(lexer.words)
+    let mut lexer = Lexer { rest: script, line, max_words, ..Lexer::default() };
+    lexer.read_commands();
+    (!lexer.exceeds_limits()).then_some(lexer.words)
 }
 
 #[derive(Default)]
@@ -38,106 +38,106 @@ struct Lexer<'a> {
     /// The unread text, which begins on `line`.
     rest: &'a str,
     line: u32,
-    command: usize,
+    pipeline_id: usize,
     words: Vec<Word>,
-    most: usize,
+    max_words: usize,
     /// The here-documents that begin on the next line, each as its delimiter and its pipeline ID.
-    pending: Vec<(&'a str, usize)>,
+    pending_here_documents: Vec<(&'a str, usize)>,
     /// The variables that the script has set, by name. The value is `None` if it is unknown or was set more than once.
     variables: HashMap<String, Option<String>>,
     /// The names of the variables that were substituted in the current word.
-    used: BTreeSet<String>,
-    expanded: usize,
+    substituted_variables: BTreeSet<String>,
+    expanded_bytes: usize,
     /// How many command substitutions are open.
     depth: usize,
 }
 
 impl<'a> Lexer<'a> {
-    fn is_exhausted(&self) -> bool {
-        self.expanded > MAX_EXPANDED
+    fn exceeds_limits(&self) -> bool {
+        self.expanded_bytes > MAX_EXPANDED_BYTES
             || self.depth > MAX_DEPTH
-            || self.words.len() + self.pending.len() > self.most
+            || self.words.len() + self.pending_here_documents.len() > self.max_words
     }
 
     /// Reads to the end of the script, or of the current `$(…)`.
-    fn commands(&mut self) {
+    fn read_commands(&mut self) {
         let mut open_parentheses = 0_usize;
         while let Some(c) = self.rest.chars().next()
-            && !self.is_exhausted()
+            && !self.exceeds_limits()
         {
             // A line continuation is skipped, and the text of a here-string (`<<<`) is an ordinary word.
             if self.eat("\\\n") || self.eat("<<<") {
                 continue;
             } else if self.eat("<<-") || self.eat("<<") {
-                self.take(|c| c == ' ');
-                let delimiter = self.take(|c| !ends_word(c));
-                self.pending.push((delimiter, self.command));
+                self.take_while(|c| c == ' ');
+                let delimiter = self.take_while(|c| !ends_word(c));
+                self.pending_here_documents.push((delimiter, self.pipeline_id));
             } else if c == '#' {
-                self.take(|c| c != '\n');
+                self.take_while(|c| c != '\n');
             } else if ends_word(c) {
                 self.next();
                 if matches!(c, '\n' | ';' | '&') {
-                    self.command += 1;
+                    self.pipeline_id += 1;
                 }
                 match c {
-                    '\n' => self.here_documents(),
+                    '\n' => self.read_here_documents(),
                     '(' => open_parentheses += 1,
                     ')' if open_parentheses == 0 && self.depth > 0 => return,
                     ')' => open_parentheses = open_parentheses.saturating_sub(1),
                     _ => {}
                 }
             } else {
-                self.word();
+                self.read_word();
             }
         }
     }
 
-    fn word(&mut self) {
+    fn read_word(&mut self) {
         let line = self.line;
         let start = self.rest;
         let mut text = String::new();
         while self.rest.starts_with(|c| !ends_word(c)) {
             match self.next() {
                 Some('\'') => {
-                    text.push_str(self.take(|c| c != '\''));
+                    text.push_str(self.take_while(|c| c != '\''));
                     self.next();
                 }
-                Some('"') => self.expanding(&mut text, Some('"')),
+                Some('"') => self.read_expanded_until(&mut text, Some('"')),
                 Some('\\') => text.extend(self.next().filter(|c| *c != '\n')),
-                Some('$') if self.eat("'") => self.ansi_c(&mut text),
-                Some(c @ ('$' | '`')) => self.expansion(&mut text, c),
+                Some('$') if self.eat("'") => self.read_ansi_c_string(&mut text),
+                Some(c @ ('$' | '`')) => self.read_expansion(&mut text, c),
                 c => text.extend(c),
             }
         }
 
         // Track assignments. Appending with `NAME+=…`, or assigning a second time, makes the value unknown.
-        let name = start.split(|c| !is_name(c)).next().unwrap_or_default();
+        let name = start.split(|c| !is_name_char(c)).next().unwrap_or_default();
         if start.strip_prefix(name).is_some_and(|rest| rest.starts_with(['=', '+'])) {
             let value = text.strip_prefix(name).and_then(|rest| rest.strip_prefix('='));
-            let value = value.filter(|it| !it.contains(UNKNOWN)).map(str::to_owned);
+            let value = value.filter(|it| !it.contains(UNKNOWN_VALUE)).map(str::to_owned);
             self.variables.entry(name.to_owned()).and_modify(|it| *it = None).or_insert(value);
         }
-        self.push(text, line, self.command);
+        self.push_word(text, line, self.pipeline_id);
     }
 
-    fn push(&mut self, text: String, line: u32, pipeline_id: usize) {
+    fn push_word(&mut self, text: String, line: u32, pipeline_id: usize) {
         self.words.push(Word {
             text,
             line,
-            command: pipeline_id,
-            variables: std::mem::take(&mut self.used),
+            pipeline_id,
+            substituted_variables: std::mem::take(&mut self.substituted_variables),
         });
     }
 
     /// Reads the body of each pending here-document as one word.
-    fn here_documents(&mut self) {
-        for (raw_delimiter, pipeline_id) in std::mem::take(&mut self.pending) {
+    fn read_here_documents(&mut self) {
+        for (raw_delimiter, pipeline_id) in std::mem::take(&mut self.pending_here_documents) {
             let delimiter = raw_delimiter.replace(['\'', '"', '\\'], "");
             let line = self.line;
             let start = self.rest;
             let mut length = 0;
             while !self.rest.is_empty() {
-                let is_last = self.take(|c| c != '\n').trim() == delimiter;
+                let is_last = self.take_while(|c| c != '\n').trim() == delimiter;
                 self.next();
                 if is_last {
                     break;
@@ -152,33 +152,33 @@ impl<'a> Lexer<'a> {
                 // Point the lexer at the body, and then restore its position.
                 let saved_rest = std::mem::replace(&mut self.rest, body);
                 let saved_line = self.line;
-                self.expanding(&mut text, None);
+                self.read_expanded_until(&mut text, None);
                 self.rest = saved_rest;
                 self.line = saved_line;
             } else {
                 text.push_str(body);
             }
-            self.push(text, line, pipeline_id);
+            self.push_word(text, line, pipeline_id);
         }
     }
 
     /// Appends the input up to the closing quote `end` to `text`, and applies escapes and expansions. `end` is `None` for a
     /// here-document, which is read to the end of the input.
-    fn expanding(&mut self, text: &mut String, end: Option<char>) {
+    fn read_expanded_until(&mut self, text: &mut String, end: Option<char>) {
         while let Some(c) = self.next().filter(|c| Some(*c) != end) {
             let is_escapable = |c: char| matches!(c, '$' | '`' | '\\' | '\n') || Some(c) == end;
             match c {
                 '\\' if self.rest.starts_with(is_escapable) => {
                     text.extend(self.next().filter(|c| *c != '\n'));
                 }
-                '$' | '`' => self.expansion(text, c),
+                '$' | '`' => self.read_expansion(text, c),
                 _ => text.push(c),
             }
         }
     }
 
     /// Appends the rest of a Bash `$'…'` string to `text`, and decodes its escapes.
-    fn ansi_c(&mut self, text: &mut String) {
+    fn read_ansi_c_string(&mut self, text: &mut String) {
         while let Some(c) = self.next().filter(|c| *c != '\'') {
             let escaped = if c == '\\' { self.next() } else { None };
             match escaped {
@@ -193,24 +193,24 @@ impl<'a> Lexer<'a> {
     }
 
     /// Reads the expansion that follows `sign`, a dollar sign or a backquote, and appends its value to `text`.
-    fn expansion(&mut self, text: &mut String, sign: char) {
+    fn read_expansion(&mut self, text: &mut String, sign: char) {
         let value = if sign == '`' {
-            self.take(|c| c != '`');
+            self.take_while(|c| c != '`');
             self.next();
-            UNKNOWN.to_owned()
+            UNKNOWN_VALUE.to_owned()
         } else if self.eat("(") {
             self.depth += 1;
-            self.commands();
+            self.read_commands();
             // An excessive depth is kept, so that the outer levels stop too.
-            if !self.is_exhausted() {
+            if !self.exceeds_limits() {
                 self.depth -= 1;
             }
-            UNKNOWN.to_owned()
+            UNKNOWN_VALUE.to_owned()
         } else if self.eat("{") {
-            let name = self.take(is_name);
+            let name = self.take_while(is_name_char);
             // The modifier extends to the matching closing brace.
             let mut open_braces = 0_usize;
-            let modifier = self.take(|c| {
+            let modifier = self.take_while(|c| {
                 match c {
                     '}' if open_braces == 0 => return false,
                     '}' => open_braces -= 1,
@@ -220,33 +220,33 @@ impl<'a> Lexer<'a> {
                 true
             });
             self.next();
-            self.variable(name, modifier)
-        } else if self.rest.starts_with(is_name) {
-            let name = self.take(is_name);
-            self.variable(name, "")
+            self.expand_variable(name, modifier)
+        } else if self.rest.starts_with(is_name_char) {
+            let name = self.take_while(is_name_char);
+            self.expand_variable(name, "")
         } else {
             sign.to_string()
         };
 
-        self.expanded = self.expanded.saturating_add(value.len());
-        if !self.is_exhausted() {
+        self.expanded_bytes = self.expanded_bytes.saturating_add(value.len());
+        if !self.exceeds_limits() {
             text.push_str(&value);
         }
     }
 
     /// Returns a variable's value, or a reference to it. `modifier` is the text after the name in `${NAME:-default}` and
     /// similar expansions, and is empty for a plain `$NAME`.
-    fn variable(&mut self, name: &str, modifier: &str) -> String {
+    fn expand_variable(&mut self, name: &str, modifier: &str) -> String {
         let operator = modifier.strip_prefix(':').unwrap_or(modifier);
         let default = operator.strip_prefix(['-', '=']).map(|it| it.trim_matches(['"', '\'']));
         // Other modifiers, such as `${NAME%suffix}`, transform the value. A digit begins a positional parameter.
         let keeps_value = modifier.is_empty() || default.is_some() || operator.starts_with('?');
-        if self.is_exhausted() || !keeps_value || name.starts_with(|c: char| c.is_ascii_digit()) {
-            return UNKNOWN.to_owned();
+        if self.exceeds_limits() || !keeps_value || name.starts_with(|c: char| c.is_ascii_digit()) {
+            return UNKNOWN_VALUE.to_owned();
         }
 
         if let Some(Some(value)) = self.variables.get(name) {
-            self.used.insert(name.to_owned());
+            self.substituted_variables.insert(name.to_owned());
             return value.clone();
         }
         // A default is kept only if it is literal, and the script does not set the variable itself.
@@ -283,7 +283,7 @@ impl<'a> Lexer<'a> {
         true
     }
 
-    fn take(&mut self, mut wanted: impl FnMut(char) -> bool) -> &'a str {
+    fn take_while(&mut self, mut wanted: impl FnMut(char) -> bool) -> &'a str {
         let end = self.rest.find(|c| !wanted(c)).unwrap_or(self.rest.len());
         let (taken, rest) = self.rest.split_at(end);
         self.rest = rest;
@@ -296,6 +296,6 @@ fn ends_word(c: char) -> bool {
     c.is_ascii_whitespace() || matches!(c, ';' | '&' | '|' | '<' | '>' | '(' | ')')
 }
 
-fn is_name(c: char) -> bool {
+fn is_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }

@@ -3,29 +3,29 @@
 //! Any node can be a connector, a container's environment, or a string that embeds another format, such as a script.
 //! An environment variable is represented as a `Scalar`, whose `path` is the variable's name.
 
-use super::{Contents, NOWHERE, flat, resource};
-use crate::admin::import::options::{CLASS, Options, Setting};
-use crate::config::{Branch, ConfigError, Scalar, Tree, documents};
+use super::{FileContents, NO_LOCATION, flat, resource};
+use crate::admin::import::options::{CONNECTOR_CLASS_OPTION, Options, Setting};
+use crate::config::{ConfigError, Scalar, Tree, TreeContent, parse_documents};
 
 /// Adds what the documents in `text` define to `contents`. `text` begins on `line` of the imported file.
-pub(super) fn read(contents: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
-    let documents = documents(text, line).map_err(|error| match is_template(text) {
-        true => ConfigError::invalid(NOWHERE, TEMPLATE),
+pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result<(), ConfigError> {
+    let documents = parse_documents(text, line).map_err(|error| match is_template(text) {
+        true => ConfigError::invalid(NO_LOCATION, UNRENDERED_TEMPLATE_MESSAGE),
         false => error,
     })?;
     for document in &documents {
         // A document that is embedded in another format counts towards the limit on embedded text.
         if contents.depth > 0 {
-            contents.nested_bytes = contents.nested_bytes.saturating_add(document.bytes());
+            contents.nested_bytes = contents.nested_bytes.saturating_add(document.text_bytes());
         }
-        contents.count(document.size())?;
+        contents.count_towards_limits(document.node_count())?;
         let is_compose = document.at("services").is_some();
-        Walk { found: contents, is_compose }.visit(document, Context::default())?;
+        DocumentVisitor { contents, is_compose }.visit(document, ParentFields::default())?;
     }
     Ok(())
 }
 
-const TEMPLATE: &str = "the file is a template with `{{ … }}`: render it first, for example with \
+const UNRENDERED_TEMPLATE_MESSAGE: &str = "the file is a template with `{{ … }}`: render it first, for example with \
                         `helm template`, and import the output";
 
 fn is_template(text: &str) -> bool {
@@ -34,63 +34,76 @@ fn is_template(text: &str) -> bool {
 
 /// The fields of the enclosing map that describe a node.
 #[derive(Clone, Copy, Default)]
-struct Context<'a> {
+struct ParentFields<'a> {
     /// The default name for a connector in the node.
     name: Option<&'a str>,
     /// The container's image.
     image: Option<&'a str>,
 }
 
-struct Walk<'a> {
-    found: &'a mut Contents,
+struct DocumentVisitor<'a> {
+    contents: &'a mut FileContents,
     /// Whether the document is a Compose file, in which `$$` stands for one dollar sign.
     is_compose: bool,
 }
 
-impl Walk<'_> {
-    fn visit(&mut self, tree: &Tree, parent: Context<'_>) -> Result<(), ConfigError> {
+impl DocumentVisitor<'_> {
+    fn visit(&mut self, tree: &Tree, parent: ParentFields<'_>) -> Result<(), ConfigError> {
         let image = parent.image;
-        match &tree.branch {
-            Branch::Null => Ok(()),
-            Branch::Text(text) => self.found.nested(&self.unescaped(text), tree.location.line),
-            Branch::List(items) => {
-                self.variables(items.iter().filter_map(listed_variable).collect(), image)?;
+        match &tree.content {
+            TreeContent::Null => Ok(()),
+            TreeContent::Text(text) => {
+                self.contents.read_embedded(&self.unescaped(text), tree.location.line)
+            }
+            TreeContent::List(items) => {
+                self.read_environment(
+                    items.iter().filter_map(variable_from_list_item).collect(),
+                    image,
+                )?;
                 let mut others = items.iter().filter(|item| !is_assignment(item));
-                others.try_for_each(|item| self.visit(item, Context::default()))
+                others.try_for_each(|item| self.visit(item, ParentFields::default()))
             }
             // The guard itself adds a Kubernetes resource, if the map is one.
-            Branch::Map(_) if resource::read(self.found, tree, parent.name)? => {
-                self.found.check_limits()
+            TreeContent::Map(_)
+                if resource::read_if_recognized(self.contents, tree, parent.name)? =>
+            {
+                self.contents.check_limits()
             }
-            Branch::Map(_) if tree.text_at(CLASS).is_some() => self.connector(tree, parent.name),
-            Branch::Map(_) if tree.text_at("debezium.source.connector.class").is_some() => {
-                self.variables(tree.scalars(), image)
+            TreeContent::Map(_) if tree.text_at(CONNECTOR_CLASS_OPTION).is_some() => {
+                self.add_connector(tree, parent.name)
             }
-            Branch::Map(entries) => {
+            TreeContent::Map(_) if tree.text_at("debezium.source.connector.class").is_some() => {
+                self.read_environment(tree.scalars(), image)
+            }
+            TreeContent::Map(entries) => {
                 let is_variable = |name: &str| {
                     name.starts_with("debezium.") || !name.contains(char::is_lowercase)
                 };
                 let variables = entries.iter().filter(|(name, _)| is_variable(name));
-                self.variables(variables.filter_map(mapped_variable).collect(), image)?;
-                let context = Context { name: resource::name(tree), image: tree.text_at("image") };
+                self.read_environment(
+                    variables.filter_map(variable_from_map_entry).collect(),
+                    image,
+                )?;
+                let context =
+                    ParentFields { name: resource::name(tree), image: tree.text_at("image") };
                 entries.iter().try_for_each(|(_, value)| self.visit(value, context))
             }
         }
     }
 
     /// Adds the connector whose options are the map `tree`. `name` is its default name, as in `{name: …, config: {…}}`.
-    fn connector(&mut self, tree: &Tree, name: Option<&str>) -> Result<(), ConfigError> {
+    fn add_connector(&mut self, tree: &Tree, name: Option<&str>) -> Result<(), ConfigError> {
         let scalars = tree.scalars();
-        let mut options = Options::of(scalars.iter().map(|it| Setting::of(&it.path, it)))?;
+        let mut options = Options::of(scalars.iter().map(|it| Setting::from_scalar(&it.path, it)))?;
         if let Some(name) = name {
             options.set_default(Setting::implied("name", name));
         }
-        self.found.connector(options);
-        self.found.check_limits()
+        self.contents.add_connector(options);
+        self.contents.check_limits()
     }
 
     /// Adds the connector or worker that these environment variables configure, if any.
-    fn variables(
+    fn read_environment(
         &mut self,
         mut variables: Vec<Scalar>,
         image: Option<&str>,
@@ -101,7 +114,7 @@ impl Walk<'_> {
         for variable in &mut variables {
             variable.text = self.unescaped(&variable.text);
         }
-        flat::classify(self.found, &variables, image)
+        flat::add_if_recognized(self.contents, &variables, image)
     }
 
     fn unescaped(&self, text: &str) -> String {
@@ -111,33 +124,34 @@ impl Walk<'_> {
 
 /// Whether a list item only sets a variable. With a line break or a quote, it could also embed a script or JSON.
 fn is_assignment(item: &Tree) -> bool {
-    item.text().is_some_and(|text| !text.contains(['\n', '"'])) && listed_variable(item).is_some()
+    item.text().is_some_and(|text| !text.contains(['\n', '"']))
+        && variable_from_list_item(item).is_some()
 }
 
 /// Reads a variable from a map entry of the form `NAME: value`.
-fn mapped_variable((name, value): &(String, Tree)) -> Option<Scalar> {
-    let text = match &value.branch {
-        Branch::Text(text) => text.clone(),
-        Branch::Null => inherited(name),
-        Branch::List(_) | Branch::Map(_) => return None,
+fn variable_from_map_entry((name, value): &(String, Tree)) -> Option<Scalar> {
+    let text = match &value.content {
+        TreeContent::Text(text) => text.clone(),
+        TreeContent::Null => env_reference(name),
+        TreeContent::List(_) | TreeContent::Map(_) => return None,
     };
     Some(Scalar { path: name.clone(), text, location: value.location })
 }
 
 /// Reads a variable from a list item: Compose's `NAME=value` or `NAME`, or Kubernetes' `{name: NAME, value: …}` or
 /// `{name: NAME, valueFrom: …}`.
-fn listed_variable(item: &Tree) -> Option<Scalar> {
+fn variable_from_list_item(item: &Tree) -> Option<Scalar> {
     let (name, text) = match item.text() {
         Some(entry) => match entry.split_once('=') {
             Some((name, value)) => (name, value.to_owned()),
-            None if !entry.contains(char::is_lowercase) => (entry, inherited(entry)),
+            None if !entry.contains(char::is_lowercase) => (entry, env_reference(entry)),
             None => return None,
         },
         None => {
             let name = item.text_at("name")?;
             let value = match item.text_at("value") {
-                Some(value) => with_references(value),
-                None if item.at("valueFrom").is_some() => inherited(name),
+                Some(value) => translate_kubernetes_references(value),
+                None if item.at("valueFrom").is_some() => env_reference(name),
                 None => return None,
             };
             (name, value)
@@ -148,16 +162,16 @@ fn listed_variable(item: &Tree) -> Option<Scalar> {
 }
 
 /// Returns the reference `${env:NAME}`, for a variable whose value is not in the file.
-fn inherited(name: &str) -> String {
+fn env_reference(name: &str) -> String {
     format!("${{env:{}}}", name.replace(['.', '-'], "_"))
 }
 
 /// Replaces each of Kubernetes' variable references, `$(NAME)`, with `${env:NAME}`.
-fn with_references(value: &str) -> String {
+fn translate_kubernetes_references(value: &str) -> String {
     let mut parts = value.split("$(");
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |text, part| match part.split_once(')') {
-        Some((name, rest)) => text + &inherited(name) + rest,
+        Some((name, rest)) => text + &env_reference(name) + rest,
         None => text + "$(" + part,
     })
 }

@@ -4,7 +4,7 @@
 //! export it.
 
 use super::Producer;
-use crate::admin::import::reference::{plain, secret};
+use crate::admin::import::reference::{secret_reference, translate_value};
 use crate::admin::import::yaml::Mapping;
 
 /// The properties whose values are never copied. Each entry has the Java name, the librdkafka name, and the environment
@@ -17,7 +17,7 @@ const SECRETS: [(&str, &str, &str); 5] = [
     ("ssl.key.password", "ssl.key.password", "KAFKA_KEY_PASSWORD"),
 ];
 
-pub(super) fn set(producer: Producer<'_>, properties: &mut Mapping) {
+pub(super) fn add_tls_properties(producer: Producer<'_>, properties: &mut Mapping) {
     let store_type = |store: &str| {
         producer.get(&format!("ssl.{store}.type")).map(|it| it.value.to_ascii_uppercase())
     };
@@ -30,14 +30,14 @@ pub(super) fn set(producer: Producer<'_>, properties: &mut Mapping) {
         None => {
             let fallback_variable =
                 if name.contains(".ca.") { "KAFKA_CA_FILE" } else { "KAFKA_KEYSTORE" };
-            let path = plain(path, fallback_variable);
-            properties.noted(path.notes, name, path.text);
+            let path = translate_value(path, fallback_variable);
+            properties.set_with_comments(path.notes, name, path.text);
         }
         Some((format, converted)) => {
             let note =
                 format!("The Java store `{path}` must be exported as {format} to `{converted}`.");
-            producer.connector.assume(note.clone());
-            properties.noted(vec![note], name, converted);
+            producer.connector.record_assumption(note.clone());
+            properties.set_with_comments(vec![note], name, converted);
         }
     };
 
@@ -69,13 +69,15 @@ pub(super) fn set(producer: Producer<'_>, properties: &mut Mapping) {
     producer.get("ssl.truststore.password");
     for (java_name, librdkafka_name, variable) in SECRETS {
         if let Some(setting) = producer.get(java_name) {
-            let value = secret(&setting.value, variable);
-            properties.noted(value.notes, librdkafka_name, value.text);
+            let value = secret_reference(&setting.value, variable);
+            properties.set_with_comments(value.notes, librdkafka_name, value.text);
         }
     }
 
     // Java disables host name verification with an empty value, and librdkafka with `none`.
-    if producer.find("ssl.endpoint.identification.algorithm").is_some_and(|it| it.value.is_empty())
+    if producer
+        .get_even_if_empty("ssl.endpoint.identification.algorithm")
+        .is_some_and(|it| it.value.is_empty())
     {
         properties.set("ssl.endpoint.identification.algorithm", "none");
     }

@@ -5,11 +5,11 @@
 
 use super::Producer;
 use crate::admin::import::connector::Setting;
-use crate::admin::import::reference::{plain, secret};
+use crate::admin::import::reference::{secret_reference, translate_value};
 use crate::admin::import::yaml::Mapping;
 use crate::config::ConfigError;
 
-const MECHANISMS: [&str; 5] =
+const SUPPORTED_MECHANISMS: [&str; 5] =
     ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER", "AWS_MSK_IAM"];
 
 /// The property for the OAuth token endpoint, which has the same name in Java and in librdkafka.
@@ -20,7 +20,7 @@ const IAM_HANDLER: &str = "IAMOAuthBearerLoginCallbackHandler";
 
 /// Adds the login to the sink's own settings, `kafka`, and to its librdkafka `properties`. Fails if pgoutbox does not
 /// support the SASL mechanism.
-pub(super) fn set(
+pub(super) fn add_sasl_settings(
     producer: Producer<'_>,
     kafka: &mut Mapping,
     properties: &mut Mapping,
@@ -39,35 +39,38 @@ pub(super) fn set(
         }
         return Ok(());
     };
-    if !MECHANISMS.contains(&&*mechanism.value) {
-        let problem =
-            format!("is `{}`: pgoutbox supports {}", mechanism.value, MECHANISMS.join(", "));
+    if !SUPPORTED_MECHANISMS.contains(&&*mechanism.value) {
+        let problem = format!(
+            "is `{}`: pgoutbox supports {}",
+            mechanism.value,
+            SUPPORTED_MECHANISMS.join(", ")
+        );
         return Err(mechanism.invalid(&problem));
     }
 
     if mechanism.value == "AWS_MSK_IAM" || handler.is_some_and(|it| it.value.contains(IAM_HANDLER))
     {
-        properties.noted(aws_notes(jaas), "sasl.mechanism", "AWS_MSK_IAM");
-        aws_role(kafka, jaas);
+        properties.set_with_comments(aws_notes(jaas), "sasl.mechanism", "AWS_MSK_IAM");
+        add_aws_role(kafka, jaas);
         return Ok(());
     }
 
     properties.set("sasl.mechanism", mechanism.value.as_str());
     match (mechanism.value.as_str(), producer.get(TOKEN_URL)) {
-        ("OAUTHBEARER", Some(url)) => client(properties, url, jaas),
+        ("OAUTHBEARER", Some(url)) => add_oidc_client(properties, url, jaas),
         ("OAUTHBEARER", None) => {
             let note =
                 "Set a command that prints a token; the connector uses a Java class for this.";
-            kafka.noted(vec![note.to_owned()], "token_command", "kafka-token");
+            kafka.set_with_comments(vec![note.to_owned()], "token_command", "kafka-token");
         }
-        _ => password(properties, jaas),
+        _ => add_password_login(properties, jaas),
     }
     Ok(())
 }
 
 /// Returns the value of the option `name` in a JAAS configuration, which has the form `… required name="value" …;`.
 /// The value can also be in single quotes, or unquoted.
-fn part<'a>(jaas: &'a str, name: &str) -> Option<&'a str> {
+fn jaas_option<'a>(jaas: &'a str, name: &str) -> Option<&'a str> {
     let mut rest = jaas;
     while let Some((before, after)) = rest.split_once('=') {
         let after = after.trim_start();
@@ -94,17 +97,23 @@ fn part<'a>(jaas: &'a str, name: &str) -> Option<&'a str> {
 
 /// Adds an OIDC login with the token endpoint `url`, from the JAAS options `clientId`, `clientSecret`, `scope` and
 /// `extension_NAME`.
-fn client(properties: &mut Mapping, url: &Setting, jaas: &str) {
+fn add_oidc_client(properties: &mut Mapping, url: &Setting, jaas: &str) {
     properties.set("sasl.oauthbearer.method", "oidc");
-    let url = plain(&url.value, "KAFKA_TOKEN_URL");
-    properties.noted(url.notes, TOKEN_URL, url.text);
-    let id = plain(part(jaas, "clientId").unwrap_or("${env:KAFKA_CLIENT_ID}"), "KAFKA_CLIENT_ID");
-    properties.noted(id.notes, "sasl.oauthbearer.client.id", id.text);
-    let password = secret(part(jaas, "clientSecret").unwrap_or_default(), "KAFKA_CLIENT_SECRET");
-    properties.noted(password.notes, "sasl.oauthbearer.client.secret", password.text);
-    if let Some(scope) = part(jaas, "scope") {
-        let scope = plain(scope, "KAFKA_SCOPE");
-        properties.noted(scope.notes, "sasl.oauthbearer.scope", scope.text);
+    let url = translate_value(&url.value, "KAFKA_TOKEN_URL");
+    properties.set_with_comments(url.notes, TOKEN_URL, url.text);
+    let id = translate_value(
+        jaas_option(jaas, "clientId").unwrap_or("${env:KAFKA_CLIENT_ID}"),
+        "KAFKA_CLIENT_ID",
+    );
+    properties.set_with_comments(id.notes, "sasl.oauthbearer.client.id", id.text);
+    let password = secret_reference(
+        jaas_option(jaas, "clientSecret").unwrap_or_default(),
+        "KAFKA_CLIENT_SECRET",
+    );
+    properties.set_with_comments(password.notes, "sasl.oauthbearer.client.secret", password.text);
+    if let Some(scope) = jaas_option(jaas, "scope") {
+        let scope = translate_value(scope, "KAFKA_SCOPE");
+        properties.set_with_comments(scope.notes, "sasl.oauthbearer.scope", scope.text);
     }
 
     let extensions = jaas.split("extension_").skip(1).filter_map(|rest| {
@@ -113,24 +122,28 @@ fn client(properties: &mut Mapping, url: &Setting, jaas: &str) {
     });
     let extensions: Vec<String> = extensions.collect();
     if !extensions.is_empty() {
-        let extensions = plain(&extensions.join(","), "KAFKA_EXTENSIONS");
-        properties.noted(extensions.notes, "sasl.oauthbearer.extensions", extensions.text);
+        let extensions = translate_value(&extensions.join(","), "KAFKA_EXTENSIONS");
+        properties.set_with_comments(
+            extensions.notes,
+            "sasl.oauthbearer.extensions",
+            extensions.text,
+        );
     }
 }
 
 /// Adds `aws_iam` to the sink, if the JAAS configuration names an IAM role to assume.
-fn aws_role(kafka: &mut Mapping, jaas: &str) {
-    let Some(arn) = part(jaas, "awsRoleArn") else { return };
+fn add_aws_role(kafka: &mut Mapping, jaas: &str) {
+    let Some(arn) = jaas_option(jaas, "awsRoleArn") else { return };
     let mut iam = Mapping::default();
-    let arn = plain(arn, "KAFKA_ROLE_ARN");
-    iam.noted(arn.notes, "role_arn", arn.text);
-    if let Some(id) = part(jaas, "awsRoleExternalId") {
-        let id = secret(id, "KAFKA_ROLE_EXTERNAL_ID");
-        iam.noted(id.notes, "external_id", id.text);
+    let arn = translate_value(arn, "KAFKA_ROLE_ARN");
+    iam.set_with_comments(arn.notes, "role_arn", arn.text);
+    if let Some(id) = jaas_option(jaas, "awsRoleExternalId") {
+        let id = secret_reference(id, "KAFKA_ROLE_EXTERNAL_ID");
+        iam.set_with_comments(id.notes, "external_id", id.text);
     }
-    if let Some(name) = part(jaas, "awsRoleSessionName") {
-        let name = plain(name, "KAFKA_ROLE_SESSION_NAME");
-        iam.noted(name.notes, "session_name", name.text);
+    if let Some(name) = jaas_option(jaas, "awsRoleSessionName") {
+        let name = translate_value(name, "KAFKA_ROLE_SESSION_NAME");
+        iam.set_with_comments(name.notes, "session_name", name.text);
     }
     kafka.set("aws_iam", iam);
 }
@@ -146,8 +159,9 @@ fn aws_notes(jaas: &str) -> Vec<String> {
         ("awsRoleArn", "Set `aws_iam.role_arn` to the connector's `awsRoleArn`."),
     ];
     // The role's ARN is imported, unless its value cannot be parsed.
-    let needs_manual_step =
-        |name: &str| jaas.contains(name) && (name != "awsRoleArn" || part(jaas, name).is_none());
+    let needs_manual_step = |name: &str| {
+        jaas.contains(name) && (name != "awsRoleArn" || jaas_option(jaas, name).is_none())
+    };
     notes
         .into_iter()
         .filter(|(name, _)| needs_manual_step(name))
@@ -156,9 +170,13 @@ fn aws_notes(jaas: &str) -> Vec<String> {
 }
 
 /// Adds the user name and a reference to the password, for PLAIN and SCRAM.
-fn password(properties: &mut Mapping, jaas: &str) {
-    let user = plain(part(jaas, "username").unwrap_or("${env:KAFKA_USERNAME}"), "KAFKA_USERNAME");
-    properties.noted(user.notes, "sasl.username", user.text);
-    let password = secret(part(jaas, "password").unwrap_or_default(), "KAFKA_PASSWORD");
-    properties.noted(password.notes, "sasl.password", password.text);
+fn add_password_login(properties: &mut Mapping, jaas: &str) {
+    let user = translate_value(
+        jaas_option(jaas, "username").unwrap_or("${env:KAFKA_USERNAME}"),
+        "KAFKA_USERNAME",
+    );
+    properties.set_with_comments(user.notes, "sasl.username", user.text);
+    let password =
+        secret_reference(jaas_option(jaas, "password").unwrap_or_default(), "KAFKA_PASSWORD");
+    properties.set_with_comments(password.notes, "sasl.password", password.text);
 }

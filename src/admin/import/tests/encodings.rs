@@ -5,7 +5,7 @@ use crate::schema::{Framing, IdType};
 
 /// Imports a basic connector with these additional options, and loads the result with dummy environment variables.
 fn import(options: &[(&str, &str)]) -> (Imported, Config) {
-    let imported = debezium(&json(options), None).unwrap();
+    let imported = import_text(&connector_json(options), None).unwrap();
     let config = Config::parse(&imported.yaml, None, &|name| {
         (!name.starts_with("PGOUTBOX")).then(|| "a:1".to_owned())
     })
@@ -15,7 +15,7 @@ fn import(options: &[(&str, &str)]) -> (Imported, Config) {
 
 /// The framing is the way in which a record carries its schema ID.
 #[test]
-fn apicurios_framing_follows_its_version_and_options() {
+fn apicurio_framing_depends_on_the_api_version_and_header_option() {
     for (api, headers_enabled, expected) in [
         ("v2", "", (Framing::ApicurioHeaders, IdType::Global)),
         ("v2", "false", (Framing::Apicurio, IdType::Global)),
@@ -33,7 +33,7 @@ fn apicurios_framing_follows_its_version_and_options() {
 
 /// Without headers, Apicurio's global schema ID becomes a part of the key's bytes, which determine the partition.
 #[test]
-fn a_shared_global_id_in_the_key_is_a_warning() {
+fn a_global_schema_id_within_the_key_causes_a_warning() {
     for (headers_enabled, expected_warnings) in [("true", 0), ("false", 1)] {
         let (_, config) = import(&[
             ("key.converter", "io.apicurio.registry.utils.converter.AvroConverter"),
@@ -45,7 +45,7 @@ fn a_shared_global_id_in_the_key_is_a_warning() {
 }
 
 #[test]
-fn a_registrys_password_is_not_copied() {
+fn the_schema_registry_password_is_not_copied() {
     let (imported, config) = import(&[
         ("key.converter", "io.confluent.connect.avro.AvroConverter"),
         ("key.converter.schema.registry.url", "https://me:hunter2@r:8081"),
@@ -56,7 +56,7 @@ fn a_registrys_password_is_not_copied() {
 }
 
 #[test]
-fn only_an_import_without_differences_or_assumed_converters_is_exact() {
+fn only_an_import_without_differences_or_assumed_converters_passes_strict() {
     // With these options, pgoutbox produces exactly Debezium's records.
     let exact = [
         ("key.converter", "StringConverter"),

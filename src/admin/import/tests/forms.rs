@@ -4,8 +4,8 @@
 
 use super::*;
 
-fn yaml(indent: usize) -> String {
-    written(&[], "\n", |name, value| format!("{:indent$}{name}: {value}", ""))
+fn base_options_as_yaml(indent: usize) -> String {
+    format_base_options_with(&[], "\n", |name, value| format!("{:indent$}{name}: {value}", ""))
 }
 
 fn indented(text: &str, indent: usize) -> String {
@@ -19,26 +19,27 @@ fn variable(name: &str) -> String {
 }
 
 /// Returns the value that the import reads from `text` for the option `name`, or an empty string if there is none.
-fn option(text: &str, name: &str) -> String {
+fn parsed_option(text: &str, name: &str) -> String {
     let request = ImportRequest { input: Input { text, file: None }, ..ImportRequest::default() };
     let connector = request.connector().unwrap_or_else(|error| panic!("{error}\n{text}"));
     connector.get(name).map(|it| it.value.clone()).unwrap_or_default()
 }
 
 #[test]
-fn every_form_gives_the_same_configuration() {
-    let json = json(&[]);
+fn every_file_format_gives_the_same_configuration() {
+    let json = connector_json(&[]);
     let named = format!(r#"{{"name": "shop", "config": {json}}}"#);
     let strimzi = format!(
         "kind: KafkaConnector\nmetadata: {{name: shop}}\nspec:\n  class: PostgresConnector\n  config:\n{}",
-        yaml(4)
+        base_options_as_yaml(4)
     );
-    let properties = written(&[], "\n", |name, value| format!("{name} = {value} "));
+    let properties =
+        format_base_options_with(&[], "\n", |name, value| format!("{name} = {value} "));
     let variables = |line: &dyn Fn(String, &str) -> String| {
-        written(&[], "\n", |name, value| line(variable(name), value))
+        format_base_options_with(&[], "\n", |name, value| line(variable(name), value))
     };
     let script = format!("curl -X POST host/connectors \\\n  --data-raw '{named}' # it's sent\n");
-    let (_, connector_class) = BASE[0];
+    let (_, connector_class) = BASE_OPTIONS[0];
 
     let forms = [
         // JSON can have other line endings, wrappers, duplicates, comments and trailing commas.
@@ -68,7 +69,7 @@ fn every_form_gives_the_same_configuration() {
         // The options come from a YAML merge key, and the map's own `plugin.name` must override the merged one.
         format!(
             "x: &x\n{}\n  plugin.name: a\nconfig: {{<<: *x, plugin.name: pgoutput, connector.class: Postgres}}",
-            yaml(2)
+            base_options_as_yaml(2)
                 .replace("connector.class", "name")
                 .replace(connector_class, "shop")
                 .replace("  plugin.name: pgoutput\n", "")
@@ -90,20 +91,22 @@ fn every_form_gives_the_same_configuration() {
         // This is a ksqlDB statement.
         format!(
             "-- Orders\ncreate source connector `shop` with (\n{}\n);",
-            written(&[], ", -- x\n", |name, value| format!("\"{name}\" = '{value}'"))
+            format_base_options_with(&[], ", -- x\n", |name, value| format!(
+                "\"{name}\" = '{value}'"
+            ))
         ),
     ];
 
-    let expected = debezium(&json, None).unwrap().yaml;
-    assert_has(&expected, "table: shop.events\n");
+    let expected = import_text(&json, None).unwrap().yaml;
+    assert_contains(&expected, "table: shop.events\n");
     for form in forms {
-        let imported = debezium(&form, None).unwrap_or_else(|error| panic!("{error}\n{form}"));
+        let imported = import_text(&form, None).unwrap_or_else(|error| panic!("{error}\n{form}"));
         assert_eq!(imported.yaml, expected, "{form}");
     }
 }
 
 #[test]
-fn a_script_s_variables_follow_the_shell() {
+fn script_variables_are_substituted_only_if_their_value_is_certain() {
     for (preceding_commands, value, expected) in [
         ("", "$host", "${env:host}"),
         ("H=a", "${H}.b", "a.b"),
@@ -114,15 +117,15 @@ fn a_script_s_variables_follow_the_shell() {
         // `${shell}` is the placeholder for a value that only running the script would give.
         ("", "$(rm x)", "${shell}"),
     ] {
-        let json = json(&[("slot.name", "X")]).replace("\"X\"", &format!("\"{value}\""));
+        let json = connector_json(&[("slot.name", "X")]).replace("\"X\"", &format!("\"{value}\""));
         let script = format!("#!/bin/sh\n{preceding_commands}\ncurl -d @- host <<E\n{json}\nE\n");
-        assert_eq!(option(&script, "slot.name"), expected, "{preceding_commands} {value}");
+        assert_eq!(parsed_option(&script, "slot.name"), expected, "{preceding_commands} {value}");
     }
 }
 
 #[test]
-fn debezium_server_s_environment_overrides_its_properties() {
-    let properties = written(&[("sink.type", "rabbitmq")], "\n", |name, value| {
+fn debezium_server_environment_overrides_its_properties() {
+    let properties = format_base_options_with(&[("sink.type", "rabbitmq")], "\n", |name, value| {
         format!("    debezium.{}{name}={value}", if name.contains("sink") { "" } else { "source." })
     });
     let text = format!(
@@ -131,28 +134,28 @@ fn debezium_server_s_environment_overrides_its_properties() {
          - {{name: DEBEZIUM_SINK_RABBITMQ_ROUTINGKEY, value: $(KEY).a}}\n  \
          - {{name: DEBEZIUM_SOURCE_DATABASE_USER, valueFrom: {{secretKeyRef: {{}}}}}}"
     );
-    assert_eq!(option(&text, "sink.rabbitmq.routingKey"), "${env:KEY}.a");
-    assert_eq!(option(&text, "topic.prefix"), "p");
-    assert_eq!(option(&text, "database.user"), "${env:DEBEZIUM_SOURCE_DATABASE_USER}");
+    assert_eq!(parsed_option(&text, "sink.rabbitmq.routingKey"), "${env:KEY}.a");
+    assert_eq!(parsed_option(&text, "topic.prefix"), "p");
+    assert_eq!(parsed_option(&text, "database.user"), "${env:DEBEZIUM_SOURCE_DATABASE_USER}");
 }
 
 #[test]
-fn the_debezium_operator_s_resource_is_read() {
+fn a_debezium_operator_resource_is_imported() {
     let text = "kind: DebeziumServer\nspec:\n  sink: {type: kafka, config: {producer.bootstrap.servers: k:1}}\n  \
                 source: {class: PostgresConnector, config: {}}\n  \
                 transforms: [{type: EventRouter, config: {route.by.field: kind}}]";
-    let yaml = debezium(text, None).unwrap().yaml;
-    assert_has(&yaml, "brokers: k:1");
-    assert_has(&yaml, "aggregate_type: kind");
+    let yaml = import_text(text, None).unwrap().yaml;
+    assert_contains(&yaml, "brokers: k:1");
+    assert_contains(&yaml, "aggregate_type: kind");
 }
 
 #[test]
 fn one_of_several_connectors_must_be_chosen() {
-    let [a, b] = ["a", "b"].map(|name| json(&[("name", name), ("slot.name", name)]));
+    let [a, b] = ["a", "b"].map(|name| connector_json(&[("name", name), ("slot.name", name)]));
     let sink = r#"{"name": "s", "connector.class": "x.JdbcSinkConnector"}"#;
     let text = format!("[{sink}, {a}, {b}]");
     assert_eq!(
-        refusal(&text),
+        import_error(&text),
         "the file has 2 PostgreSQL outbox connectors; pass a name or number to `--connector`: \
          1 `s` (JdbcSinkConnector), 2 `a` (outbox), 3 `b` (outbox)"
     );
@@ -165,19 +168,19 @@ fn one_of_several_connectors_must_be_chosen() {
             ..ImportRequest::default()
         })
     };
-    assert_has(&chosen("b").unwrap().yaml, "slot: b\n");
-    assert_has(&chosen("2").unwrap().yaml, "slot: a\n");
-    assert_has(&chosen("c").unwrap_err().to_string(), "no connector `c`");
+    assert_contains(&chosen("b").unwrap().yaml, "slot: b\n");
+    assert_contains(&chosen("2").unwrap().yaml, "slot: a\n");
+    assert_contains(&chosen("c").unwrap_err().to_string(), "no connector `c`");
 
     // The JSON around `b` is truncated on line 23, which leaves `a` as the only outbox connector.
     let imported =
-        debezium(&format!("curl -d '{sink}'\ncurl -d '{a}'\ncurl -d '[{b},'"), None).unwrap();
-    assert_has(&imported.summary.to_string(), "`a` was imported");
-    assert_has(&imported.summary.to_string(), "was skipped: 23:");
+        import_text(&format!("curl -d '{sink}'\ncurl -d '{a}'\ncurl -d '[{b},'"), None).unwrap();
+    assert_contains(&imported.summary.to_string(), "`a` was imported");
+    assert_contains(&imported.summary.to_string(), "was skipped: 23:");
 }
 
 #[test]
-fn a_file_without_a_connector_gets_its_cause() {
+fn the_error_for_a_file_without_a_connector_names_the_cause() {
     for (text, cause) in [
         ("", "is empty"),
         (
@@ -193,12 +196,12 @@ fn a_file_without_a_connector_gets_its_cause() {
         ("key.converter=a.B", "pass it to `--worker`"),
         ("CREATE SOURCE CONNECTOR a WITH (\n'a' 'b')", "2:1: not a valid ksqlDB statement"),
     ] {
-        assert_has(&refusal(text), cause);
+        assert_contains(&import_error(text), cause);
     }
 }
 
 #[test]
-fn expansion_is_limited() {
+fn input_that_exceeds_a_size_limit_is_rejected() {
     // Each variable is twice as long as the previous one.
     let doubling: String = (1..60).map(|n| format!("V{n}=$V{0}$V{0}\n", n - 1)).collect();
     let options: String = (0..1001).map(|n| format!("o{n}=1\n")).collect();
@@ -209,11 +212,11 @@ fn expansion_is_limited() {
         (format!("#!/bin/sh\n{}", "$(".repeat(100_000)), "too complex"),
         (format!("connector.class=x\n{options}"), "1000 options"),
         (format!("[{}1]", r#"{"connector.class": "x"},"#.repeat(1001)), "1000 connectors"),
-        (json(&[("table.include.list", &tables)]), "4096 names"),
-        (json(&[("slot.name", &"a".repeat(300_000))]), "256 KiB"),
-        (json(&[("predicates.p.pattern", &"(a)".repeat(2000))]), "4 KiB"),
-        (json(&[("transforms", &"a,".repeat(101))]), "100 entries"),
+        (connector_json(&[("table.include.list", &tables)]), "4096 names"),
+        (connector_json(&[("slot.name", &"a".repeat(300_000))]), "256 KiB"),
+        (connector_json(&[("predicates.p.pattern", &"(a)".repeat(2000))]), "4 KiB"),
+        (connector_json(&[("transforms", &"a,".repeat(101))]), "100 entries"),
     ] {
-        assert_has(&refusal(&text), limit);
+        assert_contains(&import_error(&text), limit);
     }
 }

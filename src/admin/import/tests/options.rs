@@ -5,29 +5,29 @@
 
 use super::*;
 
-const LIST: &str = "table.include.list";
-const ROUTER: &str = "transforms.outbox.";
+const TABLE_LIST: &str = "table.include.list";
+const EVENT_ROUTER_PREFIX: &str = "transforms.outbox.";
 
 /// Imports the connector, checks that the generated YAML loads, and returns it followed by the summary.
-fn output(extra_options: &[(&str, &str)]) -> String {
-    let Imported { yaml, summary } = debezium(&json(extra_options), None).unwrap();
-    Config::parse(&yaml, None, &env).unwrap_or_else(|error| panic!("{error}\n{yaml}"));
+fn import_output(extra_options: &[(&str, &str)]) -> String {
+    let Imported { yaml, summary } = import_text(&connector_json(extra_options), None).unwrap();
+    Config::parse(&yaml, None, &dummy_env).unwrap_or_else(|error| panic!("{error}\n{yaml}"));
     format!("{yaml}{summary}")
 }
 
 /// Returns the outbox tables that the import finds.
-fn tables(extra_options: &[(&str, &str)]) -> Vec<String> {
-    let text = json(extra_options);
+fn outbox_tables(extra_options: &[(&str, &str)]) -> Vec<String> {
+    let text = connector_json(extra_options);
     let request =
         ImportRequest { input: Input { text: &text, file: None }, ..ImportRequest::default() };
     let connector = request.connector().unwrap();
     // This checks that the generated configuration is valid too.
-    output(extra_options);
-    tables::tables(&connector, &EventRouter::of(&connector).unwrap()).unwrap().outbox
+    import_output(extra_options);
+    tables::classify_tables(&connector, &EventRouter::of(&connector).unwrap()).unwrap().outbox
 }
 
 #[test]
-fn patterns_become_names() {
+fn table_regexes_become_names_with_wildcards() {
     for (list, names) in [
         (r"^public\.outbox$, public.outbox", "public.outbox"),
         (r"tenant_.*\.outbox", "tenant_*.outbox"),
@@ -43,44 +43,49 @@ fn patterns_become_names() {
         (".*outbox", "*.*outbox"),
         (r"${SCHEMA:-a}\.outbox", "${env:SCHEMA:-a}.outbox"),
     ] {
-        assert_eq!(tables(&[(LIST, list)]).join(" "), names, "{list}");
+        assert_eq!(outbox_tables(&[(TABLE_LIST, list)]).join(" "), names, "{list}");
     }
 }
 
 #[test]
-fn only_a_heartbeat_table_is_left_out() {
-    let list = (LIST, "a.outbox,a.outbox_heartbeat,a.signal,signal.x");
+fn only_heartbeat_and_signal_tables_are_omitted() {
+    let list = (TABLE_LIST, "a.outbox,a.outbox_heartbeat,a.signal,signal.x");
     let query = "UPDATE a.outbox_heartbeat SET at = now(); DELETE FROM a.outbox";
     let extra_options =
         [list, ("heartbeat.action.query", query), ("signal.data.collection", "a.signal")];
-    assert_eq!(tables(&extra_options), ["a.outbox", "signal.x"]);
-    assert_has(&output(&extra_options), "`a.outbox_heartbeat` holds only");
+    assert_eq!(outbox_tables(&extra_options), ["a.outbox", "signal.x"]);
+    assert_contains(&import_output(&extra_options), "`a.outbox_heartbeat` holds only");
 }
 
 #[test]
-fn a_predicate_selects_from_a_pattern_or_the_import_is_refused() {
+fn a_topic_predicate_selects_the_outbox_tables_or_fails_the_import() {
     let list_and_predicate = |list, pattern| {
-        [(LIST, list), ("transforms.outbox.predicate", "p"), ("predicates.p.pattern", pattern)]
+        [
+            (TABLE_LIST, list),
+            ("transforms.outbox.predicate", "p"),
+            ("predicates.p.pattern", pattern),
+        ]
     };
-    assert_eq!(tables(&list_and_predicate(r"a\..*", r"shop\.(a|b)\.outbox")), ["a.outbox"]);
-    assert_eq!(tables(&list_and_predicate("", r".*\.a\.events")), ["a.events"]);
-    assert_has(
-        &refusal(&json(&list_and_predicate(r"a\..*", ".*outbox.*"))),
+    assert_eq!(outbox_tables(&list_and_predicate(r"a\..*", r"shop\.(a|b)\.outbox")), ["a.outbox"]);
+    assert_eq!(outbox_tables(&list_and_predicate("", r".*\.a\.events")), ["a.events"]);
+    assert_contains(
+        &import_error(&connector_json(&list_and_predicate(r"a\..*", ".*outbox.*"))),
         "may select only some tables",
     );
-    assert_has(
-        &refusal(&json(&list_and_predicate("a.b", "other"))),
+    assert_contains(
+        &import_error(&connector_json(&list_and_predicate("a.b", "other"))),
         "no table whose changes reach",
     );
 }
 
 #[test]
 fn the_last_of_two_values_wins() {
-    let extra_options = [(LIST, "a.x"), (LIST, "a.x,b.x")];
-    let properties = written(&extra_options, "\n", |name, value| format!("{name}={value}"));
-    assert_has(&debezium(&properties, None).unwrap().yaml, "table: b.x\n");
-    assert_has(&output(&extra_options), "table: b.x\n");
-    assert_has(&output(&extra_options), "`table.include.list` is set more than once");
+    let extra_options = [(TABLE_LIST, "a.x"), (TABLE_LIST, "a.x,b.x")];
+    let properties =
+        format_base_options_with(&extra_options, "\n", |name, value| format!("{name}={value}"));
+    assert_contains(&import_text(&properties, None).unwrap().yaml, "table: b.x\n");
+    assert_contains(&import_output(&extra_options), "table: b.x\n");
+    assert_contains(&import_output(&extra_options), "`table.include.list` is set more than once");
 }
 
 #[test]
@@ -93,13 +98,13 @@ fn events_with_one_message_key_keep_their_order() {
         ("route.by.field", "event_type", true),
         ("route.by.field", "aggregate_type", false),
     ] {
-        let yaml = output(&[(&format!("{ROUTER}{option}"), value)]);
+        let yaml = import_output(&[(&format!("{EVENT_ROUTER_PREFIX}{option}"), value)]);
         assert_eq!(yaml.contains("order_by: [aggregate_id]"), orders_by_aggregate_id, "{yaml}");
     }
 }
 
 #[test]
-fn a_masked_column_is_never_published() {
+fn masking_a_column_of_the_events_fails_the_import() {
     let email_header = ("transforms.outbox.table.fields.additional.placement", "email:header");
     let hash = "column.mask.hash.SHA-256.with.salt.hush";
     for masking_option in [
@@ -108,12 +113,12 @@ fn a_masked_column_is_never_published() {
         ("column.exclude.list", ".*email"),
         ("column.include.list", ".*id,.*payload"),
     ] {
-        let error = refusal(&json(&[email_header, masking_option]));
+        let error = import_error(&connector_json(&[email_header, masking_option]));
         assert!(error.contains("would publish unchanged") && !error.contains("hush"), "{error}");
     }
 
     // A mask on another table is harmless.
-    assert!(!output(&[email_header, (hash, "shop.customers.email")]).contains("hush"));
+    assert!(!import_output(&[email_header, (hash, "shop.customers.email")]).contains("hush"));
 }
 
 #[test]
@@ -151,34 +156,37 @@ fn options_are_carried_over_or_reported() {
         (&[rabbit, ("sink.rabbitmq.routingKey", "$${id}")], "routing_key: $${id}"),
     ];
     for (options, part) in cases {
-        let output = output(options);
-        assert_has(&output, part);
+        let output = import_output(options);
+        assert_contains(&output, part);
         assert!(!output.contains("hush"), "{output}");
     }
-    assert_has(&refusal(&json(&[("value.converter", "${C}")])), "--set value.converter=VALUE");
+    assert_contains(
+        &import_error(&connector_json(&[("value.converter", "${C}")])),
+        "--set value.converter=VALUE",
+    );
 }
 
 #[test]
 fn a_connector_that_cannot_be_imported_whole_is_refused() {
     let router = "io.debezium.transforms.outbox.EventRouter";
     let two = [("transforms", "outbox,second"), ("transforms.second.type", router)];
-    assert_has(&refusal(&json(&two)), "several EventRouters");
+    assert_contains(&import_error(&connector_json(&two)), "several EventRouters");
     let negated = [
         ("table.include.list", "shop.events.*"),
         ("transforms.outbox.predicate", "old"),
         ("transforms.outbox.negate", "true"),
         ("predicates.old.pattern", "shop.shop.events_old"),
     ];
-    assert_has(&refusal(&json(&negated)), "may select only some tables");
+    assert_contains(&import_error(&connector_json(&negated)), "may select only some tables");
     let excluded = [("column.exclude.list", "shop.events.payload")];
-    assert_has(&refusal(&json(&excluded)), "excludes the column `payload`");
+    assert_contains(&import_error(&connector_json(&excluded)), "excludes the column `payload`");
 }
 
 #[test]
 fn a_password_in_the_host_name_is_not_printed() {
     for host in ["relay:hunter2@db", "db/shop?password=hunter2"] {
-        let printed = output(&[("database.hostname", host)]);
+        let printed = import_output(&[("database.hostname", host)]);
         assert!(!printed.contains("hunter2"), "{printed}");
-        assert_has(&printed, "relay@${env:PGHOST}:5432");
+        assert_contains(&printed, "relay@${env:PGHOST}:5432");
     }
 }

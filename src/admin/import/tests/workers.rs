@@ -2,8 +2,8 @@
 
 use super::*;
 
-const STRING: &str = "org.apache.kafka.connect.storage.StringConverter";
-const JSON: &str = "org.apache.kafka.connect.json.JsonConverter";
+const STRING_CONVERTER: &str = "org.apache.kafka.connect.storage.StringConverter";
+const JSON_CONVERTER: &str = "org.apache.kafka.connect.json.JsonConverter";
 
 /// Builds a request to import the connector in `text`. `worker` is the text of the `--worker` file, or empty for none.
 fn request<'a>(text: &'a str, worker: &'a str) -> ImportRequest<'a> {
@@ -26,64 +26,68 @@ fn converters(request: &ImportRequest<'_>) -> [String; 4] {
 #[test]
 fn converter_options_come_from_where_the_class_is_set() {
     let worker = format!(
-        "key.converter={JSON}\nkey.converter.schemas.enable=true\n\
-         value.converter={STRING}\nvalue.converter.schemas.enable=false"
+        "key.converter={JSON_CONVERTER}\nkey.converter.schemas.enable=true\n\
+         value.converter={STRING_CONVERTER}\nvalue.converter.schemas.enable=false"
     );
     // The connector sets only the value's class. It inherits all of the key's options, and none of the value's.
-    let text = json(&[("key.converter.schemas.enable", "false"), ("value.converter", "Json")]);
+    let text =
+        connector_json(&[("key.converter.schemas.enable", "false"), ("value.converter", "Json")]);
     let mut request = request(&text, &worker);
-    assert_eq!(converters(&request), [JSON, "true", JSON, ""]);
+    assert_eq!(converters(&request), [JSON_CONVERTER, "true", JSON_CONVERTER, ""]);
     let summary = request.connector().unwrap().summary().to_string();
-    assert_has(&summary, "`key.converter.schemas.enable` is ignored");
+    assert_contains(&summary, "`key.converter.schemas.enable` is ignored");
 
     // The flags for key, value and headers override the worker, but not the connector.
     request.converters = ["json", "string", "simple"].map(|name| ConverterChoice::parse(name).ok());
-    assert_eq!(converters(&request), [JSON, "false", JSON, ""]);
+    assert_eq!(converters(&request), [JSON_CONVERTER, "false", JSON_CONVERTER, ""]);
 
     // `--set` overrides the connector too.
-    let overrides = [("value.converter".to_owned(), STRING.to_owned())];
+    let overrides = [("value.converter".to_owned(), STRING_CONVERTER.to_owned())];
     request.overrides = &overrides;
-    assert_eq!(converters(&request), [JSON, "false", STRING, ""]);
+    assert_eq!(converters(&request), [JSON_CONVERTER, "false", STRING_CONVERTER, ""]);
 }
 
 #[test]
-fn each_image_has_its_own_variables_and_defaults() {
+fn each_container_image_has_its_own_variables_and_defaults() {
     let compose = |image: &str| {
         format!(
             "services:\n  connect:\n    image: {image}\n    environment:\n      \
-             CONNECT_KEY_CONVERTER: {STRING}\n      CONNECT_KEY_CONVERTER_SCHEMAS_ENABLE: false\n      \
-             VALUE_CONVERTER: {STRING}\n      VALUE_CONVERTER_SCHEMAS_ENABLE: false"
+             CONNECT_KEY_CONVERTER: {STRING_CONVERTER}\n      CONNECT_KEY_CONVERTER_SCHEMAS_ENABLE: false\n      \
+             VALUE_CONVERTER: {STRING_CONVERTER}\n      VALUE_CONVERTER_SCHEMAS_ENABLE: false"
         )
     };
-    let inherited_from = |worker: &str| converters(&request(&json(&[]), worker));
+    let inherited_from = |worker: &str| converters(&request(&connector_json(&[]), worker));
     // Debezium's image reads the classes without the prefix `CONNECT_`, and their options with it. It defaults to JSON.
     assert_eq!(
         inherited_from(&compose("quay.io/debezium/connect:3.0")),
-        [JSON, "false", STRING, ""]
+        [JSON_CONVERTER, "false", STRING_CONVERTER, ""]
     );
     // Confluent's image reads only the variables with the prefix.
     assert_eq!(
         inherited_from(&compose("confluentinc/cp-kafka-connect")),
-        [STRING, "false", "", ""]
+        [STRING_CONVERTER, "false", "", ""]
     );
     // Strimzi defaults to JSON.
-    assert_eq!(inherited_from("kind: KafkaConnect\nspec: {replicas: 1}"), [JSON, "", JSON, ""]);
+    assert_eq!(
+        inherited_from("kind: KafkaConnect\nspec: {replicas: 1}"),
+        [JSON_CONVERTER, "", JSON_CONVERTER, ""]
+    );
 }
 
 #[test]
-fn the_producer_s_settings_are_inherited_without_secrets() {
+fn producer_settings_are_inherited_without_secrets() {
     // Both secrets contain `hush`. The password also looks like a `username` option, to mislead the JAAS parser.
     let worker = "key.converter=a\nbootstrap.servers=SASL_SSL://k:1, l:2\nsasl.mechanism=GSSAPI\n\
         producer.security.protocol=SASL_SSL\nproducer.sasl.mechanism=PLAIN\nproducer.linger.ms=1\n\
         producer.sasl.jaas.config=x required password = 'a username=hush' username=relay;\n\
         producer.ssl.keystore.key=hush\nproducer.ssl.truststore.type=PEM\n\
         producer.ssl.truststore.location=/ca.pem";
-    let text = json(&[("producer.override.linger.ms", "7")]);
+    let text = connector_json(&[("producer.override.linger.ms", "7")]);
     let imported = super::super::debezium(&request(&text, worker)).unwrap();
     assert!(!format!("{imported:?}").contains("hush"));
-    assert_has(&imported.summary.to_string(), "to set: KAFKA_KEY_PEM, KAFKA_PASSWORD\n");
+    assert_contains(&imported.summary.to_string(), "to set: KAFKA_KEY_PEM, KAFKA_PASSWORD\n");
 
-    let config = Config::parse(&imported.yaml, None, &env).unwrap();
+    let config = Config::parse(&imported.yaml, None, &dummy_env).unwrap();
     let SinkConfig::Kafka(kafka) = &config.sinks[0].1 else { panic!("{}", imported.yaml) };
     assert_eq!(kafka.brokers, ["k:1", "l:2"]);
     let names = ["linger.ms", "sasl.mechanism", "sasl.username", "ssl.ca.location"];
@@ -94,7 +98,7 @@ fn the_producer_s_settings_are_inherited_without_secrets() {
 }
 
 #[test]
-fn a_strimzi_connector_has_the_worker_of_its_label() {
+fn the_strimzi_cluster_label_selects_the_worker() {
     let worker = |name: &str| {
         format!(
             "kind: KafkaConnect\nmetadata: {{name: {name}}}\nspec:\n  bootstrapServers: {name}:9093\n  \
@@ -102,20 +106,25 @@ fn a_strimzi_connector_has_the_worker_of_its_label() {
         )
     };
     let text = |labels: &str| {
-        let spec =
-            format!("{{class: PostgresConnector, config: {}}}", json(&[]).replace('\n', " "));
+        let spec = format!(
+            "{{class: PostgresConnector, config: {}}}",
+            connector_json(&[]).replace('\n', " ")
+        );
         format!("{}{}metadata: {{labels: {{{labels}}}}}\nspec: {spec}", worker("a"), worker("b"))
     };
-    let yaml = debezium(&text("strimzi.io/cluster: a"), None).unwrap().yaml;
+    let yaml = import_text(&text("strimzi.io/cluster: a"), None).unwrap().yaml;
     for part in ["brokers: a:9093", "SASL_SSL", "SCRAM-SHA-512", "sasl.username: a"] {
-        assert_has(&yaml, part);
+        assert_contains(&yaml, part);
     }
-    assert_has(&refusal(&text("")), "several Kafka Connect workers");
+    assert_contains(&import_error(&text("")), "several Kafka Connect workers");
 }
 
 #[test]
-fn confluent_cloud_s_formats_are_converters() {
-    let text = json(&[("connector.class", "PostgresCdcSourceV2"), ("output.key.format", "STRING")]);
-    assert_eq!(converters(&request(&text, "")), [STRING, "", JSON, "false"]);
-    assert_has(&debezium(&text, None).unwrap().yaml, "security.protocol: SASL_SSL");
+fn confluent_cloud_formats_become_converters() {
+    let text = connector_json(&[
+        ("connector.class", "PostgresCdcSourceV2"),
+        ("output.key.format", "STRING"),
+    ]);
+    assert_eq!(converters(&request(&text, "")), [STRING_CONVERTER, "", JSON_CONVERTER, "false"]);
+    assert_contains(&import_text(&text, None).unwrap().yaml, "security.protocol: SASL_SSL");
 }

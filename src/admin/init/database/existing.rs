@@ -11,23 +11,25 @@ use super::Init;
 use crate::config::SourceMode;
 use crate::postgres::client::functions;
 use crate::postgres::setup::live;
-use crate::postgres::store::state::{Entry, Pin, Repair, Selection, State};
+use crate::postgres::store::state::{Pin, Repair, Selection, State, TableEntry};
 use crate::postgres::store::{SkipNotice, SkippedRows};
-use crate::postgres::table::{Baseline, Catalog, Leftovers, Mark, OtherStatus, Progress, Table};
+use crate::postgres::table::{
+    Baseline, Catalog, Leftovers, OtherStatus, Progress, StatusColumn, Table,
+};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
 /// A backfill of at least this many rows gets an index on the table's order column.
-const MANY: u64 = 50_000;
+const MIN_ROWS_FOR_INDEX: u64 = 50_000;
 
 /// The existing rows of some tables, and whether they are backfilled.
 #[derive(Default)]
-pub(super) struct Existing {
+pub(super) struct ExistingRows {
     /// The progress that covers exactly the existing rows.
-    pub(super) now: Progress,
+    pub(super) cutoff: Progress,
     /// The server's time just before `cutoff` was taken.
-    pub(super) at: Option<String>,
-    pub(super) sends: bool,
+    pub(super) cutoff_time: Option<String>,
+    pub(super) should_backfill: bool,
     /// Whether any table has rows that a backfill would send, or could not be counted.
     pub(super) has_rows: bool,
     /// Each table with the SQL condition for the rows to backfill, or `None` if its status column alone decides.
@@ -39,10 +41,10 @@ pub(super) struct Existing {
     leftovers: HashMap<u32, Leftovers>,
 }
 
-impl Existing {
+impl ExistingRows {
     /// Creates the value for a relay that adopts an existing slot. No rows are backfilled or declared processed, because
     /// the slot's position determines which are sent.
-    pub(super) fn unknown(catalog: Catalog) -> Self {
+    pub(super) fn for_adopted_slot(catalog: Catalog) -> Self {
         Self {
             tables: catalog
                 .tables
@@ -54,83 +56,90 @@ impl Existing {
     }
 
     /// Whether the table's status column alone says which existing rows are sent.
-    pub(super) fn follows_mark(&self, oid: u32) -> bool {
+    pub(super) fn is_decided_by_status_column(&self, oid: u32) -> bool {
         self.tables.iter().all(|(table, condition)| table.oid != oid || condition.is_none())
     }
 
     /// Adds an entry with the choice to `state` for each table that has none. If the relay already exists, the tables are
     /// pinned even if their existing rows are skipped, because it may miss the rows after the cutoff.
-    pub(super) fn register(&self, state: &mut State, relay_exists: bool) {
+    pub(super) fn add_to_state(&self, state: &mut State, relay_exists: bool) {
         for (table, condition) in &self.tables {
             let new_table_pin = Pin::new(Repair::Backfill, "it is new to the relay");
             let entry = match condition {
                 // The status column decides, so the snapshot declares no row processed.
-                None => Entry::new(table, Progress::default(), Some(new_table_pin)),
+                None => TableEntry::new(table, Progress::default(), Some(new_table_pin)),
                 // The existing rows are skipped by declaring them processed.
-                Some(_) if !self.sends => {
+                Some(_) if !self.should_backfill => {
                     let baseline = self.baselines.get(&table.oid).cloned().map(Box::new);
-                    let progress = Progress { baseline, ..self.now.clone() };
-                    Entry::new(table, progress, relay_exists.then_some(new_table_pin))
+                    let progress = Progress { baseline, ..self.cutoff.clone() };
+                    TableEntry::new(table, progress, relay_exists.then_some(new_table_pin))
                 }
                 // The existing rows that match the condition are backfilled. It does not restrict later rows.
                 Some(condition) => {
                     let selections = vec![Selection {
                         condition: condition.clone(),
-                        scope: Some(self.now.clone()),
+                        scope: Some(self.cutoff.clone()),
                     }];
                     let pin = Pin {
                         selections,
                         ..Pin::new(Repair::Requested, "`init` requested its existing rows")
                     };
-                    Entry::new(table, Progress::default(), Some(pin))
+                    TableEntry::new(table, Progress::default(), Some(pin))
                 }
             };
             let leftovers = Vec::from_iter(self.leftovers.get(&table.oid).cloned());
-            state.registry_mut().tables.entry(table.oid).or_insert(Entry { leftovers, ..entry });
+            state
+                .registry_mut()
+                .tables
+                .entry(table.oid)
+                .or_insert(TableEntry { leftovers, ..entry });
         }
     }
 }
 
 impl Init<'_> {
     /// Decides on the existing rows of all configured tables, as `--existing` specifies.
-    pub(super) async fn all_existing(&mut self) -> Result<Existing, Failure> {
-        self.existing_in_all(self.options.backfill).await
+    pub(super) async fn decide_existing_rows(&mut self) -> Result<ExistingRows, Failure> {
+        self.decide_existing_rows_with(self.options.backfill).await
     }
 
     /// Decides on the existing rows of all configured tables, with `backfill` in place of `--existing`.
-    pub(super) async fn existing_in_all(
+    pub(super) async fn decide_existing_rows_with(
         &mut self,
         backfill: Option<bool>,
-    ) -> Result<Existing, Failure> {
+    ) -> Result<ExistingRows, Failure> {
         let catalog =
             Catalog::read(self.context.session, &self.context.config.source, Vec::new()).await?;
-        self.existing(catalog.tables.into_values().collect(), backfill).await
+        self.decide_existing_rows_of(catalog.tables.into_values().collect(), backfill).await
     }
 
     /// Counts the existing rows of `tables`, which also validates `--existing-where`, and decides whether to backfill them.
     /// It may build an index or reset status values, but does not write the stored state.
-    pub(super) async fn existing(
+    pub(super) async fn decide_existing_rows_of(
         &mut self,
         tables: Vec<Arc<Table>>,
         backfill: Option<bool>,
-    ) -> Result<Existing, Failure> {
+    ) -> Result<ExistingRows, Failure> {
         let source = &self.context.config.source;
         let session = self.context.session;
         for table in tables.iter().filter(|table| table.may_select()) {
-            self.other_status(table, backfill).await?;
+            self.offer_status_reset(table, backfill).await?;
         }
 
         let cutoff_time = Some(functions::now(session).await?);
-        let mut existing =
-            Existing { at: cutoff_time, now: Progress::now(session).await?, ..Existing::default() };
+        let mut existing = ExistingRows {
+            cutoff_time,
+            cutoff: Progress::now(session).await?,
+            ..ExistingRows::default()
+        };
         // Each table that may have rows, with their count. That is `None` if the table is unreadable or counting timed out.
         let mut row_counts = Vec::new();
         for table in tables {
-            if source.mode == SourceMode::Table && self.leaves_to_mark(&table, backfill)? {
+            if source.mode == SourceMode::Table && self.defers_to_status_column(&table, backfill)? {
                 existing.tables.push((table, None));
                 continue;
             }
-            let unsent_condition = Mark::of(&table)?.map(|mark| mark.is_unsent());
+            let unsent_condition = StatusColumn::of(&table)?.map(|mark| mark.is_unmarked_sql());
             let condition = self
                 .options
                 .existing_where
@@ -153,23 +162,23 @@ impl Init<'_> {
         }
 
         existing.has_rows = !row_counts.is_empty();
-        existing.sends = if existing.has_rows {
-            self.wants_existing(&row_counts, backfill)?
+        existing.should_backfill = if existing.has_rows {
+            self.choose_backfill(&row_counts, backfill)?
         } else {
             self.options.backfill == Some(true)
         };
         for (table, rows) in &row_counts {
-            let is_large = rows.is_none_or(|count| count >= MANY);
-            if existing.sends && table.may_select() && is_large {
-                self.index(table, table.order_index()).await?;
+            let is_large = rows.is_none_or(|count| count >= MIN_ROWS_FOR_INDEX);
+            if existing.should_backfill && table.may_select() && is_large {
+                self.ensure_index(table, table.order_index()).await?;
             }
         }
 
         // Measure the bounds of the skipped rows. If a transaction was open at the cutoff, or a table could not be counted,
         // the relay does that later.
-        let cutoff = &existing.now;
+        let cutoff = &existing.cutoff;
         let had_open_transactions = cutoff.horizon != cutoff.snapshot.xmax;
-        if !existing.sends && !had_open_transactions {
+        if !existing.should_backfill && !had_open_transactions {
             for (table, _) in row_counts.iter().filter(|(_, rows)| rows.is_some()) {
                 let baseline =
                     Baseline::measure(session, table, cutoff, cutoff.snapshot.xmax).await?;
@@ -183,10 +192,14 @@ impl Init<'_> {
 
     /// Whether the status column alone decides which rows of a polled table are sent, so that no unmarked row is skipped.
     /// Only explicit options exclude rows. This warns if those options cannot take effect.
-    fn leaves_to_mark(&mut self, table: &Table, backfill: Option<bool>) -> Result<bool, Failure> {
+    fn defers_to_status_column(
+        &mut self,
+        table: &Table,
+        backfill: Option<bool>,
+    ) -> Result<bool, Failure> {
         let options_exclude_rows = backfill == Some(false) || self.options.existing_where.is_some();
         let caller_overrides_options = backfill != self.options.backfill;
-        let why = match table.polling_mark() {
+        let why = match table.polling_status_column() {
             // The table is polled by transaction ID, without a status column.
             Ok(None) => return Ok(false),
             _ if !options_exclude_rows || caller_overrides_options => return Ok(true),
@@ -195,7 +208,7 @@ impl Init<'_> {
             // The operator may yet make the table pollable by adding a status column.
             Err(_) => "it cannot be polled yet",
         };
-        self.say(
+        self.report(
             "warning",
             &format!("table {}: no existing row is skipped, because {why}", table.name),
         )?;
@@ -203,7 +216,11 @@ impl Init<'_> {
     }
 
     /// Offers to send the rows whose status is neither `unsent` nor `sent`, or else reports them.
-    async fn other_status(&mut self, table: &Table, backfill: Option<bool>) -> Result<(), Failure> {
+    async fn offer_status_reset(
+        &mut self,
+        table: &Table,
+        backfill: Option<bool>,
+    ) -> Result<(), Failure> {
         let source = &self.context.config.source;
         let session = self.context.session;
         let Some(other) = OtherStatus::of(table) else { return Ok(()) };
@@ -212,15 +229,15 @@ impl Init<'_> {
 
         let may_ask = self.options.is_manual
             && self.options.existing_where.is_none()
-            && backfill.or(self.answer.get()) != Some(false);
+            && backfill.or(self.backfill_choice.get()) != Some(false);
         if may_ask && self.observer.confirm_reset(&rows)? {
             other.reset(session).await?;
-            self.answer.set(Some(true));
+            self.backfill_choice.set(Some(true));
             return self
-                .say("changed", &format!("table {}: these rows are unsent again", table.name));
+                .report("changed", &format!("table {}: these rows are unsent again", table.name));
         }
         let fix = other.fix(source.mode);
-        self.say(
+        self.report(
             "warning",
             &format!("{rows}; they may be undelivered, so retention keeps them; {fix}"),
         )
@@ -228,7 +245,7 @@ impl Init<'_> {
 
     /// Returns whether to backfill the counted rows, and remembers that for the other shards. Without an earlier choice, it
     /// asks the operator, or skips the rows if the command is unattended.
-    fn wants_existing(
+    fn choose_backfill(
         &mut self,
         row_counts: &[(Arc<Table>, Option<u64>)],
         backfill: Option<bool>,
@@ -242,13 +259,13 @@ impl Init<'_> {
         };
         let rows = row_counts.iter().map(describe).collect::<Vec<_>>().join(", ");
 
-        let should_backfill = match backfill.or(self.answer.get()) {
+        let should_backfill = match backfill.or(self.backfill_choice.get()) {
             Some(backfill) => backfill,
             None => self.options.is_manual && self.observer.confirm_backfill(&rows)?,
         };
-        self.answer.set(Some(should_backfill));
+        self.backfill_choice.set(Some(should_backfill));
         if should_backfill {
-            self.say("backfill", &format!("{rows}: the relay sends them first"))?;
+            self.report("backfill", &format!("{rows}: the relay sends them first"))?;
         }
         Ok(should_backfill)
     }
@@ -257,39 +274,47 @@ impl Init<'_> {
     /// committed while the slot was created.
     pub(super) async fn report_skipped(
         &mut self,
-        existing: &Existing,
+        existing: &ExistingRows,
         has_new_slot: bool,
     ) -> Result<(), Failure> {
         let source = &self.context.config.source;
         let session = self.context.session;
-        let (skipped_condition, reason) = match (existing.sends, &self.options.existing_where) {
-            (false, _) => ("true".to_owned(), " without `--existing send`"),
-            (true, Some(selection)) => {
-                // The newline ends any `--` comment in the operator's condition.
-                (
-                    format!("({selection}\n) IS NOT TRUE"),
-                    ", because `--existing-where` excludes them",
-                )
-            }
-            (true, None) => return Ok(()),
-        };
+        let (skipped_condition, reason) =
+            match (existing.should_backfill, &self.options.existing_where) {
+                (false, _) => ("true".to_owned(), " without `--existing send`"),
+                (true, Some(selection)) => {
+                    // The newline ends any `--` comment in the operator's condition.
+                    (
+                        format!("({selection}\n) IS NOT TRUE"),
+                        ", because `--existing-where` excludes them",
+                    )
+                }
+                (true, None) => return Ok(()),
+            };
 
         let mut rows = Vec::new();
-        let mut will_mark_rows =
-            source.mode == SourceMode::Wal && source.kinds().any(|table| table.mark.is_some());
+        let mut will_mark_rows = source.mode == SourceMode::Wal
+            && source.table_configs().any(|table| table.mark.is_some());
         for (table, _) in existing.tables.iter().filter(|(_, condition)| condition.is_some()) {
             // Unless the relay starts at a new slot, the rows after the cutoff are still sent, and are not counted.
-            let condition = match has_new_slot && !existing.sends {
+            let condition = match has_new_slot && !existing.should_backfill {
                 true => skipped_condition.clone(),
-                false => format!("{skipped_condition} AND NOT {}", existing.now.unpublished(table)),
+                false => format!(
+                    "{skipped_condition} AND NOT {}",
+                    existing.cutoff.unprocessed_sql(table)
+                ),
             };
-            let is_polled_by_status =
-                source.mode == SourceMode::Table && matches!(table.polling_mark(), Ok(Some(_)));
+            let is_polled_by_status = source.mode == SourceMode::Table
+                && matches!(table.polling_status_column(), Ok(Some(_)));
             if is_polled_by_status {
                 will_mark_rows = true;
             }
             let skipped = SkippedRows::existing(table, &condition);
-            rows.push(if is_polled_by_status { skipped.polled_by_mark() } else { skipped });
+            rows.push(if is_polled_by_status {
+                skipped.polled_by_status_column()
+            } else {
+                skipped
+            });
         }
 
         let marking_note =
@@ -299,7 +324,7 @@ impl Init<'_> {
             SkipNotice::count(session, source, &catalog, &rows, &format!("{reason}{marking_note}"))
                 .await;
         match notice {
-            Some(notice) => self.observer.skipped(&notice),
+            Some(notice) => self.observer.report_skipped_rows(&notice),
             None => Ok(()),
         }
     }

@@ -5,7 +5,7 @@
 
 use super::Init;
 use crate::postgres::preflight::Context;
-use crate::postgres::store::View;
+use crate::postgres::store::RelayView;
 use crate::postgres::store::deployment::{self, TrialPosition};
 use crate::primitives::failure::Failure;
 
@@ -13,12 +13,12 @@ impl Init<'_> {
     /// Fails if this process is a printing trial and the state belongs to another relay. Conversely, a relay that delivers
     /// to a broker takes over the state of a printing trial. The rows that the trial has printed or skipped are then treated
     /// like the existing rows of a new relay: the operator chooses whether they are backfilled.
-    pub(super) async fn settle_ownership(&mut self) -> Result<(), Failure> {
+    pub(super) async fn resolve_trial_ownership(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
-        let Some(view) = View::read(session, &config.source).await? else { return Ok(()) };
-        deployment::refuse_foreign_state(session, config, &view.stored).await?;
+        let Some(view) = RelayView::read(session, &config.source).await? else { return Ok(()) };
+        deployment::check_trial_may_use_state(session, config, &view.stored).await?;
         let takes_over_from_trial =
-            deployment::succeeds_printing_trial(session, config, &view.stored).await?;
+            deployment::replaces_printing_trial(session, config, &view.stored).await?;
         if !takes_over_from_trial {
             return Ok(());
         }
@@ -34,13 +34,13 @@ impl Init<'_> {
         };
         if should_backfill {
             // The later steps of `init` use this choice instead of asking again.
-            self.answer.set(Some(true));
+            self.backfill_choice.set(Some(true));
             return deployment::claim_from_printing_trial(session, config, TrialPosition::Forget)
                 .await;
         }
         deployment::claim_from_printing_trial(session, config, TrialPosition::Keep).await?;
         match undelivered_rows {
-            Some(notice) => self.observer.skipped(&notice),
+            Some(notice) => self.observer.report_skipped_rows(&notice),
             None => Ok(()),
         }
     }

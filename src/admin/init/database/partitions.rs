@@ -2,7 +2,7 @@
 //! functions through which the relay later creates and drops partitions.
 
 use super::Init;
-use crate::postgres::jobs::retention::Days;
+use crate::postgres::jobs::retention::MissingPartitions;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::setup::live::{self, Partitioning};
@@ -10,14 +10,14 @@ use crate::postgres::setup::statements::partition_grants;
 use crate::primitives::failure::Failure;
 
 /// The length of the date that a partition's name appends to its table's name, as in `_20260131`.
-const SUFFIX: usize = 9;
+const DATE_SUFFIX_BYTES: usize = 9;
 
 /// PostgreSQL truncates longer names.
 const MAX_IDENTIFIER_BYTES: usize = 63;
 
 /// Fails if the table's name leaves no room for the date suffix of its partitions.
-pub(super) fn has_room(table: &TableName) -> Result<(), Failure> {
-    if table.table.len() + SUFFIX <= MAX_IDENTIFIER_BYTES {
+pub(super) fn check_name_length(table: &TableName) -> Result<(), Failure> {
+    if table.table.len() + DATE_SUFFIX_BYTES <= MAX_IDENTIFIER_BYTES {
         return Ok(());
     }
     let message = format!("table name `{table}` is too long for daily partitions");
@@ -26,21 +26,22 @@ pub(super) fn has_room(table: &TableName) -> Result<(), Failure> {
 
 impl Init<'_> {
     /// Sets up each table that already has daily partitions, and with `--partitioned`, each partitioned table.
-    pub(super) async fn partitions(&mut self) -> Result<(), Failure> {
+    pub(super) async fn ensure_daily_partitions(&mut self) -> Result<(), Failure> {
         let config = self.context.config;
         let settings = self.context.settings;
         let session = self.context.session;
-        for table_config in publication::tables(session, &config.source).await? {
+        for table_config in publication::configured_tables(session, &config.source).await? {
             let table = TableName::from(&table_config);
             // Missing partitions are counted only for a table that has the maintenance functions.
-            let has_maintenance_functions = Days::lacking(session, &table).await?.is_some();
+            let has_maintenance_functions =
+                MissingPartitions::find(session, &table).await?.is_some();
             if !has_maintenance_functions {
                 let partitioning = live::partitioning(session, &table).await?;
                 let Partitioning { is_partitioned, is_daily, .. } = partitioning;
                 if self.options.partitioned && !is_partitioned {
                     let warning = "already exists and is not partitioned; `--partitioned` applies only to \
                          new tables";
-                    self.say("warning", &format!("table {table}: {warning}"))?;
+                    self.report("warning", &format!("table {table}: {warning}"))?;
                 }
                 let needs_daily_partitions =
                     is_daily || (self.options.partitioned && is_partitioned);
@@ -51,12 +52,12 @@ impl Init<'_> {
                     continue;
                 }
                 live::create_partition_functions(session, &table_config).await?;
-                self.say("created", &format!("partition maintenance functions for {table}"))?;
+                self.report("created", &format!("partition maintenance functions for {table}"))?;
             }
 
-            self.grant(partition_grants(&table_config, settings)).await?;
-            for name in Days::make(session, &table).await? {
-                self.say("created", &format!("partition {name}"))?;
+            self.grant_missing(partition_grants(&table_config, settings)).await?;
+            for name in MissingPartitions::create(session, &table).await? {
+                self.report("created", &format!("partition {name}"))?;
             }
         }
         Ok(())

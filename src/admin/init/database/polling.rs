@@ -1,29 +1,31 @@
 //! Implements the steps of `init` for a polling relay: indexes, the privilege to update status columns, wakeup triggers
 //! and the stored state. A relay in WAL mode uses the steps for indexes and status columns too.
 
-use super::register::Start;
+use super::register::StartingPoint;
 use super::{APPLICATION_NAME, Init};
-use crate::postgres::preflight::polling::breaks_two_phase_commit;
+use crate::postgres::preflight::polling::check_two_phase_commit;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::setup::index::IndexBuilder;
 use crate::postgres::setup::live;
 use crate::postgres::source::poll::WakeupTrigger;
-use crate::postgres::store::Stored;
-use crate::postgres::table::{Catalog, Index, Mark, Table, mark_grant_sql};
+use crate::postgres::store::StoredState;
+use crate::postgres::table::{Catalog, Index, StatusColumn, Table, mark_grant_sql};
 use crate::primitives::failure::Failure;
 
 impl Init<'_> {
     /// Prepares each table for polling, and creates or updates the relay's stored state.
-    pub(super) async fn polling(&mut self) -> Result<(), Failure> {
+    pub(super) async fn set_up_polling(&mut self) -> Result<(), Failure> {
         let config = self.context.config;
         let session = self.context.session;
         for table in Catalog::read(session, &config.source, Vec::new()).await?.tables.values() {
-            match table.polling_mark() {
-                Ok(status_column) => self.index_and_mark(table, status_column).await?,
+            match table.polling_status_column() {
+                Ok(status_column) => {
+                    self.ensure_index_and_update_grant(table, status_column).await?
+                }
                 // A table that cannot be polled is an error if it is configured by name, and a warning if a pattern matches it.
                 Err(failure) if table.is_named => return Err(failure),
-                Err(failure) => self.say(
+                Err(failure) => self.report(
                     "warning",
                     &format!("{failure}; {}", failure.known_fix().unwrap_or_default()),
                 )?,
@@ -31,66 +33,66 @@ impl Init<'_> {
         }
 
         // An unsharded relay is a set of one shard, so the set's name is the relay's.
-        let name = config.source.sharding.set.as_deref().unwrap_or_default();
+        let name = config.source.sharding.set_name.as_deref().unwrap_or_default();
         if self.options.notify {
-            self.triggers(name).await?;
+            self.ensure_wakeup_triggers(name).await?;
         }
 
-        if config.source.sharding.is_split() {
-            return self.set().await;
+        if config.source.sharding.has_multiple_shards() {
+            return self.ensure_shards().await;
         }
-        let is_new = Stored::read(session, name).await?.is_none();
+        let is_new = StoredState::read(session, name).await?.is_none();
         if is_new {
-            let existing = self.all_existing().await?;
-            self.create_state(name, &existing, Start::Tables).await?;
+            let existing = self.decide_existing_rows().await?;
+            self.create_state(name, &existing, StartingPoint::Tables).await?;
         } else {
-            self.register_added(name).await?;
+            self.register_added_tables(name).await?;
         }
         let verb = if is_new { "created" } else { "exists" };
-        self.say(
+        self.report(
             verb,
             &format!("relay {name} in pgoutbox.relay; it polls the tables, without a slot"),
         )
     }
 
     /// Creates the index and grants the privilege that a relay in WAL mode needs for each table with a status column.
-    pub(super) async fn marked_tables(&mut self) -> Result<(), Failure> {
+    pub(super) async fn prepare_status_columns(&mut self) -> Result<(), Failure> {
         let config = self.context.config;
         let session = self.context.session;
         let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
         for table in catalog.tables.values().filter(|it| it.config.mark.is_some()) {
-            self.index_and_mark(table, Mark::of(table)?).await?;
+            self.ensure_index_and_update_grant(table, StatusColumn::of(table)?).await?;
         }
         Ok(())
     }
 
     /// Creates the index by which the relay finds rows, and grants it the privilege to update the status column, if any.
-    async fn index_and_mark(
+    async fn ensure_index_and_update_grant(
         &mut self,
         table: &Table,
-        status_column: Option<Mark>,
+        status_column: Option<StatusColumn>,
     ) -> Result<(), Failure> {
         let settings = self.context.settings;
         let session = self.context.session;
-        self.index(table, table.index(status_column.as_ref())).await?;
+        self.ensure_index(table, table.polling_index(status_column.as_ref())).await?;
         let Some(status_column) = status_column else { return Ok(()) };
         if !live::may_update(session, &settings.user, &table.name, &status_column.column).await? {
             let grant = mark_grant_sql(&table.name, &status_column.column, &settings.user);
             session.batch("granting privileges", &grant).await?;
-            self.say("granted", &grant)?;
+            self.report("granted", &grant)?;
         }
         Ok(())
     }
 
     /// Gives each table a trigger that notifies the relay `name` of new rows. Warns if that can break two-phase commits,
     /// because PostgreSQL cannot prepare a transaction that has run `NOTIFY`.
-    async fn triggers(&mut self, name: &str) -> Result<(), Failure> {
+    async fn ensure_wakeup_triggers(&mut self, name: &str) -> Result<(), Failure> {
         let config = self.context.config;
         let session = self.context.session;
         let trigger = WakeupTrigger::of(name);
         let tables_with_trigger = trigger.tables(session).await?;
         live::create_notify_function(session).await?;
-        for table in publication::tables(session, &config.source).await? {
+        for table in publication::configured_tables(session, &config.source).await? {
             let table = TableName::from(&table);
             let exists = tables_with_trigger.contains(&table);
             if !exists {
@@ -100,17 +102,17 @@ impl Init<'_> {
                     .await?;
             }
             let verb = if exists { "exists" } else { "created" };
-            self.say(verb, &format!("trigger {} on table {table}", trigger.name()))?;
+            self.report(verb, &format!("trigger {} on table {table}", trigger.name()))?;
         }
 
-        match breaks_two_phase_commit(session, &trigger).await? {
+        match check_two_phase_commit(session, &trigger).await? {
             Some(warning) => self.warn(&warning),
             None => Ok(()),
         }
     }
 
     /// Builds the `wanted` index, unless it is `None` or the table already has an index on its column.
-    pub(super) async fn index(
+    pub(super) async fn ensure_index(
         &mut self,
         table: &Table,
         wanted: Option<Index>,
@@ -126,9 +128,13 @@ impl Init<'_> {
             builder.label_as_trial(table, &index).await?;
         }
         let concurrently = if table.is_partitioned { "" } else { " CONCURRENTLY" };
-        self.say(
+        self.report(
             "created",
-            &format!("index: CREATE INDEX{concurrently} ON {} {}", table.name.sql(), index.keys),
+            &format!(
+                "index: CREATE INDEX{concurrently} ON {} {}",
+                table.name.sql(),
+                index.definition
+            ),
         )
     }
 }

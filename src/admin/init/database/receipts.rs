@@ -1,10 +1,10 @@
 //! Implements the steps of `init` for receipts: it creates their tables, and sets the receipt horizon of a new relay.
 
 use super::Init;
-use super::state::is_denied;
+use super::state::is_permission_denied;
 use crate::config::Origin;
 use crate::postgres::setup::live;
-use crate::postgres::store::receipts::current_horizon;
+use crate::postgres::store::receipts::current_receipt_horizon;
 use crate::postgres::store::receipts::schema::{self, ReceiptAccess};
 use crate::postgres::store::state::State;
 use crate::postgres::table::Catalog;
@@ -14,9 +14,9 @@ use crate::primitives::failure::Failure;
 impl Init<'_> {
     /// Sets up the receipt tables. Missing privileges are only reported, so that a deployment that runs `init` as the relay's
     /// role continues without receipts.
-    pub(super) async fn receipt_tables(&mut self) -> Result<(), Failure> {
+    pub(super) async fn ensure_receipt_tables(&mut self) -> Result<(), Failure> {
         match self.enable_receipts().await {
-            Err(failure) if is_denied(&failure) => self.say(
+            Err(failure) if is_permission_denied(&failure) => self.report(
                 "deferred",
                 &format!("receipts: an administrator must run `{INIT} --url ADMIN`"),
             ),
@@ -37,7 +37,7 @@ impl Init<'_> {
             return Ok(());
         }
         if access == ReceiptAccess::Ready {
-            return self.say("exists", "table pgoutbox.receipts");
+            return self.report("exists", "table pgoutbox.receipts");
         }
 
         if access == ReceiptAccess::Missing {
@@ -45,22 +45,25 @@ impl Init<'_> {
                 let why = format!(
                     "receipts: a subscriber of publication {publication} would stop at the new tables; `receipts: on` creates them anyway"
                 );
-                return self.say("deferred", &why);
+                return self.report("deferred", &why);
             }
             live::migrate(session, &schema::create_sql()).await?;
-            self.say("created", "table pgoutbox.receipts; a running relay uses it after a reload")?;
+            self.report(
+                "created",
+                "table pgoutbox.receipts; a running relay uses it after a reload",
+            )?;
         }
 
         if ReceiptAccess::read(session, Some(role)).await? != ReceiptAccess::Ready {
             session.batch("granting privileges", &schema::grant_sql(role)).await?;
-            self.say("granted", &schema::grant_sql(role))?;
+            self.report("granted", &schema::grant_sql(role))?;
         }
         Ok(())
     }
 
     /// Sets the receipt horizon in `state`, so that the audit expects receipts for the rows that are committed from now on.
     /// The relay's first session removes the horizon again if it stores no receipts.
-    pub(super) async fn start_receipts(
+    pub(super) async fn reset_receipt_horizon(
         &self,
         state: &mut State,
         catalog: &Catalog,
@@ -74,7 +77,7 @@ impl Init<'_> {
         {
             // The timeline serves to detect a failover, and is left for the relay's session to record.
             let timeline = None;
-            state.expect_receipts(current_horizon(session).await?, timeline, catalog);
+            state.expect_receipts(current_receipt_horizon(session).await?, timeline, catalog);
         }
         Ok(())
     }

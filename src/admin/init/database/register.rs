@@ -7,17 +7,18 @@
 
 use std::sync::Arc;
 
-use super::existing::Existing;
+use super::existing::ExistingRows;
 use super::{APPLICATION_NAME, Init};
 use crate::admin::connection;
 use crate::config::SourceMode;
 use crate::postgres::client::{self, SqlSession, functions};
 use crate::postgres::preflight::{self, Context};
 use crate::postgres::replication::slot;
-use crate::postgres::store::receipts::current_horizon;
+use crate::postgres::store::receipts::current_receipt_horizon;
 use crate::postgres::store::state::{Deployment, Membership, Source, State};
 use crate::postgres::store::{
-    self, Decision, Edit, SkipNotice, StateFormat, Stored, Unsent, View, relays,
+    self, Decision, RelayView, SkipNotice, StateFormat, StateTransaction, StoredState,
+    UnprocessedRows, relays,
 };
 use crate::postgres::table::{Catalog, Progress};
 use crate::primitives::advice::{INIT, RECOVER};
@@ -26,7 +27,7 @@ use crate::primitives::lsn::Lsn;
 
 /// Where a new relay starts.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Start {
+pub(super) enum StartingPoint {
     /// The relay first reads its tables, by polling or in a backfill.
     Tables,
     /// The relay streams from a slot that `init` has created at this position.
@@ -41,22 +42,22 @@ impl Init<'_> {
     ///
     /// This runs before the tables are added to the publication. Their new rows therefore count as unprocessed, even if a
     /// relay that still has the old configuration skips them.
-    pub(super) async fn register_added(&mut self, name: &str) -> Result<(), Failure> {
+    pub(super) async fn register_added_tables(&mut self, name: &str) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let source = &config.source;
         // The oldest format does not record tables.
         if StateFormat::read(session, name).await? == StateFormat::V0 {
             return Ok(());
         }
-        self.settle_ownership().await?;
+        self.resolve_trial_ownership().await?;
         // State that was restored from a dump is not trusted, and is left for `recover`.
-        let Some(View { stored, catalog, .. }) =
-            View::read(session, source).await?.filter(|it| it.stored.is_trusted)
+        let Some(RelayView { stored, catalog, .. }) =
+            RelayView::read(session, source).await?.filter(|it| it.stored.is_trusted)
         else {
             return Ok(());
         };
 
-        let known_state = stored.state(&catalog, Some(source));
+        let known_state = stored.effective_state(&catalog, Some(source));
         // A new table that matches a registered pattern needs no choice, because all of its rows are sent.
         let added = catalog.tables.values().filter(|table| {
             known_state.entry(table.oid).is_none() && !known_state.registry.matches(&table.name)
@@ -67,13 +68,14 @@ impl Init<'_> {
             && self.options.is_manual
             && (self.options.backfill == Some(true) || self.options.existing_where.is_some())
         {
-            self.say("warning", &format!("`--existing` has no effect, because the relay already reads these tables; `{RECOVER} --all` sends all their rows"))?;
+            self.report("warning", &format!("`--existing` has no effect, because the relay already reads these tables; `{RECOVER} --all` sends all their rows"))?;
         }
 
         // Even without added tables, the state must record newly configured names and patterns, if its format can.
         let mut with_configured_names = known_state.clone();
-        with_configured_names.remember(source);
-        let has_names_to_store = with_configured_names != known_state && stored.current().is_some();
+        with_configured_names.remember_configured_tables(source);
+        let has_names_to_store =
+            with_configured_names != known_state && stored.current_state().is_some();
         if added.is_empty() && !self.options.prune && !has_names_to_store {
             return Ok(());
         }
@@ -81,34 +83,35 @@ impl Init<'_> {
         // Like plain `run`, `run --init` sends an added table from its first row.
         let default_backfill = if self.options.is_manual { None } else { Some(true) };
         let backfill = self.options.backfill.or(default_backfill);
-        let existing = self.existing(added, backfill).await?;
-        let removed = self.removed_tables(&known_state, &catalog).await;
+        let existing = self.decide_existing_rows_of(added, backfill).await?;
+        let removed = self.describe_pruned_tables(&known_state, &catalog).await;
         if !removed.is_empty() {
             let warning = format!("`--prune` will remove {}", removed.join("; and "));
             // The countdown that lets the operator cancel runs only for the first shard.
-            let skips_countdown = self.options.skips_countdown || source.sharding.own.index > 0;
+            let skips_countdown =
+                self.options.skips_countdown || source.sharding.own_shard.index > 0;
             self.observer.warn_before_change(&warning, skips_countdown)?;
         }
 
         // Lock the state and read it again, because a running relay may have changed it.
-        let mut transaction = Edit::begin(session, name).await?;
-        let View { stored, catalog, .. } = View::require(session, source).await?;
-        let mut state = stored.state(&catalog, Some(source));
+        let mut transaction = StateTransaction::begin(session, name).await?;
+        let RelayView { stored, catalog, .. } = RelayView::require(session, source).await?;
+        let mut state = stored.effective_state(&catalog, Some(source));
         if self.options.prune {
             self.prune(&mut state, &catalog)?;
             // Fence a running session. It would merge added entries, but keep using removed ones.
-            if stored.is_trusted && stored.current().is_some() {
-                transaction.take(&mut state, &catalog).await?;
+            if stored.is_trusted && stored.current_state().is_some() {
+                transaction.take_ownership(&mut state, &catalog).await?;
             }
         }
-        state.remember(source);
+        state.remember_configured_tables(source);
         let relay_exists = true;
-        existing.register(&mut state, relay_exists);
-        state.set_missing_horizons(current_horizon(session).await?, &catalog);
+        existing.add_to_state(&mut state, relay_exists);
+        state.set_missing_receipt_horizons(current_receipt_horizon(session).await?, &catalog);
         transaction.commit(&state).await?;
 
         for description in &removed {
-            self.say("removed", description)?;
+            self.report("removed", description)?;
         }
         let has_new_slot = false;
         self.report_skipped(&existing, has_new_slot).await
@@ -116,19 +119,20 @@ impl Init<'_> {
 
     /// Describes the tables that `--prune` removes, with their unprocessed rows. Call it outside the state transaction, which
     /// a failed count would abort.
-    async fn removed_tables(&self, state: &State, catalog: &Catalog) -> Vec<String> {
+    async fn describe_pruned_tables(&self, state: &State, catalog: &Catalog) -> Vec<String> {
         let Context { config, session, .. } = self.context;
         let mut lines = Vec::new();
         let is_removed = |oid: &u32| self.options.prune && !catalog.tables.contains_key(oid);
         for (oid, entry) in state.registry.tables.iter().filter(|(oid, _)| is_removed(oid)) {
             // `others` has the registered tables that are no longer configured. The list is empty if the table was dropped.
-            let table = Vec::from_iter(catalog.others.get(oid).cloned());
-            let unprocessed = Unsent::count_in(session, &config.source, state, table).await;
+            let table = Vec::from_iter(catalog.unconfigured.get(oid).cloned());
+            let unprocessed =
+                UnprocessedRows::count_in(session, &config.source, state, table).await;
             let mut line = format!("table {} from the relay state", entry.name);
-            if !unprocessed.is_none() {
+            if !unprocessed.is_empty() {
                 line += &format!(
                     ", which leaves {} unsent; to send all its rows, configure it again and run `{INIT} --existing send`",
-                    unprocessed.rows()
+                    unprocessed.describe_count()
                 );
             }
             lines.push(line);
@@ -147,75 +151,82 @@ impl Init<'_> {
             let has_shard_key = entry.key.is_some();
             if is_unfiltered && !has_shard_key && entry.filter.is_some() {
                 entry.filter = None;
-                self.say("removed", &format!("the stored row filter of table {}", entry.name))?;
+                self.report("removed", &format!("the stored row filter of table {}", entry.name))?;
             }
         }
 
-        let removed = state.oids().into_iter().filter(|oid| !catalog.tables.contains_key(oid));
+        let removed =
+            state.table_oids().into_iter().filter(|oid| !catalog.tables.contains_key(oid));
         for oid in removed {
             // Retiring the table first keeps its receipts from being attributed to another table.
-            state.retire(oid);
-            state.forget(oid);
+            state.retire_table(oid);
+            state.remove_table(oid);
         }
         Ok(())
     }
 
     /// Creates the slot and the state of a new relay, or adopts a slot that has no state. Fails if the relay could not start
     /// with the slot and state that exist.
-    pub(super) async fn slot(&mut self, name: &str) -> Result<(), Failure> {
+    pub(super) async fn ensure_slot(&mut self, name: &str) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let existing_slot = slot::describe(session, name).await?;
-        let view = View::read(session, &config.source).await?;
+        let view = RelayView::read(session, &config.source).await?;
         let confirmed_position = existing_slot
             .as_ref()
             .and_then(|slot| slot.confirmed_flush_lsn)
             .map(slot::untagged)
             .unwrap_or_default();
 
-        match preflight::judge(&self.context, name, existing_slot.as_ref(), view.as_ref()).await? {
+        match preflight::decide_start(&self.context, name, existing_slot.as_ref(), view.as_ref())
+            .await?
+        {
             // Neither a slot nor stored state exists.
-            (Decision::NeverMade(_), _) => self.new_relay(name).await,
+            (Decision::NotInitialized(_), _) => self.create_wal_relay(name).await,
             (_, Some(failure)) => Err(failure),
-            (Decision::RunFromTables, _) => self.say(
+            (Decision::RunFromTables, _) => self.report(
                 "deferred",
                 &format!("slot {name}: `run` creates it once the backfill has caught up"),
             ),
             (Decision::Adopt, _) => {
                 let existing = match self.options.backfill {
-                    Some(true) => self.all_existing().await?,
-                    _ => {
-                        Existing::unknown(Catalog::read(session, &config.source, Vec::new()).await?)
-                    }
+                    Some(true) => self.decide_existing_rows().await?,
+                    _ => ExistingRows::for_adopted_slot(
+                        Catalog::read(session, &config.source, Vec::new()).await?,
+                    ),
                 };
-                self.create_state(name, &existing, Start::AdoptedSlot(confirmed_position)).await?;
-                self.say("adopted", &format!("slot {name}"))
+                self.create_state(name, &existing, StartingPoint::AdoptedSlot(confirmed_position))
+                    .await?;
+                self.report("adopted", &format!("slot {name}"))
             }
-            _ => self.say("exists", &format!("slot {name}")),
+            _ => self.report("exists", &format!("slot {name}")),
         }
     }
 
     /// Creates a relay in WAL mode. It starts at a new slot, or at its tables if the existing rows are backfilled.
-    async fn new_relay(&mut self, name: &str) -> Result<(), Failure> {
-        let existing = self.all_existing().await?;
-        if !existing.sends {
+    async fn create_wal_relay(&mut self, name: &str) -> Result<(), Failure> {
+        let existing = self.decide_existing_rows().await?;
+        if !existing.should_backfill {
             let position = self.create_slot(name).await?;
-            self.create_state(name, &existing, Start::NewSlot(position)).await?;
-            return self.say("created", &format!("relay state for slot {name}"));
+            self.create_state(name, &existing, StartingPoint::NewSlot(position)).await?;
+            return self.report("created", &format!("relay state for slot {name}"));
         }
-        self.create_state(name, &existing, Start::Tables).await?;
-        self.first_slot(name, &existing).await
+        self.create_state(name, &existing, StartingPoint::Tables).await?;
+        self.create_or_defer_slot(name, &existing).await
     }
 
     /// Creates the slot of a new relay whose stored state starts at its tables, or leaves that to `run` if a backfill is due.
-    pub(super) async fn first_slot(
+    pub(super) async fn create_or_defer_slot(
         &mut self,
         name: &str,
-        existing: &Existing,
+        existing: &ExistingRows,
     ) -> Result<(), Failure> {
         // A slot would retain WAL during the backfill, so it is deferred if possible. It is needed now for logical messages, and
         // for an empty outbox, whose rows may be deleted right after their insert. Only a slot retains those events.
-        if self.context.config.source.messages.is_empty() && existing.has_rows && existing.sends {
-            return self.say(
+        if self.context.config.source.messages.is_empty()
+            && existing.has_rows
+            && existing.should_backfill
+        {
+            return self.report(
                 "deferred",
                 &format!("slot {name}: `run` creates it, if possible after the backfill"),
             );
@@ -223,29 +234,30 @@ impl Init<'_> {
 
         let position = self.create_slot(name).await?;
         let session = self.context.session;
-        let mut transaction = Edit::begin(session, name).await?;
-        let View { stored, mut state, catalog, .. } =
-            View::require(session, &self.context.config.source).await?;
+        let mut transaction = StateTransaction::begin(session, name).await?;
+        let RelayView { stored, mut state, catalog, .. } =
+            RelayView::require(session, &self.context.config.source).await?;
         // Creating the state has raised the epoch to 1, and each session raises it further.
         let has_relay_started = stored.row.epoch > 1;
-        if existing.sends || has_relay_started {
+        if existing.should_backfill || has_relay_started {
             // The rows that precede the slot will be read from the tables.
             state.attach_slot(position);
         } else {
             // Starting directly at the slot skips the existing rows.
             state.checkpoint.source = Source::Slot;
             state.checkpoint.position = position;
-            self.start_receipts(&mut state, &catalog).await?;
+            self.reset_receipt_horizon(&mut state, &catalog).await?;
         }
         store::record_slot(session, name, position).await?;
-        transaction.take(&mut state, &catalog).await?;
+        transaction.take_ownership(&mut state, &catalog).await?;
         transaction.commit(&state).await
     }
 
     /// Creates the slot as the administrator, or as the relay's role if only that may manage slots. Returns its position.
     async fn create_slot(&mut self, name: &str) -> Result<Lsn, Failure> {
         let admin = client::connect(self.admin, APPLICATION_NAME).await?;
-        let relay = connection::for_slots(&admin, self.context.settings, APPLICATION_NAME).await?;
+        let relay =
+            connection::open_for_slots(&admin, self.context.settings, APPLICATION_NAME).await?;
         self.create_slot_on(relay.unwrap_or(admin), name).await
     }
 
@@ -258,7 +270,7 @@ impl Init<'_> {
         let created =
             slot::create(creator, self.context.session, name, self.options.timeout).await?;
         let failover = if created.failover { ", failover" } else { "" };
-        self.say("created", &format!("slot {name} at {}{failover}", created.position))?;
+        self.report("created", &format!("slot {name} at {}{failover}", created.position))?;
         Ok(created.position)
     }
 
@@ -266,64 +278,64 @@ impl Init<'_> {
     pub(super) async fn create_state(
         &mut self,
         name: &str,
-        existing: &Existing,
-        start: Start,
+        existing: &ExistingRows,
+        start: StartingPoint,
     ) -> Result<(), Failure> {
-        let mut transaction = Edit::begin(self.context.session, name).await?;
+        let mut transaction = StateTransaction::begin(self.context.session, name).await?;
         self.write_state(&mut transaction, name, existing, start).await?;
-        transaction.end().await?;
+        transaction.commit_without_saving().await?;
 
-        if matches!(start, Start::AdoptedSlot(_)) && !existing.sends {
+        if matches!(start, StartingPoint::AdoptedSlot(_)) && !existing.should_backfill {
             let Context { config, session, .. } = self.context;
             let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
             let notice = SkipNotice::of_adopted_slot(session, &config.source, &catalog).await;
             return match notice {
-                Some(notice) => self.observer.skipped(&notice),
+                Some(notice) => self.observer.report_skipped_rows(&notice),
                 None => Ok(()),
             };
         }
-        let has_new_slot = matches!(start, Start::NewSlot(_));
+        let has_new_slot = matches!(start, StartingPoint::NewSlot(_));
         self.report_skipped(existing, has_new_slot).await
     }
 
     /// Writes the initial state of a new relay within the caller's transaction. Does nothing if the relay exists already.
     pub(super) async fn write_state(
         &self,
-        transaction: &mut Edit<'_>,
+        transaction: &mut StateTransaction<'_>,
         name: &str,
-        existing: &Existing,
-        start: Start,
+        existing: &ExistingRows,
+        start: StartingPoint,
     ) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let source = &config.source;
         let mut state = State::default();
         // Membership is stored only for a set of several shards.
         let awaits_reshard = false;
-        let membership = Membership::of(source, awaits_reshard);
+        let membership = Membership::from_config(source, awaits_reshard);
         state.registry_mut().shard = membership.filter(|shard| shard.of > 1);
         state.registry_mut().deployment = Some(match start {
-            Start::AdoptedSlot(_) => Deployment::of(config).on_adopted_slot(),
-            Start::Tables | Start::NewSlot(_) => Deployment::of(config),
+            StartingPoint::AdoptedSlot(_) => Deployment::of(config).on_adopted_slot(),
+            StartingPoint::Tables | StartingPoint::NewSlot(_) => Deployment::of(config),
         });
 
         // The initial progress covers the skipped rows. With a backfill, it covers none.
         let initial_progress =
-            if existing.sends { Progress::default() } else { existing.now.clone() };
+            if existing.should_backfill { Progress::default() } else { existing.cutoff.clone() };
         match start {
-            Start::Tables => state.checkpoint.source = Source::Tables,
-            Start::NewSlot(position) | Start::AdoptedSlot(position) => {
+            StartingPoint::Tables => state.checkpoint.source = Source::Tables,
+            StartingPoint::NewSlot(position) | StartingPoint::AdoptedSlot(position) => {
                 state.checkpoint.position = position;
             }
         }
         state.checkpoint.progress = initial_progress.clone();
-        state.checkpoint.at = existing.at.clone();
+        state.checkpoint.at = existing.cutoff_time.clone();
         let relay_exists = false;
-        existing.register(&mut state, relay_exists);
-        let catalog = Catalog::read(session, source, state.oids()).await?;
-        state.observe(source, &catalog);
+        existing.add_to_state(&mut state, relay_exists);
+        let catalog = Catalog::read(session, source, state.table_oids()).await?;
+        state.reconcile(source, &catalog);
 
         let has_current_format = StateFormat::of_table(session).await? == StateFormat::Current;
-        let is_own_slot = !matches!(start, Start::AdoptedSlot(_));
+        let is_own_slot = !matches!(start, StartingPoint::AdoptedSlot(_));
         let was_created =
             store::create_relay(session, name, state.checkpoint.position, is_own_slot).await?;
         // A concurrent `init` may have been faster.
@@ -336,12 +348,12 @@ impl Init<'_> {
                 store::set_timeline(session, name, functions::timeline(session).await?).await?;
             }
             SourceMode::Table => {
-                let all_relays = Stored::all(session).await?;
-                let set_name = source.sharding.set.as_deref().unwrap_or(name);
+                let all_relays = StoredState::all(session).await?;
+                let set_name = source.sharding.set_name.as_deref().unwrap_or(name);
                 for table in catalog.tables.values() {
-                    let Ok(Some(status_column)) = table.polling_mark() else { continue };
+                    let Ok(Some(status_column)) = table.polling_status_column() else { continue };
                     // Two relays must not poll the same rows by the same status column.
-                    let conflict = relays::mark_conflict(
+                    let conflict = relays::status_column_conflict(
                         &all_relays,
                         set_name,
                         table,
@@ -352,8 +364,8 @@ impl Init<'_> {
                         return Err(failure);
                     }
                     // If rows may be skipped, the relay must mark them first, and switches to the status column afterwards.
-                    if existing.follows_mark(table.oid) {
-                        state.edit(table.oid, |entry| {
+                    if existing.is_decided_by_status_column(table.oid) {
+                        state.edit_entry(table.oid, |entry| {
                             entry.mark = Some(status_column);
                             entry.pin = None;
                         });
@@ -369,12 +381,12 @@ impl Init<'_> {
         // The origin is the snapshot whose rows were never meant to be sent.
         let snapshot = &initial_progress.snapshot;
         let origin = if snapshot.is_empty() { None } else { Some(snapshot) };
-        transaction.set_origin(origin).await?;
-        let holder = transaction.take(&mut state, &catalog).await?;
+        transaction.set_start_snapshot(origin).await?;
+        let holder = transaction.take_ownership(&mut state, &catalog).await?;
         if is_own_slot {
             // A deleted relay of the same name may have left parked events, with positions from another server.
             holder.renumber(session).await?;
-            self.start_receipts(&mut state, &catalog).await?;
+            self.reset_receipt_horizon(&mut state, &catalog).await?;
         }
         transaction.save(&state).await
     }

@@ -11,11 +11,11 @@ use crate::postgres::preflight::Context;
 use crate::postgres::setup::live;
 use crate::primitives::failure::Failure;
 
-const LOCK_WAIT: Duration = Duration::from_secs(10);
+const OWNER_CHANGE_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Init<'_> {
     /// Creates or repairs each schedule table, and grants the relay the privileges to move its rows.
-    pub(super) async fn schedules(&mut self) -> Result<(), Failure> {
+    pub(super) async fn ensure_schedule_tables(&mut self) -> Result<(), Failure> {
         let Context { config, settings, session } = self.context;
         for table in ScheduleTable::all(&config.source) {
             let table = table.for_role(&settings.user);
@@ -23,7 +23,10 @@ impl Init<'_> {
             if !exists {
                 live::migrate(session, &table.guarded_create_sql(&config.source)).await?;
             }
-            self.say(if exists { "exists" } else { "created" }, &format!("table {}", table.name))?;
+            self.report(
+                if exists { "exists" } else { "created" },
+                &format!("table {}", table.name),
+            )?;
             if !exists {
                 self.warn_of_orphans().await?;
             }
@@ -37,7 +40,7 @@ impl Init<'_> {
             live::migrate(session, &table.grant_sql()).await?;
             match table.obstacle(session).await? {
                 Some(obstacle) => self.warn_of(&obstacle)?,
-                None => self.say(
+                None => self.report(
                     "granted",
                     &format!(
                         "INSERT on the outbox, and SELECT, UPDATE and DELETE on {}, to {}",
@@ -56,10 +59,13 @@ impl Init<'_> {
             return Ok(());
         }
         let error_context = format!("changing the owner of `{}`", table.name);
-        let ddl_result = session.ddl(&error_context, &table.owner_sql(), LOCK_WAIT).await;
+        let ddl_result =
+            session.ddl(&error_context, &table.owner_sql(), OWNER_CHANGE_LOCK_TIMEOUT).await;
         match table.wrong_owner(session).await? {
             Some(owner_mismatch) => self.warn_of(&ddl_result.err().unwrap_or(owner_mismatch)),
-            None => self.say("changed", &format!("owner of {} to that of its outbox", table.name)),
+            None => {
+                self.report("changed", &format!("owner of {} to that of its outbox", table.name))
+            }
         }
     }
 
@@ -70,13 +76,13 @@ impl Init<'_> {
         let Ok(Some(repair_sql)) = table.sequence_repair(session).await else { return Ok(()) };
         let sequence = format!("sequence of `schedule_id` in {}", table.name);
         match session.batch(&format!("advancing the {sequence}"), &repair_sql).await {
-            Ok(()) => self.say("advanced", &sequence),
+            Ok(()) => self.report("advanced", &sequence),
             Err(failure) => self.warn_of(&failure.fix(format!("`{repair_sql}`"))),
         }
     }
 
     fn warn_of(&mut self, failure: &Failure) -> Result<(), Failure> {
-        self.say("warning", &format!("{failure}; {}", failure.known_fix().unwrap_or_default()))
+        self.report("warning", &format!("{failure}; {}", failure.known_fix().unwrap_or_default()))
     }
 
     /// Warns of schedule tables whose outbox is gone. A renamed outbox gets a new schedule table, and no relay reads the old one.
@@ -88,7 +94,7 @@ impl Init<'_> {
                     "the outbox of {name} was renamed or dropped; unless a relay has `schedule: {{table: {:?}}}`, its pending events are not sent",
                     name.table
                 );
-                self.say("warning", &warning)?;
+                self.report("warning", &warning)?;
             }
         }
         Ok(())

@@ -5,7 +5,7 @@
 
 use std::cell::Cell;
 
-use super::register::Start;
+use super::register::StartingPoint;
 use super::{APPLICATION_NAME, Init};
 use crate::admin::init::{InitObserver, InitPlan};
 use crate::config::{Config, PostgresConfig, SourceMode};
@@ -15,50 +15,51 @@ use crate::postgres::replication::slot;
 use crate::postgres::store::members::Members;
 use crate::postgres::store::shards;
 use crate::postgres::store::state::State;
-use crate::postgres::store::{self, Edit, View};
+use crate::postgres::store::{self, RelayView, StateTransaction};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
 impl Init<'_> {
     /// Creates the state and the slot of each shard that has no state yet, and checks the other shards.
-    pub(super) async fn set(&mut self) -> Result<(), Failure> {
+    pub(super) async fn ensure_shards(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let shard_configs = config.all_shards();
         let is_wal_mode = config.source.mode == SourceMode::Wal;
         let stored_shards = shards::verify_count(session, &config.source).await?;
         let (known, missing): (Vec<_>, Vec<_>) = shard_configs
             .iter()
-            .partition(|shard| stored_shards.get(shard.source.sharding.own).is_some());
+            .partition(|shard| stored_shards.get(shard.source.sharding.own_shard).is_some());
 
         // If other shards exist, a missing one has lost its state. Any of its rows may be unprocessed, so all are backfilled.
         let backfill = if known.is_empty() { self.options.backfill } else { Some(true) };
         let mut new_shards = Vec::new();
         for shard in missing {
-            new_shards.push((shard, self.for_shard(shard).existing_in_all(backfill).await?));
+            new_shards
+                .push((shard, self.for_shard(shard).decide_existing_rows_with(backfill).await?));
         }
 
-        let transaction = Edit::begin(session, name(config)).await?;
+        let transaction = StateTransaction::begin(session, shard_name(config)).await?;
         for (shard, existing) in &new_shards {
             // This locks the shard's row in the same transaction.
-            let mut locked_shard = transaction.also(name(shard)).await?;
+            let mut locked_shard = transaction.lock_other_relay(shard_name(shard)).await?;
             self.for_shard(shard)
-                .write_state(&mut locked_shard, name(shard), existing, Start::Tables)
+                .write_state(&mut locked_shard, shard_name(shard), existing, StartingPoint::Tables)
                 .await?;
         }
-        transaction.end().await?;
+        transaction.commit_without_saving().await?;
 
         // `result` keeps the first failure, after which no further slots are created.
         let mut result = Ok(());
         for (shard, existing) in &new_shards {
-            self.say("created", &format!("relay state for shard {}", name(shard)))?;
+            self.report("created", &format!("relay state for shard {}", shard_name(shard)))?;
             // The relay takes over a slot that exists, and backfills what precedes it.
             let needs_slot = result.is_ok()
                 && is_wal_mode
-                && slot::describe(session, name(shard)).await?.is_none();
+                && slot::describe(session, shard_name(shard)).await?.is_none();
             let mut init = self.for_shard(shard);
             if needs_slot {
-                result = init.first_slot(name(shard), existing).await;
+                result = init.create_or_defer_slot(shard_name(shard), existing).await;
             }
             // Skipped rows are reported even after a failure: the choice is stored, so the next `init` would not report them.
             let has_new_slot = needs_slot && result.is_ok();
@@ -70,61 +71,62 @@ impl Init<'_> {
         for shard in known {
             let mut init = self.for_shard(shard);
             if is_wal_mode {
-                init.slot(name(shard)).await?;
+                init.ensure_slot(shard_name(shard)).await?;
             } else {
-                init.register_added(name(shard)).await?;
-                init.say("exists", &format!("relay state for shard {}", name(shard)))?;
+                init.register_added_tables(shard_name(shard)).await?;
+                init.report("exists", &format!("relay state for shard {}", shard_name(shard)))?;
             }
         }
         Ok(())
     }
 
     /// Creates a pending state for each shard that has none, in one transaction.
-    async fn pending_states(
+    async fn create_pending_states(
         &mut self,
         shard_configs: &[Config<PostgresConfig>],
     ) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
-        let transaction = Edit::begin(session, name(config)).await?;
+        let transaction = StateTransaction::begin(session, shard_name(config)).await?;
         let mut created = Vec::new();
         for shard in shard_configs {
-            let mut locked_shard = transaction.also(name(shard)).await?;
+            let mut locked_shard = transaction.lock_other_relay(shard_name(shard)).await?;
             // The position is set later, when the shard's slot is created.
             let is_own_slot = true;
-            let is_new = store::create_relay(session, name(shard), Lsn::ZERO, is_own_slot).await?;
+            let is_new =
+                store::create_relay(session, shard_name(shard), Lsn::ZERO, is_own_slot).await?;
             if is_new {
                 let catalog = Catalog::read(session, &shard.source, Vec::new()).await?;
                 let mut state = State::of_pending_shard(&shard.source, &catalog);
                 // Take ownership with a fencing epoch above that of any earlier shard of this name, which may still run.
                 locked_shard.skip_earlier_epochs().await?;
-                locked_shard.take(&mut state, &catalog).await?;
+                locked_shard.take_ownership(&mut state, &catalog).await?;
                 locked_shard.save(&state).await?;
-                created.push(name(shard));
+                created.push(shard_name(shard));
             }
         }
 
         // A concurrent `reshard` may have chosen another count.
-        let set = config.source.sharding.set.as_deref().unwrap_or_default();
+        let set = config.source.sharding.set_name.as_deref().unwrap_or_default();
         let stored_shards = Members::read(session, set).await?;
         if stored_shards.0.iter().filter(|it| it.is_pending()).count() != shard_configs.len() {
             return Err(Failure::fixable("another `reshard` is running").fix("wait for it to end"));
         }
-        transaction.end().await?;
+        transaction.commit_without_saving().await?;
 
         for slot_name in created {
-            self.say("created", &format!("pending relay state for {slot_name}"))?;
+            self.report("created", &format!("pending relay state for {slot_name}"))?;
         }
         Ok(())
     }
 
     /// Resets a pending shard unless it is ready for the handover. In WAL mode, it gets its publication and a new slot.
     /// Dropping its previous slot is safe, because the shard has delivered nothing.
-    async fn pending_source(&mut self) -> Result<(), Failure> {
+    async fn prepare_pending_source(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let source = &config.source;
-        let name = name(config);
-        let view = View::require(session, source).await?;
-        if shards::is_prepared(source, &view) || !view.state.is_pending() {
+        let name = shard_name(config);
+        let view = RelayView::require(session, source).await?;
+        if shards::is_prepared(source, &view) || !view.state.is_pending_shard() {
             return Ok(());
         }
 
@@ -133,7 +135,7 @@ impl Init<'_> {
             let slot_position = None;
             return shards::restart_pending(session, source, &view.catalog, slot_position).await;
         }
-        self.publication().await?;
+        self.ensure_publication().await?;
         let catalog = Catalog::read(session, source, Vec::new()).await?;
         shards::drop_pending_slot(session, &view).await?;
         // The handover drops slots as the administrator, so one without that privilege must fail here.
@@ -153,7 +155,7 @@ pub(in crate::admin) enum PendingStep {
 }
 
 /// Runs one step for all new shards of a `reshard`, in the administrator's SQL session.
-pub(in crate::admin) async fn pending(
+pub(in crate::admin) async fn prepare_pending_shards(
     InitPlan { config, options, settings, admin }: &InitPlan<'_>,
     step: PendingStep,
     session: &SqlSession,
@@ -161,17 +163,17 @@ pub(in crate::admin) async fn pending(
 ) -> Result<(), Failure> {
     let context = Context { config, settings, session };
     let shard_configs = config.all_shards();
-    let mut init = Init { context, admin, options, observer, answer: &Cell::default() };
+    let mut init = Init { context, admin, options, observer, backfill_choice: &Cell::default() };
     if let PendingStep::States = step {
-        return init.pending_states(&shard_configs).await;
+        return init.create_pending_states(&shard_configs).await;
     }
     for shard in &shard_configs {
-        init.for_shard(shard).pending_source().await?;
+        init.for_shard(shard).prepare_pending_source().await?;
     }
     Ok(())
 }
 
 /// Returns the name of the shard's slot, which also identifies its stored state.
-fn name(shard: &Config<PostgresConfig>) -> &str {
+fn shard_name(shard: &Config<PostgresConfig>) -> &str {
     shard.source.slot.as_deref().unwrap_or_default()
 }

@@ -9,23 +9,23 @@ use crate::primitives::failure::Failure;
 
 impl Init<'_> {
     /// Brings the state tables to the current format, records that format's version, and sets up the receipt tables.
-    pub(super) async fn own_tables(&mut self) -> Result<(), Failure> {
+    pub(super) async fn ensure_state_tables(&mut self) -> Result<(), Failure> {
         let config = self.context.config;
         let session = self.context.session;
         let states = store::table_states(session).await?;
         let is_ready = states.iter().all(|(_, state)| *state == TableState::Ready);
         // The DDL runs only if it is needed, because it requires privileges even with IF NOT EXISTS.
-        if !is_ready || !StateFormat::is_recorded(session).await? {
+        if !is_ready || !StateFormat::has_version_column(session).await? {
             // In WAL mode, a relay can still stream with the oldest format, though without parking or retention.
             let can_run_unmigrated = config.source.mode == SourceMode::Wal
                 && StateFormat::of_table(session).await? == StateFormat::V0;
-            let sql = if is_ready { format::ADD_VERSION } else { format::CREATE };
+            let sql = if is_ready { format::ADD_VERSION_SQL } else { format::CREATE_TABLES_SQL };
             // `migrate` serializes relays that start at the same time, which IF NOT EXISTS alone does not.
             // Missing privileges are tolerated if the relay can run anyway, because a deployment that runs `init` as the relay's
             // role on every start must survive an upgrade.
             match live::migrate(session, sql).await {
-                Err(failure) if is_denied(&failure) && is_ready => {}
-                Err(failure) if is_denied(&failure) && can_run_unmigrated => {
+                Err(failure) if is_permission_denied(&failure) && is_ready => {}
+                Err(failure) if is_permission_denied(&failure) && can_run_unmigrated => {
                     return self.warn_unmigrated();
                 }
                 result => result?,
@@ -36,11 +36,11 @@ impl Init<'_> {
             let verb = match state {
                 TableState::Ready => "exists",
                 TableState::Missing => "created",
-                TableState::Lacks(_) => "updated",
+                TableState::LacksColumns(_) => "updated",
             };
-            self.say(verb, &format!("table pgoutbox.{name}"))?;
+            self.report(verb, &format!("table pgoutbox.{name}"))?;
         }
-        self.receipt_tables().await
+        self.ensure_receipt_tables().await
     }
 
     fn warn_unmigrated(&mut self) -> Result<(), Failure> {
@@ -50,10 +50,10 @@ impl Init<'_> {
         }
         let failure = StateFormat::migration_needed();
         let fix = failure.known_fix().unwrap_or_default();
-        self.say("warning", &format!("{failure}; {fix}"))
+        self.report("warning", &format!("{failure}; {fix}"))
     }
 }
 
-pub(super) fn is_denied(failure: &Failure) -> bool {
+pub(super) fn is_permission_denied(failure: &Failure) -> bool {
     failure.is(SqlState::INSUFFICIENT_PRIVILEGE)
 }

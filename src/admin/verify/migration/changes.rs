@@ -7,9 +7,9 @@ use crate::config::{Converter, Decimals, MessageConfig, TimePrecision};
 /// A new value for one setting of a route.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum SettingChange {
-    Key(Converter),
-    Headers(Converter),
-    Value(Converter),
+    KeyConverter(Converter),
+    HeaderConverter(Converter),
+    ValueConverter(Converter),
     /// Whether the payload is sent as structured JSON instead of a string.
     ExpandPayload(bool),
     /// Whether an expanded payload keeps its null members.
@@ -39,42 +39,47 @@ const TYPE_MODES: [SettingChange; 6] = [
 
 /// Returns the candidate fixes for a key that differs.
 pub(super) fn key_fixes() -> Vec<ChangeSet> {
-    CONVERTERS.map(SettingChange::Key).into_iter().chain(TYPE_MODES).map(|it| vec![it]).collect()
+    CONVERTERS
+        .map(SettingChange::KeyConverter)
+        .into_iter()
+        .chain(TYPE_MODES)
+        .map(|it| vec![it])
+        .collect()
 }
 
 /// Returns the candidate fixes for a header that differs.
 pub(super) fn header_fixes() -> Vec<ChangeSet> {
     let converters = [Converter::Simple].into_iter().chain(CONVERTERS);
-    converters.map(SettingChange::Headers).chain(TYPE_MODES).map(|it| vec![it]).collect()
+    converters.map(SettingChange::HeaderConverter).chain(TYPE_MODES).map(|it| vec![it]).collect()
 }
 
 /// Returns the candidate fixes for a value that differs.
 pub(super) fn value_fixes() -> Vec<ChangeSet> {
-    use SettingChange::{ExpandPayload, KeepEmptyArrays, KeepNulls, Tombstones, Value};
+    use SettingChange::{ExpandPayload, KeepEmptyArrays, KeepNulls, Tombstones, ValueConverter};
     let mut fixes = Vec::new();
     for boolean_setting in [ExpandPayload, KeepNulls, KeepEmptyArrays, Tombstones] {
         fixes.push(vec![boolean_setting(true)]);
         fixes.push(vec![boolean_setting(false)]);
     }
-    fixes.extend(CONVERTERS.map(|converter| vec![Value(converter)]));
+    fixes.extend(CONVERTERS.map(|converter| vec![ValueConverter(converter)]));
     fixes.extend(TYPE_MODES.map(|mode| vec![mode]));
 
     // Expanding the payload requires a JSON converter, so the two settings may have to change together.
     for converter in CONVERTERS {
-        fixes.push(vec![Value(converter), ExpandPayload(true)]);
-        fixes.push(vec![Value(converter), ExpandPayload(false)]);
+        fixes.push(vec![ValueConverter(converter), ExpandPayload(true)]);
+        fixes.push(vec![ValueConverter(converter), ExpandPayload(false)]);
     }
     fixes
 }
 
 impl SettingChange {
     /// Returns the setting's path within the route, and its new value.
-    pub(super) fn text(self) -> (&'static str, &'static str) {
+    pub(super) fn path_and_value(self) -> (&'static str, &'static str) {
         let flag = |is_set| if is_set { "true" } else { "false" };
         match self {
-            Self::Key(converter) => ("converters.key", converter.name()),
-            Self::Headers(converter) => ("converters.headers", converter.name()),
-            Self::Value(converter) => ("converters.value", converter.name()),
+            Self::KeyConverter(converter) => ("converters.key", converter.name()),
+            Self::HeaderConverter(converter) => ("converters.headers", converter.name()),
+            Self::ValueConverter(converter) => ("converters.value", converter.name()),
             Self::ExpandPayload(is_set) => ("converters.expand_payload", flag(is_set)),
             Self::KeepNulls(is_set) => ("converters.keep_nulls", flag(is_set)),
             Self::KeepEmptyArrays(is_set) => ("converters.keep_empty_arrays", flag(is_set)),
@@ -102,9 +107,9 @@ impl SettingChange {
     pub(super) fn apply(self, message: &mut MessageConfig) {
         let converters = &mut message.converters;
         match (self, &mut converters.expand_payload) {
-            (Self::Key(converter), _) => converters.key = Some(converter),
-            (Self::Headers(converter), _) => converters.headers = Some(converter),
-            (Self::Value(converter), _) => converters.value = Some(converter),
+            (Self::KeyConverter(converter), _) => converters.key = Some(converter),
+            (Self::HeaderConverter(converter), _) => converters.headers = Some(converter),
+            (Self::ValueConverter(converter), _) => converters.value = Some(converter),
             // An expansion that is already enabled keeps its options.
             (Self::ExpandPayload(true), expansion) => {
                 *expansion = Some(expansion.unwrap_or_default())

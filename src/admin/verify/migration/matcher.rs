@@ -6,22 +6,22 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
-use super::pair::Pair;
+use super::pair::RecordPair;
 use super::report::{Difference, Outcome};
 use super::routers::Routers;
-use super::tables::{OutboxTables, can_hold};
-use super::topics::{Cluster, can_produce};
+use super::tables::{OutboxTables, can_hold_id};
+use super::topics::{Cluster, can_produce_topic};
 use super::{advice, stand_in};
-use crate::admin::verify::encoding::decoded;
+use crate::admin::verify::encoding::strip_json_encoding;
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::{OutboxEvent, Shape, Transaction};
 use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
-use crate::routing::{Placed, RESENT, Routed, RoutedEvent, Router, TARGET};
+use crate::routing::{Located, ORIGINAL_TARGET_HEADER, RESENT_HEADER, Routed, RoutedEvent, Router};
 use crate::sink::kafka::log::WholeRecord;
 
 /// An ID of at least this length, such as a UUID, does not occur in unrelated tables or topics.
-const UNIQUE_ID: usize = 16;
+const MIN_UNIQUE_ID_BYTES: usize = 16;
 
 pub(super) struct Matcher<'a> {
     config: &'a Config<PostgresConfig>,
@@ -34,7 +34,7 @@ pub(super) struct Matcher<'a> {
 
 /// A record and where it was read.
 #[derive(Clone, Copy)]
-struct Found<'a> {
+struct SampledRecord<'a> {
     cluster: &'a Cluster<'a>,
     topic: &'a str,
     record: &'a WholeRecord,
@@ -53,7 +53,7 @@ impl<'a> Matcher<'a> {
         let mut topics = BTreeSet::new();
         for table in &self.tables.all {
             for row in self.tables.sample(table).await? {
-                if let Placed::At(place) = self.router.place(&row, &Transaction::default())
+                if let Located::At(place) = self.router.locate(&row, &Transaction::default())
                     && cluster.sinks.contains(&usize::from(place.sink.0))
                 {
                     topics.insert(place.destination.name().into_owned());
@@ -71,10 +71,11 @@ impl<'a> Matcher<'a> {
         records: &[WholeRecord],
     ) -> Result<Vec<Outcome>, Failure> {
         // Group the records by event ID. Each is paired with its best outcome so far, or `None` until a row is found.
-        let mut by_id: BTreeMap<String, Vec<(Found<'_>, Option<Outcome>)>> = BTreeMap::new();
+        let mut by_id: BTreeMap<String, Vec<(SampledRecord<'_>, Option<Outcome>)>> =
+            BTreeMap::new();
         for record in records {
             let Some(id) = event_id(record) else { continue };
-            by_id.entry(id).or_default().push((Found { cluster, topic, record }, None));
+            by_id.entry(id).or_default().push((SampledRecord { cluster, topic, record }, None));
         }
 
         // Look up the IDs in each table, except those whose records already match a row exactly.
@@ -87,11 +88,11 @@ impl<'a> Matcher<'a> {
                 .iter()
                 .filter(|(_, entries)| !entries.iter().all(|(_, best)| is_exact_match(best)));
             let ids: Vec<String> =
-                unresolved.map(|(id, _)| id).filter(|id| can_hold(table, id)).cloned().collect();
+                unresolved.map(|(id, _)| id).filter(|id| can_hold_id(table, id)).cloned().collect();
             let on_row = |id: &str, row: &OutboxEvent| {
                 for (sampled, best) in by_id.get_mut(id).into_iter().flatten() {
-                    if id.len() >= UNIQUE_ID || self.is_row_of(*sampled, row) {
-                        let outcome = self.with_row(*sampled, row);
+                    if id.len() >= MIN_UNIQUE_ID_BYTES || self.is_row_of(*sampled, row) {
+                        let outcome = self.compare_with_row(*sampled, row);
                         let difference_count = outcome.differences.len();
                         if best
                             .as_ref()
@@ -102,15 +103,15 @@ impl<'a> Matcher<'a> {
                     }
                 }
             };
-            tables.each_with_id(table, &ids, on_row).await?;
+            tables.for_each_row_with_id(table, &ids, on_row).await?;
         }
 
         // Compare the remaining records with stand-in rows, and restore the order of `records`.
         let mut outcomes = BTreeMap::new();
         for (id, entries) in by_id {
-            let is_valid_id = tables.all.iter().any(|table| can_hold(table, &id));
+            let is_valid_id = tables.all.iter().any(|table| can_hold_id(table, &id));
             for (sampled, best) in entries {
-                let outcome = best.unwrap_or_else(|| self.without_row(sampled, &id));
+                let outcome = best.unwrap_or_else(|| self.compare_without_row(sampled, &id));
                 let outcome = Outcome { id: is_valid_id.then(|| id.clone()), ..outcome };
                 outcomes.insert((sampled.record.partition, sampled.record.offset), outcome);
             }
@@ -124,19 +125,24 @@ impl<'a> Matcher<'a> {
 
     /// Returns whether the record plausibly came from `row`. A short ID, such as a serial number, can match by chance, so
     /// the value must match too. In a configured topic, it is enough that the key matches or that there is only one table.
-    fn is_row_of(&self, Found { cluster, topic, record }: Found<'_>, row: &OutboxEvent) -> bool {
+    fn is_row_of(
+        &self,
+        SampledRecord { cluster, topic, record }: SampledRecord<'_>,
+        row: &OutboxEvent,
+    ) -> bool {
         let value = record.value.as_deref();
         let value_matches = value.is_some_and(|value| {
-            advice::column(row, value).is_some() || advice::envelope(row, value).is_some()
+            advice::source_column(row, value).is_some()
+                || advice::envelope_setting(row, value).is_some()
         });
-        let is_configured_topic = || cluster.names(topic);
+        let is_configured_topic = || cluster.is_configured_topic(topic);
         let key_matches =
-            || record.key.as_deref().is_some_and(|key| advice::column(row, key).is_some());
+            || record.key.as_deref().is_some_and(|key| advice::source_column(row, key).is_some());
         value_matches || (is_configured_topic() && (self.tables.all.len() == 1 || key_matches()))
     }
 
     /// Routes `row`, and compares the result with Debezium's record.
-    fn with_row(&mut self, sampled: Found<'_>, row: &OutboxEvent) -> Outcome {
+    fn compare_with_row(&mut self, sampled: SampledRecord<'_>, row: &OutboxEvent) -> Outcome {
         let not_sent_here = |message: &str, setting: String| Outcome {
             has_row: true,
             ..unmatched("topic", message, setting)
@@ -155,7 +161,7 @@ impl<'a> Matcher<'a> {
                     .map_or("routes[].match".to_owned(), |route| format!("routes[{}]", route.0));
                 // Report only the short name of the reason, because the full text can quote the row.
                 return not_sent_here(
-                    &format!("pgoutbox cannot deliver the event (`{}`)", undeliverable.word),
+                    &format!("pgoutbox cannot deliver the event (`{}`)", undeliverable.code),
                     setting,
                 );
             }
@@ -170,7 +176,7 @@ impl<'a> Matcher<'a> {
         }
 
         let has_row = true;
-        let mut outcome = self.pair(sampled, route_index, &ours, has_row);
+        let mut outcome = self.compare_content(sampled, route_index, &ours, has_row);
         let theirs = sampled.topic;
         let expected = ours.destination.name();
         if theirs != expected {
@@ -178,7 +184,7 @@ impl<'a> Matcher<'a> {
                 part: "topic",
                 message: format!("Debezium sends to `{theirs}`, pgoutbox to `{expected}`"),
                 setting: format!("routes[{route_index}].topic"),
-                fix: Some(advice::topic(row, theirs)),
+                fix: Some(advice::topic_template(row, theirs)),
             };
             outcome.differences.insert(0, difference);
         }
@@ -187,24 +193,26 @@ impl<'a> Matcher<'a> {
 
     /// Compares a record that has no row with a stand-in row for every route and shape that could have produced it, and
     /// returns the closest match.
-    fn without_row(&mut self, sampled: Found<'_>, id: &str) -> Outcome {
-        let Found { cluster, topic, record } = sampled;
-        let tables: Vec<_> = self.tables.all.iter().filter(|table| can_hold(table, id)).collect();
+    fn compare_without_row(&mut self, sampled: SampledRecord<'_>, id: &str) -> Outcome {
+        let SampledRecord { cluster, topic, record } = sampled;
+        let tables: Vec<_> =
+            self.tables.all.iter().filter(|table| can_hold_id(table, id)).collect();
         if tables.is_empty() {
             let message = "header `id` does not have the type of the ID column";
             return unmatched("header", message, "tables[].columns.id".to_owned());
         }
 
         // Try the routes that can produce the record's topic, or all routes if none can.
-        let has_route_to_topic = cluster.routes().any(|(_, template)| can_produce(template, topic));
+        let has_route_to_topic =
+            cluster.routes().any(|(_, template)| can_produce_topic(template, topic));
         let mut outcomes = Vec::new();
         for (route_index, _) in cluster
             .routes()
-            .filter(|(_, template)| !has_route_to_topic || can_produce(template, topic))
+            .filter(|(_, template)| !has_route_to_topic || can_produce_topic(template, topic))
         {
             let Some(route) = self.config.routes.get(route_index) else { continue };
             let matching_tables =
-                tables.iter().filter(|table| route.takes_table(&table.name.to_string()));
+                tables.iter().filter(|table| route.matches_table(&table.name.to_string()));
             for shape in distinct_shapes(matching_tables.copied()) {
                 let row = stand_in::row(shape, route, record.value.as_deref());
                 let no_changes = &[];
@@ -212,7 +220,7 @@ impl<'a> Matcher<'a> {
                     self.routers.route(route_index, no_changes, &row, &Transaction::default())
                 {
                     let has_row = false;
-                    outcomes.push(self.pair(sampled, route_index, &ours, has_row));
+                    outcomes.push(self.compare_content(sampled, route_index, &ours, has_row));
                 }
             }
         }
@@ -232,22 +240,22 @@ impl<'a> Matcher<'a> {
     }
 
     /// Compares the two records' keys, partitions, headers and values. `has_row` is false for a stand-in row.
-    fn pair(
+    fn compare_content(
         &mut self,
-        sampled: Found<'_>,
+        sampled: SampledRecord<'_>,
         route_index: usize,
         ours: &RoutedEvent,
         has_row: bool,
     ) -> Outcome {
         let Some(route) = self.config.routes.get(route_index) else { return Outcome::default() };
-        let Found { cluster: Cluster { logs, .. }, topic, record: theirs } = sampled;
-        Pair {
+        let SampledRecord { cluster: Cluster { logs, .. }, topic, record: theirs } = sampled;
+        RecordPair {
             topic,
             logs,
             theirs,
             ours,
             has_row,
-            index: route_index,
+            route_index,
             route,
             routers: &mut self.routers,
         }
@@ -258,12 +266,13 @@ impl<'a> Matcher<'a> {
 /// Returns the event ID in the `id` header that Debezium's EventRouter sets. Returns `None` for resent events and dead
 /// letters, whose extra headers show that pgoutbox wrote them.
 fn event_id(record: &WholeRecord) -> Option<String> {
-    let is_ours = [RESENT, TARGET].iter().any(|name| record.header(name).is_some());
+    let is_ours =
+        [RESENT_HEADER, ORIGINAL_TARGET_HEADER].iter().any(|name| record.header(name).is_some());
     if is_ours {
         return None;
     }
     let id = record.header("id").flatten()?;
-    String::from_utf8(decoded(id).into_owned()).ok()
+    String::from_utf8(strip_json_encoding(id).into_owned()).ok()
 }
 
 /// Returns the outcome for a record that pgoutbox would not produce at all. `part` names the part of the record that

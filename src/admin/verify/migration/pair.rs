@@ -8,10 +8,10 @@
 use std::collections::BTreeSet;
 
 use super::changes::{SettingChange, header_fixes, key_fixes, value_fixes};
-use super::report::{CONTEXT, Difference, Outcome};
+use super::report::{DEBEZIUM_CONTEXT_PREFIX, Difference, Outcome};
 use super::routers::Routers;
 use super::{advice, stand_in};
-use crate::admin::verify::encoding::{WireFormat, members};
+use crate::admin::verify::encoding::{WireFormat, json_members};
 use crate::config::{RouteConfig, TargetConfig};
 use crate::outbox::Transaction;
 use crate::primitives::lsn::Lsn;
@@ -23,7 +23,7 @@ use crate::sink::kafka::log::{TopicLogs, WholeRecord};
 const TRACE_PREFIX_BYTES: usize = 35;
 
 /// Two records of one event.
-pub(super) struct Pair<'p, 'c> {
+pub(super) struct RecordPair<'p, 'c> {
     pub(super) topic: &'p str,
     /// The cluster's topic metadata, which maps a key to its partition.
     pub(super) logs: &'p TopicLogs,
@@ -31,7 +31,7 @@ pub(super) struct Pair<'p, 'c> {
     pub(super) ours: &'p RoutedEvent,
     /// False if `ours` comes from a stand-in row.
     pub(super) has_row: bool,
-    pub(super) index: usize,
+    pub(super) route_index: usize,
     pub(super) route: &'p RouteConfig,
     /// Builds our record again with changed settings.
     pub(super) routers: &'p mut Routers<'c>,
@@ -48,43 +48,46 @@ enum Part<'a> {
 /// The path of the setting that causes a difference, and the YAML value that removes it, if one is known.
 type Cause = (String, Option<String>);
 
-impl<'p> Pair<'p, '_> {
+impl<'p> RecordPair<'p, '_> {
     pub(super) fn compare(mut self) -> Outcome {
         let has_row = self.has_row;
-        let route = Some(self.index);
+        let route = Some(self.route_index);
         let mut outcome = Outcome { is_compared: true, has_row, route, ..Outcome::default() };
 
         let their_names = self.theirs.headers.iter().map(|(name, _)| name.as_str());
         let names: BTreeSet<&'p str> =
             their_names.chain(self.ours.headers.iter().map(|(name, _)| name)).collect();
-        let headers = names.into_iter().filter(|name| !name.starts_with(CONTEXT)).map(Part::Header);
+        let headers = names
+            .into_iter()
+            .filter(|name| !name.starts_with(DEBEZIUM_CONTEXT_PREFIX))
+            .map(Part::Header);
 
         // Route the row again as part of an arbitrary other transaction, to see which parts depend on the transaction.
         let other_transaction =
             Transaction { xid: 1, commit_lsn: Lsn::new(1), commit_time_micros: 1_000_000 };
         let no_changes = &[];
         let rerouted =
-            self.routers.route(self.index, no_changes, &self.ours.event, &other_transaction);
+            self.routers.route(self.route_index, no_changes, &self.ours.event, &other_transaction);
         for part in [Part::Key].into_iter().chain(headers).chain([Part::Value]) {
-            if let Some(difference) = self.presence(part) {
+            if let Some(difference) = self.header_count_difference(part) {
                 outcome.differences.push(difference);
             } else if rerouted
                 .as_ref()
-                .is_some_and(|rerouted| part.of(rerouted) != part.of(self.ours))
+                .is_some_and(|rerouted| part.bytes_in(rerouted) != part.bytes_in(self.ours))
             {
                 let name = part.name();
                 outcome.unverified.push(format!(
                     "{name} depends on the transaction, which the table does not record"
                 ));
             } else {
-                outcome.differences.extend(self.content(part));
+                outcome.differences.extend(self.content_differences(part));
             }
         }
 
         let key_difference = outcome.differences.iter().find(|it| it.part == "key");
-        outcome.differences.extend(self.partition(key_difference));
+        outcome.differences.extend(self.partition_difference(key_difference));
         if !has_row && self.route.message.value.is_none() && self.looks_like_envelope() {
-            let setting = self.setting("value");
+            let setting = self.setting_path("value");
             outcome.unverified.push(format!(
                 "some values have a `payload` member; if that is an envelope, set `{setting}`"
             ));
@@ -93,7 +96,7 @@ impl<'p> Pair<'p, '_> {
     }
 
     /// Returns a difference if `part` is a header that one record has more often than the other.
-    fn presence(&self, part: Part<'_>) -> Option<Difference> {
+    fn header_count_difference(&self, part: Part<'_>) -> Option<Difference> {
         let Part::Header(name) = part else { return None };
         let theirs = self.theirs.headers.iter().filter(|(other, _)| other == name).count();
         let ours = self.ours.headers.iter().filter(|(other, _)| *other == name).count();
@@ -112,32 +115,37 @@ impl<'p> Pair<'p, '_> {
             (_, 0) if name == "id" => {
                 ("only Debezium sends header `id`".to_owned(), Some("'${id}'".to_owned()))
             }
-            (_, 0) => (format!("only Debezium sends header `{name}`"), self.template(part)),
+            (_, 0) => (format!("only Debezium sends header `{name}`"), self.suggest_template(part)),
             _ => (format!("Debezium sends header `{name}` {theirs} times, pgoutbox {ours}"), None),
         };
-        Some(Difference { part: "header", message, setting: self.setting(&part.setting()), fix })
+        Some(Difference {
+            part: "header",
+            message,
+            setting: self.setting_path(&part.setting_name()),
+            fix,
+        })
     }
 
     /// Compares the content of `part`, and returns one difference for each setting that has to change.
-    fn content(&mut self, part: Part<'_>) -> Vec<Difference> {
+    fn content_differences(&mut self, part: Part<'_>) -> Vec<Difference> {
         if self.matches(part, self.ours) {
             return Vec::new();
         }
-        if let Some(difference) = self.schema_id(part) {
+        if let Some(difference) = self.schema_id_difference(part) {
             return vec![difference];
         }
 
-        let theirs = WireFormat::of(self.their(part));
-        let ours = WireFormat::of(part.of(self.ours));
+        let theirs = WireFormat::detect(self.their_bytes(part));
+        let ours = WireFormat::detect(part.bytes_in(self.ours));
         let name = part.name();
         let message = if theirs == ours {
             format!("{name} has different content")
         } else {
             format!("Debezium sends {name} as {}, pgoutbox as {}", theirs.name(), ours.name())
         };
-        let causes = self.tried_fix(part).unwrap_or_else(|| vec![self.cause(part)]);
+        let causes = self.find_encoding_fix(part).unwrap_or_else(|| vec![self.infer_cause(part)]);
         let difference = |(setting, fix)| Difference {
-            part: part.word(),
+            part: part.kind(),
             message: message.clone(),
             setting,
             fix,
@@ -146,20 +154,22 @@ impl<'p> Pair<'p, '_> {
     }
 
     /// Returns a difference if `part` depends on an Avro schema, and the two records have different schema IDs.
-    fn schema_id(&self, part: Part<'_>) -> Option<Difference> {
+    fn schema_id_difference(&self, part: Part<'_>) -> Option<Difference> {
         self.route.avro.iter().find_map(|avro| {
             let [schema_id_header, _encoding_header] = avro.part.header_names(avro.id_type);
             let data = if avro.part == RecordPart::Key { Part::Key } else { Part::Value };
             let header = Part::Header(&schema_id_header);
-            let (their_id, _) = avro.framing.split(self.their(data)?, self.their(header))?;
+            let (their_id, _) =
+                avro.framing.split(self.their_bytes(data)?, self.their_bytes(header))?;
             let theirs = their_id?;
-            let (our_id, _) = avro.framing.split(data.of(self.ours)?, header.of(self.ours))?;
+            let (our_id, _) =
+                avro.framing.split(data.bytes_in(self.ours)?, header.bytes_in(self.ours))?;
             let ours = our_id?;
             let name = avro.part.name();
             ((part == data || part == header) && theirs != ours).then(|| Difference {
-                part: part.word(),
+                part: part.kind(),
                 message: format!("Debezium's {name} has the schema ID {theirs}, pgoutbox's {ours}"),
-                setting: self.setting(&format!("avro.{name}.version")),
+                setting: self.setting_path(&format!("avro.{name}.version")),
                 fix: None,
             })
         })
@@ -167,8 +177,8 @@ impl<'p> Pair<'p, '_> {
 
     /// Returns whether `part` of `event` matches Debezium's: byte for byte with a real row, and otherwise in its encoding.
     fn matches(&self, part: Part<'_>, event: &RoutedEvent) -> bool {
-        let theirs = self.their(part);
-        let ours = part.of(event);
+        let theirs = self.their_bytes(part);
+        let ours = part.bytes_in(event);
         match (part, theirs, ours) {
             // Debezium starts a span of its own within the trace.
             (Part::Header("traceparent"), Some(theirs), Some(ours)) if self.has_row => {
@@ -182,70 +192,79 @@ impl<'p> Pair<'p, '_> {
             }
             (Part::Value, Some(theirs), Some(ours)) => {
                 let is_envelope = self.route.message.value.is_some();
-                stand_in::is_alike_value(theirs, ours, is_envelope)
+                stand_in::has_same_value_encoding(theirs, ours, is_envelope)
             }
-            (_, Some(theirs), Some(ours)) => stand_in::is_alike(theirs, ours),
+            (_, Some(theirs), Some(ours)) => stand_in::has_same_encoding(theirs, ours),
             // The deleted row may have had a NULL.
             _ => true,
         }
     }
 
     /// Tries the candidate changes to the route's encoding settings, and returns the smallest that makes `part` match.
-    fn tried_fix(&mut self, part: Part<'_>) -> Option<Vec<Cause>> {
+    fn find_encoding_fix(&mut self, part: Part<'_>) -> Option<Vec<Cause>> {
         let fixes = match part {
             Part::Key => key_fixes(),
             Part::Header(_) => header_fixes(),
             Part::Value => value_fixes(),
         };
         let fix = fixes.into_iter().find(|fix| {
-            let event =
-                self.routers.route(self.index, fix, &self.ours.event, &Transaction::default());
+            let event = self.routers.route(
+                self.route_index,
+                fix,
+                &self.ours.event,
+                &Transaction::default(),
+            );
             // With a stand-in row, a null part matches everything, so a change that makes it null proves nothing.
             event.is_some_and(|event| {
-                self.matches(part, &event) && (self.has_row || part.of(&event).is_some())
+                self.matches(part, &event) && (self.has_row || part.bytes_in(&event).is_some())
             })
         })?;
 
-        let texts = fix.into_iter().map(SettingChange::text);
+        let texts = fix.into_iter().map(SettingChange::path_and_value);
         Some(
-            texts.map(|(setting, value)| (self.setting(setting), Some(value.to_owned()))).collect(),
+            texts
+                .map(|(setting, value)| (self.setting_path(setting), Some(value.to_owned())))
+                .collect(),
         )
     }
 
     /// Infers which setting causes a difference that no change of encoding removes.
-    fn cause(&self, part: Part<'_>) -> Cause {
+    fn infer_cause(&self, part: Part<'_>) -> Cause {
         let row = &self.ours.event;
         // Only a real row can show which column Debezium has sent.
-        let value = if self.has_row { self.their(part) } else { None };
+        let value = if self.has_row { self.their_bytes(part) } else { None };
         match part {
-            Part::Value if WireFormat::of(self.their(part)) == WireFormat::Registry => {
-                (self.setting("schema"), None)
+            Part::Value if WireFormat::detect(self.their_bytes(part)) == WireFormat::Registry => {
+                (self.setting_path("schema"), None)
             }
-            Part::Value => match value.and_then(|value| advice::column(row, value)) {
+            Part::Value => match value.and_then(|value| advice::source_column(row, value)) {
                 // Debezium sent a column, and the route selects its own payload.
                 Some(_) if self.route.message.payload.is_some() => {
-                    (self.setting("payload"), self.template(part))
+                    (self.setting_path("payload"), self.suggest_template(part))
                 }
                 // Debezium sent a column other than the table's payload column.
                 Some(column) if Some(column) != advice::payload_column(row) => {
                     let setting =
                         format!("tables[{}.{}].columns.payload", row.shape.schema, row.shape.table);
-                    (setting, Some(advice::quoted(column)))
+                    (setting, Some(advice::yaml_quoted(column)))
                 }
                 // Both send the payload column alone, so only its encoding can differ.
                 Some(_) if self.route.message.value.is_none() => {
-                    (self.setting("converters.value"), None)
+                    (self.setting_path("converters.value"), None)
                 }
                 // One of the two values is an envelope, or Debezium's comes from no column.
-                _ => (self.setting("value"), value.and_then(|value| advice::envelope(row, value))),
+                _ => (
+                    self.setting_path("value"),
+                    value.and_then(|value| advice::envelope_setting(row, value)),
+                ),
             },
-            _ => (self.setting(&part.setting()), self.template(part)),
+            _ => (self.setting_path(&part.setting_name()), self.suggest_template(part)),
         }
     }
 
     /// Returns a difference if pgoutbox would choose another partition. If `key_difference` explains that, the result has
     /// the same setting and fix.
-    fn partition(&self, key_difference: Option<&Difference>) -> Option<Difference> {
+    fn partition_difference(&self, key_difference: Option<&Difference>) -> Option<Difference> {
         let WholeRecord { partition, key: their_key, .. } = self.theirs;
         let partition_of_key = |key: &[u8]| self.logs.partition_of(self.topic, key);
         let their_key_partition = their_key.as_deref().map(partition_of_key);
@@ -270,7 +289,8 @@ impl<'p> Pair<'p, '_> {
                 key_difference.fix.clone(),
             ),
             (configured, _) => {
-                let column = advice::column(&self.ours.event, partition.to_string().as_bytes());
+                let column =
+                    advice::source_column(&self.ours.event, partition.to_string().as_bytes());
                 let message = match configured {
                     Some(_) => "the partition column selects another partition than Debezium did",
                     None => {
@@ -278,32 +298,34 @@ impl<'p> Pair<'p, '_> {
                              or a custom partitioner, or partitions were added later"
                     }
                 };
-                let fix = if self.has_row { column.map(advice::quoted) } else { None };
-                (message, self.setting("partition"), fix)
+                let fix = if self.has_row { column.map(advice::yaml_quoted) } else { None };
+                (message, self.setting_path("partition"), fix)
             }
         };
         Some(Difference { part: "partition", message: message.to_owned(), setting, fix })
     }
 
     fn looks_like_envelope(&self) -> bool {
-        self.their(Part::Value).and_then(members).is_some_and(|it| it.contains_key("payload"))
+        self.their_bytes(Part::Value)
+            .and_then(json_members)
+            .is_some_and(|it| it.contains_key("payload"))
     }
 
     /// Returns the YAML value that would reproduce Debezium's `part`: a column's template, or `null` for no key.
-    fn template(&self, part: Part<'_>) -> Option<String> {
-        match self.their(part) {
+    fn suggest_template(&self, part: Part<'_>) -> Option<String> {
+        match self.their_bytes(part) {
             // Suggest `key: null` unless our key is empty. An empty key comes from this row's value, so Debezium may
             // still send keys for other rows.
             None if part == Part::Key && self.ours.key.as_deref() != Some(b"") => {
                 Some("null".to_owned())
             }
-            Some(theirs) if self.has_row => advice::template(&self.ours.event, theirs),
+            Some(theirs) if self.has_row => advice::column_template(&self.ours.event, theirs),
             _ => None,
         }
     }
 
     /// Returns `part` of Debezium's record, or `None` if it is null or missing.
-    fn their(&self, part: Part<'_>) -> Option<&'p [u8]> {
+    fn their_bytes(&self, part: Part<'_>) -> Option<&'p [u8]> {
         match part {
             Part::Key => self.theirs.key.as_deref(),
             Part::Header(name) => self.theirs.header(name).flatten(),
@@ -311,14 +333,14 @@ impl<'p> Pair<'p, '_> {
         }
     }
 
-    fn setting(&self, name: &str) -> String {
-        format!("routes[{}].{name}", self.index)
+    fn setting_path(&self, name: &str) -> String {
+        format!("routes[{}].{name}", self.route_index)
     }
 }
 
 impl Part<'_> {
     /// Returns this part of our record, or `None` if it is null or missing. The last of a repeated header counts.
-    fn of(self, event: &RoutedEvent) -> Option<&[u8]> {
+    fn bytes_in(self, event: &RoutedEvent) -> Option<&[u8]> {
         match self {
             Self::Key => event.key.as_deref(),
             Self::Header(name) => {
@@ -330,7 +352,7 @@ impl Part<'_> {
         }
     }
 
-    fn word(self) -> &'static str {
+    fn kind(self) -> &'static str {
         match self {
             Self::Key => "key",
             Self::Header(_) => "header",
@@ -342,15 +364,15 @@ impl Part<'_> {
     fn name(self) -> String {
         match self {
             Self::Header(name) => format!("header `{name}`"),
-            _ => format!("the {}", self.word()),
+            _ => format!("the {}", self.kind()),
         }
     }
 
     /// Returns the name of the route's setting that defines this part.
-    fn setting(self) -> String {
+    fn setting_name(self) -> String {
         match self {
             Self::Header(name) => format!("headers.{name}"),
-            _ => self.word().to_owned(),
+            _ => self.kind().to_owned(),
         }
     }
 }

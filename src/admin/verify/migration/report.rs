@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 
-use crate::admin::verify::report::EXAMPLES;
+use crate::admin::verify::report::MAX_EXAMPLES;
 use crate::sink::kafka::log::WholeRecord;
 
 /// The prefix of the headers that describe the connector's task.
-pub(super) const CONTEXT: &str = "__debezium.context.";
+pub(super) const DEBEZIUM_CONTEXT_PREFIX: &str = "__debezium.context.";
 
 /// The maximum number of distinct differences in the report. Their texts contain names from the records, so there can
 /// be any number of them.
@@ -91,12 +91,12 @@ pub(super) struct Outcome {
 
 impl MigrationReport {
     /// Returns whether records were compared and none differs.
-    pub fn is_good(&self) -> bool {
+    pub fn has_passed(&self) -> bool {
         self.different == 0 && self.with_row + self.without_row > 0
     }
 
     pub(super) fn add(&mut self, topic: &str, record: &WholeRecord, outcome: Outcome) {
-        self.skip_all(outcome.unverified);
+        self.add_skipped_checks(outcome.unverified);
         if !outcome.is_compared {
             self.ignored += 1;
             return;
@@ -113,20 +113,20 @@ impl MigrationReport {
         self.topics.insert(topic.to_owned());
         self.routes.extend(outcome.route);
         self.expected_topics.extend(outcome.expected_topic);
-        if record.headers.iter().any(|(name, _)| name.starts_with(CONTEXT)) {
+        if record.headers.iter().any(|(name, _)| name.starts_with(DEBEZIUM_CONTEXT_PREFIX)) {
             self.notes.insert(format!(
-                "pgoutbox does not send the `{CONTEXT}*` headers, which describe the connector's task"
+                "pgoutbox does not send the `{DEBEZIUM_CONTEXT_PREFIX}*` headers, which describe the connector's task"
             ));
         }
 
         let WholeRecord { partition, offset, .. } = *record;
         let example = RecordExample { id: outcome.id, topic: topic.to_owned(), partition, offset };
         for difference in outcome.differences {
-            self.group(difference, &example);
+            self.add_difference(difference, &example);
         }
     }
 
-    pub(super) fn skip(&mut self, reason: String) {
+    pub(super) fn add_skipped_check(&mut self, reason: String) {
         if self.unverified.len() < MAX_NOTES || self.unverified.contains(&reason) {
             self.unverified.insert(reason);
         } else {
@@ -134,17 +134,17 @@ impl MigrationReport {
         }
     }
 
-    pub(super) fn skip_all(&mut self, reasons: Vec<String>) {
+    pub(super) fn add_skipped_checks(&mut self, reasons: Vec<String>) {
         for reason in reasons {
-            self.skip(reason);
+            self.add_skipped_check(reason);
         }
     }
 
     /// Counts a difference in its group, and keeps the first few records as examples.
-    fn group(&mut self, difference: Difference, example: &RecordExample) {
+    fn add_difference(&mut self, difference: Difference, example: &RecordExample) {
         if let Some(group) = self.differences.iter_mut().find(|it| it.difference == difference) {
             group.count += 1;
-            if group.examples.len() < EXAMPLES {
+            if group.examples.len() < MAX_EXAMPLES {
                 group.examples.push(example.clone());
             }
         } else if self.differences.len() < MAX_GROUPS {

@@ -10,7 +10,7 @@ use crate::outbox::{OutboxEvent, Transaction};
 use crate::routing::{Routed, RoutedEvent, Router};
 
 /// The cache is cleared when it has more entries than this.
-const MAX_ROUTERS: usize = 256;
+const MAX_CACHED_ROUTERS: usize = 256;
 
 /// A route's index, and each changed setting with its value.
 type RouteVariant = (usize, Vec<(&'static str, &'static str)>);
@@ -19,12 +19,12 @@ type RouteVariant = (usize, Vec<(&'static str, &'static str)>);
 pub(super) struct Routers<'a> {
     config: &'a Config<PostgresConfig>,
     /// An entry is `None` if the route does not exist or its changed settings are invalid.
-    known: HashMap<RouteVariant, Option<Router>>,
+    cache: HashMap<RouteVariant, Option<Router>>,
 }
 
 impl<'a> Routers<'a> {
     pub(super) fn new(config: &'a Config<PostgresConfig>) -> Self {
-        Self { config, known: HashMap::new() }
+        Self { config, cache: HashMap::new() }
     }
 
     /// Returns the record that the route builds for `row` after `changes`. The record's topic is meaningless. Returns
@@ -36,13 +36,15 @@ impl<'a> Routers<'a> {
         row: &OutboxEvent,
         transaction: &Transaction,
     ) -> Option<RoutedEvent> {
-        if self.known.len() > MAX_ROUTERS {
-            self.known.clear();
+        if self.cache.len() > MAX_CACHED_ROUTERS {
+            self.cache.clear();
         }
         let variant: RouteVariant =
-            (route_index, changes.iter().map(|change| change.text()).collect());
-        let cached =
-            self.known.entry(variant).or_insert_with(|| router(self.config, route_index, changes));
+            (route_index, changes.iter().map(|change| change.path_and_value()).collect());
+        let cached = self
+            .cache
+            .entry(variant)
+            .or_insert_with(|| single_route_router(self.config, route_index, changes));
         let router = cached.as_mut()?;
         match router.route(row.clone(), transaction) {
             Routed::Deliver(event) => Some(event),
@@ -52,7 +54,7 @@ impl<'a> Routers<'a> {
 }
 
 /// Builds a router with only this route. Returns `None` if the route does not exist or the changes are invalid.
-fn router(
+fn single_route_router(
     config: &Config<PostgresConfig>,
     route_index: usize,
     changes: &[SettingChange],

@@ -6,7 +6,9 @@
 
 use std::sync::Arc;
 
-use crate::admin::verify::encoding::{WireFormat, decoded, is_json, members, respaced};
+use crate::admin::verify::encoding::{
+    WireFormat, is_json, json_members, strip_json_encoding, with_json_spacing,
+};
 use crate::config::{RouteConfig, TemplatePart, TemplateText};
 use crate::outbox::{Column, OutboxEvent, Role, RoleSource, Shape, Tuple, Value, types};
 
@@ -14,8 +16,8 @@ use crate::outbox::{Column, OutboxEvent, Role, RoleSource, Shape, Tuple, Value, 
 const DAY: &str = "2001-02-03";
 
 /// `pg_type.oid` of `date` and `time`.
-const DATE: u32 = 1082;
-const TIME: u32 = 1083;
+const DATE_OID: u32 = 1082;
+const TIME_OID: u32 = 1083;
 
 /// Builds a stand-in row. Its payload is recovered from `value`, the value of Debezium's record, and every other column
 /// has an arbitrary value of the right type.
@@ -29,7 +31,7 @@ pub(super) fn row(shape: &Arc<Shape>, route: &RouteConfig, value: Option<&[u8]>)
             || route.message.payload.as_ref().is_some_and(is_named_by);
         if is_payload
             && let Some(value) = value
-            && let Some(recovered) = payload(value, column.type_oid, route)
+            && let Some(recovered) = recover_payload(value, column.type_oid, route)
         {
             return recovered;
         }
@@ -37,7 +39,7 @@ pub(super) fn row(shape: &Arc<Shape>, route: &RouteConfig, value: Option<&[u8]>)
         // The column of `headers_from` must hold a JSON object, whatever its type.
         let holds_headers = route.headers_from.as_ref().is_some_and(is_named_by);
         let type_oid = if holds_headers { types::JSON } else { column.type_oid };
-        arbitrary(type_oid).into_bytes()
+        arbitrary_value(type_oid).into_bytes()
     };
     let texts: Vec<Vec<u8>> = shape.columns.iter().enumerate().map(column_text).collect();
     let tuple = Tuple::from_values(texts.iter().map(|text| Value::Text(text)));
@@ -45,9 +47,9 @@ pub(super) fn row(shape: &Arc<Shape>, route: &RouteConfig, value: Option<&[u8]>)
 }
 
 /// Returns whether Debezium's key or header has the same encoding as that of a stand-in row.
-pub(super) fn is_alike(theirs: &[u8], ours: &[u8]) -> bool {
+pub(super) fn has_same_encoding(theirs: &[u8], ours: &[u8]) -> bool {
     // Distinguish only the formats that a converter adds. Any other may come from the column's content.
-    let kind = |bytes| match WireFormat::of(Some(bytes)) {
+    let kind = |bytes| match WireFormat::detect(Some(bytes)) {
         quoted @ (WireFormat::JsonString | WireFormat::WithSchema { .. }) => quoted,
         // Random bytes can start like a schema ID, but a registry's IDs are small.
         WireFormat::Registry if bytes.starts_with(&[0, 0]) => WireFormat::Registry,
@@ -55,10 +57,11 @@ pub(super) fn is_alike(theirs: &[u8], ours: &[u8]) -> bool {
     };
 
     // The encodings also differ if we send a time as text, and Debezium sends it as a number.
-    let is_number = || str::from_utf8(&decoded(theirs)).is_ok_and(|it| it.parse::<i64>().is_ok());
-    let time_format_differs = decoded(ours).starts_with(DAY.as_bytes()) && is_number();
+    let is_number =
+        || str::from_utf8(&strip_json_encoding(theirs)).is_ok_and(|it| it.parse::<i64>().is_ok());
+    let time_format_differs = strip_json_encoding(ours).starts_with(DAY.as_bytes()) && is_number();
     // `JsonConverter` writes NULL in the same way for every column type.
-    let is_null = *decoded(theirs) == *b"null";
+    let is_null = *strip_json_encoding(theirs) == *b"null";
     match (kind(theirs), kind(ours)) {
         _ if theirs == b"null" => true,
         (WireFormat::WithSchema { .. }, WireFormat::WithSchema { .. }) if is_null => true,
@@ -68,16 +71,17 @@ pub(super) fn is_alike(theirs: &[u8], ours: &[u8]) -> bool {
 
 /// Returns whether Debezium's value has the same encoding as that of a stand-in row. If the route builds an envelope,
 /// the member names and the encoding of the payload must match too.
-pub(super) fn is_alike_value(theirs: &[u8], ours: &[u8], is_envelope: bool) -> bool {
+pub(super) fn has_same_value_encoding(theirs: &[u8], ours: &[u8], is_envelope: bool) -> bool {
     let outline = |bytes| {
         if !is_envelope {
             return None;
         }
-        let members = members(bytes)?;
-        let payload = members.get("payload").map(|it| WireFormat::of(Some(it.get().as_bytes())));
+        let members = json_members(bytes)?;
+        let payload =
+            members.get("payload").map(|it| WireFormat::detect(Some(it.get().as_bytes())));
         Some((members.into_keys().collect::<Vec<_>>(), payload))
     };
-    match (WireFormat::of(Some(theirs)), WireFormat::of(Some(ours))) {
+    match (WireFormat::detect(Some(theirs)), WireFormat::detect(Some(ours))) {
         // A null reveals nothing about the encoding.
         (WireFormat::JsonNull, _) => true,
         // Envelopes may differ in their whitespace.
@@ -100,17 +104,17 @@ fn is_same_outline(theirs: Outline, ours: Outline) -> bool {
 }
 
 /// Returns the text that the payload column most likely had, or `None` if the record's `value` does not reveal it.
-fn payload(value: &[u8], type_oid: u32, route: &RouteConfig) -> Option<Vec<u8>> {
-    let envelope = if route.message.value.is_some() { members(value) } else { None };
+fn recover_payload(value: &[u8], type_oid: u32, route: &RouteConfig) -> Option<Vec<u8>> {
+    let envelope = if route.message.value.is_some() { json_members(value) } else { None };
     let value = envelope
         .and_then(|envelope| Some(envelope.get("payload")?.get().as_bytes()))
         .unwrap_or(value);
-    let content = decoded(value);
+    let content = strip_json_encoding(value);
     // If the unquoted content is not JSON, the column itself held a JSON string, so keep the quotes.
     let json = || [&*content, value].into_iter().find(|it| is_json(it));
     match type_oid {
         // PostgreSQL prints `jsonb` with a space after each colon and comma.
-        types::JSONB => json().map(|json| respaced(json, b" ")),
+        types::JSONB => json().map(|json| with_json_spacing(json, b" ")),
         types::JSON => json().map(<[u8]>::to_vec),
         // Quotes or a schema were stripped, so `JsonConverter` wrote base64. Arbitrary bytes give that encoding too.
         types::BYTEA if content.len() != value.len() => None,
@@ -124,7 +128,7 @@ fn payload(value: &[u8], type_oid: u32, route: &RouteConfig) -> Option<Vec<u8>> 
 }
 
 /// Returns some valid value of the type, in PostgreSQL's text format.
-fn arbitrary(type_oid: u32) -> String {
+fn arbitrary_value(type_oid: u32) -> String {
     match type_oid {
         types::BOOL => "t".to_owned(),
         types::BYTEA => r"\x31".to_owned(),
@@ -132,8 +136,8 @@ fn arbitrary(type_oid: u32) -> String {
         types::UUID => "00000000-0000-4000-8000-000000000001".to_owned(),
         types::TIMESTAMP => format!("{DAY} 04:05:06"),
         types::TIMESTAMPTZ => format!("{DAY} 04:05:06+00"),
-        DATE => DAY.to_owned(),
-        TIME => "04:05:06".to_owned(),
+        DATE_OID => DAY.to_owned(),
+        TIME_OID => "04:05:06".to_owned(),
         // Valid as text, as a number and as JSON.
         _ => "1".to_owned(),
     }

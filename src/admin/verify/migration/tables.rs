@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
 
-use crate::admin::verify::rows::{id_column, is_of};
+use crate::admin::verify::rows::{id_column, is_valid_for_type};
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::{OutboxEvent, types};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::text_array;
-use crate::postgres::table::page::{PageLimits, PageQuery, RowPage, select};
+use crate::postgres::table::page::{PageLimits, PageQuery, RowPage, select_rows_sql};
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::Failure;
 use crate::routing::Router;
@@ -23,7 +23,7 @@ const PAGE_BYTES: usize = 4 << 20;
 const SAMPLED_ROWS: usize = 1000;
 
 /// A longer header value is not accepted as an event ID, so that it is never printed.
-const MAX_ID: usize = 255;
+const MAX_ID_BYTES: usize = 255;
 
 pub(super) struct OutboxTables<'a> {
     session: &'a SqlSession,
@@ -38,7 +38,7 @@ impl<'a> OutboxTables<'a> {
         config: &Config<PostgresConfig>,
     ) -> Result<Self, Failure> {
         let source = &config.source;
-        let all = Catalog::read(session, source, Vec::new()).await?.readable(source)?;
+        let all = Catalog::read(session, source, Vec::new()).await?.readable_tables(source)?;
         if all.is_empty() {
             return Err(Failure::fixable("`verify --migration` requires an outbox table"));
         }
@@ -59,28 +59,34 @@ impl<'a> OutboxTables<'a> {
     /// Returns some rows of `table`, in no particular order.
     pub(super) async fn sample(&self, table: &Table) -> Result<Vec<OutboxEvent>, Failure> {
         // A page needs a sort key for its rows, and any will do.
-        let sql = format!("{} LIMIT {SAMPLED_ROWS}", select(table, "row_number() OVER ()", None));
-        let page = self.page(table, sql, SAMPLED_ROWS).await?;
+        let sql = format!(
+            "{} LIMIT {SAMPLED_ROWS}",
+            select_rows_sql(table, "row_number() OVER ()", None)
+        );
+        let page = self.read_page(table, sql, SAMPLED_ROWS).await?;
         Ok(page.rows.into_iter().map(|row| row.event).collect())
     }
 
     /// Calls `on_row` with the ID and the content of each row that has one of the `ids`, which must be distinct.
-    pub(super) async fn each_with_id(
+    pub(super) async fn for_each_row_with_id(
         &self,
         table: &Table,
         mut ids: &[String],
         mut on_row: impl FnMut(&str, &OutboxEvent),
     ) -> Result<(), Failure> {
-        let column = escape_identifier(&table.id);
+        let column = escape_identifier(&table.id_column);
         while !ids.is_empty() {
             // The page's sort key, `row.place`, is the 1-based position of the row's ID in `ids`, or 0 if its text differs.
             // Both sides are trimmed, because a header may hold a `char(n)` with or without its padding.
             let trimmed = text_array(ids.iter().map(|id| id.trim_end_matches(' ')));
             let position_in_ids =
                 format!("coalesce(array_position({trimmed}, rtrim(concat({column}))), 0)");
-            let sql =
-                format!("{} WHERE {}", select(table, &position_in_ids, None), table.has_id_in(ids));
-            let page = self.page(table, sql, ids.len()).await?;
+            let sql = format!(
+                "{} WHERE {}",
+                select_rows_sql(table, &position_in_ids, None),
+                table.id_in_sql(ids)
+            );
+            let page = self.read_page(table, sql, ids.len()).await?;
 
             for row in &page.rows {
                 let index = usize::try_from(row.place - 1).ok();
@@ -99,13 +105,14 @@ impl<'a> OutboxTables<'a> {
         Ok(())
     }
 
-    async fn page(
+    async fn read_page(
         &self,
         table: &Table,
         query: String,
         max_rows: usize,
     ) -> Result<RowPage, Failure> {
-        let limits = PageLimits { rows: max_rows, bytes: PAGE_BYTES, event: self.max_event_size };
+        let limits =
+            PageLimits { rows: max_rows, bytes: PAGE_BYTES, max_event_bytes: self.max_event_size };
         let statement_limits = Limits::PAGE.with_lock(Duration::from_secs(10));
         let query = PageQuery { statement_limits, ..PageQuery::new(query) };
         let expected_server_run = None;
@@ -114,17 +121,17 @@ impl<'a> OutboxTables<'a> {
 }
 
 /// Returns whether `id` is a valid value for the table's ID column.
-pub(super) fn can_hold(table: &Table, id: &str) -> bool {
+pub(super) fn can_hold_id(table: &Table, id: &str) -> bool {
     let Some((_, type_oid)) = id_column(table) else { return false };
-    if id.len() > MAX_ID {
+    if id.len() > MAX_ID_BYTES {
         return false;
     }
     match type_oid {
-        types::UUID | types::INT8 | types::INT4 => is_of(type_oid, id),
+        types::UUID | types::INT8 | types::INT4 => is_valid_for_type(type_oid, id),
         types::INT2 => id.parse::<i16>().is_ok(),
         types::NUMERIC => id.parse::<i128>().is_ok(),
         // Debezium encodes a `bytea` in base64, so its header never has the column's text.
         types::BYTEA => false,
-        _ => is_of(types::TEXT, id),
+        _ => is_valid_for_type(types::TEXT, id),
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::admin::verify::sinks::{kafka_sinks, literal_topic, topic_logs};
+use crate::admin::verify::sinks::{connect_topic_readers, kafka_sinks, literal_topic};
 use crate::config::{
     Config, PostgresConfig, RouteConfig, TargetConfig, TemplatePart, TemplateText,
 };
@@ -24,7 +24,7 @@ pub(super) struct Cluster<'a> {
 impl<'a> Cluster<'a> {
     /// Connects to the configured Kafka sinks, and groups them by their broker lists.
     pub(super) async fn all(config: &'a Config<PostgresConfig>) -> Result<Vec<Self>, Failure> {
-        let mut logs = topic_logs(config).await?;
+        let mut logs = connect_topic_readers(config).await?;
         let mut clusters = Vec::new();
         for (index, kafka) in kafka_sinks(config) {
             let with_same_brokers =
@@ -50,14 +50,15 @@ impl<'a> Cluster<'a> {
     }
 
     /// Returns whether a route could produce any topic name, so that only rows identify its topics.
-    pub(super) fn has_open_route(&self) -> bool {
-        self.routes().any(|(_, template)| literals(template).is_empty())
+    pub(super) fn has_route_to_any_topic(&self) -> bool {
+        self.routes().any(|(_, template)| constant_parts(template).is_empty())
     }
 
     /// Returns whether `topic` matches a route's template. A template without constant parts does not count.
-    pub(super) fn names(&self, topic: &str) -> bool {
-        self.routes()
-            .any(|(_, template)| !literals(template).is_empty() && can_produce(template, topic))
+    pub(super) fn is_configured_topic(&self, topic: &str) -> bool {
+        self.routes().any(|(_, template)| {
+            !constant_parts(template).is_empty() && can_produce_topic(template, topic)
+        })
     }
 
     /// Splits the cluster's topics into those that match a route or are in `topics_of_rows`, and the others. The others
@@ -74,10 +75,10 @@ impl<'a> Cluster<'a> {
         let (configured, mut others): (Vec<_>, Vec<_>) = names
             .collect::<BTreeSet<_>>()
             .into_iter()
-            .partition(|name| topics_of_rows.contains(name) || self.names(name));
+            .partition(|name| topics_of_rows.contains(name) || self.is_configured_topic(name));
 
         // `outbox.event.` is the default topic prefix of Debezium's EventRouter.
-        let stems = self.routes().map(|(_, template)| literals(template).concat());
+        let stems = self.routes().map(|(_, template)| constant_parts(template).concat());
         let expected_names =
             stems.chain(topics_of_rows.iter().cloned()).chain(["outbox.event.".to_owned()]);
         let expected_names: Vec<String> = expected_names.map(|name| name.to_lowercase()).collect();
@@ -93,7 +94,7 @@ impl<'a> Cluster<'a> {
 }
 
 /// Returns whether the template could give `topic` for some row.
-pub(super) fn can_produce(template: &TemplateText, topic: &str) -> bool {
+pub(super) fn can_produce_topic(template: &TemplateText, topic: &str) -> bool {
     if let Some(name) = template.literal() {
         return name == topic;
     }
@@ -102,7 +103,7 @@ pub(super) fn can_produce(template: &TemplateText, topic: &str) -> bool {
     let is_anchored = |part: Option<&TemplatePart>| {
         template.rename.is_none() && matches!(part, Some(TemplatePart::Literal(_)))
     };
-    let literals = literals(template);
+    let literals = constant_parts(template);
     let has_prefix = literals.first().is_none_or(|first| topic.starts_with(first));
     let has_suffix = literals.last().is_none_or(|last| topic.ends_with(last));
 
@@ -117,7 +118,7 @@ pub(super) fn can_produce(template: &TemplateText, topic: &str) -> bool {
 }
 
 /// Returns the constant parts of the template's output, in order. With a `rename`, they come from its replacement text.
-fn literals(template: &TemplateText) -> Vec<String> {
+fn constant_parts(template: &TemplateText) -> Vec<String> {
     let parts = template.parts.iter().filter_map(|part| match part {
         TemplatePart::Literal(text) => Some(text.clone()),
         TemplatePart::Placeholder(..) => None,
@@ -152,7 +153,7 @@ mod tests {
             let TargetConfig::Topic { topic: parsed, .. } = &config.routes[0].target else {
                 panic!()
             };
-            assert_eq!(can_produce(parsed, topic), expected, "{template}, {topic}");
+            assert_eq!(can_produce_topic(parsed, topic), expected, "{template}, {topic}");
         }
     }
 }

@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::record::{self, Record};
+use super::record::{self, ParkedRecord};
 use crate::cassandra::client::{Consistency, Query};
 use crate::cassandra::store::table::StatePartition;
 use crate::config::TableConfig;
 use crate::outbox::{Place, Position};
 use crate::primitives::failure::Failure;
-use crate::relay::parked::{Fate, ParkedEvent, ParkedFilter, ParkedUnit};
+use crate::relay::parked::{ParkedEvent, ParkedFilter, ParkedQueueSummary, ParkedState};
 use crate::relay::store::StoreContent;
 
 /// The value of the state table's `kind` column for parked events.
@@ -19,9 +19,9 @@ pub(super) const KIND: &str = "parked";
 
 #[derive(Debug)]
 pub struct ParkedIndex {
-    pub records: BTreeMap<Place, Record>,
+    pub records: BTreeMap<Place, ParkedRecord>,
     /// The relay's partition of the state table.
-    pub(super) rows: StatePartition,
+    pub(super) partition: StatePartition,
     /// The outbox table from which the events came.
     table: TableConfig,
 }
@@ -29,8 +29,8 @@ pub struct ParkedIndex {
 impl ParkedIndex {
     pub async fn read(partition: &StatePartition, table: &TableConfig) -> Result<Self, Failure> {
         let mut records = BTreeMap::new();
-        for (name, record) in partition.list::<Record>(KIND).await? {
-            let Some(place) = record::place(&name) else {
+        for (name, record) in partition.list::<ParkedRecord>(KIND).await? {
+            let Some(place) = record::parse_row_name(&name) else {
                 // The row cannot be ignored, because the range deletion of a neighbor would then remove it.
                 return Err(Failure::definite(format!(
                     "parked event `{name}` has an invalid name in the state table"
@@ -38,7 +38,7 @@ impl ParkedIndex {
             };
             records.insert(place, record);
         }
-        Ok(Self { records, rows: partition.clone(), table: table.clone() })
+        Ok(Self { records, partition: partition.clone(), table: table.clone() })
     }
 
     /// Returns the keyspace and the name of the outbox table.
@@ -50,7 +50,7 @@ impl ParkedIndex {
     pub fn selected<'a>(
         &'a self,
         filter: &'a ParkedFilter,
-    ) -> impl Iterator<Item = (Place, &'a Record)> {
+    ) -> impl Iterator<Item = (Place, &'a ParkedRecord)> {
         let (keyspace, table) = self.table();
         let has_table = filter.includes_table(&keyspace, &table);
         self.iter().filter(move |(_, record)| has_table && record.is_selected(filter))
@@ -58,10 +58,10 @@ impl ParkedIndex {
 
     /// Reads the complete events at these places. Fails if one is missing or cannot be decoded.
     pub async fn load(&self, places: &[Place]) -> Result<Vec<ParkedEvent>, Failure> {
-        let Self { rows: partition, table, records } = self;
+        let Self { partition, table, records } = self;
         let queries: Vec<_> = places
             .iter()
-            .map(|place| partition.select("body", KIND, &record::name(*place)))
+            .map(|place| partition.select("body", KIND, &record::row_name(*place)))
             .collect();
         let bodies =
             partition.client.run_all(&partition.table, &queries, Consistency::Quorum).await?;
@@ -70,7 +70,7 @@ impl ParkedIndex {
         let events = places.iter().zip(&bodies).map(|(place, result)| {
             let record = records.get(place)?;
             let body = result.rows.first()?.bytes(0)?;
-            record.event(table, *place, body, &mut cached_shape)
+            record.to_event(table, *place, body, &mut cached_shape)
         });
         let missing_event =
             || Failure::transient(format!("a parked event is missing from `{}`", partition.table));
@@ -82,9 +82,9 @@ impl ParkedIndex {
     pub fn content(&self, start: Position) -> StoreContent {
         let mut content = StoreContent::default();
         let (schema, table) = self.table();
-        for queue in self.queues(|record| record.fate == Fate::Parked) {
+        for queue in self.queues(|record| record.fate == ParkedState::Parked) {
             let Some(&(first, record)) = queue.first() else { continue };
-            content.units.push(ParkedUnit {
+            content.queues.push(ParkedQueueSummary {
                 sink: record.sink.clone(),
                 schema: schema.clone(),
                 table: table.clone(),
@@ -98,8 +98,9 @@ impl ParkedIndex {
         }
 
         // The record of a halted event is only a copy of an event that is still unsettled, so it does not count.
-        for (place, record) in self.iter().filter(|(_, record)| record.fate != Fate::Halted) {
-            if record.fate != Fate::Skipped {
+        for (place, record) in self.iter().filter(|(_, record)| record.fate != ParkedState::Halted)
+        {
+            if record.fate != ParkedState::Skipped {
                 content.totals.events += 1;
                 content.totals.bytes += record.bytes;
             }
@@ -112,19 +113,22 @@ impl ParkedIndex {
     }
 
     /// Returns the parked events that are in the same queue as the event at `first`, from that place on.
-    pub(super) fn queue_from(&self, first: Place) -> impl Iterator<Item = (Place, &Record)> {
-        let queue = self.records.get(&first).map(|head| head.queue(first));
+    pub(super) fn queue_from(&self, first: Place) -> impl Iterator<Item = (Place, &ParkedRecord)> {
+        let queue = self.records.get(&first).map(|head| head.queue_id(first));
         let later = self.records.range(first..).map(|(place, record)| (*place, record));
         later.filter(move |(place, record)| {
-            record.fate == Fate::Parked && Some(record.queue(*place)) == queue
+            record.fate == ParkedState::Parked && Some(record.queue_id(*place)) == queue
         })
     }
 
     /// Groups the events for which `includes` holds into queues, and returns the queue with the oldest event first.
-    pub(super) fn queues(&self, includes: fn(&Record) -> bool) -> Vec<Vec<(Place, &Record)>> {
+    pub(super) fn queues(
+        &self,
+        includes: fn(&ParkedRecord) -> bool,
+    ) -> Vec<Vec<(Place, &ParkedRecord)>> {
         let mut queues = HashMap::<_, Vec<_>>::new();
         for (place, record) in self.iter().filter(|(_, record)| includes(record)) {
-            queues.entry(record.queue(place)).or_default().push((place, record));
+            queues.entry(record.queue_id(place)).or_default().push((place, record));
         }
         let mut queues: Vec<_> = queues.into_values().collect();
         queues.sort_unstable_by_key(|queue| queue.first().map(|(place, _)| *place));
@@ -145,20 +149,20 @@ impl ParkedIndex {
                 has_removed_since_last_kept = true;
                 continue;
             }
-            let name = record::name(*place);
+            let name = record::row_name(*place);
             if has_removed_since_last_kept {
-                deletions.push(self.rows.clear(KIND, &last_kept_name, &name));
+                deletions.push(self.partition.delete_range_statement(KIND, &last_kept_name, &name));
                 has_removed_since_last_kept = false;
             }
             last_kept_name = name;
         }
         if has_removed_since_last_kept {
-            deletions.push(self.rows.clear(KIND, &last_kept_name, "z"));
+            deletions.push(self.partition.delete_range_statement(KIND, &last_kept_name, "z"));
         }
         deletions
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (Place, &Record)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (Place, &ParkedRecord)> {
         self.records.iter().map(|(place, record)| (*place, record))
     }
 }

@@ -14,17 +14,19 @@ use crate::cassandra::offset::Offset;
 use crate::cassandra::outbox::{self, RowId};
 use crate::config::TableConfig;
 use crate::outbox::{Column, OutboxEvent, Place, Role, Shape, Transaction, Tuple};
-use crate::primitives::failure::{CLASSES, Class, Failure};
+use crate::primitives::failure::{CLASS_NAMES, Failure, FailureClass};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::parked::{Assignment, Fate, ParkedEvent, ParkedFilter, PendingLetter, Refusal};
+use crate::relay::parked::{
+    Assignment, ParkedEvent, ParkedFilter, ParkedState, PendingDeadLetter, Refusal,
+};
 
 /// The metadata of a parked event.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Record {
+pub struct ParkedRecord {
     pub id: String,
     /// Whether the event is parked, halted, dead or skipped.
-    pub fate: Fate,
+    pub fate: ParkedState,
     /// The sink's name, or `None` for an event without a route.
     pub sink: Option<String>,
     pub destination: String,
@@ -67,21 +69,21 @@ struct StoredRefusal {
     last_at: Timestamp,
     /// This is set if the event is a dead letter that has yet to reach its dead-letter destination.
     #[serde(skip_serializing_if = "Option::is_none")]
-    letter: Option<Box<PendingLetter>>,
+    letter: Option<Box<PendingDeadLetter>>,
 }
 
-impl Record {
+impl ParkedRecord {
     /// Converts an event to its record and its body.
-    pub(super) fn of(parked: &ParkedEvent) -> (Self, Bytes) {
+    pub(super) fn from_event(parked: &ParkedEvent) -> (Self, Bytes) {
         let ParkedEvent { event, transaction, .. } = parked;
         let mut body = BytesMut::with_capacity(event.tuple.size());
         for value in event.tuple.values() {
-            value.put(&mut body);
+            value.encode_into(&mut body);
         }
 
         let mut record = Self {
             id: parked.id.clone(),
-            fate: parked.fate,
+            fate: parked.state,
             sink: None,
             destination: String::new(),
             key: None,
@@ -99,7 +101,7 @@ impl Record {
         };
         record.assign(Assignment::of(parked));
         if let Some(refusal) = &parked.refusal {
-            record.refuse(refusal);
+            record.record_rejection(refusal);
         }
         (record, body.freeze())
     }
@@ -108,7 +110,7 @@ impl Record {
     ///
     /// `cached_shape` holds the shape of the previous event. It is reused if the columns match, because the router has
     /// already prepared its routes for that shape.
-    pub(super) fn event(
+    pub(super) fn to_event(
         &self,
         table: &TableConfig,
         place: Place,
@@ -125,8 +127,9 @@ impl Record {
         if cached_shape.as_ref().is_some_and(|shape| shape.columns != columns) {
             *cached_shape = None;
         }
-        let shape =
-            Arc::clone(cached_shape.get_or_insert_with(|| Arc::new(Shape::of(table, columns))));
+        let shape = Arc::clone(
+            cached_shape.get_or_insert_with(|| Arc::new(Shape::resolve_lenient(table, columns))),
+        );
 
         let commit_time_micros = self.written_at.as_micros();
         Some(ParkedEvent {
@@ -142,7 +145,7 @@ impl Record {
             destination: self.destination.clone(),
             key: self.key(),
             refusal: self.refusal(),
-            fate: self.fate,
+            state: self.fate,
         })
     }
 
@@ -157,16 +160,16 @@ impl Record {
     }
 
     /// Records the latest delivery failure. If that makes the event a pending dead letter, it leaves its key's queue.
-    pub(super) fn refuse(
+    pub(super) fn record_rejection(
         &mut self,
-        Refusal { failure, attempts, first_at, last_at, letter }: &Refusal,
+        Refusal { failure, attempts, first_failed_at: first_at, last_failed_at: last_at, letter }: &Refusal,
     ) {
         let text = failure.to_string();
-        let code = failure.peer_code();
+        let code = failure.error_code();
         // The code is stored separately, and would otherwise appear twice when the failure is restored.
         let reason =
             code.and_then(|code| text.strip_suffix(&format!(" ({code})"))).unwrap_or(&text);
-        let class = CLASSES
+        let class = CLASS_NAMES
             .iter()
             .find(|(class, _)| *class == failure.class())
             .map_or("", |(_, name)| name);
@@ -193,10 +196,10 @@ impl Record {
     pub fn refusal(&self) -> Option<Refusal> {
         let StoredRefusal { class, reason, code, fix, attempts, first_at, last_at, letter } =
             self.refusal.clone()?;
-        let class = CLASSES
+        let class = CLASS_NAMES
             .iter()
             .find(|(_, name)| *name == class)
-            .map_or(Class::Fixable, |(class, _)| *class);
+            .map_or(FailureClass::Fixable, |(class, _)| *class);
 
         let mut failure = Failure::new(class, reason);
         if let Some(code) = code {
@@ -205,7 +208,13 @@ impl Record {
         if let Some(fix) = fix {
             failure = failure.fix(fix);
         }
-        Some(Refusal { failure, attempts, first_at, last_at, letter })
+        Some(Refusal {
+            failure,
+            attempts,
+            first_failed_at: first_at,
+            last_failed_at: last_at,
+            letter,
+        })
     }
 
     /// The last rejection's message, without its code.
@@ -233,12 +242,12 @@ impl Record {
 
     /// Returns whether the event still awaits delivery, unlike a skipped event or a dead letter.
     pub fn is_waiting(&self) -> bool {
-        matches!(self.fate, Fate::Parked | Fate::Halted)
+        matches!(self.fate, ParkedState::Parked | ParkedState::Halted)
     }
 
     /// Returns a value that is equal for the events of one queue, which share a sink and an ordering key. An event without
     /// a key is a queue of its own, identified by its `place`.
-    pub(super) fn queue(&self, place: Place) -> impl Eq + std::hash::Hash + use<'_> {
+    pub(super) fn queue_id(&self, place: Place) -> impl Eq + std::hash::Hash + use<'_> {
         let key_or_place = self.key.as_ref().ok_or(place);
         (&self.sink, key_or_place)
     }
@@ -272,12 +281,12 @@ impl Record {
 }
 
 /// Encodes a place as a row name of 16 + 8 hexadecimal digits, so that names sort as places do.
-pub(super) fn name(place: Place) -> String {
+pub(super) fn row_name(place: Place) -> String {
     format!("{:016x}{:08x}", place.commit_lsn.as_u64(), place.ordinal)
 }
 
 /// Decodes the result of [`row_name`]. With Cassandra, a place's commit LSN is the number of a page of rows.
-pub(super) fn place(name: &str) -> Option<Place> {
+pub(super) fn parse_row_name(name: &str) -> Option<Place> {
     let (page, ordinal) = name.split_at_checked(16)?;
     let commit_lsn = Lsn::new(u64::from_str_radix(page, 16).ok()?);
     Some(Place { commit_lsn, ordinal: u32::from_str_radix(ordinal, 16).ok()? })

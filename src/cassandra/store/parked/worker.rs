@@ -16,24 +16,25 @@ use tokio::time::sleep;
 use tracing::{debug, info};
 
 use super::index::{KIND, ParkedIndex};
-use super::record::{self, Record, Skip};
-use crate::cassandra::client::batches;
+use super::record::{self, ParkedRecord, Skip};
+use crate::cassandra::client::split_into_batches;
 use crate::cassandra::outbox::RowId;
 use crate::cassandra::store::lease::{Lease, is_retriable};
 use crate::config::{Config, TableConfig};
 use crate::outbox::{Place, Position};
-use crate::primitives::backoff::Pauses;
+use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::ParkedRequest;
-use crate::relay::parked::{Assignment, Fate, ParkedEvent, ParkedPage, Refusal, Rerouter};
-use crate::relay::store::{ParkReceipt, Store, StoreAnswer, StoreContent, StoreJob};
+use crate::relay::parked::{Assignment, ParkedEvent, ParkedPage, ParkedState, Refusal, Rerouter};
+use crate::relay::store::{ParkOutcome, Store, StoreAnswer, StoreContent, StoreJob};
 
-const RETRY: Pauses = Pauses { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
+const WRITE_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
 /// A load takes no further event once it has this many bytes. Its last event may exceed the limit.
-const LOADED_BYTES: u64 = 4 << 20;
+const MAX_LOAD_BYTES: u64 = 4 << 20;
 /// Larger events cannot be parked. This is half of the server's default limit for a mutation.
-const LARGEST_EVENT: usize = 8 << 20;
+const MAX_EVENT_BYTES: usize = 8 << 20;
 /// How many events are loaded at a time for rerouting.
 const REROUTE_BATCH_SIZE: usize = 1000;
 
@@ -41,15 +42,15 @@ const REROUTE_BATCH_SIZE: usize = 1000;
 pub struct ParkedStore {
     lease: Arc<Mutex<Lease>>,
     index: ParkedIndex,
-    abandoned: Abandoned,
+    abandoned: AbandonedRows,
 }
 
 /// The topics and row IDs of skipped events and dead letters. The source omits these rows if it reads them again.
 #[derive(Clone, Debug, Default)]
-pub struct Abandoned(Arc<parking_lot::Mutex<HashSet<(String, RowId)>>>);
+pub struct AbandonedRows(Arc<parking_lot::Mutex<HashSet<(String, RowId)>>>);
 
 /// A record to write at a place. A new event also has a body with its column values, whereas `None` keeps the stored body.
-type RecordWrite = (Place, Record, Option<Bytes>);
+type RecordWrite = (Place, ParkedRecord, Option<Bytes>);
 
 #[derive(Debug, Default)]
 struct Changes {
@@ -64,8 +65,8 @@ enum WriteError {
     EndsSession(Failure),
 }
 
-impl Abandoned {
-    pub fn has(&self, topic: &str, id: RowId) -> bool {
+impl AbandonedRows {
+    pub fn contains(&self, topic: &str, id: RowId) -> bool {
         let rows = self.0.lock();
         !rows.is_empty() && rows.contains(&(topic.to_owned(), id))
     }
@@ -74,10 +75,11 @@ impl Abandoned {
 impl ParkedStore {
     /// Reads the index, and removes the copies of events that halted an earlier session.
     pub async fn open(lease: &Arc<Mutex<Lease>>, table: &TableConfig) -> Result<Self, Failure> {
-        let rows = lease.lock().await.rows.clone();
+        let rows = lease.lock().await.partition.clone();
         let index = ParkedIndex::read(&rows, table).await?;
-        let mut store = Self { lease: Arc::clone(lease), index, abandoned: Abandoned::default() };
-        store.remove_where(|_, record| record.fate == Fate::Halted).await?;
+        let mut store =
+            Self { lease: Arc::clone(lease), index, abandoned: AbandonedRows::default() };
+        store.remove_where(|_, record| record.fate == ParkedState::Halted).await?;
         Ok(store)
     }
 
@@ -85,9 +87,14 @@ impl ParkedStore {
     /// those rows again. An earlier event of the same key may be among them, and would otherwise queue behind these events.
     ///
     /// Returns the page number at which the session starts, which is above those of all stored events.
-    pub async fn forget_from(&mut self, page: u64, topics: &[String]) -> Result<u64, Failure> {
-        let is_read_again =
-            |record: &Record| record.origin().is_some_and(|(topic, _)| topics.contains(&topic));
+    pub async fn remove_unsettled_from(
+        &mut self,
+        page: u64,
+        topics: &[String],
+    ) -> Result<u64, Failure> {
+        let is_read_again = |record: &ParkedRecord| {
+            record.origin().is_some_and(|(topic, _)| topics.contains(&topic))
+        };
         self.remove_where(|place, record| {
             place.commit_lsn.as_u64() >= page && record.is_waiting() && is_read_again(record)
         })
@@ -103,13 +110,13 @@ impl ParkedStore {
         let mut places = self.index.iter().peekable();
         while places.peek().is_some() {
             let mut batch_bytes = 0;
-            let batch = take_page(&mut places, REROUTE_BATCH_SIZE, &mut batch_bytes);
+            let batch = take_within_limits(&mut places, REROUTE_BATCH_SIZE, &mut batch_bytes);
             for event in self.index.load(&batch).await? {
                 let assignment = rerouter.assign(&event);
                 if assignment != Assignment::of(&event) {
-                    changes
-                        .written
-                        .extend(self.changed(event.place, |record| record.assign(assignment)));
+                    changes.written.extend(
+                        self.prepare_update(event.place, |record| record.assign(assignment)),
+                    );
                 }
             }
         }
@@ -121,7 +128,7 @@ impl ParkedStore {
         self.write(changes).await.map_err(WriteError::into_failure)
     }
 
-    pub fn abandoned(&self) -> Abandoned {
+    pub fn abandoned(&self) -> AbandonedRows {
         self.abandoned.clone()
     }
 
@@ -139,7 +146,7 @@ impl ParkedStore {
     ) {
         while let Some(job) = jobs.recv().await {
             let answer = match job {
-                StoreJob::Park(events) => answer(self.park(&events).await, StoreAnswer::Parked),
+                StoreJob::Park(events) => to_answer(self.park(&events).await, StoreAnswer::Parked),
                 StoreJob::Load(queue_heads, limit) => {
                     StoreAnswer::Loaded(self.load(&queue_heads, limit).await)
                 }
@@ -150,9 +157,10 @@ impl ParkedStore {
                     },
                     Err(error) => StoreAnswer::Fenced(error.into_failure()),
                 },
-                StoreJob::Refuse(place, refusal) => {
+                StoreJob::RecordRejection(place, refusal) => {
                     let new_state = None;
-                    let written = self.refused(place, &refusal, new_state).into_iter().collect();
+                    let written =
+                        self.prepare_rejection(place, &refusal, new_state).into_iter().collect();
                     if let Err(error) = self.write(Changes { written, ..Changes::default() }).await
                     {
                         debug!(?error, "cannot record another rejection of a parked event");
@@ -162,10 +170,12 @@ impl ParkedStore {
                 }
                 // This backend stores no receipts.
                 StoreJob::Record(_) => StoreAnswer::Recorded,
-                StoreJob::Ask(request) => {
-                    let result =
-                        self.ask(request).await.map(|places| (places, self.index.content(start)));
-                    answer(result, StoreAnswer::Asked)
+                StoreJob::ApplyRequest(request) => {
+                    let result = self
+                        .apply_request(request)
+                        .await
+                        .map(|places| (places, self.index.content(start)));
+                    to_answer(result, StoreAnswer::RequestApplied)
                 }
             };
             if answers.send(answer).await.is_err() {
@@ -176,41 +186,42 @@ impl ParkedStore {
 
     /// Stores events, or updates those that are already stored. An oversized event is reported as `missing`, and so are the
     /// later events of its queue, which must not overtake it.
-    async fn park(&mut self, events: &[ParkedEvent]) -> Result<ParkReceipt, WriteError> {
+    async fn park(&mut self, events: &[ParkedEvent]) -> Result<ParkOutcome, WriteError> {
         let mut changes = Changes::default();
         let mut missing = Vec::<&ParkedEvent>::new();
         for event in events {
             let is_in_same_queue = |earlier: &&ParkedEvent| {
                 event.key.is_some() && (&earlier.sink, &earlier.key) == (&event.sink, &event.key)
             };
-            if event.event.tuple.size() > LARGEST_EVENT || missing.iter().any(is_in_same_queue) {
+            if event.event.tuple.size() > MAX_EVENT_BYTES || missing.iter().any(is_in_same_queue) {
                 missing.push(event);
                 continue;
             }
 
             // The copy of a halted event takes on the new route and state. A parked event can only become dead or
             // skipped, and those two states are kept.
-            let updated = self.changed(event.place, |record| {
-                if record.fate == Fate::Halted {
+            let updated = self.prepare_update(event.place, |record| {
+                if record.fate == ParkedState::Halted {
                     record.assign(Assignment::of(event));
                 }
-                if let (Fate::Halted, _) | (Fate::Parked, Fate::Dead | Fate::Skipped) =
-                    (record.fate, event.fate)
+                if let (ParkedState::Halted, _)
+                | (ParkedState::Parked, ParkedState::Dead | ParkedState::Skipped) =
+                    (record.fate, event.state)
                 {
-                    record.fate = event.fate;
+                    record.fate = event.state;
                 }
                 if let Some(refusal) = &event.refusal {
-                    record.refuse(refusal);
+                    record.record_rejection(refusal);
                 }
             });
             changes.written.push(updated.unwrap_or_else(|| {
-                let (record, body) = Record::of(event);
+                let (record, body) = ParkedRecord::from_event(event);
                 (event.place, record, Some(body))
             }));
         }
 
         self.write(changes).await?;
-        Ok(ParkReceipt {
+        Ok(ParkOutcome {
             missing: missing.iter().map(|event| event.place).collect(),
             barrier: None,
         })
@@ -222,11 +233,11 @@ impl ParkedStore {
         let mut pages = Vec::new();
         let mut bytes = 0;
         for first in queue_heads {
-            if bytes >= LOADED_BYTES {
+            if bytes >= MAX_LOAD_BYTES {
                 break;
             }
             let mut queue = self.index.queue_from(*first).peekable();
-            let places = take_page(&mut queue, limit, &mut bytes);
+            let places = take_within_limits(&mut queue, limit, &mut bytes);
             let next = queue.next().map(|(place, _)| place);
             pages.push((*first, places, next));
         }
@@ -250,11 +261,11 @@ impl ParkedStore {
     ) -> Result<(), WriteError> {
         let written = dead.iter().filter_map(|(place, refusal)| {
             // An event that has yet to reach its dead-letter destination keeps waiting.
-            let new_state = if refusal.letter.is_none() { Some(Fate::Dead) } else { None };
-            self.refused(*place, refusal, new_state)
+            let new_state = if refusal.letter.is_none() { Some(ParkedState::Dead) } else { None };
+            self.prepare_rejection(*place, refusal, new_state)
         });
         let is_delivered = |place: &Place| {
-            self.index.records.get(place).is_some_and(Record::is_waiting)
+            self.index.records.get(place).is_some_and(ParkedRecord::is_waiting)
                 && dead.iter().all(|(dead_place, _)| dead_place != place)
         };
         let removed = places.iter().copied().filter(is_delivered).collect();
@@ -263,7 +274,7 @@ impl ParkedStore {
 
     /// Applies an operator's request. A skip returns the places of the newly skipped events, and a retry returns the first
     /// place of each queue to retry. Other requests change nothing.
-    async fn ask(&mut self, request: ParkedRequest) -> Result<Vec<Place>, WriteError> {
+    async fn apply_request(&mut self, request: ParkedRequest) -> Result<Vec<Place>, WriteError> {
         let (filter, skip) = match request {
             ParkedRequest::Refresh | ParkedRequest::Resend | ParkedRequest::Locate(_) => {
                 return Ok(Vec::new());
@@ -274,9 +285,9 @@ impl ParkedStore {
             }
         };
 
-        let new_state = if skip.is_some() { Fate::Skipped } else { Fate::Parked };
-        let needs_update = |record: &Record| match new_state {
-            Fate::Skipped => record.fate != new_state,
+        let new_state = if skip.is_some() { ParkedState::Skipped } else { ParkedState::Parked };
+        let needs_update = |record: &ParkedRecord| match new_state {
+            ParkedState::Skipped => record.fate != new_state,
             // A retry parks skipped events and dead letters again, but only if it names their IDs.
             _ => !record.is_waiting() && !filter.ids.is_empty(),
         };
@@ -287,7 +298,7 @@ impl ParkedStore {
             .map(|(place, _)| place)
             .collect();
         let change = |place: &Place| {
-            self.changed(*place, |record| {
+            self.prepare_update(*place, |record| {
                 record.fate = new_state;
                 record.skip = skip.clone();
             })
@@ -303,14 +314,14 @@ impl ParkedStore {
 
         let selected: HashSet<Place> =
             self.index.selected(&filter).map(|(place, _)| place).collect();
-        let queues = self.index.queues(Record::is_waiting).into_iter();
+        let queues = self.index.queues(ParkedRecord::is_waiting).into_iter();
         let queues = queues.filter(|queue| queue.iter().any(|(place, _)| selected.contains(place)));
         Ok(queues.filter_map(|queue| queue.first().map(|(place, _)| *place)).collect())
     }
 
     async fn remove_where(
         &mut self,
-        is_removed: impl Fn(Place, &Record) -> bool,
+        is_removed: impl Fn(Place, &ParkedRecord) -> bool,
     ) -> Result<(), Failure> {
         let removed = self
             .index
@@ -324,23 +335,27 @@ impl ParkedStore {
     }
 
     /// Prepares the write that records a rejection, and `new_state` if given. Returns `None` unless the event is waiting.
-    fn refused(
+    fn prepare_rejection(
         &self,
         place: Place,
         refusal: &Refusal,
-        new_state: Option<Fate>,
+        new_state: Option<ParkedState>,
     ) -> Option<RecordWrite> {
         if !self.index.records.get(&place)?.is_waiting() {
             return None;
         }
-        self.changed(place, |record| {
-            record.refuse(refusal);
+        self.prepare_update(place, |record| {
+            record.record_rejection(refusal);
             record.fate = new_state.unwrap_or(record.fate);
         })
     }
 
     /// Applies `change` to a copy of the record at `place`, and returns it for writing. Returns `None` if there is no record.
-    fn changed(&self, place: Place, change: impl FnOnce(&mut Record)) -> Option<RecordWrite> {
+    fn prepare_update(
+        &self,
+        place: Place,
+        change: impl FnOnce(&mut ParkedRecord),
+    ) -> Option<RecordWrite> {
         let mut record = self.index.records.get(&place)?.clone();
         change(&mut record);
         Some((place, record, None))
@@ -350,11 +365,16 @@ impl ParkedStore {
     /// and in order, so a partial write removes no later event of a queue before an earlier one.
     async fn write(&mut self, Changes { written, removed }: Changes) -> Result<(), WriteError> {
         let put = |(place, record, body): &RecordWrite| {
-            self.index.rows.put(KIND, &record::name(*place), record, body.clone())
+            self.index.partition.upsert_statement(
+                KIND,
+                &record::row_name(*place),
+                record,
+                body.clone(),
+            )
         };
         let queries = written.iter().map(put).chain(self.index.deletions(&removed)).collect();
 
-        for (completed_batches, batch) in batches(queries).into_iter().enumerate() {
+        for (completed_batches, batch) in split_into_batches(queries).into_iter().enumerate() {
             let mut unqueued_batch = Some(batch);
             let mut failures = 0;
             loop {
@@ -379,7 +399,7 @@ impl ParkedStore {
                     Err(failure) => return Err(WriteError::NothingWritten(failure)),
                 }
                 drop(lease);
-                sleep(RETRY.after(failures)).await;
+                sleep(WRITE_BACKOFF.jittered_delay(failures)).await;
                 failures += 1;
             }
         }
@@ -387,8 +407,11 @@ impl ParkedStore {
         let records = &mut self.index.records;
         records.extend(written.into_iter().map(|(place, record, _)| (place, record)));
         records.retain(|place, _| !removed.contains(place));
-        *self.abandoned.0.lock() =
-            records.values().filter(|it| !it.is_waiting()).filter_map(Record::origin).collect();
+        *self.abandoned.0.lock() = records
+            .values()
+            .filter(|it| !it.is_waiting())
+            .filter_map(ParkedRecord::origin)
+            .collect();
         Ok(())
     }
 }
@@ -401,7 +424,7 @@ impl WriteError {
 }
 
 /// Wraps a job's result in the answer `variant`, unless its error must end the session.
-fn answer<T>(
+fn to_answer<T>(
     result: Result<T, WriteError>,
     variant: fn(Result<T, Failure>) -> StoreAnswer,
 ) -> StoreAnswer {
@@ -412,14 +435,14 @@ fn answer<T>(
 }
 
 /// Takes up to `limit` places, and adds their events' sizes to `bytes`. It stops once that reaches [`MAX_LOAD_BYTES`].
-fn take_page<'a>(
-    records: &mut impl Iterator<Item = (Place, &'a Record)>,
+fn take_within_limits<'a>(
+    records: &mut impl Iterator<Item = (Place, &'a ParkedRecord)>,
     limit: usize,
     bytes: &mut u64,
 ) -> Vec<Place> {
     let mut places = Vec::new();
     while places.len() < limit
-        && *bytes < LOADED_BYTES
+        && *bytes < MAX_LOAD_BYTES
         && let Some((place, record)) = records.next()
     {
         *bytes += record.bytes;

@@ -1,8 +1,8 @@
 //! Translates a JDBC URL into libpq's keys and values. Each parameter keeps the meaning that it has in the pgjdbc driver.
 
 use super::url::{self, Url};
-use super::{ConninfoError, Pairs, last, remove};
-use crate::postgres::client::settings::is_key;
+use super::{ConninfoError, Pairs, effective_value, take_value};
+use crate::postgres::client::settings::is_libpq_key;
 
 /// Each entry has pgjdbc's name of a parameter, and then libpq's.
 const RENAMED: [(&str, &str); 7] = [
@@ -24,30 +24,30 @@ const IGNORED: &str = "\
     serverTimezone socketTimeout stringtype tcpKeepAlive tcpNoDelay useUnicode";
 
 /// Parses `rest`, the part of the URL after `jdbc:postgresql:`.
-pub(super) fn pairs(rest: &str) -> Result<Pairs, ConninfoError> {
+pub(super) fn parse_pairs(rest: &str) -> Result<Pairs, ConninfoError> {
     // Without `//`, the URL names only a database on the local host.
     let rest = rest.strip_prefix("//").map_or_else(|| format!("localhost/{rest}"), str::to_owned);
-    let Url { mut pairs, query } = Url::split(&rest, is_parameter)?;
+    let Url { mut pairs, query } = Url::split(&rest, is_known_parameter)?;
     for parameter in query {
         // A bare `ssl` is `ssl=true`.
         let parameter = if matches!(parameter, "ssl" | "ssl=") { "ssl=true" } else { parameter };
         // JDBC encodes a space as `+`.
-        if let Some(pair) = url::pair(&parameter.replace('+', " "))?
-            && let Some(libpq_pair) = translated(pair)
+        if let Some(pair) = url::parse_parameter(&parameter.replace('+', " "))?
+            && let Some(libpq_pair) = to_libpq_pair(pair)
         {
             pairs.push(libpq_pair);
         }
     }
 
-    if let Some(mode) = ssl_mode(&mut pairs)? {
+    if let Some(mode) = take_ssl_mode(&mut pairs)? {
         pairs.push(("sslmode".to_owned(), mode));
     }
     Ok(pairs)
 }
 
-fn is_parameter(key: &str) -> bool {
+fn is_known_parameter(key: &str) -> bool {
     let is_renamed = RENAMED.iter().any(|(name, _)| *name == key);
-    is_key(key) || is_renamed || is_ignored(key) || matches!(key, "ssl" | "sslfactory")
+    is_libpq_key(key) || is_renamed || is_ignored(key) || matches!(key, "ssl" | "sslfactory")
 }
 
 fn is_ignored(key: &str) -> bool {
@@ -55,7 +55,7 @@ fn is_ignored(key: &str) -> bool {
 }
 
 /// Translates a pgjdbc parameter into libpq's key and value. Returns `None` if the parameter is ignored.
-fn translated((key, value): (String, String)) -> Option<(String, String)> {
+fn to_libpq_pair((key, value): (String, String)) -> Option<(String, String)> {
     let Some((_, key)) = RENAMED.iter().find(|(name, _)| *name == key) else {
         return (!is_ignored(&key)).then_some((key, value));
     };
@@ -71,14 +71,14 @@ fn translated((key, value): (String, String)) -> Option<(String, String)> {
 
 /// Removes `ssl` and `sslfactory` from `pairs`, and returns the equivalent `sslmode`, or `None` for the default. Unlike libpq,
 /// pgjdbc reads `ssl=true` as `verify-full`.
-fn ssl_mode(pairs: &mut Pairs) -> Result<Option<String>, ConninfoError> {
-    let is_ssl_on = match remove(pairs, "ssl").map(|it| it.to_ascii_lowercase()).as_deref() {
+fn take_ssl_mode(pairs: &mut Pairs) -> Result<Option<String>, ConninfoError> {
+    let is_ssl_on = match take_value(pairs, "ssl").map(|it| it.to_ascii_lowercase()).as_deref() {
         None | Some("false") => false,
         Some("true") => true,
-        Some(_) => return Err(ConninfoError::Value("`ssl` must be true or false")),
+        Some(_) => return Err(ConninfoError::UnsupportedValue("`ssl` must be true or false")),
     };
-    let mode = last(pairs, "sslmode").map(str::to_ascii_lowercase);
-    let factory = remove(pairs, "sslfactory");
+    let mode = effective_value(pairs, "sslmode").map(str::to_ascii_lowercase);
+    let factory = take_value(pairs, "sslfactory");
     let factory = factory.as_deref().map(|it| it.trim_start_matches("org.postgresql.ssl."));
 
     let mode = match (factory, mode.as_deref()) {
@@ -92,7 +92,7 @@ fn ssl_mode(pairs: &mut Pairs) -> Result<Option<String>, ConninfoError> {
             mode
         }
         (Some(_), _) => {
-            return Err(ConninfoError::Value(
+            return Err(ConninfoError::UnsupportedValue(
                 "`sslfactory` names a Java class that the relay cannot use; set `sslmode` and \
                  `sslrootcert` instead",
             ));

@@ -4,7 +4,7 @@ use super::{ConninfoError, Pairs};
 
 /// Parses `key=value` pairs that are separated by whitespace. Spaces may surround the `=`. A value that contains spaces must
 /// be in single quotes, and a backslash escapes the next character.
-pub(super) fn pairs(text: &str) -> Result<Pairs, ConninfoError> {
+pub(super) fn parse_pairs(text: &str) -> Result<Pairs, ConninfoError> {
     let mut pairs = Vec::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
@@ -13,7 +13,7 @@ pub(super) fn pairs(text: &str) -> Result<Pairs, ConninfoError> {
         if key.is_empty() || key.contains(char::is_whitespace) {
             return Err(ConninfoError::NoEquals);
         }
-        let (value, tail) = value(tail.trim_start())?;
+        let (value, tail) = parse_value(tail.trim_start())?;
         pairs.push((key.to_owned(), value));
         rest = tail.trim_start();
     }
@@ -21,7 +21,7 @@ pub(super) fn pairs(text: &str) -> Result<Pairs, ConninfoError> {
 }
 
 /// Parses the value at the start of `text`. Returns it without quotes and escapes, together with the remaining text.
-fn value(text: &str) -> Result<(String, &str), ConninfoError> {
+fn parse_value(text: &str) -> Result<(String, &str), ConninfoError> {
     let (quoted, body) = match text.strip_prefix('\'') {
         Some(body) => (true, body),
         None => (false, text),
@@ -42,5 +42,5 @@ fn value(text: &str) -> Result<(String, &str), ConninfoError> {
             char => value.push(char),
         }
     }
-    if quoted { Err(ConninfoError::Quote) } else { Ok((value, "")) }
+    if quoted { Err(ConninfoError::UnterminatedQuote) } else { Ok((value, "")) }
 }

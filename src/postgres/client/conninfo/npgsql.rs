@@ -3,7 +3,9 @@
 
 use std::net::Ipv6Addr;
 
-use super::{ConninfoError, Pairs, is_name, is_secret, last, remove, url};
+use super::{
+    ConninfoError, Pairs, effective_value, is_secret, looks_like_parameter_name, take_value, url,
+};
 
 /// Each entry has the space-separated synonyms of an Npgsql keyword, in normalized form, and then libpq's key. `trust` is not
 /// a libpq key: [`parse_pairs`] turns it into an `sslmode`.
@@ -51,54 +53,54 @@ const UNSUPPORTED: [(&str, &str); 2] = [
 ];
 
 /// Returns whether `text` looks like a .NET connection string: it has semicolon-separated entries, and one names the host.
-pub(super) fn has_host(text: &str) -> bool {
+pub(super) fn has_host_entry(text: &str) -> bool {
     let is_host = |(keyword, value): (&str, &str)| {
-        key(&folded(keyword)) == Some("host") && !value.contains('=')
+        libpq_key(&normalize(keyword)) == Some("host") && !value.contains('=')
     };
     text.contains(';') && text.split(';').filter_map(|it| it.split_once('=')).any(is_host)
 }
 
-pub(super) fn pairs(text: &str) -> Result<Pairs, ConninfoError> {
+pub(super) fn parse_pairs(text: &str) -> Result<Pairs, ConninfoError> {
     let mut pairs = Pairs::new();
     let mut follows_secret = false;
-    for (keyword, value) in entries(text)? {
-        let name = folded(keyword);
-        if let Some(key) = key(&name) {
+    for (keyword, value) in parse_entries(text)? {
+        let name = normalize(keyword);
+        if let Some(key) = libpq_key(&name) {
             if !value.is_empty() {
-                pairs.push((key.to_owned(), translated(key, &value)));
+                pairs.push((key.to_owned(), libpq_value(key, &value)));
             }
         } else if let Some((_, message)) =
             UNSUPPORTED.iter().find(|(unsupported, _)| *unsupported == name)
         {
             if !is_false(&value) {
-                return Err(ConninfoError::Value(message));
+                return Err(ConninfoError::UnsupportedValue(message));
             }
         } else if !IGNORED.split_whitespace().any(|it| it == name) {
             // The unknown keyword must not be printed if it may be the rest of a password with an unquoted semicolon.
-            if follows_secret || !is_name(keyword) {
-                return Err(ConninfoError::Semicolon);
+            if follows_secret || !looks_like_parameter_name(keyword) {
+                return Err(ConninfoError::MalformedDotnetEntry);
             }
-            return Err(ConninfoError::Keyword(keyword.to_owned()));
+            return Err(ConninfoError::UnknownKeyword(keyword.to_owned()));
         }
-        follows_secret = key(&name).is_some_and(is_secret);
+        follows_secret = libpq_key(&name).is_some_and(is_secret);
     }
 
     // Before Npgsql 8, `SSL Mode=Require` with `Trust Server Certificate=false` verified the certificate, so that is kept.
-    let wants_verification = remove(&mut pairs, "trust").is_some_and(|it| is_false(&it));
-    if wants_verification && last(&pairs, "sslmode") == Some("require") {
+    let wants_verification = take_value(&mut pairs, "trust").is_some_and(|it| is_false(&it));
+    if wants_verification && effective_value(&pairs, "sslmode") == Some("require") {
         pairs.push(("sslmode".to_owned(), "verify-full".to_owned()));
     }
-    with_ports(pairs)
+    split_host_ports(pairs)
 }
 
 /// Returns libpq's key for the normalized Npgsql keyword `name`, if it has one.
-fn key(name: &str) -> Option<&'static str> {
+fn libpq_key(name: &str) -> Option<&'static str> {
     let is_listed = |names: &str| names.split(' ').any(|it| it == name);
     KEYWORDS.iter().find(|(names, _)| is_listed(names)).map(|(_, key)| *key)
 }
 
 /// Converts `keyword` to lowercase, and removes its whitespace.
-fn folded(keyword: &str) -> String {
+fn normalize(keyword: &str) -> String {
     keyword.split_whitespace().collect::<String>().to_ascii_lowercase()
 }
 
@@ -108,22 +110,22 @@ fn is_false(value: &str) -> bool {
 
 /// Converts the value of `key` to libpq's spelling, such as `VerifyFull` to `verify-full`. Npgsql's enumerations are in
 /// PascalCase, and case-insensitive.
-fn translated(key: &str, value: &str) -> String {
+fn libpq_value(key: &str, value: &str) -> String {
     let lower = value.to_ascii_lowercase();
     match key {
         "sslmode" => lower.replace('-', "").replace("verify", "verify-"),
         "target_session_attrs" => {
             lower.replace('-', "").replace("read", "read-").replace("prefer", "prefer-")
         }
-        "require_auth" => folded(value).replace("scramsha256", "scram-sha-256"),
+        "require_auth" => normalize(value).replace("scramsha256", "scram-sha-256"),
         "sslnegotiation" | "channel_binding" | "gssencmode" => lower,
         _ => value.to_owned(),
     }
 }
 
 /// Splits a host list such as `a:1,b` into libpq's `host` and `port` lists. A host's own port overrides `Port`.
-fn with_ports(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
-    let Some(hosts) = remove(&mut pairs, "host") else { return Ok(pairs) };
+fn split_host_ports(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
+    let Some(hosts) = take_value(&mut pairs, "host") else { return Ok(pairs) };
     // The colons of a bare IPv6 address do not introduce a port.
     let split_server = |text| match str::parse::<Ipv6Addr>(text) {
         Ok(_) => Ok((text, "")),
@@ -134,7 +136,7 @@ fn with_ports(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
     let (hosts, ports): (Vec<_>, Vec<_>) = servers.into_iter().unzip();
 
     if ports.iter().any(|port| !port.is_empty()) {
-        let default_port = remove(&mut pairs, "port").unwrap_or_default();
+        let default_port = take_value(&mut pairs, "port").unwrap_or_default();
         let ports: Vec<_> =
             ports.iter().map(|port| if port.is_empty() { &*default_port } else { port }).collect();
         pairs.push(("port".to_owned(), ports.join(",")));
@@ -144,7 +146,7 @@ fn with_ports(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
 }
 
 /// Splits `text` into keywords and values. In ADO.NET's syntax, semicolons separate them, and surrounding spaces are ignored.
-fn entries(text: &str) -> Result<Vec<(&str, String)>, ConninfoError> {
+fn parse_entries(text: &str) -> Result<Vec<(&str, String)>, ConninfoError> {
     let mut entries = Vec::new();
     let mut rest = text;
     loop {
@@ -152,15 +154,15 @@ fn entries(text: &str) -> Result<Vec<(&str, String)>, ConninfoError> {
         if rest.is_empty() {
             return Ok(entries);
         }
-        let (keyword, tail) = rest.split_once('=').ok_or(ConninfoError::Semicolon)?;
-        let (value, tail) = value(tail.trim_start())?;
+        let (keyword, tail) = rest.split_once('=').ok_or(ConninfoError::MalformedDotnetEntry)?;
+        let (value, tail) = parse_value(tail.trim_start())?;
         entries.push((keyword.trim_end(), value));
         rest = tail;
     }
 }
 
 /// Parses the value at the start of `text`. Returns it without its quotes, together with the remaining text.
-fn value(text: &str) -> Result<(String, &str), ConninfoError> {
+fn parse_value(text: &str) -> Result<(String, &str), ConninfoError> {
     let Some(quote) = text.chars().next().filter(|c| matches!(c, '"' | '\'')) else {
         let (value, tail) = text.split_once(';').unwrap_or((text, ""));
         return Ok((value.trim_end().to_owned(), tail));
@@ -170,12 +172,12 @@ fn value(text: &str) -> Result<(String, &str), ConninfoError> {
     let mut parts = Vec::new();
     let mut rest = text;
     while let Some(body) = rest.strip_prefix(quote) {
-        let (part, tail) = body.split_once(quote).ok_or(ConninfoError::Quote)?;
+        let (part, tail) = body.split_once(quote).ok_or(ConninfoError::UnterminatedQuote)?;
         parts.push(part);
         rest = tail;
     }
     match rest.trim_start().chars().next() {
         None | Some(';') => Ok((parts.join(&quote.to_string()), rest)),
-        Some(_) => Err(ConninfoError::Semicolon),
+        Some(_) => Err(ConninfoError::MalformedDotnetEntry),
     }
 }

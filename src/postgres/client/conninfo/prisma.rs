@@ -1,6 +1,6 @@
 //! Translates the parameters that the Prisma ORM adds to a PostgreSQL URL, so that the relay can use an application's URL.
 
-use super::{ConninfoError, Pairs, last, remove};
+use super::{ConninfoError, Pairs, effective_value, take_value};
 
 /// These parameters only configure Prisma's pool and queries. `schema` does not matter, because the relay always qualifies
 /// its table names.
@@ -18,12 +18,12 @@ fn is_ignored(key: &str) -> bool {
 }
 
 /// Replaces Prisma's parameters with libpq's equivalents. If `pairs` has none of them, it is returned unchanged.
-pub(super) fn translated(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
+pub(super) fn to_libpq_pairs(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
     if !pairs.iter().any(|(key, _)| is_parameter(key)) {
         return Ok(pairs);
     }
-    if last(&pairs, "sslidentity").is_some() {
-        return Err(ConninfoError::Value(
+    if effective_value(&pairs, "sslidentity").is_some() {
+        return Err(ConninfoError::UnsupportedValue(
             "`sslidentity` is not supported; convert the PKCS#12 file to PEM, and set `sslcert`, \
              `sslkey` and `sslrootcert`",
         ));
@@ -32,21 +32,23 @@ pub(super) fn translated(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
 
     // For Prisma, `sslcert` is the server's CA. Beside libpq's other certificate keys, it stays the client's certificate.
     let has_libpq_certificate_keys =
-        ["sslkey", "sslrootcert"].iter().any(|key| last(&pairs, key).is_some());
-    let ca_file = if has_libpq_certificate_keys { None } else { remove(&mut pairs, "sslcert") };
-    let must_verify = match remove(&mut pairs, "sslaccept").as_deref() {
+        ["sslkey", "sslrootcert"].iter().any(|key| effective_value(&pairs, key).is_some());
+    let ca_file = if has_libpq_certificate_keys { None } else { take_value(&mut pairs, "sslcert") };
+    let must_verify = match take_value(&mut pairs, "sslaccept").as_deref() {
         Some("strict") => true,
         Some("accept_invalid_certs") => false,
         None => ca_file.is_some(),
         Some(_) => {
-            return Err(ConninfoError::Value("`sslaccept` must be strict or accept_invalid_certs"));
+            return Err(ConninfoError::UnsupportedValue(
+                "`sslaccept` must be strict or accept_invalid_certs",
+            ));
         }
     };
     if let Some(ca_file) = ca_file {
         pairs.push(("sslrootcert".to_owned(), ca_file));
     }
 
-    let mode = last(&pairs, "sslmode");
+    let mode = effective_value(&pairs, "sslmode");
     if must_verify && matches!(mode, None | Some("allow" | "prefer" | "require" | "verify-ca")) {
         pairs.push(("sslmode".to_owned(), "verify-full".to_owned()));
     }

@@ -2,7 +2,7 @@
 
 use super::url::{self, Url};
 use super::{ConninfoError, Pairs};
-use crate::postgres::client::settings::is_key;
+use crate::postgres::client::settings::is_libpq_key;
 
 /// These parameters only tune the Python drivers asyncpg and psycopg.
 const IGNORED: [&str; 4] = [
@@ -13,13 +13,15 @@ const IGNORED: [&str; 4] = [
 ];
 
 /// Parses `rest`, the part of the URL after `://`.
-pub(super) fn pairs(rest: &str) -> Result<Pairs, ConninfoError> {
-    let is_parameter = |key: &str| is_key(key) || key == "ssl" || IGNORED.contains(&key);
+pub(super) fn parse_pairs(rest: &str) -> Result<Pairs, ConninfoError> {
+    let is_parameter = |key: &str| is_libpq_key(key) || key == "ssl" || IGNORED.contains(&key);
     let Url { mut pairs, query } = Url::split(rest, is_parameter)?;
     let mut hosts = Vec::new();
     for parameter in query {
         // SQLAlchemy encodes a space as `+`. A parameter with an empty value is skipped.
-        let Some((key, value)) = url::pair(&parameter.replace('+', " "))? else { continue };
+        let Some((key, value)) = url::parse_parameter(&parameter.replace('+', " "))? else {
+            continue;
+        };
         match &*key {
             "host" => hosts.push(value),
             // `ssl` is asyncpg's name for `sslmode`, and also accepts `true`.
@@ -44,7 +46,7 @@ fn with_hosts(mut pairs: Pairs, hosts: &[String]) -> Result<Pairs, ConninfoError
             pairs.push(("host".to_owned(), host.clone()));
         }
         hosts => {
-            pairs.extend(url::servers(&hosts.join(","))?);
+            pairs.extend(url::parse_host_list(&hosts.join(","))?);
         }
     }
     Ok(pairs)

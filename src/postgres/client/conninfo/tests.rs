@@ -6,15 +6,15 @@ use super::*;
 use crate::postgres::client::Settings;
 
 #[track_caller]
-fn check(text: &str, expected: &[(&str, &str)]) {
-    let pairs = pairs(text).unwrap();
+fn assert_parses_to(text: &str, expected: &[(&str, &str)]) {
+    let pairs = parse_pairs(text).unwrap();
     let pairs: Vec<_> = pairs.iter().map(|(key, value)| (&**key, &**value)).collect();
     assert_eq!(pairs, expected, "{text}");
 }
 
 #[test]
-fn a_url_is_taken_apart() {
-    check(
+fn a_url_is_split_and_percent_decoded() {
+    assert_parses_to(
         "postgresql://re%20lay:p%40ss%3Aw%2Frd%3F%23%2525%20%24%C3%A9@db:5433/shop?sslmode=require",
         &[
             ("user", "re lay"),
@@ -25,70 +25,83 @@ fn a_url_is_taken_apart() {
             ("sslmode", "require"),
         ],
     );
-    check("postgres://[::1]:5433/a", &[("host", "::1"), ("port", "5433"), ("dbname", "a")]);
-    check("postgres://", &[]);
+    assert_parses_to(
+        "postgres://[::1]:5433/a",
+        &[("host", "::1"), ("port", "5433"), ("dbname", "a")],
+    );
+    assert_parses_to("postgres://", &[]);
 }
 
 #[test]
 fn a_parameter_may_contain_an_at_sign() {
-    check("postgres://h/d?user=me@corp", &[("host", "h"), ("dbname", "d"), ("user", "me@corp")]);
+    assert_parses_to(
+        "postgres://h/d?user=me@corp",
+        &[("host", "h"), ("dbname", "d"), ("user", "me@corp")],
+    );
 }
 
 #[test]
-fn ssl_true_requires_tls_and_weakens_nothing() {
-    check("postgres://?ssl=true", &[("sslmode", "require")]);
-    check("postgres://?sslmode=verify-full&ssl=true", &[("sslmode", "verify-full"); 2]);
+fn ssl_true_requires_tls_but_keeps_a_stricter_sslmode() {
+    assert_parses_to("postgres://?ssl=true", &[("sslmode", "require")]);
+    assert_parses_to("postgres://?sslmode=verify-full&ssl=true", &[("sslmode", "verify-full"); 2]);
 }
 
 #[test]
 fn a_url_may_name_several_servers() {
-    check("postgres://a,b/d", &[("host", "a,b"), ("dbname", "d")]);
-    check("postgres://a:1,[::1]:2,c/d", &[("host", "a,::1,c"), ("port", "1,2,"), ("dbname", "d")]);
+    assert_parses_to("postgres://a,b/d", &[("host", "a,b"), ("dbname", "d")]);
+    assert_parses_to(
+        "postgres://a:1,[::1]:2,c/d",
+        &[("host", "a,::1,c"), ("port", "1,2,"), ("dbname", "d")],
+    );
 }
 
 #[test]
-fn a_socket_directory_fits_into_a_url_in_two_ways() {
-    check("postgres://%2Fvar%2Frun/app", &[("host", "/var/run"), ("dbname", "app")]);
-    check("postgres:///app?host=/var/run", &[("dbname", "app"), ("host", "/var/run")]);
+fn a_socket_directory_can_be_the_url_host_or_a_parameter() {
+    assert_parses_to("postgres://%2Fvar%2Frun/app", &[("host", "/var/run"), ("dbname", "app")]);
+    assert_parses_to("postgres:///app?host=/var/run", &[("dbname", "app"), ("host", "/var/run")]);
 }
 
 #[test]
-fn keys_and_values_need_no_escaping_but_quotes() {
-    check(
+fn the_keyword_form_uses_quotes_and_backslashes_but_no_percent_encoding() {
+    assert_parses_to(
         r"host = /tmp user=a password='it\'s \\ a = b' dbname=''",
         &[("host", "/tmp"), ("user", "a"), ("password", r"it's \ a = b"), ("dbname", "")],
     );
-    check("user=a  password=p@ss:w/rd?#%25", &[("user", "a"), ("password", "p@ss:w/rd?#%25")]);
+    assert_parses_to(
+        "user=a  password=p@ss:w/rd?#%25",
+        &[("user", "a"), ("password", "p@ss:w/rd?#%25")],
+    );
 }
 
 #[test]
-fn broken_strings_are_refused_without_their_text() {
+fn invalid_strings_are_rejected_without_being_quoted() {
     for (text, error) in [
-        ("postgres://u:hush%2@h/d", ConninfoError::Percent(PercentError::Digits)),
-        ("postgres://u:hush%zz@h/d", ConninfoError::Percent(PercentError::Digits)),
-        ("postgres://u:%ff@h/d", ConninfoError::Percent(PercentError::Utf8)),
-        ("postgres://u:12/hush@h/d", ConninfoError::Authority),
-        ("postgres://u:12?hush@h/d", ConninfoError::Authority),
-        ("postgres://u:12/a?hush=1@h/d", ConninfoError::Authority),
-        ("postgres://u@[::1/d", ConninfoError::Bracket),
-        ("postgres://u@::1/d", ConninfoError::Colons),
+        ("postgres://u:hush%2@h/d", ConninfoError::Percent(PercentError::InvalidEscape)),
+        ("postgres://u:hush%zz@h/d", ConninfoError::Percent(PercentError::InvalidEscape)),
+        ("postgres://u:%ff@h/d", ConninfoError::Percent(PercentError::InvalidUtf8)),
+        ("postgres://u:12/hush@h/d", ConninfoError::AtSignAfterHost),
+        ("postgres://u:12?hush@h/d", ConninfoError::AtSignAfterHost),
+        ("postgres://u:12/a?hush=1@h/d", ConninfoError::AtSignAfterHost),
+        ("postgres://u@[::1/d", ConninfoError::UnclosedBracket),
+        ("postgres://u@::1/d", ConninfoError::TooManyColons),
         ("postgres://u@h/d?hush", ConninfoError::NoEquals),
         ("user=a password=two hush", ConninfoError::NoEquals),
-        ("user=a password='hush", ConninfoError::Quote),
+        ("user=a password='hush", ConninfoError::UnterminatedQuote),
     ] {
-        assert_eq!(pairs(text), Err(error.clone()), "{text}");
+        assert_eq!(parse_pairs(text), Err(error.clone()), "{text}");
         assert!(!error.to_string().contains("hush"));
     }
 }
 
 /// Parses `text` without a separate password, and with an empty environment.
 fn settings(text: &str) -> Settings {
-    Settings::complete(text, None, &|_| None).unwrap_or_else(|error| panic!("{text}: {error}"))
+    Settings::parse_with_environment(text, None, &|_| None)
+        .unwrap_or_else(|error| panic!("{text}: {error}"))
 }
 
 /// Asserts for each case that another driver's string gives the same settings as the libpq string beside it.
 #[track_caller]
-fn mean(cases: &[(&str, &str)]) {
+fn assert_equivalent(cases: &[(&str, &str)]) {
     for (text, libpq) in cases {
         assert_eq!(settings(text), settings(libpq), "{text}");
     }
@@ -96,7 +109,7 @@ fn mean(cases: &[(&str, &str)]) {
 
 /// Asserts for each case that `base` followed by the case's ending results in the case's `sslmode`.
 #[track_caller]
-fn modes(base: &str, cases: &[(&str, &str)]) {
+fn assert_ssl_modes(base: &str, cases: &[(&str, &str)]) {
     for (ending, mode) in cases {
         assert_eq!(settings(&format!("{base}{ending}")).encryption.mode.name(), *mode, "{ending}");
     }
@@ -104,7 +117,7 @@ fn modes(base: &str, cases: &[(&str, &str)]) {
 
 #[test]
 fn jdbc_urls_are_translated() {
-    mean(&[
+    assert_equivalent(&[
         (
             "jdbc:postgresql://a:1,b:2/shop?user=me@corp&password=p+q%2B&currentSchema=x&ApplicationName=n\
              &connectTimeout=3&targetServerType=preferSecondary&channelBinding=require",
@@ -117,7 +130,7 @@ fn jdbc_urls_are_translated() {
 
 #[test]
 fn jdbc_tls_settings_are_not_weakened() {
-    modes(
+    assert_ssl_modes(
         "jdbc:postgresql://h/d?user=u&",
         &[
             ("ssl=true", "verify-full"),
@@ -138,7 +151,7 @@ fn jdbc_tls_settings_are_not_weakened() {
 
 #[test]
 fn sqlalchemy_urls_are_translated() {
-    mean(&[
+    assert_equivalent(&[
         (
             "postgresql+psycopg://u:p+q@h:1/d?options=-c+a%3Db",
             "postgres://u:p+q@h:1/d?options=-c%20a=b",
@@ -155,7 +168,7 @@ fn sqlalchemy_urls_are_translated() {
 
 #[test]
 fn prisma_parameters_are_translated() {
-    mean(&[
+    assert_equivalent(&[
         ("postgresql://u@h/d?schema=public&connection_limit=5&pool_timeout=2", "postgres://u@h/d"),
         (
             "postgresql://u@h/d?schema=a&sslmode=require&sslcert=/ca.pem",
@@ -166,7 +179,7 @@ fn prisma_parameters_are_translated() {
             "postgres://u@h/d?sslcert=/c&sslkey=/k",
         ),
     ]);
-    modes(
+    assert_ssl_modes(
         "postgresql://u@h/d?",
         &[
             ("sslaccept=strict", "verify-full"),
@@ -179,7 +192,7 @@ fn prisma_parameters_are_translated() {
 
 #[test]
 fn npgsql_strings_are_translated() {
-    mean(&[
+    assert_equivalent(&[
         ("Host=h;Database=d;Username=u", "host=h dbname=d user=u"),
         ("host=h; port=1; user=u; password=p;", "host=h port=1 user=u password=p"),
         (
@@ -193,7 +206,7 @@ fn npgsql_strings_are_translated() {
              require_auth=scram-sha-256 sslmode=verify-ca sslrootcert=/ca",
         ),
     ]);
-    modes(
+    assert_ssl_modes(
         "Host=h;Username=u;",
         &[
             ("SSL Mode=Require", "require"),
@@ -205,9 +218,9 @@ fn npgsql_strings_are_translated() {
 }
 
 #[test]
-fn a_semicolon_in_a_libpq_password_keeps_its_meaning() {
-    check("password=a;host=b; host=h", &[("password", "a;host=b;"), ("host", "h")]);
-    check("host=h password=a;b", &[("host", "h"), ("password", "a;b")]);
+fn a_semicolon_in_a_libpq_password_is_not_a_separator() {
+    assert_parses_to("password=a;host=b; host=h", &[("password", "a;host=b;"), ("host", "h")]);
+    assert_parses_to("host=h password=a;b", &[("host", "h"), ("password", "a;b")]);
 }
 
 #[test]
@@ -233,7 +246,7 @@ fn errors_name_the_parameter_unless_it_may_be_part_of_a_password() {
         ("mysql://u:hush@h/d", "URL scheme"),
         ("prisma+postgres://h/?api_key=hush", "URL scheme"),
     ] {
-        let failure = Settings::complete(text, None, &|_| None).unwrap_err();
+        let failure = Settings::parse_with_environment(text, None, &|_| None).unwrap_err();
         assert!(failure.to_string().contains(expected), "{text}: {failure}");
         assert!(!format!("{failure:?}").contains("hush"), "{text}: {failure:?}");
     }

@@ -3,7 +3,7 @@
 
 use super::{ConninfoError, Pairs, prisma};
 use crate::config::percent_decode;
-use crate::postgres::client::settings::is_key;
+use crate::postgres::client::settings::is_libpq_key;
 
 /// A URL without its scheme.
 pub(super) struct Url<'a> {
@@ -28,49 +28,49 @@ impl<'a> Url<'a> {
             |parameter: &str| parameter.split_once('=').is_some_and(|(key, _)| is_known_key(key));
         let query_may_hold_password = query.contains('@') && !query.split('&').all(has_known_key);
         if dbname.contains('@') || query_may_hold_password {
-            return Err(ConninfoError::Authority);
+            return Err(ConninfoError::AtSignAfterHost);
         }
 
         let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
         let mut pairs = Pairs::new();
-        pairs.extend(decoded("user", user)?);
-        pairs.extend(decoded("password", password)?);
-        for (key, value) in servers(hosts)? {
-            pairs.extend(decoded(&key, &value)?);
+        pairs.extend(decode_nonempty("user", user)?);
+        pairs.extend(decode_nonempty("password", password)?);
+        for (key, value) in parse_host_list(hosts)? {
+            pairs.extend(decode_nonempty(&key, &value)?);
         }
-        pairs.extend(decoded("dbname", dbname)?);
+        pairs.extend(decode_nonempty("dbname", dbname)?);
         Ok(Self { pairs, query: query.split('&').filter(|it| !it.is_empty()).collect() })
     }
 }
 
 /// Parses `rest`, the part of the URL after `://`. The extra parameters of the Prisma ORM are translated too.
-pub(super) fn pairs(rest: &str) -> Result<Pairs, ConninfoError> {
-    let Url { mut pairs, query } = Url::split(rest, is_parameter)?;
+pub(super) fn parse_pairs(rest: &str) -> Result<Pairs, ConninfoError> {
+    let Url { mut pairs, query } = Url::split(rest, is_known_parameter)?;
     for parameter in query {
-        pairs.extend(pair(parameter)?);
+        pairs.extend(parse_parameter(parameter)?);
     }
-    prisma::translated(with_jdbc_ssl(pairs))
+    prisma::to_libpq_pairs(translate_ssl_true(pairs))
 }
 
 /// Returns whether `key` is a known query parameter of a `postgres://` URL.
-pub(in crate::postgres::client) fn is_parameter(key: &str) -> bool {
-    is_key(key) || key == "ssl" || prisma::is_parameter(key)
+pub(in crate::postgres::client) fn is_known_parameter(key: &str) -> bool {
+    is_libpq_key(key) || key == "ssl" || prisma::is_parameter(key)
 }
 
 /// Splits and percent-decodes one `key=value` of a query. Returns `None` if the value is empty.
-pub(super) fn pair(parameter: &str) -> Result<Option<(String, String)>, ConninfoError> {
+pub(super) fn parse_parameter(parameter: &str) -> Result<Option<(String, String)>, ConninfoError> {
     let (key, value) = parameter.split_once('=').ok_or(ConninfoError::NoEquals)?;
-    decoded(&percent_decode(key)?, value)
+    decode_nonempty(&percent_decode(key)?, value)
 }
 
 /// Pairs `key` with the percent-decoded `value`. Returns `None` if the value is empty.
-fn decoded(key: &str, value: &str) -> Result<Option<(String, String)>, ConninfoError> {
+fn decode_nonempty(key: &str, value: &str) -> Result<Option<(String, String)>, ConninfoError> {
     Ok(if value.is_empty() { None } else { Some((key.to_owned(), percent_decode(value)?)) })
 }
 
 /// Converts a list such as `a:1,b:2` to `host=a,b` and `port=1,2`. `port` is left out if no server has one.
-pub(super) fn servers(list: &str) -> Result<Pairs, ConninfoError> {
+pub(super) fn parse_host_list(list: &str) -> Result<Pairs, ConninfoError> {
     let servers = list.split(',').map(host_and_port).collect::<Result<Vec<_>, _>>()?;
     let (hosts, ports): (Vec<_>, Vec<_>) = servers.into_iter().unzip();
     let mut pairs = vec![("host".to_owned(), hosts.join(","))];
@@ -81,7 +81,7 @@ pub(super) fn servers(list: &str) -> Result<Pairs, ConninfoError> {
 }
 
 /// Replaces JDBC's `ssl=true` with `sslmode=require`, as libpq does. Unlike libpq, it keeps a stricter mode that precedes it.
-fn with_jdbc_ssl(pairs: Pairs) -> Pairs {
+fn translate_ssl_true(pairs: Pairs) -> Pairs {
     let mut mode = "require".to_owned();
     let translate = |(key, value): (String, String)| match (&*key, &*value) {
         ("ssl", "true") => ("sslmode".to_owned(), mode.clone()),
@@ -97,9 +97,9 @@ fn with_jdbc_ssl(pairs: Pairs) -> Pairs {
 /// Splits `host:port` or `[::1]:port` into the host and the port. A missing part is returned as an empty string.
 pub(super) fn host_and_port(text: &str) -> Result<(&str, &str), ConninfoError> {
     if let Some(rest) = text.strip_prefix('[') {
-        let (host, rest) = rest.split_once(']').ok_or(ConninfoError::Bracket)?;
+        let (host, rest) = rest.split_once(']').ok_or(ConninfoError::UnclosedBracket)?;
         return Ok((host, rest.strip_prefix(':').unwrap_or(rest)));
     }
     let (host, port) = text.split_once(':').unwrap_or((text, ""));
-    if port.contains(':') { Err(ConninfoError::Colons) } else { Ok((host, port)) }
+    if port.contains(':') { Err(ConninfoError::TooManyColons) } else { Ok((host, port)) }
 }

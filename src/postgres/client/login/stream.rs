@@ -20,7 +20,7 @@ use crate::postgres::client::settings::{AuthMethod, AuthMethods};
 use crate::postgres::client::tls;
 
 /// The size of an authentication request's header: the tag `R`, a 4-byte length and a 4-byte code for the method.
-const REQUEST_BYTES: usize = 9;
+const AUTH_HEADER_BYTES: usize = 9;
 
 pub(super) type SqlSocket = Either<TcpStream, UnixStream>;
 /// A socket without TLS (`Left`) or with it (`Right`).
@@ -30,19 +30,19 @@ pub(in crate::postgres::client) struct SqlStream {
     transport: SqlTransport,
     allowed: AuthMethods,
     /// The first bytes that the server has sent, up to [`AUTH_HEADER_BYTES`].
-    first: Vec<u8>,
+    auth_header: Vec<u8>,
 }
 
 impl SqlStream {
     pub(super) fn new(transport: SqlTransport, allowed: AuthMethods) -> Self {
-        Self { transport, allowed, first: Vec::new() }
+        Self { transport, allowed, auth_header: Vec::new() }
     }
 
     /// Adds newly received bytes to the header. Fails if that completes a request for a forbidden method, with an I/O error
     /// that wraps a `Failure`.
-    fn watch(&mut self, received: &[u8]) -> io::Result<()> {
-        self.first.extend(received.iter().take(REQUEST_BYTES - self.first.len()));
-        let method = match *self.first {
+    fn check_auth_request(&mut self, received: &[u8]) -> io::Result<()> {
+        self.auth_header.extend(received.iter().take(AUTH_HEADER_BYTES - self.auth_header.len()));
+        let method = match *self.auth_header {
             [b'R', _, _, _, _, 0, 0, 0, 0] => AuthMethod::None,
             [b'R', _, _, _, _, 0, 0, 0, 3] => AuthMethod::Password,
             [b'R', _, _, _, _, 0, 0, 0, 5] => AuthMethod::Md5,
@@ -61,9 +61,9 @@ impl AsyncRead for SqlStream {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         task::ready!(Pin::new(&mut self.transport).poll_read(context, buffer))?;
-        if self.first.len() < REQUEST_BYTES {
+        if self.auth_header.len() < AUTH_HEADER_BYTES {
             let received = buffer.filled().get(before..).unwrap_or_default();
-            self.watch(received)?;
+            self.check_auth_request(received)?;
         }
         Poll::Ready(Ok(()))
     }
@@ -90,16 +90,16 @@ impl AsyncWrite for SqlStream {
 impl TlsStream for SqlStream {
     fn channel_binding(&self) -> ChannelBinding {
         let Either::Right(stream) = &self.transport else { return ChannelBinding::none() };
-        tls::end_point(stream.ssl())
+        tls::channel_binding_hash(stream.ssl())
             .map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
     }
 }
 
 /// A TLS connector that returns the already negotiated stream unchanged. It exists because tokio-postgres takes a channel
 /// binding only from a stream that a `TlsConnect` has returned.
-pub(super) struct Negotiated;
+pub(super) struct NoopTlsConnector;
 
-impl TlsConnect<SqlStream> for Negotiated {
+impl TlsConnect<SqlStream> for NoopTlsConnector {
     type Stream = SqlStream;
     type Error = Infallible;
     type Future = Ready<Result<SqlStream, Infallible>>;
@@ -114,14 +114,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_request_that_comes_in_pieces_is_refused_with_its_last_byte() {
+    async fn a_forbidden_request_that_arrives_in_chunks_is_rejected_at_its_last_byte() {
         let (ours, _theirs) = UnixStream::pair().unwrap();
         let allowed = AuthMethods::ALL.without(AuthMethod::Password);
         let mut stream = SqlStream::new(Either::Left(Either::Right(ours)), allowed);
         // This is a request for a cleartext password, whose last byte is the method code 3.
         for piece in b"R\0\0\0\x08\0\0\0".chunks(3) {
-            stream.watch(piece).unwrap();
+            stream.check_auth_request(piece).unwrap();
         }
-        stream.watch(b"\x03and more").unwrap_err();
+        stream.check_auth_request(b"\x03and more").unwrap_err();
     }
 }

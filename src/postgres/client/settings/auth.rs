@@ -68,7 +68,7 @@ impl AuthMethods {
     }
 
     /// Formats the set as a value of `require_auth`. Returns `None` for the default, which allows all methods.
-    pub(super) fn unusual(self) -> Option<String> {
+    pub(super) fn non_default_value(self) -> Option<String> {
         let allowed = NAMES.into_iter().zip(self.0).filter(|(_, is_allowed)| *is_allowed);
         let allowed: Vec<_> = allowed.map(|(name, _)| name).collect();
         match allowed.len() {

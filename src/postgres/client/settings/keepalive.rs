@@ -8,7 +8,7 @@ use socket2::{Socket, TcpKeepalive};
 use crate::primitives::failure::Failure;
 
 /// The parameters and their defaults, with which a dead peer is noticed after about half a minute instead of after hours.
-const USUAL: [(&str, u32); 5] = [
+const DEFAULTS: [(&str, u32); 5] = [
     ("keepalives", 1),
     ("keepalives_idle", 15),
     ("keepalives_interval", 3),
@@ -25,8 +25,8 @@ impl Keepalive {
     /// Parses the parameters, which `value` looks up by key. As in libpq, 0 selects the default, except that `keepalives=0`
     /// turns keepalives off.
     pub(super) fn parse<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Result<Self, Failure> {
-        let mut numbers = USUAL.map(|(_, default_value)| default_value);
-        for (number, (key, default_value)) in numbers.iter_mut().zip(USUAL) {
+        let mut numbers = DEFAULTS.map(|(_, default_value)| default_value);
+        for (number, (key, default_value)) in numbers.iter_mut().zip(DEFAULTS) {
             let Some(text) = value(key) else { continue };
             let given = text.parse().map_err(|_| {
                 Failure::configuration(format!("`{key}` must be a non-negative integer"))
@@ -37,8 +37,8 @@ impl Keepalive {
     }
 
     /// Returns the key and value of each parameter that differs from its default.
-    pub(super) fn unusual(self) -> impl Iterator<Item = (&'static str, String)> {
-        let pairs = self.0.into_iter().zip(USUAL);
+    pub(super) fn non_default_parameters(self) -> impl Iterator<Item = (&'static str, String)> {
+        let pairs = self.0.into_iter().zip(DEFAULTS);
         pairs
             .filter(|(number, (_, default_value))| number != default_value)
             .map(|(number, (key, _))| (key, number.to_string()))
@@ -48,7 +48,7 @@ impl Keepalive {
         not(target_os = "linux"),
         expect(unused_variables, reason = "only Linux has a user timeout")
     )]
-    pub fn set_on(self, socket: &Socket) -> io::Result<()> {
+    pub fn apply_to(self, socket: &Socket) -> io::Result<()> {
         let [is_on, idle, interval, count, user_timeout] = self.0;
         if is_on != 0 {
             let keepalive = TcpKeepalive::new()

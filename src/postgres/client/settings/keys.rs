@@ -1,7 +1,7 @@
 //! Validates the keys of a connection string for `Settings`. Each of libpq's keys is honored, accepted because it changes
 //! nothing, or rejected. A setting that would matter is thus never ignored silently.
 
-use crate::config::nearest;
+use crate::config::most_similar;
 use crate::primitives::failure::Failure;
 
 /// The keys that the relay implements, separated by whitespace.
@@ -33,19 +33,19 @@ pub(super) const UNSUPPORTED: &str = "\
     replication requirepeer scram_client_key scram_server_key sslkeylogfile";
 
 /// Whether libpq knows `key`.
-pub(in crate::postgres::client) fn is_key(key: &str) -> bool {
-    lists(HONORED, key)
-        || lists(UNSUPPORTED, key)
+pub(in crate::postgres::client) fn is_libpq_key(key: &str) -> bool {
+    list_contains(HONORED, key)
+        || list_contains(UNSUPPORTED, key)
         || HARMLESS.iter().any(|(harmless_key, _)| *harmless_key == key)
 }
 
 /// Fails if `key` is unknown, or if the relay cannot honor its `value`. As in libpq, an empty value counts as unset.
 pub(super) fn check(key: &str, value: &str) -> Result<(), Failure> {
-    if !is_key(key) {
+    if !is_libpq_key(key) {
         let is_printable = false;
-        return Err(unknown(key, is_printable));
+        return Err(unknown_key_failure(key, is_printable));
     }
-    if value.is_empty() || lists(HONORED, key) {
+    if value.is_empty() || list_contains(HONORED, key) {
         return Ok(());
     }
     let message = match HARMLESS.iter().find(|(harmless_key, _)| *harmless_key == key) {
@@ -59,17 +59,17 @@ pub(super) fn check(key: &str, value: &str) -> Result<(), Failure> {
     Err(Failure::configuration(message).fix("remove it from the connection string"))
 }
 
-fn lists(keys: &str, key: &str) -> bool {
+fn list_contains(keys: &str, key: &str) -> bool {
     keys.split_whitespace().any(|it| it == key)
 }
 
 /// Builds the failure for an unknown key, which may be a stray part of a password. The message names the key only if it
 /// resembles a known one, or if the caller has established that it `is_printable`.
-pub(super) fn unknown(key: &str, is_printable: bool) -> Failure {
+pub(super) fn unknown_key_failure(key: &str, is_printable: bool) -> Failure {
     let keys: Vec<_> = HONORED.split_whitespace().collect();
     let failure_with_key =
         Failure::configuration(format!("unknown key `{key}` in the connection string"));
-    match nearest(key, keys.iter().copied()) {
+    match most_similar(key, keys.iter().copied()) {
         Some(known) => failure_with_key.fix(format!("did you mean `{known}`?")),
         None if is_printable => {
             failure_with_key.fix(format!("remove it; supported keys: {}", keys.join(", ")))

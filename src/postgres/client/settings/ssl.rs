@@ -8,7 +8,7 @@ use crate::config::Secret;
 use crate::primitives::failure::Failure;
 
 /// The value of `sslrootcert` that selects the operating system's CAs.
-const SYSTEM: &str = "system";
+const SYSTEM_CAS: &str = "system";
 
 /// The TLS settings of a connection: whether it is encrypted, and which certificates it trusts and presents.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct Encryption {
     pub min_version: TlsVersion,
     pub max_version: TlsVersion,
     /// Whether the handshake names the host (SNI).
-    pub sends_name: bool,
+    pub sends_sni: bool,
     /// Whether the handshake starts without an SSLRequest (`sslnegotiation=direct`), which needs PostgreSQL 17 or later.
     pub is_direct: bool,
     /// Whether a login by SCRAM must be bound to the server's certificate.
@@ -45,24 +45,24 @@ impl Encryption {
     /// Parses the TLS settings. `value` looks up a key of the connection string.
     pub(super) fn parse<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Result<Self, Failure> {
         let root = value("sslrootcert");
-        let configured_mode = value("sslmode").map(ssl_mode).transpose()?;
-        let mode = ssl_mode_in_force(configured_mode, root)?;
-        let min_version = min_version(value("ssl_min_protocol_version"))?;
+        let configured_mode = value("sslmode").map(parse_ssl_mode).transpose()?;
+        let mode = effective_ssl_mode(configured_mode, root)?;
+        let min_version = parse_min_version(value("ssl_min_protocol_version"))?;
         Ok(Self {
             mode,
-            root_cert: root.filter(|root| *root != SYSTEM).map(PathBuf::from),
+            root_cert: root.filter(|root| *root != SYSTEM_CAS).map(PathBuf::from),
             crl: value("sslcrl").map(PathBuf::from),
             crl_directory: value("sslcrldir").map(PathBuf::from),
-            identity: identity(&value)?,
+            identity: parse_client_identity(&value)?,
             min_version,
-            max_version: max_version(value("ssl_max_protocol_version"), min_version)?,
-            sends_name: match value("sslsni") {
+            max_version: parse_max_version(value("ssl_max_protocol_version"), min_version)?,
+            sends_sni: match value("sslsni") {
                 None | Some("1") => true,
                 Some("0") => false,
                 Some(_) => return Err(Failure::configuration("`sslsni` must be 0 or 1")),
             },
             is_direct: match value("sslnegotiation") {
-                Some(negotiation) => is_direct(negotiation, mode)?,
+                Some(negotiation) => is_direct_negotiation(negotiation, mode)?,
                 None => false,
             },
             channel_binding: match value("channel_binding") {
@@ -92,7 +92,7 @@ impl Encryption {
 
     /// Returns a copy with TLS disabled, for a Unix socket or for a second attempt without TLS.
     #[must_use]
-    pub fn none(&self) -> Self {
+    pub fn without_tls(&self) -> Self {
         Self { mode: SslMode::Disable, is_direct: false, ..self.clone() }
     }
 }
@@ -141,10 +141,10 @@ pub enum TlsVersion {
 
 /// Adjusts the configured `sslmode` to `root`, the value of `sslrootcert`, as libpq does. A CA file turns `require` into
 /// `verify-ca`. `system` needs `verify-full`, because anyone can get a certificate from a public CA.
-fn ssl_mode_in_force(mode: Option<SslMode>, root: Option<&str>) -> Result<SslMode, Failure> {
+fn effective_ssl_mode(mode: Option<SslMode>, root: Option<&str>) -> Result<SslMode, Failure> {
     match (mode, root) {
-        (None | Some(SslMode::VerifyFull), Some(SYSTEM)) => Ok(SslMode::VerifyFull),
-        (_, Some(SYSTEM)) => {
+        (None | Some(SslMode::VerifyFull), Some(SYSTEM_CAS)) => Ok(SslMode::VerifyFull),
+        (_, Some(SYSTEM_CAS)) => {
             Err(Failure::configuration("`sslrootcert=system` requires `sslmode=verify-full`"))
         }
         (Some(SslMode::Require), Some(_)) => Ok(SslMode::VerifyCa),
@@ -152,7 +152,7 @@ fn ssl_mode_in_force(mode: Option<SslMode>, root: Option<&str>) -> Result<SslMod
     }
 }
 
-fn ssl_mode(value: &str) -> Result<SslMode, Failure> {
+fn parse_ssl_mode(value: &str) -> Result<SslMode, Failure> {
     if let Some(mode) = SslMode::ALL.into_iter().find(|mode| mode.name() == value) {
         return Ok(mode);
     }
@@ -161,7 +161,7 @@ fn ssl_mode(value: &str) -> Result<SslMode, Failure> {
 }
 
 /// Returns the client's certificate and key, or `None` if they are unset or disabled by `sslcertmode`.
-fn identity<'a>(
+fn parse_client_identity<'a>(
     value: impl Fn(&str) -> Option<&'a str>,
 ) -> Result<Option<ClientIdentity>, Failure> {
     match (value("sslcertmode").unwrap_or("allow"), value("sslcert"), value("sslkey")) {
@@ -177,7 +177,7 @@ fn identity<'a>(
     }
 }
 
-fn min_version(value: Option<&str>) -> Result<TlsVersion, Failure> {
+fn parse_min_version(value: Option<&str>) -> Result<TlsVersion, Failure> {
     match value.map(str::to_ascii_lowercase).as_deref() {
         None | Some("tlsv1" | "tlsv1.1" | "tlsv1.2") => Ok(TlsVersion::V1_2),
         Some("tlsv1.3") => Ok(TlsVersion::V1_3),
@@ -185,7 +185,7 @@ fn min_version(value: Option<&str>) -> Result<TlsVersion, Failure> {
     }
 }
 
-fn max_version(value: Option<&str>, min: TlsVersion) -> Result<TlsVersion, Failure> {
+fn parse_max_version(value: Option<&str>, min: TlsVersion) -> Result<TlsVersion, Failure> {
     match value.map(str::to_ascii_lowercase).as_deref() {
         None | Some("tlsv1.3") => Ok(TlsVersion::V1_3),
         Some("tlsv1.2") if min == TlsVersion::V1_2 => Ok(min),
@@ -198,7 +198,7 @@ fn max_version(value: Option<&str>, min: TlsVersion) -> Result<TlsVersion, Failu
 
 /// Parses `sslnegotiation`, and returns whether it is `direct`. As in libpq, direct TLS has no fallback to plaintext, so `mode`
 /// must require TLS.
-fn is_direct(value: &str, mode: SslMode) -> Result<bool, Failure> {
+fn is_direct_negotiation(value: &str, mode: SslMode) -> Result<bool, Failure> {
     match (value, mode) {
         ("postgres", _) => Ok(false),
         ("direct", SslMode::Disable | SslMode::Allow | SslMode::Prefer) => {

@@ -9,7 +9,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::ParsedCertificate;
 use tracing::warn;
 
-use super::failures::untrusted;
+use super::failures::untrusted_certificate_failure;
 use crate::net::tls::{file_roots, system_roots};
 use crate::postgres::client::settings::{Encryption, Settings, SslMode};
 use crate::primitives::failure::Failure;
@@ -32,7 +32,7 @@ pub(super) fn verify(settings: &Settings, session: &SslRef) -> Result<(), Failur
         return Ok(());
     }
 
-    let error = untrusted(settings, result);
+    let error = untrusted_certificate_failure(settings, result);
     if !is_required {
         // libpq would fall back to plaintext here, which protects less than unverified TLS.
         warn!(%error, fix = error.known_fix(), "using TLS without verification, as `sslmode` allows");

@@ -13,8 +13,8 @@ use openssl::x509::store::{X509Lookup, X509StoreBuilderRef};
 use openssl::x509::verify::X509VerifyFlags;
 use tracing::warn;
 
-use super::failures::{internal, reasons};
-use super::{CODE, PROTOCOL};
+use super::failures::{initialization_failure, summarize_errors};
+use super::{ALPN_PROTOCOL, TLS_FAILURE_CODE};
 use crate::net::system_roots::add_system_roots;
 use crate::postgres::client::settings::{ClientIdentity, Encryption, SslMode, TlsVersion};
 use crate::primitives::failure::Failure;
@@ -22,15 +22,15 @@ use crate::primitives::failure::Failure;
 /// Builds the context for one connection. It avoids `SslConnector`, which would parse the system's CA bundle each time, and
 /// always trust it.
 pub(super) fn build(encryption: &Encryption) -> Result<SslContext, Failure> {
-    let mut builder = protocol(encryption).map_err(internal)?;
-    trust(&mut builder, encryption)?;
+    let mut builder = builder_with_protocol_options(encryption).map_err(initialization_failure)?;
+    load_trust_store(&mut builder, encryption)?;
     if let Some(identity) = &encryption.identity {
-        identify(&mut builder, identity)?;
+        load_client_identity(&mut builder, identity)?;
     }
     Ok(builder.build())
 }
 
-fn protocol(encryption: &Encryption) -> Result<SslContextBuilder, ErrorStack> {
+fn builder_with_protocol_options(encryption: &Encryption) -> Result<SslContextBuilder, ErrorStack> {
     let version = |version| match version {
         TlsVersion::V1_2 => SslVersion::TLS1_2,
         TlsVersion::V1_3 => SslVersion::TLS1_3,
@@ -43,14 +43,17 @@ fn protocol(encryption: &Encryption) -> Result<SslContextBuilder, ErrorStack> {
     builder.set_mode(ssl::SslMode::ACCEPT_MOVING_WRITE_BUFFER | ssl::SslMode::ENABLE_PARTIAL_WRITE);
     if encryption.is_direct {
         // In ALPN's wire format, a name is prefixed with its length, which is 10 for `postgresql`.
-        builder.set_alpn_protos(&[b"\x0a", PROTOCOL].concat())?;
+        builder.set_alpn_protos(&[b"\x0a", ALPN_PROTOCOL].concat())?;
     }
     Ok(builder)
 }
 
 /// Loads the trusted CAs and the revocation lists. The handshake only records the result of the verification, and
 /// [`super::chain`] decides afterwards whether to reject the server.
-fn trust(builder: &mut SslContextBuilder, encryption: &Encryption) -> Result<(), Failure> {
+fn load_trust_store(
+    builder: &mut SslContextBuilder,
+    encryption: &Encryption,
+) -> Result<(), Failure> {
     let checks_revocation = encryption.checks_revocation();
     match (&encryption.root_cert, encryption.mode) {
         (Some(path), mode) => {
@@ -63,7 +66,7 @@ fn trust(builder: &mut SslContextBuilder, encryption: &Encryption) -> Result<(),
         (None, SslMode::VerifyCa | SslMode::VerifyFull) => {
             add_system_roots(builder.cert_store_mut(), "sslrootcert")?;
         }
-        (None, _) if checks_revocation => return Err(revocation_needs_root()),
+        (None, _) if checks_revocation => return Err(crl_without_ca_failure()),
         (None, _) => return Ok(()),
     }
 
@@ -74,7 +77,7 @@ fn trust(builder: &mut SslContextBuilder, encryption: &Encryption) -> Result<(),
         // An intermediate CA in the root file is trusted, although libpq wants its root too.
         false => X509VerifyFlags::PARTIAL_CHAIN,
     };
-    store.set_flags(flags).map_err(internal)
+    store.set_flags(flags).map_err(initialization_failure)
 }
 
 fn add_revocation_lists(
@@ -95,9 +98,12 @@ fn add_revocation_lists(
     Ok(())
 }
 
-fn identify(builder: &mut SslContextBuilder, identity: &ClientIdentity) -> Result<(), Failure> {
+fn load_client_identity(
+    builder: &mut SslContextBuilder,
+    identity: &ClientIdentity,
+) -> Result<(), Failure> {
     let path = &identity.certificate;
-    let key = private_key(identity)?;
+    let key = read_private_key(identity)?;
     let fix = "the file must contain a PEM certificate";
     load("sslcert", path, fix, || builder.set_certificate_chain_file(path))?;
     load("sslcert", path, "check that the key in `sslkey` matches the certificate", || {
@@ -107,8 +113,8 @@ fn identify(builder: &mut SslContextBuilder, identity: &ClientIdentity) -> Resul
 }
 
 /// Reads the client's private key, which may be in PEM or DER format.
-fn private_key(identity: &ClientIdentity) -> Result<PKey<Private>, Failure> {
-    let failed = || unusable("sslkey", &identity.key);
+fn read_private_key(identity: &ClientIdentity) -> Result<PKey<Private>, Failure> {
+    let failed = || unusable_file_failure("sslkey", &identity.key);
     let bytes = fs::read(&identity.key).map_err(|error| failed().cause(error))?;
     let password = identity.key_password.as_ref().map_or("", |password| password.expose());
     // Without a callback, OpenSSL would ask on the terminal.
@@ -138,16 +144,19 @@ fn load(
     fix: &str,
     read: impl FnOnce() -> Result<(), ErrorStack>,
 ) -> Result<(), Failure> {
-    fs::File::open(path).map_err(|error| unusable(setting, path).cause(error))?;
-    read().map_err(|errors| unusable(setting, path).cause(reasons(&errors)).fix(fix))
+    fs::File::open(path).map_err(|error| unusable_file_failure(setting, path).cause(error))?;
+    read().map_err(|errors| {
+        unusable_file_failure(setting, path).cause(summarize_errors(&errors)).fix(fix)
+    })
 }
 
-fn unusable(setting: &str, path: &Path) -> Failure {
-    Failure::fixable(format!("`{setting}` {} cannot be used", path.display())).code(CODE)
+fn unusable_file_failure(setting: &str, path: &Path) -> Failure {
+    Failure::fixable(format!("`{setting}` {} cannot be used", path.display()))
+        .code(TLS_FAILURE_CODE)
 }
 
-fn revocation_needs_root() -> Failure {
-    Failure::fixable("a certificate revocation list requires a CA file").code(CODE).fix(
+fn crl_without_ca_failure() -> Failure {
+    Failure::fixable("a certificate revocation list requires a CA file").code(TLS_FAILURE_CODE).fix(
         "set `sslrootcert=/path/to/ca.pem`, or use `sslmode=verify-full` with the system's CAs",
     )
 }

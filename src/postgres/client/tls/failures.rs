@@ -10,7 +10,7 @@ use openssl::error::{Error, ErrorStack};
 use openssl::ssl::{self, SslRef};
 use openssl::x509::X509VerifyResult;
 
-use super::CODE;
+use super::TLS_FAILURE_CODE;
 use crate::postgres::client::settings::{Settings, SslMode};
 use crate::primitives::failure::Failure;
 
@@ -18,9 +18,9 @@ use crate::primitives::failure::Failure;
 const UNSUPPORTED_PROTOCOL: i32 = 258;
 const UNEXPECTED_EOF: i32 = 294;
 /// OpenSSL reports an alert from the server as this offset plus the alert's number (RFC 8446, section 6).
-const ALERT: i32 = 1000;
-const PROTOCOL_VERSION_ALERT: i32 = ALERT + 70;
-const INTERNAL_ERROR_ALERT: i32 = ALERT + 80;
+const ALERT_REASON_OFFSET: i32 = 1000;
+const PROTOCOL_VERSION_ALERT: i32 = ALERT_REASON_OFFSET + 70;
+const INTERNAL_ERROR_ALERT: i32 = ALERT_REASON_OFFSET + 80;
 
 /// Builds the failure for a handshake that has ended with `error`.
 pub fn handshake_failed(settings: &Settings, session: &SslRef, error: ssl::Error) -> Failure {
@@ -35,25 +35,31 @@ pub fn handshake_failed(settings: &Settings, session: &SslRef, error: ssl::Error
     let is_transient =
         has_reason(&error, UNEXPECTED_EOF) || has_reason(&error, INTERNAL_ERROR_ALERT);
     let cause = match error.ssl_error() {
-        Some(errors) if is_transient => return handshake_interrupted(settings, reasons(errors)),
-        Some(errors) => reasons(errors),
+        Some(errors) if is_transient => {
+            return handshake_interrupted(settings, summarize_errors(errors));
+        }
+        Some(errors) => summarize_errors(errors),
         None => {
             let cause = error.into_io_error().unwrap_or(io::ErrorKind::UnexpectedEof.into());
             return handshake_interrupted(settings, cause);
         }
     };
-    refusal(settings, cause, fix(&error))
+    handshake_rejected(settings, cause, rejection_fix(&error))
 }
 
 /// Builds the failure for a certificate chain that OpenSSL has rejected with `result`.
-pub(super) fn untrusted(settings: &Settings, result: X509VerifyResult) -> Failure {
+pub(super) fn untrusted_certificate_failure(
+    settings: &Settings,
+    result: X509VerifyResult,
+) -> Failure {
     let cause = io::Error::other(format!("certificate verify failed: {}", result.error_string()));
-    refusal(settings, cause, certificate_fix(result.as_raw()))
+    handshake_rejected(settings, cause, certificate_fix(result.as_raw()))
 }
 
 /// Builds the failure for a handshake that either side has rejected, which needs an operator.
-fn refusal(settings: &Settings, cause: io::Error, fix: Option<&str>) -> Failure {
-    let failure = Failure::fixable(failed(settings)).code(CODE).cause(cause);
+fn handshake_rejected(settings: &Settings, cause: io::Error, fix: Option<&str>) -> Failure {
+    let failure =
+        Failure::fixable(handshake_failure_message(settings)).code(TLS_FAILURE_CODE).cause(cause);
     match fix {
         Some(fix) => failure.fix(fix),
         None => failure,
@@ -62,7 +68,8 @@ fn refusal(settings: &Settings, cause: io::Error, fix: Option<&str>) -> Failure 
 
 /// Builds the transient failure for a connection that broke during the handshake.
 pub fn handshake_interrupted(settings: &Settings, cause: io::Error) -> Failure {
-    let failure = Failure::transient(failed(settings)).code(CODE).cause(cause);
+    let failure =
+        Failure::transient(handshake_failure_message(settings)).code(TLS_FAILURE_CODE).cause(cause);
     match settings.encryption.is_direct {
         true => failure.fix("before PostgreSQL 17, use `sslnegotiation=postgres`"),
         false => failure,
@@ -71,7 +78,7 @@ pub fn handshake_interrupted(settings: &Settings, cause: io::Error) -> Failure {
 
 /// Returns the fix if `error` or one of its causes is a rejected TLS version or client certificate. In TLS 1.3, the server
 /// rejects a client certificate only after the handshake, so any read may return such an error.
-pub fn fix(error: &(dyn StdError + 'static)) -> Option<&'static str> {
+pub fn rejection_fix(error: &(dyn StdError + 'static)) -> Option<&'static str> {
     // Walk through the causes. `io::Error::source` skips the error that it wraps, so that one is taken from `get_ref`.
     let mut causes = iter::successors(Some(error), |&error| {
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
@@ -86,7 +93,7 @@ pub fn fix(error: &(dyn StdError + 'static)) -> Option<&'static str> {
         ),
         // These alerts say that the client's certificate is bad, unsupported, revoked, expired or unknown (42 to 46),
         // untrusted (48), wrongly signed (51) or missing (116).
-        reason if matches!(reason - ALERT, 42..=46 | 48 | 51 | 116) => Some(
+        reason if matches!(reason - ALERT_REASON_OFFSET, 42..=46 | 48 | 51 | 116) => Some(
             "set `sslcert` and `sslkey` to a valid certificate from the server's `ssl_ca_file`",
         ),
         _ => None,
@@ -112,12 +119,12 @@ fn certificate_fix(result: i32) -> Option<&'static str> {
     })
 }
 
-pub(super) fn internal(errors: ErrorStack) -> Failure {
+pub(super) fn initialization_failure(errors: ErrorStack) -> Failure {
     Failure::fixable("cannot initialize TLS").cause(errors)
 }
 
 /// Joins the reasons of `errors` into one error, without OpenSSL's source files and function names.
-pub(super) fn reasons(errors: &ErrorStack) -> io::Error {
+pub(super) fn summarize_errors(errors: &ErrorStack) -> io::Error {
     let reasons: Vec<_> = errors.errors().iter().filter_map(Error::reason).collect();
     io::Error::other(if reasons.is_empty() { errors.to_string() } else { reasons.join(": ") })
 }
@@ -127,6 +134,6 @@ fn has_reason(error: &ssl::Error, reason: i32) -> bool {
     errors.iter().any(|error| error.reason_code() == reason)
 }
 
-fn failed(settings: &Settings) -> String {
+fn handshake_failure_message(settings: &Settings) -> String {
     format!("TLS handshake failed with `{}`", settings.host)
 }

@@ -4,7 +4,7 @@
 use tracing::{debug, warn};
 
 use crate::postgres::client::settings::{AuthMethod, Host, Settings, SslMode};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 
 /// The SQLSTATEs with which pg_hba.conf (28000) and PgBouncer (08P01) reject a client. A wrong password (28P01) is not
 /// tried twice.
@@ -49,19 +49,19 @@ impl Fallback {
 
     /// Chooses the failure to report when both attempts have failed. The failure of the attempt with TLS is preferred,
     /// unless a second attempt without TLS has failed for a more specific reason than a rejection.
-    pub fn failure(self, second: Failure) -> Failure {
+    pub fn failure_to_report(self, second: Failure) -> Failure {
         debug!(first = %self.first, %second, "both attempts failed");
-        let is_second_more_specific = match second.peer_code() {
+        let is_second_more_specific = match second.error_code() {
             Some(_) => !is_rejection(&second),
-            None => second.class() == Class::Transient,
+            None => second.class() == FailureClass::Transient,
         };
-        let second_tried_tls = super::is_wanted(&self.settings);
+        let second_tried_tls = super::should_request(&self.settings);
         if is_second_more_specific || second_tried_tls { second } else { self.first }
     }
 
     fn without_tls(settings: &Settings, first: Failure) -> Self {
         let mut settings = settings.clone();
-        settings.encryption = settings.encryption.none();
+        settings.encryption = settings.encryption.without_tls();
         // This server offers TLS, so it must never receive a cleartext password over an unencrypted connection.
         settings.require_auth = settings.require_auth.without(AuthMethod::Password);
         Self { settings, first }
@@ -69,7 +69,7 @@ impl Fallback {
 }
 
 fn is_rejection(failure: &Failure) -> bool {
-    failure.peer_code().is_some_and(|code| REJECTION_SQLSTATES.contains(&code))
+    failure.error_code().is_some_and(|code| REJECTION_SQLSTATES.contains(&code))
 }
 
 #[cfg(test)]
@@ -83,7 +83,7 @@ mod tests {
     fn after_login(mode: &str, was_encrypted: bool, code: &str) -> Option<Fallback> {
         let text = format!("host=db user=relay sslmode={mode}");
         // The settings come from the connection string alone, without any environment variable.
-        let settings = Settings::complete(&text, None, &|_| None).unwrap();
+        let settings = Settings::parse_with_environment(&text, None, &|_| None).unwrap();
         Fallback::after_login(&settings, was_encrypted, Failure::fixable("first").code(code)).ok()
     }
 
@@ -102,7 +102,7 @@ mod tests {
     fn the_more_specific_failure_is_reported() {
         for (code, expected) in [("28000", "first (28000)"), ("28P01", "second (28P01)")] {
             let fallback = after_login("prefer", ENCRYPTED, "28000").unwrap();
-            let failure = fallback.failure(Failure::fixable("second").code(code));
+            let failure = fallback.failure_to_report(Failure::fixable("second").code(code));
             assert_eq!(failure.to_string(), expected);
         }
     }

@@ -11,12 +11,12 @@ use openssl::x509::{GeneralNameRef, X509Ref};
 
 /// The host names and IP addresses in a certificate against which a host is checked.
 #[derive(Debug, Default)]
-pub(super) struct Names {
+pub(super) struct CertificateNames {
     names: Vec<String>,
     addresses: Vec<IpAddr>,
 }
 
-impl Names {
+impl CertificateNames {
     /// Collects the subject alternative names. The common name is added only if no alternative name is of the same kind
     /// as `host`, which is either an IP address or a DNS name.
     pub(super) fn of(certificate: &X509Ref, host: &str) -> Self {
@@ -24,9 +24,9 @@ impl Names {
         let alternatives = || alternatives.iter().flat_map(|names| names.iter());
         let mut names: Vec<_> =
             alternatives().filter_map(GeneralNameRef::dnsname).map(str::to_owned).collect();
-        let addresses: Vec<_> = alternatives().filter_map(address).collect();
+        let addresses: Vec<_> = alternatives().filter_map(ip_address).collect();
 
-        let has_same_kind = match super::is_address(host) {
+        let has_same_kind = match super::is_ip_address(host) {
             true => !addresses.is_empty(),
             false => alternatives().any(may_be_host_name),
         };
@@ -38,14 +38,14 @@ impl Names {
         Self { names, addresses }
     }
 
-    pub(super) fn include(&self, host: &str) -> bool {
+    pub(super) fn match_host(&self, host: &str) -> bool {
         host.parse().is_ok_and(|address| self.addresses.contains(&address))
             || self.names.iter().any(|name| matches(name, host))
     }
 }
 
 /// Shows the first name, and how many more there are.
-impl fmt::Display for Names {
+impl fmt::Display for CertificateNames {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = self.names.iter().map(|name| name.escape_debug().to_string());
         let mut all = names.chain(self.addresses.iter().map(IpAddr::to_string));
@@ -77,7 +77,7 @@ fn may_be_host_name(name: &GeneralNameRef) -> bool {
         && name.directory_name().is_none()
 }
 
-fn address(name: &GeneralNameRef) -> Option<IpAddr> {
+fn ip_address(name: &GeneralNameRef) -> Option<IpAddr> {
     let bytes = name.ipaddress()?;
     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()

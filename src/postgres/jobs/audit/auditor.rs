@@ -9,12 +9,12 @@ use tokio::time::sleep;
 use tracing::debug;
 
 use super::Audit;
-use super::round::{AuditRounds, INTERVAL};
+use super::round::{AuditRounds, ROUND_INTERVAL};
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{Connector, Settings, SqlSession};
-use crate::postgres::store::receipts::current_horizon;
+use crate::postgres::store::receipts::current_receipt_horizon;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
-use crate::postgres::store::{Stored, amend};
+use crate::postgres::store::{StoredState, amend_state};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
@@ -47,11 +47,11 @@ impl Auditor {
                 if is_standby() {
                     continue;
                 }
-                if let Err(failure) = round(&mut rounds, &source, slot).await {
+                if let Err(failure) = run_round(&mut rounds, &source, slot).await {
                     debug!(%failure, "audit postponed");
                 }
                 rounds.audit.session.close();
-                delay = INTERVAL;
+                delay = ROUND_INTERVAL;
             }
         });
         Self { _task: task }
@@ -60,7 +60,7 @@ impl Auditor {
 
 /// Runs one round, if the receipt tables exist and are writable. It does so even if receipts are turned off, because
 /// the existing ones must still expire.
-async fn round(
+async fn run_round(
     rounds: &mut AuditRounds,
     source: &PostgresConfig,
     slot: &str,
@@ -73,7 +73,7 @@ async fn round(
     set_missing_horizons(session, source, slot).await?;
 
     // The first shard audits on behalf of the whole set.
-    if source.sharding.own.index != 0 {
+    if source.sharding.own_shard.index != 0 {
         return Ok(());
     }
     rounds.run().await
@@ -86,21 +86,22 @@ async fn set_missing_horizons(
     source: &PostgresConfig,
     slot: &str,
 ) -> Result<(), Failure> {
-    let Some(stored) = Stored::read(session, slot).await? else { return Ok(()) };
-    let Some(state_as_read) = stored.current().filter(|it| it.registry.receipts.is_some()) else {
+    let Some(stored) = StoredState::read(session, slot).await? else { return Ok(()) };
+    let Some(state_as_read) = stored.current_state().filter(|it| it.registry.receipts.is_some())
+    else {
         return Ok(());
     };
     let catalog = Catalog::read(session, source, Vec::new()).await?;
-    if !catalog.tables.values().any(|table| state_as_read.lacks_horizon(table)) {
+    if !catalog.tables.values().any(|table| state_as_read.lacks_receipt_horizon(table)) {
         return Ok(());
     }
 
-    let now = current_horizon(session).await?;
-    amend(session, slot, stored.row.epoch, |state| {
+    let now = current_receipt_horizon(session).await?;
+    amend_state(session, slot, stored.row.epoch, |state| {
         // The registry describes the relay's tables. If it has changed since it was read, the change may affect rows that
         // were written after `now`, so the next round must choose a later horizon.
         if state.registry == state_as_read.registry {
-            state.set_missing_horizons(now, &catalog);
+            state.set_missing_receipt_horizons(now, &catalog);
         }
     })
     .await

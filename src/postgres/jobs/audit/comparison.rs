@@ -13,8 +13,8 @@ use super::Expectation;
 use super::search::{ReceiptSearch, WantedKeys};
 use crate::outbox::time_micros;
 use crate::postgres::client::SqlSession;
-use crate::postgres::store::Stored;
-use crate::postgres::store::receipts::{Findings, MAX_UNACCOUNTED, UnaccountedRow};
+use crate::postgres::store::StoredState;
+use crate::postgres::store::receipts::{AuditStore, MAX_UNACCOUNTED, UnaccountedRow};
 use crate::postgres::table::scan::{BlockScan, ScanLimits, TableFile};
 use crate::postgres::table::sql::{Condition, Expression};
 use crate::primitives::failure::Failure;
@@ -47,9 +47,9 @@ pub struct Comparison {
     /// How many rows have been compared with the receipts.
     pub compared: u64,
     /// The newly found unaccounted rows. The scan ends early at `MAX_UNACCOUNTED` of them.
-    pub found: Vec<UnaccountedRow>,
+    pub unaccounted: Vec<UnaccountedRow>,
     /// The creation time of the oldest unprocessed row, by the OID of its partition. Such rows cannot be compared yet.
-    pub(super) unpublished: BTreeMap<u32, Timestamp>,
+    pub(super) oldest_unprocessed: BTreeMap<u32, Timestamp>,
 }
 
 impl Comparison {
@@ -63,13 +63,22 @@ impl Comparison {
         listed: &[UnaccountedRow],
     ) -> Result<Self, Failure> {
         let table = &expected.table;
-        let scan =
-            BlockScan::by_partition(session, table, files, select, &expected.events(), SCAN_LIMITS)
-                .await?;
+        let scan = BlockScan::by_partition(
+            session,
+            table,
+            files,
+            select,
+            &expected.candidate_rows(),
+            SCAN_LIMITS,
+        )
+        .await?;
         let columns = [
-            Expression::column(&table.id),
+            Expression::column(&table.id_column),
             Expression::from_sql(table.creation_time().map_or("NULL".to_owned(), |it| it.sql)),
-            Expression::from_sql(format!("CASE WHEN NOT {} THEN tableoid END", expected.rows())),
+            Expression::from_sql(format!(
+                "CASE WHEN NOT {} THEN tableoid END",
+                expected.rows_needing_receipt()
+            )),
         ];
         let listed = listed.iter().filter(|row| row.may_be_in(table, &expected.state));
         Ok(Self {
@@ -81,8 +90,8 @@ impl Comparison {
             batch: Vec::new(),
             search: ReceiptSearch::default(),
             compared: 0,
-            found: Vec::new(),
-            unpublished: BTreeMap::new(),
+            unaccounted: Vec::new(),
+            oldest_unprocessed: BTreeMap::new(),
         })
     }
 
@@ -99,29 +108,30 @@ impl Comparison {
             self.read_blocks(session).await?;
         }
         if self.scan.is_done() || self.batch.len() >= LOOKUP_BATCH_ROWS {
-            self.look_up(session).await?;
+            self.compare_batch(session).await?;
         }
-        Ok(!self.scan.is_done() && self.found.len() < MAX_UNACCOUNTED)
+        Ok(!self.scan.is_done() && self.unaccounted.len() < MAX_UNACCOUNTED)
     }
 
     /// Stores the rows that were found, except those whose receipts have expired or were discarded during the scan.
-    pub async fn list_found(&self, session: &SqlSession) -> Result<(), Failure> {
-        if self.found.is_empty() {
+    pub async fn store_unaccounted(&self, session: &SqlSession) -> Result<(), Failure> {
+        if self.unaccounted.is_empty() {
             return Ok(());
         }
-        let relays = Stored::all(session).await?;
-        let mut rows = self.found.clone();
-        let shards = relays.iter().filter(|stored| stored.set() == self.relay());
-        for state in shards.filter_map(Stored::current) {
+        let relays = StoredState::all(session).await?;
+        let mut rows = self.unaccounted.clone();
+        let shards = relays.iter().filter(|stored| stored.set_name() == self.relay());
+        for state in shards.filter_map(StoredState::current_state) {
             rows.retain(|row| {
-                !row.created_at.is_some_and(|created| self.expected.is_released(state, created))
+                !row.created_at
+                    .is_some_and(|created| self.expected.has_become_exempt(state, created))
             });
         }
-        Findings { session, relay: self.relay() }.add(&rows).await
+        AuditStore { session, relay: self.relay() }.add_unaccounted(&rows).await
     }
 
     async fn read_blocks(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        let Self { scan, columns, ids, batch, unpublished: oldest_unprocessed, .. } = self;
+        let Self { scan, columns, ids, batch, oldest_unprocessed, .. } = self;
         let on_row = |row: &SimpleQueryRow| {
             let id = row.get(0).unwrap_or_default();
             let start = ids.len();
@@ -144,7 +154,7 @@ impl Comparison {
     }
 
     /// Compares the rows that were read so far, and frees their memory.
-    pub(super) async fn look_up(&mut self, session: &SqlSession) -> Result<(), Failure> {
+    pub(super) async fn compare_batch(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let mut wanted = WantedKeys::default();
         for (key, created, _) in &self.batch {
             wanted.insert(*key, *created);
@@ -159,15 +169,17 @@ impl Comparison {
         let table = &self.expected.table;
         let found_at = Timestamp::now();
         let missing = self.batch.drain(..).filter(|(key, ..)| wanted.contains(*key));
-        let room = MAX_UNACCOUNTED.saturating_sub(self.found.len());
-        self.found.extend(missing.take(room).map(|(key, created_at, id_range)| UnaccountedRow {
-            table_oid: table.oid,
-            table: table.name.to_string(),
-            id: self.ids.get(id_range).unwrap_or_default().to_owned(),
-            id_column: table.id_signature(),
-            created_at,
-            found_at,
-            key,
+        let room = MAX_UNACCOUNTED.saturating_sub(self.unaccounted.len());
+        self.unaccounted.extend(missing.take(room).map(|(key, created_at, id_range)| {
+            UnaccountedRow {
+                table_oid: table.oid,
+                table: table.name.to_string(),
+                id: self.ids.get(id_range).unwrap_or_default().to_owned(),
+                id_column: table.id_signature(),
+                created_at,
+                found_at,
+                key,
+            }
         }));
 
         self.ids = String::new();

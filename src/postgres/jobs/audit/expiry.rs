@@ -16,9 +16,9 @@ use super::Audit;
 use super::scope::AuditScope;
 use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
-use crate::postgres::store::amend;
+use crate::postgres::store::amend_state;
 use crate::postgres::store::receipts::{
-    self, AuditProgress, ReceiptSource, UnaccountedRow, is_foreign,
+    self, AuditProgress, ReceiptSource, UnaccountedRow, is_retired_or_message,
 };
 use crate::postgres::store::state::State;
 use crate::primitives::failure::Failure;
@@ -85,7 +85,7 @@ impl Expiry {
     }
 
     /// Returns the time to which each receipt horizon should advance, by table OID.
-    pub(super) fn due(&self) -> BTreeMap<u32, Timestamp> {
+    pub(super) fn due_horizons(&self) -> BTreeMap<u32, Timestamp> {
         self.due.iter().map(|oid| (*oid, self.cutoff)).collect()
     }
 
@@ -115,7 +115,7 @@ impl Expiry {
             let mut changed = state.clone();
             change(&mut changed);
             if changed != *state {
-                amend(audit.session.get().await?, &stored.row.slot, stored.row.epoch, change)
+                amend_state(audit.session.get().await?, &stored.row.slot, stored.row.epoch, change)
                     .await?;
             }
             states.push(changed);
@@ -127,11 +127,12 @@ impl Expiry {
         if !has_horizons {
             let progress =
                 AuditProgress { expired_before: Some(self.cutoff), ..AuditProgress::default() };
-            audit.findings().await?.store(&progress).await?;
+            audit.findings().await?.store_progress(&progress).await?;
         }
 
         for (source, owners) in &self.expired {
-            let before = needed_from(&states, owners).map_or(self.cutoff, |it| it.min(self.cutoff));
+            let before =
+                earliest_horizon(&states, owners).map_or(self.cutoff, |it| it.min(self.cutoff));
             // Receipts are deleted in batches. Sleeping as long as each batch took halves the load on the server.
             loop {
                 let began = Instant::now();
@@ -160,7 +161,7 @@ impl<'a> ReceiptOwners<'a> {
     fn new(scope: &'a AuditScope) -> Self {
         let mut owners = Self { scope, by_oid: HashMap::new(), by_name: HashMap::new() };
         for (oid, entry) in scope.states().flat_map(|it| &it.registry.tables) {
-            let members = scope.catalog.tables.get(oid).into_iter().flat_map(|it| &it.members);
+            let members = scope.catalog.tables.get(oid).into_iter().flat_map(|it| &it.member_oids);
             for member in members.chain([oid]) {
                 owners.by_oid.entry(*member).or_default().insert(*oid);
             }
@@ -179,16 +180,17 @@ impl<'a> ReceiptOwners<'a> {
         let by_name = self.by_name.get(name).into_iter().flatten();
         let known: Vec<_> = by_oid.chain(by_name).copied().collect();
         // The receipts of a retired table or of logical messages have no owner.
-        if !known.is_empty() || self.scope.states().all(|it| is_foreign(*oid, name, it)) {
+        if !known.is_empty() || self.scope.states().all(|it| is_retired_or_message(*oid, name, it))
+        {
             return known;
         }
         // A restore and a rename can change both the OID and the name, so an unknown source may be any table.
-        self.scope.states().flat_map(State::oids).collect()
+        self.scope.states().flat_map(State::table_oids).collect()
     }
 }
 
 /// Returns the earliest receipt horizon of these tables in any shard.
-fn needed_from(states: &[State], oids: &[u32]) -> Option<Timestamp> {
+fn earliest_horizon(states: &[State], oids: &[u32]) -> Option<Timestamp> {
     let entries = states.iter().flat_map(|state| oids.iter().filter_map(|oid| state.entry(*oid)));
     entries.filter_map(|it| Some(it.horizon.as_ref()?.horizon.time)).min()
 }
@@ -196,8 +198,9 @@ fn needed_from(states: &[State], oids: &[u32]) -> Option<Timestamp> {
 /// Returns the time before which receipts may expire. They are kept for `receipt_retention`, or longer if a table's
 /// retention needs them. The time is rounded down, so that it advances in steps.
 fn cutoff(config: &PostgresConfig, now: Timestamp) -> Timestamp {
-    let periods =
-        config.kinds().filter_map(|it| Some(it.retention.as_ref()?.keep + RETENTION_MARGIN));
+    let periods = config
+        .table_configs()
+        .filter_map(|it| Some(it.retention.as_ref()?.keep + RETENTION_MARGIN));
     let keep = periods.fold(config.receipt_retention, Duration::max);
     let keep_micros = i64::try_from(keep.as_micros()).unwrap_or(i64::MAX);
     let exact_cutoff = now.as_micros().saturating_sub(keep_micros).max(0);

@@ -15,19 +15,19 @@ use super::Audit;
 use super::expiry::Expiry;
 use super::scope::AuditScope;
 use super::table_audit::{AuditCursor, TableAudit};
-use crate::postgres::client::{CANCELED, LOCKED, is_lasting};
+use crate::postgres::client::{CANCELED, LOCK_NOT_AVAILABLE, is_persistent};
 use crate::postgres::store::receipts::{
-    AuditProgress, MAX_UNACCOUNTED, UnaccountedRow, current_horizon,
+    AuditProgress, MAX_UNACCOUNTED, UnaccountedRow, current_receipt_horizon,
 };
 use crate::postgres::table::scan::REWRITTEN;
-use crate::postgres::table::{Incarnation, Table};
+use crate::postgres::table::{ServerRun, Table};
 use crate::primitives::advice::AUDIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
 use crate::primitives::timestamp::Timestamp;
 
 /// The pause after a round.
-pub(super) const INTERVAL: Duration = Duration::from_secs(300);
+pub(super) const ROUND_INTERVAL: Duration = Duration::from_secs(300);
 const HOUR: Duration = Duration::from_secs(3600);
 /// The longest pause between two scans of a changing table, in hours.
 const MAX_SCAN_PAUSE_HOURS: f64 = 6.0;
@@ -38,7 +38,7 @@ pub(super) struct AuditRounds {
     /// The unfinished scans, by table OID.
     running: BTreeMap<u32, TableAudit>,
     /// Identifies the server process on which those scans began. A restart or failover invalidates them.
-    incarnation: Option<Incarnation>,
+    server_run: Option<ServerRun>,
     /// The OIDs of the tables whose failure is already logged.
     failing: BTreeSet<u32>,
 }
@@ -55,28 +55,29 @@ struct AuditRound {
 
 impl AuditRounds {
     pub(super) fn new(audit: Audit) -> Self {
-        Self { audit, running: BTreeMap::new(), incarnation: None, failing: BTreeSet::new() }
+        Self { audit, running: BTreeMap::new(), server_run: None, failing: BTreeSet::new() }
     }
 
     /// Runs one round.
     pub(super) async fn run(&mut self) -> Result<(), Failure> {
-        let server_run = Incarnation::read(self.audit.session.get().await?).await?;
-        let previous_run = self.incarnation.replace(server_run.clone());
+        let server_run = ServerRun::read(self.audit.session.get().await?).await?;
+        let previous_run = self.server_run.replace(server_run.clone());
         if previous_run != Some(server_run) {
             self.running.clear();
         }
 
-        let unaccounted = self.audit.resolve().await?;
+        let unaccounted = self.audit.recheck_unaccounted().await?;
         let scope = self.audit.scope().await?;
         let session = self.audit.session.get().await?;
-        let now = current_horizon(session).await?.time;
+        let now = current_receipt_horizon(session).await?.time;
         let expiry = Expiry::plan(session, &self.audit.source, &scope, now, &unaccounted).await?;
 
-        let mut round = AuditRound { scope, now, cursors: BTreeMap::new(), horizons: expiry.due() };
+        let mut round =
+            AuditRound { scope, now, cursors: BTreeMap::new(), horizons: expiry.due_horizons() };
         self.begin_scans(&mut round, &unaccounted).await?;
         self.continue_scans(&mut round).await?;
         expiry.apply(&mut self.audit, &round.horizons).await?;
-        self.store(&round).await
+        self.store_progress(&round).await
     }
 
     /// Begins a scan of each table that is due for one.
@@ -90,13 +91,13 @@ impl AuditRounds {
     ) -> Result<(), Failure> {
         let AuditRound { scope, now, cursors, horizons } = round;
         let stored_cursors =
-            scope.stored.cursors.as_deref().and_then(|it| serde_json::from_str(it).ok());
+            scope.stored_progress.cursors.as_deref().and_then(|it| serde_json::from_str(it).ok());
         let mut stored_cursors: BTreeMap<u32, AuditCursor> = stored_cursors.unwrap_or_default();
         for (oid, table) in &scope.catalog.tables {
             // A revoked privilege must not expire the receipts of a table that was audited before.
             let is_readable = table.may_select() || stored_cursors.contains_key(oid);
             let Some(expected) = scope.expectation(table) else { continue };
-            if expected.since.is_none() || !is_readable {
+            if expected.receipts_needed_since.is_none() || !is_readable {
                 continue;
             }
 
@@ -104,8 +105,10 @@ impl AuditRounds {
                 cursors.entry(*oid).or_insert(stored_cursors.remove(oid).unwrap_or_default());
             // A table is scanned only once for each cutoff.
             let cutoff = horizons.remove(oid).filter(|time| cursor.cutoff != Some(*time));
-            let is_running =
-                self.running.get(oid).is_some_and(|it| it.comparison.expected.is_like(&expected));
+            let is_running = self
+                .running
+                .get(oid)
+                .is_some_and(|it| it.comparison.expected.is_compatible_with(&expected));
             if is_running {
                 continue;
             }
@@ -136,21 +139,21 @@ impl AuditRounds {
             .map(|(oid, it)| (it.comparison.scan.remaining_bytes(), *oid))
             .collect();
         queue.sort_unstable_by(|a, b| b.cmp(a));
-        let mut budget = self.budget();
+        let mut budget = self.bytes_per_round();
         while let Some((remaining, oid)) = queue.pop() {
             let Some(mut scan) = self.running.remove(&oid) else { continue };
             let share = budget / (queue.len() as u64 + 1);
-            let result = self.read(&mut scan, remaining.saturating_sub(share)).await;
+            let result = self.scan_until(&mut scan, remaining.saturating_sub(share)).await;
             budget = budget.saturating_sub(remaining - scan.comparison.scan.remaining_bytes());
             match result {
-                Ok(has_ended) if has_ended => self.finish(round, scan).await?,
+                Ok(has_ended) if has_ended => self.finish_scan(round, scan).await?,
                 Ok(_) => {
                     self.running.insert(oid, scan);
                 }
                 Err(failure) => {
                     let table = Arc::clone(&scan.comparison.expected.table);
                     let can_resume =
-                        !is_lasting(&failure) && failure.peer_code() != Some(REWRITTEN);
+                        !is_persistent(&failure) && failure.error_code() != Some(REWRITTEN);
                     if can_resume {
                         self.running.insert(oid, scan);
                     }
@@ -163,7 +166,7 @@ impl AuditRounds {
 
     /// Continues a scan until at most `bytes_to_leave` are unread, and returns whether it has ended. It sleeps as long as
     /// each step took, which halves the load on the server.
-    async fn read(
+    async fn scan_until(
         &mut self,
         TableAudit { comparison, .. }: &mut TableAudit,
         bytes_to_leave: u64,
@@ -175,7 +178,7 @@ impl AuditRounds {
                 return Ok(true);
             }
             if comparison.scan.remaining_bytes() <= bytes_to_leave {
-                comparison.look_up(self.audit.session.get().await?).await?;
+                comparison.compare_batch(self.audit.session.get().await?).await?;
                 return Ok(false);
             }
             sleep(began.elapsed()).await;
@@ -183,18 +186,24 @@ impl AuditRounds {
     }
 
     /// Stores the unaccounted rows of an ended scan, and puts the table's new cursor and receipt horizon into `round`.
-    async fn finish(&mut self, round: &mut AuditRound, scan: TableAudit) -> Result<(), Failure> {
+    async fn finish_scan(
+        &mut self,
+        round: &mut AuditRound,
+        scan: TableAudit,
+    ) -> Result<(), Failure> {
         let comparison = &scan.comparison;
         let table = &scan.comparison.expected.table;
-        if let Some(first) = comparison.found.first()
-            && let Some(server_run) = &self.incarnation
+        if let Some(first) = comparison.unaccounted.first()
+            && let Some(server_run) = &self.server_run
         {
             let findings = self.audit.findings().await?;
             server_run.verify(findings.session).await?;
-            comparison.list_found(findings.session).await?;
-            warn!(table = %table.name, rows = comparison.found.len(), event = first.id, fix = format!("`{AUDIT}`"), "published rows have no receipt");
+            comparison.store_unaccounted(findings.session).await?;
+            warn!(table = %table.name, rows = comparison.unaccounted.len(), event = first.id, fix = format!("`{AUDIT}`"), "published rows have no receipt");
             // The stored list has a size limit. Rows that did not fit must be compared again, so the cursor stays.
-            if findings.list().await?.len().max(comparison.found.len()) >= MAX_UNACCOUNTED {
+            if findings.list_unaccounted().await?.len().max(comparison.unaccounted.len())
+                >= MAX_UNACCOUNTED
+            {
                 return Ok(());
             }
         }
@@ -203,9 +212,9 @@ impl AuditRounds {
         let bytes = comparison.scan.total_bytes();
         let (mut cursor, horizon) = scan.finish();
         // The table pauses for an hour per round's budget that its scan has read, which limits the cost of large tables.
-        let pause_hours = (bytes as f64 / self.budget() as f64).min(MAX_SCAN_PAUSE_HOURS);
+        let pause_hours = (bytes as f64 / self.bytes_per_round() as f64).min(MAX_SCAN_PAUSE_HOURS);
         let pause = HOUR.mul_f64(pause_hours).min(sabotage::max_wait());
-        if pause > INTERVAL {
+        if pause > ROUND_INTERVAL {
             cursor.next_scan =
                 Some(round.now.plus_micros(pause.as_micros().try_into().unwrap_or(0)));
         }
@@ -218,33 +227,38 @@ impl AuditRounds {
     }
 
     /// Stores the cursors, and the time until which all rows are accounted for, if either has advanced.
-    async fn store(
+    async fn store_progress(
         &mut self,
         AuditRound { scope, cursors, .. }: &AuditRound,
     ) -> Result<(), Failure> {
         let findings = self.audit.findings().await?;
         // This is the earliest time of any table. It is `None` if any of the times is unknown.
-        let until = cursors.values().map(|it| it.until).fold(scope.published_until(), Option::min);
-        let accounted_until = if findings.list().await?.is_empty() { until } else { None };
+        let until = cursors.values().map(|it| it.until).fold(scope.processed_until(), Option::min);
+        let accounted_until =
+            if findings.list_unaccounted().await?.is_empty() { until } else { None };
         let cursors = serde_json::to_string(cursors).ok();
-        let has_advanced = accounted_until
-            .is_some_and(|until| scope.stored.accounted_until.is_none_or(|stored| until > stored));
-        if cursors == scope.stored.cursors && !has_advanced {
+        let has_advanced = accounted_until.is_some_and(|until| {
+            scope.stored_progress.accounted_until.is_none_or(|stored| until > stored)
+        });
+        if cursors == scope.stored_progress.cursors && !has_advanced {
             return Ok(());
         }
-        findings.store(&AuditProgress { accounted_until, cursors, expired_before: None }).await
+        findings
+            .store_progress(&AuditProgress { accounted_until, cursors, expired_before: None })
+            .await
     }
 
     /// Converts `audit_budget`, which is in bytes per hour, to the bytes that one round may read.
-    fn budget(&self) -> u64 {
-        self.audit.source.audit_budget as u64 / (HOUR.as_secs() / INTERVAL.as_secs())
+    fn bytes_per_round(&self) -> u64 {
+        self.audit.source.audit_budget as u64 / (HOUR.as_secs() / ROUND_INTERVAL.as_secs())
     }
 
     /// Logs a failure that concerns only this table, so that the other tables continue. Any other failure, such as a lost
     /// connection, is returned and ends the round.
     fn on_failure(&mut self, table: &Table, failure: Failure) -> Result<(), Failure> {
-        let is_temporary = matches!(failure.peer_code(), Some(LOCKED | CANCELED | REWRITTEN));
-        if !is_temporary && !is_lasting(&failure) {
+        let is_temporary =
+            matches!(failure.error_code(), Some(LOCK_NOT_AVAILABLE | CANCELED | REWRITTEN));
+        if !is_temporary && !is_persistent(&failure) {
             return Err(failure);
         }
         if !is_temporary && self.failing.insert(table.oid) {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::Expectation;
 use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
-use crate::postgres::store::Stored;
-use crate::postgres::store::receipts::{AuditProgress, Findings};
+use crate::postgres::store::StoredState;
+use crate::postgres::store::receipts::{AuditProgress, AuditStore};
 use crate::postgres::store::state::State;
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::Failure;
@@ -18,9 +18,9 @@ pub(super) struct AuditScope {
     /// The name that the relay's shards share.
     pub(super) relay: String,
     /// The stored states of all relays in the database.
-    relays: Vec<Stored>,
+    relays: Vec<StoredState>,
     pub(super) catalog: Catalog,
-    pub(super) stored: AuditProgress,
+    pub(super) stored_progress: AuditProgress,
 }
 
 impl AuditScope {
@@ -30,20 +30,20 @@ impl AuditScope {
         session: &SqlSession,
         source: &PostgresConfig,
     ) -> Result<Self, Failure> {
-        let relay = source.sharding.set.clone().unwrap_or_default();
+        let relay = source.sharding.set_name.clone().unwrap_or_default();
         Ok(Self {
-            relays: Stored::all(session).await?,
+            relays: StoredState::all(session).await?,
             catalog: Catalog::read(session, source, Vec::new()).await?,
-            stored: Findings { session, relay: &relay }.progress().await?,
+            stored_progress: AuditStore { session, relay: &relay }.progress().await?,
             relay,
         })
     }
 
     /// Returns the relay's shards, except those whose state is untrusted, in an old format, or still pending activation.
-    pub(super) fn shards(&self) -> impl Iterator<Item = (&Stored, &State)> {
-        let own = self.relays.iter().filter(|it| it.set() == self.relay && it.is_trusted);
+    pub(super) fn shards(&self) -> impl Iterator<Item = (&StoredState, &State)> {
+        let own = self.relays.iter().filter(|it| it.set_name() == self.relay && it.is_trusted);
         own.filter_map(|stored| {
-            let state = stored.current().filter(|state| !state.is_pending())?;
+            let state = stored.current_state().filter(|state| !state.is_pending_shard())?;
             Some((stored, state))
         })
     }
@@ -55,7 +55,7 @@ impl AuditScope {
     /// Returns whether a shard's state was copied from another database. Until `pgoutbox recover` has run, it is unknown
     /// which receipts that shard needs.
     pub(super) fn has_untrusted_shard(&self) -> bool {
-        self.relays.iter().any(|it| it.set() == self.relay && !it.is_trusted)
+        self.relays.iter().any(|it| it.set_name() == self.relay && !it.is_trusted)
     }
 
     /// Returns the rows of `table` that need a receipt, or `None` if no shard has a usable state.
@@ -63,27 +63,27 @@ impl AuditScope {
         let mut expected =
             Expectation::new(&self.relay, table, self.states().next()?, &self.relays);
         for state in self.states() {
-            expected.add(state, table);
+            expected.add_shard(state, table);
         }
-        expected.exempt_before(self.stored.expired_before);
+        expected.exempt_before(self.stored_progress.expired_before);
         Some(expected)
     }
 
     /// Returns the time before which every committed row is processed, or `None` if that is unknown for any shard.
-    pub(super) fn published_until(&self) -> Option<Timestamp> {
-        self.states().map(State::published_until).min().flatten()
+    pub(super) fn processed_until(&self) -> Option<Timestamp> {
+        self.states().map(State::processed_until).min().flatten()
     }
 }
 
 /// Returns a message that says why the audit omits this table, or `None` if the table is audited.
-pub fn omission(state: &State, table: &Table) -> Option<String> {
-    let reason = if state.mark(table).is_some() {
+pub fn omission_reason(state: &State, table: &Table) -> Option<String> {
+    let reason = if state.polled_status_column(table).is_some() {
         "it is polled by a status column, which others can set too"
     } else if table.creation_time().is_none() {
         "it has no `created_at` column, which tells new rows from updated ones"
-    } else if table.receipt_columns().is_none() {
+    } else if table.receipt_signature().is_none() {
         "its ID is a timestamp"
-    } else if state.horizon(table.oid, table).is_none() {
+    } else if state.receipt_horizon(table.oid, table).is_none() {
         "the relay has not started to expect receipts for it"
     } else if !table.may_select() {
         "the relay's role cannot read all its rows"
@@ -97,9 +97,9 @@ pub fn omission(state: &State, table: &Table) -> Option<String> {
 ///
 /// A creation time without a time zone can be hours ahead of the real time. Only a value that exceeds the receipt
 /// horizon by that maximum lead proves that its row was written after the horizon.
-pub fn postponement(state: &State, table: &Table) -> Option<String> {
-    let column = table.creation_time().filter(|it| it.lead > 0)?;
-    let from = column.surely_after(state.horizon(table.oid, table)?.time);
+pub fn postponement_reason(state: &State, table: &Table) -> Option<String> {
+    let column = table.creation_time().filter(|it| it.max_lead_micros > 0)?;
+    let from = column.surely_after(state.receipt_horizon(table.oid, table)?.time);
     // Local time can also be behind UTC, so new rows may take as long again to reach that value.
     let postponed_until = column.surely_after(from);
     (Timestamp::now() < postponed_until).then(|| {

@@ -12,7 +12,7 @@ use super::Expectation;
 use crate::postgres::client::SqlSession;
 use crate::postgres::store::parked::stored_identities;
 use crate::postgres::store::receipts::{ReceiptFilter, ReceiptSource, may_be_table};
-use crate::postgres::store::state::CLOCK_SKEW;
+use crate::postgres::store::state::MAX_CLOCK_SKEW_MICROS;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::ReceiptKey;
@@ -84,7 +84,9 @@ impl ReceiptSearch {
         // A receipt is normally written after its row was created, but a skewed clock or a local time zone can put the
         // creation time ahead.
         let earliest = wanted.created.map(|(oldest, _)| {
-            Timestamp::from_micros(oldest.as_micros().saturating_sub(CLOCK_SKEW + column.lead))
+            Timestamp::from_micros(
+                oldest.as_micros().saturating_sub(MAX_CLOCK_SKEW_MICROS + column.max_lead_micros),
+            )
         });
 
         // Search the table's current source: first from the hint on, and then before it. `start` is the later of the known
@@ -139,7 +141,7 @@ async fn scan(
     let mut after = None;
     let mut first_match = None;
     while !wanted.is_empty() {
-        let page = source.keys(session, filter, after).await?;
+        let page = source.read_keys(session, filter, after).await?;
         let Some((last, _)) = page.last() else { break };
         after = Some(*last);
         for ((written_at, _), keys) in &page {

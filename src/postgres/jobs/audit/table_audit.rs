@@ -11,7 +11,7 @@ use super::scope::AuditScope;
 use super::{Comparison, Expectation};
 use crate::postgres::client::SqlSession;
 use crate::postgres::store::receipts::UnaccountedRow;
-use crate::postgres::store::state::Horizon;
+use crate::postgres::store::state::ReceiptHorizon;
 use crate::postgres::table::Progress;
 use crate::postgres::table::scan::{FileVersion, TableFile};
 use crate::postgres::table::sql::Condition;
@@ -64,7 +64,7 @@ impl TableAudit {
         let table = &expected.table;
         let mut files = TableFile::all(session, table, table.oid).await?;
         // The expectation does not cover a partition that was attached just now.
-        files.retain(|it| table.members.contains(&it.oid));
+        files.retain(|it| table.member_oids.contains(&it.oid));
 
         // Every shard has processed all transactions before this one.
         let xid = scope
@@ -82,12 +82,13 @@ impl TableAudit {
         };
 
         // This selects the rows created before the cutoff. Here and below, a transaction ID of 0 excludes no row.
-        let expiring = cutoff
-            .map(|time| Condition::from_sql(Horizon { xid: 0, time }.later_rows(table)).negated());
+        let expiring = cutoff.map(|time| {
+            Condition::from_sql(ReceiptHorizon { xid: 0, time }.later_rows_sql(table)).negated()
+        });
         let rows_to_compare = |file: &TableFile| {
             let first_new_xid = valid_cursor(file).map_or(0, |cursor| cursor.xid);
             let compared = Progress { horizon: first_new_xid, ..Progress::default() };
-            let is_new = Condition::from_sql(compared.is_recent());
+            let is_new = Condition::from_sql(compared.past_horizon_sql());
             match &expiring {
                 Some(expiring) => Some(is_new.or(expiring)),
                 None if cursor_if_unchanged(file).is_some() => None,
@@ -104,7 +105,7 @@ impl TableAudit {
         let cursor = AuditCursor {
             files: files.iter().map(next_cursor).collect(),
             // The time never moves back, and stays the same if the current one is unknown.
-            until: scope.published_until().max(previous.until),
+            until: scope.processed_until().max(previous.until),
             cutoff: cutoff.or(previous.cutoff),
             next_scan: previous.next_scan,
         };
@@ -121,14 +122,15 @@ impl TableAudit {
     pub(super) fn finish(self) -> (AuditCursor, Option<Timestamp>) {
         let Self { comparison, mut cursor, cutoff } = self;
         // A file with unprocessed rows must be read again.
-        for oid in comparison.unpublished.keys() {
+        for oid in comparison.oldest_unprocessed.keys() {
             cursor.files.entry(*oid).and_modify(|it| it.version = None);
         }
 
         // A creation time without a time zone can be this far ahead of the real time.
-        let lead_micros = comparison.expected.table.creation_time().map_or(0, |column| column.lead);
+        let lead_micros =
+            comparison.expected.table.creation_time().map_or(0, |column| column.max_lead_micros);
         let undelivered_times =
-            comparison.unpublished.values().chain(&comparison.search.oldest_parked);
+            comparison.oldest_unprocessed.values().chain(&comparison.search.oldest_parked);
         let horizon_limits = undelivered_times.map(|created| created.plus_micros(-lead_micros));
         let horizon = cutoff.map(|cutoff| horizon_limits.fold(cutoff, Timestamp::min));
         (cursor, horizon)

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::postgres::client::SqlSession;
-use crate::postgres::store::{CommittedRows, Stored};
+use crate::postgres::store::{CommittedRows, StoredState};
 use crate::postgres::table::{Progress, Table};
 use crate::primitives::advice::STATUS;
 use crate::primitives::failure::Failure;
@@ -31,8 +31,8 @@ pub(super) async fn until_delivered(
         if began >= deadline {
             break;
         }
-        let stored = Stored::read(session, slot).await?;
-        let Some(state) = stored.as_ref().and_then(Stored::current) else { break };
+        let stored = StoredState::read(session, slot).await?;
+        let Some(state) = stored.as_ref().and_then(StoredState::current_state) else { break };
         if !rows.has_pending(session, state, table).await? {
             return Ok(());
         }

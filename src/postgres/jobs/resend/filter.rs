@@ -9,7 +9,7 @@ use crate::postgres::table::Table;
 
 /// Returns an SQL expression for a role's value as an operator would type it. The cast to `text` yields `true` instead
 /// of `t`, and removes the padding of a `char(n)`.
-fn role(shape: &Shape, role: Role) -> String {
+fn role_text(shape: &Shape, role: Role) -> String {
     match shape.role(role) {
         RoleSource::Column(index) => {
             let name = shape.columns.get(*index).map_or("", |it| &it.name);
@@ -24,7 +24,7 @@ fn role(shape: &Shape, role: Role) -> String {
 ///
 /// The other arguments are SQL too. `is_event` selects the rows that are the relay's events, and `key_parts` are the
 /// parts of the ordering key as text. Without a `time_column`, a filter by time matches nothing.
-pub(super) fn condition(
+pub(super) fn filter_condition(
     table: &Table,
     is_event: &str,
     filter: &ResendFilter,
@@ -45,12 +45,12 @@ pub(super) fn condition(
     if !ids.is_empty() {
         // IDs are compared as text, because the same filter applies to tables whose IDs have different types.
         let ids: Vec<_> = ids.iter().map(|id| literal(id)).collect();
-        conditions.push(format!("{} IN ({})", role(shape, Role::Id), ids.join(", ")));
+        conditions.push(format!("{} IN ({})", role_text(shape, Role::Id), ids.join(", ")));
     }
     if let Some(key) = key {
         // The operator gives either the aggregate ID, or all parts of the ordering key joined with `/`.
         let key = literal(key);
-        let id = role(shape, Role::AggregateId);
+        let id = role_text(shape, Role::AggregateId);
         let key_parts = key_parts.join(", ");
         conditions.push(format!(
             "({id} = {key} OR array_to_string(ARRAY[{key_parts}]::text[], '/', '') = {key})"
@@ -60,7 +60,7 @@ pub(super) fn condition(
         [(event_type, Role::EventType), (aggregate_type, Role::AggregateType)]
     {
         if let Some(text) = wanted {
-            conditions.push(format!("{} = {}", role(shape, type_role), literal(text)));
+            conditions.push(format!("{} = {}", role_text(shape, type_role), literal(text)));
         }
     }
     for (bound, comparison) in [(since, ">="), (until, "<")] {

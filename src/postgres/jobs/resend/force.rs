@@ -13,7 +13,7 @@ use super::ResendJob;
 use super::rows::ResendTable;
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::SqlSession;
-use crate::postgres::store::Edit;
+use crate::postgres::store::StateTransaction;
 use crate::postgres::store::incomplete::{
     self, IncompleteCause, IncompleteEdit, IncompleteEntry, MAX_ENTRIES, MissingEvents,
 };
@@ -52,38 +52,43 @@ pub async fn force_cancel(
                 }
                 tables => tables?,
             };
-        let key_entries = open_keys(session, &mut router, &tables, &job_before_lock, slot).await;
+        let key_entries =
+            incomplete_key_entries(session, &mut router, &tables, &job_before_lock, slot).await;
 
-        let transaction = Edit::begin(session, slot).await?;
-        let Some(mut job) = read_canceled_job().await? else { return transaction.end().await };
+        let transaction = StateTransaction::begin(session, slot).await?;
+        let Some(mut job) = read_canceled_job().await? else {
+            return transaction.commit_without_saving().await;
+        };
         let is_unchanged = job.progress.started == job_before_lock.progress.started;
         if is_unchanged || attempt == MAX_LISTING_ATTEMPTS {
-            let entry = |table| job.table_entry(&table, &database, slot, IncompleteCause::Canceled);
+            let entry = |table| {
+                job.incomplete_table_entry(&table, &database, slot, IncompleteCause::Canceled)
+            };
             let entries = match key_entries {
                 Some(entries) if is_unchanged => entries,
-                _ => open_tables(&tables, &job).into_iter().map(entry).collect(),
+                _ => incomplete_tables(&tables, &job).into_iter().map(entry).collect(),
             };
             job.progress.stopped += entries.len() as u64;
             job.progress.ended_at = Some(Timestamp::now());
             resend_job::save(session, slot, &job).await?;
-            let set = config.source.sharding.set.as_deref().unwrap_or(slot);
+            let set = config.source.sharding.set_name.as_deref().unwrap_or(slot);
             let additions = Vec::from_iter(entries.into_iter().map(IncompleteEdit::Add));
-            incomplete::edit(session, set, &additions).await?;
+            incomplete::apply_edits(session, set, &additions).await?;
         }
-        transaction.end().await?;
+        transaction.commit_without_saving().await?;
     }
     Ok(())
 }
 
 /// Returns the tables that may have partly sent keys.
-fn open_tables(tables: &[ResendTable], job: &ResendJob) -> Vec<TableLayout> {
+fn incomplete_tables(tables: &[ResendTable], job: &ResendJob) -> Vec<TableLayout> {
     // A job with `--only` does not promise that a key ends on its newest event.
     if job.only {
         return Vec::new();
     }
     if let Some(layout) = job.current_layout().filter(|it| !it.is_lagging) {
         return match &layout.table {
-            Some(table) if job.has_open_range() => vec![table.clone()],
+            Some(table) if job.may_have_partial_keys() => vec![table.clone()],
             _ => Vec::new(),
         };
     }
@@ -99,7 +104,7 @@ fn open_tables(tables: &[ResendTable], job: &ResendJob) -> Vec<TableLayout> {
 
 /// Returns an entry for each ordering key in the open range, or `None` if there is no such range or its keys cannot all
 /// be listed.
-async fn open_keys(
+async fn incomplete_key_entries(
     session: &SqlSession,
     router: &mut Router,
     tables: &[ResendTable],
@@ -107,7 +112,7 @@ async fn open_keys(
     slot: &str,
 ) -> Option<Vec<IncompleteEntry>> {
     let layout = job.current_layout()?;
-    if layout.is_lagging || job.only || !job.has_open_range() {
+    if layout.is_lagging || job.only || !job.may_have_partial_keys() {
         return None;
     }
     let stored_table = layout.table.as_ref()?;
@@ -115,15 +120,16 @@ async fn open_keys(
     let cursor = job.progress.cursor.as_ref()?;
     let table = tables.iter().find(|it| it.layout() == *stored_table)?;
 
-    let mut keys = table.keys(session, router, cursor).await.ok()?;
+    let mut keys = table.next_keys(session, router, cursor).await.ok()?;
     keys.retain(|it| it.key <= *last_reserved_key);
-    let (rows, has_all_rows) = table.rows(session, &keys).await.ok()?;
+    let (rows, has_all_rows) = table.list_rows(session, &keys).await.ok()?;
     if !has_all_rows || keys.len() > MAX_ENTRIES {
         return None;
     }
 
     // For each key, find the ID of its first missing event and the position of its last one. The rows are sorted.
-    let base = job.table_entry(stored_table, &layout.database, slot, IncompleteCause::Canceled);
+    let base =
+        job.incomplete_table_entry(stored_table, &layout.database, slot, IncompleteCause::Canceled);
     let mut missing = BTreeMap::new();
     for row in rows {
         // The cursor's own key may also lack events before the cursor.

@@ -43,10 +43,10 @@ use tracing::warn;
 
 use self::batch::RETRY_BACKOFF;
 pub use self::interface::{
-    BATCH_KEYS, ReadRow, ResendKey, ResendLimits, ResendRow, ResendStep, SelectedTable,
+    MAX_BATCH_KEYS, ReadRow, ResendKey, ResendLimits, ResendRow, ResendStep, SelectedTable,
 };
 use self::list::IncompleteList;
-pub use self::pacing::PAGE_BYTES;
+pub use self::pacing::MAX_PAGE_BYTES;
 use self::range::{JobOrigin, JobRange};
 use self::run::JobRun;
 use crate::postgres::store::incomplete::IncompleteEntry;
@@ -62,7 +62,7 @@ pub struct ResendMachine {
     limits: ResendLimits,
     /// The job in progress, if any.
     run: Option<JobRun>,
-    list: IncompleteList,
+    incomplete_list: IncompleteList,
     /// The sequence number of the last event that was handed to the core, which reports each outcome under that number.
     last_ticket: ResendTicket,
     /// Whether a new job may have been stored since the last load.
@@ -90,7 +90,7 @@ impl ResendMachine {
             slot,
             limits,
             run: None,
-            list: IncompleteList::default(),
+            incomplete_list: IncompleteList::default(),
             last_ticket: 0,
             must_load: false,
             must_reset_watch: false,
@@ -98,7 +98,7 @@ impl ResendMachine {
             store_errors: 0,
             store_retry_at: now,
         };
-        machine.list.load(entries);
+        machine.incomplete_list.load(entries);
         machine.run = machine.run_if_open(job, JobOrigin::Inherited, now);
         machine
     }
@@ -122,10 +122,10 @@ impl ResendMachine {
         } else if now.instant < self.store_retry_at {
             ResendStep::Wait(Some(self.store_retry_at))
         } else if let Some(run) = &mut self.run {
-            run.next_step(&mut self.list, now)
-        } else if !self.list.unsaved_edits().is_empty() {
+            run.next_step(&mut self.incomplete_list, now)
+        } else if !self.incomplete_list.unsaved_edits().is_empty() {
             // There is no job to store, but the incomplete keys have changed.
-            ResendStep::Save(None, self.list.unsaved_edits().to_vec())
+            ResendStep::Save(None, self.incomplete_list.unsaved_edits().to_vec())
         } else if self.must_load {
             ResendStep::Load
         } else {
@@ -138,7 +138,7 @@ impl ResendMachine {
 
     /// Returns the hashes of the incomplete ordering keys, each with the destination at which a live event would complete it.
     pub fn incomplete_keys(&self) -> Vec<(u64, String)> {
-        self.list.awaiting_live_events()
+        self.incomplete_list.awaiting_live_events()
     }
 
     /// Checks the stored state again, because an operator may have submitted or canceled a job.
@@ -153,7 +153,7 @@ impl ResendMachine {
     /// Takes the core's report about a resent or live event.
     pub fn on_report(&mut self, report: ResendReport, now: Instant) {
         if let ResendReport::LiveAck(key, destination) = &report {
-            self.list.on_live_ack(*key, destination);
+            self.incomplete_list.on_live_ack(*key, destination);
         }
         if let Some(run) = &mut self.run {
             run.on_report(report, now);
@@ -167,7 +167,7 @@ impl ResendMachine {
         entries: Vec<IncompleteEntry>,
         now: Instant,
     ) {
-        self.list.load(entries);
+        self.incomplete_list.load(entries);
         self.run = self.run_if_open(job, JobOrigin::Submitted, now);
         self.must_load = false;
         self.must_reset_watch = true;
@@ -177,14 +177,14 @@ impl ResendMachine {
     /// Takes the job's tables. `database` identifies the database in which their OIDs are valid.
     pub fn on_tables(&mut self, database: String, tables: Vec<SelectedTable>) {
         if let Some(run) = &mut self.run {
-            run.on_tables(database, tables, &mut self.list);
+            run.on_tables(database, tables, &mut self.incomplete_list);
         }
     }
 
     /// Takes the next keys to resend. An empty list means that the table is finished.
     pub fn on_keys(&mut self, keys: Vec<ResendKey>) {
         if let Some(run) = &mut self.run {
-            run.on_keys(keys, &mut self.list);
+            run.on_keys(keys, &mut self.incomplete_list);
         }
     }
 
@@ -200,7 +200,7 @@ impl ResendMachine {
     /// Takes the listed rows. Unless `has_all_rows` is set, the listing was cut off at its size limit.
     pub fn on_rows(&mut self, rows: Vec<ResendRow>, has_all_rows: bool) {
         if let Some(run) = &mut self.run {
-            run.on_rows(rows, has_all_rows, &self.list);
+            run.on_rows(rows, has_all_rows, &self.incomplete_list);
         }
     }
 
@@ -214,7 +214,7 @@ impl ResendMachine {
 
     /// Handles a successful save. `state` is what it found in the database, where an operator may have canceled the job.
     pub fn on_saved(&mut self, state: JobState, now: Instant) {
-        self.list.on_saved();
+        self.incomplete_list.on_saved();
         self.store_errors = 0;
         let Some(run) = &mut self.run else { return };
         if run.on_saved(state, now) == JobState::Ended {
@@ -235,7 +235,7 @@ impl ResendMachine {
         if self.store_errors == 0 {
             warn!(%failure, "cannot access the state of a resend; retrying");
         }
-        self.store_retry_at = now + RETRY_BACKOFF.whole(self.store_errors);
+        self.store_retry_at = now + RETRY_BACKOFF.delay(self.store_errors);
         self.store_errors += 1;
     }
 }

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::machine::{PAGE_BYTES, ReadRow, ResendRow};
+use super::machine::{MAX_PAGE_BYTES, ReadRow, ResendRow};
 use super::rows::ResendTable;
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::text_array;
 use crate::postgres::store::parked::are_stored;
-use crate::postgres::table::page::{PageLimits, PageQuery, select};
+use crate::postgres::table::page::{PageLimits, PageQuery, select_rows_sql};
 use crate::primitives::failure::Failure;
 
 impl ResendTable {
@@ -27,21 +27,22 @@ impl ResendTable {
     ) -> Result<Vec<Option<ReadRow>>, Failure> {
         let Self { table, key, place, .. } = self;
         let ids: Vec<String> = wanted.iter().map(|row| row.id.clone()).collect();
-        if ids.is_empty() || !table.has_column(&table.id) {
+        if ids.is_empty() || !table.has_column(&table.id_column) {
             return Ok(vec![None; ids.len()]);
         }
 
         // The query finds each row's position in `wanted`. It matches on `key:id`, because an ID may be unique only within
         // its key.
         let qualified_ids = text_array(wanted.iter().map(|row| format!("{}:{}", row.key, row.id)));
-        let id = escape_identifier(&table.id);
+        let id = escape_identifier(&table.id_column);
         let position = format!("array_position({qualified_ids}, concat({key}, ':', {id}))");
         let sql = format!(
             "{} WHERE {} AND {position} IS NOT NULL",
-            select(table, &position, Some(&format!("{place}::text"))),
-            table.has_id_in(&ids)
+            select_rows_sql(table, &position, Some(&format!("{place}::text"))),
+            table.id_in_sql(&ids)
         );
-        let limits = PageLimits { rows: ids.len(), bytes: PAGE_BYTES, event: max_event_size };
+        let limits =
+            PageLimits { rows: ids.len(), bytes: MAX_PAGE_BYTES, max_event_bytes: max_event_size };
         let statement_limits = Limits::PAGE.with_lock(Duration::from_secs(10));
         // `None` omits the check for a server restart.
         let page = PageQuery { statement_limits, ..PageQuery::new(sql) }
@@ -69,7 +70,7 @@ impl ResendTable {
                 event: row.event,
                 xid: row.xid,
                 place,
-                is_stored,
+                is_in_parking_table: is_stored,
             });
         }
 

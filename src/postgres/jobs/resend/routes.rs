@@ -9,13 +9,13 @@ use crate::postgres::replication::quote::TableName;
 /// stores only these hashes, because templates can contain secrets.
 pub(super) fn route_hashes(config: &Config<PostgresConfig>, table: &TableName) -> Vec<u32> {
     let table = table.to_string();
-    let routes = config.routes.iter().filter(|it| it.takes_table(&table));
+    let routes = config.routes.iter().filter(|it| it.matches_table(&table));
     routes
         .map(|route| {
             let mut hash = Context::new(&SHA256);
             let mut add = |text: &str| hash.update(&[text.as_bytes(), b"\0"].concat());
             // A condition on the table's name was already applied above.
-            for condition in route.matches.iter().filter(|it| !it.is_for_table()) {
+            for condition in route.matches.iter().filter(|it| !it.tests_table_name()) {
                 add(&condition.column);
                 match &condition.accepts {
                     MatchConfig::Texts(texts) => {

@@ -16,20 +16,20 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 pub use self::count::ResendTotals;
-use super::filter::condition;
-use super::machine::{BATCH_KEYS, ResendKey, ResendRow, SelectedTable};
+use super::filter::filter_condition;
+use super::machine::{MAX_BATCH_KEYS, ResendKey, ResendRow, SelectedTable};
 use super::routes::route_hashes;
 use super::{ResendFilter, ResendJob};
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::{Role, RoleSource, Transaction};
-use crate::postgres::client::{Limits, SqlSession, Switch};
-use crate::postgres::store::View;
+use crate::postgres::client::{Limits, QuerySetting, SqlSession};
+use crate::postgres::store::RelayView;
 use crate::postgres::store::resend_job::TableLayout;
 use crate::postgres::store::state::State;
-use crate::postgres::table::{Catalog, Table, key_part, output_text};
+use crate::postgres::table::{Catalog, Table, key_part_sql, output_text};
 use crate::primitives::advice::RESEND;
 use crate::primitives::failure::Failure;
-use crate::primitives::terminal::cut;
+use crate::primitives::terminal::truncate_with_ellipsis;
 use crate::report::resend::ResendCursor;
 use crate::routing::{KeyColumns, Router, ordering_hash};
 
@@ -40,7 +40,7 @@ const MAX_LISTED_ROWS: usize = 50_000;
 
 /// The timeout is long enough to scan a large table. No lock or snapshot is held for longer than one statement.
 const SEARCH_LIMITS: Limits = Limits::INHERITED
-    .with(Switch::NoRowSecurity)
+    .with(QuerySetting::NoRowSecurity)
     .with_statement(Duration::from_secs(60 * 60))
     .with_lock(Duration::from_secs(10));
 
@@ -86,16 +86,16 @@ impl ResendTable {
         filter: &ResendFilter,
         only: bool,
     ) -> Result<Vec<Self>, Failure> {
-        let (state, catalog) = match View::read(session, &config.source).await? {
+        let (state, catalog) = match RelayView::read(session, &config.source).await? {
             Some(view) => (view.state, view.catalog),
             None => (State::default(), Catalog::read(session, &config.source, Vec::new()).await?),
         };
         let describe = |table: Arc<Table>| {
             let key_columns = router.key_columns(&table.shape);
-            let are_events = state.events(&table).to_string();
+            let are_events = state.row_filter_sql(&table).to_string();
             Self::new(table, are_events, key_columns, filter, only)
         };
-        Ok(catalog.readable(&config.source)?.into_iter().map(describe).collect())
+        Ok(catalog.readable_tables(&config.source)?.into_iter().map(describe).collect())
     }
 
     /// Describes all outbox tables for a stored job. If the job's current table was renamed, the filter is adapted to the
@@ -164,7 +164,7 @@ impl ResendTable {
     }
 
     /// Returns the description of this table that the resend state machine needs.
-    pub(super) fn selected(&self, config: &Config<PostgresConfig>) -> SelectedTable {
+    pub(super) fn to_selected_table(&self, config: &Config<PostgresConfig>) -> SelectedTable {
         SelectedTable {
             layout: self.layout(),
             routes: route_hashes(config, &self.table.name),
@@ -183,16 +183,19 @@ impl ResendTable {
         let column = |index: &usize| {
             escape_identifier(shape.columns.get(*index).map_or("", |column| &column.name))
         };
-        let id = table.id_text();
-        let key = table.key_hash(&key_columns);
+        let id = table.id_text_sql();
+        let key = table.key_hash_sql(&key_columns);
 
-        let order = table.order.as_ref();
+        let order = table.order_column.as_ref();
         let time = shape.created_at.as_ref().map(column);
         let micros = |time: &String| format!("(extract(epoch FROM {time}) * 1000000)::bigint");
         let place = order.map(|order| format!("{}::bigint", escape_identifier(order)));
         let place = place.or_else(|| time.as_ref().map(micros));
-        let parts: Vec<_> =
-            key_columns.parts.iter().map(|it| format!("{}::text", key_part(shape, it))).collect();
+        let parts: Vec<_> = key_columns
+            .parts
+            .iter()
+            .map(|it| format!("{}::text", key_part_sql(shape, it)))
+            .collect();
 
         Self {
             has_order: place.is_some(),
@@ -200,7 +203,7 @@ impl ResendTable {
             only,
             key,
             place: place.map_or("0::bigint".to_owned(), |place| format!("coalesce({place}, 0)")),
-            condition: condition(&table, &are_events, filter, &parts, time.as_deref()),
+            condition: filter_condition(&table, &are_events, filter, &parts, time.as_deref()),
             are_events,
             id,
             key_columns,
@@ -209,13 +212,13 @@ impl ResendTable {
     }
 
     /// Returns the `WHERE` clause for the events that match the filter.
-    pub fn rest(&self) -> String {
+    pub fn where_clause(&self) -> String {
         format!("WHERE {}", self.condition)
     }
 
     /// Returns the next batch of keys after `cursor`, which is empty at the end of the table. A partly sent key comes first,
     /// even if the rows that matched the filter have since been sent or deleted.
-    pub async fn keys(
+    pub async fn next_keys(
         &self,
         session: &SqlSession,
         router: &mut Router,
@@ -240,13 +243,13 @@ impl ResendTable {
 
         let parts = self.key_columns.parts.iter();
         let parts: Vec<_> =
-            parts.map(|part| output_text(&key_part(&self.table.shape, part))).collect();
+            parts.map(|part| output_text(&key_part_sql(&self.table.shape, part))).collect();
         // All rows of a key have the same parts, so `min(parts)` merely picks them.
         let sql = format!(
             "SELECT key, min(place) AS first, min(parts) AS parts
              FROM (SELECT {key} AS key, {place} AS place, ARRAY[{}]::text[] AS parts
                    FROM {} WHERE {wanted}) AS chosen
-             GROUP BY key ORDER BY key LIMIT {BATCH_KEYS}",
+             GROUP BY key ORDER BY key LIMIT {MAX_BATCH_KEYS}",
             parts.join(", "),
             self.table.name.sql()
         );
@@ -265,14 +268,16 @@ impl ResendTable {
         let parts = router.key_parts(&event, &Transaction::default());
         let ordering_key =
             parts.as_ref().map(|parts| ordering_hash(&shape.schema, &shape.table, parts));
-        let text = |part: Bytes| cut(&String::from_utf8_lossy(&part), MAX_KEY_PART_LENGTH);
+        let text = |part: Bytes| {
+            truncate_with_ellipsis(&String::from_utf8_lossy(&part), MAX_KEY_PART_LENGTH)
+        };
         let parts = parts.into_iter().flatten().map(|part| part.map(text)).collect();
-        ResendKey { key, ordering_key, parts, first }
+        ResendKey { key, ordering_key, parts, first_place: first }
     }
 
     /// Lists the rows to resend for these keys, sorted by key and place. The flag is `true` if the list is complete, and
     /// `false` if it has reached `MAX_LISTED_ROWS`.
-    pub async fn rows(
+    pub async fn list_rows(
         &self,
         session: &SqlSession,
         keys: &[ResendKey],
@@ -295,10 +300,10 @@ impl ResendTable {
                    WHERE its.place >= wanted.first
                    ORDER BY its.key, its.place FETCH FIRST {MAX_LISTED_ROWS} ROWS WITH TIES) AS found
              ORDER BY key, place, tie",
-            self.table.tie_order(),
+            self.table.tiebreaker_sql(),
             self.table.name.sql(),
             sql_array_of(&|key| key.key),
-            sql_array_of(&|key| key.first),
+            sql_array_of(&|key| key.first_place),
         );
         let rows: Vec<ResendRow> = self.read(session, &sql).await?;
         let has_all_rows = rows.len() < MAX_LISTED_ROWS;

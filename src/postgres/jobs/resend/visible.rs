@@ -9,13 +9,13 @@ use tokio::time::{Instant, sleep};
 
 use crate::postgres::client::SqlSession;
 use crate::postgres::table::Progress;
-use crate::primitives::backoff::Pauses;
+use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
 
 /// The backoff between two snapshots. With a healthy standby, the first delay is usually enough.
-const BACKOFF: Pauses =
-    Pauses { first: Duration::from_millis(5), longest: Duration::from_millis(500) };
+const BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_millis(5), longest: Duration::from_millis(500) };
 /// After this time the wait fails, so that the job stores the reason and notices a cancellation before it retries.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -56,13 +56,13 @@ pub(super) async fn until_visible(session: &SqlSession, xids: &[u32]) -> Result<
     loop {
         let snapshot = Progress::now(session).await?.snapshot;
         // Each 32-bit transaction ID is widened to 64 bits for the comparison with the snapshot.
-        let Some(&xid) = xids.iter().find(|xid| !snapshot.sees(snapshot.whole(**xid))) else {
+        let Some(&xid) = xids.iter().find(|xid| !snapshot.sees(snapshot.widen_xid(**xid))) else {
             return Ok(());
         };
         if Instant::now() >= deadline {
             return Err(still_invisible(xid));
         }
-        sleep(BACKOFF.whole(attempts)).await;
+        sleep(BACKOFF.delay(attempts)).await;
         attempts += 1;
     }
 }

@@ -16,7 +16,7 @@ use super::visible::{possibly_waiting_writers, until_visible};
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{Connector, RenewedSession, SqlSession};
 use crate::postgres::store::incomplete;
-use crate::postgres::store::parked::{OTHER_HOLDER, ParkingHolder};
+use crate::postgres::store::parked::{EPOCH_LOST, EpochHolder};
 use crate::postgres::store::resend_job::{self, JobState, ResendJob};
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
@@ -30,11 +30,11 @@ pub async fn start(
     session: &SqlSession,
     connector: &Connector,
     config: &Config<PostgresConfig>,
-    holder: ParkingHolder,
+    holder: EpochHolder,
 ) -> Result<Resender, Failure> {
     let source = &config.source;
     let slot = &holder.slot;
-    let set = source.sharding.set.as_ref().unwrap_or(slot).clone();
+    let set = source.sharding.set_name.as_ref().unwrap_or(slot).clone();
     let limits =
         ResendLimits { max_rate: config.max_rate, window_events: source.limits.window_events };
     let job = resend_job::read(session, slot).await?;
@@ -63,7 +63,7 @@ pub async fn start(
             holder,
             set,
             tables: Vec::new(),
-            saved: None,
+            last_saved_job: None,
             orders,
             sender,
             reports,
@@ -78,12 +78,12 @@ struct ResendWorker {
     session: RenewedSession,
     config: Config<PostgresConfig>,
     router: Router,
-    holder: ParkingHolder,
+    holder: EpochHolder,
     /// The name that the relay's shards share, under which the incomplete keys are stored.
     set: String,
     /// The outbox tables, as the last `Describe` step found them.
     tables: Vec<ResendTable>,
-    saved: Option<Box<ResendJob>>,
+    last_saved_job: Option<Box<ResendJob>>,
     orders: mpsc::Sender<ResendOrder>,
     /// The sending end of `reports`, which the core receives with each watch request.
     sender: ReportSender,
@@ -102,7 +102,7 @@ impl ResendWorker {
             match self.execute(step).await {
                 Ok(()) => {}
                 // Another instance has taken over the slot, or the session has ended.
-                Err(failure) if failure.peer_code() == Some(OTHER_HOLDER) => return,
+                Err(failure) if failure.error_code() == Some(EPOCH_LOST) => return,
                 Err(failure) => {
                     self.session.close();
                     self.machine.on_error(&failure, Instant::now());
@@ -132,11 +132,14 @@ impl ResendWorker {
                 let session = session.get().await?;
                 let database = incomplete::database_id(session).await?;
                 *tables = ResendTable::of_job(session, config, router, &job, &database).await?;
-                machine.on_tables(database, tables.iter().map(|it| it.selected(config)).collect());
+                machine.on_tables(
+                    database,
+                    tables.iter().map(|it| it.to_selected_table(config)).collect(),
+                );
             }
             ResendStep::FindKeys { oid, cursor, awaits_backlog } => {
                 let session = session.get().await?;
-                let keys = table(oid)?.keys(session, router, &cursor).await?;
+                let keys = table(oid)?.next_keys(session, router, &cursor).await?;
                 // Resent events must not overtake rows that still await their first delivery.
                 if awaits_backlog && !keys.is_empty() {
                     until_delivered(session, &holder.slot, &table(oid)?.table).await?;
@@ -159,7 +162,7 @@ impl ResendWorker {
                 // The slot can stream a commit before queries see it, while the commit waits for a synchronous standby.
                 xids.extend(possibly_waiting_writers(session, oid).await?);
                 until_visible(session, &xids).await?;
-                let (rows, has_all_rows) = table(oid)?.rows(session, &keys).await?;
+                let (rows, has_all_rows) = table(oid)?.list_rows(session, &keys).await?;
                 if awaits_backlog {
                     until_delivered(session, &holder.slot, &table(oid)?.table).await?;
                 }
@@ -176,12 +179,15 @@ impl ResendWorker {
             }
             // Nothing has changed since the last save, so a read is enough to learn whether the job was canceled or ended.
             ResendStep::Save(Some(job), edits)
-                if edits.is_empty() && self.saved.as_ref() == Some(&job) =>
+                if edits.is_empty() && self.last_saved_job.as_ref() == Some(&job) =>
             {
                 let stored = resend_job::read(session.get().await?, &holder.slot).await?;
                 // The time of its request identifies a job.
                 let open = stored.filter(|it| it.is_open() && it.asked_at == job.asked_at);
-                machine.on_saved(JobState::of(open.map(|it| it.is_canceled)), Instant::now());
+                machine.on_saved(
+                    JobState::from_canceled_flag(open.map(|it| it.is_canceled)),
+                    Instant::now(),
+                );
             }
             ResendStep::Save(job, edits) => {
                 let state = resend_job::save_fenced(
@@ -192,7 +198,7 @@ impl ResendWorker {
                     &edits,
                 )
                 .await?;
-                self.saved = job;
+                self.last_saved_job = job;
                 machine.on_saved(state, Instant::now());
             }
             ResendStep::Wait(deadline) => self.wait(deadline).await,
@@ -216,5 +222,5 @@ impl ResendWorker {
 
 /// Returns the failure for a closed channel to the core. It has the code of a takeover, so that the worker ends.
 fn session_ended() -> Failure {
-    Failure::transient("the relay session has ended").code(OTHER_HOLDER)
+    Failure::transient("the relay session has ended").code(EPOCH_LOST)
 }

@@ -11,16 +11,16 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
-use super::partitions::Days;
-use super::table::{CleanedTable, CleaningWay};
+use super::partitions::MissingPartitions;
+use super::table::{CleanedTable, CleaningMethod};
 use super::work::{Cleaning, CleaningStep};
 use crate::config::{Config, PostgresConfig, TableConfig};
-use crate::postgres::client::{Connector, LOCKED, RenewedSession, Settings};
+use crate::postgres::client::{Connector, LOCK_NOT_AVAILABLE, RenewedSession, Settings};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::StateFormat;
-use crate::primitives::backoff::Pauses;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::backoff::BackoffPolicy;
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::metrics::Metrics;
 use crate::report::cleaning::CleaningReport;
 use crate::report::cleaning::HoldReason;
@@ -38,8 +38,8 @@ const STANDBY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The backoff after a round that failed as a whole.
-const RETRY_BACKOFF: Pauses =
-    Pauses { first: Duration::from_secs(5), longest: Duration::from_secs(600) };
+const RETRY_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_secs(5), longest: Duration::from_secs(600) };
 
 /// The handle of the retention task. Dropping it aborts the task.
 #[derive(Debug)]
@@ -58,15 +58,15 @@ impl Cleaner {
         let mut task = JoinSet::new();
         // A relay without a configured slot name stores no state, so it cannot know which rows are processed.
         if let Some(slot) = config.source.slot.clone() {
-            let work = CleaningWork {
+            let work = CleanerTask {
                 config: config.clone(),
                 settings: settings.clone(),
                 slot,
                 metrics,
                 session: Connector::new(config, settings).session("cleaning"),
-                told: HashMap::new(),
-                behind: HashSet::new(),
-                looks_again: false,
+                last_warnings: HashMap::new(),
+                tables_with_backlog: HashSet::new(),
+                needs_recheck: false,
             };
             task.spawn(work.run(is_standby));
         }
@@ -76,26 +76,26 @@ impl Cleaner {
 
 /// Whether a warning concerns the deletion of rows or the creation of partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Subject {
+enum WarningSubject {
     Rows,
     Partitions,
 }
 
-struct CleaningWork {
+struct CleanerTask {
     config: Config<PostgresConfig>,
     settings: Settings,
     slot: String,
     metrics: Arc<Metrics>,
     session: RenewedSession,
     /// The last warning for each table and subject, so that it is not repeated in every round.
-    told: HashMap<(TableName, Subject), String>,
+    last_warnings: HashMap<(TableName, WarningSubject), String>,
     /// The tables that had unprocessed expired rows when they were last cleaned.
-    behind: HashSet<TableName>,
+    tables_with_backlog: HashSet<TableName>,
     /// Whether the next round should follow within `RECHECK_INTERVAL`.
-    looks_again: bool,
+    needs_recheck: bool,
 }
 
-impl CleaningWork {
+impl CleanerTask {
     async fn run(mut self, is_standby: impl Fn() -> bool) {
         let mut failures = 0;
         sleep(STANDBY_CHECK_INTERVAL).await;
@@ -104,7 +104,7 @@ impl CleaningWork {
                 sleep(STANDBY_CHECK_INTERVAL).await;
                 continue;
             }
-            let result = self.round().await;
+            let result = self.run_round().await;
             self.session.close();
             let pause = match result {
                 Ok(pause) => {
@@ -114,7 +114,7 @@ impl CleaningWork {
                 Err(failure) => {
                     debug!(%failure, "retention cleanup postponed");
                     failures += 1;
-                    RETRY_BACKOFF.after(failures - 1)
+                    RETRY_BACKOFF.jittered_delay(failures - 1)
                 }
             };
             sleep(pause).await;
@@ -122,27 +122,29 @@ impl CleaningWork {
     }
 
     /// Cleans every table, and returns the delay until the next round.
-    async fn round(&mut self) -> Result<Duration, Failure> {
+    async fn run_round(&mut self) -> Result<Duration, Failure> {
         let session = self.session.get().await?;
         StateFormat::require_current(session, &self.slot).await?;
-        let tables = publication::tables(session, &self.config.source).await?;
+        let tables = publication::configured_tables(session, &self.config.source).await?;
 
         let mut overdue_rows = 0;
         let mut missing_partitions = 0;
         for table in &tables {
             let name = TableName::from(table);
-            match self.tend(&name).await {
+            match self.create_upcoming_partitions(&name).await {
                 Ok(lacks_tomorrow) if lacks_tomorrow => missing_partitions += 1,
                 Ok(_) => {}
-                Err(failure) => self.failed(&name, Subject::Partitions, failure)?,
+                Err(failure) => {
+                    self.on_table_failure(&name, WarningSubject::Partitions, failure)?
+                }
             }
             match self.clean(table).await {
                 Ok(None) => {}
                 Ok(Some(report)) => {
                     overdue_rows += report.overdue;
-                    self.tell(&name, &report);
+                    self.log_report(&name, &report);
                 }
-                Err(failure) => self.failed(&name, Subject::Rows, failure)?,
+                Err(failure) => self.on_table_failure(&name, WarningSubject::Rows, failure)?,
             }
         }
 
@@ -153,32 +155,34 @@ impl CleaningWork {
         let retentions = tables.iter().filter_map(|table| table.retention.as_ref());
         let interval =
             retentions.map(|retention| retention.keep / ROUNDS_PER_RETENTION_PERIOD).min();
-        let needs_recheck = std::mem::take(&mut self.looks_again);
+        let needs_recheck = std::mem::take(&mut self.needs_recheck);
         let max_interval = if needs_recheck { RECHECK_INTERVAL } else { MAX_ROUND_INTERVAL };
         Ok(interval.unwrap_or(max_interval).clamp(MIN_ROUND_INTERVAL, max_interval))
     }
 
     /// Creates the missing daily partitions, if the table uses them. Returns whether tomorrow's is still missing.
-    async fn tend(&mut self, table: &TableName) -> Result<bool, Failure> {
+    async fn create_upcoming_partitions(&mut self, table: &TableName) -> Result<bool, Failure> {
         let session = self.session.get().await?;
-        let Some(missing) = Days::lacking(session, table).await? else { return Ok(false) };
+        let Some(missing) = MissingPartitions::find(session, table).await? else {
+            return Ok(false);
+        };
         if missing.days == 0 {
             return Ok(false);
         }
-        match Days::make(session, table).await {
+        match MissingPartitions::create(session, table).await {
             Ok(created) => {
                 for name in &created {
                     info!(partition = name, "created a partition");
                 }
             }
             // Either another relay is creating them, or the next round will.
-            Err(failure) if failure.class() == Class::Transient => {
+            Err(failure) if failure.class() == FailureClass::Transient => {
                 debug!(%failure, "partition creation postponed");
             }
-            Err(failure) => self.warn(table, Subject::Partitions, &failure),
+            Err(failure) => self.warn_once(table, WarningSubject::Partitions, &failure),
         }
         let session = self.session.get().await?;
-        Ok(Days::lacking(session, table).await?.is_some_and(|missing| missing.tomorrow))
+        Ok(MissingPartitions::find(session, table).await?.is_some_and(|missing| missing.tomorrow))
     }
 
     /// Deletes the table's expired rows. Returns `None` if the table has no retention, does not exist, is managed by
@@ -188,10 +192,10 @@ impl CleaningWork {
         let (session, mut verified_generation) = self.session.get_with_generation().await?;
         let source = &self.config.source;
         let table = CleanedTable::describe(session, source, config, retention).await?;
-        let Some(table) = table.filter(|table| table.way != CleaningWay::Partman) else {
+        let Some(table) = table.filter(|table| table.method != CleaningMethod::Partman) else {
             return Ok(None);
         };
-        table.denied(&self.settings)?;
+        table.require_privileges(&self.settings)?;
 
         let is_dry_run = false;
         let mut cleaning = Cleaning::begin(session, source, table, is_dry_run).await?;
@@ -205,8 +209,8 @@ impl CleaningWork {
             let began = Instant::now();
             let before = cleaning.report.rows;
             let step = cleaning.step(session).await?;
-            self.metrics.cleaning.rows.inc_by(cleaning.report.rows - before);
-            if step != CleaningStep::On {
+            self.metrics.cleaning.rows_deleted.inc_by(cleaning.report.rows - before);
+            if step != CleaningStep::InProgress {
                 break step;
             }
             // Sleeping as long as the step took halves the load on the server.
@@ -214,43 +218,45 @@ impl CleaningWork {
         };
 
         let report = cleaning.report;
-        self.metrics.cleaning.partitions.inc_by(report.partitions.len() as u64);
+        self.metrics.cleaning.partitions_dropped.inc_by(report.partitions.len() as u64);
         // If the pass was not completed, another process is cleaning the table and will finish it.
         Ok((step == CleaningStep::Done).then_some(report))
     }
 
     /// Logs a failure that concerns only this table, so that the other tables are still cleaned. A transient failure other
     /// than a lock timeout is returned, and ends the round.
-    fn failed(
+    fn on_table_failure(
         &mut self,
         table: &TableName,
-        subject: Subject,
+        subject: WarningSubject,
         failure: Failure,
     ) -> Result<(), Failure> {
-        if failure.peer_code() == Some(LOCKED) {
+        if failure.error_code() == Some(LOCK_NOT_AVAILABLE) {
             debug!(%table, %failure, "retention cleanup of a locked table postponed");
-            self.looks_again = true;
+            self.needs_recheck = true;
             return Ok(());
         }
-        if failure.class() == Class::Transient {
+        if failure.class() == FailureClass::Transient {
             return Err(failure);
         }
-        self.warn(table, subject, &failure);
+        self.warn_once(table, subject, &failure);
         Ok(())
     }
 
-    fn warn(&mut self, table: &TableName, subject: Subject, failure: &Failure) {
-        if self.is_news(table, subject, failure.to_string()) {
+    fn warn_once(&mut self, table: &TableName, subject: WarningSubject, failure: &Failure) {
+        if self.warning_has_changed(table, subject, failure.to_string()) {
             let fix = failure.known_fix().unwrap_or("");
             match subject {
-                Subject::Rows => warn!(%table, %failure, fix, "cannot delete expired rows"),
-                Subject::Partitions => warn!(%table, %failure, fix, "cannot create partitions"),
+                WarningSubject::Rows => warn!(%table, %failure, fix, "cannot delete expired rows"),
+                WarningSubject::Partitions => {
+                    warn!(%table, %failure, fix, "cannot create partitions")
+                }
             }
         }
     }
 
     /// Logs what was deleted, and warns of expired rows that had to be kept.
-    fn tell(&mut self, table: &TableName, report: &CleaningReport) {
+    fn log_report(&mut self, table: &TableName, report: &CleaningReport) {
         let CleaningReport { rows, partitions, held_back, overdue, .. } = report;
         if *rows > 0 || !partitions.is_empty() {
             info!(%table, rows, ?partitions, "deleted expired rows");
@@ -258,24 +264,24 @@ impl CleaningWork {
 
         // Unprocessed rows cause a warning only when they are seen for the second time. A relay that has just started may
         // merely not have stored its progress yet.
-        if held_back.iter().all(|it| it.reason != HoldReason::Unpublished) {
-            self.behind.remove(table);
-        } else if self.behind.insert(table.clone()) {
-            self.looks_again = true;
+        if held_back.iter().all(|it| it.reason != HoldReason::Unprocessed) {
+            self.tables_with_backlog.remove(table);
+        } else if self.tables_with_backlog.insert(table.clone()) {
+            self.needs_recheck = true;
             return;
         }
 
         // `by` describes who or what needs the rows.
         let held: Vec<_> = held_back.iter().filter(|it| it.reason != HoldReason::Parked).collect();
         let by = held.iter().map(|it| it.by.as_str()).collect::<Vec<_>>().join("; ");
-        if self.is_news(table, Subject::Rows, by.clone())
+        if self.warning_has_changed(table, WarningSubject::Rows, by.clone())
             && let Some(first) = held.first()
         {
             let fix = &first.fix;
             let why = match first.reason {
                 HoldReason::Rejected => "they cannot be deleted",
                 HoldReason::Resend => "a resend may need them",
-                HoldReason::Transaction => "an older transaction is open",
+                HoldReason::OpenTransaction => "an older transaction is open",
                 _ => "they are not known to be published",
             };
             warn!(%table, rows = overdue, by, fix, "keeping expired rows: {why}");
@@ -283,8 +289,13 @@ impl CleaningWork {
     }
 
     /// Remembers `text` as the latest warning, and returns whether it differs from the previous one.
-    fn is_news(&mut self, table: &TableName, subject: Subject, text: String) -> bool {
-        let before = self.told.insert((table.clone(), subject), text.clone());
+    fn warning_has_changed(
+        &mut self,
+        table: &TableName,
+        subject: WarningSubject,
+        text: String,
+    ) -> bool {
+        let before = self.last_warnings.insert((table.clone(), subject), text.clone());
         before.unwrap_or_default() != text
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::table::may_drop;
+use super::table::may_drop_partitions;
 use crate::postgres::client::{CANCELED, Limits, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::table::sql::Condition;
@@ -15,7 +15,7 @@ use crate::primitives::advice::CLEAN;
 use crate::primitives::failure::Failure;
 
 /// Partitions are created for this many days after today.
-pub const AHEAD: i32 = 7;
+pub const PARTITION_DAYS_AHEAD: i32 = 7;
 
 /// A partition of up to this many blocks (8 MiB) is scanned in milliseconds.
 const MAX_SMALL_PARTITION_BLOCKS: i64 = 1024;
@@ -50,7 +50,7 @@ WHERE NOT EXISTS (SELECT FROM leaf WHERE since <= day AND until > day)";
 
 /// A partition that may have expired rows: either its whole day has expired, or it is the default partition.
 #[derive(Clone, Debug, Deserialize)]
-pub(super) struct Leaf {
+pub(super) struct CleanablePartition {
     pub(super) oid: u32,
     /// The qualified name, quoted for SQL.
     pub(super) name: String,
@@ -62,9 +62,9 @@ pub(super) struct Leaf {
     until: Option<String>,
 }
 
-impl Leaf {
+impl CleanablePartition {
     /// Lists the expired partitions from the oldest on, followed by the default partition.
-    pub(super) async fn past(
+    pub(super) async fn list(
         session: &SqlSession,
         table: &TableName,
         retention_seconds: i64,
@@ -95,30 +95,33 @@ impl Leaf {
 
 /// The upcoming days for which a table has no partition.
 #[derive(Clone, Copy, Debug, Deserialize)]
-pub struct Days {
+pub struct MissingPartitions {
     /// How many days lack a partition.
     pub days: i64,
     /// Whether tomorrow is one of those days.
     pub tomorrow: bool,
 }
 
-impl Days {
+impl MissingPartitions {
     /// Counts the missing partitions. Returns `None` unless `init` has partitioned the table by day.
-    pub async fn lacking(session: &SqlSession, table: &TableName) -> Result<Option<Self>, Failure> {
+    pub async fn find(session: &SqlSession, table: &TableName) -> Result<Option<Self>, Failure> {
         // Only such a table has the function that drops its partitions.
-        if may_drop(session, table).await?.is_none() {
+        if may_drop_partitions(session, table).await?.is_none() {
             return Ok(None);
         }
         let operation = format!("checking the upcoming partitions of `{table}`");
         let sql = format!("{WITH_PARTITIONS} {COUNT_MISSING_DAYS}");
-        Ok(session.read(&operation, &sql, &[&table.sql(), &i64::from(AHEAD)]).await?.pop())
+        Ok(session
+            .read(&operation, &sql, &[&table.sql(), &i64::from(PARTITION_DAYS_AHEAD)])
+            .await?
+            .pop())
     }
 
     /// Creates the missing partitions, and returns their names.
     ///
     /// Attaching a partition scans the default partition under a lock that blocks its writers. So each day has its own
     /// transaction, which is limited in time unless the default partition is small.
-    pub async fn make(session: &SqlSession, table: &TableName) -> Result<Vec<String>, Failure> {
+    pub async fn create(session: &SqlSession, table: &TableName) -> Result<Vec<String>, Failure> {
         let operation = format!("creating partitions of `{table}`");
         let sql = format!(
             "{WITH_PARTITIONS} SELECT FROM leaf WHERE is_rest AND blocks > {MAX_SMALL_PARTITION_BLOCKS}"
@@ -131,11 +134,11 @@ impl Days {
         };
 
         let mut created = Vec::new();
-        for days in 0..=AHEAD {
+        for days in 0..=PARTITION_DAYS_AHEAD {
             // The typed NULL selects the overload of the function that belongs to this table.
             let sql = format!("SELECT pgoutbox.make_partitions(NULL::{}, {days})", table.sql());
-            let rows = match session.texts(&operation, limits, &sql).await {
-                Err(failure) if is_large && failure.peer_code() == Some(CANCELED) => {
+            let rows = match session.query_text_rows(&operation, limits, &sql).await {
+                Err(failure) if is_large && failure.error_code() == Some(CANCELED) => {
                     return Err(Failure::fixable(format!(
                         "{operation}: scanning the default partition would block writers for too long"
                     ))

@@ -14,7 +14,7 @@ use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::jobs::audit::{Comparison, Expectation};
 use crate::postgres::replication::quote::{literal, text_array};
 use crate::postgres::store::receipts::schema::{ReceiptAccess, require_unused};
-use crate::postgres::store::receipts::{self, Findings, MAX_UNACCOUNTED};
+use crate::postgres::store::receipts::{self, AuditStore, MAX_UNACCOUNTED};
 use crate::postgres::table::Progress;
 use crate::postgres::table::scan::TableFile;
 use crate::postgres::table::sql::Condition;
@@ -29,15 +29,15 @@ pub(super) struct ReceiptProof {
     /// The IDs of the rows without a receipt.
     unaccounted: Vec<String>,
     /// The names of the relays that lack those receipts.
-    pub(super) relays: BTreeSet<String>,
+    pub(super) relays_lacking_receipts: BTreeSet<String>,
     /// Whether the database role may write the list of unaccounted rows.
     may_list: bool,
     /// Whether `unaccounted` is unreliable, because it has reached its size limit or the table's ID column has changed.
-    is_incomplete: bool,
+    must_keep_all_rows: bool,
     /// SQL conditions for rows that need a receipt, but that the comparisons do not cover.
     uncompared: Vec<Condition>,
     /// The ID of the oldest transaction that was open when the pass began.
-    pub(super) horizon: u64,
+    pub(super) oldest_open_xid: u64,
     /// An SQL condition for the expired rows that were written since that transaction began.
     recent: Option<Condition>,
 }
@@ -66,55 +66,59 @@ impl ReceiptProof {
         let progress = Progress::now(session).await?;
         let mut proof = Self {
             may_list: access == ReceiptAccess::Ready,
-            horizon: progress.horizon,
+            oldest_open_xid: progress.horizon,
             ..Self::default()
         };
         if access == ReceiptAccess::Denied {
             // Without access to the receipts, cleaning fails if any row needs one or may be listed as unaccounted.
-            require_unused(session, expectations.iter().any(|it| it.since.is_some())).await?;
+            require_unused(
+                session,
+                expectations.iter().any(|it| it.receipts_needed_since.is_some()),
+            )
+            .await?;
         }
         if !access.may_read() {
             return Ok(proof);
         }
 
         let keep_micros = i64::try_from(table.keep.as_micros()).unwrap_or(i64::MAX);
-        let now = receipts::current_horizon(session).await?.time;
+        let now = receipts::current_receipt_horizon(session).await?.time;
         let expired_at = Timestamp::from_micros(now.as_micros().saturating_sub(keep_micros).max(0));
         let is_expired =
-            format!("{} < {}::timestamptz", table.time, literal(&expired_at.to_string()));
+            format!("{} < {}::timestamptz", table.time_column, literal(&expired_at.to_string()));
         // These row versions are older than every open transaction, so all later queries see them.
-        let is_stable = format!("NOT {}", progress.is_recent());
+        let is_stable = format!("NOT {}", progress.past_horizon_sql());
         proof.recent =
             Some(Condition::from_sql(format!("({is_expired} AND NOT {is_stable}) IS TRUE")));
         let members: Vec<_> =
-            cleaned_oids.iter().filter(|oid| table.table.members.contains(oid)).collect();
+            cleaned_oids.iter().filter(|oid| table.table.member_oids.contains(oid)).collect();
         let is_in_known_partition = format!("tableoid = ANY (ARRAY{members:?}::oid[])");
 
         for mut expected in expectations {
-            let findings = Findings { session, relay: &expected.relay.clone() };
+            let findings = AuditStore { session, relay: &expected.relay.clone() };
             // The audit lists a row before its receipt expires, so the list is read last.
             expected.exempt_before(findings.progress().await?.expired_before);
-            let listed = findings.list().await?;
+            let listed = findings.list_unaccounted().await?;
             if listed.len() >= MAX_UNACCOUNTED {
-                proof.is_incomplete = true;
+                proof.must_keep_all_rows = true;
             }
             let listed_in_table =
                 listed.iter().filter(|row| row.may_be_in(&table.table, &expected.state));
             for row in listed_in_table {
                 if row.has_other_id_column(&table.table) {
-                    proof.is_incomplete = true;
+                    proof.must_keep_all_rows = true;
                 }
                 proof.unaccounted.push(row.id.clone());
-                proof.relays.insert(expected.relay.clone());
+                proof.relays_lacking_receipts.insert(expected.relay.clone());
             }
 
-            if expected.since.is_none() {
+            if expected.receipts_needed_since.is_none() {
                 continue;
             }
             // A row is uncompared if it is in another partition, or if it needs a receipt but is not both expired and stable.
             proof.uncompared.push(Condition::from_sql(format!(
                 "NOT {is_in_known_partition} OR ({is_expired} AND {is_stable}) IS NOT TRUE AND {}",
-                expected.rows()
+                expected.rows_needing_receipt()
             )));
             if may_have_expired_rows(table, &expected, expired_at) {
                 let files = TableFile::all(session, &table.table, table.table.oid).await?;
@@ -142,15 +146,15 @@ impl ReceiptProof {
         }
 
         if self.may_list && !is_dry_run {
-            comparison.list_found(session).await?;
+            comparison.store_unaccounted(session).await?;
         }
-        if !comparison.found.is_empty() {
-            self.relays.insert(comparison.relay().to_owned());
+        if !comparison.unaccounted.is_empty() {
+            self.relays_lacking_receipts.insert(comparison.relay().to_owned());
         }
-        if comparison.found.len() >= MAX_UNACCOUNTED {
-            self.is_incomplete = true;
+        if comparison.unaccounted.len() >= MAX_UNACCOUNTED {
+            self.must_keep_all_rows = true;
         }
-        self.unaccounted.extend(comparison.found.drain(..).map(|row| row.id));
+        self.unaccounted.extend(comparison.unaccounted.drain(..).map(|row| row.id));
         self.comparisons.pop_front();
         Ok(true)
     }
@@ -174,12 +178,12 @@ impl ReceiptProof {
 
     /// Returns the rows to keep. The result is valid only once [`ReceiptProof::step`] has returned `false`.
     pub(super) fn kept_rows(&self, table: &CleanedTable) -> KeptRows {
-        let unaccounted = match (self.is_incomplete, &*self.unaccounted) {
+        let unaccounted = match (self.must_keep_all_rows, &*self.unaccounted) {
             (true, _) => "true".to_owned(),
             (false, []) => "false".to_owned(),
             (false, ids) => format!(
                 "(concat({}) = ANY ({}))",
-                escape_identifier(&table.table.id),
+                escape_identifier(&table.table.id_column),
                 text_array(ids)
             ),
         };
@@ -199,6 +203,7 @@ fn may_have_expired_rows(
     expected: &Expectation,
     expired_at: Timestamp,
 ) -> bool {
-    let uses_same_column = table.table.creation_time().is_some_and(|it| it.sql == table.time);
-    !uses_same_column || expected.since.is_none_or(|since| since < expired_at)
+    let uses_same_column =
+        table.table.creation_time().is_some_and(|it| it.sql == table.time_column);
+    !uses_same_column || expected.receipts_needed_since.is_none_or(|since| since < expired_at)
 }

@@ -12,8 +12,8 @@ use crate::postgres::jobs::audit::Expectation;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::store::shards;
 use crate::postgres::store::state::{Source, State};
-use crate::postgres::store::{Stored, no_relay};
-use crate::postgres::table::{Catalog, Mark, OtherStatus, PgSnapshot, Table};
+use crate::postgres::store::{StoredState, no_relay_failure};
+use crate::postgres::table::{Catalog, OtherStatus, PgSnapshot, StatusColumn, Table};
 use crate::primitives::advice::{DROP, INIT, RECOVER, STATUS};
 use crate::primitives::failure::Failure;
 use crate::report::cleaning::{HeldBack, HoldReason};
@@ -31,17 +31,17 @@ pub(super) struct TableReader {
     slot: String,
     is_own: bool,
     /// Whether its state was written in this database, and not copied from another one.
-    is_here: bool,
+    is_trusted: bool,
     /// Whether it can still read events, because it polls or its slot exists.
-    is_there: bool,
+    has_source: bool,
     /// The name of its set, if it is one of several shards or a shard that is not active yet.
     set: Option<String>,
     /// Whether this is a placeholder for a shard of that set without a stored state. It has processed no row.
-    is_missing: bool,
+    is_missing_shard: bool,
     /// Whether it has pinned the table, because it may have missed rows.
     is_pinned: bool,
     /// An SQL condition for the rows that it no longer needs.
-    pub(super) published: String,
+    pub(super) processed: String,
     /// An SQL condition for the rows that count as processed, but were reset from another status and never sent.
     reset: Option<String>,
     /// The snapshot of its latest progress, as an SQL literal. A row that this snapshot does not see is unprocessed.
@@ -58,24 +58,25 @@ impl TableReader {
         table: &Arc<Table>,
     ) -> Result<Vec<Self>, Failure> {
         let slot = source.slot.as_deref().unwrap_or_default();
-        let relays = Stored::all(session).await?;
-        if relays.iter().all(|relay| Some(relay.set()) != source.sharding.set.as_deref()) {
-            return Err(no_relay(slot));
+        let relays = StoredState::all(session).await?;
+        if relays.iter().all(|relay| Some(relay.set_name()) != source.sharding.set_name.as_deref())
+        {
+            return Err(no_relay_failure(slot));
         }
 
         let relatives = relatives(session, source, table).await?;
         let family = Catalog::of(relatives.into_iter().chain([Arc::clone(table)]));
         // This returns `None` for a relay that reads neither the table nor a parent or partition of it.
-        let reader = |relay: &Stored| {
+        let reader = |relay: &StoredState| {
             let is_own = relay.row.slot == slot;
             // `recorded` is the state exactly as it is stored. `state` also takes into account the own relay's configuration,
             // and whether the state was copied from another database.
-            let recorded = relay.unverified(&family, None);
-            let state = relay.state(&family, is_own.then_some(source));
+            let recorded = relay.state_assuming_trusted(&family, None);
+            let state = relay.effective_state(&family, is_own.then_some(source));
             let reads = |member: &&Arc<Table>| {
                 let has_entry = recorded.entry(member.oid).is_some();
                 if member.oid == table.oid {
-                    let has_unknown_tables = !relay.is_trusted && relay.current().is_none();
+                    let has_unknown_tables = !relay.is_trusted && relay.current_state().is_none();
                     is_own
                         || has_entry
                         || recorded.registry.matches(&member.name)
@@ -90,13 +91,13 @@ impl TableReader {
                 .tables
                 .values()
                 .filter(reads)
-                .map(|source_table| published(&state, source_table, table))
+                .map(|source_table| processed_rows(&state, source_table, table))
                 .reduce(|all, next| format!("{all} AND {next}"))?;
-            let mut expected = Expectation::new(relay.set(), table, &state, &relays);
+            let mut expected = Expectation::new(relay.set_name(), table, &state, &relays);
             for source_table in family.tables.values().filter(reads) {
-                expected.add(&state, source_table);
+                expected.add_shard(&state, source_table);
             }
-            let processed = match undecided(&state, table, is_own) {
+            let processed = match undecided_rows(&state, table, is_own) {
                 Some(rows) => format!("{processed} AND ({rows}) IS NOT TRUE"),
                 None => processed,
             };
@@ -109,16 +110,16 @@ impl TableReader {
                     .membership()
                     .filter(|membership| membership.of > 1 || membership.is_pending)
                     .map(|membership| membership.set.clone()),
-                is_missing: false,
-                is_here: relay.is_trusted,
-                is_there: relay.source() == Source::Tables || relay.row.has_slot(),
+                is_missing_shard: false,
+                is_trusted: relay.is_trusted,
+                has_source: relay.source() == Source::Tables || relay.row.has_slot(),
                 is_pinned: state.pin_of(table.oid).is_some(),
-                published: if relay.is_trusted {
+                processed: if relay.is_trusted {
                     format!("({processed})")
                 } else {
                     "false".to_owned()
                 },
-                reset: state.reset_rows(table),
+                reset: state.reset_rows_sql(table),
                 snapshot: literal(
                     &state.checkpoint.progress.max(&state.progress(table.oid)).snapshot.to_string(),
                 ),
@@ -133,8 +134,8 @@ impl TableReader {
         {
             readers.push(Self {
                 set: Some(set.to_owned()),
-                is_missing: true,
-                published: "false".to_owned(),
+                is_missing_shard: true,
+                processed: "false".to_owned(),
                 snapshot: literal(&PgSnapshot::default().to_string()),
                 ..other.clone()
             });
@@ -145,7 +146,7 @@ impl TableReader {
     /// Returns the rows that need a receipt, with one expectation for each relay or set of shards.
     pub(super) fn expectations(readers: &[Self]) -> Vec<Expectation> {
         let mut sets: Vec<Expectation> = Vec::new();
-        for Self { expected, .. } in readers.iter().filter(|it| !it.is_missing) {
+        for Self { expected, .. } in readers.iter().filter(|it| !it.is_missing_shard) {
             match sets.iter_mut().find(|it| it.relay == expected.relay) {
                 Some(set) => set.merge(expected),
                 None => sets.push(expected.clone()),
@@ -157,38 +158,41 @@ impl TableReader {
     /// Describes the rows that have or had another status, and so may not have been delivered. Returns `None` if the table
     /// has no status column with such values.
     pub(super) fn other_status(readers: &[Self], table: &Table) -> Option<OtherStatus> {
-        Some(OtherStatus::of(table)?.with_reset(readers.iter().filter_map(|it| it.reset.clone())))
+        Some(
+            OtherStatus::of(table)?
+                .with_reset_rows(readers.iter().filter_map(|it| it.reset.clone())),
+        )
     }
 
     /// Explains to the operator why this reader keeps a number of expired `rows` from being deleted.
-    pub(super) fn holds_back(&self, rows: u64) -> HeldBack {
+    pub(super) fn explain_held_rows(&self, rows: u64) -> HeldBack {
         let slot = &self.slot;
-        if let Self { set: Some(set), is_missing: true, .. } = self {
+        if let Self { set: Some(set), is_missing_shard: true, .. } = self {
             let by = format!("the shards of `{set}`, one of which has no state for this table");
             return HeldBack {
                 by,
                 rows,
                 fix: format!("`{INIT}`"),
-                reason: HoldReason::Unpublished,
+                reason: HoldReason::Unprocessed,
             };
         }
 
-        let drop = DROP.with(["--slot", slot]);
+        let drop = DROP.with_args(["--slot", slot]);
         let (why, fix) = match self {
             Self { set: Some(set), .. } => (
                 "which has not published them",
                 format!("`pgoutbox status` with the configuration of `{set}` shows the cause"),
             ),
-            Self { is_here: false, is_own: true, .. } => {
+            Self { is_trusted: false, is_own: true, .. } => {
                 ("whose relay state belongs to another server", format!("`{RECOVER}`"))
             }
-            Self { is_here: false, .. } => {
+            Self { is_trusted: false, .. } => {
                 ("whose relay state belongs to another server", format!("`{drop}`"))
             }
-            Self { is_there: false, is_own: true, .. } => {
+            Self { has_source: false, is_own: true, .. } => {
                 ("whose slot no longer exists", format!("`{RECOVER}`"))
             }
-            Self { is_there: false, .. } => ("whose slot no longer exists", format!("`{drop}`")),
+            Self { has_source: false, .. } => ("whose slot no longer exists", format!("`{drop}`")),
             Self { is_own: true, .. } => {
                 ("which has not published them", format!("`{STATUS}` shows the cause"))
             }
@@ -205,7 +209,7 @@ impl TableReader {
             by: format!("relay `{slot}`, {why}"),
             rows,
             fix,
-            reason: HoldReason::Unpublished,
+            reason: HoldReason::Unprocessed,
         }
     }
 }
@@ -214,11 +218,11 @@ impl TableReader {
 /// [`TableReader::other_status`] finds. `table` has the status column of the own relay's configuration.
 ///
 /// The state's *leftovers* record which rows had another status when the relay passed over them.
-fn undecided(state: &State, table: &Table, is_own: bool) -> Option<String> {
+fn undecided_rows(state: &State, table: &Table, is_own: bool) -> Option<String> {
     if is_own {
         // Until the leftovers are recorded, any `unsent` row may be one that was reset.
-        let Ok(Some(status_column)) = Mark::of(table) else { return None };
-        return state.lacks_leftovers(table).then(|| status_column.is_unsent());
+        let Ok(Some(status_column)) = StatusColumn::of(table) else { return None };
+        return state.lacks_leftovers(table).then(|| status_column.is_unmarked_sql());
     }
 
     // Another relay's leftovers matter if it does not poll by status, and the own relay knows of no other statuses.
@@ -232,16 +236,16 @@ fn undecided(state: &State, table: &Table, is_own: bool) -> Option<String> {
 
 /// Returns an SQL condition for the rows of `cleaned` that a relay no longer needs: those that it has processed, and
 /// those in partitions outside the `source_table` that it reads.
-fn published(state: &State, source_table: &Table, cleaned: &Table) -> String {
+fn processed_rows(state: &State, source_table: &Table, cleaned: &Table) -> String {
     let outside: Vec<_> =
-        cleaned.members.iter().filter(|oid| !source_table.members.contains(oid)).collect();
+        cleaned.member_oids.iter().filter(|oid| !source_table.member_oids.contains(oid)).collect();
     // The rows of the last backfill are still needed while the relay may have to repeat them to restore a key's order.
     let repeated = state
-        .pending_repeat(source_table.oid)
-        .map_or("false".to_owned(), |it| it.progress.unpublished(source_table));
+        .backfill_that_may_repeat(source_table.oid)
+        .map_or("false".to_owned(), |it| it.progress.unprocessed_sql(source_table));
     format!(
         "({} AND NOT {repeated} OR tableoid = ANY (ARRAY{outside:?}::oid[]))",
-        state.published(source_table)
+        state.processed_sql(source_table)
     )
 }
 
@@ -251,7 +255,7 @@ async fn relatives(
     source: &PostgresConfig,
     table: &Table,
 ) -> Result<Vec<Arc<Table>>, Failure> {
-    let members: Vec<i64> = table.members.iter().copied().map(i64::from).collect();
+    let members: Vec<i64> = table.member_oids.iter().copied().map(i64::from).collect();
     let found = session.query("listing related tables", RELATIVES, &[&members, &table.oid]).await?;
     if found.is_empty() {
         return Ok(Vec::new());
@@ -262,5 +266,5 @@ async fn relatives(
         PostgresConfig { tables: Vec::new(), patterns: Vec::new(), ..source.clone() };
     let oids = found.iter().map(|row| row.get(0)).collect();
     let catalog = Catalog::read(session, &without_tables, oids).await?;
-    Ok(catalog.others.into_values().collect())
+    Ok(catalog.unconfigured.into_values().collect())
 }

@@ -16,9 +16,9 @@ use super::readers::TableReader;
 use super::table::CleanedTable;
 use crate::postgres::client::{HasSqlState as _, SqlSession, SqlState};
 use crate::postgres::replication::quote::{dollar_quote, literal};
-use crate::postgres::replication::rows::TRIGGER_PATH;
-use crate::postgres::store::parked::needed_rows;
-use crate::postgres::store::resend_job::is_resending;
+use crate::postgres::replication::rows::RESTORE_SEARCH_PATH_SQL;
+use crate::postgres::store::parked::referenced_ids_sql;
+use crate::postgres::store::resend_job::is_resending_sql;
 use crate::postgres::table::scan::{BlockScan, REWRITTEN, ScanLimits, TableFile};
 use crate::postgres::table::sql::Condition;
 use crate::primitives::failure::Failure;
@@ -57,7 +57,7 @@ pub(super) struct Sweep {
     table: String,
     is_expired: Condition,
     /// Selects the rows that every reader has processed, except those in `has_other_status`.
-    is_published: Condition,
+    is_processed: Condition,
     /// Selects the rows that are still needed. There is one condition for each reader's unprocessed rows, then one for the
     /// rows that parked events need, and finally one for those that a resend needs.
     needed: Vec<Condition>,
@@ -70,15 +70,15 @@ pub(super) struct Sweep {
     /// Whether the table was rewritten, such as by `VACUUM FULL`, which ends the sweep.
     was_rewritten: bool,
     /// Whether some blocks were not examined.
-    pub(super) has_skipped: bool,
+    pub(super) has_skipped_blocks: bool,
 }
 
 /// The numbers of expired rows in one or more ranges of blocks, by the reason for which they are kept.
 #[derive(Clone, Debug, Default)]
-pub(super) struct OldRows {
+pub(super) struct ExpiredRowCounts {
     /// The rows that can be deleted. After a DELETE, this counts those that were.
-    pub(super) free: u64,
-    pub(super) unpublished: u64,
+    pub(super) deletable: u64,
+    pub(super) unprocessed: u64,
     /// One count for each condition in [`Sweep::needed`]. A row can be part of several counts.
     pub(super) needed: Vec<u64>,
     pub(super) with_other_status: u64,
@@ -94,10 +94,10 @@ pub(super) struct OldRows {
     pub(super) rejection: Option<String>,
 }
 
-impl OldRows {
+impl ExpiredRowCounts {
     pub(super) fn add(&mut self, more: &Self) {
-        self.free += more.free;
-        self.unpublished += more.unpublished;
+        self.deletable += more.deletable;
+        self.unprocessed += more.unprocessed;
         self.with_other_status += more.with_other_status;
         self.unaccounted += more.unaccounted;
         self.uncompared += more.uncompared;
@@ -112,8 +112,8 @@ impl OldRows {
 }
 
 /// The outcome of sweeping one range of blocks.
-enum Swept {
-    Found(OldRows),
+enum SweepOutcome {
+    Found(ExpiredRowCounts),
     /// The range had too many rows for one DELETE, and is shorter now.
     Shrunk,
     /// Nothing was deleted, because another process is cleaning the table or the delete guard no longer holds.
@@ -132,19 +132,19 @@ impl Sweep {
         let outbox = &table.table;
         let name = table.table.name.sql();
         let processed_by_reader =
-            || readers.iter().map(|reader| Condition::from_sql(&reader.published));
+            || readers.iter().map(|reader| Condition::from_sql(&reader.processed));
         // A parked event that was too large to copy refers to its row by ID.
         let is_parked = Condition::from_sql(format!(
             "concat({}) IN ({})",
-            escape_identifier(&outbox.id),
-            needed_rows(outbox)
+            escape_identifier(&outbox.id_column),
+            referenced_ids_sql(outbox)
         ));
         let other_status = TableReader::other_status(readers, outbox);
         let has_other_status =
             Condition::any(other_status.map(|it| Condition::from_sql(it.condition())));
         let lock = literal(&format!("pgoutbox clean {name}"));
         let is_old =
-            format!("{} < now() - interval '{} seconds'", table.time, table.keep.as_secs());
+            format!("{} < now() - interval '{} seconds'", table.time_column, table.keep.as_secs());
         let is_expired = part.and(&Condition::from_sql(is_old));
 
         Self {
@@ -153,14 +153,14 @@ impl Sweep {
             is_expired,
             needed: processed_by_reader()
                 .map(|it| it.negated())
-                .chain([is_parked, Condition::from_sql(is_resending(outbox))])
+                .chain([is_parked, Condition::from_sql(is_resending_sql(outbox))])
                 .collect(),
-            is_published: Condition::all(processed_by_reader()).and(&has_other_status.negated()),
+            is_processed: Condition::all(processed_by_reader()).and(&has_other_status.negated()),
             has_other_status,
             kept,
             lock: format!("pg_try_advisory_xact_lock(hashtextextended({lock}, 0))"),
             was_rewritten: false,
-            has_skipped: false,
+            has_skipped_blocks: false,
         }
     }
 
@@ -168,7 +168,7 @@ impl Sweep {
         self.was_rewritten || self.scan.is_done()
     }
 
-    pub(super) fn share(&self) -> f64 {
+    pub(super) fn fraction_done(&self) -> f64 {
         self.scan.fraction_done()
     }
 
@@ -180,12 +180,12 @@ impl Sweep {
         &mut self,
         session: &SqlSession,
         delete_guard: Option<&str>,
-    ) -> Result<Option<OldRows>, Failure> {
-        let nothing = OldRows::default();
-        let found = match self.sweep(session, delete_guard).await {
-            Ok(Swept::Found(found)) => found,
-            Ok(Swept::Busy) => return Ok(None),
-            Ok(Swept::Shrunk) => return Ok(Some(nothing)),
+    ) -> Result<Option<ExpiredRowCounts>, Failure> {
+        let nothing = ExpiredRowCounts::default();
+        let found = match self.sweep_range(session, delete_guard).await {
+            Ok(SweepOutcome::Found(found)) => found,
+            Ok(SweepOutcome::Busy) => return Ok(None),
+            Ok(SweepOutcome::Shrunk) => return Ok(Some(nothing)),
             Err(failure)
                 if failure.is(SqlState::QUERY_CANCELED)
                     && self.scan.shrink(TIMEOUT_SHRINK_FACTOR) =>
@@ -195,66 +195,74 @@ impl Sweep {
             }
             // These blocks are left to the next pass.
             Err(failure) if failure.is_any(&CONTENTION_SQLSTATES) => {
-                self.has_skipped = true;
+                self.has_skipped_blocks = true;
                 nothing
             }
             Err(failure) => return Err(failure),
         };
 
         match self.scan.advance(session).await {
-            Err(failure) if failure.peer_code() == Some(REWRITTEN) => {
+            Err(failure) if failure.error_code() == Some(REWRITTEN) => {
                 self.was_rewritten = true;
-                self.has_skipped = true;
+                self.has_skipped_blocks = true;
             }
             advanced => advanced?,
         }
         Ok(Some(found))
     }
 
-    async fn sweep(
+    async fn sweep_range(
         &mut self,
         session: &SqlSession,
         delete_guard: Option<&str>,
-    ) -> Result<Swept, Failure> {
-        let found = self.look(session).await?;
-        let Some(guard) = delete_guard else { return Ok(Swept::Found(found)) };
-        if found.free == 0 {
-            return Ok(Swept::Found(found));
+    ) -> Result<SweepOutcome, Failure> {
+        let found = self.count_expired(session).await?;
+        let Some(guard) = delete_guard else { return Ok(SweepOutcome::Found(found)) };
+        if found.deletable == 0 {
+            return Ok(SweepOutcome::Found(found));
         }
-        if found.free > MAX_ROWS_PER_DELETE
-            && self.scan.shrink(found.free.div_ceil(MAX_ROWS_PER_DELETE))
+        if found.deletable > MAX_ROWS_PER_DELETE
+            && self.scan.shrink(found.deletable.div_ceil(MAX_ROWS_PER_DELETE))
         {
-            return Ok(Swept::Shrunk);
+            return Ok(SweepOutcome::Shrunk);
         }
 
         // The settings give the application's triggers their usual `search_path`. The first result row says whether the lock
         // and the guard allow the DELETE, and the second has the number of deleted rows.
         let Self { lock, table, scan, .. } = &*self;
         let sql = format!(
-            "{TRIGGER_PATH}{ASYNCHRONOUS_COMMIT} SELECT {lock} AND {guard};
+            "{RESTORE_SEARCH_PATH_SQL}{ASYNCHRONOUS_COMMIT} SELECT {lock} AND {guard};
              WITH gone AS (DELETE FROM {table} WHERE {} AND (SELECT {lock} AND {guard}) RETURNING 1)
              SELECT count(*) FROM gone",
-            scan.current_rows().and(&self.is_free())
+            scan.current_rows().and(&self.is_deletable())
         );
         let limits = scan.statement_limits();
-        let answer = match session.texts(DELETING, limits, &sql).await {
+        let answer = match session.query_text_rows(DELETING, limits, &sql).await {
             Err(failure) if is_rejection(&failure) => {
-                let (deleted, rejected) = self.delete_singly(session, guard).await?;
+                let (deleted, rejected) = self.delete_row_by_row(session, guard).await?;
                 let rejection = Some(failure.to_string());
-                return Ok(Swept::Found(OldRows { free: deleted, rejected, rejection, ..found }));
+                return Ok(SweepOutcome::Found(ExpiredRowCounts {
+                    deletable: deleted,
+                    rejected,
+                    rejection,
+                    ..found
+                }));
             }
             answer => answer?,
         };
         let text = |row: usize| answer.get(row).and_then(|row| row.get(0)).unwrap_or_default();
         if text(0) != "t" {
-            return Ok(Swept::Busy);
+            return Ok(SweepOutcome::Busy);
         }
-        Ok(Swept::Found(OldRows { free: text(1).parse().unwrap_or(0), ..found }))
+        Ok(SweepOutcome::Found(ExpiredRowCounts {
+            deletable: text(1).parse().unwrap_or(0),
+            ..found
+        }))
     }
 
     /// Deletes each deletable row in its own subtransaction, so that a rejected row does not keep the others. Returns how
     /// many rows were deleted, and how many remain.
-    async fn delete_singly(
+    async fn delete_row_by_row(
         &mut self,
         session: &SqlSession,
         guard: &str,
@@ -262,12 +270,12 @@ impl Sweep {
         let Self { lock, table, scan, is_expired, .. } = &*self;
         let limits = scan.statement_limits();
         let range = scan.current_rows();
-        let is_deletable = self.is_free();
+        let is_deletable = self.is_deletable();
         // The newest rows are deleted first, because an event may reference an earlier one.
         let sql = format!(
             "SELECT tableoid, ctid FROM {table} WHERE {range} AND {is_deletable} ORDER BY ctid DESC"
         );
-        let rows = session.texts(DELETING, limits, &sql).await?;
+        let rows = session.query_text_rows(DELETING, limits, &sql).await?;
 
         for chunk in rows.chunks(MAX_SUBTRANSACTIONS) {
             let values = chunk.iter().filter_map(|row| {
@@ -286,27 +294,27 @@ impl Sweep {
             );
             let quote = dollar_quote(&body);
             let sql = format!(
-                "{TRIGGER_PATH}{ASYNCHRONOUS_COMMIT} SET CONSTRAINTS ALL IMMEDIATE; DO {quote} {body} {quote}"
+                "{RESTORE_SEARCH_PATH_SQL}{ASYNCHRONOUS_COMMIT} SET CONSTRAINTS ALL IMMEDIATE; DO {quote} {body} {quote}"
             );
             session.execute(DELETING, limits, &sql).await?;
         }
 
-        let left = self.look(session).await?.free;
+        let left = self.count_expired(session).await?.deletable;
         Ok(((rows.len() as u64).saturating_sub(left), left))
     }
 
     /// Counts the expired rows in the current range of blocks.
-    async fn look(&mut self, session: &SqlSession) -> Result<OldRows, Failure> {
+    async fn count_expired(&mut self, session: &SqlSession) -> Result<ExpiredRowCounts, Failure> {
         let kinds = [
-            &self.is_free(),
-            &self.is_published.negated(),
+            &self.is_deletable(),
+            &self.is_processed.negated(),
             &self.has_other_status,
-            &self.kept.unaccounted.and(&self.is_published),
+            &self.kept.unaccounted.and(&self.is_processed),
             &self.kept.uncompared,
             &self
                 .kept
                 .behind_transaction
-                .and(&self.is_published)
+                .and(&self.is_processed)
                 .and(&self.kept.unaccounted.negated()),
         ];
         let first_needed_column = kinds.len();
@@ -324,28 +332,28 @@ impl Sweep {
 
         // The columns are in the order of `kinds`, followed by those of `needed`.
         let count = |column: usize| counts.get(column).copied().unwrap_or(0);
-        Ok(OldRows {
-            free: count(0),
-            unpublished: count(1),
+        Ok(ExpiredRowCounts {
+            deletable: count(0),
+            unprocessed: count(1),
             with_other_status: count(2),
             unaccounted: count(3),
             uncompared: count(4),
             behind_transaction: count(5),
             needed: (first_needed_column..columns.len()).map(count).collect(),
-            ..OldRows::default()
+            ..ExpiredRowCounts::default()
         })
     }
 
-    fn is_free(&self) -> Condition {
+    fn is_deletable(&self) -> Condition {
         let KeptRows { unaccounted, uncompared, .. } = &self.kept;
         // These are the last two conditions of `needed`. `is_processed` already covers the others.
         let needed_by_resend_or_parking = self.needed.iter().rev().take(2);
         let reasons = needed_by_resend_or_parking.chain([unaccounted, uncompared]);
-        self.is_published.and(&Condition::any(reasons.cloned()).negated())
+        self.is_processed.and(&Condition::any(reasons.cloned()).negated())
     }
 }
 
 /// Returns whether a constraint (SQLSTATE class 23) or a PL/pgSQL trigger (class P0) has rejected a row.
 fn is_rejection(failure: &Failure) -> bool {
-    failure.peer_code().is_some_and(|code| code.starts_with("23") || code.starts_with("P0"))
+    failure.error_code().is_some_and(|code| code.starts_with("23") || code.starts_with("P0"))
 }

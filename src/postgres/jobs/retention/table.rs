@@ -51,18 +51,18 @@ pub struct CleanedTable {
     pub table: Arc<Table>,
     /// The retention period.
     pub keep: Duration,
-    pub way: CleaningWay,
+    pub method: CleaningMethod,
     may_delete: bool,
     /// The quoted name of the column that says when a row was written.
-    pub(super) time: String,
+    pub(super) time_column: String,
 }
 
 /// How expired rows are removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CleaningWay {
+pub enum CleaningMethod {
     Delete,
     /// `init` has partitioned the table by day, and expired partitions are dropped as a whole.
-    Days,
+    DropDailyPartitions,
     /// pg_partman manages the table, so the relay removes nothing.
     Partman,
 }
@@ -98,30 +98,33 @@ impl CleanedTable {
             return Ok(None);
         };
         if !found.has_time {
-            return Err(no_time(&name, retention));
+            return Err(missing_time_column(&name, retention));
         }
 
-        let may_drop = if found.is_partitioned { may_drop(session, &name).await? } else { None };
+        let may_drop =
+            if found.is_partitioned { may_drop_partitions(session, &name).await? } else { None };
         let method = match may_drop {
-            Some(_) => CleaningWay::Days,
-            None if found.is_partitioned && has_partman(session, &name).await? => {
-                CleaningWay::Partman
+            Some(_) => CleaningMethod::DropDailyPartitions,
+            None if found.is_partitioned && is_managed_by_partman(session, &name).await? => {
+                CleaningMethod::Partman
             }
-            None => CleaningWay::Delete,
+            None => CleaningMethod::Delete,
         };
-        let Some(table) = Catalog::table(session, source, config).await? else { return Ok(None) };
+        let Some(table) = Catalog::read_table(session, source, config).await? else {
+            return Ok(None);
+        };
         Ok(Some(Self {
             table,
             keep: retention.keep,
-            way: method,
+            method,
             may_delete: found.may_delete && may_drop != Some(false),
-            time: escape_identifier(column),
+            time_column: escape_identifier(column),
         }))
     }
 
     /// Fails, with the necessary `GRANT` as the fix, if the relay's role may not remove the table's rows.
-    pub fn denied(&self, settings: &Settings) -> Result<(), Failure> {
-        if self.may_delete || self.way == CleaningWay::Partman {
+    pub fn require_privileges(&self, settings: &Settings) -> Result<(), Failure> {
+        if self.may_delete || self.method == CleaningMethod::Partman {
             return Ok(());
         }
 
@@ -132,10 +135,10 @@ impl CleanedTable {
         let name = table.sql();
         let role = escape_identifier(role);
         let mut grant = format!("`GRANT DELETE ON {name} TO {role}`");
-        if self.way == CleaningWay::Days {
+        if self.method == CleaningMethod::DropDailyPartitions {
             grant.push_str(&format!(
                 ", `GRANT EXECUTE ON FUNCTION {} TO {role}`",
-                drop_function(&name)
+                drop_partition_signature(&name)
             ));
         }
         Err(Failure::fixable(message).fix(grant))
@@ -143,12 +146,12 @@ impl CleanedTable {
 }
 
 /// Returns the signature of the SQL function that drops partitions of `table`, which must be a quoted name.
-pub fn drop_function(table: &str) -> String {
+pub fn drop_partition_signature(table: &str) -> String {
     format!("pgoutbox.drop_partition({table}, regclass, pg_snapshot[], text[])")
 }
 
 /// Returns whether the SQL session may drop the table's partitions, or `None` unless `init` has partitioned it by day.
-pub(super) async fn may_drop(
+pub(super) async fn may_drop_partitions(
     session: &SqlSession,
     table: &TableName,
 ) -> Result<Option<bool>, Failure> {
@@ -159,7 +162,7 @@ pub(super) async fn may_drop(
     Ok(found.map(|row| row.get(0)))
 }
 
-async fn has_partman(session: &SqlSession, table: &TableName) -> Result<bool, Failure> {
+async fn is_managed_by_partman(session: &SqlSession, table: &TableName) -> Result<bool, Failure> {
     let operation = format!("checking whether pg_partman manages `{table}`");
     for row in session.query(&operation, PARTMAN_CONFIG_TABLES_SQL, &[]).await? {
         let config: &str = row.get(0);
@@ -175,7 +178,7 @@ async fn has_partman(session: &SqlSession, table: &TableName) -> Result<bool, Fa
     Ok(false)
 }
 
-fn no_time(table: &TableName, retention: &RetentionConfig) -> Failure {
+fn missing_time_column(table: &TableName, retention: &RetentionConfig) -> Failure {
     let name = table.sql();
     match &retention.column {
         Some(column) => {

@@ -10,19 +10,19 @@ use std::time::Duration;
 
 use tracing::debug;
 
-use super::partitions::Leaf;
+use super::partitions::CleanablePartition;
 use super::proof::ReceiptProof;
 use super::readers::TableReader;
-use super::sweep::{OldRows, Sweep};
-use super::table::{CleanedTable, CleaningWay};
+use super::sweep::{ExpiredRowCounts, Sweep};
+use super::table::{CleanedTable, CleaningMethod};
 use super::transaction::OldestTransaction;
 use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::client::{HasSqlState as _, LOCKED, Limits, SqlSession, SqlState};
+use crate::postgres::client::{HasSqlState as _, LOCK_NOT_AVAILABLE, Limits, SqlSession, SqlState};
 use crate::postgres::replication::quote::literal;
-use crate::postgres::store::parked::needed_rows;
+use crate::postgres::store::parked::referenced_ids_sql;
 use crate::postgres::store::relays;
-use crate::postgres::store::resend_job::is_resending;
-use crate::postgres::table::Incarnation;
+use crate::postgres::store::resend_job::is_resending_sql;
+use crate::postgres::table::ServerRun;
 use crate::postgres::table::scan::TableFile;
 use crate::postgres::table::sql::Condition;
 use crate::primitives::advice::{AUDIT, PARKED_LIST, RESEND};
@@ -39,14 +39,14 @@ pub struct Cleaning {
     /// An SQL condition that `readers` still applies: there was no failover, recovery or new relay since.
     is_current: String,
     /// Identifies the server process on which the pass began.
-    incarnation: Incarnation,
+    server_run: ServerRun,
     /// The comparison with the receipts, which is completed before any part is swept.
     proof: ReceiptProof,
     planned: VecDeque<PlannedPart>,
     current: Option<CleaningPart>,
     /// The counts of expired rows in the finished parts.
-    found: OldRows,
-    is_dry: bool,
+    found: ExpiredRowCounts,
+    is_dry_run: bool,
     pub report: CleaningReport,
 }
 
@@ -56,21 +56,21 @@ struct PlannedPart {
     rows: Condition,
     files: Vec<TableFile>,
     /// The partition to drop after the sweep, or `None` if the sweep deletes the rows.
-    leaf: Option<Leaf>,
+    partition_to_drop: Option<CleanablePartition>,
 }
 
 /// The part that is being swept.
 #[derive(Debug)]
 struct CleaningPart {
     sweep: Sweep,
-    leaf: Option<Leaf>,
-    found: OldRows,
+    partition_to_drop: Option<CleanablePartition>,
+    found: ExpiredRowCounts,
 }
 
 /// The state of a pass after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CleaningStep {
-    On,
+    InProgress,
     /// Another process is cleaning the table.
     Busy,
     Done,
@@ -78,13 +78,13 @@ pub enum CleaningStep {
 
 impl PlannedPart {
     /// Plans to delete a partition's expired rows, without dropping it.
-    async fn of(
+    async fn deleting_rows(
         session: &SqlSession,
         table: &CleanedTable,
-        partition: &Leaf,
+        partition: &CleanablePartition,
     ) -> Result<Self, Failure> {
         let files = TableFile::all(session, &table.table, partition.oid).await?;
-        Ok(Self { rows: partition.condition(&table.time), files, leaf: None })
+        Ok(Self { rows: partition.condition(&table.time_column), files, partition_to_drop: None })
     }
 }
 
@@ -96,32 +96,36 @@ impl Cleaning {
         table: CleanedTable,
         is_dry_run: bool,
     ) -> Result<Self, Failure> {
-        let server_run = Incarnation::read(session).await?;
-        let is_current =
-            format!("{} AND {}", server_run.condition(), relays::unchanged(session).await?);
+        let server_run = ServerRun::read(session).await?;
+        let is_current = format!(
+            "{} AND {}",
+            server_run.condition(),
+            relays::unchanged_condition(session).await?
+        );
         let readers = TableReader::all(session, source, &table.table).await?;
 
         let name = &table.table.name;
-        let planned: Vec<_> = match table.way {
-            CleaningWay::Partman => Vec::new(),
-            CleaningWay::Days => {
+        let planned: Vec<_> = match table.method {
+            CleaningMethod::Partman => Vec::new(),
+            CleaningMethod::DropDailyPartitions => {
                 let partitions =
-                    Leaf::past(session, name, table.keep.as_secs().cast_signed()).await?;
+                    CleanablePartition::list(session, name, table.keep.as_secs().cast_signed())
+                        .await?;
                 let mut parts = Vec::new();
                 for partition in partitions {
-                    let mut part = PlannedPart::of(session, &table, &partition).await?;
+                    let mut part = PlannedPart::deleting_rows(session, &table, &partition).await?;
                     let is_default_partition = partition.is_rest;
                     if !is_default_partition {
-                        part.leaf = Some(partition);
+                        part.partition_to_drop = Some(partition);
                     }
                     parts.push(part);
                 }
                 parts
             }
-            CleaningWay::Delete => {
+            CleaningMethod::Delete => {
                 let files = TableFile::all(session, &table.table, table.table.oid).await?;
                 let all_rows = Condition::all([]);
-                vec![PlannedPart { rows: all_rows, files, leaf: None }]
+                vec![PlannedPart { rows: all_rows, files, partition_to_drop: None }]
             }
         };
 
@@ -132,13 +136,13 @@ impl Cleaning {
         Ok(Self {
             source: source.clone(),
             is_current,
-            incarnation: server_run,
+            server_run,
             readers,
             proof,
             planned: planned.into(),
             current: None,
-            found: OldRows::default(),
-            is_dry: is_dry_run,
+            found: ExpiredRowCounts::default(),
+            is_dry_run,
             report,
             table,
         })
@@ -147,13 +151,13 @@ impl Cleaning {
     /// Fails if the server has restarted or failed over since this cleaning began. It may then lack receipts of rows that were
     /// already read, and those rows would be listed as unaccounted.
     pub async fn verify_server(&self, session: &SqlSession) -> Result<(), Failure> {
-        self.incarnation.verify(session).await
+        self.server_run.verify(session).await
     }
 
     /// Returns the progress within the current part, from 0 to 1.
-    pub fn share(&self) -> f64 {
+    pub fn fraction_done(&self) -> f64 {
         match &self.current {
-            Some(part) => part.sweep.share(),
+            Some(part) => part.sweep.fraction_done(),
             None if self.planned.is_empty() => 1.0,
             None => 0.0,
         }
@@ -161,60 +165,61 @@ impl Cleaning {
 
     /// Compares or sweeps one range of blocks, finishes a part, or completes the report.
     pub async fn step(&mut self, session: &SqlSession) -> Result<CleaningStep, Failure> {
-        let is_comparing = self.proof.step(session, self.is_dry).await?;
+        let is_comparing = self.proof.step(session, self.is_dry_run).await?;
         if is_comparing {
-            return Ok(CleaningStep::On);
+            return Ok(CleaningStep::InProgress);
         }
 
         if self.current.is_none() {
             self.current = self.next_part();
         }
         let Some(part) = &mut self.current else {
-            self.hold_back();
-            self.name_transaction(session).await?;
+            self.report_kept_rows();
+            self.report_open_transaction(session).await?;
             return Ok(CleaningStep::Done);
         };
 
         if !part.sweep.is_over() {
-            let deletes_rows = part.leaf.is_none() && !self.is_dry;
+            let deletes_rows = part.partition_to_drop.is_none() && !self.is_dry_run;
             let delete_guard = deletes_rows.then_some(&*self.is_current);
             let Some(found) = part.sweep.step(session, delete_guard).await? else {
                 return self.restart_if_stale(session).await;
             };
             part.found.add(&found);
-            if part.leaf.is_none() {
-                self.report.rows += found.free;
+            if part.partition_to_drop.is_none() {
+                self.report.rows += found.deletable;
             }
-            return Ok(CleaningStep::On);
+            return Ok(CleaningStep::InProgress);
         }
 
         // The sweep is over. Its partition is dropped if every block was examined, and no row must be kept.
         if let Some(part) = self.current.take() {
             self.found.add(&part.found);
-            if let Some(partition) = part.leaf
-                && !part.sweep.has_skipped
+            if let Some(partition) = part.partition_to_drop
+                && !part.sweep.has_skipped_blocks
                 && part.found.needed.iter().all(|rows| *rows == 0)
                 && part.found.with_other_status + part.found.unaccounted + part.found.uncompared
                     == 0
             {
-                match self.drop(session, &partition).await {
+                match self.drop_partition(session, &partition).await {
                     Err(failure) if failure.is(SqlState::DEPENDENT_OBJECTS_STILL_EXIST) => {
                         debug!(%failure, "deleting the rows of a partition that cannot be dropped");
-                        self.planned
-                            .push_front(PlannedPart::of(session, &self.table, &partition).await?);
+                        self.planned.push_front(
+                            PlannedPart::deleting_rows(session, &self.table, &partition).await?,
+                        );
                     }
                     dropped => dropped?,
                 }
             }
         }
-        Ok(CleaningStep::On)
+        Ok(CleaningStep::InProgress)
     }
 
     fn next_part(&mut self) -> Option<CleaningPart> {
-        let PlannedPart { rows, files, leaf: partition_to_drop } = self.planned.pop_front()?;
+        let PlannedPart { rows, files, partition_to_drop } = self.planned.pop_front()?;
         let sweep =
             Sweep::new(&self.table, &self.readers, self.proof.kept_rows(&self.table), &rows, files);
-        Some(CleaningPart { sweep, leaf: partition_to_drop, found: OldRows::default() })
+        Some(CleaningPart { sweep, partition_to_drop, found: ExpiredRowCounts::default() })
     }
 
     /// Handles a sweep that was not allowed to delete. If `readers` is outdated, the pass starts again. Otherwise another
@@ -224,16 +229,20 @@ impl Cleaning {
         if session.query_one("checking the relay state", &sql, &[]).await?.get(0) {
             return Ok(CleaningStep::Busy);
         }
-        let fresh = Self::begin(session, &self.source, self.table.clone(), self.is_dry).await?;
+        let fresh = Self::begin(session, &self.source, self.table.clone(), self.is_dry_run).await?;
         *self = Self { report: self.report.clone(), ..fresh };
-        Ok(CleaningStep::On)
+        Ok(CleaningStep::InProgress)
     }
 
     /// Tries to drop a partition in which the sweep has found nothing to keep.
-    async fn drop(&mut self, session: &SqlSession, partition: &Leaf) -> Result<(), Failure> {
-        let rows = partition.condition(&self.table.time);
+    async fn drop_partition(
+        &mut self,
+        session: &SqlSession,
+        partition: &CleanablePartition,
+    ) -> Result<(), Failure> {
+        let rows = partition.condition(&self.table.time_column);
         let partition = partition.name.clone();
-        if self.is_dry {
+        if self.is_dry_run {
             self.report.partitions.push(partition);
             return Ok(());
         }
@@ -251,15 +260,16 @@ impl Cleaning {
             table.sql(),
             literal(&partition),
             snapshots.join(", "),
-            needed_rows(&self.table.table),
+            referenced_ids_sql(&self.table.table),
             self.is_current,
-            is_resending(&self.table.table),
+            is_resending_sql(&self.table.table),
         );
         let limits = Limits::INHERITED.with_statement(Duration::from_secs(10 * 60));
-        let answer =
-            session.texts(&format!("dropping partition `{partition}`"), limits, &sql).await;
+        let answer = session
+            .query_text_rows(&format!("dropping partition `{partition}`"), limits, &sql)
+            .await;
         let answer = match answer {
-            Err(failure) if failure.peer_code() == Some(LOCKED) => None,
+            Err(failure) if failure.error_code() == Some(LOCK_NOT_AVAILABLE) => None,
             answer => answer?.first().and_then(|row| row.get(0).map(str::to_owned)),
         };
 
@@ -274,23 +284,23 @@ impl Cleaning {
     }
 
     /// Reports a transaction that was open throughout the pass. One that has ended holds nothing back from the next pass.
-    async fn name_transaction(&mut self, session: &SqlSession) -> Result<(), Failure> {
+    async fn report_open_transaction(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let rows = self.found.behind_transaction;
         // Without an `xid` column, rows that are newer than an open transaction cannot be recorded as processed.
-        let delays_progress = self.found.unpublished > 0
+        let delays_progress = self.found.unprocessed > 0
             && self.source.mode == SourceMode::Wal
-            && self.table.table.xid.is_none();
+            && self.table.table.xid_column.is_none();
         if rows == 0 && !delays_progress {
             return Ok(());
         }
 
-        let Some(open) = OldestTransaction::find(session, self.proof.horizon).await? else {
+        let Some(open) = OldestTransaction::find(session, self.proof.oldest_open_xid).await? else {
             return Ok(());
         };
         let held_back = &mut self.report.held_back;
         for held in held_back
             .iter_mut()
-            .filter(|it| delays_progress && it.reason == HoldReason::Unpublished)
+            .filter(|it| delays_progress && it.reason == HoldReason::Unprocessed)
         {
             held.fix += &format!(
                 "; without an xid column, rows that are newer than {open} count as unpublished until it ends"
@@ -301,7 +311,7 @@ impl Cleaning {
                 by: format!("{open}, which is older than they are"),
                 rows,
                 fix: open.fix(),
-                reason: HoldReason::Transaction,
+                reason: HoldReason::OpenTransaction,
             });
         }
         self.report.overdue += rows;
@@ -309,9 +319,9 @@ impl Cleaning {
     }
 
     /// Adds to the report how many expired rows were kept, with an explanation and a fix for each cause.
-    fn hold_back(&mut self) {
-        let OldRows {
-            unpublished: unprocessed,
+    fn report_kept_rows(&mut self) {
+        let ExpiredRowCounts {
+            unprocessed,
             needed,
             with_other_status,
             unaccounted,
@@ -323,7 +333,8 @@ impl Cleaning {
 
         // `needed` has one count for each reader, then one for parked events, and finally one for a resend.
         let by_relays = self.readers.iter().zip(needed).filter(|(_, rows)| **rows > 0);
-        self.report.held_back = by_relays.map(|(reader, rows)| reader.holds_back(*rows)).collect();
+        self.report.held_back =
+            by_relays.map(|(reader, rows)| reader.explain_held_rows(*rows)).collect();
         let parked = needed.get(self.readers.len()).copied().unwrap_or(0);
         if parked > 0 {
             self.report.held_back.push(HeldBack {
@@ -355,15 +366,16 @@ impl Cleaning {
         }
 
         if *unaccounted > 0 {
-            let own_relay = self.source.sharding.set.as_ref();
-            let other_relay = self.proof.relays.iter().find(|relay| Some(*relay) != own_relay);
+            let own_relay = self.source.sharding.set_name.as_ref();
+            let other_relay =
+                self.proof.relays_lacking_receipts.iter().find(|relay| Some(*relay) != own_relay);
             self.report.held_back.push(HeldBack {
                 by: "the audit, which has found published rows without a receipt".to_owned(),
                 rows: *unaccounted,
                 fix: other_relay.map_or(format!("`{AUDIT}`"), |relay| {
                     format!("run `audit` with the configuration of relay `{relay}`")
                 }),
-                reason: HoldReason::Unaccounted,
+                reason: HoldReason::MissingReceipt,
             });
         }
 

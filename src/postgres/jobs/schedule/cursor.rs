@@ -90,7 +90,7 @@ impl ScanCursor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::postgres::jobs::schedule::pace::INTERVAL;
+    use crate::postgres::jobs::schedule::pace::MOVE_INTERVAL;
 
     const ROUNDS_PER_MINUTE: u32 = 240;
 
@@ -100,7 +100,7 @@ mod tests {
         let mut cursor = ScanCursor::new(now);
         let mut count = 0;
         for round in 0..ROUNDS_PER_MINUTE {
-            let began = now + INTERVAL * round;
+            let began = now + MOVE_INTERVAL * round;
             if cursor.start(began) == ScanStart::full() {
                 count += 1;
             }

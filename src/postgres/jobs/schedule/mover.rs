@@ -13,12 +13,14 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
 
 use super::cursor::ScanCursor;
-use super::pace::{INTERVAL, MovePace, RelayLoad};
+use super::pace::{MOVE_INTERVAL, MovePace, RelayLoad};
 use super::round::{MoveRound, MovedBatch, RoundOutcome, SCAN_TIMEOUT};
-use super::status::replicated_by;
+use super::status::subscription_message;
 use super::table::ScheduleTable;
 use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::{Connector, LOCKED, RenewedSession, Settings, SqlSession};
+use crate::postgres::client::{
+    Connector, LOCK_NOT_AVAILABLE, RenewedSession, Settings, SqlSession,
+};
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::Metrics;
@@ -64,9 +66,9 @@ async fn run(
     loop {
         // The relay updates its status once per interval. To see a fresh backlog, sleep for most of an interval and then
         // wait briefly for the next update.
-        sleep_until(began + INTERVAL * 3 / 4).await;
+        sleep_until(began + MOVE_INTERVAL * 3 / 4).await;
         relay.mark_unchanged();
-        drop(timeout(INTERVAL / 2, relay.changed()).await);
+        drop(timeout(MOVE_INTERVAL / 2, relay.changed()).await);
 
         let previous_began = began;
         began = Instant::now();
@@ -93,7 +95,7 @@ async fn run(
         // The tables take turns to be first.
         tables.rotate_left(1);
         for table in &mut tables {
-            let moved = table.advance(session, allowance).await;
+            let moved = table.move_due_rows(session, allowance).await;
             pace.on_moved(moved);
             allowance = allowance.saturating_sub(moved);
         }
@@ -104,11 +106,11 @@ struct TableMover {
     table: ScheduleTable,
     cursor: ScanCursor,
     /// The largest batch that the server is expected to move in time.
-    limit: u64,
+    max_batch_rows: u64,
     /// Whether to defer a row whose move would wait for a lock, so that other keys pass it. A lock timeout turns this on.
     skips_locked: bool,
     /// The logical replication subscription that was last logged as writing this table.
-    subscription: Option<String>,
+    logged_subscription: Option<String>,
     paused_until: Instant,
     warnings: LogLimit,
 }
@@ -118,9 +120,9 @@ impl TableMover {
         Self {
             table,
             cursor: ScanCursor::new(Instant::now()),
-            limit: MAX_BATCH_ROWS,
+            max_batch_rows: MAX_BATCH_ROWS,
             skips_locked: false,
-            subscription: None,
+            logged_subscription: None,
             paused_until: Instant::now(),
             warnings: LogLimit::new(LOG_INTERVAL),
         }
@@ -128,15 +130,16 @@ impl TableMover {
 
     /// Moves about `allowance` due rows at most, and returns how many it has moved. One round handles only a limited number
     /// of failing, retried or blocked rows, so further rounds may follow for up to half an interval.
-    async fn advance(&mut self, session: &SqlSession, allowance: u64) -> u64 {
+    async fn move_due_rows(&mut self, session: &SqlSession, allowance: u64) -> u64 {
         let began = Instant::now();
         let mut moved = 0;
         let mut includes_retries = true;
         while let Some(batch) = self.run_round(session, allowance - moved, includes_retries).await {
             moved += batch.rows;
-            includes_retries = batch.has_recovered;
-            let has_more = batch.has_recovered || batch.has_set_aside || batch.is_at_horizon;
-            if !has_more || moved >= allowance || began.elapsed() >= INTERVAL / 2 {
+            includes_retries = batch.has_successful_retry;
+            let has_more =
+                batch.has_successful_retry || batch.has_new_failure || batch.hit_scan_limit;
+            if !has_more || moved >= allowance || began.elapsed() >= MOVE_INTERVAL / 2 {
                 break;
             }
         }
@@ -157,36 +160,37 @@ impl TableMover {
         }
         // In a batch of one, a temporary error defers the row instead of failing the batch. Only a reduced `max_batch_rows`
         // may lead to that, and not a small allowance.
-        let batch_rows = allowance.max(2).min(self.limit);
+        let batch_rows = allowance.max(2).min(self.max_batch_rows);
         let round = MoveRound {
             table: &self.table,
             start: &self.cursor.start(began),
-            batch: batch_rows,
-            scan_limit: self.limit * SCANNED_ROWS_PER_BATCH_ROW,
+            batch_rows,
+            scan_limit: self.max_batch_rows * SCANNED_ROWS_PER_BATCH_ROW,
             skips_locked: self.skips_locked,
             includes_retries,
         };
         match round.run(session).await {
             Ok(RoundOutcome { next, scan_time, subscription, batch: moved }) => {
-                let hit_scan_limit = moved.as_ref().is_some_and(|moved| moved.is_at_horizon);
+                let hit_scan_limit = moved.as_ref().is_some_and(|moved| moved.hit_scan_limit);
                 self.cursor.advance(began, scan_time, next, hit_scan_limit);
-                if let Some(name) = subscription.filter(|it| self.subscription.as_ref() != Some(it))
+                if let Some(name) =
+                    subscription.filter(|it| self.logged_subscription.as_ref() != Some(it))
                 {
-                    info!("{}", replicated_by(&self.table.name.to_string(), &name));
-                    self.subscription = Some(name);
+                    info!("{}", subscription_message(&self.table.name.to_string(), &name));
+                    self.logged_subscription = Some(name);
                 }
                 let moved = moved?;
                 self.on_moved(batch_rows, &moved);
                 Some(moved)
             }
             Err(failure) => {
-                match failure.peer_code() {
-                    Some(LOCKED) if !self.skips_locked => {
+                match failure.error_code() {
+                    Some(LOCK_NOT_AVAILABLE) if !self.skips_locked => {
                         self.skips_locked = true;
                         return None;
                     }
-                    Some(LOCKED) => {}
-                    _ => self.limit = batch_rows.div_ceil(FAILURE_SHRINK_FACTOR),
+                    Some(LOCK_NOT_AVAILABLE) => {}
+                    _ => self.max_batch_rows = batch_rows.div_ceil(FAILURE_SHRINK_FACTOR),
                 }
                 // If a scan from the start of the index times out, the next such scan is postponed. The cheaper scans from the
                 // cursor's position can then still run.
@@ -205,10 +209,10 @@ impl TableMover {
     /// Halves the batch size after a slow move, and doubles it after a fast one.
     fn on_moved(&mut self, batch_rows: u64, moved: &MovedBatch) {
         let MovedBatch { rows, time, has_deferred, .. } = *moved;
-        self.limit = if time > TARGET_MOVE_TIME {
+        self.max_batch_rows = if time > TARGET_MOVE_TIME {
             batch_rows.div_ceil(2)
         } else {
-            (self.limit * 2).min(MAX_BATCH_ROWS)
+            (self.max_batch_rows * 2).min(MAX_BATCH_ROWS)
         };
         if rows > 0 && !has_deferred {
             self.skips_locked = false;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::relay::report::state::RelayStatus;
 
 /// The time between two batches. The relay reports its backlog at the same rate.
-pub(super) const INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const MOVE_INTERVAL: Duration = Duration::from_millis(250);
 /// The backlog that is allowed before the sink's rate is known.
 const INITIAL_BACKLOG_EVENTS: u64 = 100;
 const MIN_BATCH_ROWS: u64 = 5;
@@ -27,7 +27,7 @@ pub(super) struct RelayLoad {
 impl RelayLoad {
     pub(super) fn new(received: u64, relay: &RelayStatus) -> Self {
         // Unless the WAL budget is exceeded, events are parked because they have failed, and delay only their own keys.
-        let has_pressure = relay.wal_budget.is_some_and(|it| it.state.is_pressure());
+        let has_pressure = relay.wal_budget.is_some_and(|it| it.state.is_under_pressure());
         let backlog = if has_pressure { relay.undelivered() } else { relay.window_events };
         Self { received, undelivered: relay.undelivered(), backlog }
     }
@@ -47,7 +47,7 @@ impl MovePace {
         let read = load.received.saturating_sub(self.load.received);
         let delivered = (read + self.load.undelivered).saturating_sub(load.undelivered);
         let delivered_per_interval =
-            (delivered as f64 * INTERVAL.div_duration_f64(elapsed.max(INTERVAL))) as u64;
+            (delivered as f64 * MOVE_INTERVAL.div_duration_f64(elapsed.max(MOVE_INTERVAL))) as u64;
 
         self.load = load;
         // The estimate decays by an eighth, because this relay never reads rows that another shard or a row filter takes.
@@ -78,7 +78,8 @@ mod tests {
         let mut batch = 0;
         for _ in 0..100 {
             backlog = backlog.saturating_sub(capacity);
-            batch = pace.allowance(RelayLoad { received, undelivered: backlog, backlog }, INTERVAL);
+            batch = pace
+                .allowance(RelayLoad { received, undelivered: backlog, backlog }, MOVE_INTERVAL);
             pace.on_moved(batch);
             received = received + batch + live;
             backlog = backlog + batch + live;
@@ -106,7 +107,8 @@ mod tests {
             let wal_budget = Some(BudgetStatus { state, ..BudgetStatus::default() });
             let mut relay = RelayStatus { wal_budget, ..RelayStatus::default() };
             relay.parked.events = 5000;
-            let allowance = MovePace::default().allowance(RelayLoad::new(5000, &relay), INTERVAL);
+            let allowance =
+                MovePace::default().allowance(RelayLoad::new(5000, &relay), MOVE_INTERVAL);
             assert_eq!(allowance, expected);
         }
     }

@@ -14,8 +14,8 @@ use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
 use super::cursor::ScanStart;
-use super::status::BY_INDEX;
-use super::table::{ScheduleTable, block};
+use super::status::INDEX_SCAN_LIMITS;
+use super::table::{ScheduleTable, do_block};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
@@ -69,7 +69,7 @@ pub(super) struct MoveRound<'a> {
     pub(super) table: &'a ScheduleTable,
     pub(super) start: &'a ScanStart,
     /// The most rows to move.
-    pub(super) batch: u64,
+    pub(super) batch_rows: u64,
     /// The most overdue rows that the scan visits.
     pub(super) scan_limit: u64,
     /// Whether a row whose move would wait for a lock is deferred, instead of failing the batch.
@@ -98,11 +98,11 @@ pub(super) struct MovedBatch {
     /// Whether a row was deferred because of a lock.
     pub(super) has_deferred: bool,
     /// Whether the retry of a deferred row has succeeded.
-    pub(super) has_recovered: bool,
+    pub(super) has_successful_retry: bool,
     /// Whether a row has failed for the first time.
-    pub(super) has_set_aside: bool,
+    pub(super) has_new_failure: bool,
     /// Whether the scan reached its row limit before the batch was full, because it had to pass blocked rows.
-    pub(super) is_at_horizon: bool,
+    pub(super) hit_scan_limit: bool,
 }
 
 impl MoveRound<'_> {
@@ -110,17 +110,20 @@ impl MoveRound<'_> {
         let operation = format!("moving scheduled events from `{}`", self.table.name);
         // Only the move uses the key column.
         let no_key = "";
-        let probed = session.texts(&operation, BY_INDEX, &self.sql(PROBE, no_key)).await?;
-        let [is_due, position, probe_time] = values(&probed);
-        let idle = RoundOutcome { scan_time: duration(probe_time), ..RoundOutcome::default() };
+        let probed = session
+            .query_text_rows(&operation, INDEX_SCAN_LIMITS, &self.sql(PROBE, no_key))
+            .await?;
+        let [is_due, position, probe_time] = first_row_values(&probed);
+        let idle = RoundOutcome { scan_time: parse_seconds(probe_time), ..RoundOutcome::default() };
         if is_due != "t" {
             let next = Some(ScanStart { position: position.to_owned(), ..self.start.clone() });
             return Ok(RoundOutcome { next, ..idle });
         }
 
-        let catalog =
-            session.texts(&operation, Limits::INHERITED, &self.sql(CATALOG, no_key)).await?;
-        let [subscription, key] = values(&catalog);
+        let catalog = session
+            .query_text_rows(&operation, Limits::INHERITED, &self.sql(CATALOG, no_key))
+            .await?;
+        let [subscription, key] = first_row_values(&catalog);
         if !subscription.is_empty() {
             return Ok(RoundOutcome { subscription: Some(subscription.to_owned()), ..idle });
         }
@@ -128,7 +131,8 @@ impl MoveRound<'_> {
         // Without an aggregate ID, each row is its own key.
         let key = escape_identifier(if key.is_empty() { "schedule_id" } else { key });
         let limits = SELECT_LIMITS.followed_by(self.move_limits());
-        let moved = session.texts(&operation, limits, &self.move_sql(&key, position)).await?;
+        let moved =
+            session.query_text_rows(&operation, limits, &self.move_sql(&key, position)).await?;
         let [
             position,
             blocked,
@@ -139,18 +143,18 @@ impl MoveRound<'_> {
             recovered,
             set_aside,
             total_time,
-        ] = values(&moved);
+        ] = first_row_values(&moved);
         Ok(RoundOutcome {
             next: (!position.is_empty()).then(|| self.start.followed_by(position, blocked)),
             subscription: None,
-            scan_time: duration(probe_time) + duration(scan_time),
+            scan_time: parse_seconds(probe_time) + parse_seconds(scan_time),
             batch: Some(MovedBatch {
                 rows: rows.parse().unwrap_or(0),
-                time: duration(total_time).saturating_sub(duration(scan_time)),
+                time: parse_seconds(total_time).saturating_sub(parse_seconds(scan_time)),
                 has_deferred: deferred == "on",
-                has_recovered: recovered == "on",
-                has_set_aside: set_aside == "on",
-                is_at_horizon: at_horizon == "on",
+                has_successful_retry: recovered == "on",
+                has_new_failure: set_aside == "on",
+                hit_scan_limit: at_horizon == "on",
             }),
         })
     }
@@ -159,7 +163,7 @@ impl MoveRound<'_> {
     /// would not make the scan faster. A single row gets more time, since its batch cannot shrink.
     fn move_limits(&self) -> Limits {
         let timeout =
-            if self.batch > 1 { Duration::from_millis(800) } else { Duration::from_secs(10) };
+            if self.batch_rows > 1 { Duration::from_millis(800) } else { Duration::from_secs(10) };
         Limits::INHERITED.with_statement(timeout)
     }
 
@@ -176,9 +180,9 @@ impl MoveRound<'_> {
              SELECT current_setting('pgoutbox.position'), current_setting('pgoutbox.blocked'), current_setting('pgoutbox.scanned'), current_setting('pgoutbox.at_horizon'),
                     current_setting('pgoutbox.moved'), current_setting('pgoutbox.deferred'), current_setting('pgoutbox.recovered'), current_setting('pgoutbox.set_aside'), {}",
             literal(self.start.blocked_keys.as_deref().unwrap_or("{}")),
-            block(&self.sql(&SELECT.replace("$probed$", probed_position), key)),
+            do_block(&self.sql(&SELECT.replace("$probed$", probed_position), key)),
             self.move_limits().local_sql(),
-            block(&self.sql(MOVE, key)),
+            do_block(&self.sql(MOVE, key)),
             self.sql("$elapsed$", key),
         )
     }
@@ -190,7 +194,7 @@ impl MoveRound<'_> {
         self.table.sql_with_key(
             &template
                 .replace("$start$", &self.start.position)
-                .replace("$limit$", &self.batch.to_string())
+                .replace("$limit$", &self.batch_rows.to_string())
                 .replace("$scan_limit$", &self.scan_limit.to_string())
                 .replace("$has_more_blocked$", &self.start.blocked_keys.is_none().to_string())
                 .replace("$retries$", if self.includes_retries { MAX_RETRIED_ROWS } else { "0" })
@@ -201,11 +205,11 @@ impl MoveRound<'_> {
 }
 
 /// Returns the columns of the first row, with an empty string for NULL or a missing value.
-fn values<const N: usize>(rows: &[SimpleQueryRow]) -> [&str; N] {
+fn first_row_values<const N: usize>(rows: &[SimpleQueryRow]) -> [&str; N] {
     std::array::from_fn(|column| rows.first().and_then(|row| row.get(column)).unwrap_or_default())
 }
 
 /// Parses a number of seconds. The result is zero if it is negative, as after the server's clock has stepped back.
-fn duration(seconds: &str) -> Duration {
+fn parse_seconds(seconds: &str) -> Duration {
     seconds.parse().ok().and_then(|it| Duration::try_from_secs_f64(it).ok()).unwrap_or_default()
 }

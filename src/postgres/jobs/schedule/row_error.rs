@@ -31,7 +31,7 @@ ORDER BY 1";
 
 impl ScheduleTable {
     /// Reduces an error to its SQLSTATE, the name of that condition and, for a constraint violation, the object concerned.
-    pub(super) async fn redact(
+    pub(super) async fn redact_error(
         &self,
         session: &SqlSession,
         error: Option<String>,
@@ -52,7 +52,7 @@ impl ScheduleTable {
         let mut object = String::new();
         if code.starts_with("23") {
             let rows: Vec<NamedObject> =
-                session.fetch(&self.doing(), Limits::INHERITED, &self.sql(OBJECTS)).await?;
+                session.fetch(&self.error_context(), Limits::INHERITED, &self.sql(OBJECTS)).await?;
             let mut names = rows.iter().map(|row| row.name.as_str());
             let named = names.find(|name| message.contains(&format!("\"{name}\"")));
             object = named.map(|name| format!(" on `{name}`")).unwrap_or_default();

@@ -5,8 +5,8 @@
 
 use serde::Deserialize;
 
-use super::status::BY_INDEX;
-use super::table::{ScheduleTable, block};
+use super::status::INDEX_SCAN_LIMITS;
+use super::table::{ScheduleTable, do_block};
 use crate::config::PostgresConfig;
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::store::receipts::schema::subscribed_publication_sql;
@@ -60,18 +60,18 @@ END";
 impl ScheduleTable {
     /// Returns the SQL that creates the table. It names no role or publication, so it can be part of a migration.
     pub fn create_sql(&self) -> String {
-        block(&self.sql(CREATE)) + &self.owner_sql()
+        do_block(&self.sql(CREATE)) + &self.owner_sql()
     }
 
     /// Returns the SQL that transfers the table to the outbox's owner. Without the privilege for that, it only warns.
     pub fn owner_sql(&self) -> String {
-        block(&self.sql(&TRANSFER_OWNERSHIP.replace("$wrong_owner$", WRONG_OWNER)))
+        do_block(&self.sql(&TRANSFER_OWNERSHIP.replace("$wrong_owner$", WRONG_OWNER)))
     }
 
     /// Returns the problem to report if the outbox's owner cannot alter the schedule table.
     pub async fn wrong_owner(&self, session: &SqlSession) -> Result<Option<Failure>, Failure> {
         let rows: Vec<OwnerMismatch> =
-            session.fetch(&self.doing(), Limits::INHERITED, &self.sql(WRONG_OWNER)).await?;
+            session.fetch(&self.error_context(), Limits::INHERITED, &self.sql(WRONG_OWNER)).await?;
         Ok(rows.first().map(|OwnerMismatch { wanted, actual }| {
             let table = self.name.sql();
             let cause = format!(
@@ -87,7 +87,8 @@ impl ScheduleTable {
     /// Returns the statement that advances the sequence of `schedule_id` past the pending rows, if that is needed.
     pub async fn sequence_repair(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
         let sql = self.sql(STALE_SEQUENCE);
-        let mut repairs: Vec<SequenceRepair> = session.fetch(&self.doing(), BY_INDEX, &sql).await?;
+        let mut repairs: Vec<SequenceRepair> =
+            session.fetch(&self.error_context(), INDEX_SCAN_LIMITS, &sql).await?;
         Ok(repairs.pop().map(|repair| repair.statement))
     }
 
@@ -101,10 +102,14 @@ impl ScheduleTable {
             subscribed_publication_sql(source),
             self.sql("to_regclass($schedule_name$)"),
         );
-        if self.allows_published { self.create_sql() } else { block(&guard) + &self.create_sql() }
+        if self.allows_published {
+            self.create_sql()
+        } else {
+            do_block(&guard) + &self.create_sql()
+        }
     }
 
     pub fn grant_sql(&self) -> String {
-        block(&self.sql(GRANT))
+        do_block(&self.sql(GRANT))
     }
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::table::ScheduleTable;
 use crate::config::PostgresConfig;
 use crate::outbox::Role;
-use crate::postgres::client::{HasSqlState as _, Limits, SqlSession, SqlState, Switch};
+use crate::postgres::client::{HasSqlState as _, Limits, QuerySetting, SqlSession, SqlState};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
@@ -30,11 +30,11 @@ struct UnredactedRow {
 
 /// The settings for queries that must use an index. Stale statistics must not make the planner scan or sort all pending
 /// rows, and row-level security must not hide any.
-pub(super) const BY_INDEX: Limits = Limits::INHERITED
-    .with(Switch::NoRowSecurity)
-    .with(Switch::NoSeqScan)
-    .with(Switch::NoBitmapScan)
-    .with(Switch::NoSort)
+pub(super) const INDEX_SCAN_LIMITS: Limits = Limits::INHERITED
+    .with(QuerySetting::NoRowSecurity)
+    .with(QuerySetting::NoSeqScan)
+    .with(QuerySetting::NoBitmapScan)
+    .with(QuerySetting::NoSort)
     .with_statement(Duration::from_secs(5))
     .with_lock(Duration::from_millis(100));
 
@@ -146,14 +146,15 @@ impl ScheduleStatus {
     }
 
     /// Returns a notice if this relay moves no rows because a subscription writes the table.
-    pub fn replication(&self) -> Option<String> {
-        Some(replicated_by(&self.table, self.subscription.as_ref()?))
+    pub fn subscription_notice(&self) -> Option<String> {
+        Some(subscription_message(&self.table, self.subscription.as_ref()?))
     }
 
     /// Describes the overdue rows, if there are any, with the cause if it is known.
-    pub fn delay(&self) -> Option<String> {
+    pub fn overdue_message(&self) -> Option<String> {
         let retried = self.retry_error.as_ref().map(|it| format!("retrying after {it}"));
-        let why = self.replication().or(retried).map(|it| format!("; {it}")).unwrap_or_default();
+        let why =
+            self.subscription_notice().or(retried).map(|it| format!("; {it}")).unwrap_or_default();
         (self.overdue_rows > 0).then(|| {
             format!(
                 "`{}` has {}, the oldest by {}{why}",
@@ -174,7 +175,7 @@ impl ScheduleStatus {
     }
 }
 
-pub(super) fn replicated_by(table: &str, subscription: &str) -> String {
+pub(super) fn subscription_message(table: &str, subscription: &str) -> String {
     format!(
         "subscription `{subscription}` writes `{table}`, so only the publisher's relay moves its rows; \
          this relay takes over once the subscription is dropped"
@@ -186,20 +187,20 @@ impl ScheduleTable {
         let obstacle = self.obstacle(session).await?;
         let sql = self.sql(&STATUS.replace("$event_id$", EVENT_ID));
         let UnredactedStatus { mut counts, failed_row } =
-            match session.texts(&self.doing(), BY_INDEX, &sql).await {
+            match session.query_text_rows(&self.error_context(), INDEX_SCAN_LIMITS, &sql).await {
                 Ok(rows) => serde_json::from_str(
                     rows.first().and_then(|row| row.get(0)).unwrap_or_default(),
                 )
-                .map_err(|error| Failure::definite(self.doing()).cause(error))?,
+                .map_err(|error| Failure::definite(self.error_context()).cause(error))?,
                 // The obstacle, such as a missing table, already explains the failure.
                 Err(_) if obstacle.is_some() => UnredactedStatus::default(),
                 Err(failure) => return Err(failure),
             };
 
         let (id, error) = failed_row.unzip();
-        let error = self.redact(session, error).await?;
+        let error = self.redact_error(session, error).await?;
         counts.failure = id.zip(error).map(|(id, error)| format!("`{id}`: {error}"));
-        counts.retry_error = self.redact(session, counts.retry_error).await?;
+        counts.retry_error = self.redact_error(session, counts.retry_error).await?;
 
         let fix = obstacle.as_ref().and_then(Failure::known_fix).map(str::to_owned);
         Ok(ScheduleStatus {
@@ -225,7 +226,7 @@ impl ScheduleTable {
             format!("EXISTS (SELECT FROM $schedule$ WHERE {index_predicate} AND deliver_at <= '{time}' AND schedule_created_at <= '{time}')")
         });
         let sql = self.sql(&format!("SELECT WHERE {}", subqueries.join(" OR ")));
-        session.has_rows(&self.doing(), BY_INDEX, &sql).await
+        session.has_rows(&self.error_context(), INDEX_SCAN_LIMITS, &sql).await
     }
 
     /// Returns the first 20 rows that have `value` in the column for `role`, which is the event ID or the aggregate ID.
@@ -237,18 +238,21 @@ impl ScheduleTable {
     ) -> Result<Vec<ScheduledRow>, Failure> {
         // The detour through JSON formats the time as ISO 8601.
         let select = self.sql(&format!("SELECT concat({EVENT_ID}) AS id, concat(to_json(deliver_at) #>> '{{}}') AS due_at, error, schedule_retry_at IS NOT NULL AS is_retried FROM $schedule$ AS found"));
-        let limits = Limits::INHERITED.with(Switch::NoRowSecurity);
+        let limits = Limits::INHERITED.with(QuerySetting::NoRowSecurity);
         // The column can have one of several names, which are tried in turn.
-        for column in self.columns(role) {
+        for column in self.candidate_columns(role) {
             let sql = format!(
                 "{select} WHERE {} = {} ORDER BY deliver_at, schedule_id LIMIT 20",
                 escape_identifier(column),
                 literal(value)
             );
-            let rows: Vec<UnredactedRow> = match session.fetch(&self.doing(), limits, &sql).await {
+            let rows: Vec<UnredactedRow> = match session
+                .fetch(&self.error_context(), limits, &sql)
+                .await
+            {
                 // The value is not of the column's type (SQLSTATE class 22), or there is no such column or table.
                 Err(failure)
-                    if failure.peer_code().is_some_and(|it| it.starts_with("22"))
+                    if failure.error_code().is_some_and(|it| it.starts_with("22"))
                         || failure
                             .is_any(&[SqlState::UNDEFINED_COLUMN, SqlState::UNDEFINED_TABLE]) =>
                 {
@@ -260,7 +264,7 @@ impl ScheduleTable {
             let mut found = Vec::new();
             for row in rows {
                 let has_failed = row.error.is_some() && !row.is_retried;
-                let error = self.redact(session, row.error).await?;
+                let error = self.redact_error(session, row.error).await?;
                 found.push(ScheduledRow { id: row.id, deliver_at: row.due_at, error, has_failed });
             }
             return Ok(found);

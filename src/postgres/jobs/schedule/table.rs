@@ -8,7 +8,7 @@ use crate::config::{ColumnConfig, PostgresConfig, ScheduleConfig, TableConfig};
 use crate::outbox::Role;
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{
-    TableName, dollar_quote, fill, literal, qualified, text_array,
+    TableName, dollar_quote, fill_template, literal, qualified, text_array,
 };
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
@@ -72,7 +72,9 @@ impl ScheduleTable {
 
     /// Returns a problem that keeps all rows from being moved, such as a missing privilege or mismatched columns.
     pub async fn obstacle(&self, session: &SqlSession) -> Result<Option<Failure>, Failure> {
-        let rows = session.texts(&self.doing(), Limits::INHERITED, &self.sql("$layout$")).await?;
+        let rows = session
+            .query_text_rows(&self.error_context(), Limits::INHERITED, &self.sql("$layout$"))
+            .await?;
         let Some(row) = rows.first() else { return Ok(None) };
         let Some(problem) = row.get(0) else { return Ok(None) };
         let message = format!("cannot move scheduled events from `{}`: {}", self.name, problem);
@@ -81,7 +83,7 @@ impl ScheduleTable {
     }
 
     /// Returns the names that the column for `role` can have. There are none if the role is not read from a column.
-    pub(super) fn columns(&self, role: Role) -> Vec<&str> {
+    pub(super) fn candidate_columns(&self, role: Role) -> Vec<&str> {
         match self.outbox.columns.get(role.name()) {
             Some(ColumnConfig::Name(name)) => vec![name],
             Some(_) => Vec::new(),
@@ -91,7 +93,7 @@ impl ScheduleTable {
     }
 
     /// Returns the words that introduce the error message of a failed query on this table.
-    pub(super) fn doing(&self) -> String {
+    pub(super) fn error_context(&self) -> String {
         format!("reading `{}`", self.name)
     }
 
@@ -119,7 +121,7 @@ impl ScheduleTable {
             self.role.as_deref().map_or("current_user".to_owned(), quote)
         };
 
-        fill(
+        fill_template(
             &template,
             &[
                 ("$outbox$", &outbox),
@@ -137,12 +139,18 @@ impl ScheduleTable {
                 ("$mark$", &literal(mark.as_ref().map_or("processed_at", |it| &it.column))),
                 ("$unsent$", unsent.as_deref().unwrap_or("NULL")),
                 ("$times$", &text_array(time_columns)),
-                ("$id$", &literal(&self.columns(Role::Id).concat())),
+                ("$id$", &literal(&self.candidate_columns(Role::Id).concat())),
                 (
                     "$indexed$",
-                    &text_array([self.columns(Role::Id), self.columns(Role::AggregateId)].concat()),
+                    &text_array(
+                        [
+                            self.candidate_columns(Role::Id),
+                            self.candidate_columns(Role::AggregateId),
+                        ]
+                        .concat(),
+                    ),
                 ),
-                ("$keys$", &text_array(self.columns(Role::AggregateId))),
+                ("$keys$", &text_array(self.candidate_columns(Role::AggregateId))),
                 ("$key$", key),
                 ("$role$", &role(literal)),
                 ("$grantee$", &role(escape_identifier)),
@@ -171,7 +179,7 @@ pub async fn orphaned_tables(session: &SqlSession) -> Result<Vec<TableName>, Fai
 }
 
 /// Wraps PL/pgSQL code in a `DO` statement.
-pub(super) fn block(body: &str) -> String {
+pub(super) fn do_block(body: &str) -> String {
     let quote = dollar_quote(body);
     format!("DO {quote}\n{}\n{quote};\n", body.trim_end())
 }

@@ -7,16 +7,16 @@ use proptest::prelude::*;
 
 use super::*;
 
-const INTERVAL: Duration = Duration::from_secs(5);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 const MIB: u64 = 1 << 20;
 
 /// A simulated server with one slot, which may retain `limit` bytes of WAL.
 struct Server {
     /// The forecaster under test.
-    growth: Growth,
+    growth: WalGrowth,
     now: Duration,
-    position: u64,
-    kept_from: u64,
+    wal_end: u64,
+    restart_lsn: u64,
     /// The slot's `confirmed_flush_lsn`. With `None`, the forecast assumes that a client reads the slot.
     confirmed: Option<u64>,
     limit: u64,
@@ -27,39 +27,39 @@ impl Server {
         // The WAL starts far above zero, so that a test can move it backwards.
         let start = 10 * limit;
         Self {
-            growth: Growth::new(INTERVAL),
+            growth: WalGrowth::new(SAMPLE_INTERVAL),
             now: Duration::from_secs(1000),
-            position: start,
-            kept_from: start,
+            wal_end: start,
+            restart_lsn: start,
             confirmed: None,
             limit,
         }
     }
 
-    fn room(&self) -> i64 {
-        self.limit as i64 - (self.position - self.kept_from) as i64
+    fn bytes_until_limit(&self) -> i64 {
+        self.limit as i64 - (self.wal_end - self.restart_lsn) as i64
     }
 
     /// Writes `bytes` of WAL during one interval, takes a sample, and returns the forecast in seconds.
-    fn write(&mut self, bytes: u64) -> Option<f64> {
+    fn write_and_forecast(&mut self, bytes: u64) -> Option<f64> {
         self.now += self.growth.interval;
-        self.position += bytes;
-        let restart_lsn = Some(Lsn::new(self.kept_from));
+        self.wal_end += bytes;
+        let restart_lsn = Some(Lsn::new(self.restart_lsn));
         let confirmed = self.confirmed.map(Lsn::new);
-        self.growth.look(self.now, Lsn::new(self.position), restart_lsn, confirmed);
-        self.growth.seconds_until_full(self.room())
+        self.growth.add_sample(self.now, Lsn::new(self.wal_end), restart_lsn, confirmed);
+        self.growth.seconds_until_full(self.bytes_until_limit())
     }
 
     /// Advances the slot to the end of the WAL.
     fn catch_up(&mut self) {
-        self.kept_from = self.position;
+        self.restart_lsn = self.wal_end;
     }
 }
 
 #[test]
 fn steady_growth_is_forecast_to_the_second() {
     let mut server = Server::new(1000 * MIB);
-    let forecast: Vec<_> = (0..10).map(|_| server.write(5 * MIB)).collect();
+    let forecast: Vec<_> = (0..10).map(|_| server.write_and_forecast(5 * MIB)).collect();
     assert_eq!(forecast[..5], [None; 5], "too early");
     // The WAL grows by 1 MiB/s, and 970 MiB remain after the sixth sample.
     assert_eq!(forecast[5], Some(970.0));
@@ -67,19 +67,19 @@ fn steady_growth_is_forecast_to_the_second() {
 }
 
 #[test]
-fn used_up_is_zero_and_stays_so() {
+fn the_forecast_stays_zero_once_the_limit_is_reached() {
     let mut server = Server::new(50 * MIB);
-    let forecast: Vec<_> = (0..20).map(|_| server.write(5 * MIB)).collect();
+    let forecast: Vec<_> = (0..20).map(|_| server.write_and_forecast(5 * MIB)).collect();
     assert_eq!(forecast[9..], [Some(0.0); 11]);
 }
 
 #[test]
-fn growth_that_stops_moves_the_end_away_and_then_has_none() {
+fn the_forecast_rises_and_then_disappears_when_writes_stop() {
     let mut server = Server::new(1000 * MIB);
     for _ in 0..20 {
-        server.write(5 * MIB);
+        server.write_and_forecast(5 * MIB);
     }
-    let forecast: Vec<_> = (0..30).map(|_| server.write(0)).collect();
+    let forecast: Vec<_> = (0..30).map(|_| server.write_and_forecast(0)).collect();
     let first_without_forecast =
         forecast.iter().position(Option::is_none).expect("an end to the forecast");
     // 18 samples span the 90 s over which the rate is averaged.
@@ -90,124 +90,129 @@ fn growth_that_stops_moves_the_end_away_and_then_has_none() {
 
 /// A healthy slot's `restart_lsn` advances only about every 15 s, so many samples at 1 s intervals show no movement.
 #[test]
-fn a_slot_that_is_read_is_not_judged_before_its_first_step() {
+fn an_active_slot_has_no_forecast_before_restart_lsn_first_advances() {
     let mut server = Server::new(1000 * MIB);
-    server.growth = Growth::new(Duration::from_secs(1));
-    server.confirmed = Some(server.position);
+    server.growth = WalGrowth::new(Duration::from_secs(1));
+    server.confirmed = Some(server.wal_end);
     for sample in 1..200 {
         if sample % 15 == 0 {
             server.catch_up();
         }
-        server.confirmed = Some(server.position);
-        assert_eq!(server.write(MIB), None, "look {sample}");
+        server.confirmed = Some(server.wal_end);
+        assert_eq!(server.write_and_forecast(MIB), None, "look {sample}");
     }
 
     // In contrast, a slot that confirms nothing gets a forecast at the sixth sample.
     let mut stuck = Server::new(1000 * MIB);
-    stuck.growth = Growth::new(Duration::from_secs(1));
-    stuck.confirmed = Some(stuck.position);
-    let forecast: Vec<_> = (0..6).map(|_| stuck.write(MIB)).collect();
+    stuck.growth = WalGrowth::new(Duration::from_secs(1));
+    stuck.confirmed = Some(stuck.wal_end);
+    let forecast: Vec<_> = (0..6).map(|_| stuck.write_and_forecast(MIB)).collect();
     assert_eq!(forecast[5], Some(994.0));
 }
 
 /// Checkpoints and autovacuum write a little in a quiet database.
 #[test]
-fn a_trickle_is_no_danger() {
+fn very_slow_growth_has_no_forecast() {
     let mut server = Server::new(1000 * MIB);
-    assert!((0..100).all(|_| server.write(100).is_none()));
+    assert!((0..100).all(|_| server.write_and_forecast(100).is_none()));
 }
 
 /// `restart_lsn` advances every 15 s (three samples), but skips every fourth of these steps.
 #[test]
-fn a_slot_that_keeps_up_in_steps_has_no_end() {
+fn a_slot_that_keeps_up_in_steps_has_no_forecast() {
     let mut server = Server::new(1000 * MIB);
     for sample in 0..200 {
         if sample % 3 == 0 && sample % 4 != 0 {
             server.catch_up();
         }
-        assert_eq!(server.write(5 * MIB), None, "look {sample}");
+        assert_eq!(server.write_and_forecast(5 * MIB), None, "look {sample}");
     }
 }
 
 #[test]
-fn a_slot_that_stands_still_after_it_kept_up_is_noticed_within_a_minute() {
+fn a_slot_that_stalls_gets_a_forecast_within_a_minute() {
     let mut server = Server::new(1000 * MIB);
     for sample in 0..40 {
         if sample % 3 == 0 {
             server.catch_up();
         }
-        server.write(5 * MIB);
+        server.write_and_forecast(5 * MIB);
     }
     // The slot stalls for a minute. Every forecast must be within 20% of the true time.
-    let forecast: Vec<_> = (0..12).map(|_| server.write(5 * MIB)).collect();
+    let forecast: Vec<_> = (0..12).map(|_| server.write_and_forecast(5 * MIB)).collect();
     let first = forecast.iter().position(Option::is_some).expect("a forecast");
     for (sample, seconds) in forecast.iter().enumerate().skip(first) {
         // At 1 MiB/s, each remaining MiB lasts one second.
-        let seconds_left_at_end = server.room() as f64 / MIB as f64;
+        let seconds_left_at_end = server.bytes_until_limit() as f64 / MIB as f64;
         let later_samples = forecast.len() - 1 - sample;
-        let expected = seconds_left_at_end + INTERVAL.as_secs_f64() * later_samples as f64;
+        let expected = seconds_left_at_end + SAMPLE_INTERVAL.as_secs_f64() * later_samples as f64;
         assert!((seconds.unwrap() / expected - 1.0).abs() < 0.2, "{seconds:?}, not {expected}");
     }
 }
 
 /// The slot advances at half the rate at which WAL is written.
 #[test]
-fn a_slot_that_falls_behind_slowly_is_judged_by_what_it_lacks() {
+fn a_slow_slot_is_forecast_by_the_growth_of_its_retained_wal() {
     let mut server = Server::new(10_000 * MIB);
     let mut forecast = None;
     for sample in 0..60 {
-        forecast = server.write(5 * MIB);
+        forecast = server.write_and_forecast(5 * MIB);
         if sample % 3 == 2 {
             // The slot advances by half of the 15 MiB that were written in these three intervals.
-            server.kept_from += 15 * MIB / 2;
+            server.restart_lsn += 15 * MIB / 2;
         }
     }
     // The last forecast preceded the last advance of 7.5 MiB. The retained WAL grows by 0.5 MiB/s.
-    let expected = (server.room() as f64 - 7.5 * MIB as f64) / (MIB as f64 / 2.0);
+    let expected = (server.bytes_until_limit() as f64 - 7.5 * MIB as f64) / (MIB as f64 / 2.0);
     assert!((forecast.unwrap() / expected - 1.0).abs() < 0.2, "{forecast:?}, not {expected}");
 }
 
 #[test]
 fn catching_up_ends_the_forecast_at_once() {
     let mut server = Server::new(1000 * MIB);
-    let before = (0..30).map(|_| server.write(5 * MIB)).last().unwrap();
+    let before = (0..30).map(|_| server.write_and_forecast(5 * MIB)).last().unwrap();
     assert!(before.is_some());
     server.catch_up();
-    assert_eq!(server.write(5 * MIB), None);
+    assert_eq!(server.write_and_forecast(5 * MIB), None);
 }
 
 #[test]
-fn another_servers_positions_start_again() {
+fn a_wal_position_that_moves_backwards_resets_the_forecast() {
     let mut server = Server::new(1000 * MIB);
     for _ in 0..30 {
-        server.write(5 * MIB);
+        server.write_and_forecast(5 * MIB);
     }
     // After a failover, the new primary can be behind the old one.
-    server.position -= 100 * MIB;
-    assert_eq!(server.write(0), None);
+    server.wal_end -= 100 * MIB;
+    assert_eq!(server.write_and_forecast(0), None);
     assert_eq!(server.growth.bytes_per_second(), None);
-    let forecast: Vec<_> = (0..5).map(|_| server.write(5 * MIB)).collect();
+    let forecast: Vec<_> = (0..5).map(|_| server.write_and_forecast(5 * MIB)).collect();
     assert!(forecast[..4].iter().all(Option::is_none) && forecast[4].is_some(), "{forecast:?}");
 }
 
 #[test]
-fn a_slot_that_keeps_nothing_has_no_end() {
-    let mut growth = Growth::new(INTERVAL);
+fn a_slot_without_a_restart_lsn_has_no_forecast() {
+    let mut growth = WalGrowth::new(SAMPLE_INTERVAL);
     let restart_lsn = None;
     let confirmed = None;
     for sample in 1..50_u32 {
-        growth.look(INTERVAL * sample, Lsn::new(u64::from(sample) * MIB), restart_lsn, confirmed);
+        growth.add_sample(
+            SAMPLE_INTERVAL * sample,
+            Lsn::new(u64::from(sample) * MIB),
+            restart_lsn,
+            confirmed,
+        );
         assert_eq!(growth.seconds_until_full(1000), None);
     }
 }
 
 #[test]
 fn samples_are_bounded_however_short_the_interval() {
-    let mut growth = Growth::new(Duration::from_millis(100));
+    let mut growth = WalGrowth::new(Duration::from_millis(100));
     let restart_lsn = None;
     let confirmed = None;
     for sample in 1..5000_u32 {
-        growth.look(
+        growth.add_sample(
             Duration::from_millis(100) * sample,
             Lsn::new(sample.into()),
             restart_lsn,
@@ -228,10 +233,10 @@ proptest! {
         let mut server = Server::new(rate * 200);
         let rate_factors = noise.iter().flat_map(|noise| [1.0 + noise, 1.0 - noise]);
         for (sample, factor) in rate_factors.enumerate() {
-            let forecast = server.write((rate as f64 * factor) as u64);
+            let forecast = server.write_and_forecast((rate as f64 * factor) as u64);
             prop_assert_eq!(forecast.is_some(), sample >= 5, "look {}", sample);
             let Some(forecast) = forecast else { continue };
-            let expected = server.room() as f64 / (rate as f64 / INTERVAL.as_secs_f64());
+            let expected = server.bytes_until_limit() as f64 / (rate as f64 / SAMPLE_INTERVAL.as_secs_f64());
             prop_assert!((forecast / expected - 1.0).abs() < 0.2, "look {sample}: {forecast}, not {expected}");
         }
     }
@@ -249,14 +254,14 @@ proptest! {
             match action {
                 CATCH_UP => server.catch_up(),
                 MOVE_BACKWARDS => {
-                    server.position = server.position.saturating_sub(bytes);
-                    server.kept_from = server.kept_from.min(server.position);
+                    server.wal_end = server.wal_end.saturating_sub(bytes);
+                    server.restart_lsn = server.restart_lsn.min(server.wal_end);
                 }
                 _ => {}
             }
-            if let Some(forecast) = server.write(bytes) {
-                prop_assert!((0.0..=HORIZON_SECONDS).contains(&forecast), "{}", forecast);
-                prop_assert_eq!(forecast == 0.0, server.room() <= 0);
+            if let Some(forecast) = server.write_and_forecast(bytes) {
+                prop_assert!((0.0..=MAX_FORECAST_SECONDS).contains(&forecast), "{}", forecast);
+                prop_assert_eq!(forecast == 0.0, server.bytes_until_limit() <= 0);
             }
             if let Some(rate) = server.growth.bytes_per_second() {
                 prop_assert!(rate.is_finite() && rate >= 0.0);
@@ -271,11 +276,11 @@ proptest! {
     ) {
         let mut server = Server::new(100_000 * MIB);
         for bytes in written {
-            server.write(bytes);
+            server.write_and_forecast(bytes);
         }
         let mut last = 0.0;
         for _ in 0..40 {
-            let forecast = server.write(0).unwrap_or(f64::INFINITY);
+            let forecast = server.write_and_forecast(0).unwrap_or(f64::INFINITY);
             prop_assert!(forecast >= last, "{} after {}", forecast, last);
             last = forecast;
         }

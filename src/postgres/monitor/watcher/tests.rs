@@ -8,17 +8,17 @@ use crate::relay::report::state::{BudgetState, BudgetStatus};
 
 const MIB: u64 = 1 << 20;
 /// The `restart_lsn` and confirmed position of the slots. It is the start of WAL segment 0x40.
-const START: u64 = 1 << 30;
+const SLOT_LSN: u64 = 1 << 30;
 
-fn relay() -> RelayStatus {
+fn relay_status() -> RelayStatus {
     RelayStatus { slot: Some("mine".to_owned()), ..RelayStatus::default() }
 }
 
 /// Returns a sample in which the WAL ends `lag_bytes` past the slot. The slot may retain 100 MiB.
-fn look(lag_bytes: u64) -> Look {
-    let start = Lsn::new(START).to_string();
+fn sample_with_lag(lag_bytes: u64) -> ServerSample {
+    let start = Lsn::new(SLOT_LSN).to_string();
     let sample = json!({
-        "wal_position": Lsn::new(START + lag_bytes).to_string(),
+        "wal_position": Lsn::new(SLOT_LSN + lag_bytes).to_string(),
         "version": 150_000,
         "max_slot_wal_keep_size": 100 * MIB,
         "sees_others": true,
@@ -37,153 +37,167 @@ fn look(lag_bytes: u64) -> Look {
     serde_json::from_value(sample).unwrap()
 }
 
-struct Scene {
+struct Fixture {
     watcher: Watcher,
     relay: RelayStatus,
-    disk: Disk,
+    disk: DiskSample,
 }
 
-impl Scene {
+impl Fixture {
     /// `wal_volume` is the configured size or path of the WAL's volume. With `None`, the disk is not monitored.
     fn new(wal_volume: Option<WalVolume>) -> Self {
         let interval = Duration::from_secs(5);
         let config = MonitorConfig { interval, all_slots: false, wal_volume };
         let watcher = Watcher::new(config, "relay".to_owned());
-        Self { watcher, relay: relay(), disk: Disk::default() }
+        Self { watcher, relay: relay_status(), disk: DiskSample::default() }
     }
 
     /// Records `sample` as taken at the time `seconds`, and returns its report.
-    fn report(&mut self, seconds: u64, sample: Look) -> SlotReport {
+    fn report_at(&mut self, seconds: u64, sample: ServerSample) -> SlotReport {
         let now = Duration::from_secs(seconds);
-        self.watcher.remember(now, &sample);
+        self.watcher.record_sample(now, &sample);
         self.watcher.report(now, sample, &self.disk, &self.relay)
     }
 
     /// Returns the reports of `count` samples, taken 5 s apart while the WAL grows by 1 MiB/s.
     fn reports(&mut self, count: u64) -> Vec<SlotReport> {
-        (1..=count).map(|n| self.report(5 * n, look(5 * n * MIB))).collect()
+        (1..=count).map(|n| self.report_at(5 * n, sample_with_lag(5 * n * MIB))).collect()
     }
 }
 
 #[test]
-fn what_the_relay_has_not_read_counts_from_the_position_it_has_heard_of() {
-    let mut fixture = Scene::new(None);
+fn unread_wal_is_measured_from_the_received_position() {
+    let mut fixture = Fixture::new(None);
     let unread = |report: SlotReport| report.unread_wal_bytes;
-    assert_eq!(unread(fixture.report(5, look(7 * MIB))), Some(7 * MIB), "nothing was read yet");
-    fixture.relay.received = Lsn::new(START + 5 * MIB).into();
-    assert_eq!(unread(fixture.report(10, look(7 * MIB))), Some(2 * MIB));
+    assert_eq!(
+        unread(fixture.report_at(5, sample_with_lag(7 * MIB))),
+        Some(7 * MIB),
+        "nothing was read yet"
+    );
+    fixture.relay.received = Lsn::new(SLOT_LSN + 5 * MIB).into();
+    assert_eq!(unread(fixture.report_at(10, sample_with_lag(7 * MIB))), Some(2 * MIB));
 }
 
 #[test]
-fn files_are_asked_for_only_where_something_hangs_on_them() {
-    let mut fixture = Scene::new(None);
-    let mut requests_listing =
-        |seconds, sample| fixture.watcher.remember(Duration::from_secs(seconds), &sample).is_some();
+fn wal_files_are_listed_only_when_their_age_or_size_is_needed() {
+    let mut fixture = Fixture::new(None);
+    let mut requests_listing = |seconds, sample| {
+        fixture.watcher.record_sample(Duration::from_secs(seconds), &sample).is_some()
+    };
     // The role lacks the privilege to list the files.
-    assert!(!requests_listing(1, Look { lists_wal: false, ..look(MIB) }), "they may not be listed");
+    assert!(
+        !requests_listing(1, ServerSample { lists_wal: false, ..sample_with_lag(MIB) }),
+        "they may not be listed"
+    );
     // The unconfirmed WAL predates the first sample, so only its file can date it.
-    assert!(requests_listing(2, look(MIB)), "before the first look something was left");
+    assert!(requests_listing(2, sample_with_lag(MIB)), "before the first look something was left");
     // The WAL moves back to the confirmed position, which resets the history. Nothing needs to be dated.
-    assert!(!requests_listing(3, look(0)), "all is confirmed: another server's position, in truth");
+    assert!(
+        !requests_listing(3, sample_with_lag(0)),
+        "all is confirmed: another server's position, in truth"
+    );
     // This WAL was written between two samples, so its age is known.
-    assert!(!requests_listing(8, look(MIB)), "this was seen to come");
+    assert!(!requests_listing(8, sample_with_lag(MIB)), "this was seen to come");
     // With a configured volume size, the size of the files is always needed.
-    let mut sized = Scene::new(Some(WalVolume::Size(MIB)));
-    assert!(sized.watcher.remember(Duration::ZERO, &look(0)).is_some());
+    let mut sized = Fixture::new(Some(WalVolume::Size(MIB)));
+    assert!(sized.watcher.record_sample(Duration::ZERO, &sample_with_lag(0)).is_some());
 }
 
 #[test]
-fn wal_from_before_the_first_look_is_as_old_as_its_file_or_its_event() {
-    let mut fixture = Scene::new(None);
+fn wal_from_before_the_first_sample_is_dated_by_its_file_or_its_event() {
+    let mut fixture = Fixture::new(None);
     fixture.disk.files = Some(WalFiles { used_bytes: None, segment_age_seconds: Some(600.0) });
-    assert_eq!(fixture.report(10, look(MIB)).lag.lag_seconds, Some(600.0));
+    assert_eq!(fixture.report_at(10, sample_with_lag(MIB)).lag.lag_seconds, Some(600.0));
     fixture.disk.files = None;
-    assert_eq!(fixture.report(20, look(MIB)).lag.lag_seconds, Some(610.0));
+    assert_eq!(fixture.report_at(20, sample_with_lag(MIB)).lag.lag_seconds, Some(610.0));
 
     let hour_ago = Timestamp::now().as_micros() - 3_600_000_000;
     fixture.relay.oldest_unacknowledged = Some(Timestamp::from_micros(hour_ago));
-    let lag = fixture.report(30, look(MIB)).lag.lag_seconds.unwrap();
+    let lag = fixture.report_at(30, sample_with_lag(MIB)).lag.lag_seconds.unwrap();
     assert!((3600.0..3610.0).contains(&lag), "{lag}");
 }
 
 #[test]
-fn what_is_confirmed_has_no_lag() {
-    let mut fixture = Scene::new(None);
-    assert_eq!(fixture.report(10, look(0)).lag.lag_seconds, Some(0.0));
-    assert_eq!(fixture.report(15, look(1)).lag.lag_seconds, Some(0.0));
-    assert_eq!(fixture.report(20, look(1)).lag.lag_seconds, Some(5.0));
+fn lag_counts_from_the_first_sample_with_unconfirmed_wal() {
+    let mut fixture = Fixture::new(None);
+    assert_eq!(fixture.report_at(10, sample_with_lag(0)).lag.lag_seconds, Some(0.0));
+    assert_eq!(fixture.report_at(15, sample_with_lag(1)).lag.lag_seconds, Some(0.0));
+    assert_eq!(fixture.report_at(20, sample_with_lag(1)).lag.lag_seconds, Some(5.0));
 }
 
 #[test]
 fn a_lost_slot_has_no_time_left() {
-    let mut lost = look(0);
+    let mut lost = sample_with_lag(0);
     let slot = json!({"name": "mine", "wal_status": "lost", "restart_lsn": null});
     lost.report.slot = serde_json::from_value(slot).unwrap();
-    let report = Scene::new(None).report(5, lost);
+    let report = Fixture::new(None).report_at(5, lost);
     assert_eq!(report.seconds_to_exhaustion, Some(0.0));
     assert_eq!((report.lag.lag_seconds, report.unread_wal_bytes), (None, None));
 }
 
 #[test]
 fn without_a_limit_there_is_a_warning_and_no_forecast() {
-    let mut fixture = Scene::new(None);
+    let mut fixture = Fixture::new(None);
     for n in 1..20 {
-        let mut sample = look(5 * n * MIB);
+        let mut sample = sample_with_lag(5 * n * MIB);
         sample.report.max_slot_wal_keep_size = None;
         sample.report.slot.as_mut().unwrap().safe_wal_size = None;
-        let report = fixture.report(5 * n, sample);
+        let report = fixture.report_at(5 * n, sample);
         assert_eq!(report.seconds_to_exhaustion, None);
         assert!(report.warnings[0].contains("max_slot_wal_keep_size"), "{:?}", report.warnings);
     }
 }
 
 #[test]
-fn the_disk_is_full_when_the_volume_is() {
+fn the_disk_forecast_uses_the_configured_volume_size_or_path() {
     let seconds_to_full_disk = |wal_volume, disk| {
-        let mut fixture = Scene { disk, ..Scene::new(wal_volume) };
+        let mut fixture = Fixture { disk, ..Fixture::new(wal_volume) };
         fixture.reports(10)[9].seconds_to_full_disk
     };
     // The WAL files occupy 200 MiB. If they cannot be listed, the 50 MiB that the slot retains count instead.
     let size = || Some(WalVolume::Size(1000 * MIB));
     let files = WalFiles { used_bytes: Some(200 * MIB), segment_age_seconds: None };
-    assert_eq!(seconds_to_full_disk(size(), Disk { files: Some(files), free: None }), Some(800.0));
-    assert_eq!(seconds_to_full_disk(size(), Disk::default()), Some(950.0));
-    let free = Disk { files: None, free: Some(Ok(70 * MIB)) };
+    assert_eq!(
+        seconds_to_full_disk(size(), DiskSample { files: Some(files), free: None }),
+        Some(800.0)
+    );
+    assert_eq!(seconds_to_full_disk(size(), DiskSample::default()), Some(950.0));
+    let free = DiskSample { files: None, free: Some(Ok(70 * MIB)) };
     assert_eq!(seconds_to_full_disk(Some(WalVolume::Path("/wal".into())), free), Some(70.0));
-    assert_eq!(seconds_to_full_disk(None, Disk::default()), None);
+    assert_eq!(seconds_to_full_disk(None, DiskSample::default()), None);
 }
 
 #[test]
-fn before_17_a_slot_is_inactive_since_it_was_seen_so() {
-    let mut fixture = Scene::new(None);
+fn before_postgresql_17_inactivity_counts_from_the_first_inactive_sample() {
+    let mut fixture = Fixture::new(None);
     let inactive = |report: SlotReport| report.slot.unwrap().inactive_seconds;
-    assert_eq!(inactive(fixture.report(10, look(0))), 0.0);
-    assert_eq!(inactive(fixture.report(25, look(0))), 15.0);
-    let mut active = look(0);
+    assert_eq!(inactive(fixture.report_at(10, sample_with_lag(0))), 0.0);
+    assert_eq!(inactive(fixture.report_at(25, sample_with_lag(0))), 15.0);
+    let mut active = sample_with_lag(0);
     active.report.slot.as_mut().unwrap().active = true;
-    assert_eq!(inactive(fixture.report(30, active)), 0.0);
-    assert_eq!(inactive(fixture.report(35, look(0))), 0.0);
+    assert_eq!(inactive(fixture.report_at(30, active)), 0.0);
+    assert_eq!(inactive(fixture.report_at(35, sample_with_lag(0))), 0.0);
 }
 
 #[test]
-fn a_slot_that_is_not_there_is_said_to_be_missing() {
-    let mut gone = look(0);
+fn a_missing_slot_is_named_in_the_report() {
+    let mut gone = sample_with_lag(0);
     gone.report.slot = None;
-    let report = Scene::new(None).report(5, gone);
+    let report = Fixture::new(None).report_at(5, gone);
     assert!(report.slot.is_none() && report.lag.lag_seconds.is_none());
     assert!(report.missing.iter().any(|line| line.contains("`mine`")), "{:?}", report.missing);
 }
 
 /// Returns the report after 50 s at 1 MiB/s, when the slot has 50 MiB left and the volume 1,950 MiB. `budget` is the
 /// state of the relay's WAL budget, the lag beyond which it parks events. `change` modifies each sample.
-fn forecast(budget: Option<BudgetStatus>, change: impl Fn(&mut Look)) -> SlotReport {
-    let mut fixture = Scene::new(Some(WalVolume::Size(2000 * MIB)));
+fn forecast(budget: Option<BudgetStatus>, change: impl Fn(&mut ServerSample)) -> SlotReport {
+    let mut fixture = Fixture::new(Some(WalVolume::Size(2000 * MIB)));
     fixture.relay.wal_budget = budget;
     let mut report = SlotReport::default();
     for n in 1..=10 {
-        let mut sample = look(5 * n * MIB);
+        let mut sample = sample_with_lag(5 * n * MIB);
         change(&mut sample);
-        report = fixture.report(5 * n, sample);
+        report = fixture.report_at(5 * n, sample);
     }
     report
 }
@@ -194,7 +208,7 @@ fn the_slot_limit_bounds_slots_but_not_the_archiver() {
         let archiver = json!({"file": file, "has_failed": has_failed, "segment_size": 16 * MIB});
         forecast(None, |sample| {
             sample.archiver = serde_json::from_value(archiver.clone()).unwrap();
-            sample.oldest_other_slot = Some(("other".to_owned(), Lsn::new(START)));
+            sample.oldest_other_slot = Some(("other".to_owned(), Lsn::new(SLOT_LSN)));
         })
     };
     // The WAL ends in segment 0x43, so an archiver that has finished 0x42 keeps up.
@@ -220,13 +234,13 @@ fn the_slot_limit_bounds_slots_but_not_the_archiver() {
 }
 
 #[test]
-fn parking_postpones_only_what_it_can_prevent() {
+fn parking_extends_the_forecast_only_if_it_can_release_the_wal() {
     let budget = Some(BudgetStatus {
         bytes: 60 * MIB,
         parking_headroom: Some(5000 * MIB),
         ..BudgetStatus::default()
     });
-    let without_slot_limit = |change: fn(&mut Look)| {
+    let without_slot_limit = |change: fn(&mut ServerSample)| {
         forecast(budget, |sample| {
             sample.report.max_slot_wal_keep_size = None;
             change(sample);
@@ -250,7 +264,7 @@ fn parking_postpones_only_what_it_can_prevent() {
     });
     assert_eq!(held.seconds_to_full_disk, Some(1950.0));
     let other = without_slot_limit(|sample| {
-        sample.oldest_other_slot = Some(("other".to_owned(), Lsn::new(START)))
+        sample.oldest_other_slot = Some(("other".to_owned(), Lsn::new(SLOT_LSN)))
     });
     assert_eq!(other.disk_filled_by, Some(WalHolder::OtherSlot("other".to_owned())));
 }
@@ -258,7 +272,7 @@ fn parking_postpones_only_what_it_can_prevent() {
 #[test]
 fn full_parking_has_a_forecast_although_the_slot_has_just_advanced() {
     let budget = BudgetStatus { state: BudgetState::StoreUnavailable, ..BudgetStatus::default() };
-    let keep_slot_at_wal_end = |sample: &mut Look| {
+    let keep_slot_at_wal_end = |sample: &mut ServerSample| {
         sample.report.slot.as_mut().unwrap().restart_lsn = Some(sample.report.wal_position);
     };
     assert_eq!(forecast(None, keep_slot_at_wal_end).seconds_to_exhaustion, None);
@@ -268,18 +282,18 @@ fn full_parking_has_a_forecast_although_the_slot_has_just_advanced() {
 /// A standby instance assumes that the active instances park events to advance their slots. It stops assuming that once
 /// a slot retains more than the budget plus 120 s of WAL, which is 180 MiB here.
 #[test]
-fn a_standby_expects_its_own_and_other_shards_to_park_until_the_peak_is_exceeded() {
+fn a_standby_assumes_that_active_shards_park_until_their_lag_disproves_it() {
     let filled_by = |samples: u64, budget: Option<u64>, is_shard: bool| {
-        let mut fixture = Scene::new(Some(WalVolume::Size(2000 * MIB)));
+        let mut fixture = Fixture::new(Some(WalVolume::Size(2000 * MIB)));
         fixture.relay.state = State::Standby { holder: String::new() };
         let mut holder = None;
         for n in 1..=samples {
-            let mut sample = look(5 * n * MIB);
+            let mut sample = sample_with_lag(5 * n * MIB);
             sample.report.max_slot_wal_keep_size = None;
-            sample.oldest_other_slot = Some(("other".to_owned(), Lsn::new(START)));
+            sample.oldest_other_slot = Some(("other".to_owned(), Lsn::new(SLOT_LSN)));
             sample.wal_budget = budget;
             sample.is_other_slot_a_shard = is_shard;
-            holder = fixture.report(5 * n, sample).disk_filled_by;
+            holder = fixture.report_at(5 * n, sample).disk_filled_by;
         }
         holder
     };
@@ -298,15 +312,15 @@ fn a_standby_expects_its_own_and_other_shards_to_park_until_the_peak_is_exceeded
 
 #[test]
 fn the_trend_of_an_outage_is_ignored_until_the_slot_has_had_time_to_advance() {
-    let mut fixture = Scene::new(None);
+    let mut fixture = Fixture::new(None);
     let budget = BudgetStatus { bytes: 100 * MIB, ..BudgetStatus::default() };
     // The slot never advances. The WAL grows by 1 MiB/s, and its limit is 400 MiB.
     let mut forecast_at = |seconds: u64, state: BudgetState| {
         fixture.relay.wal_budget = Some(BudgetStatus { state, ..budget });
-        let mut sample = look(seconds * MIB);
+        let mut sample = sample_with_lag(seconds * MIB);
         sample.wal_budget = Some(budget.bytes);
         sample.report.slot.as_mut().unwrap().safe_wal_size = Some(((400 - seconds) * MIB) as i64);
-        fixture.report(seconds, sample).seconds_to_exhaustion
+        fixture.report_at(seconds, sample).seconds_to_exhaustion
     };
 
     // The outage lasts for 50 s.

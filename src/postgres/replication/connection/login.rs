@@ -13,16 +13,16 @@ use postgres_protocol::message::frontend;
 use tokio::time::Instant;
 use tokio_postgres::config::ChannelBinding as Binding;
 
-use super::{Connection, lost, open, unexpected};
-use crate::postgres::client::pooler::MARK;
+use super::{Connection, connection_failure, open, protocol_violation};
+use crate::postgres::client::pooler::DIRECT_OPTION;
 use crate::postgres::client::tls::{self, Fallback};
 use crate::postgres::client::{AuthMethod, Host, Settings};
 use crate::primitives::failure::Failure;
 
-const DOING: &str = "log in for replication";
+const ERROR_CONTEXT: &str = "log in for replication";
 
 /// Overrides the role's and the database's settings that could change pgoutput's text, hide its warnings or end the session.
-const PINNED: [(&str, &str); 11] = [
+const FIXED_SESSION_SETTINGS: [(&str, &str); 11] = [
     ("datestyle", "ISO"),
     ("intervalstyle", "postgres"),
     ("extra_float_digits", "1"),
@@ -50,17 +50,18 @@ impl Connection {
         // After a failed TLS handshake, this transport is already the fallback.
         if let Some(fallback) = self.transport.fallback.take() {
             let second_attempt = self.start_up(&fallback.settings, parameters, deadline);
-            return second_attempt.map_err(|failure| fallback.failure(failure));
+            return second_attempt.map_err(|failure| fallback.failure_to_report(failure));
         }
 
         let Err(failure) = self.start_up(settings, parameters, deadline) else { return Ok(()) };
         let fallback = Fallback::after_login(settings, self.transport.tls.is_some(), failure)?;
-        let second_attempt = open::attempt(&fallback.settings, deadline).and_then(|transport| {
-            self.transport = transport?;
-            self.inbound.clear();
-            self.start_up(&fallback.settings, parameters, deadline)
-        });
-        second_attempt.map_err(|failure| fallback.failure(failure))
+        let second_attempt =
+            open::open_without_fallback(&fallback.settings, deadline).and_then(|transport| {
+                self.transport = transport?;
+                self.inbound.clear();
+                self.start_up(&fallback.settings, parameters, deadline)
+            });
+        second_attempt.map_err(|failure| fallback.failure_to_report(failure))
     }
 
     /// Makes one attempt to log in, and waits until the server is ready for a command.
@@ -74,8 +75,8 @@ impl Connection {
         // follow the user's own options, because the last value of a setting wins.
         let mut options = settings.options.clone().unwrap_or_default();
         // A pooler rejects or drops this custom setting, which is how the relay detects one.
-        options.push_str(&format!(" {MARK}"));
-        for (name, value) in PINNED {
+        options.push_str(&format!(" {DIRECT_OPTION}"));
+        for (name, value) in FIXED_SESSION_SETTINGS {
             options.push_str(&format!(" -c {name}={value}"));
         }
         if let Some(timeout) = wal_sender_timeout {
@@ -90,9 +91,9 @@ impl Connection {
             ("client_encoding", "UTF8"),
             ("options", &options),
         ];
-        self.send(DOING, |out| frontend::startup_message(parameters, out))?;
+        self.send(ERROR_CONTEXT, |out| frontend::startup_message(parameters, out))?;
         self.authenticate(settings, deadline)?;
-        self.until_ready(DOING, deadline).map(drop)
+        self.read_until_ready(ERROR_CONTEXT, deadline).map(drop)
     }
 
     fn authenticate(&mut self, settings: &Settings, deadline: Instant) -> Result<(), Failure> {
@@ -100,12 +101,12 @@ impl Connection {
             self.transport.tls.is_some() || matches!(settings.host, Host::Unix(_));
         let requires_channel_binding = settings.encryption.channel_binding == Binding::Require;
         let allowed = settings.require_auth;
-        match self.answer(DOING, deadline)? {
+        match self.read_message(ERROR_CONTEXT, deadline)? {
             Message::AuthenticationSasl(body) => {
                 allowed.check(AuthMethod::Scram)?;
-                self.scram(&body, settings, deadline)?;
+                self.authenticate_with_scram(&body, settings, deadline)?;
             }
-            _ if requires_channel_binding => return Err(unbound()),
+            _ if requires_channel_binding => return Err(channel_binding_unavailable()),
             Message::AuthenticationOk => return allowed.check(AuthMethod::None),
             Message::AuthenticationMd5Password(body) => {
                 allowed.check(AuthMethod::Md5)?;
@@ -129,29 +130,30 @@ impl Connection {
             }
         }
 
-        match self.answer(DOING, deadline)? {
+        match self.read_message(ERROR_CONTEXT, deadline)? {
             Message::AuthenticationOk => Ok(()),
-            _ => Err(unexpected(DOING)),
+            _ => Err(protocol_violation(ERROR_CONTEXT)),
         }
     }
 
-    fn scram(
+    fn authenticate_with_scram(
         &mut self,
         body: &AuthenticationSaslBody,
         settings: &Settings,
         deadline: Instant,
     ) -> Result<(), Failure> {
-        let offered: Vec<&str> = body.mechanisms().collect().map_err(broken)?;
+        let offered: Vec<&str> = body.mechanisms().collect().map_err(login_io_failure)?;
         let binding_mode = settings.encryption.channel_binding;
         // Channel binding ties the login to the hash of the server's certificate.
         let encrypted = self.transport.tls.as_ref();
-        let certificate_hash = encrypted.and_then(|encrypted| tls::end_point(encrypted.session()));
+        let certificate_hash =
+            encrypted.and_then(|encrypted| tls::channel_binding_hash(encrypted.session()));
         let binding_data = if binding_mode == Binding::Disable { None } else { certificate_hash };
         let (mechanism, binding) = match binding_data {
             Some(hash) if offered.contains(&SCRAM_SHA_256_PLUS) => {
                 (SCRAM_SHA_256_PLUS, ChannelBinding::tls_server_end_point(hash))
             }
-            _ if binding_mode == Binding::Require => return Err(unbound()),
+            _ if binding_mode == Binding::Require => return Err(channel_binding_unavailable()),
             _ if !offered.contains(&SCRAM_SHA_256) => {
                 return Err(Failure::fixable("the server does not offer SCRAM-SHA-256"));
             }
@@ -161,34 +163,39 @@ impl Connection {
         };
 
         let mut scram = ScramSha256::new(password(settings)?, binding);
-        self.send(DOING, |out| frontend::sasl_initial_response(mechanism, scram.message(), out))?;
-        let Message::AuthenticationSaslContinue(body) = self.answer(DOING, deadline)? else {
-            return Err(unexpected(DOING));
+        self.send(ERROR_CONTEXT, |out| {
+            frontend::sasl_initial_response(mechanism, scram.message(), out)
+        })?;
+        let Message::AuthenticationSaslContinue(body) =
+            self.read_message(ERROR_CONTEXT, deadline)?
+        else {
+            return Err(protocol_violation(ERROR_CONTEXT));
         };
-        scram.update(body.data()).map_err(broken)?;
-        self.send(DOING, |out| frontend::sasl_response(scram.message(), out))?;
-        let Message::AuthenticationSaslFinal(body) = self.answer(DOING, deadline)? else {
-            return Err(unexpected(DOING));
+        scram.update(body.data()).map_err(login_io_failure)?;
+        self.send(ERROR_CONTEXT, |out| frontend::sasl_response(scram.message(), out))?;
+        let Message::AuthenticationSaslFinal(body) = self.read_message(ERROR_CONTEXT, deadline)?
+        else {
+            return Err(protocol_violation(ERROR_CONTEXT));
         };
         // This verifies the server's proof that it knows the password.
-        scram.finish(body.data()).map_err(broken)
+        scram.finish(body.data()).map_err(login_io_failure)
     }
 
     fn send_password(&mut self, password: &[u8]) -> Result<(), Failure> {
-        self.send(DOING, |out| frontend::password_message(password, out))
+        self.send(ERROR_CONTEXT, |out| frontend::password_message(password, out))
     }
 }
 
 fn password(settings: &Settings) -> Result<&[u8], Failure> {
     let password = settings.password.as_ref().map(|password| password.expose().as_bytes());
-    password.ok_or_else(|| settings.lacks_password())
+    password.ok_or_else(|| settings.missing_password_failure())
 }
 
-fn unbound() -> Failure {
+fn channel_binding_unavailable() -> Failure {
     let message = "the server does not offer channel binding, but `channel_binding` is `require`";
     Failure::fixable(message).fix("use TLS, and `scram-sha-256` for this role in pg_hba.conf")
 }
 
-fn broken(error: std::io::Error) -> Failure {
-    lost(DOING, error)
+fn login_io_failure(error: std::io::Error) -> Failure {
+    connection_failure(ERROR_CONTEXT, error)
 }

@@ -7,22 +7,22 @@ use openssl::ssl::Ssl;
 use postgres_protocol::message::frontend;
 use tokio::time::Instant;
 
-use super::super::encrypted::Encrypted;
+use super::super::encrypted::BufferedTls;
 use super::super::socket::{Socket, Transport};
-use super::{is_timeout, lost};
+use super::{connection_failure, is_timeout};
 use crate::postgres::client::Settings;
 use crate::postgres::client::tls::{self, Fallback};
 use crate::primitives::failure::Failure;
 
 /// Opens a transport. If the TLS handshake fails under `sslmode=prefer`, falls back to a new, unencrypted socket.
 pub(super) fn open(settings: &Settings, deadline: Instant) -> Result<Transport, Failure> {
-    match attempt(settings, deadline)? {
+    match open_without_fallback(settings, deadline)? {
         Ok(transport) => Ok(transport),
         Err(failure) => {
             let fallback = Box::new(Fallback::after_handshake(settings, failure)?);
             match Socket::connect(settings, deadline) {
                 Ok(socket) => Ok(Transport { socket, tls: None, fallback: Some(fallback) }),
-                Err(second_failure) => Err(fallback.failure(second_failure)),
+                Err(second_failure) => Err(fallback.failure_to_report(second_failure)),
             }
         }
     }
@@ -30,7 +30,7 @@ pub(super) fn open(settings: &Settings, deadline: Instant) -> Result<Transport, 
 
 /// Makes one attempt to open a transport. The inner error is a failed TLS handshake, after which the caller may fall back
 /// to plaintext. The outer error is any other failure, including a timeout.
-pub(super) fn attempt(
+pub(super) fn open_without_fallback(
     settings: &Settings,
     deadline: Instant,
 ) -> Result<Result<Transport, Failure>, Failure> {
@@ -38,10 +38,10 @@ pub(super) fn attempt(
     if !request_tls(settings, &mut socket, deadline)? {
         return Ok(Ok(Transport::plain(socket)));
     }
-    let encrypted = match handshake(settings, tls::session(settings)?, &mut socket, deadline) {
+    let encrypted = match handshake(settings, tls::new_session(settings)?, &mut socket, deadline) {
         Ok(encrypted) => encrypted,
         Err(error) if is_timeout(&error) => {
-            return Err(lost(
+            return Err(connection_failure(
                 &format!("complete the TLS handshake with `{}`", settings.host),
                 error,
             ));
@@ -57,7 +57,7 @@ fn request_tls(
     socket: &mut Socket,
     deadline: Instant,
 ) -> Result<bool, Failure> {
-    if !tls::is_wanted(settings) || settings.encryption.is_direct {
+    if !tls::should_request(settings) || settings.encryption.is_direct {
         return Ok(settings.encryption.is_direct);
     }
 
@@ -65,12 +65,14 @@ fn request_tls(
     frontend::ssl_request(&mut request);
     let mut answer = [0];
     // Exactly one byte is read, so that plaintext that an attacker injected after it cannot pass as encrypted data.
-    bound(socket, deadline)
+    set_read_deadline(socket, deadline)
         .and_then(|()| socket.write_all(&request))
         .and_then(|()| socket.read_exact(&mut answer))
-        .map_err(|error| lost(&format!("request TLS from `{}`", settings.host), error))?;
+        .map_err(|error| {
+            connection_failure(&format!("request TLS from `{}`", settings.host), error)
+        })?;
     let [answer] = answer;
-    tls::is_granted(settings, answer)
+    tls::is_request_accepted(settings, answer)
 }
 
 /// Performs the TLS handshake and verifies the server. The outer error comes from the socket, and the inner one from TLS.
@@ -79,16 +81,16 @@ fn handshake(
     session: Ssl,
     socket: &mut Socket,
     deadline: Instant,
-) -> io::Result<Result<Encrypted, Failure>> {
-    let mut encrypted = Encrypted::new(session)?;
+) -> io::Result<Result<BufferedTls, Failure>> {
+    let mut encrypted = BufferedTls::new(session)?;
     loop {
-        if let Some(handshake_result) = encrypted.shake_hands(socket)? {
+        if let Some(handshake_result) = encrypted.continue_handshake(socket)? {
             let accepted = handshake_result
                 .map_err(|error| tls::handshake_failed(settings, encrypted.session(), error))
-                .and_then(|()| tls::accept(settings, encrypted.session()));
+                .and_then(|()| tls::verify_server(settings, encrypted.session()));
             return Ok(accepted.map(|()| encrypted));
         }
-        bound(socket, deadline)?;
+        set_read_deadline(socket, deadline)?;
         match encrypted.receive(socket) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
             Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
@@ -98,7 +100,7 @@ fn handshake(
 }
 
 /// Makes the next read time out at `deadline`. Fails if that has already passed.
-fn bound(socket: &Socket, deadline: Instant) -> io::Result<()> {
+fn set_read_deadline(socket: &Socket, deadline: Instant) -> io::Result<()> {
     match deadline.checked_duration_since(Instant::now()) {
         Some(left) => socket.set_read_timeout(left),
         None => Err(io::ErrorKind::TimedOut.into()),

@@ -4,7 +4,7 @@
 
 use bytes::{Buf, Bytes, TryGetError};
 
-use super::{DecodeError, Message, OMITTED_MESSAGE, Relation, Streamed};
+use super::{DecodeError, Message, OMITTED_MESSAGE_TAG, Relation, Streamed};
 use crate::outbox::{Column, LogicalMessage, Transaction};
 use crate::primitives::lsn::Lsn;
 
@@ -20,27 +20,30 @@ impl Message {
         let kind = bytes.try_get_u8().map_err(|_| DecodeError::Empty)?;
         let body = |message_name| Body { message: message_name, rest: bytes };
         match kind {
-            b'I' => body("Insert").read(insert),
-            b'B' => body("Begin").read(begin),
-            b'C' => body("Commit").read(|body| Ok(Self::Commit { end_lsn: commit_end(body)? })),
-            b'R' => body("Relation").read(relation),
-            b'Y' => body("Type").read(type_),
+            b'I' => body("Insert").parse_with(insert),
+            b'B' => body("Begin").parse_with(begin),
+            b'C' => body("Commit")
+                .parse_with(|body| Ok(Self::Commit { end_lsn: commit_end_lsn(body)? })),
+            b'R' => body("Relation").parse_with(relation),
+            b'Y' => body("Type").parse_with(type_message),
             // `K` (the old key) or `O` (the old row) may come before `N` (the new row).
-            b'U' => body("Update")
-                .read(|body| Ok(Self::Update { relation_id: body.relation_of_images(b"KON")? })),
-            b'D' => body("Delete")
-                .read(|body| Ok(Self::Delete { relation_id: body.relation_of_images(b"KO")? })),
-            b'T' => body("Truncate").read(truncate),
-            b'O' => body("Origin").read(origin),
-            b'M' | OMITTED_MESSAGE => {
+            b'U' => body("Update").parse_with(|body| {
+                Ok(Self::Update { relation_id: body.relation_id_skipping_tuples(b"KON")? })
+            }),
+            b'D' => body("Delete").parse_with(|body| {
+                Ok(Self::Delete { relation_id: body.relation_id_skipping_tuples(b"KO")? })
+            }),
+            b'T' => body("Truncate").parse_with(truncate),
+            b'O' => body("Origin").parse_with(origin),
+            b'M' | OMITTED_MESSAGE_TAG => {
                 // The stream gives an oversized message a private type byte when it discards the content.
                 let has_content = kind == b'M';
-                body("Message").read(|body| logical_message(body, has_content))
+                body("Message").parse_with(|body| logical_message(body, has_content))
             }
-            b'S' => body("Stream Start").read(stream_start),
-            b'E' => body("Stream Stop").read(|_| Ok(Self::Streamed(Streamed::Stop))),
-            b'c' => body("Stream Commit").read(stream_commit),
-            b'A' => body("Stream Abort").read(stream_abort),
+            b'S' => body("Stream Start").parse_with(stream_start),
+            b'E' => body("Stream Stop").parse_with(|_| Ok(Self::Streamed(Streamed::Stop))),
+            b'c' => body("Stream Commit").parse_with(stream_commit),
+            b'A' => body("Stream Abort").parse_with(stream_abort),
             kind => Err(DecodeError::Kind(kind)),
         }
     }
@@ -62,7 +65,10 @@ fn stream_start(body: &mut Body) -> Result<Message, DecodeError> {
 }
 
 fn stream_commit(body: &mut Body) -> Result<Message, DecodeError> {
-    Ok(Message::Streamed(Streamed::Commit { xid: body.u32("xid")?, end_lsn: commit_end(body)? }))
+    Ok(Message::Streamed(Streamed::Commit {
+        xid: body.u32("xid")?,
+        end_lsn: commit_end_lsn(body)?,
+    }))
 }
 
 fn stream_abort(body: &mut Body) -> Result<Message, DecodeError> {
@@ -77,7 +83,7 @@ fn begin(body: &mut Body) -> Result<Message, DecodeError> {
 }
 
 /// Reads the fields that Commit and Stream Commit share, and returns the end of the commit record.
-fn commit_end(body: &mut Body) -> Result<Lsn, DecodeError> {
+fn commit_end_lsn(body: &mut Body) -> Result<Lsn, DecodeError> {
     body.u8("flags")?;
     body.lsn("commit LSN")?;
     let end_lsn = body.lsn("end LSN")?;
@@ -91,7 +97,7 @@ fn relation(body: &mut Body) -> Result<Message, DecodeError> {
     let name = body.text("name")?;
     body.u8("replica identity")?;
     let count = usize::from(body.u16("column count")?);
-    body.need(count.saturating_mul(MIN_COLUMN_BYTES), "columns")?;
+    body.require_remaining(count.saturating_mul(MIN_COLUMN_BYTES), "columns")?;
     let columns = (0..count).map(|_| column(body)).collect::<Result<_, _>>()?;
     Ok(Message::Relation(Relation { id, schema, name, columns }))
 }
@@ -103,7 +109,7 @@ fn column(body: &mut Body) -> Result<Column, DecodeError> {
     Ok(column)
 }
 
-fn type_(body: &mut Body) -> Result<Message, DecodeError> {
+fn type_message(body: &mut Body) -> Result<Message, DecodeError> {
     Ok(Message::Type {
         id: body.u32("type id")?,
         schema: body.text("schema")?,
@@ -113,17 +119,17 @@ fn type_(body: &mut Body) -> Result<Message, DecodeError> {
 
 fn insert(body: &mut Body) -> Result<Message, DecodeError> {
     let relation_id = body.u32("relation id")?;
-    body.one_of(b"N", "row kind")?;
+    body.expect_one_of(b"N", "row kind")?;
     let columns = body.u16("column count")?;
     // Every value takes at least one byte, which gives its kind.
-    body.need(usize::from(columns), "row")?;
+    body.require_remaining(usize::from(columns), "row")?;
     Ok(Message::Insert { relation_id, columns, row: std::mem::take(&mut body.rest) })
 }
 
 fn truncate(body: &mut Body) -> Result<Message, DecodeError> {
     let count = body.count("relation count")?;
     body.u8("options")?;
-    body.need(count.saturating_mul(size_of::<u32>()), "relation ids")?;
+    body.require_remaining(count.saturating_mul(size_of::<u32>()), "relation ids")?;
     let relation_ids = (0..count).map(|_| body.u32("relation ids")).collect::<Result<_, _>>()?;
     Ok(Message::Truncate { relation_ids })
 }
@@ -137,10 +143,10 @@ fn origin(body: &mut Body) -> Result<Message, DecodeError> {
 fn logical_message(body: &mut Body, has_content: bool) -> Result<Message, DecodeError> {
     let is_transactional = body.u8("flags")? & 1 == 1;
     let lsn = body.lsn("LSN")?;
-    let prefix = body.bytes("prefix")?;
+    let prefix = body.bytes_until_nul("prefix")?;
     let length = body.count("content length")?;
     let content = if has_content {
-        body.need(length, "content")?;
+        body.require_remaining(length, "content")?;
         Ok(body.rest.split_to(length))
     } else {
         // Discarded content is represented by its length.
@@ -159,7 +165,7 @@ struct Body {
 
 impl Body {
     /// Decodes the whole body with `parse`. Trailing bytes are an error.
-    fn read(
+    fn parse_with(
         mut self,
         parse: impl FnOnce(&mut Self) -> Result<Message, DecodeError>,
     ) -> Result<Message, DecodeError> {
@@ -195,12 +201,12 @@ impl Body {
     /// Reads a NUL-terminated string, which must be UTF-8.
     fn text(&mut self, field: &'static str) -> Result<String, DecodeError> {
         let message = self.message;
-        let text = Vec::from(self.bytes(field)?);
+        let text = Vec::from(self.bytes_until_nul(field)?);
         String::from_utf8(text).map_err(|_| DecodeError::NotUtf8 { message, field })
     }
 
     /// Reads a NUL-terminated string in any encoding, and returns it without the NUL.
-    fn bytes(&mut self, field: &'static str) -> Result<Bytes, DecodeError> {
+    fn bytes_until_nul(&mut self, field: &'static str) -> Result<Bytes, DecodeError> {
         let end = self.rest.iter().position(|&byte| byte == 0);
         let end = end.ok_or(DecodeError::Truncated { message: self.message, field })?;
         let bytes = self.rest.split_to(end);
@@ -216,7 +222,7 @@ impl Body {
     }
 
     /// Fails if fewer than `length` bytes remain.
-    fn need(&self, length: usize, field: &'static str) -> Result<(), DecodeError> {
+    fn require_remaining(&self, length: usize, field: &'static str) -> Result<(), DecodeError> {
         if self.rest.len() < length {
             return Err(DecodeError::Truncated { message: self.message, field });
         }
@@ -224,7 +230,7 @@ impl Body {
     }
 
     /// Reads a byte, which must be one of `allowed`.
-    fn one_of(&mut self, allowed: &[u8], field: &'static str) -> Result<(), DecodeError> {
+    fn expect_one_of(&mut self, allowed: &[u8], field: &'static str) -> Result<(), DecodeError> {
         let byte = self.u8(field)?;
         if allowed.contains(&byte) {
             return Ok(());
@@ -233,9 +239,9 @@ impl Body {
     }
 
     /// Reads the relation ID of an Update or Delete, and discards its tuples. The first tuple must have one of the `kinds`.
-    fn relation_of_images(&mut self, kinds: &[u8]) -> Result<u32, DecodeError> {
+    fn relation_id_skipping_tuples(&mut self, kinds: &[u8]) -> Result<u32, DecodeError> {
         let relation_id = self.u32("relation id")?;
-        self.one_of(kinds, "row kind")?;
+        self.expect_one_of(kinds, "row kind")?;
         self.u16("column count")?;
         self.rest.clear();
         Ok(relation_id)

@@ -10,7 +10,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use self::facts::RelationFacts;
 use self::table::TableCoverage;
-use super::{RowFilters, operations, waiting};
+use super::{RowFilters, required_operations, watched_operations};
 use crate::config::{PostgresConfig, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
@@ -18,7 +18,7 @@ use crate::primitives::advice::{CHECK, INIT};
 use crate::primitives::failure::Failure;
 
 /// Returns the operations that the publication `$1` publishes, or no row if it does not exist.
-const PUBLICATION: &str = "\
+const PUBLISHED_OPERATIONS_SQL: &str = "\
 SELECT array_remove(ARRAY[CASE WHEN pubinsert THEN 'insert' END, CASE WHEN pubupdate THEN 'update' END,
                           CASE WHEN pubdelete THEN 'delete' END, CASE WHEN pubtruncate THEN 'truncate' END],
                     NULL)
@@ -30,7 +30,7 @@ WHERE pubname = $1::text::name";
 pub struct Coverage {
     /// If this is empty, every insert arrives with all required columns. Each message begins with the table or
     /// publication that must change. A missing publication halts the relay, and the rest can be fixed while it waits.
-    pub gaps: Vec<Failure>,
+    pub omissions: Vec<Failure>,
     /// The tables that only need to be added to the publication, each with its required row filter. They are omissions too.
     pub unlisted: Vec<(TableName, Option<String>)>,
     /// Whether a shard's table is published without the shard's row filter. That is an omission too.
@@ -40,10 +40,10 @@ pub struct Coverage {
     pub partitions: HashMap<TableName, TableName>,
     /// The value that `init` should give the `publish` option, if it lacks an operation that a table reacts to, or has one
     /// that a shard must not publish.
-    pub publish: Option<String>,
+    pub corrected_publish_option: Option<String>,
     /// The tables on which the application's updates or deletes fail, because the publication publishes them. Each comes
     /// with the relations that lack a replica identity: the table itself, or some of its partitions.
-    pub endangered: Vec<(TableName, Vec<TableName>)>,
+    pub without_replica_identity: Vec<(TableName, Vec<TableName>)>,
     /// The tables with a row filter or column list, each with its description. These are deliberate, and are not omissions.
     pub restricted: Vec<(TableName, String)>,
     /// The tables that are configured by name but do not exist, each with the index of its entry in `omissions`.
@@ -62,20 +62,22 @@ pub async fn coverage(
     let publication = &source.publication;
     let error_context = format!("reading publication `{publication}`");
     let mut coverage = Coverage::default();
-    let row = session.query_opt(&error_context, PUBLICATION, &[publication]).await?;
+    let row = session.query_opt(&error_context, PUBLISHED_OPERATIONS_SQL, &[publication]).await?;
     let exists = row.is_some();
     let published: Vec<String> = row.map(|row| row.get(0)).unwrap_or_default();
     let publishes = |operation: &str| published.iter().any(|published| published == operation);
     // Check the publication's own options.
     if !exists {
         let message = format!("publication `{publication}` does not exist");
-        coverage.gaps.push(Failure::definite(message).fix(format!("`{INIT}`")));
+        coverage.omissions.push(Failure::definite(message).fix(format!("`{INIT}`")));
     } else if !publishes("insert") {
         let message = format!("publication `{publication}` does not publish inserts");
-        let set = format!("SET (publish = '{}')", operations(source).join(", "));
-        coverage.gaps.push(Failure::fixable(message).fix(alter(publication, &set)));
+        let set = format!("SET (publish = '{}')", required_operations(source).join(", "));
+        coverage
+            .omissions
+            .push(Failure::fixable(message).fix(alter_publication_fix(publication, &set)));
     } else if let Some((table, operation)) =
-        waiting(source).find(|(_, operation)| !publishes(operation.name()))
+        watched_operations(source).find(|(_, operation)| !publishes(operation.name()))
     {
         let table = TableName::from(table);
         let operation = operation.name();
@@ -83,21 +85,22 @@ pub async fn coverage(
             "publication `{publication}` does not publish the operation required by \
              `on_{operation}` of table `{table}`"
         );
-        coverage.gaps.push(Failure::fixable(message).fix(format!("`{INIT}`")));
-        let lacking = operations(source).into_iter().filter(|it| !publishes(it));
+        coverage.omissions.push(Failure::fixable(message).fix(format!("`{INIT}`")));
+        let lacking = required_operations(source).into_iter().filter(|it| !publishes(it));
         let all: Vec<&str> = published.iter().map(String::as_str).chain(lacking).collect();
-        coverage.publish = Some(all.join(", "));
-    } else if source.sharding.is_split() && (publishes("update") || publishes("delete")) {
+        coverage.corrected_publish_option = Some(all.join(", "));
+    } else if source.sharding.has_multiple_shards() && (publishes("update") || publishes("delete"))
+    {
         let message = format!(
             "publication `{publication}` of a shard publishes updates or deletes, which its row \
              filter makes fail for the application"
         );
-        coverage.gaps.push(Failure::fixable(message).fix(format!("`{INIT}`")));
-        coverage.publish = Some(operations(source).join(", "));
+        coverage.omissions.push(Failure::fixable(message).fix(format!("`{INIT}`")));
+        coverage.corrected_publish_option = Some(required_operations(source).join(", "));
     }
     // Check each configured table.
     let names: Vec<_> = tables.iter().map(TableName::from).collect();
-    let relations = read(session, &names, publication).await?;
+    let relations = read_relation_facts(session, &names, publication).await?;
     let configured = relations.iter().filter(|facts| facts.child.is_none());
     let mut coverage_by_index: HashMap<usize, TableCoverage> =
         configured.map(|facts| (facts.index, facts.coverage())).collect();
@@ -108,18 +111,18 @@ pub async fn coverage(
             if !source.tables.contains(config) {
                 continue;
             }
-            coverage.missing.push((coverage.gaps.len(), name.clone()));
+            coverage.missing.push((coverage.omissions.len(), name.clone()));
             let renamed_to = None;
-            coverage.gaps.push(no_table(&name, renamed_to));
+            coverage.omissions.push(missing_table_failure(&name, renamed_to));
             continue;
         };
 
         let filter = filters.get(&name);
         if exists
             && let Some((problem, fix)) =
-                coverage.gap(&table_coverage, &name, source, columns, filter)
+                coverage.check_table(&table_coverage, &name, source, columns, filter)
         {
-            coverage.gaps.push(Failure::fixable(format!("table `{name}` {problem}")).fix(fix));
+            coverage.omissions.push(Failure::fixable(format!("table `{name}` {problem}")).fix(fix));
         }
         // A shard's row filter is generated, and needs no mention.
         if filter.is_none()
@@ -131,9 +134,11 @@ pub async fn coverage(
         let needs_replica_identity = publishes("update") || publishes("delete");
         if needs_replica_identity
             && table_coverage.is_published
-            && !table_coverage.keyless.is_empty()
+            && !table_coverage.without_replica_identity.is_empty()
         {
-            coverage.endangered.push((name.clone(), table_coverage.keyless));
+            coverage
+                .without_replica_identity
+                .push((name.clone(), table_coverage.without_replica_identity));
         }
         let partitions =
             table_coverage.partitions.into_iter().map(|partition| (partition, name.clone()));
@@ -141,7 +146,7 @@ pub async fn coverage(
     }
 
     if exists {
-        coverage.add_children(&relations, source, tables, required_columns, filters);
+        coverage.check_inheritance_children(&relations, source, tables, required_columns, filters);
     }
     Ok(coverage)
 }
@@ -149,7 +154,7 @@ pub async fn coverage(
 impl Coverage {
     /// Returns the table's omission as `(problem, fix)`, if it has one, and records what `init` can repair. `columns` and
     /// `filter` are the columns and the shard's row filter that the publication must have.
-    fn gap(
+    fn check_table(
         &mut self,
         table_coverage: &TableCoverage,
         name: &TableName,
@@ -158,8 +163,8 @@ impl Coverage {
         filter: Option<&String>,
     ) -> Option<(String, String)> {
         let publication = &source.publication;
-        let omission = table_coverage.gap(name, &source.publication, columns);
-        let is_shard = source.sharding.is_split();
+        let omission = table_coverage.first_omission(name, &source.publication, columns);
+        let is_shard = source.sharding.has_multiple_shards();
         if is_shard && filter.is_none() {
             let problem = "has no usable shard column".to_owned();
             return Some((problem, format!("`{CHECK}` names the cause")));
@@ -181,7 +186,7 @@ impl Coverage {
     }
 
     /// Checks the inheritance children in `relations`. Their rows belong to the configured table, so they must be covered too.
-    fn add_children(
+    fn check_inheritance_children(
         &mut self,
         relations: &[RelationFacts],
         source: &PostgresConfig,
@@ -203,10 +208,10 @@ impl Coverage {
             let root = TableName::from(root);
             let table_coverage = facts.coverage();
             if let Some((problem, fix)) =
-                self.gap(&table_coverage, name, source, columns, filters.get(&root))
+                self.check_table(&table_coverage, name, source, columns, filters.get(&root))
             {
                 let message = format!("table `{name}` inherits from `{root}` but {problem}");
-                self.gaps.push(Failure::fixable(message).fix(fix));
+                self.omissions.push(Failure::fixable(message).fix(fix));
             }
             self.partitions.insert(name.clone(), root);
         }
@@ -214,7 +219,7 @@ impl Coverage {
 }
 
 /// Reads `tables` and their inheritance children with one statement. A table that does not exist is left out.
-async fn read(
+async fn read_relation_facts(
     session: &SqlSession,
     tables: &[TableName],
     publication: &str,
@@ -232,12 +237,12 @@ pub(super) async fn is_published(
     publication: &str,
     table: &TableName,
 ) -> Result<bool, Failure> {
-    let found = read(session, std::slice::from_ref(table), publication).await?;
+    let found = read_relation_facts(session, std::slice::from_ref(table), publication).await?;
     Ok(found.iter().any(|facts| facts.child.is_none() && facts.coverage().is_published))
 }
 
 /// Returns the failure for a configured table that does not exist.
-pub fn no_table(table: &TableName, renamed_to: Option<TableName>) -> Failure {
+pub fn missing_table_failure(table: &TableName, renamed_to: Option<TableName>) -> Failure {
     match renamed_to {
         Some(renamed_to) => Failure::fixable(format!(
             "table `{table}` does not exist: it was renamed to `{renamed_to}`"
@@ -249,6 +254,6 @@ pub fn no_table(table: &TableName, renamed_to: Option<TableName>) -> Failure {
 }
 
 /// Formats an `ALTER PUBLICATION` statement as a fix.
-fn alter(publication: &str, clause: &str) -> String {
+fn alter_publication_fix(publication: &str, clause: &str) -> String {
     format!("`ALTER PUBLICATION {} {clause}`", escape_identifier(publication))
 }

@@ -106,7 +106,8 @@ impl Family {
             return None;
         }
 
-        let mut entries: Vec<u32> = self.lineage().filter_map(FamilyMember::entry_oid).collect();
+        let mut entries: Vec<u32> =
+            self.table_and_ancestors().filter_map(FamilyMember::entry_oid).collect();
         entries.sort_unstable();
         let mut numbers = vec![self.table.oid, publication.oid, publication.xmin];
         numbers.extend(entries);
@@ -117,8 +118,8 @@ impl Family {
     }
 
     /// Returns the IDs of the transactions that wrote the catalog rows from which the fingerprint is built.
-    pub fn covered_by(&self) -> Vec<u32> {
-        let members = || self.lineage().chain(&self.children);
+    pub fn catalog_writer_xids(&self) -> Vec<u32> {
+        let members = || self.table_and_ancestors().chain(&self.children);
         let mut writers = Vec::new();
         writers.extend(members().filter_map(|member| Some(member.table_entry.as_ref()?.xmin)));
         writers.extend(members().filter_map(|member| Some(member.schema_entry.as_ref()?.xmin)));
@@ -144,7 +145,7 @@ impl Family {
 
     /// Whether the publication includes the table, directly or through an ancestor.
     pub(super) fn is_included(&self) -> bool {
-        let is_listed = self.lineage().any(FamilyMember::is_listed);
+        let is_listed = self.table_and_ancestors().any(FamilyMember::is_listed);
         // In a publication of all tables, being listed means being excluded.
         if self.has_all_tables() { !is_listed || self.has_included_ancestor() } else { is_listed }
     }
@@ -158,7 +159,7 @@ impl Family {
     }
 
     pub(super) fn is_table_or_ancestor(&self, oid: u32) -> bool {
-        self.lineage().any(|member| member.oid == oid)
+        self.table_and_ancestors().any(|member| member.oid == oid)
     }
 
     /// The table's column list, which has no effect if the publication also has the table's schema.
@@ -169,7 +170,7 @@ impl Family {
         self.table.table_entry.as_ref()?.columns.as_deref()
     }
 
-    fn lineage(&self) -> impl Iterator<Item = &FamilyMember> {
+    fn table_and_ancestors(&self) -> impl Iterator<Item = &FamilyMember> {
         once(&self.table).chain(&self.ancestors)
     }
 
@@ -187,13 +188,13 @@ impl Family {
         publication.publishes_inserts
             && !is_unlogged
             && self.unlogged_partition.is_none()
-            && self.lineage().any(|member| publication.covers(member))
+            && self.table_and_ancestors().any(|member| publication.covers(member))
             && self.children.iter().all(|child| publication.covers(child))
     }
 
     /// Returns the part of the fingerprint after `#`: the entries of inheritance children and of schemas, ordered by table OID.
     fn fingerprint_suffix(&self) -> String {
-        let mut members: Vec<_> = self.lineage().chain(&self.children).collect();
+        let mut members: Vec<_> = self.table_and_ancestors().chain(&self.children).collect();
         members.sort_by_key(|member| member.oid);
 
         let mut parts = Vec::new();

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use tracing::info;
 
 use super::coverage::is_published;
-use super::{add_table_sql, tables};
+use super::{add_table_sql, configured_tables};
 use crate::config::PostgresConfig;
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal, qualified};
@@ -19,10 +19,10 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
 /// The most messages that are decoded to count a table's rows.
-const COUNTED: u32 = 100_000;
+const MAX_DECODED_MESSAGES: u32 = 100_000;
 
 /// Returns the current names of the table with the OID `$1` and of all its ancestors.
-const ANCESTORS: &str = "\
+const ANCESTORS_SQL: &str = "\
 WITH RECURSIVE ancestor (relid) AS (
     SELECT $1::oid
     UNION SELECT inhparent FROM pg_inherits JOIN ancestor ON inhrelid = relid)
@@ -35,7 +35,7 @@ JOIN pg_namespace AS schema ON schema.oid = class.relnamespace";
 /// names of the configured tables.
 ///
 /// A partition's rows have its own name unless `publish_via_partition_root` was set before their transaction, `$4`.
-const CIRCUMSTANCES: &str = "\
+const UNPUBLISHED_TABLE_SQL: &str = "\
 SELECT puballtables OR EXISTS (SELECT FROM pg_publication_namespace JOIN pg_namespace ON pg_namespace.oid = pnnspid
                                WHERE pnpubid = publication.oid AND nspname = $2::text::name) AS is_implicit,
        EXISTS (SELECT FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
@@ -62,19 +62,19 @@ pub struct StreamedTable {
 
 /// What a streamed table with an unconfigured name has turned out to be.
 #[derive(Clone, Debug)]
-pub enum Stranger {
+pub enum UnconfiguredTable {
     /// Its rows belong to the given configured table. It is a partition or inheritance child that was added after the
     /// stream started, or it is that table under a former name.
-    Partition(TableName),
+    PartOf(TableName),
     /// It is not an outbox of this relay.
     Unrelated,
     /// Its rows may be events, but the relay cannot tell of which table. The failure asks the operator to decide.
-    Gone(Failure),
+    Ambiguous(Failure),
 }
 
 /// What the catalogs say about a streamed name that the publication no longer publishes.
 #[derive(Default, Deserialize)]
-struct Circumstances {
+struct UnpublishedTableFacts {
     /// The publication covers the schema's tables without listing them.
     is_implicit: bool,
     /// A table has this name now.
@@ -83,69 +83,82 @@ struct Circumstances {
     may_be_member: bool,
 }
 
-pub async fn stranger(
+pub async fn identify_unconfigured_table(
     session: &SqlSession,
     source: &PostgresConfig,
     table: &StreamedTable,
-) -> Result<Stranger, Failure> {
+) -> Result<UnconfiguredTable, Failure> {
     let publication = &source.publication;
     let name = &table.name;
     let error_context = format!("identifying table `{name}`");
-    let ancestors: Vec<TableName> = session.read(&error_context, ANCESTORS, &[&table.oid]).await?;
+    let ancestors: Vec<TableName> =
+        session.read(&error_context, ANCESTORS_SQL, &[&table.oid]).await?;
     let is_configured = |it: &TableName| source.table(&it.schema, &it.table).is_some();
     if let Some(root) = ancestors.into_iter().find(is_configured) {
-        return Ok(Stranger::Partition(root));
+        return Ok(UnconfiguredTable::PartOf(root));
     }
 
     if is_published(session, publication, name).await? {
         return Ok(if table.is_renamed {
-            Stranger::Gone(renamed(name))
+            UnconfiguredTable::Ambiguous(renamed_table_failure(name))
         } else {
-            Stranger::Unrelated
+            UnconfiguredTable::Unrelated
         });
     }
 
-    let configured = tables(session, source).await?;
+    let configured = configured_tables(session, source).await?;
     let (schemas, names): (Vec<_>, Vec<_>) =
         configured.iter().map(|it| (&*it.schema, &*it.table)).unzip();
     let xid = table.xid.to_string();
     let fact_rows = session
         .read(
             &error_context,
-            CIRCUMSTANCES,
+            UNPUBLISHED_TABLE_SQL,
             &[publication, &name.schema, &name.table, &xid, &schemas, &names],
         )
         .await?;
-    let facts: Circumstances = fact_rows.into_iter().next().unwrap_or_default();
+    let facts: UnpublishedTableFacts = fact_rows.into_iter().next().unwrap_or_default();
 
     // A table is ignored only if nobody listed it, and it cannot have held new rows of a configured table.
     let is_outside_outbox = !facts.may_be_member || is_repack_copy(name);
     if !table.is_known && facts.is_implicit && is_outside_outbox {
         info!(table = %name, "ignoring the rows of a table that no longer exists and was never configured");
-        return Ok(Stranger::Unrelated);
+        return Ok(UnconfiguredTable::Unrelated);
     }
 
-    let rows =
-        rows_in_slot(session, source, table.oid).await.unwrap_or_else(|| "its rows".to_owned());
+    let rows = describe_rows_in_slot(session, source, table.oid)
+        .await
+        .unwrap_or_else(|| "its rows".to_owned());
     let template_table = configured.first().map(qualified);
-    Ok(Stranger::Gone(vanished(publication, name, &facts, &rows, template_table)))
+    Ok(UnconfiguredTable::Ambiguous(vanished_table_failure(
+        publication,
+        name,
+        &facts,
+        &rows,
+        template_table,
+    )))
 }
 
 /// Counts the table's pending inserts in a temporary copy of the slot, and returns a phrase such as "its 3 rows". Returns
 /// `None` if it finds none, no slot is free for the copy, or decoding takes too long.
-async fn rows_in_slot(session: &SqlSession, source: &PostgresConfig, oid: u32) -> Option<String> {
+async fn describe_rows_in_slot(
+    session: &SqlSession,
+    source: &PostgresConfig,
+    oid: u32,
+) -> Option<String> {
     let slot = literal(source.slot.as_ref()?);
     let publication = literal(&escape_identifier(&source.publication));
     let copy = format!("'pgoutbox_{:08x}'", rand::random::<u32>());
     // An Insert message starts with `I` and the relation's OID.
     let sql = format!(
         "SELECT FROM pg_copy_logical_replication_slot({slot}, {copy}, true);
-         SELECT count(*) FILTER (WHERE substr(data, 1, 5) = 'I'::bytea || oidsend('{oid}')), count(*) < {COUNTED}
-         FROM pg_logical_slot_peek_binary_changes({copy}, NULL, {COUNTED}, 'proto_version', '1', 'publication_names', {publication})"
+         SELECT count(*) FILTER (WHERE substr(data, 1, 5) = 'I'::bytea || oidsend('{oid}')), count(*) < {MAX_DECODED_MESSAGES}
+         FROM pg_logical_slot_peek_binary_changes({copy}, NULL, {MAX_DECODED_MESSAGES}, 'proto_version', '1', 'publication_names', {publication})"
     );
 
     let limits = Limits::INHERITED.with_statement(Duration::from_secs(1));
-    let found = session.texts("counting rows in the slot", limits, &sql).await.ok()?.pop()?;
+    let found =
+        session.query_text_rows("counting rows in the slot", limits, &sql).await.ok()?.pop()?;
     let count = found.get(0)?.parse().ok().filter(|count| *count > 0)?;
     let rows = counted(count, "row");
     let is_exact = found.get(1) == Some("t");
@@ -158,7 +171,7 @@ fn is_repack_copy(name: &TableName) -> bool {
     name.schema == "repack" && oid.is_some_and(|oid| oid.parse::<u32>().is_ok())
 }
 
-fn renamed(name: &TableName) -> Failure {
+fn renamed_table_failure(name: &TableName) -> Failure {
     Failure::fixable(format!(
         "table `{name}` is an outbox table that was renamed, and this name is not configured"
     ))
@@ -172,10 +185,10 @@ fn renamed(name: &TableName) -> Failure {
 ///
 /// Both delivering and skipping its rows require a published table of that name, so the fix recreates one.
 /// `template_table` is the quoted name of a configured table to copy, and `rows` is a phrase such as "its 3 rows".
-fn vanished(
+fn vanished_table_failure(
     publication: &str,
     name: &TableName,
-    facts: &Circumstances,
+    facts: &UnpublishedTableFacts,
     rows: &str,
     template_table: Option<String>,
 ) -> Failure {

@@ -14,7 +14,7 @@ use crate::primitives::failure::Failure;
 
 /// Returns the transaction whose lock the backend `$1` is waiting for. Slot creation waits for one such lock at a time.
 /// The query uses `pg_locks`, because every role may read it, unlike `backend_xid` in `pg_stat_activity`.
-const WAITED_FOR: &str = "\
+const BLOCKERS_SQL: &str = "\
 SELECT waits.transactionid AS xid,
        holder.pid,
        prepared.gid,
@@ -35,7 +35,7 @@ WHERE waits.pid = $1
 
 /// One transaction that the creation waits for.
 #[derive(Debug, Deserialize)]
-pub(super) struct WaitedFor {
+pub(super) struct SlotCreationBlocker {
     xid: String,
     /// The transaction's backend. `None` if the transaction is prepared, or ended while the query ran.
     pid: Option<i32>,
@@ -48,13 +48,13 @@ pub(super) struct WaitedFor {
 
 /// Logs and returns the transactions that block the backend `pid`, which is creating the slot. `session` must be another
 /// connection. Returns `None` if the query fails.
-pub(super) async fn look_for_waited(
+pub(super) async fn find_and_log_blockers(
     session: &SqlSession,
     slot_name: &str,
     pid: i32,
-) -> Option<Vec<WaitedFor>> {
-    let found: Result<Vec<WaitedFor>, _> =
-        session.read("listing open transactions", WAITED_FOR, &[&pid]).await;
+) -> Option<Vec<SlotCreationBlocker>> {
+    let found: Result<Vec<SlotCreationBlocker>, _> =
+        session.read("listing open transactions", BLOCKERS_SQL, &[&pid]).await;
     let found = found.inspect_err(|failure| warn!(slot = slot_name, "{failure}")).ok()?;
     for transaction in &found {
         warn!(slot = slot_name, "slot creation is waiting for {transaction}");
@@ -63,7 +63,11 @@ pub(super) async fn look_for_waited(
 }
 
 /// Returns the failure for a creation that timed out. `blocker` is the transaction that it last waited for, if known.
-pub(super) fn gave_up(slot_name: &str, timeout: Duration, blocker: Option<&WaitedFor>) -> Failure {
+pub(super) fn creation_timeout_failure(
+    slot_name: &str,
+    timeout: Duration,
+    blocker: Option<&SlotCreationBlocker>,
+) -> Failure {
     let seconds = timeout.as_secs();
     let message =
         format!("creating slot `{slot_name}`: timed out after {seconds} s, no slot was created");
@@ -82,7 +86,7 @@ pub(super) fn gave_up(slot_name: &str, timeout: Duration, blocker: Option<&Waite
         .fix(format!("end that transaction ({fix}), or increase `--timeout`"))
 }
 
-impl fmt::Display for WaitedFor {
+impl fmt::Display for SlotCreationBlocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "transaction xid {}", self.xid)?;
         match (&self.gid, self.pid) {

@@ -5,12 +5,12 @@
 
 use serde::Deserialize;
 
-use super::leaving::Leaving;
 use super::privileges::Privileges;
+use super::target::DropTarget;
 use crate::postgres::client::SqlSession;
 use crate::postgres::setup::{TRIAL_COMMENT, live};
-use crate::postgres::store::Stored;
-use crate::postgres::table::{Catalog, Mark, Table};
+use crate::postgres::store::StoredState;
+use crate::postgres::table::{Catalog, StatusColumn, Table};
 use crate::primitives::failure::Failure;
 use crate::report::teardown::DropStep;
 
@@ -19,7 +19,7 @@ use crate::report::teardown::DropStep;
 /// A partial index must have the column in its predicate (`:varattno N`), and any other index must start with it. The index
 /// must also have PostgreSQL's default name, `TABLE_COLUMNS_idx`. Only the suffix is checked if the index has an
 /// expression, or its name is over 60 bytes and so may be truncated.
-const INDEXES: &str = "\
+const INIT_INDEXES_SQL: &str = "\
 SELECT format('%I.%I', nspname, index.relname) AS name, obj_description(indexrelid, 'pg_class') AS comment
 FROM pg_index
 JOIN pg_class AS index ON index.oid = indexrelid
@@ -37,12 +37,12 @@ WHERE indrelid = $1 AND NOT indisunique AND index.relname ~ '_idx[0-9]*$'
 ORDER BY 1";
 
 /// Puts a statement on its own indented line below the text of a step, so that it is easy to copy.
-const STATEMENT_LINE: &str = "\n           ";
+const STATEMENT_LINE_BREAK: &str = "\n           ";
 
 /// Finds what remains after `targets`, which are one relay or the shards of a set, are dropped.
 pub(super) struct LeftoverSearch<'a> {
     pub(super) session: &'a SqlSession,
-    pub(super) leaving: &'a [Leaving],
+    pub(super) targets: &'a [DropTarget],
     /// The role that the relay connects as, if it is known.
     pub(super) role: Option<&'a str>,
     /// Whether the schema `pgoutbox` is dropped, and with it all privileges on its objects.
@@ -60,56 +60,60 @@ impl LeftoverSearch<'_> {
     /// Returns a step for each leftover. A failed search becomes a step too, because it must not keep an operator from
     /// dropping a slot.
     pub(super) async fn steps(&self) -> Vec<DropStep> {
-        self.find().await.unwrap_or_else(|failure| {
+        self.try_steps().await.unwrap_or_else(|failure| {
             let what = "any indexes and privileges from `init`".to_owned();
             vec![DropStep::Keep(what, format!("cannot list them: {failure}"))]
         })
     }
 
-    async fn find(&self) -> Result<Vec<DropStep>, Failure> {
-        let Some(relay) = self.leaving.first() else { return Ok(Vec::new()) };
+    async fn try_steps(&self) -> Result<Vec<DropStep>, Failure> {
+        let Some(relay) = self.targets.first() else { return Ok(Vec::new()) };
         let Some(source) = &relay.source else { return Ok(Vec::new()) };
         let (dropped, remaining): (Vec<_>, Vec<_>) =
-            relay.relays.iter().partition(|stored| self.is_leaving(stored));
+            relay.relays.iter().partition(|stored| self.is_target(stored));
 
         // The state also knows the tables that were removed from the configuration.
-        let stored_oids = dropped.iter().flat_map(|stored| stored.oids()).collect();
+        let stored_oids = dropped.iter().flat_map(|stored| stored.table_oids()).collect();
         let catalog = Catalog::read(self.session, source, stored_oids).await?;
-        let tables: Vec<_> = catalog.tables.values().chain(catalog.others.values()).collect();
+        let tables: Vec<_> = catalog.tables.values().chain(catalog.unconfigured.values()).collect();
 
         let mut steps = Vec::new();
         for table in &tables {
-            if !remaining.iter().any(|stored| stored.oids().contains(&table.oid)) {
-                steps.extend(self.indexes(table, &dropped).await?);
-                steps.extend(self.daily_partitions(table).await?);
+            if !remaining.iter().any(|stored| stored.table_oids().contains(&table.oid)) {
+                steps.extend(self.index_steps(table, &dropped).await?);
+                steps.extend(self.daily_partitions_step(table).await?);
             }
         }
         if let Some(role) = self.role {
             // The privileges on partitions and inheritance children count too.
             let oids: Vec<u32> =
-                tables.iter().flat_map(|table| table.members.iter().copied()).collect();
+                tables.iter().flat_map(|table| table.member_oids.iter().copied()).collect();
             let privileges = Privileges::read(self.session, role, &oids, self.drops_schema).await?;
             steps.extend(privileges_step(role, &privileges, &remaining));
         }
         Ok(steps)
     }
 
-    fn is_leaving(&self, stored: &Stored) -> bool {
-        self.leaving.iter().any(|it| it.name.as_ref() == Some(&stored.row.slot))
+    fn is_target(&self, stored: &StoredState) -> bool {
+        self.targets.iter().any(|it| it.name.as_ref() == Some(&stored.row.slot))
     }
 
     /// Returns a step for each index that `init` may have built on a status, transaction ID or order column of `table`.
     /// `dropped` is the stored state of the relays that are being dropped.
-    async fn indexes(&self, table: &Table, dropped: &[&Stored]) -> Result<Vec<DropStep>, Failure> {
+    async fn index_steps(
+        &self,
+        table: &Table,
+        dropped: &[&StoredState],
+    ) -> Result<Vec<DropStep>, Failure> {
         let stored_status_columns =
             dropped.iter().filter_map(|stored| stored.entry(table)?.mark.clone());
-        let status_columns = stored_status_columns.chain(Mark::of(table).ok().flatten());
+        let status_columns = stored_status_columns.chain(StatusColumn::of(table).ok().flatten());
         let mut columns: Vec<String> = status_columns.map(|status| status.column).collect();
-        columns.extend(table.xid.clone());
-        columns.extend(table.order.clone());
+        columns.extend(table.xid_column.clone());
+        columns.extend(table.order_column.clone());
 
         let found: Vec<FoundIndex> =
-            self.session.read("listing indexes", INDEXES, &[&table.oid, &columns]).await?;
+            self.session.read("listing indexes", INIT_INDEXES_SQL, &[&table.oid, &columns]).await?;
         // PostgreSQL cannot drop the index of a partitioned table concurrently.
         let (caution, command) = match table.is_partitioned {
             true => (", which locks the table", "SET lock_timeout = '500ms'; DROP INDEX"),
@@ -127,14 +131,14 @@ impl LeftoverSearch<'_> {
             );
             DropStep::Keep(
                 format!("index {name}"),
-                format!("{advice}{STATEMENT_LINE}{command} {name};"),
+                format!("{advice}{STATEMENT_LINE_BREAK}{command} {name};"),
             )
         };
         Ok(found.into_iter().map(step).collect())
     }
 
     /// Returns a note that nothing maintains the table's daily partitions any more, if it has such partitions.
-    async fn daily_partitions(&self, table: &Table) -> Result<Option<DropStep>, Failure> {
+    async fn daily_partitions_step(&self, table: &Table) -> Result<Option<DropStep>, Failure> {
         if !table.is_partitioned || !live::partitioning(self.session, &table.name).await?.is_daily {
             return Ok(None);
         }
@@ -148,7 +152,11 @@ impl LeftoverSearch<'_> {
 
 /// Returns the step that explains how to revoke the role's privileges, if it has any. The stored state does not record a
 /// relay's role, so only the operator knows whether a `remaining` relay shares it.
-fn privileges_step(role: &str, privileges: &Privileges, remaining: &[&Stored]) -> Option<DropStep> {
+fn privileges_step(
+    role: &str,
+    privileges: &Privileges,
+    remaining: &[&StoredState],
+) -> Option<DropStep> {
     if privileges.revocations.is_empty() {
         return None;
     }
@@ -164,7 +172,7 @@ fn privileges_step(role: &str, privileges: &Privileges, remaining: &[&Stored]) -
             "it also owns or has privileges on {object}, which `init` does not grant; "
         ));
     }
-    let mut relay_names: Vec<&str> = remaining.iter().map(|stored| stored.set()).collect();
+    let mut relay_names: Vec<&str> = remaining.iter().map(|stored| stored.set_name()).collect();
     relay_names.dedup();
     if relay_names.is_empty() {
         advice.push_str("if nothing else connects as this role, revoke them:");
@@ -175,7 +183,7 @@ fn privileges_step(role: &str, privileges: &Privileges, remaining: &[&Stored]) -
         ));
     }
     for statement in &privileges.revocations {
-        advice.push_str(&format!("{STATEMENT_LINE}{statement};"));
+        advice.push_str(&format!("{STATEMENT_LINE_BREAK}{statement};"));
     }
     Some(DropStep::Keep(what, advice))
 }

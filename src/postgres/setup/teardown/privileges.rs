@@ -7,7 +7,7 @@ use serde::Deserialize;
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
-const QUERY: &str = include_str!("privileges.sql");
+const PRIVILEGES_SQL: &str = include_str!("privileges.sql");
 
 /// What a relay's role keeps after the relay is dropped.
 #[derive(Debug, Default, Deserialize)]
@@ -32,8 +32,9 @@ impl Privileges {
         drops_schema: bool,
     ) -> Result<Self, Failure> {
         let tables: Vec<i64> = tables.iter().copied().map(i64::from).collect();
-        let mut found: Vec<Self> =
-            session.read("listing privileges", QUERY, &[&role, &tables, &drops_schema]).await?;
+        let mut found: Vec<Self> = session
+            .read("listing privileges", PRIVILEGES_SQL, &[&role, &tables, &drops_schema])
+            .await?;
         // There is no row if the role does not exist.
         Ok(found.pop().unwrap_or_default())
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::leaving::Leaving;
 use super::leftovers::LeftoverSearch;
+use super::target::DropTarget;
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::jobs::schedule;
 use crate::postgres::replication::quote::{TableName, literal};
@@ -21,17 +21,17 @@ use crate::primitives::unit::counted;
 use crate::report::teardown::DropStep;
 
 /// How long a statement is retried while a table is locked.
-const LOCK_RETRIES: Duration = Duration::from_secs(60);
+const LOCK_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-const SLOTS: &str = "SELECT slot_name::text FROM pg_replication_slots WHERE plugin = 'pgoutput' AND database = current_database()";
+const LOCAL_SLOTS_SQL: &str = "SELECT slot_name::text FROM pg_replication_slots WHERE plugin = 'pgoutput' AND database = current_database()";
 
-const PUBLICATION: &str = "\
+const PUBLICATION_COMMENT_SQL: &str = "\
 SELECT coalesce(obj_description(oid, 'pg_publication'), '')
 FROM pg_publication
 WHERE pubname = $1::text::name";
 
 /// Describes one object in the schema `pgoutbox` other than the relay's tables (`$1`), sequence and functions.
-const STRANGER: &str = "\
+const UNRELATED_OBJECT_SQL: &str = "\
 SELECT pg_describe_object(classid, objid, objsubid)
 FROM pg_depend
 WHERE refclassid = 'pg_namespace'::regclass
@@ -44,7 +44,7 @@ WHERE refclassid = 'pg_namespace'::regclass
 LIMIT 1";
 
 /// Lists the functions in the schema `pgoutbox`, in the syntax of `DROP FUNCTION`.
-const FUNCTIONS: &str = "\
+const FUNCTION_SIGNATURES_SQL: &str = "\
 SELECT string_agg(oid::regprocedure::text, ', ')
 FROM pg_proc
 WHERE pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = 'pgoutbox')";
@@ -53,7 +53,7 @@ impl DropStep {
     /// Returns the step's SQL with a semicolon, if the step belongs to the main transaction.
     fn statement(&self) -> Option<String> {
         match self {
-            Self::Drop(_, sql) | Self::DropSlot(_, sql) | Self::End(_, sql) => {
+            Self::Drop(_, sql) | Self::DropSlot(_, sql) | Self::TerminateConnection(_, sql) => {
                 Some(format!("{sql}; "))
             }
             Self::DropLocking(..) | Self::Keep(..) => None,
@@ -70,7 +70,7 @@ pub async fn execute(
 ) -> Result<(), Failure> {
     for step in steps {
         if let DropStep::DropLocking(what, sql) = step {
-            session.ddl(&format!("dropping {what}"), sql, LOCK_RETRIES).await?;
+            session.ddl(&format!("dropping {what}"), sql, LOCK_RETRY_TIMEOUT).await?;
         }
     }
 
@@ -78,7 +78,7 @@ pub async fn execute(
     let mut slots_sql = String::new();
     for step in steps {
         let Some(statement) = step.statement() else { continue };
-        if matches!(step, DropStep::DropSlot(..) | DropStep::End(..)) {
+        if matches!(step, DropStep::DropSlot(..) | DropStep::TerminateConnection(..)) {
             slots_sql.push_str(&statement);
         } else {
             objects_sql.push_str(&statement);
@@ -95,57 +95,58 @@ pub async fn execute(
     };
 
     let Some(slot_session) = slot_session else {
-        return transaction(session, limits, &(objects_sql + &slots_sql)).await;
+        return run_transaction(session, limits, &(objects_sql + &slots_sql)).await;
     };
     // Dropping a slot cannot be undone, so a dry run first proves that the other objects can be dropped. Its ROLLBACK undoes
     // them, because BEGIN takes the preceding statements of the same query into its transaction.
-    transaction(session, limits, &format!("{objects_sql}BEGIN; ROLLBACK")).await?;
-    transaction(slot_session, Limits::INHERITED, &slots_sql).await?;
+    run_transaction(session, limits, &format!("{objects_sql}BEGIN; ROLLBACK")).await?;
+    run_transaction(slot_session, Limits::INHERITED, &slots_sql).await?;
     // The stored state is removed last, because it is the only evidence that the slot belongs to the relay.
-    transaction(session, limits, &objects_sql).await
+    run_transaction(session, limits, &objects_sql).await
 }
 
-async fn transaction(session: &SqlSession, limits: Limits, sql: &str) -> Result<(), Failure> {
+async fn run_transaction(session: &SqlSession, limits: Limits, sql: &str) -> Result<(), Failure> {
     if sql.is_empty() {
         return Ok(());
     }
     session
-        .ddl_with_limits("dropping the relay's database objects", limits, sql, LOCK_RETRIES)
+        .ddl_with_limits("dropping the relay's database objects", limits, sql, LOCK_RETRY_TIMEOUT)
         .await
 }
 
 /// Returns the steps that remove `targets`, which are one relay or the shards of a set, in the order of execution. If
 /// `set` is given, the wakeup triggers of that name are dropped too. The last steps list what is kept, which includes the
 /// privileges of the relay's `role`, if that is known.
-pub async fn steps(
+pub async fn plan_steps(
     session: &SqlSession,
     set: Option<&str>,
-    targets: &[Leaving],
+    targets: &[DropTarget],
     role: Option<&str>,
 ) -> Result<Vec<DropStep>, Failure> {
     let mut steps = Vec::new();
     let mut rows_of_other_relays = 0;
     let target_names: Vec<&str> = targets.iter().filter_map(|it| it.name.as_deref()).collect();
     for target in targets {
-        steps.extend(target.publication(session).await?);
+        steps.extend(target.publication_step(session).await?);
     }
     if let Some(set) = set {
-        steps.extend(triggers(session, &WakeupTrigger::of(set)).await?);
+        steps.extend(trigger_steps(session, &WakeupTrigger::of(set)).await?);
     }
     for target in targets {
-        rows_of_other_relays += target.rows(session, &target_names, &mut steps).await?;
+        rows_of_other_relays +=
+            target.add_row_deletion_steps(session, &target_names, &mut steps).await?;
     }
 
     let current_role = None;
     let has_receipts = ReceiptAccess::read(session, current_role).await? != ReceiptAccess::Missing;
     if has_receipts && let Some(first) = targets.first() {
-        steps.extend(first.receipts(session, &target_names).await?);
+        steps.extend(first.receipts_step(session, &target_names).await?);
     }
     // The schema is dropped with the last relay.
     let mut drops_schema = false;
     if rows_of_other_relays == 0
         && let Some(first) = targets.first()
-        && !first.tables.is_empty()
+        && !first.state_tables.is_empty()
     {
         let kept = |name| {
             DropStep::Keep(
@@ -154,17 +155,20 @@ pub async fn steps(
             )
         };
         steps.extend(schedule::existing_tables(session).await?.into_iter().map(kept));
-        let schema_step = first.schema(session, has_receipts).await?;
+        let schema_step = first.schema_step(session, has_receipts).await?;
         drops_schema = matches!(schema_step, DropStep::Drop(..));
         steps.push(schema_step);
     }
 
-    steps.extend(targets.iter().flat_map(Leaving::reader_and_slot));
-    steps.extend(LeftoverSearch { session, leaving: targets, role, drops_schema }.steps().await);
+    steps.extend(targets.iter().flat_map(DropTarget::slot_steps));
+    steps.extend(LeftoverSearch { session, targets, role, drops_schema }.steps().await);
     Ok(steps)
 }
 
-async fn triggers(session: &SqlSession, trigger: &WakeupTrigger) -> Result<Vec<DropStep>, Failure> {
+async fn trigger_steps(
+    session: &SqlSession,
+    trigger: &WakeupTrigger,
+) -> Result<Vec<DropStep>, Failure> {
     let step = |table: &TableName| {
         let what = format!("trigger {} on table {table}", trigger.name());
         DropStep::DropLocking(what, trigger.drop_sql(table))
@@ -172,20 +176,24 @@ async fn triggers(session: &SqlSession, trigger: &WakeupTrigger) -> Result<Vec<D
     Ok(trigger.tables(session).await?.iter().map(step).collect())
 }
 
-impl Leaving {
+impl DropTarget {
     /// Returns the step that drops or keeps the publication, if it exists. It is dropped only if its comment shows that
     /// pgoutbox created it, and no other client may be reading it.
-    pub async fn publication(&self, session: &SqlSession) -> Result<Option<DropStep>, Failure> {
+    pub async fn publication_step(
+        &self,
+        session: &SqlSession,
+    ) -> Result<Option<DropStep>, Failure> {
         let Some(source) = &self.source else { return Ok(None) };
         let name = &source.publication;
         let error_context = format!("inspecting publication `{name}`");
-        let Some(row) = session.query_opt(&error_context, PUBLICATION, &[name]).await? else {
+        let Some(row) = session.query_opt(&error_context, PUBLICATION_COMMENT_SQL, &[name]).await?
+        else {
             return Ok(None);
         };
 
         let what = format!("publication {name}");
         // No other client has a use for one shard's rows.
-        let belongs_to_shard = source.sharding.is_split() || self.is_shard();
+        let belongs_to_shard = source.sharding.has_multiple_shards() || self.is_shard();
         let reader = if belongs_to_shard { None } else { self.other_reader(session, name).await? };
         let drop = format!("DROP PUBLICATION {}", escape_identifier(name));
         let comment: &str = row.get(0);
@@ -211,7 +219,7 @@ impl Leaving {
         session: &SqlSession,
         publication: &str,
     ) -> Result<Option<String>, Failure> {
-        let slots = session.query("listing slots", SLOTS, &[]).await?;
+        let slots = session.query("listing slots", LOCAL_SLOTS_SQL, &[]).await?;
         let mut names: Vec<String> = slots.iter().map(|row| row.get(0)).collect();
         names.extend(self.relays.iter().map(|relay| relay.row.slot.clone()));
         names.sort();
@@ -235,17 +243,17 @@ impl Leaving {
 
     /// Adds the steps that delete the relay's stored state and parked events. Returns how many rows of the state tables
     /// belong to relays other than `target_names`.
-    async fn rows(
+    async fn add_row_deletion_steps(
         &self,
         session: &SqlSession,
         target_names: &[&str],
         steps: &mut Vec<DropStep>,
     ) -> Result<u64, Failure> {
         let mut rows_of_other_relays = 0;
-        for table in &self.tables {
+        for table in &self.state_tables {
             let name = self.name.as_deref().unwrap_or_default();
             let (own_rows, other_rows, delete) =
-                relays::removal(session, table, name, target_names).await?;
+                relays::plan_removal(session, table, name, target_names).await?;
             rows_of_other_relays += other_rows;
             let what = match *table {
                 "relay" => format!("relay state for slot {name}"),
@@ -260,7 +268,7 @@ impl Leaving {
 
     /// Returns the step that deletes the relay's receipts, if it has any. Shards share their receipts, so those are kept
     /// unless every shard is among `target_names`.
-    async fn receipts(
+    async fn receipts_step(
         &self,
         session: &SqlSession,
         target_names: &[&str],
@@ -269,7 +277,7 @@ impl Leaving {
             return Ok(None);
         };
         let has_remaining_shard = self.relays.iter().any(|stored| {
-            stored.set() == relay && !target_names.contains(&stored.row.slot.as_str())
+            stored.set_name() == relay && !target_names.contains(&stored.row.slot.as_str())
         });
         let is_removed = !has_remaining_shard && schema::has_rows(session, relay).await?;
         Ok(is_removed
@@ -277,15 +285,19 @@ impl Leaving {
     }
 
     /// Returns the step that drops the schema `pgoutbox` with its tables and functions, or keeps it if it has other objects.
-    async fn schema(&self, session: &SqlSession, has_receipts: bool) -> Result<DropStep, Failure> {
+    async fn schema_step(
+        &self,
+        session: &SqlSession,
+        has_receipts: bool,
+    ) -> Result<DropStep, Failure> {
         let what = "schema pgoutbox".to_owned();
-        let mut tables = self.tables.clone();
+        let mut tables = self.state_tables.clone();
         if has_receipts {
             tables.extend(schema::TABLES);
         }
 
         let unrelated_object =
-            session.query_opt("inspecting the schema", STRANGER, &[&tables]).await?;
+            session.query_opt("inspecting the schema", UNRELATED_OBJECT_SQL, &[&tables]).await?;
         Ok(match unrelated_object {
             Some(row) => {
                 let unrelated_object: &str = row.get(0);
@@ -293,7 +305,8 @@ impl Leaving {
             }
             None => {
                 let tables: Vec<_> = tables.iter().map(|it| format!("pgoutbox.{it}")).collect();
-                let functions = session.query_one("listing functions", FUNCTIONS, &[]).await?;
+                let functions =
+                    session.query_one("listing functions", FUNCTION_SIGNATURES_SQL, &[]).await?;
                 let functions: Option<String> = functions.get(0);
                 let functions = functions.map(|all| format!("DROP FUNCTION {all} CASCADE; "));
                 let drop = format!(
@@ -307,7 +320,7 @@ impl Leaving {
     }
 
     /// Returns the steps that disconnect the slot's client and drop the slot, or the step that keeps the slot.
-    fn reader_and_slot(&self) -> Vec<DropStep> {
+    fn slot_steps(&self) -> Vec<DropStep> {
         let (Some(name), Some(slot)) = (&self.name, &self.slot) else { return Vec::new() };
         let what = format!("slot {name}");
         let drop = format!("SELECT pg_drop_replication_slot({})", literal(name));
@@ -325,7 +338,7 @@ impl Leaving {
         if let Some(holder) = &slot.holder {
             // This waits up to 5 s for the backend to exit. The next statement drops the slot before a client can reconnect.
             let terminate = format!("SELECT pg_terminate_backend({}, 5000)", holder.pid);
-            steps.push(DropStep::End(
+            steps.push(DropStep::TerminateConnection(
                 format!("the connection of {holder} to slot {name}"),
                 terminate,
             ));

@@ -5,22 +5,23 @@
 
 use std::sync::Arc;
 
-use super::leaving::Leaving;
+use super::target::DropTarget;
 use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::{publication, slot};
 use crate::postgres::store::state::Source;
-use crate::postgres::store::{Unsent, View, lease, relays};
+use crate::postgres::store::{RelayView, UnprocessedRows, lease, relays};
 use crate::primitives::advice::{PARKED_LIST, RECOVER};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
 /// The problem to report for a relay whose tables and publication are unknown.
-const UNKNOWN: &str = "may have undelivered events: its relay state does not record its sources";
+const UNKNOWN_SOURCES_PROBLEM: &str =
+    "may have undelivered events: its relay state does not record its sources";
 
-const RUN: &str = "run the relay until all events are delivered, or discard them:";
+const RUN_RELAY_FIX: &str = "run the relay until all events are delivered, or discard them:";
 
-impl Leaving {
+impl DropTarget {
     /// Returns the reason not to drop the relay yet, if there is one. `slot_session` is used to peek into the slot, which
     /// requires the REPLICATION privilege.
     pub async fn refusal(
@@ -32,7 +33,7 @@ impl Leaving {
         if let Some(refusal) = self.refusal_while_running(session).await? {
             return Ok(Some(refusal));
         }
-        let undelivered = self.undelivered(session, slot_session, name).await?;
+        let undelivered = self.find_undelivered(session, slot_session, name).await?;
         Ok(undelivered.map(|(problem, fix)| {
             Failure::fixable(format!("the relay with slot `{name}` {problem}")).fix(fix)
         }))
@@ -70,19 +71,19 @@ impl Leaving {
     /// Describes the relay process that holds the polling lease, such as `pid 7 on web-1`.
     pub async fn polling_process(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
         match &self.name {
-            Some(name) if self.has_marker => lease::other_holder(session, name).await,
+            Some(name) if self.has_stored_state => lease::other_holder(session, name).await,
             _ => Ok(None),
         }
     }
 
     /// Returns `(problem, fix)` if the relay `name` may have undelivered events: parked, in the slot, or in its tables.
-    async fn undelivered(
+    async fn find_undelivered(
         &self,
         session: &SqlSession,
         slot_session: &SqlSession,
         name: &str,
     ) -> Result<Option<(String, String)>, Failure> {
-        if self.tables.contains(&"parked")
+        if self.state_tables.contains(&"parked")
             && let parked @ 1.. = relays::undelivered_events(session, name).await?
         {
             let fix =
@@ -94,39 +95,42 @@ impl Leaving {
         }
 
         let Some(source) = &self.source else {
-            return Ok(
-                (self.has_marker || self.drops_slot).then(|| (UNKNOWN.to_owned(), RUN.to_owned()))
-            );
+            return Ok((self.has_stored_state || self.drops_slot)
+                .then(|| (UNKNOWN_SOURCES_PROBLEM.to_owned(), RUN_RELAY_FIX.to_owned())));
         };
 
-        let view = View::read(session, source).await?;
-        let has_slot = self.slot.as_ref().is_some_and(|slot| slot.is_local() && !slot.is_lost())
-            && publication::exists(session, &source.publication).await?;
+        let view = RelayView::read(session, source).await?;
+        let has_slot =
+            self.slot.as_ref().is_some_and(|slot| slot.is_local_pgoutput() && !slot.is_lost())
+                && publication::exists(session, &source.publication).await?;
         // The events in a slot that is kept are not lost, because another client can read them.
         if has_slot
             && self.drops_slot
-            && let Some(problem) = waiting(slot_session, source, view.as_ref()).await?
+            && let Some(problem) =
+                describe_events_in_slot(slot_session, source, view.as_ref()).await?
         {
-            return Ok(Some((problem, RUN.to_owned())));
+            return Ok(Some((problem, RUN_RELAY_FIX.to_owned())));
         }
 
-        let Some(View { stored, state, catalog, .. }) = &view else { return Ok(None) };
+        let Some(RelayView { stored, state, catalog, .. }) = &view else { return Ok(None) };
         // Evaluate the state as if the slot were dropped. A backfill that would then have to be repeated counts as undelivered.
         let state = &mut state.clone();
         state.end_overlap();
         // The slot, which was checked above, is more exact than the stored progress. With a slot, only pinned tables remain.
         let is_streamed = has_slot && state.checkpoint.source == Source::Slot;
-        let oids =
-            state.oids().into_iter().filter(|oid| !is_streamed || state.pin_of(*oid).is_some());
+        let oids = state
+            .table_oids()
+            .into_iter()
+            .filter(|oid| !is_streamed || state.pin_of(*oid).is_some());
         let tables = oids.filter_map(|oid| catalog.get(oid).map(Arc::clone)).collect();
-        let unprocessed = Unsent::count_in(session, source, state, tables).await;
-        if unprocessed.is_none() {
+        let unprocessed = UnprocessedRows::count_in(session, source, state, tables).await;
+        if unprocessed.is_empty() {
             return Ok(None);
         }
 
         // A relay that reads its tables delivers these rows automatically, unless its state was restored from a dump.
         let fix = match stored.is_trusted && state.checkpoint.source == Source::Tables {
-            true => RUN.to_owned(),
+            true => RUN_RELAY_FIX.to_owned(),
             false => format!("deliver them with `{RECOVER}`, or discard them:"),
         };
         Ok(Some((format!("may have undelivered rows: {unprocessed}"), fix)))
@@ -135,14 +139,14 @@ impl Leaving {
 
 /// Describes the events that are still in the slot, or returns `None` if there are none. A logical message counts if its
 /// prefix is in the configuration or in the stored state, which `view` holds.
-async fn waiting(
+async fn describe_events_in_slot(
     session: &SqlSession,
     source: &PostgresConfig,
-    view: Option<&View>,
+    view: Option<&RelayView>,
 ) -> Result<Option<String>, Failure> {
     let mut prefixes: Vec<String> =
         source.messages.iter().map(|message| message.prefix().to_owned()).collect();
-    if let Some(state) = view.and_then(|view| view.stored.current()) {
+    if let Some(state) = view.and_then(|view| view.stored.current_state()) {
         prefixes.extend(state.registry.prefixes.iter().cloned());
     }
 
@@ -151,7 +155,7 @@ async fn waiting(
         Ok(0) => None,
         Ok(events) => Some(format!("has at least {} to deliver", counted(events, "event"))),
         // Suggesting `--force` would not help, because dropping the slot needs the same privilege.
-        Err(failure) if !slot::is_permitted(session).await? => return Err(failure),
+        Err(failure) if !slot::has_replication_privilege(session).await? => return Err(failure),
         Err(failure) => Some(format!("may have undelivered events: {failure}")),
     })
 }

@@ -6,30 +6,30 @@
 
 use super::marks::mark_where;
 use super::poller::Poller;
-use crate::postgres::client::{LOCKED, Limits, SqlSession};
-use crate::postgres::store::{Stored, relays};
+use crate::postgres::client::{LOCK_NOT_AVAILABLE, Limits, SqlSession};
+use crate::postgres::store::{StoredState, relays};
 use crate::postgres::table::page::CHANGED;
-use crate::postgres::table::{Mark, Table};
+use crate::postgres::table::{StatusColumn, Table};
 use crate::primitives::failure::Failure;
 
-const MARKED_AT_ONCE: u64 = 10_000;
+const MAX_ROWS_PER_UPDATE: u64 = 10_000;
 /// How many locked rows the stored state may list. With more, the adoption fails and the table is retried later.
-const MAX_LOCKED: usize = 1000;
+const MAX_LOCKED_ROWS: usize = 1000;
 
 impl Poller {
     /// Marks the table's processed rows, and then records that `status_column` defines which rows are processed.
-    pub(super) async fn adopt_mark(
+    pub(super) async fn adopt_status_column(
         &mut self,
         session: &SqlSession,
         table: &Table,
-        status_column: Mark,
+        status_column: StatusColumn,
     ) -> Result<(), Failure> {
         let state = &self.feed.ledger.state;
         let holder = &self.feed.ledger.owner.holder;
         let filter = state.entry(table.oid).and_then(|entry| entry.filter.as_ref());
         // Two relays must not use the same status column for the same rows.
-        if let Some(conflict) = relays::mark_conflict(
-            &Stored::all(session).await?,
+        if let Some(conflict) = relays::status_column_conflict(
+            &StoredState::all(session).await?,
             &holder.slot,
             table,
             filter,
@@ -43,9 +43,9 @@ impl Poller {
         let stored = self.feed.ledger.owner.state();
         let is_processed = format!(
             "{} AND {} AND NOT {}",
-            stored.published(table),
-            state.events(table),
-            stored.reset_rows(table).as_deref().unwrap_or("false")
+            stored.processed_sql(table),
+            state.row_filter_sql(table),
+            stored.reset_rows_sql(table).as_deref().unwrap_or("false")
         );
         self.mark_all(session, table, &status_column, &is_processed).await?;
 
@@ -53,7 +53,7 @@ impl Poller {
         let locked = locked_rows(session, table, &status_column, &is_processed).await?;
         self.feed.ledger.record(move |state| {
             let progress = state.progress(oid);
-            state.edit(oid, |entry| {
+            state.edit_entry(oid, |entry| {
                 entry.mark = Some(status_column.clone());
                 entry.progress = progress;
                 entry.unmarked.clone_from(&locked);
@@ -67,17 +67,19 @@ impl Poller {
         &mut self,
         session: &SqlSession,
         table: &Table,
-        status_column: &Mark,
+        status_column: &StatusColumn,
     ) -> Result<(), Failure> {
-        let Some(condition) = self.feed.ledger.state.unmarked(table) else { return Ok(()) };
+        let Some(condition) = self.feed.ledger.state.processed_but_unmarked_sql(table) else {
+            return Ok(());
+        };
         self.mark_all(session, table, status_column, &condition).await?;
 
         let oid = table.oid;
         let locked = locked_rows(session, table, status_column, &condition).await?;
         if self.feed.ledger.state.entry(oid).is_some_and(|it| it.unmarked != locked) {
-            self.feed
-                .ledger
-                .record(move |state| state.edit(oid, |entry| entry.unmarked.clone_from(&locked)));
+            self.feed.ledger.record(move |state| {
+                state.edit_entry(oid, |entry| entry.unmarked.clone_from(&locked))
+            });
         }
         Ok(())
     }
@@ -88,7 +90,7 @@ impl Poller {
         &mut self,
         session: &SqlSession,
         table: &Table,
-        status_column: &Mark,
+        status_column: &StatusColumn,
     ) -> Result<(), Failure> {
         let state = self.feed.ledger.owner.state();
         if state.pin_of(table.oid).is_none_or(|pin| pin.selections.is_empty()) {
@@ -97,9 +99,9 @@ impl Poller {
         // `is_same` guards against another table having taken this one's name.
         let excluded = format!(
             "{} AND {} AND {} IS NOT TRUE",
-            table.is_same(),
-            state.events(table),
-            state.selected(table)
+            table.has_same_oid_sql(),
+            state.row_filter_sql(table),
+            state.selected_sql(table)
         );
         self.mark_all(session, table, status_column, &excluded).await
     }
@@ -109,14 +111,15 @@ impl Poller {
         &mut self,
         session: &SqlSession,
         table: &Table,
-        status_column: &Mark,
+        status_column: &StatusColumn,
         condition: &str,
     ) -> Result<(), Failure> {
         let holder = self.feed.ledger.owner.holder.clone();
-        while mark_where(session, &holder, table, status_column, condition, MARKED_AT_ONCE).await?
-            == MARKED_AT_ONCE
+        while mark_where(session, &holder, table, status_column, condition, MAX_ROWS_PER_UPDATE)
+            .await?
+            == MAX_ROWS_PER_UPDATE
         {
-            self.feed.tend(session).await?;
+            self.feed.write_ledger_if_due(session).await?;
         }
         Ok(())
     }
@@ -127,24 +130,25 @@ impl Poller {
 async fn locked_rows(
     session: &SqlSession,
     table: &Table,
-    status_column: &Mark,
+    status_column: &StatusColumn,
     condition: &str,
 ) -> Result<Vec<(String, String)>, Failure> {
     let sql = format!(
         "SELECT {}, {} FROM {} WHERE {} AND {condition} ORDER BY 1 LIMIT {}",
-        table.identity(),
-        table.event_hash(),
+        table.row_identity_sql(),
+        table.event_hash_sql(),
         table.name.sql(),
-        status_column.is_unsent(),
-        MAX_LOCKED + 1
+        status_column.is_unmarked_sql(),
+        MAX_LOCKED_ROWS + 1
     );
     let error_context = format!("updating the status column of `{}`", table.name);
-    let rows = session.texts(&error_context, Limits::SCAN, &sql).await?;
+    let rows = session.query_text_rows(&error_context, Limits::SCAN, &sql).await?;
 
-    if rows.len() > MAX_LOCKED {
-        let message = format!("{error_context}: more than {MAX_LOCKED} delivered rows are locked");
+    if rows.len() > MAX_LOCKED_ROWS {
+        let message =
+            format!("{error_context}: more than {MAX_LOCKED_ROWS} delivered rows are locked");
         return Err(Failure::transient(message)
-            .code(LOCKED)
+            .code(LOCK_NOT_AVAILABLE)
             .fix("end the transaction that locks them"));
     }
     Ok(rows

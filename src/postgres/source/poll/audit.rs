@@ -13,9 +13,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::is_of_table;
+use super::is_table_specific;
 use super::poller::Poller;
-use super::probe::probe;
+use super::probe::probe_for_rows;
 use crate::postgres::client::SqlSession;
 use crate::postgres::store::state::{Repair, State};
 use crate::postgres::table::{Baseline, Progress, Table};
@@ -47,7 +47,7 @@ impl RowAuditSchedule {
 
 impl Poller {
     /// Runs a search if one is due. `is_active` says whether rows may have changed since the previous poll.
-    pub(super) async fn audit(
+    pub(super) async fn search_unpollable_rows(
         &mut self,
         session: &SqlSession,
         is_active: bool,
@@ -64,7 +64,7 @@ impl Poller {
 
         let current = Progress::now(session).await?;
         let unprocessed_condition = |state: &State, table: &Table| {
-            let (xid, _) = table.transaction_columns()?;
+            let (xid, _) = table.xid_and_order_sql()?;
             if state.pin_of(table.oid).is_some() {
                 return None;
             }
@@ -73,11 +73,11 @@ impl Poller {
             Some(format!(
                 "({xid} IS NULL OR {xid} >= '{}') AND {} AND NOT {}",
                 current.snapshot.xmax,
-                state.unsent(table),
-                current.is_recent()
+                state.unprocessed_sql(table),
+                current.past_horizon_sql()
             ))
         };
-        for oid in self.tables_with(session, unprocessed_condition).await? {
+        for oid in self.tables_with_rows(session, unprocessed_condition).await? {
             self.pin(oid, Repair::Backfill, "it has rows with a NULL or foreign transaction ID");
         }
 
@@ -97,14 +97,14 @@ impl Poller {
     /// Measures and records each baseline that lacks some processed rows. `xmax` is the server's next transaction ID.
     async fn update_baselines(&mut self, session: &SqlSession, xmax: u64) -> Result<(), Failure> {
         let outside_baseline = |state: &State, table: &Table| {
-            Baseline::missing_rows(table, &state.progress(table.oid), xmax)
+            Baseline::missing_rows_sql(table, &state.progress(table.oid), xmax)
         };
-        for oid in self.tables_with(session, outside_baseline).await? {
+        for oid in self.tables_with_rows(session, outside_baseline).await? {
             let Some(table) = self.catalog.tables.get(&oid) else { continue };
             let progress = self.feed.ledger.state.progress(oid);
             let baseline = match Baseline::measure(session, table, &progress, xmax).await {
                 Ok(baseline) => baseline.map(Box::new),
-                Err(failure) if is_of_table(&failure) => {
+                Err(failure) if is_table_specific(&failure) => {
                     debug!(table = %table.name, %failure, "baseline postponed");
                     continue;
                 }
@@ -112,10 +112,10 @@ impl Poller {
             };
 
             // After a restart or failover, the server may have reused transaction IDs, which invalidates the measurement.
-            self.feed.ledger.owner.holder.incarnation.verify(session).await?;
+            self.feed.ledger.owner.holder.server_run.verify(session).await?;
             if baseline.is_some() && baseline != progress.baseline {
                 self.feed.ledger.record(move |state| {
-                    state.edit(oid, |entry| entry.progress.baseline.clone_from(&baseline));
+                    state.edit_entry(oid, |entry| entry.progress.baseline.clone_from(&baseline));
                 });
             }
         }
@@ -124,7 +124,7 @@ impl Poller {
 
     /// Returns the OIDs of the tables that are polled by transaction ID and have a row that meets their SQL `condition`.
     /// A table is skipped if it awaits a backfill, or if `condition` returns `None` for it.
-    async fn tables_with(
+    async fn tables_with_rows(
         &self,
         session: &SqlSession,
         condition: impl Fn(&State, &Table) -> Option<String>,
@@ -139,7 +139,7 @@ impl Poller {
             Some((&**table, condition(state, table)?))
         });
         let probed: Vec<_> = probed.collect();
-        let found = probe(session, &probed).await?;
+        let found = probe_for_rows(session, &probed).await?;
         Ok(found.into_iter().filter_map(|(oid, has_rows)| has_rows.then_some(oid)).collect())
     }
 }

@@ -17,19 +17,21 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::locations::{RowLocations, SortedRows};
-use super::poller::{Poller, SHORTEST};
+use super::poller::{MIN_POLL_PAUSE, Poller};
 use super::round::ReadCursor;
 use crate::postgres::client::SqlSession;
-use crate::postgres::replication::rows::block_count;
-use crate::postgres::source::progress::{Goal, Outcome};
+use crate::postgres::replication::rows::block_count_sql;
+use crate::postgres::source::progress::{SurveyGoal, SurveyOutcome};
 use crate::postgres::source::survey::Surveys;
-use crate::postgres::store::state::{BackfillCursor, Phase, Selection, Source, State, Target};
+use crate::postgres::store::state::{
+    BackfillCursor, BackfillPhase, BackfillTarget, Selection, Source, State,
+};
 use crate::postgres::table::page::{PageLimits, RowPage};
-use crate::postgres::table::{Incarnation, Table};
+use crate::postgres::table::{ServerRun, Table};
 use crate::primitives::failure::Failure;
 
 /// How many blocks one statement of the `Stable` phase reads. They amount to 4 MiB.
-const BLOCKS: i128 = 512;
+const BLOCKS_PER_STATEMENT: i128 = 512;
 /// The `Stable` phase packs a `ctid` into one sort key, with the offset in these low bits and the block above them.
 const CTID_OFFSET_BITS: u32 = 16;
 const CTID_OFFSET_MASK: i128 = 0xffff;
@@ -59,23 +61,23 @@ impl Backfills {
 
 impl Poller {
     /// Reads and sends one page of a backfill. Returns `false` if no backfill is ready.
-    pub(super) async fn backfill(&mut self, session: &SqlSession) -> Result<bool, Failure> {
+    pub(super) async fn advance_backfill(&mut self, session: &SqlSession) -> Result<bool, Failure> {
         let is_polling = self.feed.ledger.state.checkpoint.source == Source::Tables;
         if is_polling {
             // A table whose backfill ended during a round would wrongly continue from that round's cursor.
             if self.round.is_some() {
                 return Ok(false);
             }
-            self.survey();
+            self.sync_surveys();
         }
 
         let state = &self.feed.ledger.state;
         let oid_in_progress = state.checkpoint.backfill.as_ref().map(|cursor| cursor.oid);
-        let ready = self.pinned().filter(|table| {
+        let ready = self.pinned_tables().filter(|table| {
             !self.is_suspended(table) && (!is_polling || self.needs_backfill(table))
         });
-        let ready =
-            ready.filter_map(|table| Some((table, state.target(&self.polling.source, table)?)));
+        let ready = ready
+            .filter_map(|table| Some((table, state.backfill_target(&self.polling.source, table)?)));
         // Prefer the backfill that is already in progress: its key is `false`, which sorts first.
         let Some((table, target)) =
             ready.min_by_key(|(table, _)| Some(table.oid) != oid_in_progress)
@@ -86,31 +88,32 @@ impl Poller {
         let table = Arc::clone(table);
         let target = target.clone();
         let read = self.backfill_page(session, &table, target).await;
-        self.after_read(&table, read).map(|()| true)
+        self.handle_read_result(&table, read).map(|()| true)
     }
 
     /// Whether a backfill can read its next page without waiting.
     pub(super) fn is_backfilling(&self) -> bool {
         let state = &self.feed.ledger.state;
-        self.pinned().any(|table| {
-            state.target(&self.polling.source, table).is_some()
+        self.pinned_tables().any(|table| {
+            state.backfill_target(&self.polling.source, table).is_some()
                 && !self.is_suspended(table)
                 && self.needs_backfill(table)
         })
     }
 
     /// Keeps a survey running for each backfill that lacks a target, and records the targets that have been measured.
-    fn survey(&mut self) {
+    fn sync_surveys(&mut self) {
         let state = &self.feed.ledger.state;
-        let wanted = self.pinned().filter(|table| {
-            self.needs_backfill(table) && state.target(&self.polling.source, table).is_none()
+        let wanted = self.pinned_tables().filter(|table| {
+            self.needs_backfill(table)
+                && state.backfill_target(&self.polling.source, table).is_none()
         });
-        let wanted = wanted.map(|table| (Arc::clone(table), Goal::Target)).collect();
+        let wanted = wanted.map(|table| (Arc::clone(table), SurveyGoal::Target)).collect();
 
         let mut targets = Vec::new();
         for (table, outcome) in self.backfills.surveys.sync(state, wanted) {
             match outcome {
-                Outcome::Target(target) => targets.push((table.oid, target)),
+                SurveyOutcome::Target(target) => targets.push((table.oid, target)),
                 other => {
                     if let Some(failure) = other.failure() {
                         self.note_survey_error(&table, failure);
@@ -122,7 +125,7 @@ impl Poller {
         if !targets.is_empty() {
             self.feed.ledger.record(move |state| {
                 for (oid, target) in &targets {
-                    state.set_target(*oid, target);
+                    state.set_backfill_target(*oid, target);
                 }
             });
         }
@@ -136,7 +139,7 @@ impl Poller {
             let fix = grants.as_deref().or(failure.known_fix());
             tracing::warn!(table = %table.name, %failure, fix, "polling of a table is suspended; its rows stay unpublished");
         }
-        self.note_error(table.oid, failure);
+        self.record_pin_error(table.oid, failure);
     }
 
     /// Reads and sends the table's next page, and records the new cursor or the end of the backfill.
@@ -144,7 +147,7 @@ impl Poller {
         &mut self,
         session: &SqlSession,
         table: &Arc<Table>,
-        target: Target,
+        target: BackfillTarget,
     ) -> Result<(), Failure> {
         let oid = table.oid;
         let limits = self.prepare_page(session, table).await?;
@@ -153,8 +156,8 @@ impl Poller {
         }
 
         let state = &self.feed.ledger.state;
-        let incarnation = &self.feed.ledger.owner.holder.incarnation;
-        let scan = Scan { session, incarnation, table, target: &target, limits, state };
+        let incarnation = &self.feed.ledger.owner.holder.server_run;
+        let scan = Scan { session, server_run: incarnation, table, target: &target, limits, state };
         let cursor = match self.tables.cursor(oid) {
             Some(ReadCursor::Backfill(cursor)) => Some(cursor.clone()),
             _ => None,
@@ -177,40 +180,40 @@ impl Poller {
         self.feed.dispatch(session, table, page.rows, copies).await?;
         if next.is_none() {
             info!(table = %table.name, "the backfill has read all rows");
-            self.pause = SHORTEST;
+            self.next_pause = MIN_POLL_PAUSE;
             self.backfills.locations = RowLocations::default();
             self.audit_schedule.search_in_next_round();
         }
 
-        if let Some(ordered_rows) = self.after_unordered(table, &target, next.as_ref()) {
+        if let Some(ordered_rows) = self.rows_to_survey_again(table, &target, next.as_ref()) {
             // Start the backfill over, with a new survey and only the ordered rows.
             self.tables.entry(oid).on_backfill_narrowed();
-            self.feed.ledger.record(move |state| state.narrow(oid, &ordered_rows));
+            self.feed.ledger.record(move |state| state.narrow_backfill(oid, &ordered_rows));
             return Ok(());
         }
 
         self.tables.entry(oid).on_page_sent(next.clone().map(ReadCursor::Backfill));
         self.feed.ledger.record(move |state| match &next {
             Some(_) => state.checkpoint.backfill.clone_from(&next),
-            None => state.backfilled(oid, &target.progress),
+            None => state.complete_backfill(oid, &target.progress),
         });
         Ok(())
     }
 
     /// Returns a selection of the ordered rows if the backfill has just finished the unordered ones. The range must then be
     /// measured again, because an update may have given an order value to an unordered row that was not read yet.
-    fn after_unordered(
+    fn rows_to_survey_again(
         &self,
         table: &Table,
-        target: &Target,
+        target: &BackfillTarget,
         next: Option<&BackfillCursor>,
     ) -> Option<Selection> {
         let pin = self.feed.ledger.state.pin_of(table.oid)?;
-        let condition = Phase::Ordered.rows(table, target);
+        let condition = BackfillPhase::Ordered.rows_sql(table, target);
         // The last test makes sure that the backfill is restarted only once for this selection.
         let is_due = target.has_unordered
-            && table.order.is_some()
-            && next?.phase == Phase::Ordered
+            && table.order_column.is_some()
+            && next?.phase == BackfillPhase::Ordered
             && pin.selections.iter().all(|it| it.condition != condition);
         is_due.then(|| Selection { condition, scope: Some(target.progress.clone()) })
     }
@@ -219,22 +222,22 @@ impl Poller {
 /// The inputs for reading one page of a backfill.
 struct Scan<'a> {
     session: &'a SqlSession,
-    incarnation: &'a Incarnation,
+    server_run: &'a ServerRun,
     state: &'a State,
     table: &'a Table,
-    target: &'a Target,
+    target: &'a BackfillTarget,
     limits: PageLimits,
 }
 
 /// A page with the cursor after it. The cursor is `None` at the end of the backfill.
-type Scanned = Result<(RowPage, Option<BackfillCursor>), Failure>;
+type ScanResult = Result<(RowPage, Option<BackfillCursor>), Failure>;
 
 impl Scan<'_> {
     /// Reads the first page. If all unordered rows fit into it, they are sorted by their creation time, which replaces the
     /// phases `Stable` and `Recent`.
-    async fn first_page(&self, locations: &mut RowLocations) -> Scanned {
+    async fn first_page(&self, locations: &mut RowLocations) -> ScanResult {
         if !self.target.has_unordered {
-            return self.page(self.start_of(Phase::Ordered), locations).await;
+            return self.page(self.start_of(BackfillPhase::Ordered), locations).await;
         }
         if let Some(created_at) = self.table.created_at_sql() {
             let sort_key =
@@ -245,44 +248,54 @@ impl Scan<'_> {
                 "{order} IS NULL AND (SELECT count(*) < {1} FROM (SELECT FROM {0} WHERE {order} IS NULL AND {2} LIMIT {1}) AS counted)",
                 self.table.name.sql(),
                 self.limits.rows,
-                self.state.unsent(self.table)
+                self.state.unprocessed_sql(self.table)
             );
             let (page, continue_after) =
-                self.rows(sort_key, &unordered_if_few).by_scan(None).await?;
+                self.rows(sort_key, &unordered_if_few).page_by_scan(None).await?;
             if !page.rows.is_empty() && continue_after.is_none() {
-                return Ok((page, Some(self.start_of(Phase::Ordered))));
+                return Ok((page, Some(self.start_of(BackfillPhase::Ordered))));
             }
         }
-        self.page(self.start_of(Phase::Stable), locations).await
+        self.page(self.start_of(BackfillPhase::Stable), locations).await
     }
 
-    async fn page(&self, cursor: BackfillCursor, locations: &mut RowLocations) -> Scanned {
+    async fn page(&self, cursor: BackfillCursor, locations: &mut RowLocations) -> ScanResult {
         match cursor.phase {
-            Phase::Stable | Phase::Recent => self.unordered(cursor, locations).await,
-            Phase::Ordered => self.ordered(cursor, locations).await,
+            BackfillPhase::Stable | BackfillPhase::Recent => {
+                self.unordered_page(cursor, locations).await
+            }
+            BackfillPhase::Ordered => self.ordered_page(cursor, locations).await,
         }
     }
 
-    async fn ordered(&self, cursor: BackfillCursor, locations: &mut RowLocations) -> Scanned {
+    async fn ordered_page(
+        &self,
+        cursor: BackfillCursor,
+        locations: &mut RowLocations,
+    ) -> ScanResult {
         let Some((first, last)) = self.target.bounds() else {
             return Ok((RowPage::default(), None));
         };
-        let order = Phase::Ordered.key(self.table, self.target);
+        let order = BackfillPhase::Ordered.sort_key_sql(self.table, self.target);
         // An explicit value or a cached sequence can put a later insert below the range. The slot or a polling round delivers
         // such a row.
         let rows = self.rows(order.clone(), &format!("{order} BETWEEN {first} AND {last}"));
-        let (page, after) = rows.by_order_column(cursor.after, locations).await?;
+        let (page, after) = rows.page_by_order_column(cursor.after, locations).await?;
         Ok((page, after.map(|_| BackfillCursor { after, ..cursor })))
     }
 
     /// Reads a page of the phase `Stable` or `Recent`.
-    async fn unordered(&self, cursor: BackfillCursor, locations: &mut RowLocations) -> Scanned {
+    async fn unordered_page(
+        &self,
+        cursor: BackfillCursor,
+        locations: &mut RowLocations,
+    ) -> ScanResult {
         let phase = cursor.phase;
         let after = cursor.after.unwrap_or(0);
-        let key = phase.key(self.table, self.target);
-        let end_block = (after >> CTID_OFFSET_BITS) + BLOCKS;
-        let mut condition = phase.rows(self.table, self.target);
-        if phase == Phase::Stable {
+        let key = phase.sort_key_sql(self.table, self.target);
+        let end_block = (after >> CTID_OFFSET_BITS) + BLOCKS_PER_STATEMENT;
+        let mut condition = phase.rows_sql(self.table, self.target);
+        if phase == BackfillPhase::Stable {
             let block = after >> CTID_OFFSET_BITS;
             let offset = after & CTID_OFFSET_MASK;
             condition += &format!(" AND ctid > '({block},{offset})' AND ctid < '({end_block},0)'");
@@ -291,14 +304,14 @@ impl Scan<'_> {
         // Along with the page, read the table's size in blocks and a checksum of the file nodes of all its partitions.
         let extra = format!(
             "concat(({}), ' ', (SELECT sum(pg_relation_filenode(member::oid)::bigint - member) FROM unnest(ARRAY{:?}::bigint[]) AS member))",
-            block_count(&self.table.name),
-            self.table.members
+            block_count_sql(&self.table.name),
+            self.table.member_oids
         );
         let rows = SortedRows { extra, ..self.rows(key, &condition) };
         let (page, continue_after) = match phase {
             // The condition already excludes the rows before the cursor.
-            Phase::Stable => rows.by_scan(None).await?,
-            _ => rows.by_version(cursor.after, locations).await?,
+            BackfillPhase::Stable => rows.page_by_scan(None).await?,
+            _ => rows.page_by_version(cursor.after, locations).await?,
         };
 
         let (blocks, files) = page.extra.split_once(' ').unwrap_or_default();
@@ -307,47 +320,47 @@ impl Scan<'_> {
             return Ok((RowPage::default(), Some(self.start_of(phase))));
         }
 
-        let has_more_blocks =
-            phase == Phase::Stable && blocks.parse().is_ok_and(|blocks: i128| end_block < blocks);
+        let has_more_blocks = phase == BackfillPhase::Stable
+            && blocks.parse().is_ok_and(|blocks: i128| end_block < blocks);
         let next_block_start = has_more_blocks.then_some(end_block << CTID_OFFSET_BITS);
         let next = match continue_after.or(next_block_start) {
             after @ Some(_) => BackfillCursor { after, files: files.to_owned(), ..cursor },
-            None if phase == Phase::Stable => self.start_of(Phase::Recent),
-            None => self.start_of(Phase::Ordered),
+            None if phase == BackfillPhase::Stable => self.start_of(BackfillPhase::Recent),
+            None => self.start_of(BackfillPhase::Ordered),
         };
         Ok((page, Some(next)))
     }
 
     /// Builds the query for the backfill's rows that meet `condition`, sorted by the SQL expression `key`.
     fn rows(&self, key: String, condition: &str) -> SortedRows<'_> {
-        let Self { session, incarnation, state, table, target, limits } = *self;
+        let Self { session, server_run: incarnation, state, table, target, limits } = *self;
         // The next round reads the rows that were committed after the target's snapshot.
         let is_polling = state.checkpoint.source == Source::Tables;
-        let is_left_to_polling = match table.transaction_columns() {
+        let is_left_to_polling = match table.xid_and_order_sql() {
             Some((xid, _)) if is_polling => format!(
                 "{} AND {xid} < '{}'",
-                target.progress.unpublished(table),
+                target.progress.unprocessed_sql(table),
                 target.writers_before
             ),
             _ => "false".to_owned(),
         };
         SortedRows {
             session,
-            incarnation,
+            server_run: incarnation,
             table,
             limits,
             key,
             condition: format!(
                 "{condition} AND {} AND ({is_left_to_polling}) IS NOT TRUE",
-                state.to_backfill(table, target)
+                state.backfill_rows_sql(table, target)
             ),
             // A row needs its identity only if it must be found again to be marked.
-            identity: state.mark(table).map(|_| table.identity()),
+            identity: state.polled_status_column(table).map(|_| table.row_identity_sql()),
             extra: "NULL".to_owned(),
         }
     }
 
-    fn start_of(&self, phase: Phase) -> BackfillCursor {
+    fn start_of(&self, phase: BackfillPhase) -> BackfillCursor {
         BackfillCursor { oid: self.table.oid, phase, after: None, files: String::new(), rows: None }
     }
 }

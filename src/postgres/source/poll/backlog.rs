@@ -7,15 +7,15 @@ use std::time::Duration;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use super::is_of_table;
-use super::probe::{CHUNK, probe};
+use super::is_table_specific;
+use super::probe::{TABLES_PER_STATEMENT, probe_for_rows};
 use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::store::Stored;
+use crate::postgres::store::StoredState;
 use crate::postgres::store::state::State;
 use crate::postgres::table::{Catalog, PgSnapshot, Progress, Table};
 use crate::primitives::failure::Failure;
 
-const MOST: u64 = 100_000;
+const MAX_COUNTED_ROWS_PER_TABLE: u64 = 100_000;
 /// Probing many tables is costly, so an empty backlog is cached for one second per [`TABLES_PER_STATEMENT`] tables, but
 /// no longer than this.
 const MAX_CACHE_AGE: Duration = Duration::from_secs(30);
@@ -55,13 +55,13 @@ impl BacklogCounter {
     pub async fn is_idle(
         &mut self,
         session: &SqlSession,
-        stored: &Stored,
+        stored: &StoredState,
     ) -> Result<bool, Failure> {
         let Some((before, epoch)) = self.empty_at.take() else { return Ok(false) };
         let now = Progress::now(session).await?.snapshot;
         // `stored.writer()` is the transaction that last wrote the relay's state, as a lease renewal does.
         let is_idle = epoch == stored.row.epoch
-            && before.ended_until(&now).all(|xid| Some(xid) == stored.writer());
+            && before.newly_visible_in(&now).all(|xid| Some(xid) == stored.writer_xid());
         let empty_snapshot = if is_idle { now } else { before };
         self.empty_at = Some((empty_snapshot, epoch));
         Ok(is_idle || self.cached_until.is_some_and(|until| Instant::now() < until))
@@ -71,7 +71,7 @@ impl BacklogCounter {
     pub async fn count(
         &mut self,
         session: &SqlSession,
-        stored: &Stored,
+        stored: &StoredState,
         state: &State,
         catalog: &Catalog,
     ) -> Result<Backlog, Failure> {
@@ -79,18 +79,18 @@ impl BacklogCounter {
         let mut tables: Vec<_> = catalog
             .tables
             .values()
-            .map(|table| (&**table, state.pending(table).to_string()))
+            .map(|table| (&**table, state.pending_sql(table).to_string()))
             .collect();
         if tables.len() > 1 {
             // Rule out the tables that certainly have no such row, which takes fewer statements than counting each.
-            let has_rows = probe(session, &tables).await?;
+            let has_rows = probe_for_rows(session, &tables).await?;
             tables.retain(|(table, _)| has_rows.get(&table.oid) != Some(&false));
         }
 
         let mut backlog = Backlog::EMPTY;
         let mut is_complete = true;
         for (table, condition) in tables {
-            match count(session, table, &condition).await {
+            match count_table(session, table, &condition).await {
                 Ok(Backlog { rows: 0, .. }) => {}
                 Ok(Backlog { rows, oldest_seconds }) => {
                     backlog.rows += rows;
@@ -100,7 +100,7 @@ impl BacklogCounter {
                 // Skip an unreadable table that is pinned or only matches a configured pattern. Its rows are reported as a gap
                 // instead.
                 Err(failure)
-                    if is_of_table(&failure)
+                    if is_table_specific(&failure)
                         && (!table.is_named || state.pin_of(table.oid).is_some()) =>
                 {
                     is_complete = false;
@@ -110,17 +110,22 @@ impl BacklogCounter {
         }
 
         self.empty_at = (is_complete && backlog.rows == 0).then_some((now, stored.row.epoch));
-        let cache_duration = Duration::from_secs((catalog.tables.len() / CHUNK) as u64);
+        let cache_duration =
+            Duration::from_secs((catalog.tables.len() / TABLES_PER_STATEMENT) as u64);
         self.cached_until = Some(Instant::now() + cache_duration.min(MAX_CACHE_AGE));
         Ok(backlog)
     }
 }
 
 /// Counts the rows of one table that meet the SQL `condition`.
-async fn count(session: &SqlSession, table: &Table, condition: &str) -> Result<Backlog, Failure> {
+async fn count_table(
+    session: &SqlSession,
+    table: &Table,
+    condition: &str,
+) -> Result<Backlog, Failure> {
     let sql = format!(
         "SELECT count(*) AS rows, extract(epoch FROM clock_timestamp() - min(created_at))::text AS oldest_seconds
-         FROM (SELECT {}::timestamptz AS created_at FROM {} WHERE {condition} LIMIT {MOST}) AS unsent",
+         FROM (SELECT {}::timestamptz AS created_at FROM {} WHERE {condition} LIMIT {MAX_COUNTED_ROWS_PER_TABLE}) AS unsent",
         table.created_at_sql().unwrap_or("NULL".to_owned()), table.name.sql()
     );
     let error_context = format!("counting new rows of `{}`", table.name);

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::ledger::Ledger;
-use super::marks::{MarkedRows, SettledRow};
+use super::marks::{RowsToMark, SettledRow};
 use crate::outbox::{Place, Position, Role, Transaction};
 use crate::postgres::client::SqlSession;
 use crate::postgres::store::parked::CopyFilter;
@@ -23,7 +23,7 @@ use crate::postgres::table::page::PolledRow;
 use crate::postgres::table::{Table, digest};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::primitives::window::{Share, Window};
+use crate::primitives::window::{Window, WindowReservation};
 use crate::relay::source::{Batch, Change, Health, ReadFrom};
 use crate::routing::Router;
 
@@ -43,13 +43,16 @@ pub(super) struct Feed {
 
 impl Feed {
     /// Passes the latest confirmed position to the ledger, and lets it write whatever is due.
-    pub(super) async fn tend(&mut self, session: &SqlSession) -> Result<(), Failure> {
+    pub(super) async fn write_ledger_if_due(
+        &mut self,
+        session: &SqlSession,
+    ) -> Result<(), Failure> {
         self.ledger.confirm(*self.confirmed.borrow_and_update());
-        self.ledger.tend(session).await
+        self.ledger.write_if_due(session).await
     }
 
     /// Waits for `ready`. Meanwhile, it performs the ledger's writes, which renew the lease.
-    pub(super) async fn until<T>(
+    pub(super) async fn wait_renewing_lease<T>(
         &mut self,
         session: &SqlSession,
         ready: impl Future<Output = T>,
@@ -60,9 +63,9 @@ impl Feed {
                 biased;
                 value = &mut ready => return Ok(value),
                 Ok(()) = self.confirmed.changed() => {}
-                () = sleep_until(self.ledger.due().min(Instant::now() + LEDGER_CHECK_INTERVAL)) => {}
+                () = sleep_until(self.ledger.next_write_at().min(Instant::now() + LEDGER_CHECK_INTERVAL)) => {}
             }
-            self.tend(session).await?;
+            self.write_ledger_if_due(session).await?;
         }
     }
 
@@ -83,19 +86,20 @@ impl Feed {
         let batches = self.batches.clone();
         let bytes = rows.iter().map(|row| row.event.tuple.size()).sum();
         let reservation = loop {
-            match window.try_take(bytes) {
+            match window.try_reserve(bytes) {
                 Some(reservation) => break reservation,
-                None => self.until(session, window.has_room(bytes)).await?,
+                None => self.wait_renewing_lease(session, window.wait_for_room(bytes)).await?,
             }
         };
-        let Ok(channel_slot) = self.until(session, batches.reserve_owned()).await? else {
+        let Ok(channel_slot) = self.wait_renewing_lease(session, batches.reserve_owned()).await?
+        else {
             // The relay is about to end the session.
             return std::future::pending().await;
         };
 
         // Flush the server's WAL, or else a crash could undo an asynchronous commit after its event was delivered.
-        self.ledger.owner.flush(session).await?;
-        let rows_to_mark = self.marked(table, &mut rows);
+        self.ledger.owner.flush_wal(session).await?;
+        let rows_to_mark = self.rows_to_mark(table, &mut rows);
         if let Some(stored_copies) = stored_copies {
             let ordering = table.ordering();
             rows.retain(|row| stored_copies.should_send(&row.event, &ordering));
@@ -109,8 +113,8 @@ impl Feed {
 
         let (changes, end) = changes_of_page(rows, self.next_place());
         channel_slot.send(Batch { changes, share: reservation });
-        self.health.lock().heard = end;
-        self.ledger.dispatched(end, rows_to_mark, digests);
+        self.health.lock().server_position = end;
+        self.ledger.record_page(end, rows_to_mark, digests);
         Ok(())
     }
 
@@ -119,7 +123,7 @@ impl Feed {
         // If the channel is full, the pages in it already show that reading works.
         drop(self.batches.try_send(Batch {
             changes: vec![Change::Progress(self.ledger.position)],
-            share: Share::default(),
+            share: WindowReservation::default(),
         }));
     }
 
@@ -129,28 +133,28 @@ impl Feed {
     /// - Polling adds 1 to the LSN for each page. That never overtakes the real WAL, to which each page adds a commit.
     fn next_place(&self) -> Place {
         match self.ledger.state.checkpoint.source {
-            Source::Slot => self.ledger.position.next_row(),
+            Source::Slot => self.ledger.position.next_row_place(),
             Source::Tables => Place { commit_lsn: self.ledger.position.lsn().plus(1), ordinal: 0 },
         }
     }
 
     /// Collects what is needed to mark `rows` once they are settled, and takes their identities out of them.
     /// Returns `None` if the table is not read by its status column.
-    fn marked(&mut self, table: &Arc<Table>, rows: &mut [PolledRow]) -> Option<MarkedRows> {
-        let mark = self.ledger.state.mark(table)?.clone();
+    fn rows_to_mark(&mut self, table: &Arc<Table>, rows: &mut [PolledRow]) -> Option<RowsToMark> {
+        let mark = self.ledger.state.polled_status_column(table)?.clone();
         let ordering = table.ordering();
         let to_settled_row = |row: &mut PolledRow| {
             Some(SettledRow {
                 id: row.event.text(Role::Id).map(|id| String::from_utf8_lossy(id).into_owned()),
                 identity: row.identity.take()?,
-                ordering_key: ordering.of_event(&row.event),
+                ordering_key: ordering.event_key_hash(&row.event),
                 destination: FixedState::default().hash_one(self.router.destination(&row.event)),
                 is_superseded: false,
             })
         };
-        Some(MarkedRows {
+        Some(RowsToMark {
             table: Arc::clone(table),
-            mark,
+            status_column: mark,
             rows: rows.iter_mut().map(to_settled_row).collect::<Option<_>>()?,
         })
     }

@@ -13,18 +13,18 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
 
-use super::marks::{MarkedRows, Marks};
+use super::marks::{MarkQueue, RowsToMark};
 use crate::outbox::Position;
 use crate::postgres::client::SqlSession;
-use crate::postgres::store::Owner;
-use crate::postgres::store::lease::LEASE;
+use crate::postgres::store::StateOwner;
+use crate::postgres::store::lease::LEASE_DURATION;
 use crate::postgres::store::state::State;
 use crate::primitives::failure::Failure;
 
 /// The time between two writes while events flow.
-const PACE: Duration = Duration::from_millis(250);
+const WRITE_INTERVAL: Duration = Duration::from_millis(250);
 /// How many digests of the overlap are kept. Older events of the overlap are delivered twice.
-const OVERLAP: usize = 200_000;
+const MAX_OVERLAP_DIGESTS: usize = 200_000;
 
 type Change = Box<dyn Fn(&mut State) + Send + Sync>;
 
@@ -36,20 +36,20 @@ enum Step {
     /// A page that was sent to the relay.
     Page {
         /// This is `None` if the table is not read by its status column, or once the rows are queued for marking.
-        marked: Option<MarkedRows>,
+        rows_to_mark: Option<RowsToMark>,
         digests: Vec<u64>,
     },
 }
 
 pub(super) struct Ledger {
     /// The session's exclusive right to write the stored state. It also holds the state as it was last written.
-    pub(super) owner: Owner,
+    pub(super) owner: StateOwner,
     /// The state with all queued changes applied. It becomes true once every dispatched event is settled.
     pub(super) state: State,
     /// The position at the end of the last dispatched page.
     pub(super) position: Position,
     /// The settled rows whose status column is still to be set.
-    pub(super) marks: Marks,
+    pub(super) mark_queue: MarkQueue,
     /// The unwritten steps. Each may be written once the relay has confirmed its position.
     steps: VecDeque<(Position, Step)>,
     confirmed: Position,
@@ -58,28 +58,28 @@ pub(super) struct Ledger {
     written_at: Instant,
     /// How often rows were left unmarked so that they are read again. The poller watches this count, because it would
     /// otherwise not read the tables until another transaction commits.
-    pub(super) repeats: u64,
+    pub(super) reread_count: u64,
 }
 
 impl Ledger {
     pub(super) fn new(
-        owner: Owner,
+        owner: StateOwner,
         start: Position,
         overlap: Option<Arc<Mutex<VecDeque<u64>>>>,
     ) -> Self {
         let state = owner.state().clone();
-        let marks = Marks::default();
+        let marks = MarkQueue::default();
         let steps = VecDeque::new();
         Self {
             owner,
             state,
             position: start,
-            marks,
+            mark_queue: marks,
             steps,
             confirmed: start,
             overlap,
             written_at: Instant::now(),
-            repeats: 0,
+            reread_count: 0,
         }
     }
 
@@ -103,14 +103,14 @@ impl Ledger {
     }
 
     /// Records that a page that ends at `position` was sent to the relay.
-    pub(super) fn dispatched(
+    pub(super) fn record_page(
         &mut self,
         position: Position,
-        marked: Option<MarkedRows>,
+        marked: Option<RowsToMark>,
         digests: Vec<u64>,
     ) {
         self.position = position;
-        self.steps.push_back((position, Step::Page { marked, digests }));
+        self.steps.push_back((position, Step::Page { rows_to_mark: marked, digests }));
         self.record(move |state| {
             state.checkpoint.position = state.checkpoint.position.max(position.lsn());
         });
@@ -119,10 +119,11 @@ impl Ledger {
     /// Returns the identifying texts of the table's rows that were read but are not marked yet. The next read omits them.
     pub(super) fn in_flight(&self, oid: u32) -> Vec<&str> {
         let unsettled = self.steps.iter().filter_map(|(_, step)| match step {
-            Step::Page { marked, .. } => marked.as_ref(),
+            Step::Page { rows_to_mark: marked, .. } => marked.as_ref(),
             Step::Change(_) | Step::Idle(_) => None,
         });
-        let all = unsettled.chain(self.marks.waiting()).filter(|marked| marked.table.oid == oid);
+        let all =
+            unsettled.chain(self.mark_queue.waiting()).filter(|marked| marked.table.oid == oid);
         all.flat_map(|marked| &marked.rows).map(|row| &*row.identity).collect()
     }
 
@@ -132,14 +133,14 @@ impl Ledger {
     }
 
     /// Whether the lease has expired, so that another instance may have taken over.
-    pub(super) fn has_lapsed(&self) -> bool {
-        self.written_at.elapsed() >= LEASE
+    pub(super) fn has_lease_expired(&self) -> bool {
+        self.written_at.elapsed() >= LEASE_DURATION
     }
 
     /// Returns when the next write is due. Without settled progress, the lease is renewed after a third of its duration.
-    pub(super) fn due(&self) -> Instant {
-        let has_progress = self.settled().any(|step| !matches!(step, Step::Idle(_)));
-        self.written_at + if has_progress { PACE } else { LEASE / 3 }
+    pub(super) fn next_write_at(&self) -> Instant {
+        let has_progress = self.settled_steps().any(|step| !matches!(step, Step::Idle(_)));
+        self.written_at + if has_progress { WRITE_INTERVAL } else { LEASE_DURATION / 3 }
     }
 
     pub(super) fn confirm(&mut self, confirmed: Position) {
@@ -147,8 +148,8 @@ impl Ledger {
     }
 
     /// Writes the state if that is due, and otherwise only retries the status column updates that are due.
-    pub(super) async fn tend(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        if Instant::now() >= self.due() {
+    pub(super) async fn write_if_due(&mut self, session: &SqlSession) -> Result<(), Failure> {
+        if Instant::now() >= self.next_write_at() {
             self.write(session).await
         } else {
             self.write_marks(session).await
@@ -159,16 +160,16 @@ impl Ledger {
     pub(super) async fn write(&mut self, session: &SqlSession) -> Result<(), Failure> {
         self.release_repeated_keys();
         let now = Instant::now();
-        let settled_count = self.settled().count();
+        let settled_count = self.settled_steps().count();
 
         for (_, step) in self.steps.iter_mut().take(settled_count) {
-            let Step::Page { marked, digests } = step else { continue };
+            let Step::Page { rows_to_mark: marked, digests } = step else { continue };
             if let Some(rows) = marked.take() {
-                self.marks.add(rows);
+                self.mark_queue.add(rows);
             }
             if let Some(mut overlap) = self.overlap.as_ref().map(|it| it.lock()) {
                 overlap.extend(digests.drain(..));
-                let excess = overlap.len().saturating_sub(OVERLAP);
+                let excess = overlap.len().saturating_sub(MAX_OVERLAP_DIGESTS);
                 overlap.drain(..excess);
             }
         }
@@ -188,7 +189,7 @@ impl Ledger {
     }
 
     async fn write_marks(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        let written = self.marks.write(session, &self.owner.holder).await;
+        let written = self.mark_queue.write(session, &self.owner.holder).await;
         self.release_repeated_keys();
         written
     }
@@ -198,19 +199,19 @@ impl Ledger {
     ///
     /// It must run before more rows are added to `mark_queue`, even after a canceled write.
     fn release_repeated_keys(&mut self) {
-        let keys = self.marks.take_repeated_keys();
+        let keys = self.mark_queue.take_repeated_keys();
         if keys.is_empty() {
             return;
         }
         for (_, step) in &mut self.steps {
-            if let Step::Page { marked: Some(rows), .. } = step {
+            if let Step::Page { rows_to_mark: Some(rows), .. } = step {
                 rows.forget_keys(&keys);
             }
         }
-        self.repeats += 1;
+        self.reread_count += 1;
     }
 
-    fn settled(&self) -> impl Iterator<Item = &Step> {
+    fn settled_steps(&self) -> impl Iterator<Item = &Step> {
         self.steps
             .iter()
             .take_while(|(position, _)| *position <= self.confirmed)

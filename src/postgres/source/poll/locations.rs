@@ -10,17 +10,17 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::key_list::KeyList;
-use crate::postgres::client::{Limits, SqlSession, Switch};
-use crate::postgres::table::page::{CHANGED, PageLimits, PageQuery, RowPage, select};
-use crate::postgres::table::{Incarnation, Table};
+use crate::postgres::client::{Limits, QuerySetting, SqlSession};
+use crate::postgres::table::page::{CHANGED, PageLimits, PageQuery, RowPage, select_rows_sql};
+use crate::postgres::table::{ServerRun, Table};
 use crate::primitives::failure::Failure;
 
 /// How many rows one scan lists. Their list takes 16 MiB.
-const MOST: usize = 500_000;
+const MAX_LISTED_ROWS: usize = 500_000;
 
 /// Finds a valid, non-partial B-tree index of table `$1` that starts with column number `$2`. The `indoption` values 0 and
 /// 3 mean `ASC NULLS LAST` and its reverse, which alone give the default order.
-const HAS_BTREE: &str = "\
+const FIND_BTREE_INDEX_SQL: &str = "\
 SELECT FROM pg_index JOIN pg_class AS index ON index.oid = indexrelid JOIN pg_am ON pg_am.oid = index.relam
 WHERE indrelid = $1 AND indkey[0] = $2 AND indoption[0] IN (0, 3) AND indisvalid AND indpred IS NULL
   AND amname = 'btree' LIMIT 1";
@@ -29,7 +29,7 @@ WHERE indrelid = $1 AND indkey[0] = $2 AND indoption[0] IN (0, 3) AND indisvalid
 pub(super) struct SortedRows<'a> {
     pub(super) session: &'a SqlSession,
     /// Every read verifies with this that the server has not restarted or failed over.
-    pub(super) incarnation: &'a Incarnation,
+    pub(super) server_run: &'a ServerRun,
     pub(super) table: &'a Table,
     pub(super) limits: PageLimits,
     pub(super) key: String,
@@ -44,7 +44,7 @@ pub(super) struct SortedRows<'a> {
 #[derive(Debug, Default)]
 pub(super) struct RowLocations {
     /// The table OID, key and condition of the query that listed them.
-    query: (u32, String, String),
+    query_id: (u32, String, String),
     rows: KeyList<Location>,
 }
 
@@ -59,33 +59,37 @@ pub(super) type SortedPage = (RowPage, Option<i128>);
 
 impl SortedRows<'_> {
     /// Reads the next page if `key` is the table's identity or serial column. It uses that column's index if there is one.
-    pub(super) async fn by_order_column(
+    pub(super) async fn page_by_order_column(
         &self,
         after: Option<i128>,
         locations: &mut RowLocations,
     ) -> Result<SortedPage, Failure> {
-        let column = i32::from(self.table.order_number().unwrap_or_default());
+        let column = i32::from(self.table.order_attnum().unwrap_or_default());
         let error_context = "checking for an index";
-        match self.session.query_opt(error_context, HAS_BTREE, &[&self.table.oid, &column]).await? {
+        match self
+            .session
+            .query_opt(error_context, FIND_BTREE_INDEX_SQL, &[&self.table.oid, &column])
+            .await?
+        {
             Some(_) => {
                 // With stale statistics, the planner would sort all remaining rows for every page.
-                let mut query = self.page_query(&self.remaining(after));
-                query.statement_limits = query.statement_limits.with(Switch::NoSort);
+                let mut query = self.page_query(&self.condition_after(after));
+                query.statement_limits = query.statement_limits.with(QuerySetting::NoSort);
                 self.scan(query).await
             }
-            None => self.by_location(after, locations).await,
+            None => self.page_by_location(after, locations).await,
         }
     }
 
     /// Reads the next page if `key` is the row version (`xmin`). An update moves a row to the end of that order, beyond a
     /// cached list, so only a fresh list can prove that a page is the last one.
-    pub(super) async fn by_version(
+    pub(super) async fn page_by_version(
         &self,
         after: Option<i128>,
         locations: &mut RowLocations,
     ) -> Result<SortedPage, Failure> {
-        let is_list_cached = locations.continues(self, after);
-        let (page, continue_after) = self.by_location(after, locations).await?;
+        let is_list_cached = locations.advance_past(self, after);
+        let (page, continue_after) = self.page_by_location(after, locations).await?;
         if is_list_cached && continue_after.is_none() {
             let last_key = page.rows.last().map(|row| row.place);
             return Ok((page, last_key));
@@ -94,8 +98,8 @@ impl SortedRows<'_> {
     }
 
     /// Reads the next page with a plain `ORDER BY` query, without a list of locations.
-    pub(super) async fn by_scan(&self, after: Option<i128>) -> Result<SortedPage, Failure> {
-        self.scan(self.page_query(&self.remaining(after))).await
+    pub(super) async fn page_by_scan(&self, after: Option<i128>) -> Result<SortedPage, Failure> {
+        self.scan(self.page_query(&self.condition_after(after))).await
     }
 
     async fn scan(&self, query: PageQuery) -> Result<SortedPage, Failure> {
@@ -105,12 +109,12 @@ impl SortedRows<'_> {
     }
 
     /// Reads the next page at the listed locations. A scan first builds a new list if necessary.
-    pub(super) async fn by_location(
+    pub(super) async fn page_by_location(
         &self,
         after: Option<i128>,
         locations: &mut RowLocations,
     ) -> Result<SortedPage, Failure> {
-        if !locations.continues(self, after) {
+        if !locations.advance_past(self, after) {
             // Free the old list before the new one is built.
             *locations = RowLocations::default();
             *locations = self.locate(after).await?;
@@ -128,15 +132,15 @@ impl SortedRows<'_> {
             .read(self.page_query(&format!(
                 "ctid = ANY ('{{{}}}') AND ({} AND {} <= {}) IS TRUE",
                 tids.join(","),
-                self.remaining(after),
+                self.condition_after(after),
                 self.key,
                 last_key.unwrap_or_default()
             )))
             .await?;
 
         if !has_keys(&page, &listed.keys) {
-            let have_most_moved = page.found <= tids.len() / 2;
-            let (scanned, continue_after) = self.by_scan(after).await?;
+            let have_most_moved = page.selected_count <= tids.len() / 2;
+            let (scanned, continue_after) = self.page_by_scan(after).await?;
             // If the scan misses a listed row too, an update may have given it a later key. The list lacks that key, and would
             // skip the row.
             if have_most_moved || !has_keys(&scanned, &listed.keys) {
@@ -153,22 +157,22 @@ impl SortedRows<'_> {
 
     /// Scans the table for the keys and locations of the next rows.
     async fn locate(&self, after: Option<i128>) -> Result<RowLocations, Failure> {
-        let Self { session, incarnation, table, key, .. } = self;
+        let Self { session, server_run: incarnation, table, key, .. } = self;
         // The second statement returns one row, which says whether the server run and the table are still the same.
         let sql = format!(
-            "SELECT {key}, ctid FROM {} WHERE {} ORDER BY 1 FETCH FIRST {MOST} ROWS WITH TIES;
+            "SELECT {key}, ctid FROM {} WHERE {} ORDER BY 1 FETCH FIRST {MAX_LISTED_ROWS} ROWS WITH TIES;
              SELECT {}, {}",
             table.name.sql(),
-            self.remaining(after),
+            self.condition_after(after),
             incarnation.condition(),
-            table.is_same()
+            table.has_same_oid_sql()
         );
 
         let mut rows = VecDeque::new();
         let mut checks = Vec::new();
         let error_context = format!("finding the rows to backfill in `{}`", table.name);
         session
-            .each_text(&error_context, Limits::SCAN, &sql, |row| {
+            .for_each_text_row(&error_context, Limits::SCAN, &sql, |row| {
                 match parse_listed_row(row.get(0), row.get(1)) {
                     Some(listed) => rows.push_back(listed),
                     None => {
@@ -181,20 +185,20 @@ impl SortedRows<'_> {
             })
             .await?;
 
-        Incarnation::check(checks.last().is_some_and(|[is_same_server, _]| *is_same_server))?;
+        ServerRun::require_same(checks.last().is_some_and(|[is_same_server, _]| *is_same_server))?;
         // A listed row that could not be parsed also ends up in `checks`, and fails this test.
         if checks != [[true, true]] {
             return Err(
                 Failure::transient(format!("{error_context}: the table has changed")).code(CHANGED)
             );
         }
-        Ok(RowLocations { query: self.query(), rows: KeyList::new(rows, MOST) })
+        Ok(RowLocations { query_id: self.query_id(), rows: KeyList::new(rows, MAX_LISTED_ROWS) })
     }
 
     fn page_query(&self, condition: &str) -> PageQuery {
         let rows = format!(
             "{} WHERE {condition} ORDER BY 1 FETCH FIRST {} ROWS WITH TIES",
-            select(self.table, &self.key, self.identity.as_deref()),
+            select_rows_sql(self.table, &self.key, self.identity.as_deref()),
             self.limits.rows
         );
         let statement_limits = Limits::PAGE.with_statement(Duration::from_secs(10 * 60));
@@ -202,31 +206,32 @@ impl SortedRows<'_> {
     }
 
     async fn read(&self, query: PageQuery) -> Result<RowPage, Failure> {
-        query.read(self.session, self.table, Some(self.incarnation), self.limits).await
+        query.read(self.session, self.table, Some(self.server_run), self.limits).await
     }
 
-    fn remaining(&self, after: Option<i128>) -> String {
+    fn condition_after(&self, after: Option<i128>) -> String {
         let Self { key, condition, .. } = self;
         after.map_or(condition.clone(), |after| format!("{condition} AND {key} > {after}"))
     }
 
-    fn query(&self) -> (u32, String, String) {
+    fn query_id(&self) -> (u32, String, String) {
         (self.table.oid, self.key.clone(), self.condition.clone())
     }
 }
 
 impl RowLocations {
     /// Drops the rows up to `after`, and returns whether the list has the next ones.
-    fn continues(&mut self, rows: &SortedRows<'_>, after: Option<i128>) -> bool {
+    fn advance_past(&mut self, rows: &SortedRows<'_>, after: Option<i128>) -> bool {
         let Some(after) = after else { return false };
         self.rows.remove_through(after);
-        !self.rows.is_empty() && self.query == rows.query()
+        !self.rows.is_empty() && self.query_id == rows.query_id()
     }
 }
 
 /// Whether the page found exactly one row for each of `keys`. Rows that its byte limit cut off are compared only by count.
 fn has_keys(page: &RowPage, keys: &[i128]) -> bool {
-    page.found == keys.len() && page.rows.iter().zip(keys).all(|(row, key)| row.place == *key)
+    page.selected_count == keys.len()
+        && page.rows.iter().zip(keys).all(|(row, key)| row.place == *key)
 }
 
 fn parse_listed_row(key: Option<&str>, ctid: Option<&str>) -> Option<(i128, Location)> {

@@ -15,32 +15,32 @@ use postgres_protocol::escape::escape_identifier;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::is_of_table;
+use super::is_table_specific;
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::text_array;
-use crate::postgres::replication::rows::TRIGGER_PATH;
-use crate::postgres::store::parked::ParkingHolder;
-use crate::postgres::table::{Mark, Table};
+use crate::postgres::replication::rows::RESTORE_SEARCH_PATH_SQL;
+use crate::postgres::store::parked::EpochHolder;
+use crate::postgres::table::{StatusColumn, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
 
 /// The lock timeout is short, so that one locked table does not delay the marking of the others.
 const MARK_LIMITS: Limits = Limits::INHERITED.with_lock(Duration::from_millis(100));
 
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A batch's problem is logged and reported once it has needed this many retries.
-const LOGGED: u32 = 3;
+const RETRIES_UNTIL_REPORTED: u32 = 3;
 /// A failing batch is split to isolate the row at fault, up to this many batches.
-const MOST_BATCHES: usize = 16;
+const MAX_FAILING_BATCHES: usize = 16;
 /// With more waiting rows than this, most are marked out of order; see [`MarkQueue::supersede_older_rows`]. Otherwise one
 /// locked row of a busy key would collect so many rows behind it that the poller would stop reading the table.
-const MAX_HELD: usize = 1000;
+const MAX_WAITING_ROWS: usize = 1000;
 
 /// The rows of one page whose status column is still to be set.
 #[derive(Clone, Debug)]
-pub(super) struct MarkedRows {
+pub(super) struct RowsToMark {
     pub(super) table: Arc<Table>,
-    pub(super) mark: Mark,
+    pub(super) status_column: StatusColumn,
     pub(super) rows: Vec<SettledRow>,
 }
 
@@ -60,43 +60,48 @@ pub(super) struct SettledRow {
 
 /// The settled rows that wait to be marked.
 #[derive(Debug, Default)]
-pub(super) struct Marks {
+pub(super) struct MarkQueue {
     /// The batches, in the order of delivery.
-    batches: VecDeque<Attempt>,
+    batches: VecDeque<MarkBatch>,
     /// The ordering keys whose rows were left unmarked to be read again, until the ledger takes them.
     repeated_keys: HashSet<u64>,
 }
 
 /// Rows that one statement marks, with the state of their retries.
 #[derive(Clone, Debug)]
-struct Attempt {
-    rows: MarkedRows,
-    due: Instant,
+struct MarkBatch {
+    page: RowsToMark,
+    next_attempt_at: Instant,
     retries: u32,
     /// The failure of the last attempt, if it is of a lasting kind.
     failure: Option<Failure>,
 }
 
 /// The result of one attempt to mark a batch.
-enum Written {
+enum MarkOutcome {
     /// All rows were marked, except those that are locked or wait behind an unmarked row.
     Done,
     /// Nothing was marked, because a row of each of these keys was updated after it was read.
     RepeatKeys(HashSet<u64>),
 }
 
-impl Marks {
-    pub(super) fn add(&mut self, rows: MarkedRows) {
-        self.batches.push_back(Attempt { rows, due: Instant::now(), retries: 0, failure: None });
+impl MarkQueue {
+    pub(super) fn add(&mut self, rows: RowsToMark) {
+        self.batches.push_back(MarkBatch {
+            page: rows,
+            next_attempt_at: Instant::now(),
+            retries: 0,
+            failure: None,
+        });
     }
 
-    pub(super) fn waiting(&self) -> impl Iterator<Item = &MarkedRows> {
-        self.batches.iter().map(|batch| &batch.rows)
+    pub(super) fn waiting(&self) -> impl Iterator<Item = &RowsToMark> {
+        self.batches.iter().map(|batch| &batch.page)
     }
 
     /// Drops the batches that fail `is_valid`, for example because their table has changed. Their rows are redelivered.
-    pub(super) fn retain(&mut self, is_valid: impl Fn(&MarkedRows) -> bool) {
-        self.batches.retain(|batch| is_valid(&batch.rows));
+    pub(super) fn retain(&mut self, is_valid: impl Fn(&RowsToMark) -> bool) {
+        self.batches.retain(|batch| is_valid(&batch.page));
     }
 
     /// Takes the keys whose rows in flight must be read again, because an earlier row of the key will be.
@@ -105,10 +110,10 @@ impl Marks {
     }
 
     /// Returns the failure of the first batch that keeps failing, if any.
-    pub(super) fn failure(&self) -> Option<Failure> {
+    pub(super) fn recurring_failure(&self) -> Option<Failure> {
         self.batches
             .iter()
-            .filter(|batch| batch.retries >= LOGGED)
+            .filter(|batch| batch.retries >= RETRIES_UNTIL_REPORTED)
             .find_map(|batch| batch.failure.clone())
     }
 
@@ -116,19 +121,19 @@ impl Marks {
     pub(super) async fn write(
         &mut self,
         session: &SqlSession,
-        holder: &ParkingHolder,
+        holder: &EpochHolder,
     ) -> Result<(), Failure> {
         let mut blocked_keys = HashSet::new();
         let mut index = 0;
         while let Some(batch) = self.batches.get_mut(index) {
-            if batch.due <= Instant::now() {
+            if batch.next_attempt_at <= Instant::now() {
                 match batch.write(session, holder, &blocked_keys).await {
-                    Err(failure) if !is_of_table(&failure) => return Err(failure),
+                    Err(failure) if !is_table_specific(&failure) => return Err(failure),
                     Err(failure) => self.on_failure(index, failure),
-                    Ok(Written::Done) => {}
-                    Ok(Written::RepeatKeys(keys)) => {
+                    Ok(MarkOutcome::Done) => {}
+                    Ok(MarkOutcome::RepeatKeys(keys)) => {
                         for batch in &mut self.batches {
-                            batch.rows.forget_keys(&keys);
+                            batch.page.forget_keys(&keys);
                         }
                         self.repeated_keys.extend(keys);
                         // The rest of this batch is still to be marked.
@@ -138,21 +143,21 @@ impl Marks {
             }
             if let Some(batch) = self.batches.get(index) {
                 // The rows that remain unmarked block their keys in all later batches.
-                blocked_keys.extend(batch.rows.rows.iter().filter_map(|row| row.ordering_key));
+                blocked_keys.extend(batch.page.rows.iter().filter_map(|row| row.ordering_key));
             }
             index += 1;
         }
 
-        self.batches.retain(|batch| !batch.rows.rows.is_empty());
-        if self.waiting().map(|it| it.rows.len()).sum::<usize>() > MAX_HELD {
-            self.supersede();
+        self.batches.retain(|batch| !batch.page.rows.is_empty());
+        if self.waiting().map(|it| it.rows.len()).sum::<usize>() > MAX_WAITING_ROWS {
+            self.supersede_older_rows();
         }
         Ok(())
     }
 
     /// Lets the waiting rows be marked out of order, except those that a restart must redeliver so that consumers end on the
     /// newest event: the newest row of each key, and its newest row for each destination that has several of its rows.
-    fn supersede(&mut self) {
+    fn supersede_older_rows(&mut self) {
         let mut counts = HashMap::<_, usize>::new();
         let mut seen_keys = HashSet::new();
         for row in self.waiting().flat_map(|it| &it.rows) {
@@ -160,7 +165,7 @@ impl Marks {
         }
 
         // Visit the newest rows first. Only the first visit of a key and destination finds its count.
-        for row in self.batches.iter_mut().flat_map(|it| &mut it.rows.rows).rev() {
+        for row in self.batches.iter_mut().flat_map(|it| &mut it.page.rows).rev() {
             let count = counts.remove(&(row.ordering_key, row.destination));
             let is_newest_of_several = count.is_some_and(|count| count > 1);
             let is_newest_of_key = seen_keys.insert(row.ordering_key);
@@ -171,49 +176,49 @@ impl Marks {
     /// Schedules a retry of the batch at `index`. After a lasting failure, it splits the batch in half.
     fn on_failure(&mut self, index: usize, failure: Failure) {
         let may_split =
-            self.batches.iter().filter(|it| it.failure.is_some()).count() < MOST_BATCHES;
+            self.batches.iter().filter(|it| it.failure.is_some()).count() < MAX_FAILING_BATCHES;
         let Some(batch) = self.batches.get_mut(index) else { return };
         let should_log = batch.back_off();
         if should_log {
-            warn!(table = %batch.rows.table.name, %failure, "cannot update the status column of delivered rows; retrying");
+            warn!(table = %batch.page.table.name, %failure, "cannot update the status column of delivered rows; retrying");
         }
 
         // A temporary failure is not kept. A lock on the table, for example, is reported separately, as a gap.
-        batch.failure = Some(failure).filter(crate::postgres::client::is_lasting);
-        let count = batch.rows.rows.len();
+        batch.failure = Some(failure).filter(crate::postgres::client::is_persistent);
+        let count = batch.page.rows.len();
         if batch.failure.is_some() && count > 1 && may_split {
             let mut rest = batch.clone();
-            rest.rows.rows = batch.rows.rows.split_off(count / 2);
+            rest.page.rows = batch.page.rows.split_off(count / 2);
             self.batches.insert(index + 1, rest);
         }
     }
 }
 
-impl Attempt {
+impl MarkBatch {
     /// Marks and removes the rows that are not locked and follow no unmarked row of their key. `blocked_keys` are the keys
     /// that have unmarked rows in earlier batches.
     async fn write(
         &mut self,
         session: &SqlSession,
-        holder: &ParkingHolder,
+        holder: &EpochHolder,
         blocked_keys: &HashSet<u64>,
-    ) -> Result<Written, Failure> {
+    ) -> Result<MarkOutcome, Failure> {
         let is_unblocked = |row: &&SettledRow| {
             row.is_superseded || row.ordering_key.is_none_or(|key| !blocked_keys.contains(&key))
         };
-        let mut ready = Vec::from_iter(self.rows.rows.iter().filter(is_unblocked));
+        let mut ready = Vec::from_iter(self.page.rows.iter().filter(is_unblocked));
         // This becomes `Some` if a row is locked. The inner value is the locker's process ID, if that is known.
         let mut locker = None;
         let mut vanished_rows = HashSet::new();
 
         // The statement marks all rows or none, so remove those that it cannot mark until it succeeds.
         while !ready.is_empty() {
-            let Unmarked { identities: locked_rows, pid, missing } =
-                self.rows.write(session, holder, &ready).await?;
+            let MarkObstacles { locked: locked_rows, pid, missing } =
+                self.page.write(session, holder, &ready).await?;
             if !missing.is_empty() {
-                let keys = self.rows.keys_of_updated_rows(session, &missing).await?;
+                let keys = self.page.keys_of_updated_rows(session, &missing).await?;
                 if !keys.is_empty() {
-                    return Ok(Written::RepeatKeys(keys));
+                    return Ok(MarkOutcome::RepeatKeys(keys));
                 }
                 ready.retain(|row| !missing.contains(&row.identity));
                 vanished_rows.extend(missing);
@@ -241,11 +246,11 @@ impl Attempt {
 
         // Every row that is left in `ready` is marked now.
         self.failure = None;
-        if ready.len() == self.rows.rows.len() {
-            self.rows.rows.clear();
+        if ready.len() == self.page.rows.len() {
+            self.page.rows.clear();
         } else if !ready.is_empty() || !vanished_rows.is_empty() {
             let marked: HashSet<_> = ready.iter().map(|row| row.identity.clone()).collect();
-            self.rows.rows.retain(|row| {
+            self.page.rows.retain(|row| {
                 !marked.contains(&row.identity) && !vanished_rows.contains(&row.identity)
             });
         }
@@ -253,32 +258,32 @@ impl Attempt {
         if let Some(pid) = locker
             && self.back_off()
         {
-            let MarkedRows { table, rows, .. } = &self.rows;
+            let RowsToMark { table, rows, .. } = &self.page;
             warn!(table = %table.name, rows = rows.len(), pid, "delivered rows are locked; their status column is updated later");
         }
-        Ok(Written::Done)
+        Ok(MarkOutcome::Done)
     }
 
     /// Schedules the next attempt. Returns `true` for the one retry that should be logged.
     fn back_off(&mut self) -> bool {
-        self.due = Instant::now() + RETRY;
+        self.next_attempt_at = Instant::now() + RETRY_INTERVAL;
         self.retries += 1;
-        self.retries == LOGGED
+        self.retries == RETRIES_UNTIL_REPORTED
     }
 }
 
 /// The rows that kept a statement from marking its batch. Both sets are empty after a success.
 #[derive(Default)]
-struct Unmarked {
+struct MarkObstacles {
     /// The identities of the rows that are locked.
-    identities: HashSet<String>,
+    locked: HashSet<String>,
     /// A process that has locked one of them.
     pid: Option<String>,
     /// The row versions that no longer exist. Empty unless rows are identified by their version.
     missing: HashSet<String>,
 }
 
-impl MarkedRows {
+impl RowsToMark {
     /// Stops tracking the rows of these keys, which stay unmarked and are therefore read again.
     pub(super) fn forget_keys(&mut self, keys: &HashSet<u64>) {
         self.rows.retain(|row| row.ordering_key.is_none_or(|key| !keys.contains(&key)));
@@ -291,19 +296,23 @@ impl MarkedRows {
         session: &SqlSession,
         missing: &HashSet<String>,
     ) -> Result<HashSet<u64>, Failure> {
-        let Self { table, mark, rows } = self;
+        let Self { table, status_column: mark, rows } = self;
         let missing_rows: Vec<_> =
             rows.iter().filter(|row| missing.contains(&row.identity)).collect();
         let ids: Vec<String> = missing_rows.iter().filter_map(|row| row.id.clone()).collect();
         let sql = format!(
             "SELECT DISTINCT {} FROM {} WHERE {} AND {}",
-            escape_identifier(&table.id),
+            escape_identifier(&table.id_column),
             table.name.sql(),
-            table.has_id_in(&ids),
-            mark.is_unsent()
+            table.id_in_sql(&ids),
+            mark.is_unmarked_sql()
         );
         let found = session
-            .texts(&format!("finding updated rows of `{}`", table.name), MARK_LIMITS, &sql)
+            .query_text_rows(
+                &format!("finding updated rows of `{}`", table.name),
+                MARK_LIMITS,
+                &sql,
+            )
             .await?;
         let unsent_ids: HashSet<&str> = found.iter().filter_map(|row| row.get(0)).collect();
 
@@ -320,18 +329,18 @@ impl MarkedRows {
     async fn write(
         &self,
         session: &SqlSession,
-        holder: &ParkingHolder,
+        holder: &EpochHolder,
         rows: &[&SettledRow],
-    ) -> Result<Unmarked, Failure> {
-        let Self { table, mark, .. } = self;
+    ) -> Result<MarkObstacles, Failure> {
+        let Self { table, status_column: mark, .. } = self;
         let ids: Vec<_> = rows.iter().filter_map(|row| row.id.clone()).collect();
         let or_null = if ids.len() < rows.len() {
-            format!(" OR {} IS NULL", escape_identifier(&table.id))
+            format!(" OR {} IS NULL", escape_identifier(&table.id_column))
         } else {
             String::new()
         };
         let name = table.name.sql();
-        let identity = table.identity();
+        let identity = table.row_identity_sql();
         let identities = text_array(rows.iter().map(|row| &row.identity));
         // A row that is not found matters only if it is identified by its version, because it may have been updated.
         let required =
@@ -341,7 +350,7 @@ impl MarkedRows {
         // other transaction has locked. `marked` updates them only if all are free and none is missing. The result lists
         // the locked rows with their locker's process ID, and the missing rows. The prefix sets the search path for triggers.
         let sql = format!(
-            "{TRIGGER_PATH}SET LOCAL synchronous_commit = off;
+            "{RESTORE_SEARCH_PATH_SQL}SET LOCAL synchronous_commit = off;
              WITH wanted AS MATERIALIZED (
                  SELECT tableoid AS part, ctid AS location, {identity} AS identity, xmax AS locker FROM {name}
                  WHERE ({}{or_null}) AND {identity} = ANY ({identities}) AND {} AND {}
@@ -359,21 +368,25 @@ impl MarkedRows {
              SELECT identity, (SELECT min(pid) FROM pg_stat_get_activity(NULL) WHERE backend_xid = locker), false AS is_missing
              FROM wanted WHERE ((part, location) IN (SELECT part, location FROM free)) IS NOT TRUE
              UNION ALL SELECT identity, NULL, true FROM missing",
-            table.has_id_in(&ids), mark.is_unsent(), table.is_same(),
-            holder.locks_epoch(), mark.assignment()
+            table.id_in_sql(&ids), mark.is_unmarked_sql(), table.has_same_oid_sql(),
+            holder.lock_epoch_sql(), mark.assignment()
         );
         let obstacle_rows = session
-            .texts(&format!("updating the status column of `{}`", table.name), MARK_LIMITS, &sql)
+            .query_text_rows(
+                &format!("updating the status column of `{}`", table.name),
+                MARK_LIMITS,
+                &sql,
+            )
             .await?;
 
-        let mut unmarked = Unmarked::default();
+        let mut unmarked = MarkObstacles::default();
         for row in &obstacle_rows {
             let identity = row.get(0).unwrap_or_default().to_owned();
             let is_missing = row.get(2) == Some("t");
             if is_missing {
                 unmarked.missing.insert(identity);
             } else {
-                unmarked.identities.insert(identity);
+                unmarked.locked.insert(identity);
                 unmarked.pid = unmarked.pid.or(row.get(1).map(str::to_owned));
             }
         }
@@ -384,9 +397,9 @@ impl MarkedRows {
 /// Marks up to `max_rows` unmarked rows that meet the SQL `condition` and are not locked. Returns how many it marked.
 pub(super) async fn mark_where(
     session: &SqlSession,
-    holder: &ParkingHolder,
+    holder: &EpochHolder,
     table: &Table,
-    mark: &Mark,
+    mark: &StatusColumn,
     condition: &str,
     max_rows: u64,
 ) -> Result<u64, Failure> {
@@ -394,7 +407,7 @@ pub(super) async fn mark_where(
     // `due` locks the rows, unless the session has lost its fencing epoch. Only the rows that really have the `sent`
     // status afterwards are counted.
     let sql = format!(
-        "{TRIGGER_PATH}SET LOCAL synchronous_commit = off;
+        "{RESTORE_SEARCH_PATH_SQL}SET LOCAL synchronous_commit = off;
          WITH due AS MATERIALIZED (
              SELECT tableoid AS part, ctid AS location FROM {name} WHERE {} AND {condition} AND {} LIMIT {max_rows} FOR NO KEY UPDATE SKIP LOCKED
          ), marked AS (
@@ -403,10 +416,14 @@ pub(super) async fn mark_where(
              RETURNING {} AS is_sent
          )
          SELECT count(*) FROM marked WHERE is_sent",
-        mark.is_unsent(), holder.has_epoch(), mark.assignment(), mark.is_sent()
+        mark.is_unmarked_sql(), holder.has_epoch_sql(), mark.assignment(), mark.is_marked_sql()
     );
     let rows = session
-        .texts(&format!("updating the status column of `{}`", table.name), MARK_LIMITS, &sql)
+        .query_text_rows(
+            &format!("updating the status column of `{}`", table.name),
+            MARK_LIMITS,
+            &sql,
+        )
         .await?;
     Ok(rows.first().and_then(|row| row.get(0)?.parse().ok()).unwrap_or(0))
 }

@@ -11,35 +11,38 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use super::Polling;
+use super::PollingSetup;
 use super::poller::Poller;
 use crate::config::SourceMode;
 use crate::postgres::client::{SqlSession, connect};
 use crate::postgres::replication::slot;
 use crate::postgres::store::record_slot;
 use crate::postgres::store::state::Source;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::lsn::Lsn;
 
 /// How long polling pauses after the creation has started. The slot is preferable, because it delivers in commit order.
-const PAUSE: Duration = Duration::from_secs(5);
+const POLLING_PAUSE: Duration = Duration::from_secs(5);
 /// How long one attempt waits for open transactions.
-const TIMEOUT: Duration = Duration::from_secs(60);
-const RETRY: Duration = Duration::from_secs(1);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The progress of the slot's creation.
 #[derive(Debug, Default)]
 pub(super) struct NewSlot {
     task: JoinSet<Result<Lsn, Failure>>,
     /// When the creation started, or `None` if it has not.
-    since: Option<Instant>,
+    started_at: Option<Instant>,
     /// The position at which the slot begins, once it exists.
     position: Option<Lsn>,
 }
 
 impl Poller {
     /// Starts or finishes the creation of the slot, if that is due. Returns whether tables may be read now.
-    pub(super) async fn tend_slot(&mut self, session: &SqlSession) -> Result<bool, Failure> {
+    pub(super) async fn advance_slot_creation(
+        &mut self,
+        session: &SqlSession,
+    ) -> Result<bool, Failure> {
         let source = &self.polling.source;
         let state = &self.feed.ledger.state;
         if source.mode == SourceMode::Table || state.checkpoint.source == Source::Slot {
@@ -49,8 +52,9 @@ impl Poller {
         let mut tables = self.catalog.tables.values();
         // Polling needs either a status column, or a transaction ID column and an identity column.
         let may_poll = source.messages.is_empty()
-            && tables
-                .all(|table| state.mark(table).is_some() || table.transaction_columns().is_some());
+            && tables.all(|table| {
+                state.polled_status_column(table).is_some() || table.xid_and_order_sql().is_some()
+            });
         // Finish the current round through the tables first.
         if may_poll && self.round.is_some() {
             return Ok(true);
@@ -62,11 +66,12 @@ impl Poller {
             |oid: u32| state.checkpoint.backfill.as_ref().is_some_and(|cursor| cursor.oid == oid);
         let is_stuck =
             |oid: u32| !has_cursor(oid) && state.pin_of(oid).is_some_and(|pin| pin.error.is_some());
-        let has_caught_up = self.has_polled && self.pinned().all(|table| is_stuck(table.oid));
-        if self.new_slot.since.is_none() && (has_caught_up || !may_poll) {
-            self.new_slot.since = Some(Instant::now());
+        let has_caught_up =
+            self.has_polled && self.pinned_tables().all(|table| is_stuck(table.oid));
+        if self.new_slot.started_at.is_none() && (has_caught_up || !may_poll) {
+            self.new_slot.started_at = Some(Instant::now());
             let polling = self.polling.clone();
-            let wake_poller = Arc::clone(&self.wakeup.heard);
+            let wake_poller = Arc::clone(&self.wakeup.signal);
             self.new_slot
                 .task
                 .spawn(async move { create(&polling).await.inspect(|_| wake_poller.notify_one()) });
@@ -78,27 +83,31 @@ impl Poller {
             self.new_slot.position = Some(created?);
         }
         let Some(position) = self.new_slot.position else {
-            return Ok(may_poll && self.new_slot.since.is_none_or(|since| since.elapsed() >= PAUSE));
+            return Ok(may_poll
+                && self.new_slot.started_at.is_none_or(|since| since.elapsed() >= POLLING_PAUSE));
         };
 
         record_slot(session, &self.feed.ledger.owner.holder.slot, position).await?;
         self.feed.ledger.record(move |state| state.attach_slot(position));
         // Do not wait before the next step, which reads beside the new slot.
-        self.pause = Duration::ZERO;
+        self.next_pause = Duration::ZERO;
         Ok(false)
     }
 }
 
 /// Creates the slot and returns its position. It retries after transient failures and timeouts.
-async fn create(polling: &Polling) -> Result<Lsn, Failure> {
+async fn create(polling: &PollingSetup) -> Result<Lsn, Failure> {
     let name = polling.source.slot.as_deref().unwrap_or_default();
     info!(slot = name, "slot creation started");
     loop {
         let began = Instant::now();
         match try_create(polling, name).await {
-            Err(failure) if failure.class() == Class::Transient || began.elapsed() >= TIMEOUT => {
+            Err(failure)
+                if failure.class() == FailureClass::Transient
+                    || began.elapsed() >= ATTEMPT_TIMEOUT =>
+            {
                 warn!(%failure, "cannot create the slot yet");
-                sleep(RETRY).await;
+                sleep(RETRY_INTERVAL).await;
             }
             created => {
                 return created.inspect(|position| info!(%position, "slot creation finished"));
@@ -110,18 +119,21 @@ async fn create(polling: &Polling) -> Result<Lsn, Failure> {
 /// Makes one attempt to create the slot. An existing, unused slot is accepted wherever it starts, because every table is
 /// backfilled afterwards.
 async fn try_create(
-    Polling { settings, application_name, .. }: &Polling,
+    PollingSetup { settings, application_name, .. }: &PollingSetup,
     name: &str,
 ) -> Result<Lsn, Failure> {
     let application_name = format!("{application_name} slot");
     // This second SQL session observes the one that creates the slot.
     let watcher = connect(settings, &application_name).await?;
     match slot::describe(&watcher, name).await? {
-        None => {
-            Ok(slot::create(connect(settings, &application_name).await?, &watcher, name, TIMEOUT)
-                .await?
-                .position)
-        }
+        None => Ok(slot::create(
+            connect(settings, &application_name).await?,
+            &watcher,
+            name,
+            ATTEMPT_TIMEOUT,
+        )
+        .await?
+        .position),
         Some(found) => {
             let is_in_use = found.holder.is_some();
             // The relay *tags* a confirmed position by subtracting a byte or two, which `untagged` undoes.

@@ -16,12 +16,12 @@ impl Poller {
         let (roots, members): (Vec<u32>, Vec<u32>) = (self.catalog.tables.values())
             .flat_map(|table| table.matching_partitions.iter().map(|&member| (table.oid, member)))
             .unzip();
-        let attached = attached(session, &roots, &members).await?;
+        let attached = attached_partitions(session, &roots, &members).await?;
         let ledger = &mut self.feed.ledger;
         for (&oid, table) in &self.catalog.tables {
             if let Some(partitions) = ledger.state.changed_partitions(table, &attached) {
                 ledger.record(move |state| {
-                    state.edit(oid, |entry| entry.partitions.clone_from(&partitions));
+                    state.edit_entry(oid, |entry| entry.partitions.clone_from(&partitions));
                 });
             }
         }
@@ -31,7 +31,7 @@ impl Poller {
 
 /// Returns the partition OIDs in `members` that still belong to the table at the same index in `roots`. It takes no lock.
 /// Like a query of the root table, it omits a partition as soon as `DETACH CONCURRENTLY` has started.
-async fn attached(
+async fn attached_partitions(
     session: &SqlSession,
     roots: &[u32],
     members: &[u32],

@@ -17,8 +17,8 @@ use super::key_list::KeyList;
 use super::locations::{RowLocations, SortedPage, SortedRows};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::store::state::State;
-use crate::postgres::table::page::{PageLimits, PageQuery, RowPage, select};
-use crate::postgres::table::{Incarnation, PgSnapshot, Table};
+use crate::postgres::table::page::{PageLimits, PageQuery, RowPage, select_rows_sql};
+use crate::postgres::table::{PgSnapshot, ServerRun, Table};
 use crate::primitives::failure::Failure;
 
 /// The next new rows of a table, in order.
@@ -31,7 +31,7 @@ struct FoundPlaces {
 }
 
 /// How many rows one query lists.
-const MOST: usize = 50_000;
+const MAX_LISTED_ROWS: usize = 50_000;
 
 /// A query for the new rows of one table. All strings are SQL.
 pub(super) struct NewRows<'a> {
@@ -62,13 +62,13 @@ impl<'a> NewRows<'a> {
     /// Describes the rows that the snapshot `to` sees and the table's progress does not. Returns `None` if the table lacks
     /// an `xid` or order column.
     pub(super) fn until(to: &PgSnapshot, table: &'a Table, state: &State) -> Option<Self> {
-        let (xid, order) = table.transaction_columns()?;
+        let (xid, order) = table.xid_and_order_sql()?;
         let from = state.progress(table.oid);
         let mut ranges = vec![format!(
             "{xid} >= '{}' AND {xid} < '{}' AND pg_visible_in_snapshot({xid}, '{to}')",
             from.snapshot.xmax, to.xmax
         )];
-        let ended = from.snapshot.ended_by(to);
+        let ended = from.snapshot.running_ended_by(to);
         if !ended.is_empty() {
             ranges.push(any_of(&xid, ended));
         }
@@ -77,12 +77,16 @@ impl<'a> NewRows<'a> {
             xid,
             order,
             ranges,
-            filter: format!("{} AND {}", from.is_new(table), state.selected(table)),
+            filter: format!(
+                "{} AND {}",
+                from.past_horizon_and_baseline_sql(table),
+                state.selected_sql(table)
+            ),
         })
     }
 
     /// Returns an SQL condition on `xid` alone. It holds for all new rows, and also for those that `filter` excludes.
-    pub(super) fn candidates(&self) -> String {
+    pub(super) fn xid_condition(&self) -> String {
         self.ranges.join(" OR ")
     }
 
@@ -91,7 +95,7 @@ impl<'a> NewRows<'a> {
     pub(super) async fn page(
         &self,
         session: &SqlSession,
-        server_run: &Incarnation,
+        server_run: &ServerRun,
         after: Option<i64>,
         places: &mut RowPlaces,
         limits: PageLimits,
@@ -100,7 +104,7 @@ impl<'a> NewRows<'a> {
             None => self.first_page(session, server_run, limits).await?,
             Some(after) => {
                 if places.has_xid_index.is_none() {
-                    let column = self.table.xid.as_deref().unwrap_or_default();
+                    let column = self.table.xid_column.as_deref().unwrap_or_default();
                     places.has_xid_index = Some(self.table.has_index(session, column).await?);
                 }
                 if places.has_xid_index == Some(true) {
@@ -108,7 +112,7 @@ impl<'a> NewRows<'a> {
                     self.page_by_transaction(session, server_run, after, list, limits).await?
                 } else {
                     let rows = self.sorted(session, server_run, limits);
-                    rows.by_location(Some(after.into()), &mut places.locations).await?
+                    rows.page_by_location(Some(after.into()), &mut places.locations).await?
                 }
             }
         };
@@ -118,7 +122,7 @@ impl<'a> NewRows<'a> {
     async fn first_page(
         &self,
         session: &SqlSession,
-        server_run: &Incarnation,
+        server_run: &ServerRun,
         limits: PageLimits,
     ) -> Result<SortedPage, Failure> {
         let Self { table, filter, .. } = self;
@@ -135,7 +139,7 @@ impl<'a> NewRows<'a> {
     async fn page_by_transaction(
         &self,
         session: &SqlSession,
-        server_run: &Incarnation,
+        server_run: &ServerRun,
         after: i64,
         list: &mut KeyList<u64>,
         limits: PageLimits,
@@ -143,7 +147,7 @@ impl<'a> NewRows<'a> {
         let Self { table, xid, order, filter, .. } = self;
         list.remove_through(after.into());
         if list.is_empty() && !list.is_complete() {
-            *list = self.find(session, server_run, after).await?;
+            *list = self.list_places(session, server_run, after).await?;
         }
 
         let listed = list.next_page(limits.rows);
@@ -164,16 +168,16 @@ impl<'a> NewRows<'a> {
     fn sorted(
         &self,
         session: &'a SqlSession,
-        server_run: &'a Incarnation,
+        server_run: &'a ServerRun,
         limits: PageLimits,
     ) -> SortedRows<'a> {
         SortedRows {
             session,
-            incarnation: server_run,
+            server_run,
             table: self.table,
             limits,
             key: format!("{}::bigint", self.order),
-            condition: format!("({}) AND {}", self.candidates(), self.filter),
+            condition: format!("({}) AND {}", self.xid_condition(), self.filter),
             identity: None,
             extra: "NULL".to_owned(),
         }
@@ -183,30 +187,30 @@ impl<'a> NewRows<'a> {
     fn select_sql(&self) -> String {
         // A NULL sorts first. Using an expression also keeps the planner from scanning an index on the order column.
         let place = format!("coalesce({}::bigint + 0, '{}')", self.order, i64::MIN);
-        select(self.table, &place, None)
+        select_rows_sql(self.table, &place, None)
     }
 
     /// Lists the places after `after` with their transaction IDs. It ignores `filter`, so that an index-only scan suffices.
-    async fn find(
+    async fn list_places(
         &self,
         session: &SqlSession,
-        server_run: &Incarnation,
+        server_run: &ServerRun,
         after: i64,
     ) -> Result<KeyList<u64>, Failure> {
         let Self { xid, order, .. } = self;
         let name = self.table.name.sql();
         let next = self.union(
             |range| format!("SELECT {order}::bigint + 0 AS place, {xid} AS writer FROM {name} WHERE {range} AND {order} > {after}"),
-            &format!("ORDER BY 1 FETCH FIRST {MOST} ROWS WITH TIES"),
+            &format!("ORDER BY 1 FETCH FIRST {MAX_LISTED_ROWS} ROWS WITH TIES"),
         );
         let sql = format!(
             "SELECT {} AND {} AS is_unchanged, string_agg(concat(writer, ' ', place), ',' ORDER BY place) AS pairs FROM ({next}) AS next",
             server_run.condition(),
-            self.table.is_same()
+            self.table.has_same_oid_sql()
         );
         let error_context = format!("finding new rows in `{}`", self.table.name);
         let found: FoundPlaces = session.fetch_one(&error_context, Limits::PAGE, &sql).await?;
-        Incarnation::check(found.is_unchanged == Some(true))?;
+        ServerRun::require_same(found.is_unchanged == Some(true))?;
 
         let pairs = found.pairs.unwrap_or_default();
         let parse_pair = |text: &str| {
@@ -214,7 +218,7 @@ impl<'a> NewRows<'a> {
             Some((place.parse().ok()?, xid.parse().ok()?))
         };
         let rows: VecDeque<(i128, u64)> = pairs.split(',').filter_map(parse_pair).collect();
-        Ok(KeyList::new(rows, MOST))
+        Ok(KeyList::new(rows, MAX_LISTED_ROWS))
     }
 
     /// Builds the union of `query` for each of `ranges`. The clause `order_and_limit` applies to each part and to the whole.

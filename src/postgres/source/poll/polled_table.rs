@@ -22,12 +22,12 @@ use super::round::ReadCursor;
 use crate::postgres::store::parked::CopyFilter;
 use crate::postgres::store::state::{Repair, State};
 use crate::postgres::table::Catalog;
-use crate::primitives::backoff::Pauses;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::backoff::BackoffPolicy;
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::sabotage::{self, Fault};
 
-const RETRY_BACKOFF: Pauses =
-    Pauses { first: Duration::from_millis(500), longest: Duration::from_secs(4) };
+const RETRY_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_millis(500), longest: Duration::from_secs(4) };
 /// A failure counts as recurring once this many retries have failed.
 const RETRIES_UNTIL_RECURRING: u32 = 3;
 
@@ -202,7 +202,7 @@ impl PolledTable {
 
         // A failure is *unsendable* if the server cannot send one of the table's values, for example because of its encoding or
         // size.
-        let is_lasting = failure.class() != Class::Transient;
+        let is_lasting = failure.class() != FailureClass::Transient;
         if is_lasting && (is_named || is_unsendable(failure)) {
             return AfterFailedRead::Halt;
         }
@@ -210,7 +210,7 @@ impl PolledTable {
         self.health = TableHealth::Suspended {
             failure: failure.clone(),
             retries: retries + 1,
-            until: now + RETRY_BACKOFF.after(retries),
+            until: now + RETRY_BACKOFF.jittered_delay(retries),
         };
         if retries == 0 { AfterFailedRead::Suspend } else { AfterFailedRead::StaySuspended }
     }

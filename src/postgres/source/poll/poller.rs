@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
-use super::Polling;
+use super::PollingSetup;
 use super::audit::RowAuditSchedule;
 use super::backfill::Backfills;
 use super::feed::Feed;
@@ -23,37 +23,37 @@ use super::prefilter::Prefilter;
 use super::round::Round;
 use super::shutdown::wait_for_shutdown;
 use super::wakeup::Wakeup;
-use crate::postgres::client::{LOCKED, SqlSession, connect, renew_after};
+use crate::postgres::client::{LOCK_NOT_AVAILABLE, SqlSession, connect, renew_after};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::source::survey::Surveys;
-use crate::postgres::store::Owner;
-use crate::postgres::store::state::{Action, Source};
+use crate::postgres::store::StateOwner;
+use crate::postgres::store::state::{SessionAction, Source};
 use crate::postgres::table::page::PageLimits;
 use crate::postgres::table::{Catalog, Table};
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 
 /// The pause after a round that found rows. It grows with each round that finds none.
-pub(super) const SHORTEST: Duration = Duration::from_millis(20);
+pub(super) const MIN_POLL_PAUSE: Duration = Duration::from_millis(20);
 /// The longest pause while the poller cannot afford a long `poll_interval`; see [`Poller::wait_for_next_round`].
 const MAX_SHORT_PAUSE: Duration = Duration::from_secs(1);
 /// How often the poller shows the liveness probe that it is running.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-const ROWS: usize = 5000;
-const BYTES: usize = 4 << 20;
-const RETRY: Duration = Duration::from_millis(250);
+const MAX_PAGE_ROWS: usize = 5000;
+const MAX_PAGE_BYTES: usize = 4 << 20;
+const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 /// After this many failures in a row, the relay reports that it is blocked.
-const REPORTED: u32 = 4;
+const FAILURES_UNTIL_BLOCKED: u32 = 4;
 /// How long the session's last write of the state may take.
-const CLOSING: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Poller {
     /// The session's configuration and other inputs.
-    pub(super) polling: Polling,
+    pub(super) polling: PollingSetup,
     /// The channels to and from the relay, and the ledger.
     pub(super) feed: Feed,
     pub(super) catalog: Arc<Catalog>,
     /// The catalog must be read and checked before the next page.
-    pub(super) must_refresh: bool,
+    pub(super) must_refresh_catalog: bool,
     pub(super) tables: PolledTables,
     /// Whether a new session is needed. Before a table is read again, its parked copies must be removed, which only a start does.
     pub(super) must_reopen: bool,
@@ -63,32 +63,32 @@ pub(super) struct Poller {
     /// Whether a round was completed in this session.
     pub(super) has_polled: bool,
     /// How often the ledger had left rows unmarked to be read again when the last round began. A change forces a read.
-    pub(super) repeats_read: u64,
+    pub(super) seen_reread_count: u64,
     /// Schedules the search for rows whose transaction ID polling cannot find, such as NULL.
     pub(super) audit_schedule: RowAuditSchedule,
     /// The tables that had copies when the session began. It is `None` until they are looked up.
-    with_stored: Option<HashSet<TableName>>,
+    tables_with_copies: Option<HashSet<TableName>>,
     /// The creation of a slot, for a relay in WAL mode that has none.
     pub(super) new_slot: NewSlot,
     /// The connection's prepared statements, which rule out idle tables.
     pub(super) prefilter: Prefilter,
     /// How long to wait before the next round.
-    pub(super) pause: Duration,
+    pub(super) next_pause: Duration,
     /// Ends a pause early, for example on a `NOTIFY`.
     pub(super) wakeup: Wakeup,
 }
 
 impl Poller {
-    pub(super) fn new(mut polling: Polling, feed: Feed, catalog: Catalog) -> Self {
+    pub(super) fn new(mut polling: PollingSetup, feed: Feed, catalog: Catalog) -> Self {
         let wakeup = Wakeup::default();
-        let server_run = &feed.ledger.owner.holder.incarnation;
+        let server_run = &feed.ledger.owner.holder.server_run;
         let surveys = Surveys::new(
             &polling.settings,
             &polling.application_name,
             server_run,
-            Arc::clone(&wakeup.heard),
+            Arc::clone(&wakeup.signal),
         );
-        let kept_copies = std::mem::take(&mut polling.kept_copies);
+        let kept_copies = std::mem::take(&mut polling.parked_digests);
         Self {
             tables: PolledTables::resume(&feed.ledger.state, kept_copies),
             must_reopen: false,
@@ -97,14 +97,14 @@ impl Poller {
             polling,
             feed,
             catalog: Arc::new(catalog),
-            must_refresh: true,
+            must_refresh_catalog: true,
             has_polled: false,
-            repeats_read: 0,
+            seen_reread_count: 0,
             audit_schedule: RowAuditSchedule::new(),
-            with_stored: None,
+            tables_with_copies: None,
             new_slot: NewSlot::default(),
             prefilter: Prefilter::default(),
-            pause: SHORTEST,
+            next_pause: MIN_POLL_PAUSE,
             wakeup,
         }
     }
@@ -117,7 +117,7 @@ impl Poller {
         // Every statement has its own deadline, so a long read is no reason to fail the liveness probe.
         let heartbeat = async {
             loop {
-                health.lock().turns += 1;
+                health.lock().reader_iterations += 1;
                 sleep(HEARTBEAT_INTERVAL).await;
             }
         };
@@ -131,30 +131,30 @@ impl Poller {
             biased;
             // This wait ends only when the sender is dropped, which is the signal to stop.
             _ = async { confirmed.wait_for(|_| false).await.map(drop) } => Ok(()),
-            failure = self.work(&mut session) => Err(failure),
+            failure = self.poll_until_failure(&mut session) => Err(failure),
             failure = shutdown => Err(failure),
             () = heartbeat => Ok(()),
         };
 
         // A failing poller also stores what is settled, so that the next attempt does not send it again.
-        let closed = timeout(CLOSING, self.close(session, result.is_err())).await;
+        let closed = timeout(CLOSE_TIMEOUT, self.close(session, result.is_err())).await;
         result.and(
             closed.unwrap_or_else(|_| Err(Failure::transient("timed out waiting for the server"))),
         )
     }
 
     /// Repeats the main step, and reconnects after transient failures. `session` is `None` while there is no connection.
-    async fn work(&mut self, session: &mut Option<SqlSession>) -> Failure {
+    async fn poll_until_failure(&mut self, session: &mut Option<SqlSession>) -> Failure {
         let mut consecutive_failures = 0;
         loop {
             let result = match &*session {
-                Some(session) => self.turn(session).await.inspect(|()| consecutive_failures = 0),
+                Some(session) => self.step(session).await.inspect(|()| consecutive_failures = 0),
                 None => self.connect().await.map(|new| *session = Some(new)),
             };
             let Err(failure) = result else { continue };
-            if failure.class() != Class::Transient
-                || Owner::is_fenced(&failure)
-                || self.feed.ledger.has_lapsed()
+            if failure.class() != FailureClass::Transient
+                || StateOwner::is_fenced(&failure)
+                || self.feed.ledger.has_lease_expired()
             {
                 return failure;
             }
@@ -162,57 +162,61 @@ impl Poller {
             debug!(%failure, "resuming polling on a new connection");
             consecutive_failures += 1;
             // A lock timeout is reported immediately, because it has already taken 10 s.
-            if consecutive_failures == REPORTED || failure.peer_code() == Some(LOCKED) {
+            if consecutive_failures == FAILURES_UNTIL_BLOCKED
+                || failure.error_code() == Some(LOCK_NOT_AVAILABLE)
+            {
                 warn!(%failure, "polling keeps failing; retrying");
                 self.feed.health.lock().stall = Some(failure);
             }
             *session = None;
             self.prefilter = Prefilter::default();
-            sleep(RETRY).await;
+            sleep(RECONNECT_DELAY).await;
         }
     }
 
     /// Reads at most one backfill page and takes one step of a round, or pauses if there is nothing to do.
-    async fn turn(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        self.feed.tend(session).await?;
-        if self.is_over() {
-            return self.wind_up(session).await;
+    async fn step(&mut self, session: &SqlSession) -> Result<(), Failure> {
+        self.feed.write_ledger_if_due(session).await?;
+        if self.needs_new_session() {
+            return self.request_new_session(session).await;
         }
-        if self.must_refresh {
-            self.refresh(session).await?;
+        if self.must_refresh_catalog {
+            self.refresh_catalog(session).await?;
             return Ok(());
         }
 
         let mut is_busy = false;
-        let may_read = self.tend_slot(session).await?;
+        let may_read = self.advance_slot_creation(session).await?;
         if may_read {
-            is_busy = self.backfill(session).await?;
+            is_busy = self.advance_backfill(session).await?;
             let is_round_due = !is_busy || self.backfills.is_time_slice_over();
             if is_round_due && self.feed.ledger.state.checkpoint.source == Source::Tables {
-                let has_more = self.poll(session).await? || self.is_backfilling();
+                let has_more = self.advance_round(session).await? || self.is_backfilling();
                 is_busy = is_busy || has_more;
             }
         }
-        self.feed.health.lock().stall = self.stall();
-        if is_busy { Ok(()) } else { self.pause(session).await }
+        self.feed.health.lock().stall = self.blocking_failure();
+        if is_busy { Ok(()) } else { self.wait_for_next_round(session).await }
     }
 
     /// Whether the next step belongs to a new session: streaming, renaming parked events, or rereading a table.
-    fn is_over(&self) -> bool {
+    fn needs_new_session(&self) -> bool {
         let state = &self.feed.ledger.state;
-        matches!(state.action(&self.polling.source, &self.catalog), Action::Stream | Action::Drain)
-            || self.must_reopen
+        matches!(
+            state.action(&self.polling.source, &self.catalog),
+            SessionAction::Stream | SessionAction::Drain
+        ) || self.must_reopen
             || !state.renames(&self.catalog).is_empty()
     }
 
     /// Reports that nothing more is read. Once all events are settled, it stores the progress and requests a new session.
-    async fn wind_up(&mut self, session: &SqlSession) -> Result<(), Failure> {
+    async fn request_new_session(&mut self, session: &SqlSession) -> Result<(), Failure> {
         self.feed.health.lock().is_exhausted = true;
         if self.feed.ledger.is_settled() && !self.feed.health.lock().needs_reopen {
             self.feed.ledger.write(session).await?;
             self.feed.health.lock().needs_reopen = true;
         }
-        self.feed.until(session, sleep(SHORTEST)).await
+        self.feed.wait_renewing_lease(session, sleep(MIN_POLL_PAUSE)).await
     }
 
     /// Waits for room in the window, lists the table's copies, and returns the limits of its next page. Sets `must_reopen`
@@ -229,14 +233,14 @@ impl Poller {
 
         let configured = &self.polling.source.limits;
         let limits = PageLimits {
-            rows: ROWS.min(configured.window_events),
+            rows: MAX_PAGE_ROWS.min(configured.window_events),
             // A page takes at most a quarter of the window, so that several can be in flight.
-            bytes: BYTES.min(configured.window_bytes / 4),
-            event: configured.max_event_size,
+            bytes: MAX_PAGE_BYTES.min(configured.window_bytes / 4),
+            max_event_bytes: configured.max_event_size,
         };
 
         let window = self.feed.window.clone();
-        self.feed.until(session, window.has_room(limits.bytes)).await?;
+        self.feed.wait_renewing_lease(session, window.wait_for_room(limits.bytes)).await?;
         self.list_copies(session, table).await?;
         Ok(limits)
     }
@@ -246,12 +250,12 @@ impl Poller {
         let source = &self.polling.source;
         let state = &self.feed.ledger.state;
         let holder = &self.feed.ledger.owner.holder;
-        if self.with_stored.is_none() {
-            self.with_stored = Some(holder.tables(session).await?);
+        if self.tables_with_copies.is_none() {
+            self.tables_with_copies = Some(holder.tables_with_stored_events(session).await?);
         }
         // A pinned table may be read again from before the events that this session has parked.
         let may_have_copies = state.pin_of(table.oid).is_some()
-            || self.with_stored.as_ref().is_some_and(|it| it.contains(&table.name));
+            || self.tables_with_copies.as_ref().is_some_and(|it| it.contains(&table.name));
         if !may_have_copies {
             return Ok(());
         }
@@ -261,7 +265,9 @@ impl Poller {
             StoredCopies::Listed(_) => return Ok(()),
             StoredCopies::FoundAtStart(copies) => copies.clone(),
             StoredCopies::Unlisted | StoredCopies::Outdated => {
-                holder.copies(session, source, table, state.pending(table).as_str()).await?
+                holder
+                    .find_copies(session, source, table, state.pending_sql(table).as_str())
+                    .await?
             }
         };
         // If one of these events is parked, the backfill may repeat an earlier one of its key, which would queue behind it.
@@ -269,32 +275,33 @@ impl Poller {
             self.must_reopen = true;
         }
         // Such a backfill also sends the later, processed rows of each key again, but must omit the dead and skipped ones.
-        if state.target(source, table).is_some_and(|it| it.repeats_keys) {
-            copies.add_discarded(&holder.discarded(session, source, &table.name).await?);
+        if state.backfill_target(source, table).is_some_and(|it| it.repeats_keys) {
+            copies.add_discarded(&holder.discarded_digests(session, source, &table.name).await?);
         }
         polled.on_copies_listed(copies);
         Ok(())
     }
 
     /// Pauses, for longer each time that nothing is found, or until new rows are announced.
-    async fn pause(&mut self, session: &SqlSession) -> Result<(), Failure> {
+    async fn wait_for_next_round(&mut self, session: &SqlSession) -> Result<(), Failure> {
         // Keep the pause short if a slot will take over, if the expected notifications cannot arrive, or if a table is pinned.
         let is_short = self.polling.overlap.is_some()
-            || self.wakeup.is_deaf()
-            || self.pinned().next().is_some();
+            || self.wakeup.misses_notifications()
+            || self.pinned_tables().next().is_some();
         let interval = self.polling.source.poll_interval;
         let longest = if is_short { interval.min(MAX_SHORT_PAUSE) } else { interval };
-        let pause = self.pause.min(longest);
+        let pause = self.next_pause.min(longest);
         // While notifications announce new rows, there is no need to back off gradually.
-        self.pause = if self.wakeup.is_listening() && !is_short { longest } else { pause * 3 / 2 };
+        self.next_pause =
+            if self.wakeup.is_listening() && !is_short { longest } else { pause * 3 / 2 };
 
-        let notified = self.wakeup.heard();
+        let notified = self.wakeup.notified();
         let paused = async {
             // A notification cannot shorten this part, which limits the rate of polls.
-            sleep(pause.min(SHORTEST)).await;
-            drop(timeout(pause.saturating_sub(SHORTEST), notified).await);
+            sleep(pause.min(MIN_POLL_PAUSE)).await;
+            drop(timeout(pause.saturating_sub(MIN_POLL_PAUSE), notified).await);
         };
-        self.feed.until(session, paused).await
+        self.feed.wait_renewing_lease(session, paused).await
     }
 
     /// Stores the settled progress and gives up the lease. After a failure, it first waits briefly for the events in flight.
@@ -309,14 +316,15 @@ impl Poller {
         };
         let Feed { ledger, confirmed, health, .. } = &mut self.feed;
         if has_failed {
-            drop(timeout(CLOSING / 2, confirmed.wait_for(|it| *it >= ledger.position)).await);
+            drop(timeout(CLOSE_TIMEOUT / 2, confirmed.wait_for(|it| *it >= ledger.position)).await);
         }
 
         ledger.confirm(*confirmed.borrow());
         ledger.owner.end_renewal();
         // Only this process knows which of its events the slot will stream again. If it is about to open the next session,
         // it therefore keeps the lease for a moment, so that no standby takes over.
-        ledger.owner.lease = if health.lock().needs_reopen { CLOSING } else { Duration::ZERO };
+        ledger.owner.lease =
+            if health.lock().needs_reopen { CLOSE_TIMEOUT } else { Duration::ZERO };
         ledger.write(&session).await
     }
 

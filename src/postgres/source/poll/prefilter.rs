@@ -6,21 +6,21 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::probe::CHUNK;
-use super::{Polling, is_of_table};
+use super::probe::TABLES_PER_STATEMENT;
+use super::{PollingSetup, is_table_specific};
 use crate::postgres::client::{
-    HasSqlState as _, Limits, Settings, SqlSession, SqlState, Switch, connect,
+    HasSqlState as _, Limits, QuerySetting, Settings, SqlSession, SqlState, connect,
 };
 use crate::postgres::store::state::State;
 use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 
-const DOING: &str = "checking for new rows";
+const ERROR_CONTEXT: &str = "checking for new rows";
 /// A generic plan is reused between executions. The short lock timeout keeps a locked table from delaying the others.
 const LIMITS: Limits =
-    Limits::LOOKUP.with(Switch::GenericPlan).with_lock(Duration::from_millis(20));
+    Limits::LOOKUP.with(QuerySetting::GenericPlan).with_lock(Duration::from_millis(20));
 /// These errors mean that a prepared statement is missing or exists already, which reveals an undetected pooler.
-const SHARED_SESSION: [SqlState; 2] =
+const SHARED_SESSION_ERRORS: [SqlState; 2] =
     [SqlState::INVALID_SQL_STATEMENT_NAME, SqlState::DUPLICATE_PSTATEMENT];
 
 /// The prepared statements of one connection. It must be reset after a reconnect.
@@ -38,30 +38,39 @@ impl Prefilter {
     pub(super) async fn idle_tables(
         &mut self,
         session: &SqlSession,
-        polling: &Polling,
+        polling: &PollingSetup,
         state: &State,
         tables: &[&Table],
     ) -> Result<BTreeSet<u32>, Failure> {
         let mut idle = BTreeSet::new();
-        if tables.len() <= CHUNK || !self.is_direct(polling).await {
+        if tables.len() <= TABLES_PER_STATEMENT || !self.is_direct(polling).await {
             return Ok(idle);
         }
 
         // The list never shrinks, because the server keeps the statements of chunks that are no longer used.
-        let chunk_count = tables.len().div_ceil(CHUNK);
+        let chunk_count = tables.len().div_ceil(TABLES_PER_STATEMENT);
         if self.prepared.len() < chunk_count {
             self.prepared.resize(chunk_count, None);
         }
-        for (index, (chunk, prepared)) in tables.chunks(CHUNK).zip(&mut self.prepared).enumerate() {
-            match execute(session, &format!("pgoutbox_idle_{index}"), prepared, state, chunk).await
+        for (index, (chunk, prepared)) in
+            tables.chunks(TABLES_PER_STATEMENT).zip(&mut self.prepared).enumerate()
+        {
+            match find_idle_in_chunk(
+                session,
+                &format!("pgoutbox_idle_{index}"),
+                prepared,
+                state,
+                chunk,
+            )
+            .await
             {
                 Ok(oids) => idle.extend(oids),
-                Err(failure) if failure.is_any(&SHARED_SESSION) => {
+                Err(failure) if failure.is_any(&SHARED_SESSION_ERRORS) => {
                     self.is_direct = Some(false);
                     return Ok(BTreeSet::new());
                 }
                 // One table is unreadable, so none of its chunk counts as idle.
-                Err(failure) if is_of_table(&failure) => {}
+                Err(failure) if is_table_specific(&failure) => {}
                 Err(failure) => return Err(failure),
             }
         }
@@ -69,7 +78,7 @@ impl Prefilter {
     }
 
     /// Whether there is no pooler. The first call tests that with a login that does not allow for one, which a pooler fails.
-    async fn is_direct(&mut self, polling: &Polling) -> bool {
+    async fn is_direct(&mut self, polling: &PollingSetup) -> bool {
         if self.is_direct.is_none() {
             let direct = Settings { may_be_pooled: false, ..polling.settings.clone() };
             self.is_direct =
@@ -81,7 +90,7 @@ impl Prefilter {
 
 /// Runs the statement `name`, and returns the OIDs of the idle `tables`. `prepared` is the query that is currently
 /// prepared under that name. It is replaced if the tables have changed.
-async fn execute(
+async fn find_idle_in_chunk(
     session: &SqlSession,
     name: &str,
     prepared: &mut Option<String>,
@@ -90,11 +99,11 @@ async fn execute(
 ) -> Result<Vec<u32>, Failure> {
     // This expression yields the OID if the name still refers to the table, and no row is from transaction `$1` or later.
     let oid_if_idle = |table: &&Table| {
-        let (xid, _) = table.transaction_columns()?;
+        let (xid, _) = table.xid_and_order_sql()?;
         let name = table.name.sql();
         Some(format!(
             "CASE WHEN {} AND NOT EXISTS (SELECT FROM {name} WHERE {xid} >= $1) THEN {} END",
-            table.is_same(),
+            table.has_same_oid_sql(),
             table.oid
         ))
     };
@@ -105,17 +114,21 @@ async fn execute(
 
     let outdated = prepared.take_if(|previous| *previous != query);
     if outdated.is_some() {
-        session.batch(DOING, &format!("DEALLOCATE {name}")).await?;
+        session.batch(ERROR_CONTEXT, &format!("DEALLOCATE {name}")).await?;
     }
     if prepared.is_none() {
-        session.execute(DOING, LIMITS, &format!("PREPARE {name} (xid8) AS {query}")).await?;
+        session
+            .execute(ERROR_CONTEXT, LIMITS, &format!("PREPARE {name} (xid8) AS {query}"))
+            .await?;
         *prepared = Some(query);
     }
 
     // Start at the snapshots' `xmin`, because the transactions that were running in them may have committed rows since.
     let oldest =
         tables.iter().map(|table| state.progress(table.oid).snapshot.xmin()).min().unwrap_or(0);
-    let rows = session.texts(DOING, LIMITS, &format!("EXECUTE {name} ('{oldest}')")).await?;
+    let rows = session
+        .query_text_rows(ERROR_CONTEXT, LIMITS, &format!("EXECUTE {name} ('{oldest}')"))
+        .await?;
     let oids = rows.first().and_then(|row| row.get(0)).unwrap_or_default();
     Ok(oids.split(' ').filter_map(|oid| oid.parse().ok()).collect())
 }

@@ -12,30 +12,30 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::places::{NewRows, RowPlaces};
-use super::poller::{Poller, SHORTEST};
-use super::probe::probe;
+use super::poller::{MIN_POLL_PAUSE, Poller};
+use super::probe::probe_for_rows;
 use super::round::{ReadCursor, Round};
-use crate::postgres::client::{LOCKED, Limits, SqlSession, Switch};
+use crate::postgres::client::{LOCK_NOT_AVAILABLE, Limits, QuerySetting, SqlSession};
 use crate::postgres::replication::quote::text_array;
 use crate::postgres::store::state::{Repair, RoundCursor, State};
-use crate::postgres::table::page::{CHANGED, PageLimits, PageQuery, RowPage, select};
-use crate::postgres::table::{Incarnation, PgSnapshot, Progress, Table};
+use crate::postgres::table::page::{CHANGED, PageLimits, PageQuery, RowPage, select_rows_sql};
+use crate::postgres::table::{PgSnapshot, Progress, ServerRun, Table};
 use crate::primitives::failure::Failure;
 
 /// A table is not read while this many of its settled rows wait to be marked.
-const MOST_UNMARKED: usize = 50_000;
+const MAX_UNMARKED_ROWS: usize = 50_000;
 /// The longest time for which backfills may delay the next round.
 const MAX_BACKFILL_TIME_SLICE: Duration = Duration::from_secs(1);
 
 impl Poller {
     /// Begins a round, reads its next page, or ends it. Returns `false` when the round has ended.
-    pub(super) async fn poll(&mut self, session: &SqlSession) -> Result<bool, Failure> {
+    pub(super) async fn advance_round(&mut self, session: &SqlSession) -> Result<bool, Failure> {
         if self.round.as_ref().is_some_and(|round| round.tables.is_empty()) {
             self.record_partitions(session).await?;
         }
-        let Some(mut round) = self.round.take() else { return self.begin(session).await };
+        let Some(mut round) = self.round.take() else { return self.begin_round(session).await };
         let Some(oid) = round.tables.front() else {
-            self.end(round);
+            self.end_round(round);
             return Ok(false);
         };
 
@@ -43,7 +43,7 @@ impl Poller {
         match self.catalog.tables.get(oid).filter(|table| self.is_polled(table)).cloned() {
             Some(table) => {
                 let page = self.read_page(session, &mut round, &table).await;
-                read = self.after_read(&table, page);
+                read = self.handle_read_result(&table, page);
             }
             // The table is pinned, so the shared progress may advance without it.
             None => round.next_table(),
@@ -59,51 +59,53 @@ impl Poller {
 
     /// Whether the table awaits a backfill. One that is polled by its status column does not, as that finds every unprocessed row.
     pub(super) fn needs_backfill(&self, table: &Table) -> bool {
-        self.feed.ledger.state.backfills(&self.polling.source, table)
-            && matches!(self.wanted_mark(table), Ok(None))
+        self.feed.ledger.state.will_backfill(&self.polling.source, table)
+            && matches!(self.polling_status_column(table), Ok(None))
     }
 
     /// Takes the snapshot of a new round and selects its tables. It always returns `true`, because the round continues.
-    async fn begin(&mut self, session: &SqlSession) -> Result<bool, Failure> {
+    async fn begin_round(&mut self, session: &SqlSession) -> Result<bool, Failure> {
         let began = Some(Instant::now());
         let owner = &self.feed.ledger.owner;
         let error_context = "checking for new transactions";
         let sql = format!(
             "SELECT {}, pg_current_snapshot()::text, now()::text",
-            owner.holder.incarnation.condition()
+            owner.holder.server_run.condition()
         );
         let row = session.query_one(error_context, &sql, &[]).await?;
-        Incarnation::check(row.get(0))?;
+        ServerRun::require_same(row.get(0))?;
         let to: PgSnapshot = row.get::<_, &str>(1).parse().map_err(Failure::transient)?;
 
         // There may be rows to read in the first round, after the ledger has left rows unmarked to be read again, and after
         // another client's transaction has ended.
-        let reread_count = self.feed.ledger.repeats;
+        let reread_count = self.feed.ledger.reread_count;
         let may_have_new_rows = !self.has_polled
-            || reread_count != self.repeats_read
-            || owner
-                .transactions()
-                .sees_activity(&self.feed.ledger.state.checkpoint.progress.snapshot, &to);
+            || reread_count != self.seen_reread_count
+            || owner.transactions().has_other_activity_between(
+                &self.feed.ledger.state.checkpoint.progress.snapshot,
+                &to,
+            );
         if may_have_new_rows && self.catalog.is_stale(session, &self.polling.source).await? {
-            self.refresh(session).await?;
+            self.refresh_catalog(session).await?;
         }
-        self.audit(session, may_have_new_rows).await?;
+        self.search_unpollable_rows(session, may_have_new_rows).await?;
 
-        let tables = self.candidates(session, &to, may_have_new_rows).await?;
-        self.repeats_read = reread_count;
-        self.round = Some(Round { to, at: row.get(2), tables, began, ..Round::default() });
+        let tables = self.tables_to_read(session, &to, may_have_new_rows).await?;
+        self.seen_reread_count = reread_count;
+        self.round =
+            Some(Round { to, snapshot_time: row.get(2), tables, began, ..Round::default() });
         Ok(true)
     }
 
     /// Returns the OIDs of the tables that are pinned or may have new rows.
-    async fn candidates(
+    async fn tables_to_read(
         &mut self,
         session: &SqlSession,
         to: &PgSnapshot,
         may_have_new_rows: bool,
     ) -> Result<VecDeque<u32>, Failure> {
         if !may_have_new_rows {
-            return Ok(self.pinned().map(|table| table.oid).collect());
+            return Ok(self.pinned_tables().map(|table| table.oid).collect());
         }
 
         let state = &self.feed.ledger.state;
@@ -114,9 +116,9 @@ impl Poller {
             let entry = state
                 .entry(table.oid)
                 .filter(|entry| entry.pin.is_none() && entry.unmarked.is_empty())?;
-            match self.wanted_mark(table).ok().filter(|mark| *mark == entry.mark)? {
-                Some(_) => Some(state.unsent(table).to_string()),
-                None => Some(NewRows::until(to, table, state)?.candidates()),
+            match self.polling_status_column(table).ok().filter(|mark| *mark == entry.mark)? {
+                Some(_) => Some(state.unprocessed_sql(table).to_string()),
+                None => Some(NewRows::until(to, table, state)?.xid_condition()),
             }
         };
         let mut probed: Vec<(&Table, String)> = Vec::new();
@@ -127,22 +129,25 @@ impl Poller {
 
         // Prepared statements rule out idle tables first, but only among those that are polled by transaction.
         let by_xid = Vec::from_iter(
-            probed.iter().map(|(table, _)| *table).filter(|table| state.mark(table).is_none()),
+            probed
+                .iter()
+                .map(|(table, _)| *table)
+                .filter(|table| state.polled_status_column(table).is_none()),
         );
         let idle = self.prefilter.idle_tables(session, &self.polling, state, &by_xid).await?;
         probed.retain(|(table, _)| !idle.contains(&table.oid));
-        let mut has_rows = probe(session, &probed).await?;
+        let mut has_rows = probe_for_rows(session, &probed).await?;
         has_rows.extend(idle.into_iter().map(|oid| (oid, false)));
 
         // The results are valid only if the server has not restarted or failed over since the snapshot.
         if !has_rows.is_empty() {
-            self.feed.ledger.owner.holder.incarnation.verify(session).await?;
+            self.feed.ledger.owner.holder.server_run.verify(session).await?;
         }
         Ok(tables.keys().copied().filter(|oid| has_rows.get(oid) != Some(&false)).collect())
     }
 
     /// Records that the shared progress advances to the round's snapshot.
-    fn end(&mut self, Round { to, at, has_events, began, .. }: Round) {
+    fn end_round(&mut self, Round { to, snapshot_time: at, has_events, began, .. }: Round) {
         // Backfills get as much time as this round took. With only one page per round, the backfills of many small tables
         // would each wait for a whole round.
         let time_slice =
@@ -160,7 +165,7 @@ impl Poller {
         };
         if has_events {
             self.feed.ledger.record(advance);
-            self.pause = SHORTEST;
+            self.next_pause = MIN_POLL_PAUSE;
         } else {
             self.feed.ledger.record_idle(advance);
         }
@@ -179,11 +184,13 @@ impl Poller {
         table: &Arc<Table>,
     ) -> Result<(), Failure> {
         let oid = table.oid;
-        let status_column = self.wanted_mark(table)?;
+        let status_column = self.polling_status_column(table)?;
         // If the table was last polled in another way, switch over first.
         if self.feed.ledger.state.entry(oid).is_some_and(|entry| entry.mark != status_column) {
             match status_column {
-                Some(status_column) => self.adopt_mark(session, table, status_column).await?,
+                Some(status_column) => {
+                    self.adopt_status_column(session, table, status_column).await?
+                }
                 None => {
                     self.pin(oid, Repair::Backfill, "it is no longer polled by its status column");
                     self.must_reopen = true;
@@ -209,9 +216,9 @@ impl Poller {
             (None, Some(rows)) => {
                 rows.page(
                     session,
-                    &ledger.owner.holder.incarnation,
+                    &ledger.owner.holder.server_run,
                     after,
-                    &mut round.places,
+                    &mut round.listed_rows,
                     limits,
                 )
                 .await?
@@ -224,7 +231,7 @@ impl Poller {
                 .code(CHANGED));
             }
             (Some(_), _) => {
-                let page = self.unmarked(session, table, limits).await?;
+                let page = self.read_unmarked_page(session, table, limits).await?;
                 // This kind of read needs no cursor, so 0 is a placeholder which only says that more pages follow.
                 let after = page.continues_after(limits).map(|_| 0);
                 (page, after)
@@ -244,10 +251,10 @@ impl Poller {
         // A suspended table finishes its earlier round before it joins this one.
         if to != round.to {
             if after.is_none() {
-                round.places = RowPlaces::default();
+                round.listed_rows = RowPlaces::default();
                 let read = Progress::polled(to);
                 self.feed.ledger.record(move |state| {
-                    state.edit(oid, |entry| {
+                    state.edit_entry(oid, |entry| {
                         entry.progress = entry.progress.max(&read);
                         entry.partitions.clear();
                     });
@@ -267,7 +274,7 @@ impl Poller {
                     } else {
                         cursor.to.clone()
                     };
-                    state.rejoin(oid, &Progress::polled(snapshot));
+                    state.unpin(oid, &Progress::polled(snapshot));
                 }
                 state.checkpoint.round = Some(cursor.clone());
             });
@@ -279,42 +286,42 @@ impl Poller {
     }
 
     /// Reads a page of the rows whose status column is not set, except those that are in flight or wait to be marked.
-    async fn unmarked(
+    async fn read_unmarked_page(
         &self,
         session: &SqlSession,
         table: &Table,
         limits: PageLimits,
     ) -> Result<RowPage, Failure> {
         let ledger = &self.feed.ledger;
-        let identity = table.identity();
-        let waiting = ledger.marks.waiting().filter(|it| it.table.oid == table.oid);
-        if waiting.map(|it| it.rows.len()).sum::<usize>() >= MOST_UNMARKED {
+        let identity = table.row_identity_sql();
+        let waiting = ledger.mark_queue.waiting().filter(|it| it.table.oid == table.oid);
+        if waiting.map(|it| it.rows.len()).sum::<usize>() >= MAX_UNMARKED_ROWS {
             return Err(Failure::transient(format!(
                 "too many delivered rows of `{}` cannot be marked",
                 table.name
             ))
-            .code(LOCKED));
+            .code(LOCK_NOT_AVAILABLE));
         }
 
         // The window function sorts and numbers the rows. `identity` is an expression that identifies a row.
         let rows = format!(
             "{} WHERE {} AND {identity} <> ALL ({}) LIMIT {}",
-            select(
+            select_rows_sql(
                 table,
                 &format!(
                     "row_number() OVER (ORDER BY {} ROWS UNBOUNDED PRECEDING)",
-                    table.mark_order()
+                    table.unmarked_order_sql()
                 ),
                 Some(&identity)
             ),
-            ledger.state.unsent(table),
+            ledger.state.unprocessed_sql(table),
             text_array(ledger.in_flight(table.oid)),
             limits.rows
         );
         // Only bitmap scans are disabled. A sort can be cheaper than an index scan that also visits the delivered rows.
-        let statement_limits = Limits::PAGE.with(Switch::NoBitmapScan);
+        let statement_limits = Limits::PAGE.with(QuerySetting::NoBitmapScan);
         PageQuery { statement_limits, ..PageQuery::new(rows) }
-            .read(session, table, Some(&ledger.owner.holder.incarnation), limits)
+            .read(session, table, Some(&ledger.owner.holder.server_run), limits)
             .await
     }
 }

@@ -17,11 +17,11 @@ pub(super) struct Round {
     /// The snapshot up to which the round reads.
     pub(super) to: PgSnapshot,
     /// The server's time when `to` was taken, as PostgreSQL prints it. It is `None` for a resumed round.
-    pub(super) at: Option<String>,
+    pub(super) snapshot_time: Option<String>,
     /// The tables still to read, in OID order.
     pub(super) tables: VecDeque<u32>,
     /// The cached list of the current table's next rows.
-    pub(super) places: RowPlaces,
+    pub(super) listed_rows: RowPlaces,
     /// Whether the round has sent events, so that its progress should be stored promptly.
     pub(super) has_events: bool,
     /// This is `None` for a resumed round.
@@ -41,7 +41,7 @@ impl Round {
 
     pub(super) fn next_table(&mut self) {
         self.tables.pop_front();
-        self.places = RowPlaces::default();
+        self.listed_rows = RowPlaces::default();
     }
 }
 

@@ -21,20 +21,20 @@ use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{
     Connector, HasSqlState as _, RenewedSession, Settings, SqlSession, SqlState,
 };
-use crate::postgres::store::parked::{ParkingHolder, parked_ids};
+use crate::postgres::store::parked::{EpochHolder, parked_ids_sql};
 use crate::postgres::store::state::State;
-use crate::postgres::store::{Stored, amend, relays};
-use crate::postgres::table::{Catalog, Leftovers, Mark, Table, mark_grant_sql};
+use crate::postgres::store::{StoredState, amend_state, relays};
+use crate::postgres::table::{Catalog, Leftovers, StatusColumn, Table, mark_grant_sql};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
 
-const ROWS: u64 = 1000;
+const MAX_ROWS_PER_UPDATE: u64 = 1000;
 
 /// How long the connection stays open while no more rows become processed.
-const IDLE: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often the task runs without a notification. It gets none when a parked event is delivered.
-const LOOK: Duration = Duration::from_secs(60);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The background task that marks rows during a streaming session.
 #[derive(Debug)]
@@ -44,9 +44,9 @@ pub struct RowMarker {
     user: String,
     source: PostgresConfig,
     /// The relay's slot name and the session's fencing epoch.
-    holder: ParkingHolder,
+    holder: EpochHolder,
     /// The quoted names of the tables whose last update failed.
-    failed: BTreeSet<String>,
+    failing_tables: BTreeSet<String>,
 }
 
 impl RowMarker {
@@ -54,15 +54,15 @@ impl RowMarker {
     pub fn new(
         settings: &Settings,
         config: &Config<PostgresConfig>,
-        holder: ParkingHolder,
+        holder: EpochHolder,
     ) -> Option<Self> {
         let source = &config.source;
-        source.kinds().any(|table| table.mark.is_some()).then(|| Self {
+        source.table_configs().any(|table| table.mark.is_some()).then(|| Self {
             connector: Connector::new(config, settings),
             user: settings.user.clone(),
             source: source.clone(),
             holder,
-            failed: BTreeSet::new(),
+            failing_tables: BTreeSet::new(),
         })
     }
 
@@ -70,18 +70,21 @@ impl RowMarker {
     pub async fn run(mut self, rows_processed: Arc<Notify>) {
         let mut connection = self.connector.session("marks");
         loop {
-            if let Err(failure) = self.work(&mut connection, &rows_processed).await {
+            if let Err(failure) = self.mark_until_idle(&mut connection, &rows_processed).await {
                 debug!(%failure, "status column updates postponed");
             }
             // A server in smart shutdown would wait for an idle connection.
             connection.close();
             // Only tests set a lower `max_wait`.
-            drop(timeout(LOOK.min(sabotage::max_wait()), rows_processed.notified()).await);
+            drop(
+                timeout(RECHECK_INTERVAL.min(sabotage::max_wait()), rows_processed.notified())
+                    .await,
+            );
         }
     }
 
     /// Marks rows until none have become processed for [`IDLE_TIMEOUT`].
-    async fn work(
+    async fn mark_until_idle(
         &mut self,
         connection: &mut RenewedSession,
         rows_processed: &Notify,
@@ -96,26 +99,30 @@ impl RowMarker {
                 catalog_generation = generation;
             }
 
-            let mut relays = Stored::all(session).await?;
+            let mut relays = StoredState::all(session).await?;
             if self.record_leftovers(session, &catalog, &relays).await? {
-                relays = Stored::all(session).await?;
+                relays = StoredState::all(session).await?;
             }
             for table in catalog.tables.values().filter(|table| table.config.mark.is_some()) {
-                if let Some(state) = self.own(&relays).filter(|it| !it.lacks_leftovers(table)) {
+                if let Some(state) = self.own_state(&relays).filter(|it| !it.lacks_leftovers(table))
+                {
                     let marked = self.mark_table(session, table, state, &relays).await;
-                    self.report(table, marked);
+                    self.log_result(table, marked);
                 }
             }
 
-            if timeout(IDLE, rows_processed.notified()).await.is_err() {
+            if timeout(IDLE_TIMEOUT, rows_processed.notified()).await.is_err() {
                 return Ok(());
             }
         }
     }
 
     /// Finds this relay's state among those of all relays in the database.
-    fn own<'a>(&self, relays: &'a [Stored]) -> Option<&'a State> {
-        relays.iter().find(|it| it.row.slot == self.holder.slot).and_then(Stored::current)
+    fn own_state<'a>(&self, relays: &'a [StoredState]) -> Option<&'a State> {
+        relays
+            .iter()
+            .find(|it| it.row.slot == self.holder.slot)
+            .and_then(StoredState::current_state)
     }
 
     /// Records the [`Leftovers`] that the state lacks, and returns whether it wrote the state. `init` normally records them,
@@ -124,16 +131,16 @@ impl RowMarker {
         &mut self,
         session: &SqlSession,
         catalog: &Catalog,
-        relays: &[Stored],
+        relays: &[StoredState],
     ) -> Result<bool, Failure> {
-        let Some(state) = self.own(relays) else { return Ok(false) };
+        let Some(state) = self.own_state(relays) else { return Ok(false) };
         let mut found = Vec::new();
         for table in catalog.tables.values().filter(|table| state.lacks_leftovers(table)) {
             let earlier = state.entry(table.oid).map(|it| &*it.leftovers).unwrap_or_default();
             match Leftovers::read(session, table, earlier).await {
                 Ok(Some(leftovers)) => found.push((table, leftovers)),
                 Ok(None) => {}
-                Err(failure) => self.report(table, Err(failure)),
+                Err(failure) => self.log_result(table, Err(failure)),
             }
         }
         if found.is_empty() {
@@ -142,21 +149,21 @@ impl RowMarker {
 
         let record = |state: &mut State| {
             for (table, leftovers) in found {
-                state.edit(table.oid, |entry| {
+                state.edit_entry(table.oid, |entry| {
                     entry.leftovers.retain(|earlier| earlier.applies_to(table));
                     leftovers.add_to(&mut entry.leftovers);
                 });
             }
         };
-        amend(session, &self.holder.slot, self.holder.epoch, record).await.map(|()| true)
+        amend_state(session, &self.holder.slot, self.holder.epoch, record).await.map(|()| true)
     }
 
     /// Logs the result of marking a table. Only the first failure in a row is a warning.
-    fn report(&mut self, table: &Table, marked: Result<(), Failure>) {
+    fn log_result(&mut self, table: &Table, marked: Result<(), Failure>) {
         let name = &table.name;
         match marked {
-            Ok(()) => drop(self.failed.remove(&name.sql())),
-            Err(failure) if self.failed.insert(name.sql()) => {
+            Ok(()) => drop(self.failing_tables.remove(&name.sql())),
+            Err(failure) if self.failing_tables.insert(name.sql()) => {
                 let fix = failure.known_fix().unwrap_or("the relay retries");
                 warn!(table = %name, %failure, fix, "cannot update the status column of sent rows; delivery continues");
             }
@@ -171,13 +178,13 @@ impl RowMarker {
         session: &SqlSession,
         table: &Table,
         state: &State,
-        relays: &[Stored],
+        relays: &[StoredState],
     ) -> Result<(), Failure> {
         let slot = &self.holder.slot;
-        let Some(mark) = Mark::of(table)? else { return Ok(()) };
+        let Some(mark) = StatusColumn::of(table)? else { return Ok(()) };
         // Two relays must not use the same status column for the same rows.
         if let Some(conflict) =
-            relays::mark_conflict(relays, slot, table, table.filter.as_ref(), &mark)
+            relays::status_column_conflict(relays, slot, table, table.filter.as_ref(), &mark)
         {
             return Err(conflict);
         }
@@ -185,16 +192,18 @@ impl RowMarker {
         // Select this relay's processed rows, except reset leftovers and the rows of parked events.
         let is_due = format!(
             "{} AND {} AND NOT {} AND concat({}) NOT IN ({})",
-            state.published(table),
-            state.events(table),
-            state.reset_rows(table).as_deref().unwrap_or("false"),
-            escape_identifier(&table.id),
-            parked_ids(table, slot)
+            state.processed_sql(table),
+            state.row_filter_sql(table),
+            state.reset_rows_sql(table).as_deref().unwrap_or("false"),
+            escape_identifier(&table.id_column),
+            parked_ids_sql(table, slot)
         );
 
         loop {
             let began = Instant::now();
-            match mark_where(session, &self.holder, table, &mark, &is_due, ROWS).await {
+            match mark_where(session, &self.holder, table, &mark, &is_due, MAX_ROWS_PER_UPDATE)
+                .await
+            {
                 Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {
                     return Err(failure.fix(format!(
                         "`{}`",
@@ -202,7 +211,7 @@ impl RowMarker {
                     )));
                 }
                 // After a full batch, more rows may follow. Sleep as long as it took, to leave half of the time to other clients.
-                Ok(ROWS) => sleep(began.elapsed()).await,
+                Ok(MAX_ROWS_PER_UPDATE) => sleep(began.elapsed()).await,
                 marked => return marked.map(drop),
             }
         }

@@ -22,7 +22,7 @@ pub(super) async fn wait_for_shutdown(
         sleep(interval).await;
         let login = Box::pin(connect(&settings, &application_name)).await;
         if let Err(failure) = login
-            && failure.peer_code() == Some(CANNOT_CONNECT_NOW)
+            && failure.error_code() == Some(CANNOT_CONNECT_NOW)
         {
             return failure;
         }

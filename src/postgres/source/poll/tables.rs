@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::is_of_table;
+use super::is_table_specific;
 use super::polled_table::AfterFailedRead;
 use super::poller::Poller;
 use crate::config::SourceMode;
@@ -15,31 +15,32 @@ use crate::postgres::client::{LIMIT_EXCEEDED, SqlSession};
 use crate::postgres::store::shards;
 use crate::postgres::store::state::{Repair, Source, State};
 use crate::postgres::table::page::CHANGED;
-use crate::postgres::table::{Catalog, Mark, Table};
-use crate::primitives::failure::{Class, Failure};
+use crate::postgres::table::{Catalog, StatusColumn, Table};
+use crate::primitives::failure::{Failure, FailureClass};
 
 impl Poller {
     /// Reads the catalog, and records new and changed tables in the state.
-    pub(super) async fn refresh(&mut self, session: &SqlSession) -> Result<(), Failure> {
+    pub(super) async fn refresh_catalog(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let source = self.polling.source.clone();
         let ledger = &mut self.feed.ledger;
-        let catalog = Arc::new(Catalog::read(session, &source, ledger.state.oids()).await?);
+        let catalog = Arc::new(Catalog::read(session, &source, ledger.state.table_oids()).await?);
         catalog.require_named(&source)?;
         shards::verify_keys(&ledger.state, &catalog)?;
         if source.mode == SourceMode::Table {
-            self.wakeup.look(session, &self.polling).await?;
+            self.wakeup.sync_listener(session, &self.polling).await?;
         }
 
         // Rows that wait to be marked cannot be found again if their table was renamed or now identifies rows differently.
-        ledger.marks.retain(|rows| {
+        ledger.mark_queue.retain(|rows| {
             let current = catalog.tables.get(&rows.table.oid);
             current.is_some_and(|current| {
-                current.name == rows.table.name && current.identity() == rows.table.identity()
+                current.name == rows.table.name
+                    && current.row_identity_sql() == rows.table.row_identity_sql()
             })
         });
 
         let mut observed = ledger.state.clone();
-        observed.observe(&source, &catalog);
+        observed.reconcile(&source, &catalog);
         self.tables.forget_removed(&observed, &catalog);
 
         // A different identity column (`order`), transaction ID column or pin changes what a read returns, and voids its cursor.
@@ -55,14 +56,14 @@ impl Poller {
         let new_backfills: Vec<u32> = catalog
             .tables
             .values()
-            .filter(|table| observed.backfills(&source, table) && has_changed(table.oid))
+            .filter(|table| observed.will_backfill(&source, table) && has_changed(table.oid))
             .map(|table| table.oid)
             .collect();
 
         self.catalog = Arc::clone(&catalog);
-        self.must_refresh = false;
+        self.must_refresh_catalog = false;
         if observed != ledger.state {
-            ledger.record(move |state| state.observe(&source, &catalog));
+            ledger.record(move |state| state.reconcile(&source, &catalog));
         }
         for oid in new_backfills {
             self.tables.entry(oid).expect_backfill();
@@ -71,7 +72,7 @@ impl Poller {
     }
 
     /// The configured tables that are pinned.
-    pub(super) fn pinned(&self) -> impl Iterator<Item = &Arc<Table>> {
+    pub(super) fn pinned_tables(&self) -> impl Iterator<Item = &Arc<Table>> {
         self.catalog
             .tables
             .values()
@@ -84,12 +85,15 @@ impl Poller {
 
     /// Returns the status column by which to poll the table, or `None` to poll it by transaction ID. A relay in WAL mode
     /// polls only until its slot exists, so it keeps the method that the state records.
-    pub(super) fn wanted_mark(&self, table: &Table) -> Result<Option<Mark>, Failure> {
+    pub(super) fn polling_status_column(
+        &self,
+        table: &Table,
+    ) -> Result<Option<StatusColumn>, Failure> {
         let wanted = match self.polling.source.mode {
-            SourceMode::Table => table.polling_mark(),
-            SourceMode::Wal => {
-                table.check_shape().map(|()| self.feed.ledger.state.mark(table).cloned())
-            }
+            SourceMode::Table => table.polling_status_column(),
+            SourceMode::Wal => table
+                .check_shape()
+                .map(|()| self.feed.ledger.state.polled_status_column(table).cloned()),
         };
         // This code makes the failure count as one of the table, rather than of the connection.
         wanted.map_err(|failure| failure.code(CHANGED))
@@ -97,7 +101,7 @@ impl Poller {
 
     /// Handles the result of a read. After a first failure the table is described again and retried immediately; after
     /// another, it is suspended. A lasting failure of a table that is configured by name halts the relay.
-    pub(super) fn after_read(
+    pub(super) fn handle_read_result(
         &mut self,
         table: &Table,
         read: Result<(), Failure>,
@@ -115,7 +119,7 @@ impl Poller {
                 polled.forget_failures();
                 Ok(())
             }
-            Err(failure) if is_of_table(&failure) => self.on_table_failure(table, failure),
+            Err(failure) if is_table_specific(&failure) => self.on_table_failure(table, failure),
             Err(failure) => {
                 // The table gets a fresh start on the next connection.
                 self.tables.entry(oid).forget_failures();
@@ -126,8 +130,8 @@ impl Poller {
 
     fn on_table_failure(&mut self, table: &Table, failure: Failure) -> Result<(), Failure> {
         let failure = self.with_fix(table, failure);
-        if failure.class() != Class::Transient || failure.peer_code() == Some(CHANGED) {
-            self.must_refresh = true;
+        if failure.class() != FailureClass::Transient || failure.error_code() == Some(CHANGED) {
+            self.must_refresh_catalog = true;
         }
 
         let polled = self.tables.entry(table.oid);
@@ -143,18 +147,18 @@ impl Poller {
         if self.feed.ledger.state.pin_of(table.oid).is_none() {
             self.pin(table.oid, Repair::Poll, "polling is suspended");
         }
-        self.note_error(table.oid, &failure);
+        self.record_pin_error(table.oid, &failure);
         Ok(())
     }
 
     /// Adds the fix for an exceeded resource limit, an invalid stored row condition, or missing privileges.
     fn with_fix(&self, table: &Table, failure: Failure) -> Failure {
-        if failure.peer_code() == Some(LIMIT_EXCEEDED) {
+        if failure.error_code() == Some(LIMIT_EXCEEDED) {
             failure.fix(
                 "raise `work_mem` or `temp_file_limit` for the relay's role, then restart the relay",
             )
         } else if table.may_select() {
-            self.feed.ledger.state.with_condition_fix(table.oid, failure)
+            self.feed.ledger.state.with_undefined_column_fix(table.oid, failure)
         } else {
             failure.fix(table.select_fix(&self.polling.settings.user))
         }
@@ -167,24 +171,24 @@ impl Poller {
     }
 
     /// Stores the failure in the table's pin, unless it has no pin or the pin already has the same message.
-    pub(super) fn note_error(&mut self, oid: u32, failure: &Failure) {
+    pub(super) fn record_pin_error(&mut self, oid: u32, failure: &Failure) {
         let current_pin = self.feed.ledger.state.pin_of(oid).cloned();
         let failure = failure.clone();
         if current_pin
             .is_some_and(|pin| pin.error.is_none_or(|(text, _)| text != failure.to_string()))
         {
-            self.feed.ledger.record(move |state| state.set_error(oid, &failure));
+            self.feed.ledger.record(move |state| state.set_read_error(oid, &failure));
         }
     }
 
     /// Returns a recurring failure that stops all delivery, or the marking of delivered rows.
-    pub(super) fn stall(&self) -> Option<Failure> {
+    pub(super) fn blocking_failure(&self) -> Option<Failure> {
         // During a backfill beside a slot, one failing table keeps the stream from resuming.
         let stops_all = self.feed.ledger.state.checkpoint.source == Source::Slot
             || self.tables.recurring_failures().count() == self.catalog.tables.len();
         if stops_all && let Some(failure) = self.tables.recurring_failures().next() {
             return Some(failure.clone());
         }
-        self.feed.ledger.marks.failure()
+        self.feed.ledger.mark_queue.recurring_failure()
     }
 }

@@ -13,16 +13,17 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::Polling;
+use super::PollingSetup;
 use crate::postgres::client::{SqlSession, listen};
 use crate::postgres::replication::quote::TableName;
-use crate::primitives::backoff::Pauses;
+use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 
-const RETRIES: Pauses = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(60) };
+const RECONNECT_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_secs(1), longest: Duration::from_secs(60) };
 
 /// Lists the tables with a trigger named `$1` that calls `pgoutbox.notify()`.
-const TABLES: &str = "\
+const TABLES_WITH_TRIGGER_SQL: &str = "\
 SELECT schema.nspname AS schema, class.relname AS table
 FROM pg_trigger AS trigger
 JOIN pg_proc AS function ON function.oid = trigger.tgfoid
@@ -53,7 +54,7 @@ impl WakeupTrigger {
 
     /// Lists the tables that have this trigger.
     pub async fn tables(&self, session: &SqlSession) -> Result<Vec<TableName>, Failure> {
-        session.read("listing triggers", TABLES, &[&self.0]).await
+        session.read("listing triggers", TABLES_WITH_TRIGGER_SQL, &[&self.0]).await
     }
 
     /// Returns the statement that creates the trigger. `table` must already be quoted for SQL.
@@ -73,7 +74,7 @@ impl WakeupTrigger {
 #[derive(Debug, Default)]
 pub(super) struct Wakeup {
     /// The listener notifies this, and so do the poller's other background tasks when they have a result.
-    pub(super) heard: Arc<Notify>,
+    pub(super) signal: Arc<Notify>,
     /// Whether the listener is connected now.
     is_listening: Arc<AtomicBool>,
     /// The listening task. It is `None` while no table has the trigger.
@@ -90,22 +91,23 @@ impl Drop for Wakeup {
 
 impl Wakeup {
     /// Starts the listener if some table has the trigger, and stops it otherwise.
-    pub(super) async fn look(
+    pub(super) async fn sync_listener(
         &mut self,
         session: &SqlSession,
-        polling: &Polling,
+        polling: &PollingSetup,
     ) -> Result<(), Failure> {
-        let trigger = WakeupTrigger::of(polling.source.sharding.set.as_deref().unwrap_or_default());
+        let trigger =
+            WakeupTrigger::of(polling.source.sharding.set_name.as_deref().unwrap_or_default());
         let has_trigger = !trigger.tables(session).await?.is_empty();
         if !has_trigger {
             // Dropping the old value aborts its listener.
             *self = Self {
-                heard: Arc::clone(&self.heard),
+                signal: Arc::clone(&self.signal),
                 is_listening: Arc::default(),
                 listener: None,
             };
         } else if self.listener.is_none() {
-            let signal = Arc::clone(&self.heard);
+            let signal = Arc::clone(&self.signal);
             let is_listening = Arc::clone(&self.is_listening);
             let listening = keep_listening(polling.clone(), trigger, signal, is_listening);
             self.listener = Some(tokio::spawn(listening));
@@ -114,8 +116,8 @@ impl Wakeup {
     }
 
     /// Waits for the signal. It returns immediately if one has arrived since the last wait.
-    pub(super) fn heard(&self) -> impl Future<Output = ()> + use<> {
-        let signal = Arc::clone(&self.heard);
+    pub(super) fn notified(&self) -> impl Future<Output = ()> + use<> {
+        let signal = Arc::clone(&self.signal);
         async move { signal.notified().await }
     }
 
@@ -124,19 +126,19 @@ impl Wakeup {
     }
 
     /// Whether the trigger exists but the listener is not connected, so that notifications are lost.
-    pub(super) fn is_deaf(&self) -> bool {
+    pub(super) fn misses_notifications(&self) -> bool {
         self.listener.is_some() && !self.is_listening()
     }
 }
 
 /// Listens and reconnects with backoff. It returns only if a connection pooler makes listening impossible.
 async fn keep_listening(
-    polling: Polling,
+    polling: PollingSetup,
     trigger: WakeupTrigger,
     signal: Arc<Notify>,
     is_listening: Arc<AtomicBool>,
 ) {
-    let Polling { settings, application_name, .. } = &polling;
+    let PollingSetup { settings, application_name, .. } = &polling;
     let name = format!("{application_name} listener");
     let channel = trigger.name();
     let mut retries = 0;
@@ -167,7 +169,7 @@ async fn keep_listening(
         if retries == 0 {
             info!(channel, %why, "not listening; the tables are polled at least once a second");
         }
-        sleep(RETRIES.after(retries)).await;
+        sleep(RECONNECT_BACKOFF.jittered_delay(retries)).await;
         retries += 1;
     }
 }

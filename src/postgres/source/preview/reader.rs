@@ -18,13 +18,13 @@ use crate::config::{Config, PostgresConfig, PreviewStart};
 use crate::outbox::{Place, Position};
 use crate::postgres::client::{RenewedSession, Settings, SqlSession, renew_after};
 use crate::postgres::source::poll::changes_of_page;
-use crate::postgres::store::Stored;
+use crate::postgres::store::StoredState;
 use crate::postgres::table::page::{PageLimits, PolledRow};
-use crate::postgres::table::{Catalog, Mark, Table};
-use crate::primitives::failure::{Class, Failure};
+use crate::postgres::table::{Catalog, StatusColumn, Table};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::primitives::window::{Share, Window};
+use crate::primitives::window::{Window, WindowReservation};
 use crate::relay::source::{Batch, Change, Health};
 use crate::routing::Router;
 
@@ -41,7 +41,7 @@ const MAX_PAGE_BYTES: usize = 4 << 20;
 /// Reads the fields of [`Transactions`]. A standby server's snapshot does not list the running
 /// transactions, so there the replay position shows that one has ended. `xmax + age(xmax)` is the
 /// next transaction ID.
-const TRANSACTIONS: &str = "\
+const TRANSACTIONS_SQL: &str = "\
 SELECT concat(snapshot, ' ', pg_last_wal_replay_lsn()),
        pg_snapshot_xmin(snapshot)::text::bigint,
        pg_snapshot_xmax(snapshot)::text::bigint + age(pg_snapshot_xmax(snapshot)::xid)
@@ -56,7 +56,7 @@ pub(super) struct PreviewReader {
 /// The tables, and how far they have been read.
 struct WatchedTables {
     config: Config<PostgresConfig>,
-    role: String,
+    database_role: String,
     /// `None` if the catalog must be read before the next round.
     catalog: Option<Catalog>,
     /// `by_oid` has every table that was created before this transaction ID. It is `None` until the catalog is first read.
@@ -92,10 +92,10 @@ impl PreviewReader {
         start: &PreviewStart,
         output: Output,
     ) -> Result<Self, Failure> {
-        let settings = Settings { may_be_pooled: true, ..Settings::of(config)? };
+        let settings = Settings { may_be_pooled: true, ..Settings::from_config(config)? };
         let mut tables = WatchedTables {
             config: config.clone(),
-            role: settings.user.clone(),
+            database_role: settings.user.clone(),
             catalog: None,
             catalog_current_before_xid: None,
             by_oid: BTreeMap::new(),
@@ -118,7 +118,7 @@ impl PreviewReader {
 
             match self.round().await {
                 Ok(()) => self.output.health.lock().stall = None,
-                Err(failure) if failure.class() == Class::Transient => {
+                Err(failure) if failure.class() == FailureClass::Transient => {
                     let previous = self.output.health.lock().stall.replace(failure.clone());
                     if previous.is_none() {
                         warn!(%failure, "the preview cannot read; retrying");
@@ -190,7 +190,7 @@ impl WatchedTables {
         let source = &self.config.source;
         let transactions = Transactions::read(session).await?;
         let catalog = Catalog::read(session, source, Vec::new()).await?;
-        let tables = catalog.readable(source)?;
+        let tables = catalog.readable_tables(source)?;
         let mut backlogs = backlog_conditions(session, source, &tables, start).await?;
 
         // A table that newly matches a pattern, such as a new tenant's, can get its first rows before a
@@ -230,8 +230,9 @@ impl WatchedTables {
 
     fn check_readable(&self, table: &Table) -> Result<(), Failure> {
         if !table.may_select() {
-            let message = format!("role `{}` cannot read every row of `{}`", self.role, table.name);
-            return Err(Failure::fixable(message).fix(table.select_fix(&self.role)));
+            let message =
+                format!("role `{}` cannot read every row of `{}`", self.database_role, table.name);
+            return Err(Failure::fixable(message).fix(table.select_fix(&self.database_role)));
         }
         Ok(Router::new(&self.config).check_columns(&table.shape)?)
     }
@@ -242,7 +243,7 @@ impl WatchedTables {
             rows: MAX_PAGE_ROWS.min(limits.window_events),
             // A page takes at most a quarter of the window, so that several can be in flight.
             bytes: MAX_PAGE_BYTES.min(limits.window_bytes / 4),
-            event: limits.max_event_size,
+            max_event_bytes: limits.max_event_size,
         }
     }
 }
@@ -259,17 +260,19 @@ async fn backlog_conditions(
         PreviewStart::NewRows => {}
         PreviewStart::UnsentRows => {
             for table in tables {
-                if let Some(status_column) = Mark::of(table)? {
-                    conditions.insert(table.oid, status_column.is_unsent());
+                if let Some(status_column) = StatusColumn::of(table)? {
+                    conditions.insert(table.oid, status_column.is_unmarked_sql());
                 }
             }
         }
         PreviewStart::PositionOfRelay(name) => {
-            let Some(stored) = Stored::read(session, name).await? else { return Ok(conditions) };
-            let catalog = Catalog::read(session, source, stored.oids()).await?;
-            let state = stored.state(&catalog, Some(source));
+            let Some(stored) = StoredState::read(session, name).await? else {
+                return Ok(conditions);
+            };
+            let catalog = Catalog::read(session, source, stored.table_oids()).await?;
+            let state = stored.effective_state(&catalog, Some(source));
             for table in tables.iter().filter(|table| state.entry(table.oid).is_some()) {
-                conditions.insert(table.oid, state.pending(table).to_string());
+                conditions.insert(table.oid, state.pending_sql(table).to_string());
             }
         }
     }
@@ -278,7 +281,7 @@ async fn backlog_conditions(
 
 impl Transactions {
     async fn read(session: &SqlSession) -> Result<Self, Failure> {
-        let row = session.query_one("reading a snapshot", TRANSACTIONS, &[]).await?;
+        let row = session.query_one("reading a snapshot", TRANSACTIONS_SQL, &[]).await?;
         Ok(Self {
             signature: row.get(0),
             oldest_running_xid: row.get::<_, i64>(1).unsigned_abs(),
@@ -300,16 +303,16 @@ impl Output {
     fn report_start(&self) {
         let changes = vec![Change::Progress(Position::from(self.last_page))];
         // The channel is still empty, so this fails only if the relay is stopping.
-        self.batches.try_send(Batch { changes, share: Share::default() }).ok();
+        self.batches.try_send(Batch { changes, share: WindowReservation::default() }).ok();
     }
 
     /// Waits until the relay has room for the rows, and sends them.
     async fn send(&mut self, rows: Vec<PolledRow>) {
         let bytes = rows.iter().map(|row| row.event.tuple.size()).sum();
         let reservation = loop {
-            match self.window.try_take(bytes) {
+            match self.window.try_reserve(bytes) {
                 Some(reservation) => break reservation,
-                None => self.window.has_room(bytes).await,
+                None => self.window.wait_for_room(bytes).await,
             }
         };
 
@@ -325,7 +328,7 @@ impl Output {
             }
         }
 
-        self.health.lock().heard = end;
+        self.health.lock().server_position = end;
         // If the relay has closed the channel, it is about to drop this task.
         self.batches.send(Batch { changes, share: reservation }).await.ok();
     }

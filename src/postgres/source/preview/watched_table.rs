@@ -21,7 +21,7 @@ use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
 use super::known_rows::{KnownRows, ROWS_ABOVE_FLOOR, RowKey};
-use crate::postgres::client::{Limits, SqlSession, Switch};
+use crate::postgres::client::{Limits, QuerySetting, SqlSession};
 use crate::postgres::replication::quote::{literal, text_array};
 use crate::postgres::table::Table;
 use crate::postgres::table::page::{self, PageLimits, PageQuery, PolledRow};
@@ -38,7 +38,7 @@ const UNRANKED_ROWS_BETWEEN_CLEANUPS: usize = 1_000_000;
 
 /// Scans use no parallel workers. The preview limits its load by the time that a query takes, which
 /// reflects the server's work only if a single process does it.
-const SERIAL_SCAN: Limits = Limits::SCAN.with(Switch::NoParallelWorkers);
+const SERIAL_SCAN: Limits = Limits::SCAN.with(QuerySetting::NoParallelWorkers);
 
 /// An SQL expression for a row's partition and physical position.
 const LOCATION: &str = "concat(tableoid, ' ', ctid)";
@@ -185,7 +185,7 @@ impl WatchedTable {
             }
             Ok(())
         };
-        session.each_text(&error_context(table), SERIAL_SCAN, &sql, add_if_new).await?;
+        session.for_each_text_row(&error_context(table), SERIAL_SCAN, &sql, add_if_new).await?;
         Ok(listing)
     }
 
@@ -269,7 +269,7 @@ impl WatchedTable {
             }
             Ok(())
         };
-        session.each_text(&error_context(table), SERIAL_SCAN, &sql, add).await?;
+        session.for_each_text_row(&error_context(table), SERIAL_SCAN, &sql, add).await?;
         Ok(known)
     }
 
@@ -342,7 +342,7 @@ async fn initial_floor(session: &SqlSession, table: &Table) -> Result<Option<i64
             rank_column.rank_sql()
         ),
     };
-    let rows = session.texts(&error_context(table), SERIAL_SCAN, &query).await?;
+    let rows = session.query_text_rows(&error_context(table), SERIAL_SCAN, &query).await?;
     Ok(rows.first().and_then(|row| row.get(0)?.parse().ok()))
 }
 
@@ -360,20 +360,21 @@ fn parse_key(row: &SimpleQueryRow) -> Result<RowKey, Failure> {
 
 /// An SQL expression for a row's digest, as text. With an ID column, it omits the payload, which another consumer may clear.
 fn digest_sql(table: &Table) -> String {
-    if !table.has_column(&table.id) {
-        return table.event_hash();
+    if !table.has_column(&table.id_column) {
+        return table.event_hash_sql();
     }
-    let columns = [Some(escape_identifier(&table.id)), table.order_sql(), table.created_at_sql()];
+    let columns =
+        [Some(escape_identifier(&table.id_column)), table.order_sql(), table.created_at_sql()];
     let columns: Vec<String> = columns.into_iter().flatten().collect();
     format!("hashtextextended(ROW({})::text, 0)::text", columns.join(", "))
 }
 
 /// The `ORDER BY` list. Rows are sorted as in polling by status column, or else by their writing transaction.
 fn order_sql(table: &Table) -> String {
-    if table.order.is_some() || table.created_at_sql().is_some() {
-        table.mark_order()
+    if table.order_column.is_some() || table.created_at_sql().is_some() {
+        table.unmarked_order_sql()
     } else {
-        format!("age(xmin) DESC, {}", table.tie_order())
+        format!("age(xmin) DESC, {}", table.tiebreaker_sql())
     }
 }
 
@@ -391,7 +392,7 @@ fn fetch_sql(table: &Table, wanted: &[&NewRow]) -> String {
     // Several partitions can have a row at the same position.
     format!(
         "SELECT * FROM ({} WHERE ctid = ANY ({}::tid[])) AS candidates WHERE place IS NOT NULL",
-        page::select(table, &place, Some(&digest_sql(table))),
+        page::select_rows_sql(table, &place, Some(&digest_sql(table))),
         text_array(ctids)
     )
 }

@@ -9,12 +9,12 @@
 //!
 //! A backfill takes these steps:
 //!
-//! 1. [`State::observe`] finds a gap and pins the table.
+//! 1. [`State::reconcile`] finds a gap and pins the table.
 //! 2. [`PinnedTables::plan`] holds the table, and starts a [`Survey`](super::Survey).
 //! 3. [`PinnedTables::changes`] stores the survey's target.
 //! 4. [`PinnedTables::next_session`] ends the streaming session.
 //! 5. [`next_session`] chooses a backfill. The poller sends the target's rows from [`backfill_start`] on, and then
-//!    [`State::backfilled`] removes the pin.
+//!    [`State::complete_backfill`] removes the pin.
 //! 6. [`next_session`] chooses to stream again. The reader suppresses the *overlap*, the events that the backfill has sent.
 //! 7. [`State::end_overlap`] pins the table again if a row from before the gap was not suppressed.
 
@@ -24,12 +24,12 @@ use std::sync::Arc;
 use tracing::warn;
 
 use super::overlap::GapWatch;
-use super::permit::MAX_WITNESSED;
-use super::{Goal, Outcome, Permit, ReopenReason, TrackerConfig};
+use super::permit::MAX_WATCHED_DIGESTS;
+use super::{Permit, ReopenReason, SurveyGoal, SurveyOutcome, TrackerConfig};
 use crate::config::{PostgresConfig, SourceMode};
 use crate::outbox::{Place, Position};
-use crate::postgres::replication::publication::no_table;
-use crate::postgres::store::state::{Action, Source, State, Target};
+use crate::postgres::replication::publication::missing_table_failure;
+use crate::postgres::store::state::{BackfillTarget, SessionAction, Source, State};
 use crate::postgres::table::{Catalog, Digests, Progress, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -38,11 +38,11 @@ use crate::primitives::sabotage::{self, Fault};
 #[derive(Debug, Default)]
 pub(super) struct PinnedTables {
     /// The latest outcome of each table's survey.
-    outcomes: Vec<(Arc<Table>, Outcome)>,
+    outcomes: Vec<(Arc<Table>, SurveyOutcome)>,
     /// The problem that keeps a held table from being surveyed, if any.
     obstacle: Option<Failure>,
     /// The digests of the watched tables' rows that the stream has brought.
-    witnessed: Digests,
+    streamed_digests: Digests,
     /// The OIDs of the watched tables whose gap needs an operator and has been logged.
     reported: BTreeSet<u32>,
     /// The end of the WAL when a new session became necessary, or `None` while none is.
@@ -53,7 +53,7 @@ pub(super) struct PinnedTables {
 #[derive(Debug)]
 pub(super) enum PinChange {
     /// The backfill can start, with this target.
-    Target(Arc<Table>, Target),
+    Target(Arc<Table>, BackfillTarget),
     /// The stream has brought all rows up to this progress, so the pin is removed.
     Rejoin(Progress),
     Error(Failure),
@@ -69,7 +69,7 @@ impl PinnedTables {
         state: &State,
         catalog: &Catalog,
         permit: &mut Permit,
-    ) -> Option<Vec<(Arc<Table>, Goal)>> {
+    ) -> Option<Vec<(Arc<Table>, SurveyGoal)>> {
         let source = &config.source;
         let mut held = BTreeSet::new();
         let mut watched = BTreeSet::new();
@@ -78,124 +78,129 @@ impl PinnedTables {
 
         // A table's `members` are its own OID and those of its partitions.
         for table in catalog.tables.values().filter(|table| state.pin_of(table.oid).is_some()) {
-            if state.backfills(source, table) {
-                held.extend(&table.members);
-                if state.target(source, table).is_none() {
-                    to_survey.push((Arc::clone(table), Goal::Target));
+            if state.will_backfill(source, table) {
+                held.extend(&table.member_oids);
+                if state.backfill_target(source, table).is_none() {
+                    to_survey.push((Arc::clone(table), SurveyGoal::Target));
                 }
             } else if State::awaits_backfill(source, table)
                 && !sabotage::active(Fault::StreamPastBlockedGap)
             {
                 // The backfill can start only after the publication or the table's columns are repaired.
-                held.extend(&table.members);
+                held.extend(&table.member_oids);
                 obstacle = obstacle.or_else(|| backfill_obstacle(config, state, table));
             } else if table.may_select()
                 && table.fingerprint.is_some()
                 && table.check_shape().is_ok()
             {
                 // The table is readable, and its fingerprint shows that the publication covers it.
-                watched.extend(&table.members);
-                to_survey.push((Arc::clone(table), Goal::Inventory));
+                watched.extend(&table.member_oids);
+                to_survey.push((Arc::clone(table), SurveyGoal::Inventory));
             }
         }
 
         // A table that was renamed away from its configured name still has that name in the slot's backlog.
-        for table in catalog.others.values() {
+        for table in catalog.unconfigured.values() {
             if !sabotage::active(Fault::StreamRenamedGap)
                 && let Some(name) = state.renamed_with_gap(source, catalog, table)
             {
-                held.extend(&table.members);
-                obstacle.get_or_insert_with(|| no_table(name, Some(table.name.clone())));
+                held.extend(&table.member_oids);
+                obstacle
+                    .get_or_insert_with(|| missing_table_failure(name, Some(table.name.clone())));
             }
         }
 
         // Hold renamed tables until the next session, whose start gives their parked events the new name.
         let renamed = state.renames(catalog).into_iter().filter_map(|(oid, ..)| catalog.get(oid));
-        held.extend(renamed.flat_map(|table| &table.members));
+        held.extend(renamed.flat_map(|table| &table.member_oids));
 
         // While the overlap lasts, the reader must notice if it sends a backfilled table's rows again.
         permit.closed_gaps.clear();
         if permit.overlap.is_some() {
-            for table in catalog.tables.values().chain(catalog.others.values()) {
+            for table in catalog.tables.values().chain(catalog.unconfigured.values()) {
                 if let Some(entry) = state.entry(table.oid)
                     && let Some(watch) = GapWatch::of(table.oid, entry)
                 {
                     permit
                         .closed_gaps
-                        .extend(table.members.iter().map(|oid| (*oid, watch.clone())));
+                        .extend(table.member_oids.iter().map(|oid| (*oid, watch.clone())));
                 }
             }
         }
 
         self.reported.retain(|oid| watched.contains(oid));
         if watched.is_empty() {
-            self.witnessed = Digests::default();
+            self.streamed_digests = Digests::default();
         }
         permit.held = held;
         permit.watched = watched;
         self.obstacle = obstacle;
-        permit.delay = self.delay(permit);
+        permit.backfill_delay = self.backfill_delay(permit);
         (!to_survey.is_empty() || !self.outcomes.is_empty()).then_some(to_survey)
     }
 
     pub(super) fn set_outcomes(
         &mut self,
-        outcomes: Vec<(Arc<Table>, Outcome)>,
+        outcomes: Vec<(Arc<Table>, SurveyOutcome)>,
         permit: &mut Permit,
     ) {
         self.outcomes = outcomes;
-        permit.delay = self.delay(permit);
+        permit.backfill_delay = self.backfill_delay(permit);
     }
 
     /// Remembers streamed rows of the watched tables, up to a limit.
-    pub(super) fn witness(&mut self, digests: Vec<u64>) {
-        let room = MAX_WITNESSED.saturating_sub(self.witnessed.distinct());
+    pub(super) fn record_streamed(&mut self, digests: Vec<u64>) {
+        let room = MAX_WATCHED_DIGESTS.saturating_sub(self.streamed_digests.distinct_count());
         for digest in digests.into_iter().take(room) {
-            self.witnessed.insert(digest);
+            self.streamed_digests.insert(digest);
         }
     }
 
     /// Whether a survey or a new session is pending, so that the tracker should check frequently.
     pub(super) fn is_busy(&self) -> bool {
-        self.ready_at.is_some() || self.unreported().next().is_some()
+        self.ready_at.is_some() || self.unreported_outcomes().next().is_some()
     }
 
     /// Returns the pin changes to store, with each table's OID. All events before the position `settled` are settled.
     pub(super) fn changes(&self, settled: Lsn) -> Vec<(u32, PinChange)> {
-        let change = |table: &Arc<Table>, outcome: &Outcome| match outcome {
-            Outcome::Running => None,
-            Outcome::Target(target) => Some(PinChange::Target(Arc::clone(table), target.clone())),
-            Outcome::Inventory { progress, end, digests }
+        let change = |table: &Arc<Table>, outcome: &SurveyOutcome| match outcome {
+            SurveyOutcome::Running => None,
+            SurveyOutcome::Target(target) => {
+                Some(PinChange::Target(Arc::clone(table), target.clone()))
+            }
+            SurveyOutcome::Inventory { progress, end, digests }
                 if *end <= settled && self.has_streamed(digests) =>
             {
                 Some(PinChange::Rejoin(progress.clone()))
             }
-            Outcome::Inventory { .. } | Outcome::TooManyRows => Some(PinChange::ClearError),
-            Outcome::Blocked(failure) | Outcome::Failed(failure, _) => {
+            SurveyOutcome::Inventory { .. } | SurveyOutcome::TooManyRows => {
+                Some(PinChange::ClearError)
+            }
+            SurveyOutcome::Blocked(failure) | SurveyOutcome::Failed(failure, _) => {
                 Some(PinChange::Error(failure.clone()))
             }
         };
-        self.unreported()
+        self.unreported_outcomes()
             .filter_map(|(table, outcome)| Some((table.oid, change(table, outcome)?)))
             .collect()
     }
 
     /// Logs each watched table once if the stream has not brought all its rows, or if it has too many to compare.
     pub(super) fn report_gaps(&mut self, config: &TrackerConfig, state: &State, settled: Lsn) {
-        let has_gap = |outcome: &Outcome| match outcome {
-            Outcome::Inventory { end, digests, .. } => {
+        let has_gap = |outcome: &SurveyOutcome| match outcome {
+            SurveyOutcome::Inventory { end, digests, .. } => {
                 *end <= settled && !self.has_streamed(digests)
             }
-            outcome => matches!(outcome, Outcome::TooManyRows),
+            outcome => matches!(outcome, SurveyOutcome::TooManyRows),
         };
 
         let mut reported = Vec::new();
-        for (table, outcome) in self.unreported() {
+        for (table, outcome) in self.unreported_outcomes() {
             if let Some(pin) = state.pin_of(table.oid)
                 && pin.error.is_none()
                 && has_gap(outcome)
             {
-                let (reason, fix) = state.explain(&config.source, table, pin, &config.role);
+                let (reason, fix) = state.explain_pin(&config.source, table, pin, &config.role);
 
                 warn!(table = %table.name, reason, fix, "rows may not have been delivered, and cannot be backfilled automatically");
                 reported.push(table.oid);
@@ -214,7 +219,7 @@ impl PinnedTables {
         written_to: Lsn,
     ) -> Option<(ReopenReason, Lsn)> {
         let reason = match state.action(&config.source, catalog) {
-            Action::Backfill => Some(ReopenReason::Backfill),
+            SessionAction::Backfill => Some(ReopenReason::Backfill),
             _ => (!state.renames(catalog).is_empty()).then_some(ReopenReason::Rename),
         };
         if reason.is_none() {
@@ -224,24 +229,25 @@ impl PinnedTables {
         }
 
         let mut outcomes = self.outcomes.iter();
-        let is_surveying =
-            outcomes.any(|(_, outcome)| matches!(outcome, Outcome::Running | Outcome::Target(_)));
+        let is_surveying = outcomes.any(|(_, outcome)| {
+            matches!(outcome, SurveyOutcome::Running | SurveyOutcome::Target(_))
+        });
         if is_surveying { None } else { reason.zip(self.ready_at) }
     }
 
-    fn unreported(&self) -> impl Iterator<Item = &(Arc<Table>, Outcome)> {
+    fn unreported_outcomes(&self) -> impl Iterator<Item = &(Arc<Table>, SurveyOutcome)> {
         self.outcomes.iter().filter(|(table, _)| !self.reported.contains(&table.oid))
     }
 
     /// Returns the problem that delays the backfill of a held table, if any.
-    fn delay(&self, permit: &Permit) -> Option<Failure> {
+    fn backfill_delay(&self, permit: &Permit) -> Option<Failure> {
         let mut held = self.outcomes.iter().filter(|(table, _)| permit.held.contains(&table.oid));
         held.find_map(|(_, outcome)| outcome.failure()).or(self.obstacle.as_ref()).cloned()
     }
 
     /// Whether the stream has brought a row for each of `digests`. A digest that occurs twice needs two rows.
     fn has_streamed(&self, digests: &[u64]) -> bool {
-        let mut witnessed = self.witnessed.clone();
+        let mut witnessed = self.streamed_digests.clone();
         digests.iter().all(|digest| witnessed.remove(*digest))
     }
 }
@@ -251,12 +257,12 @@ impl PinChange {
         match self {
             Self::Target(table, target) => {
                 if !target.is_empty() {
-                    state.note_gap(table, &target.progress.snapshot);
+                    state.record_backfill_start(table, &target.progress.snapshot);
                 }
-                state.set_target(oid, target);
+                state.set_backfill_target(oid, target);
             }
-            Self::Rejoin(progress) => state.backfilled(oid, progress),
-            Self::Error(failure) => state.set_error(oid, failure),
+            Self::Rejoin(progress) => state.complete_backfill(oid, progress),
+            Self::Error(failure) => state.set_read_error(oid, failure),
             Self::ClearError => state.edit_pin(oid, |pin| pin.error = None),
         }
     }
@@ -269,7 +275,7 @@ pub fn next_session(
     state: &mut State,
     catalog: &Catalog,
     has_usable_slot: bool,
-) -> Action {
+) -> SessionAction {
     let is_lost = !has_usable_slot || sabotage::active(Fault::DropUndrained);
     if source.mode == SourceMode::Table && state.checkpoint.source == Source::Slot && is_lost {
         state.abandon_slot("the slot was lost before the switch to polling");
@@ -294,7 +300,7 @@ pub fn backfill_start(slot_position: Lsn, last_parked: Option<Place>) -> Positio
 /// Returns what an operator must repair before the table's backfill can start.
 fn backfill_obstacle(config: &TrackerConfig, state: &State, table: &Table) -> Option<Failure> {
     let (reason, fix) =
-        state.explain(&config.source, table, state.pin_of(table.oid)?, &config.role);
+        state.explain_pin(&config.source, table, state.pin_of(table.oid)?, &config.role);
     Some(
         Failure::fixable(format!("table `{}` cannot be backfilled yet: {reason}", table.name))
             .fix(fix?),

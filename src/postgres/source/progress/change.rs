@@ -19,10 +19,10 @@ pub struct StateChange {
     /// The results of the surveys of pinned tables, each with the table's OID.
     pub(super) pins: Vec<(u32, PinChange)>,
     /// A snapshot whose rows are all settled. It becomes the progress of the tables that are not pinned.
-    pub(super) proof: Option<WalSnapshot>,
+    pub(super) settled_snapshot: Option<WalSnapshot>,
     /// The OID of a table of which the reader is about to send a row of the overlap, and the stage to record for its last
     /// backfill. The stage says whether that backfill must be repeated, so that the row's key ends on its newest event.
-    pub(super) rewinds: Option<(u32, GapStage)>,
+    pub(super) pending_rewind: Option<(u32, GapStage)>,
     /// Whether the stream is settled past the overlap.
     pub(super) ends_overlap: bool,
     /// The position before which all events are settled.
@@ -33,14 +33,14 @@ impl StateChange {
     pub fn apply(&self, state: &mut State) {
         // This comes first, so that a table whose publication has changed is pinned before the progress advances.
         if let Some(catalog) = &self.catalog {
-            state.observe(&self.config.source, catalog);
+            state.reconcile(&self.config.source, catalog);
         }
         for (oid, change) in &self.pins {
             change.apply(state, *oid);
         }
 
-        if let Some((oid, stage)) = self.rewinds {
-            state.edit(oid, |entry| {
+        if let Some((oid, stage)) = self.pending_rewind {
+            state.edit_entry(oid, |entry| {
                 if let Some(gap) = &mut entry.closed_gap {
                     // Stages are ordered by the need for a repeat, which must not decrease here.
                     gap.stage = gap.stage.max(stage);
@@ -51,7 +51,7 @@ impl StateChange {
             state.end_overlap();
         }
 
-        if let Some(WalSnapshot { progress, at: snapshot_time, .. }) = &self.proof {
+        if let Some(WalSnapshot { progress, at: snapshot_time, .. }) = &self.settled_snapshot {
             state.advance(progress);
             if snapshot_time.is_some() {
                 state.checkpoint.at.clone_from(snapshot_time);

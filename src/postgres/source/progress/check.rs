@@ -80,7 +80,7 @@ pub(super) struct Check {
     /// The remaining stages, last first.
     stages: Vec<Stage>,
     began: Instant,
-    idle: Lsn,
+    idle_position: Lsn,
     /// How often the reader had reconnected to change the pgoutput protocol.
     reconnects: u32,
     /// The position before which all events are settled. It becomes `None` on a coverage gap, which stops all progress.
@@ -109,7 +109,7 @@ impl Tracker {
         self.check = Some(Check {
             stages,
             began: now,
-            idle: self.report.idle,
+            idle_position: self.report.idle_position,
             reconnects: self.report.reconnects,
             settled: Some(self.report.settled(self.confirmed)),
             transactions: self.report.transactions,
@@ -131,12 +131,12 @@ impl Tracker {
             }
         }
 
-        self.failures = 0;
+        self.consecutive_failures = 0;
         self.permit.is_unwritable = false;
         self.permit.failure = None;
         self.failing_since = None;
         self.permit.state_error = None;
-        self.schedule.checked(now);
+        self.schedule.on_check_completed(now);
 
         match self.closing {
             // A clean stop is complete once a check stores no later position. Otherwise the reader must reach the new WAL end.
@@ -154,24 +154,27 @@ impl Tracker {
             Stage::EarlyCoverage => Some(Query::Coverage),
             Stage::Statistics => self.checkpoints.wants_statistics(now).then(|| {
                 // The members are the OIDs of a table and its partitions.
-                let members = self.catalog.tables.values().flat_map(|table| &table.members);
+                let members = self.catalog.tables.values().flat_map(|table| &table.member_oids);
                 Query::Statistics(members.copied().collect())
             }),
             Stage::Snapshot => Some(Query::Snapshot),
             Stage::Catalog => self
                 .own_transactions
-                .sees_activity(&self.catalog_snapshot, &check.snapshot.progress.snapshot)
+                .has_other_activity_between(
+                    &self.catalog_snapshot,
+                    &check.snapshot.progress.snapshot,
+                )
                 .then(|| Query::Catalog {
                     current: Arc::clone(&self.catalog),
-                    known: self.state.oids(),
+                    known: self.state.table_oids(),
                 }),
             Stage::Gate => {
                 check.has_read_catalog = true;
-                self.compare_catalogs(check.began);
+                self.end_stable_period_if_changed(check.began);
                 self.catalog_snapshot = check.snapshot.progress.snapshot.clone();
                 self.permit.catalog_check = Some((self.catalog_snapshot.clone(), check.began));
                 self.permit.catalog = Some(Arc::clone(&self.catalog));
-                self.plan()
+                self.plan_backfills()
             }
             Stage::Slot => self.slot_query(),
             Stage::Coverage => {
@@ -180,22 +183,22 @@ impl Tracker {
                 if self.config.drain.is_none() && !is_unchanged {
                     return Some(Query::Coverage);
                 }
-                self.permit.covered = self.permit.covered.max(check.idle);
+                self.permit.covered_until = self.permit.covered_until.max(check.idle_position);
                 None
             }
-            Stage::Write => self.write(now, check).map(Query::Write),
+            Stage::Write => self.prepare_write(now, check).map(Query::Write),
             Stage::Barrier => check.has_written.then_some(Query::WalEnd),
             Stage::Replan => {
                 self.has_new_catalog = false;
-                self.checkpoints.release(check.settled);
+                self.checkpoints.release_pending(check.settled);
                 if let Some(settled) = check.settled {
                     self.permit.overlap.take_if(|overlap| overlap.until <= settled);
                 }
-                self.plan()
+                self.plan_backfills()
             }
             Stage::Reopen => {
                 let reason = check.settled.and_then(|settled| self.reopen_reason(now, settled));
-                self.reopen(reason);
+                self.request_reopen(reason);
                 None
             }
             Stage::Format => self.config.source.slot.is_some().then_some(Query::Format),
@@ -220,7 +223,7 @@ impl Tracker {
             Response::Catalog(Some(catalog)) => {
                 if catalog.signature != self.catalog.signature {
                     // A rewrite gives every row a new `xmin`, which the statistics do not count.
-                    self.checkpoints.note_writes();
+                    self.checkpoints.note_possible_rewrite();
                 }
                 self.catalog = Arc::new(catalog);
                 self.has_new_catalog = true;
@@ -232,45 +235,48 @@ impl Tracker {
             }
             Response::Coverage(gap) => {
                 match gap {
-                    None => self.permit.covered = self.permit.covered.max(check.idle),
+                    None => {
+                        self.permit.covered_until =
+                            self.permit.covered_until.max(check.idle_position)
+                    }
                     Some(_) => check.settled = None,
                 }
                 // `EarlyCoverage` runs before the catalog is read, so its result cannot be tied to the catalog's signature.
                 let may_cache = gap.is_none() && check.has_read_catalog;
                 self.covered_signature = may_cache.then(|| self.catalog.signature.clone());
-                log_gap(self.permit.gap.as_ref(), gap.as_ref());
-                self.permit.gap = gap;
+                log_gap(self.permit.coverage_gap.as_ref(), gap.as_ref());
+                self.permit.coverage_gap = gap;
             }
             Response::Written { state, own_transactions } => {
                 self.permit.stored = state.checkpoint.position;
                 self.state = state;
                 self.own_transactions = own_transactions;
                 check.has_written = true;
-                effects.has_published = true;
+                effects.has_written_state = true;
             }
             Response::WalEnd(end) => {
                 self.written_to = end;
                 self.lower_barrier(end);
             }
             Response::Format { is_migrated } => {
-                self.reopen(is_migrated.then_some(ReopenReason::Migration));
+                self.request_reopen(is_migrated.then_some(ReopenReason::Migration));
             }
         }
         self.advance(now, effects);
     }
 
     /// Holds the tables that await a backfill, and starts their surveys. A new pin takes effect even before it is stored.
-    fn plan(&mut self) -> Option<Query> {
+    fn plan_backfills(&mut self) -> Option<Query> {
         let mut state = self.state.clone();
         if self.has_new_catalog {
-            state.observe(&self.config.source, &self.catalog);
+            state.reconcile(&self.config.source, &self.catalog);
         }
         let tables = self.pinned.plan(&self.config, &state, &self.catalog, &mut self.permit)?;
         Some(Query::Survey { state, tables })
     }
 
     /// Returns the change to store, if any. Writes of relay state never cause another write, so an idle server stays idle.
-    fn write(&mut self, now: Instant, check: &Check) -> Option<StateChange> {
+    fn prepare_write(&mut self, now: Instant, check: &Check) -> Option<StateChange> {
         let Check { snapshot, settled, .. } = check;
         // Zero means that the tracker has not written yet.
         if self.written_to == Lsn::ZERO {
@@ -289,11 +295,17 @@ impl Tracker {
             config: Arc::clone(&self.config),
             catalog: self.has_new_catalog.then(|| Arc::clone(&self.catalog)),
             pins: settled.map(|settled| self.pinned.changes(settled)).unwrap_or_default(),
-            proof: self.checkpoints.proof(now, check, is_final, stored, &self.own_transactions),
-            rewinds: self.report.rewinds,
+            settled_snapshot: self.checkpoints.snapshot_to_store(
+                now,
+                check,
+                is_final,
+                stored,
+                &self.own_transactions,
+            ),
+            pending_rewind: self.report.pending_rewind,
             ends_overlap: settled
                 .is_some_and(|position| position >= self.state.checkpoint.overlap_until)
-                && self.report.rewinds.is_none(),
+                && self.report.pending_rewind.is_none(),
             // The position is set after the comparison below, because a new position alone is no reason to write.
             position: Lsn::ZERO,
         };
@@ -319,7 +331,7 @@ impl Tracker {
     }
 
     /// Asks for a new session if there is a reason. The first reason is kept.
-    fn reopen(&mut self, reason: Option<ReopenReason>) {
+    fn request_reopen(&mut self, reason: Option<ReopenReason>) {
         if let (None, Some(reason)) = (self.permit.reopen, reason) {
             debug!(?reason, "the next step needs a new session");
             self.permit.reopen = Some(reason);

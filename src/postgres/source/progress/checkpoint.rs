@@ -84,7 +84,7 @@ impl Checkpoints {
     }
 
     /// Records that the catalog has changed, so that a rewrite may have given all rows a new `xmin`.
-    pub(super) fn note_writes(&mut self) {
+    pub(super) fn note_possible_rewrite(&mut self) {
         self.has_writes = true;
         self.has_later_writes = true;
     }
@@ -93,7 +93,7 @@ impl Checkpoints {
     ///
     /// The check's snapshot becomes pending if it covers more rows, unless an earlier one still waits: under load, the stream
     /// would never reach a snapshot that is always replaced. `is_final` waives [`SNAPSHOT_INTERVAL`] for a clean stop.
-    pub(super) fn proof(
+    pub(super) fn snapshot_to_store(
         &mut self,
         now: Instant,
         check: &Check,
@@ -130,7 +130,7 @@ impl Checkpoints {
 
     /// Forgets the pending snapshot if it is settled, and so has been stored. `settled` is `None` if the publication does
     /// not cover the tables, which makes the snapshot useless.
-    pub(super) fn release(&mut self, settled: Option<Lsn>) {
+    pub(super) fn release_pending(&mut self, settled: Option<Lsn>) {
         self.pending.take_if(|pending| settled.is_none_or(|settled| pending.wal_end <= settled));
     }
 
@@ -149,7 +149,9 @@ impl Checkpoints {
         let last = self.pending.as_ref().map_or(stored, |it| &it.progress);
         let Progress { snapshot, horizon, .. } = &check.snapshot.progress;
         // Rows can have been written only if another client's transaction has ended between the two snapshots.
-        if has_events || (has_writes && own_transactions.sees_activity(&last.snapshot, snapshot)) {
+        if has_events
+            || (has_writes && own_transactions.has_other_activity_between(&last.snapshot, snapshot))
+        {
             self.wanted_horizon = snapshot.xmax;
             return true;
         }

@@ -9,7 +9,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::overlap::BackfillOverlap;
-use super::{Goal, Outcome, Permit, SlotSample, StateChange, StreamReport, Urgency, WalSnapshot};
+use super::{
+    Permit, SlotSample, StateChange, StreamReport, SurveyGoal, SurveyOutcome, Urgency, WalSnapshot,
+};
 use crate::config::PostgresConfig;
 use crate::postgres::store::OwnTransactions;
 use crate::postgres::store::state::State;
@@ -69,7 +71,7 @@ pub struct Effects {
     /// Send [`Input::Tick`] at this time.
     pub wake_at: Option<Instant>,
     /// The state was written, so more rows may count as processed.
-    pub has_published: bool,
+    pub has_written_state: bool,
     /// The last position to confirm before a clean stop. It is zero if the reader is blocked and cannot reach the WAL's end.
     pub final_position: Option<Lsn>,
 }
@@ -83,7 +85,7 @@ pub enum Query {
     /// Describe the configured tables and those with the `known` OIDs, unless `current` is up to date.
     Catalog { current: Arc<Catalog>, known: Vec<u32> },
     /// Measure the unprocessed rows of these tables in the background, cancel all other surveys, and return the outcomes so far.
-    Survey { state: State, tables: Vec<(Arc<Table>, Goal)> },
+    Survey { state: State, tables: Vec<(Arc<Table>, SurveyGoal)> },
     /// Read the slot's positions and the server's next transaction ID.
     Slot,
     /// Find out what the publication omits.
@@ -104,7 +106,7 @@ pub enum Response {
     Snapshot(WalSnapshot),
     /// The new catalog, or `None` if the current one is up to date.
     Catalog(Option<Catalog>),
-    Surveys(Vec<(Arc<Table>, Outcome)>),
+    Surveys(Vec<(Arc<Table>, SurveyOutcome)>),
     Slot(SlotSample),
     /// The first omission of the publication, or `None` if it covers all tables.
     Coverage(Option<Failure>),
@@ -120,7 +122,7 @@ pub enum Response {
 
 impl OwnedState {
     /// Returns the placeholder for a session that stores nothing.
-    pub(super) fn none() -> Self {
+    pub(super) fn empty() -> Self {
         Self {
             state: State::default(),
             own_transactions: OwnTransactions::default(),

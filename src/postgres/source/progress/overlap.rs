@@ -6,17 +6,17 @@
 use std::collections::HashSet;
 
 use crate::outbox::OutboxEvent;
-use crate::postgres::store::state::{Entry, GapStage};
+use crate::postgres::store::state::{GapStage, TableEntry};
 use crate::postgres::table::{Digests, PgSnapshot, digest};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
-use crate::relay::parked::{Fate, ParkedEvent};
+use crate::relay::parked::{ParkedEvent, ParkedState};
 use crate::relay::source::Change;
 use crate::routing::ordering_hash;
 
 /// WAL records are aligned to this many bytes, whereas a backfill gives its events an LSN one byte below a record.
 /// An aligned commit LSN therefore shows that an event came from the stream.
-const RECORD_ALIGNMENT: u64 = 8;
+const RECORD_ALIGNMENT_BYTES: u64 = 8;
 
 #[derive(Clone, Debug, Default)]
 pub struct BackfillOverlap {
@@ -42,7 +42,8 @@ impl BackfillOverlap {
         let shape = &stored.event.shape;
         // The backfill may have recorded this event too, and it must not count twice.
         self.settled.remove(digest);
-        let is_skipped_or_dead = stored.fate != Fate::Parked || stored.letter().is_some();
+        let is_skipped_or_dead =
+            stored.state != ParkedState::Parked || stored.dead_letter_cause().is_some();
         if is_skipped_or_dead {
             self.discarded.insert(digest);
             return;
@@ -51,7 +52,7 @@ impl BackfillOverlap {
 
         let Some(key_parts) = &stored.key else { return };
         let key = ordering_hash(&shape.schema, &shape.table, key_parts);
-        if stored.place.commit_lsn.as_u64().is_multiple_of(RECORD_ALIGNMENT) {
+        if stored.place.commit_lsn.as_u64().is_multiple_of(RECORD_ALIGNMENT_BYTES) {
             repeated_keys.insert(key);
         } else {
             repeated_keys.remove(&key);
@@ -74,13 +75,13 @@ impl BackfillOverlap {
             }
             return Some(Change::Event(event));
         }
-        if self.discarded.take(&event) || sabotage::active(Fault::DiscardOverlap) {
+        if self.discarded.remove_event(&event) || sabotage::active(Fault::DiscardOverlap) {
             return None;
         }
-        if self.settled.distinct() == 0 {
+        if self.settled.distinct_count() == 0 {
             return Some(Change::Event(event));
         }
-        let is_backfilled = self.settled.take(&event);
+        let is_backfilled = self.settled.remove_event(&event);
         Some(Change::Overlap { is_backfilled, event })
     }
 }
@@ -105,7 +106,7 @@ pub(super) struct GapWatch {
 
 impl GapWatch {
     /// Returns `None` if the table's stored entry records no backfill.
-    pub(super) fn of(oid: u32, entry: &Entry) -> Option<Self> {
+    pub(super) fn of(oid: u32, entry: &TableEntry) -> Option<Self> {
         let gap = entry.closed_gap.as_ref()?;
         let backfilled = entry.progress.snapshot.clone();
         Some(Self {

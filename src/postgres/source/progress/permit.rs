@@ -24,9 +24,9 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
 
 /// A blocked reader counts as stalled after this time.
-const STALLED: Duration = Duration::from_secs(2);
+const STALL_THRESHOLD: Duration = Duration::from_secs(2);
 /// How many streamed rows of pinned tables are remembered.
-pub(super) const MAX_WITNESSED: usize = 100_000;
+pub(super) const MAX_WATCHED_DIGESTS: usize = 100_000;
 
 /// The reader's progress through the stream.
 #[derive(Clone, Debug, Default)]
@@ -34,7 +34,7 @@ pub struct StreamReport {
     /// The latest position received from the server.
     pub received: Lsn,
     /// The latest keepalive position received while no transaction was open.
-    pub idle: Lsn,
+    pub idle_position: Lsn,
     /// The end of the latest transaction with events.
     pub last_event_end: Lsn,
     /// How many transactions with events the reader has read.
@@ -42,10 +42,10 @@ pub struct StreamReport {
     /// Since when the reader has been waiting at the gate, or at the end of a drain.
     pub blocked_since: Option<Instant>,
     /// The hashes of the streamed rows of [`Permit::watched`] that the tracker has not taken yet.
-    pub witnessed: Vec<u64>,
+    pub watched_digests: Vec<u64>,
     /// This is set while a row waits at the gate because sending it after its table's backfill would *rewind* its key to an
     /// old event. It has the table's OID and the stage to store first, which says whether the backfill must be repeated.
-    pub rewinds: Option<(u32, GapStage)>,
+    pub pending_rewind: Option<(u32, GapStage)>,
     pub protocol: Protocol,
     /// How often the reader has reconnected to change the protocol.
     pub reconnects: u32,
@@ -78,9 +78,9 @@ pub struct Permit {
     /// In a drain, the transactions that commit from this position on are left to polling.
     pub(super) drain_end: Option<Lsn>,
     /// Idle positions up to here may be confirmed, because a later check found that the publication covers all tables.
-    pub(super) covered: Lsn,
+    pub(super) covered_until: Lsn,
     /// Describes what the publication omits, if anything. No new position is reported meanwhile.
-    pub gap: Option<Failure>,
+    pub coverage_gap: Option<Failure>,
     /// The position in the stored state. Later ones are reported in tagged form.
     pub stored: Lsn,
     /// The end of the last write of the tables' entries and pins. Earlier positions are reported only once they are stored.
@@ -97,7 +97,7 @@ pub struct Permit {
     /// The slot was found unchanged after this many [reconnects](StreamReport::reconnects).
     pub(super) verified_reconnects: u32,
     /// The reader may return from protocol 1 to protocol 2 while its count of reconnects equals this value.
-    pub(super) ends_fallback: Option<u32>,
+    pub(super) end_fallback_at_reconnects: Option<u32>,
     /// The OIDs of the relations whose rows wait at the gate until the session ends, for example for a backfill.
     pub(super) held: BTreeSet<u32>,
     /// The OIDs of the relations that are pinned but keep streaming, because they cannot be backfilled automatically.
@@ -105,7 +105,7 @@ pub struct Permit {
     /// The latest backfill of each relation, by OID, for as long as the slot may stream its rows again.
     pub(super) closed_gaps: BTreeMap<u32, GapWatch>,
     /// The problem that delays the backfill of a held relation.
-    pub(super) delay: Option<Failure>,
+    pub(super) backfill_delay: Option<Failure>,
     /// The reason why the last check did not complete.
     pub failure: Option<Failure>,
     /// A copy of `failure`, once it has recurred and proved to be lasting.
@@ -141,21 +141,21 @@ pub enum Urgency {
 impl StreamReport {
     /// Returns a copy for the tracker, and moves `watched_digests` into it.
     pub fn take(&mut self) -> Self {
-        Self { witnessed: std::mem::take(&mut self.witnessed), ..*self }
+        Self { watched_digests: std::mem::take(&mut self.watched_digests), ..*self }
     }
 
     /// The position before which every event is settled. Idle positions count before the relay has confirmed them.
     pub(super) fn settled(&self, confirmed: Lsn) -> Lsn {
         // Do not go beyond this report, which lacks the digests of later rows.
         let confirmed = confirmed.min(self.received);
-        if self.last_event_end <= confirmed { confirmed.max(self.idle) } else { confirmed }
+        if self.last_event_end <= confirmed { confirmed.max(self.idle_position) } else { confirmed }
     }
 
     /// Whether the reader is blocked, and the earlier transactions are confirmed or have had time to be. The time limit is
     /// for parked events, whose confirmation waits for a later position that a blocked reader never receives.
     pub(super) fn is_blocked_and_settled(&self, now: Instant, confirmed: Lsn) -> bool {
         self.blocked_since
-            .is_some_and(|since| self.last_event_end <= confirmed || now >= since + STALLED)
+            .is_some_and(|since| self.last_event_end <= confirmed || now >= since + STALL_THRESHOLD)
     }
 }
 
@@ -177,16 +177,16 @@ impl Permit {
 
     /// Whether a drain has read its last transaction.
     pub fn is_exhausted(&self, report: &StreamReport) -> bool {
-        self.drain_end.is_some_and(|end| report.idle >= end)
+        self.drain_end.is_some_and(|end| report.idle_position >= end)
     }
 
     /// Returns the problem that has kept the reader blocked for [`STALL_THRESHOLD`] or longer, if any.
     pub fn stall(&self, now: Instant, report: &StreamReport) -> Option<Failure> {
         let blocked_since = report.blocked_since?;
-        if now < blocked_since + STALLED {
+        if now < blocked_since + STALL_THRESHOLD {
             return None;
         }
-        self.failure.as_ref().or(self.delay.as_ref()).cloned()
+        self.failure.as_ref().or(self.backfill_delay.as_ref()).cloned()
     }
 
     /// Returns the position to report to the slot for `confirmed`, or `None` if the tracker must store it first.

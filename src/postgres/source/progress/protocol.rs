@@ -15,17 +15,17 @@ use tokio::time::Instant;
 use super::permit::StableCatalog;
 use super::{Protocol, Query, Tracker};
 use crate::postgres::replication::slot;
-use crate::primitives::backoff::Pauses;
+use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
 
 /// The minimum duration of a fallback, which doubles with each repeated one. It is reset after the reader has stayed on
 /// protocol 2 for the longest of these durations.
-const BACKOFF: Pauses =
-    Pauses { first: Duration::from_secs(10), longest: Duration::from_secs(3600) };
+const FALLBACK_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_secs(10), longest: Duration::from_secs(3600) };
 /// How far `restart_lsn` may fall short of a position. On an idle server, it stays a few records before the WAL's end.
-const RESTART_TOLERANCE: u64 = 8192;
+const RESTART_TOLERANCE_BYTES: u64 = 8192;
 /// A check that is overdue by more than this may have missed a short-lived table.
 const MAX_CHECK_DELAY: Duration = Duration::from_secs(10);
 
@@ -63,7 +63,7 @@ struct FallbackPeriod {
 
 impl Tracker {
     /// Ends the stable period if the check that began at `began` has found another catalog, or may have missed one.
-    pub(super) fn compare_catalogs(&mut self, began: Instant) {
+    pub(super) fn end_stable_period_if_changed(&mut self, began: Instant) {
         let Self { permit, catalog, config, .. } = self;
         let has_changed =
             permit.catalog.as_ref().is_none_or(|previous| previous.signature != catalog.signature);
@@ -92,7 +92,7 @@ impl Tracker {
                 .catalog
                 .tables
                 .values()
-                .any(|table| table.is_partitioned || table.members.len() > 1);
+                .any(|table| table.is_partitioned || table.member_oids.len() > 1);
         self.permit
             .stable_catalog
             .get_or_insert(StableCatalog { first_xid: sample.next_xid, can_hide_changes });
@@ -110,22 +110,26 @@ impl Tracker {
         }
 
         if self.report.protocol == Protocol::V1
-            && self.permit.ends_fallback != Some(reconnects)
-            && self.fallbacks.may_end(now, sample, self.report.received)
+            && self.permit.end_fallback_at_reconnects != Some(reconnects)
+            && self.fallbacks.try_end(now, sample, self.report.received)
         {
-            self.permit.ends_fallback = Some(reconnects);
+            self.permit.end_fallback_at_reconnects = Some(reconnects);
         }
     }
 }
 
 impl Fallbacks {
     /// Records a sample that was taken on protocol 1, and returns `true` if the fallback ends with it.
-    fn may_end(&mut self, now: Instant, sample: SlotSample, received: Lsn) -> bool {
+    fn try_end(&mut self, now: Instant, sample: SlotSample, received: Lsn) -> bool {
         let SlotSample { wal_end, restart, spills, .. } = sample;
         let fallback = self.current.get_or_insert_with(|| {
-            let is_repeated = self.last_ended.is_some_and(|at| now < at + BACKOFF.longest);
+            let is_repeated = self.last_ended.is_some_and(|at| now < at + FALLBACK_BACKOFF.longest);
             self.count = if is_repeated { self.count + 1 } else { 0 };
-            FallbackPeriod { earliest_end: now + BACKOFF.whole(self.count), spills, until: wal_end }
+            FallbackPeriod {
+                earliest_end: now + FALLBACK_BACKOFF.delay(self.count),
+                spills,
+                until: wal_end,
+            }
         });
         if fallback.spills != spills {
             fallback.spills = spills;
@@ -134,8 +138,9 @@ impl Fallbacks {
 
         let may_end = now >= fallback.earliest_end
             && received >= fallback.until
-            && restart
-                .is_some_and(|restart| fallback.until.bytes_since(restart) <= RESTART_TOLERANCE);
+            && restart.is_some_and(|restart| {
+                fallback.until.bytes_since(restart) <= RESTART_TOLERANCE_BYTES
+            });
         if may_end {
             self.current = None;
             self.last_ended = Some(now);
@@ -150,7 +155,7 @@ mod tests {
 
     /// Returns the times of the samples that end a fallback.
     /// Each sample is the time in seconds, the end of the WAL and `restart_lsn` in MiB, and the number of spills.
-    fn ends(samples: impl IntoIterator<Item = (u64, u64, u64, u64)>) -> Vec<u64> {
+    fn fallback_end_times(samples: impl IntoIterator<Item = (u64, u64, u64, u64)>) -> Vec<u64> {
         let mut fallbacks = Fallbacks::default();
         let start = Instant::now();
         let ends = samples.into_iter().filter(|(seconds, end, restart, spills)| {
@@ -163,7 +168,7 @@ mod tests {
                 restart,
                 spills: Some(*spills),
             };
-            fallbacks.may_end(start + Duration::from_secs(*seconds), sample, wal_end)
+            fallbacks.try_end(start + Duration::from_secs(*seconds), sample, wal_end)
         });
         ends.map(|(seconds, ..)| seconds).collect()
     }
@@ -172,7 +177,13 @@ mod tests {
     fn a_fallback_lasts_until_the_slot_restarts_after_its_last_spill() {
         // The slot spills at 30 s, when the WAL ends at 9 MiB. `restart_lsn` gets there at 50 s.
         assert_eq!(
-            ends([(0, 5, 1, 0), (20, 6, 1, 0), (30, 9, 6, 1), (40, 10, 6, 1), (50, 11, 9, 1)]),
+            fallback_end_times([
+                (0, 5, 1, 0),
+                (20, 6, 1, 0),
+                (30, 9, 6, 1),
+                (40, 10, 6, 1),
+                (50, 11, 9, 1)
+            ]),
             [50]
         );
     }
@@ -181,6 +192,6 @@ mod tests {
     fn repeated_fallbacks_last_longer_until_an_hour_passes_without_one() {
         // Each fallback starts a second after the previous one. They last 10, 20 and 40 s, and 10 s again after the break.
         let samples = (0..73).chain(4000..4011).map(|seconds| (seconds, 1, 1, 0));
-        assert_eq!(ends(samples), [10, 31, 72, 4010]);
+        assert_eq!(fallback_end_times(samples), [10, 31, 72, 4010]);
     }
 }

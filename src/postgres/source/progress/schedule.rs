@@ -25,7 +25,7 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    pub(super) fn checked(&mut self, now: Instant) {
+    pub(super) fn on_check_completed(&mut self, now: Instant) {
         self.checked_at = Some(now);
     }
 

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use self::streamed::Blocks;
 use super::overlap::BackfillOverlap;
-use super::permit::{MAX_WITNESSED, Permit, Protocol, StreamReport, Urgency};
+use super::permit::{MAX_WATCHED_DIGESTS, Permit, Protocol, StreamReport, Urgency};
 use crate::outbox::{OutboxEvent, Shape, Transaction};
 use crate::postgres::store::state::GapStage;
 use crate::postgres::table::digest;
@@ -29,7 +29,7 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::relay::source::Change;
 
 /// How long to wait for a streamed transaction to become visible. It may itself be waiting for a synchronous standby.
-const VISIBILITY: Duration = Duration::from_secs(1);
+const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub struct StreamState {
@@ -76,11 +76,11 @@ impl StreamState {
 
     /// Copies the report into `shared`, which the tracker reads, and keeps the digests that it has not taken yet.
     /// Returns the urgency of the check that the caller must request, if any.
-    pub fn publish(&mut self, shared: &mut StreamReport) -> Option<Urgency> {
-        let mut digests = std::mem::take(&mut shared.witnessed);
-        digests.append(&mut self.report.witnessed);
-        digests.truncate(MAX_WITNESSED);
-        *shared = StreamReport { witnessed: digests, ..self.report };
+    pub fn share_report(&mut self, shared: &mut StreamReport) -> Option<Urgency> {
+        let mut digests = std::mem::take(&mut shared.watched_digests);
+        digests.append(&mut self.report.watched_digests);
+        digests.truncate(MAX_WATCHED_DIGESTS);
+        *shared = StreamReport { watched_digests: digests, ..self.report };
         self.request.take()
     }
 
@@ -92,7 +92,7 @@ impl StreamState {
         self.request = Some(self.request.map_or(urgency, |earlier| earlier.max(urgency)));
     }
 
-    pub fn keepalive(&mut self, wal_end: Lsn, in_transaction: bool) {
+    pub fn on_keepalive(&mut self, wal_end: Lsn, in_transaction: bool) {
         self.report.received = self.report.received.max(wal_end);
         if !in_transaction && !self.is_in_block() {
             self.note_idle(wal_end);
@@ -100,7 +100,7 @@ impl StreamState {
     }
 
     /// Handles a Begin message. Returns `false` if a drain has reached its end, so that nothing further may be read.
-    pub fn begin(&mut self, commit_lsn: Lsn, now: impl FnOnce() -> Instant) -> bool {
+    pub fn admit_transaction(&mut self, commit_lsn: Lsn, now: impl FnOnce() -> Instant) -> bool {
         let is_drained = self.permit.drain_end.is_some_and(|end| commit_lsn >= end);
         if is_drained {
             self.note_idle(commit_lsn);
@@ -109,7 +109,7 @@ impl StreamState {
         !is_drained
     }
 
-    pub fn commit(&mut self, end: Lsn, has_events: bool) {
+    pub fn on_commit(&mut self, end: Lsn, has_events: bool) {
         self.report.received = self.report.received.max(end);
         self.forwarded = self.forwarded.max(end);
         if has_events {
@@ -119,7 +119,7 @@ impl StreamState {
     }
 
     /// Handles a Relation message. PostgreSQL repeats it when the table or its publication has changed, so a check is needed.
-    pub fn relation(&mut self, relation: u32) {
+    pub fn on_relation(&mut self, relation: u32) {
         if self.permit.has_state && !sabotage::active(Fault::SkipGate) {
             self.unchecked.insert(relation);
         }
@@ -131,7 +131,7 @@ impl StreamState {
         // A table whose backfill must be repeated becomes held without a new Relation message.
         self.unchecked.contains(&relation)
             || self.permit.held.contains(&relation)
-            || self.report.rewinds.is_some()
+            || self.report.pending_rewind.is_some()
             || self.rewound_table(relation, event, transaction).is_some()
     }
 
@@ -144,7 +144,7 @@ impl StreamState {
     ) -> Option<(u32, GapStage)> {
         let gap = self.permit.closed_gaps.get(&relation)?;
         let (snapshot, _) = self.permit.catalog_check.as_ref()?;
-        let stage = gap.next_stage(snapshot.whole(transaction.xid))?;
+        let stage = gap.next_stage(snapshot.widen_xid(transaction.xid))?;
         // If the backfill was nested in the overlap of another, even a row with a known digest may be sent.
         let is_sent = !self.permit.held.contains(&relation)
             && transaction.commit_lsn < self.overlap.until
@@ -164,13 +164,13 @@ impl StreamState {
         let blocked_since = *self.report.blocked_since.get_or_insert(now);
         let is_checked =
             self.permit.catalog_check.as_ref().is_some_and(|(snapshot, check_began)| {
-                snapshot.sees(snapshot.whole(transaction.xid))
-                    || *check_began > blocked_since + VISIBILITY
+                snapshot.sees(snapshot.widen_xid(transaction.xid))
+                    || *check_began > blocked_since + VISIBILITY_TIMEOUT
             });
 
         let rewound = self.rewound_table(relation, event, transaction);
-        let has_rewind_changed = self.report.rewinds != rewound;
-        self.report.rewinds = rewound;
+        let has_rewind_changed = self.report.pending_rewind != rewound;
+        self.report.pending_rewind = rewound;
         if !is_checked || has_rewind_changed {
             self.request_check(Urgency::Immediate);
         }
@@ -192,17 +192,22 @@ impl StreamState {
     }
 
     /// Handles an admitted row, and returns the change for the core. Returns `None` if its event is already skipped or dead.
-    pub fn insert(&mut self, relation: u32, event: OutboxEvent, commit_lsn: Lsn) -> Option<Change> {
+    pub fn on_insert(
+        &mut self,
+        relation: u32,
+        event: OutboxEvent,
+        commit_lsn: Lsn,
+    ) -> Option<Change> {
         if self.permit.watched.contains(&relation) {
-            self.report.witnessed.push(digest(&event));
+            self.report.watched_digests.push(digest(&event));
         }
         self.overlap.classify(event, commit_lsn)
     }
 
     /// Returns the next idle position for the relay, up to the point at which a check has verified the publication.
     /// It does not wait for the newest position to be verified: on a busy server, positions arrive faster than any check.
-    pub fn take_idle(&mut self) -> Option<Lsn> {
-        let position = self.report.idle.min(self.permit.covered);
+    pub fn take_idle_position(&mut self) -> Option<Lsn> {
+        let position = self.report.idle_position.min(self.permit.covered_until);
         let is_new = position > self.forwarded;
         self.forwarded = self.forwarded.max(position);
         is_new.then_some(position)
@@ -214,10 +219,10 @@ impl StreamState {
     pub fn flush_position(&mut self, confirmed: Lsn, lacks_receipts: bool) -> Lsn {
         // Until a check has verified the slot after a reconnect, report zero, which the server ignores. Any other position
         // could move a replaced slot back, and so hide the replacement.
-        if !self.is_verified() {
+        if !self.is_connection_verified() {
             return Lsn::ZERO;
         }
-        if self.permit.gap.is_some() {
+        if self.permit.coverage_gap.is_some() {
             return self.flushed;
         }
 
@@ -239,7 +244,7 @@ impl StreamState {
     }
 
     fn note_idle(&mut self, position: Lsn) {
-        self.report.idle = self.report.idle.max(position);
+        self.report.idle_position = self.report.idle_position.max(position);
         self.request_check(Urgency::Routine);
     }
 }
@@ -268,7 +273,7 @@ mod tests {
             stream.flush_position(Lsn::new(confirmed), lacks_receipts).as_u64()
         };
         let stream = &mut stream();
-        stream.keepalive(Lsn::new(50), IN_TRANSACTION);
+        stream.on_keepalive(Lsn::new(50), IN_TRANSACTION);
 
         // Before the barrier, only stored positions are reported. From there on, others are *tagged*: reported a byte short.
         permit(stream).barrier = Lsn::new(48);
@@ -288,43 +293,43 @@ mod tests {
         assert_eq!(flush(stream, 20), 40);
 
         // It stands still while the publication omits a table.
-        permit(stream).gap = Some(Failure::fixable("a table is missing"));
+        permit(stream).coverage_gap = Some(Failure::fixable("a table is missing"));
         assert_eq!(flush(stream, 50), 40);
-        permit(stream).gap = None;
+        permit(stream).coverage_gap = None;
         assert_eq!(flush(stream, 50), 50);
     }
 
     #[test]
     fn an_idle_position_waits_until_it_is_covered_and_is_forwarded_once() {
         let stream = &mut stream();
-        stream.keepalive(Lsn::new(10), BETWEEN_TRANSACTIONS);
-        assert_eq!(stream.take_idle(), None);
-        permit(stream).covered = Lsn::new(10);
-        assert_eq!(stream.take_idle(), Some(Lsn::new(10)));
-        stream.keepalive(Lsn::new(10), BETWEEN_TRANSACTIONS);
-        permit(stream).covered = Lsn::new(99);
-        assert_eq!(stream.take_idle(), None);
+        stream.on_keepalive(Lsn::new(10), BETWEEN_TRANSACTIONS);
+        assert_eq!(stream.take_idle_position(), None);
+        permit(stream).covered_until = Lsn::new(10);
+        assert_eq!(stream.take_idle_position(), Some(Lsn::new(10)));
+        stream.on_keepalive(Lsn::new(10), BETWEEN_TRANSACTIONS);
+        permit(stream).covered_until = Lsn::new(99);
+        assert_eq!(stream.take_idle_position(), None);
     }
 
     #[test]
     fn a_newer_position_does_not_delay_an_older_one() {
         let stream = &mut stream();
-        stream.keepalive(Lsn::new(10), BETWEEN_TRANSACTIONS);
-        stream.keepalive(Lsn::new(20), BETWEEN_TRANSACTIONS);
-        permit(stream).covered = Lsn::new(10);
-        assert_eq!(stream.take_idle(), Some(Lsn::new(10)));
-        assert_eq!(stream.take_idle(), None);
-        permit(stream).covered = Lsn::new(20);
-        assert_eq!(stream.take_idle(), Some(Lsn::new(20)));
+        stream.on_keepalive(Lsn::new(10), BETWEEN_TRANSACTIONS);
+        stream.on_keepalive(Lsn::new(20), BETWEEN_TRANSACTIONS);
+        permit(stream).covered_until = Lsn::new(10);
+        assert_eq!(stream.take_idle_position(), Some(Lsn::new(10)));
+        assert_eq!(stream.take_idle_position(), None);
+        permit(stream).covered_until = Lsn::new(20);
+        assert_eq!(stream.take_idle_position(), Some(Lsn::new(20)));
     }
 
     #[test]
     fn a_commit_replaces_an_earlier_idle_position() {
         let stream = &mut stream();
-        stream.keepalive(Lsn::new(10), BETWEEN_TRANSACTIONS);
+        stream.on_keepalive(Lsn::new(10), BETWEEN_TRANSACTIONS);
         let has_events = false;
-        stream.commit(Lsn::new(15), has_events);
-        permit(stream).covered = Lsn::new(10);
-        assert_eq!(stream.take_idle(), None);
+        stream.on_commit(Lsn::new(15), has_events);
+        permit(stream).covered_until = Lsn::new(10);
+        assert_eq!(stream.take_idle_position(), None);
     }
 }

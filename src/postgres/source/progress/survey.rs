@@ -13,18 +13,18 @@ use std::time::Duration;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use crate::postgres::store::state::{State, Target};
+use crate::postgres::store::state::{BackfillTarget, State};
 use crate::postgres::table::{Progress, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
 
 /// An open transaction is reported once it has delayed the survey for this long.
-const REPORT_AFTER: Duration = Duration::from_secs(2);
+const BLOCKED_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// The result that a survey should produce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Goal {
+pub enum SurveyGoal {
     /// Measure the target of a backfill.
     Target,
     /// List the hashes (*digests*) of the unprocessed rows after step 1, for a table that cannot be backfilled automatically.
@@ -33,13 +33,13 @@ pub enum Goal {
 
 /// The state or result of a survey.
 #[derive(Clone, Debug)]
-pub enum Outcome {
+pub enum SurveyOutcome {
     Running,
     /// An open transaction has delayed the survey for [`BLOCKED_THRESHOLD`] or longer.
     Blocked(Failure),
     /// A query failed at the given time.
     Failed(Failure, Instant),
-    Target(Target),
+    Target(BackfillTarget),
     /// The unprocessed rows have these `digests`, and were committed before `end`. If the slot streams them all, the table
     /// reaches `progress` without a backfill.
     Inventory {
@@ -54,11 +54,11 @@ pub enum Outcome {
 #[derive(Debug)]
 pub struct SurveyRequest {
     pub table: Arc<Table>,
-    pub goal: Goal,
+    pub goal: SurveyGoal,
     /// An SQL condition for the table's unprocessed rows.
-    pub unsent: String,
+    pub unprocessed_condition: String,
     /// Whether a status column, rather than a snapshot, defines which rows are processed.
-    pub is_by_mark: bool,
+    pub uses_status_column: bool,
 }
 
 #[derive(Debug, Default)]
@@ -66,7 +66,7 @@ pub struct Survey {
     /// The writers that the survey waits for, and since when. It is `None` until a wait begins.
     writers: Option<(Writers, Instant)>,
     /// The measurement of step 2, which is kept during the second wait.
-    target: Option<Target>,
+    target: Option<BackfillTarget>,
 }
 
 /// What the driver does next for a survey.
@@ -74,7 +74,7 @@ pub struct Survey {
 #[expect(clippy::large_enum_variant, reason = "one value at a time, never stored")]
 pub enum SurveyStep {
     /// Report this outcome, and call [`Survey::step`] again later.
-    Wait(Outcome),
+    Wait(SurveyOutcome),
     /// Measure the unprocessed rows, and pass the result to [`Survey::on_measured`].
     Measure,
     /// List the unprocessed rows, which ends the survey.
@@ -96,7 +96,7 @@ pub struct Writer {
 #[derive(Debug)]
 struct Writers(Vec<Writer>);
 
-impl Outcome {
+impl SurveyOutcome {
     /// Returns the problem that delays the survey, if any.
     pub fn failure(&self) -> Option<&Failure> {
         match self {
@@ -111,10 +111,10 @@ impl Outcome {
 }
 
 impl SurveyRequest {
-    pub fn new(state: &State, table: Arc<Table>, goal: Goal) -> Self {
+    pub fn new(state: &State, table: Arc<Table>, goal: SurveyGoal) -> Self {
         Self {
-            unsent: state.unsent(&table).to_string(),
-            is_by_mark: state.mark(&table).is_some(),
+            unprocessed_condition: state.unprocessed_sql(&table).to_string(),
+            uses_status_column: state.polled_status_column(&table).is_some(),
             table,
             goal,
         }
@@ -123,20 +123,20 @@ impl SurveyRequest {
     /// Whether the backfill may also send the later, processed rows of each key. It does so if an update may have made an
     /// old row look unprocessed, so that the key still ends on its newest event. That needs a reliable order column.
     pub fn may_repeat_keys(&self) -> bool {
-        !self.is_by_mark
-            && self.table.order.is_some()
+        !self.uses_status_column
+            && self.table.order_column.is_some()
             && self.table.unordered_sequence.is_none()
             && !sabotage::active(Fault::BackfillRowAlone)
     }
 
     /// Whether a survey for this request also serves `other`. If not, the table has changed and the survey starts over.
-    pub fn answers(&self, other: &Self) -> bool {
+    pub fn is_equivalent_to(&self, other: &Self) -> bool {
         let ours = &self.table;
         let theirs = &other.table;
         // The fingerprint changes with the table's publication, and the column number when the order column is replaced.
-        (self.goal, &self.unsent) == (other.goal, &other.unsent)
-            && (&ours.name, &ours.fingerprint, ours.order_number())
-                == (&theirs.name, &theirs.fingerprint, theirs.order_number())
+        (self.goal, &self.unprocessed_condition) == (other.goal, &other.unprocessed_condition)
+            && (&ours.name, &ours.fingerprint, ours.order_attnum())
+                == (&theirs.name, &theirs.fingerprint, theirs.order_attnum())
     }
 }
 
@@ -160,27 +160,29 @@ impl Survey {
             blocker = None;
         }
         match (blocker, request.goal) {
-            (Some(_), _) if now < *since + REPORT_AFTER => SurveyStep::Wait(Outcome::Running),
-            (Some(blocker), _) => SurveyStep::Wait(Outcome::Blocked(blocker)),
-            (None, Goal::Target) => SurveyStep::Measure,
-            (None, Goal::Inventory) => SurveyStep::Inventory,
+            (Some(_), _) if now < *since + BLOCKED_THRESHOLD => {
+                SurveyStep::Wait(SurveyOutcome::Running)
+            }
+            (Some(blocker), _) => SurveyStep::Wait(SurveyOutcome::Blocked(blocker)),
+            (None, SurveyGoal::Target) => SurveyStep::Measure,
+            (None, SurveyGoal::Inventory) => SurveyStep::Inventory,
         }
     }
 
     /// Handles a measurement. The first starts the second wait, unless it found no rows. The second completes the target.
-    pub fn measured(&mut self, found: Target) -> Outcome {
+    pub fn on_measured(&mut self, found: BackfillTarget) -> SurveyOutcome {
         let Some(target) = self.target.take() else {
             if found.is_empty() {
-                return Outcome::Target(found);
+                return SurveyOutcome::Target(found);
             }
             self.target = Some(found);
             self.writers = None;
-            return Outcome::Running;
+            return SurveyOutcome::Running;
         };
 
         // The writers that have just ended may have rows below the range, so extend it downwards if any rows were found.
         let lowest = found.range.map_or(i64::MAX, |(first, _)| first);
-        Outcome::Target(Target {
+        SurveyOutcome::Target(BackfillTarget {
             range: target.range.map(|(first, last)| (first.min(lowest), last)),
             has_unordered: found.has_unordered || target.has_unordered,
             writers_before: found.writers_before,
@@ -194,7 +196,7 @@ impl Writers {
         Self(
             current
                 .iter()
-                .filter(|writer| table.members.contains(&writer.relation))
+                .filter(|writer| table.member_oids.contains(&writer.relation))
                 .cloned()
                 .collect(),
         )

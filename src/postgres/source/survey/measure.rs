@@ -8,15 +8,15 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use crate::postgres::client::{Limits, SqlSession, functions};
-use crate::postgres::source::progress::{Outcome, SurveyRequest};
-use crate::postgres::store::state::Target;
-use crate::postgres::table::page::{KEPT_VALUE, PageLimits, PageQuery, select};
-use crate::postgres::table::{Incarnation, Leftovers, Progress, digest};
+use crate::postgres::source::progress::{SurveyOutcome, SurveyRequest};
+use crate::postgres::store::state::BackfillTarget;
+use crate::postgres::table::page::{MAX_KEPT_VALUE_BYTES, PageLimits, PageQuery, select_rows_sql};
+use crate::postgres::table::{Leftovers, Progress, ServerRun, digest};
 use crate::primitives::failure::Failure;
 
 /// The summary of a table's unprocessed rows in one snapshot.
 #[derive(Deserialize)]
-struct UnsentRange {
+struct UnprocessedRange {
     /// Whether the server has neither restarted nor failed over.
     is_same_server: bool,
     /// Whether the table's name still refers to the same OID.
@@ -40,19 +40,21 @@ struct UnsentRange {
 /// A backfill with more unprocessed rows does not repeat keys, because each of its pages could aggregate all those rows.
 const MAX_REPEATING_ROWS: u32 = 200_000;
 /// An inventory must fit into one page of this size. The large values of an event are not read.
-const INVENTORY: PageLimits = PageLimits { rows: 5000, bytes: 8 << 20, event: KEPT_VALUE };
+const INVENTORY_LIMITS: PageLimits =
+    PageLimits { rows: 5000, bytes: 8 << 20, max_event_bytes: MAX_KEPT_VALUE_BYTES };
 
 impl SurveyRequest {
     /// Measures the target. It uses one statement, so that the range includes every row that the snapshot sees.
-    pub(super) async fn target(
+    pub(super) async fn measure_target(
         &self,
         session: &SqlSession,
-        server_run: &Incarnation,
-    ) -> Result<Target, Failure> {
+        server_run: &ServerRun,
+    ) -> Result<BackfillTarget, Failure> {
         let table = &self.table;
         let order = self.table.order_sql().unwrap_or("NULL::bigint".to_owned());
-        let leftovers = if self.is_by_mark { Leftovers::sql(table) } else { "NULL".to_owned() };
-        let xid = table.transaction_columns().map_or("NULL".to_owned(), |(xid, _)| xid);
+        let leftovers =
+            if self.uses_status_column { Leftovers::sql(table) } else { "NULL".to_owned() };
+        let xid = table.xid_and_order_sql().map_or("NULL".to_owned(), |(xid, _)| xid);
         let repeats_keys = format!(
             "({} AND count(*) <= {MAX_REPEATING_ROWS} AND bool_or({xid} IS NULL AND {order} IS NOT NULL)) IS TRUE",
             self.may_repeat_keys()
@@ -65,19 +67,19 @@ impl SurveyRequest {
                     CASE WHEN {repeats_keys} THEN (SELECT max({order}) FROM {name}) ELSE max({order}) END::bigint AS last,
                     count(*) > count({order}) AS has_unordered, count(*) AS count, {repeats_keys} AS repeats_keys
              FROM {name} WHERE {}",
-            server_run.condition(), table.is_same(), Progress::NOW, self.unsent
+            server_run.condition(), table.has_same_oid_sql(), Progress::CURRENT_SQL, self.unprocessed_condition
         );
 
         let error_context = format!("finding the rows to backfill in `{}`", table.name);
-        let found: UnsentRange = session.fetch_one(&error_context, Limits::SCAN, &sql).await?;
-        Incarnation::check(found.is_same_server)?;
+        let found: UnprocessedRange = session.fetch_one(&error_context, Limits::SCAN, &sql).await?;
+        ServerRun::require_same(found.is_same_server)?;
         if !found.is_same_table {
             return Err(Failure::transient(format!("{error_context}: the table was renamed")));
         }
 
         // Every transaction that wrote one of these rows has a lower ID.
         let writers_before = found.progress.snapshot.xmax;
-        Ok(Target {
+        Ok(BackfillTarget {
             progress: found.progress,
             range: found.first.zip(found.last),
             has_unordered: found.has_unordered,
@@ -88,24 +90,24 @@ impl SurveyRequest {
         })
     }
 
-    pub(super) async fn inventory(
+    pub(super) async fn take_inventory(
         &self,
         session: &SqlSession,
-        server_run: &Incarnation,
-    ) -> Result<Outcome, Failure> {
+        server_run: &ServerRun,
+    ) -> Result<SurveyOutcome, Failure> {
         let progress = Progress::now(session).await?;
         // The order does not matter, and the rows need no identity because they are not marked.
         let rows = format!(
             "{} WHERE {} LIMIT {}",
-            select(&self.table, "row_number() OVER ()", None),
-            self.unsent,
-            INVENTORY.rows
+            select_rows_sql(&self.table, "row_number() OVER ()", None),
+            self.unprocessed_condition,
+            INVENTORY_LIMITS.rows
         );
         let statement_limits = Limits::PAGE.with_statement(Duration::from_secs(10 * 60));
         let query = PageQuery { statement_limits, ..PageQuery::new(rows) };
-        let page = query.read(session, &self.table, Some(server_run), INVENTORY).await?;
-        if page.continues_after(INVENTORY).is_some() {
-            return Ok(Outcome::TooManyRows);
+        let page = query.read(session, &self.table, Some(server_run), INVENTORY_LIMITS).await?;
+        if page.continues_after(INVENTORY_LIMITS).is_some() {
+            return Ok(SurveyOutcome::TooManyRows);
         }
 
         // The slot streams these rows before `end`, if at all. Without rows, there is nothing to wait for, so it is zero.
@@ -114,7 +116,7 @@ impl SurveyRequest {
         } else {
             functions::wal_end(session).await?
         };
-        Ok(Outcome::Inventory {
+        Ok(SurveyOutcome::Inventory {
             progress,
             end,
             digests: page.rows.iter().map(|row| digest(&row.event)).collect(),

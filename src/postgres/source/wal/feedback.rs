@@ -21,26 +21,26 @@ const MAX_INTERVAL: Duration = Duration::from_secs(10);
 /// How long to wait for a reply if `wal_sender_timeout` is disabled.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The reader waits at least this long for a reply, however short `wal_sender_timeout` is.
-const MIN_PATIENCE: Duration = Duration::from_secs(10);
-const MAX_DOUBLINGS: u32 = 7;
+const MIN_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_TIMEOUT_DOUBLINGS: u32 = 7;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Due {
+pub(super) enum DueFeedback {
     Nothing,
     Report { request_reply: bool },
 }
 
 /// Counts the consecutive sessions that timed out without getting past `position`.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Timeouts {
+pub struct TimeoutHistory {
     position: Lsn,
     count: u32,
 }
 
-impl Timeouts {
+impl TimeoutHistory {
     /// Returns the history after a session that ended at `position`.
-    pub(super) fn after(self, position: Lsn, has_timed_out: bool) -> Self {
-        let mut count = self.at(position);
+    pub(super) fn after_session(self, position: Lsn, has_timed_out: bool) -> Self {
+        let mut count = self.doublings_at(position);
         if has_timed_out {
             count += 1;
         }
@@ -48,8 +48,8 @@ impl Timeouts {
     }
 
     /// Returns how often the timeout is doubled for a stream that has reached `position`.
-    fn at(self, position: Lsn) -> u32 {
-        if position > self.position { 0 } else { self.count.min(MAX_DOUBLINGS) }
+    fn doublings_at(self, position: Lsn) -> u32 {
+        if position > self.position { 0 } else { self.count.min(MAX_TIMEOUT_DOUBLINGS) }
     }
 }
 
@@ -58,12 +58,12 @@ impl Timeouts {
 pub(super) struct Feedback {
     /// The time between two reports while there is nothing new to report.
     interval: Duration,
-    patience: Duration,
-    reported: Instant,
+    reply_timeout: Duration,
+    last_report_at: Instant,
     /// When the outstanding reply was requested, or `None` if there is none.
-    asked: Option<Instant>,
+    reply_requested_at: Option<Instant>,
     /// When the last message from the server was read.
-    heard: Instant,
+    last_received_at: Instant,
 }
 
 impl Feedback {
@@ -74,59 +74,64 @@ impl Feedback {
         Self {
             // Report four times within the server's timeout.
             interval: (timeout / 4).clamp(MIN_INTERVAL, MAX_INTERVAL),
-            patience: timeout.max(MIN_PATIENCE),
-            reported: now,
-            asked: None,
-            heard: now,
+            reply_timeout: timeout.max(MIN_REPLY_TIMEOUT),
+            last_report_at: now,
+            reply_requested_at: None,
+            last_received_at: now,
         }
     }
 
     /// Records a message from the server. Any message counts as the reply.
-    pub(super) fn heard(&mut self, now: Instant) {
-        self.heard = now;
-        self.asked = None;
+    pub(super) fn on_received(&mut self, now: Instant) {
+        self.last_received_at = now;
+        self.reply_requested_at = None;
     }
 
     /// Stops waiting for the reply, which cannot arrive while the reader does not read its socket.
-    pub(super) fn deaf(&mut self) {
-        self.asked = None;
+    pub(super) fn on_reading_paused(&mut self) {
+        self.reply_requested_at = None;
     }
 
     pub(super) fn awaits_reply(&self) -> bool {
-        self.asked.is_some()
+        self.reply_requested_at.is_some()
     }
 
     /// Restarts the reply timeout from `at`, when a query showed that the walsender was busy.
-    pub(super) fn seen_busy(&mut self, at: Instant) {
-        self.asked = self.asked.map(|requested_at| requested_at.max(at));
+    pub(super) fn on_walsender_busy(&mut self, at: Instant) {
+        self.reply_requested_at = self.reply_requested_at.map(|requested_at| requested_at.max(at));
     }
 
     /// Whether the outstanding reply is overdue, for a stream that has reached `position`.
-    pub(super) fn has_timed_out(&self, earlier: Timeouts, position: Lsn, now: Instant) -> bool {
-        let Some(requested_at) = self.asked else { return false };
-        let backoff_factor: u32 = 1 << earlier.at(position);
-        now >= requested_at + self.patience * backoff_factor
+    pub(super) fn has_timed_out(
+        &self,
+        earlier: TimeoutHistory,
+        position: Lsn,
+        now: Instant,
+    ) -> bool {
+        let Some(requested_at) = self.reply_requested_at else { return false };
+        let backoff_factor: u32 = 1 << earlier.doublings_at(position);
+        now >= requested_at + self.reply_timeout * backoff_factor
     }
 
     /// Returns the report that is due, if any. `has_update` says that the position has advanced or the server wants a report.
-    pub(super) fn due(&self, has_update: bool, now: Instant) -> Due {
-        let since_report = now.duration_since(self.reported);
+    pub(super) fn due(&self, has_update: bool, now: Instant) -> DueFeedback {
+        let since_report = now.duration_since(self.last_report_at);
         if since_report >= self.interval {
             // A recent message already shows that the server is alive.
-            let request_reply = now.duration_since(self.heard) >= self.interval / 2;
-            return Due::Report { request_reply };
+            let request_reply = now.duration_since(self.last_received_at) >= self.interval / 2;
+            return DueFeedback::Report { request_reply };
         }
         if has_update && since_report >= MIN_INTERVAL {
-            Due::Report { request_reply: false }
+            DueFeedback::Report { request_reply: false }
         } else {
-            Due::Nothing
+            DueFeedback::Nothing
         }
     }
 
-    pub(super) fn reported(&mut self, requested_reply: bool, now: Instant) {
-        self.reported = now;
-        if requested_reply && self.asked.is_none() {
-            self.asked = Some(now);
+    pub(super) fn on_report_sent(&mut self, requested_reply: bool, now: Instant) {
+        self.last_report_at = now;
+        if requested_reply && self.reply_requested_at.is_none() {
+            self.reply_requested_at = Some(now);
         }
     }
 }
@@ -143,48 +148,51 @@ mod tests {
     const TIMED_OUT: bool = true;
 
     #[test]
-    fn news_is_reported_soon_but_at_most_ten_times_a_second() {
+    fn an_update_is_reported_soon_but_at_most_ten_times_a_second() {
         let now = Instant::now();
         let mut feedback = Feedback::new(60 * SECOND, now);
-        assert_eq!(feedback.due(HAS_UPDATE, now), Due::Nothing);
+        assert_eq!(feedback.due(HAS_UPDATE, now), DueFeedback::Nothing);
         let later = now + MIN_INTERVAL;
-        assert_eq!(feedback.due(HAS_UPDATE, later), Due::Report { request_reply: false });
-        assert_eq!(feedback.due(NO_UPDATE, later), Due::Nothing);
-        feedback.reported(NO_REPLY_REQUESTED, later);
-        assert_eq!(feedback.due(HAS_UPDATE, later), Due::Nothing);
+        assert_eq!(feedback.due(HAS_UPDATE, later), DueFeedback::Report { request_reply: false });
+        assert_eq!(feedback.due(NO_UPDATE, later), DueFeedback::Nothing);
+        feedback.on_report_sent(NO_REPLY_REQUESTED, later);
+        assert_eq!(feedback.due(HAS_UPDATE, later), DueFeedback::Nothing);
     }
 
     #[test]
     fn a_silent_server_is_asked_well_within_its_timeout() {
         let now = Instant::now();
         let feedback = Feedback::new(2 * SECOND, now);
-        assert_eq!(feedback.due(NO_UPDATE, now + SECOND / 2), Due::Report { request_reply: true });
+        assert_eq!(
+            feedback.due(NO_UPDATE, now + SECOND / 2),
+            DueFeedback::Report { request_reply: true }
+        );
     }
 
     #[test]
-    fn a_server_that_does_not_answer_is_dead_and_one_that_answers_is_not() {
+    fn the_connection_times_out_unless_the_reply_arrives() {
         let now = Instant::now();
         let mut feedback = Feedback::new(20 * SECOND, now);
-        feedback.reported(REPLY_REQUESTED, now + 5 * SECOND);
-        assert!(!is_dead(&feedback, now + 24 * SECOND));
-        assert!(is_dead(&feedback, now + 25 * SECOND));
-        feedback.heard(now + 24 * SECOND);
-        assert!(!is_dead(&feedback, now + 25 * SECOND));
+        feedback.on_report_sent(REPLY_REQUESTED, now + 5 * SECOND);
+        assert!(!is_timed_out(&feedback, now + 24 * SECOND));
+        assert!(is_timed_out(&feedback, now + 25 * SECOND));
+        feedback.on_received(now + 24 * SECOND);
+        assert!(!is_timed_out(&feedback, now + 25 * SECOND));
     }
 
-    fn is_dead(feedback: &Feedback, now: Instant) -> bool {
-        feedback.has_timed_out(Timeouts::default(), Lsn::ZERO, now)
+    fn is_timed_out(feedback: &Feedback, now: Instant) -> bool {
+        feedback.has_timed_out(TimeoutHistory::default(), Lsn::ZERO, now)
     }
 
     #[test]
     fn the_timeout_counts_from_the_last_sign_of_work() {
         let now = Instant::now();
         let mut feedback = Feedback::new(5 * SECOND, now);
-        feedback.reported(REPLY_REQUESTED, now);
-        feedback.seen_busy(now + 90 * SECOND);
+        feedback.on_report_sent(REPLY_REQUESTED, now);
+        feedback.on_walsender_busy(now + 90 * SECOND);
         // The minimum timeout of 10 s applies.
         assert_eq!(
-            [99, 100].map(|seconds| is_dead(&feedback, now + seconds * SECOND)),
+            [99, 100].map(|seconds| is_timed_out(&feedback, now + seconds * SECOND)),
             [false, true]
         );
     }
@@ -194,8 +202,10 @@ mod tests {
         let now = Instant::now();
         let stuck = Lsn::new(8);
         let mut feedback = Feedback::new(5 * SECOND, now);
-        feedback.reported(REPLY_REQUESTED, now);
-        let twice = Timeouts::default().after(stuck, TIMED_OUT).after(stuck, TIMED_OUT);
+        feedback.on_report_sent(REPLY_REQUESTED, now);
+        let twice = TimeoutHistory::default()
+            .after_session(stuck, TIMED_OUT)
+            .after_session(stuck, TIMED_OUT);
         let timeout = |position| {
             (0..).find(|seconds| feedback.has_timed_out(twice, position, now + *seconds * SECOND))
         };
@@ -204,11 +214,11 @@ mod tests {
     }
 
     #[test]
-    fn while_nothing_is_read_the_server_is_not_dead() {
+    fn the_connection_does_not_time_out_while_reading_is_paused() {
         let now = Instant::now();
         let mut feedback = Feedback::new(20 * SECOND, now);
-        feedback.reported(REPLY_REQUESTED, now);
-        feedback.deaf();
-        assert!(!is_dead(&feedback, now + 100 * SECOND));
+        feedback.on_report_sent(REPLY_REQUESTED, now);
+        feedback.on_reading_paused();
+        assert!(!is_timed_out(&feedback, now + 100 * SECOND));
     }
 }

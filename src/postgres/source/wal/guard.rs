@@ -25,13 +25,13 @@ use crate::postgres::source::progress::{
     BackfillOverlap, Effects, Input, OwnedState, Tracker, TrackerConfig, Urgency,
 };
 use crate::postgres::source::survey::Surveys;
-use crate::postgres::store::Owner;
+use crate::postgres::store::StateOwner;
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
 /// How long to wait after a failed connection attempt or query.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long a clean stop waits for the final progress to be stored.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -52,10 +52,16 @@ impl Guard {
         subscription: Arc<Subscription>,
         link: Arc<Link>,
         confirmed: watch::Receiver<Position>,
-        owned: Option<(Owner, Catalog, BackfillOverlap)>,
+        owned: Option<(StateOwner, Catalog, BackfillOverlap)>,
     ) -> Self {
-        let Subscription { settings, application_name, source, interval, drain, .. } =
-            &*subscription;
+        let Subscription {
+            settings,
+            application_name,
+            source,
+            check_interval: interval,
+            drain,
+            ..
+        } = &*subscription;
         let config = TrackerConfig {
             source: source.clone(),
             role: settings.user.clone(),
@@ -64,12 +70,12 @@ impl Guard {
         };
 
         // The tracker gets a copy of the state, and the query runner gets the right to write it.
-        let split = |(owner, catalog, overlap): (Owner, Catalog, BackfillOverlap)| {
+        let split = |(owner, catalog, overlap): (StateOwner, Catalog, BackfillOverlap)| {
             let state = owner.state().clone();
             let own_transactions = owner.transactions().clone();
             let changed = Arc::clone(&link.immediate_check);
             let surveys =
-                Surveys::new(settings, application_name, &owner.holder.incarnation, changed);
+                Surveys::new(settings, application_name, &owner.holder.server_run, changed);
             (OwnedState { state, own_transactions, catalog, overlap }, (owner, surveys))
         };
         let (state, owned) = owned.map(split).unzip();
@@ -95,7 +101,7 @@ impl Guard {
     ) {
         let reply_sender = tokio::select! {
             reply_sender = close => reply_sender,
-            () = self.work(session) => return,
+            () = self.run_until_fenced(session) => return,
         };
         let Ok(reply_sender) = reply_sender else { return };
         if self.queries.owned.is_none() {
@@ -110,9 +116,9 @@ impl Guard {
     }
 
     /// Runs checks, and renews or replaces the connection as needed. It returns only if the session has lost its right to write.
-    async fn work(&mut self, mut session: SqlSession) {
+    async fn run_until_fenced(&mut self, mut session: SqlSession) {
         loop {
-            match self.watch(&session).await {
+            match self.check_until_renewal(&session).await {
                 Err(failure) => {
                     self.step(Input::Failed(failure));
                     if self.link.permit.borrow().fenced.is_some() {
@@ -125,7 +131,7 @@ impl Guard {
                         continue;
                     }
                     // Keep the old connection: the reader depends on the checks, and a full server would not provide another.
-                    Err(failure) if failure.peer_code() != Some(CANNOT_CONNECT_NOW) => continue,
+                    Err(failure) if failure.error_code() != Some(CANNOT_CONNECT_NOW) => continue,
                     Err(_) => {}
                 },
             }
@@ -136,7 +142,7 @@ impl Guard {
     }
 
     /// Runs checks until `session` is due for renewal.
-    async fn watch(&mut self, session: &SqlSession) -> Result<(), Failure> {
+    async fn check_until_renewal(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let renew_at = Instant::now() + renew_after(self.subscription.source.wal_sender_timeout);
         // Keep lock waits short, because the reader may be waiting for the next check.
         let limits = Limits::INHERITED.with_lock(Duration::from_millis(500));
@@ -149,7 +155,7 @@ impl Guard {
                 failure = session.closed() => return Err(failure),
                 result = self.check(session) => if let Err(failure) = result {
                     // The query would probably fail on the next connection too, so pause before the retry.
-                    sleep(if Owner::is_fenced(&failure) { Duration::ZERO } else { RETRY }).await;
+                    sleep(if StateOwner::is_fenced(&failure) { Duration::ZERO } else { RETRY_DELAY }).await;
                     return Err(failure);
                 },
             }
@@ -193,8 +199,8 @@ impl Guard {
             let now = Instant::now();
             let probe = WalsenderProbe::read(session, &subscription.application_name, pid).await?;
             link.is_synchronous.store(probe.is_synchronous, Ordering::Relaxed);
-            *link.log.lock() = subscription.budget.log(probe);
-            *link.busy_at.lock() = probe.is_busy.then_some(now);
+            *link.retained_wal.lock() = subscription.budget.retained_wal(probe);
+            *link.walsender_busy_at.lock() = probe.is_busy.then_some(now);
             Ok(())
         };
         try_join(probe, Box::pin(self.run_queries(session))).await.map(drop)
@@ -216,7 +222,7 @@ impl Guard {
         // have the slot. A refusal during a shutdown counts as contact, as no standby can connect either. That of a full
         // server does not.
         let is_contact = match &input {
-            Input::Failed(failure) => failure.peer_code() == Some(CANNOT_CONNECT_NOW),
+            Input::Failed(failure) => failure.error_code() == Some(CANNOT_CONNECT_NOW),
             input => matches!(input, Input::Connected | Input::Response(_)),
         };
         if is_contact && self.queries.owned.is_some() {
@@ -231,8 +237,8 @@ impl Guard {
         if let Some(permit) = self.effects.permit.take() {
             self.link.permit.send_replace(permit);
         }
-        if std::mem::take(&mut self.effects.has_published) {
-            self.link.published.notify_one();
+        if std::mem::take(&mut self.effects.has_written_state) {
+            self.link.rows_processed.notify_one();
         }
     }
 
@@ -241,18 +247,18 @@ impl Guard {
         loop {
             match self.subscription.connect().await {
                 Ok(session) => {
-                    self.link.stopping.send_replace(None);
+                    self.link.shutting_down_since.send_replace(None);
                     return session;
                 }
                 Err(failure) => {
                     // A server that is starting up refuses with the same code, but it would not have our replication connection.
-                    let is_new = self.link.stopping.borrow().is_none();
-                    if is_new && failure.peer_code() == Some(CANNOT_CONNECT_NOW) {
+                    let is_new = self.link.shutting_down_since.borrow().is_none();
+                    if is_new && failure.error_code() == Some(CANNOT_CONNECT_NOW) {
                         warn!("the server is shutting down");
-                        self.link.stopping.send_replace(Some(Instant::now()));
+                        self.link.shutting_down_since.send_replace(Some(Instant::now()));
                     }
                     self.step(Input::Failed(failure));
-                    sleep(RETRY).await;
+                    sleep(RETRY_DELAY).await;
                 }
             }
         }

@@ -24,11 +24,11 @@ pub(super) struct Link {
     /// Asks the guard to do so without delay. Backfill surveys also use it to announce their results.
     pub(super) immediate_check: Arc<Notify>,
     /// The iteration count of the reader's loop, for the liveness probe.
-    pub(super) turns: AtomicU64,
+    pub(super) reader_iterations: AtomicU64,
     /// When the reader last knew that it holds the slot.
     pub(super) alive_at: Mutex<Option<Now>>,
     /// The commit LSN of the transaction with a row that the server cannot send, if that ended the stream.
-    pub(super) unsendable: OnceLock<Lsn>,
+    pub(super) unsendable_commit: OnceLock<Lsn>,
     /// The walsender's process ID while it owes a reply.
     pub(super) silent_walsender: Mutex<Option<i32>>,
     /// Whether the reader timed out waiting for a reply.
@@ -37,20 +37,20 @@ pub(super) struct Link {
     // The guard writes the following fields.
     pub(super) permit: watch::Sender<Arc<Permit>>,
     /// The end of the WAL and the WAL budget. It is `None` if there is no budget, or no sample yet.
-    pub(super) log: Mutex<Option<RetainedLog>>,
+    pub(super) retained_wal: Mutex<Option<RetainedLog>>,
     /// When a query last showed that `silent_walsender` was busy.
-    pub(super) busy_at: Mutex<Option<Instant>>,
+    pub(super) walsender_busy_at: Mutex<Option<Instant>>,
     /// Whether `synchronous_standby_names` matches the relay, whose confirmations would then pass for those of a replica.
     pub(super) is_synchronous: AtomicBool,
     /// Since when the server has been shutting down, if it is.
-    pub(super) stopping: watch::Sender<Option<Instant>>,
+    pub(super) shutting_down_since: watch::Sender<Option<Instant>>,
     /// This is notified when more rows may count as processed.
-    pub(super) published: Arc<Notify>,
+    pub(super) rows_processed: Arc<Notify>,
 
     /// When the server was last reachable. Both the reader and the guard update it.
     pub(super) contact: Mutex<ServerContact>,
     /// The receipts that the store has discarded, and that the state does not record yet. It is set once the session owns the state.
-    pub(super) discarded: OnceLock<DiscardedReceipts>,
+    pub(super) discarded_receipts: OnceLock<DiscardedReceipts>,
 }
 
 impl Link {
@@ -59,8 +59,8 @@ impl Link {
     }
 
     /// Updates `report` from the reader's state, and wakes the guard if the reader has requested a check.
-    pub(super) fn publish_report(&self, stream: &mut StreamState) {
-        let request = stream.publish(&mut self.report.lock());
+    pub(super) fn share_report(&self, stream: &mut StreamState) {
+        let request = stream.share_report(&mut self.report.lock());
         match request {
             Some(Urgency::Routine) => self.routine_check.notify_one(),
             Some(Urgency::Immediate) => self.immediate_check.notify_one(),
@@ -69,8 +69,8 @@ impl Link {
     }
 
     /// Waits until the server has been shutting down for `grace`. Safe to cancel.
-    pub(super) async fn server_stops(&self, grace: Duration) {
-        let mut stopping = self.stopping.subscribe();
+    pub(super) async fn wait_for_server_shutdown(&self, grace: Duration) {
+        let mut stopping = self.shutting_down_since.subscribe();
         loop {
             let since = *stopping.borrow_and_update();
             // `changed` fails only without a sender, and `self` holds the sender.

@@ -10,18 +10,18 @@ use crate::postgres::replication::publication::{self, Coverage, coverage};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::source::progress::{Query, Response, WalSnapshot};
 use crate::postgres::source::survey::Surveys;
-use crate::postgres::store::{Owner, StateFormat, relays};
+use crate::postgres::store::{StateFormat, StateOwner, relays};
 use crate::postgres::table::{Catalog, Progress};
 use crate::primitives::failure::Failure;
 
 /// Sums the statistics counters of inserted and updated rows over the relations with the OIDs in `$1`.
-const WRITES: &str = "\
+const WRITTEN_ROWS_SQL: &str = "\
 SELECT coalesce(sum(pg_stat_get_tuples_inserted(it) + pg_stat_get_tuples_updated(it)), 0)::bigint
 FROM unnest($1::bigint[]::oid[]) AS it";
 
 /// Samples the slot `$1` and the server's next transaction ID. Running transactions can have IDs beyond the snapshot's
 /// `xmax`, so the query adds `age`, which counts up to the next ID without assigning one.
-const SLOT: &str = "\
+const SLOT_SAMPLE_SQL: &str = "\
 SELECT ended::text::bigint + age(xid(ended)) AS next_xid, pg_current_wal_lsn() AS wal_end,
        confirmed_flush_lsn AS confirmed, restart_lsn AS restart,
        (SELECT spill_count FROM pg_stat_replication_slots WHERE slot_name = $1::text) AS spills
@@ -33,7 +33,7 @@ pub(super) struct Queries {
     pub(super) subscription: Arc<Subscription>,
     /// The right to write the stored state, and the background surveys that measure backfills. It is `None` if the session
     /// stores nothing, because its slot is temporary or its state has the legacy format 0.
-    pub(super) owned: Option<(Owner, Surveys)>,
+    pub(super) owned: Option<(StateOwner, Surveys)>,
 }
 
 #[derive(Deserialize)]
@@ -58,15 +58,17 @@ impl Queries {
         Ok(match query {
             Query::Statistics(oids) => {
                 let oids: Vec<i64> = oids.into_iter().map(i64::from).collect();
-                let row = session.query_one("reading table statistics", WRITES, &[&oids]).await?;
+                let row = session
+                    .query_one("reading table statistics", WRITTEN_ROWS_SQL, &[&oids])
+                    .await?;
                 Response::Statistics(row.get(0))
             }
             Query::Snapshot => {
                 let (owner, _) = owned?;
                 let (snapshot, is_still_owner) =
-                    read_snapshot(session, &owner.holder.has_epoch()).await?;
+                    read_snapshot(session, &owner.holder.has_epoch_sql()).await?;
                 if !is_still_owner {
-                    return Err(owner.fenced(session).await);
+                    return Err(owner.fencing_failure(session).await);
                 }
                 Response::Snapshot(snapshot)
             }
@@ -86,14 +88,14 @@ impl Queries {
                 let slot = source.slot.as_deref().unwrap_or_default();
                 Response::Slot(
                     session
-                        .read(error_context, SLOT, &[&slot])
+                        .read(error_context, SLOT_SAMPLE_SQL, &[&slot])
                         .await?
                         .pop()
                         .ok_or_else(|| Failure::transient(error_context))?,
                 )
             }
             Query::Coverage => Response::Coverage(
-                covered(&self.subscription, session).await?.gaps.into_iter().next(),
+                verified_coverage(&self.subscription, session).await?.omissions.into_iter().next(),
             ),
             Query::Write(change) => {
                 let (owner, _) = owned?;
@@ -122,7 +124,7 @@ pub async fn read_snapshot(
     let error_context = "reading the server's position";
     let sql = format!(
         "SELECT {} AS progress, pg_current_wal_insert_lsn() AS wal_end, now()::text AS at, {condition} AS holds",
-        Progress::NOW
+        Progress::CURRENT_SQL
     );
     let row: Option<SnapshotRow> = session.read(error_context, &sql, &[]).await?.pop();
     row.map(|row| (row.snapshot, row.holds)).ok_or_else(|| Failure::transient(error_context))
@@ -130,23 +132,26 @@ pub async fn read_snapshot(
 
 /// Finds out what the publication omits. A table that is created or dropped between two statements can look like an
 /// omission, so any omission is verified with a second read.
-async fn covered(subscription: &Subscription, session: &SqlSession) -> Result<Coverage, Failure> {
-    let found = covered_now(subscription, session).await?;
-    if found.gaps.is_empty() { Ok(found) } else { covered_now(subscription, session).await }
+async fn verified_coverage(
+    subscription: &Subscription,
+    session: &SqlSession,
+) -> Result<Coverage, Failure> {
+    let found = read_coverage(subscription, session).await?;
+    if found.omissions.is_empty() { Ok(found) } else { read_coverage(subscription, session).await }
 }
 
-async fn covered_now(
+async fn read_coverage(
     subscription: &Subscription,
     session: &SqlSession,
 ) -> Result<Coverage, Failure> {
     let source = &subscription.source;
-    let tables = publication::tables(session, source).await?;
+    let tables = publication::configured_tables(session, source).await?;
     let required_columns =
-        tables.iter().map(|table| subscription.needed.get(&TableName::from(table)));
+        tables.iter().map(|table| subscription.required_columns.get(&TableName::from(table)));
     let required_columns: Vec<_> =
         required_columns.map(|columns| columns.cloned().unwrap_or_default()).collect();
     let filters = Catalog::shard_filters(session, source).await?;
     let mut found = coverage(session, source, &tables, &required_columns, &filters).await?;
-    relays::explain_missing(session, &mut found).await?;
+    relays::explain_missing_tables(session, &mut found).await?;
     Ok(found)
 }

@@ -13,7 +13,7 @@ use crate::config::TableConfig;
 use crate::config::is_schedule_table;
 use crate::outbox::{Column, Shape, types};
 use crate::postgres::replication::pgoutput::Relation;
-use crate::postgres::replication::publication::Stranger;
+use crate::postgres::replication::publication::UnconfiguredTable;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
 
@@ -23,13 +23,13 @@ pub(super) enum TableKind {
     /// The table is configured, and its rows are events of this shape.
     Outbox(Arc<Shape>),
     /// The table is configured, but Kafka Connect's encodings first need its columns' declarations from the catalog.
-    Undeclared(Arc<Shape>),
+    NeedsDeclarations(Arc<Shape>),
     /// The rows should be events but cannot be, for example because a column is missing. They halt the relay.
     Unusable(Failure),
     /// The table is published but not configured, so its rows are ignored.
-    Other,
+    Ignored,
     /// The name is not configured, but the relation could be a new partition or a renamed outbox. It needs a catalog lookup.
-    Stranger(Relation),
+    Unidentified(Relation),
 }
 
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub(super) struct Relations {
     /// Maps each partition to its configured table.
     partitions: HashMap<TableName, TableName>,
     /// The classification of each relation, by OID.
-    known: HashMap<u32, TableKind>,
+    kinds: HashMap<u32, TableKind>,
     /// The configured table to which each relation belongs, by OID.
     configured: HashMap<u32, TableConfig>,
     /// Maps the OID of each domain to that of its built-in base type.
@@ -50,7 +50,7 @@ impl Relations {
         Self {
             partitions: subscription.partitions.clone(),
             subscription,
-            known: HashMap::new(),
+            kinds: HashMap::new(),
             configured: HashMap::new(),
             domains: HashMap::new(),
         }
@@ -58,7 +58,7 @@ impl Relations {
 
     /// Returns `None` if no Relation message has arrived for this OID.
     pub(super) fn get(&self, id: u32) -> Option<&TableKind> {
-        self.known.get(&id)
+        self.kinds.get(&id)
     }
 
     /// Returns the outbox table to which this relation belongs, if any.
@@ -68,7 +68,7 @@ impl Relations {
 
     /// Handles a Type message. For a domain, pgoutput sends the name of its base type
     /// (`logicalrep_write_typ` in PostgreSQL's `proto.c`).
-    pub(super) fn set_type(&mut self, id: u32, schema: &str, name: &str) {
+    pub(super) fn on_type_message(&mut self, id: u32, schema: &str, name: &str) {
         // pgoutput abbreviates `pg_catalog` as an empty string.
         let is_built_in = ["", "pg_catalog"].contains(&schema);
         if let Some(base) = types::by_name(name)
@@ -79,14 +79,14 @@ impl Relations {
     }
 
     /// Classifies the relation by a Relation message, which applies to all its later rows.
-    pub(super) fn set(&mut self, relation: Relation) {
+    pub(super) fn on_relation_message(&mut self, relation: Relation) {
         debug!(schema = relation.schema, table = relation.name, "relation");
-        let table = self.configured(&relation);
+        let table = self.find_config(&relation);
         let kind = match &table {
             // A table of scheduled events has an outbox's columns, but its rows are not events until they are moved there.
-            None if is_schedule_table(&relation.schema, &relation.name) => TableKind::Other,
-            None if self.may_be_outbox(&relation) => TableKind::Stranger(relation.clone()),
-            None => TableKind::Other,
+            None if is_schedule_table(&relation.schema, &relation.name) => TableKind::Ignored,
+            None if self.may_be_outbox(&relation) => TableKind::Unidentified(relation.clone()),
+            None => TableKind::Ignored,
             Some(table) => {
                 let columns =
                     relation.columns.into_iter().map(|Column { name, type_oid }| Column {
@@ -95,7 +95,7 @@ impl Relations {
                     });
                 match Shape::resolve(table, columns.collect()) {
                     Ok(shape) if self.subscription.source.needs_declarations => {
-                        TableKind::Undeclared(Arc::new(shape))
+                        TableKind::NeedsDeclarations(Arc::new(shape))
                     }
                     Ok(shape) => TableKind::Outbox(Arc::new(shape)),
                     Err(failure) => TableKind::Unusable(with_rename_fix(failure)),
@@ -103,7 +103,7 @@ impl Relations {
             }
         };
 
-        self.known.insert(relation.id, kind);
+        self.kinds.insert(relation.id, kind);
         match table {
             Some(table) => self.configured.insert(relation.id, table),
             None => self.configured.remove(&relation.id),
@@ -111,36 +111,37 @@ impl Relations {
     }
 
     /// Stores the completed shape of a relation that was [`TableKind::NeedsDeclarations`].
-    pub(super) fn declare(&mut self, id: u32, shape: Arc<Shape>) {
-        self.known.insert(id, TableKind::Outbox(shape));
+    pub(super) fn set_declared_shape(&mut self, id: u32, shape: Arc<Shape>) {
+        self.kinds.insert(id, TableKind::Outbox(shape));
     }
 
     /// Classifies a [`TableKind::Unidentified`] relation by the result of its catalog lookup.
-    pub(super) fn settle(&mut self, relation: Relation, lookup_result: Stranger) {
+    pub(super) fn apply_lookup(&mut self, relation: Relation, lookup_result: UnconfiguredTable) {
         let kind = match lookup_result {
-            Stranger::Partition(root) => {
+            UnconfiguredTable::PartOf(root) => {
                 self.partitions.insert(table_name(&relation), root);
-                self.set(relation);
+                self.on_relation_message(relation);
                 return;
             }
-            Stranger::Unrelated => TableKind::Other,
-            Stranger::Gone(failure) => TableKind::Unusable(failure),
+            UnconfiguredTable::Unrelated => TableKind::Ignored,
+            UnconfiguredTable::Ambiguous(failure) => TableKind::Unusable(failure),
         };
-        self.known.insert(relation.id, kind);
+        self.kinds.insert(relation.id, kind);
     }
 
     /// Whether the relation has the OID of a configured table, or the columns that some configured table or pattern requires.
     fn may_be_outbox(&self, relation: &Relation) -> bool {
         // A configuration with an empty schema describes logical messages, not a table.
-        let mut tables = self.subscription.source.kinds().filter(|kind| !kind.schema.is_empty());
+        let mut tables =
+            self.subscription.source.table_configs().filter(|kind| !kind.schema.is_empty());
         // The OID is needed because old rows of a configured table may have neither its current name nor its current columns.
-        self.subscription.names.contains_key(&relation.id)
+        self.subscription.table_names.contains_key(&relation.id)
             || tables.any(|table| Shape::resolve(table, relation.columns.clone()).is_ok())
     }
 
     /// Returns the configured table to which the relation belongs. A partition's rows arrive under its own name if they
     /// were written before the publication got `publish_via_partition_root`.
-    fn configured(&self, relation: &Relation) -> Option<TableConfig> {
+    fn find_config(&self, relation: &Relation) -> Option<TableConfig> {
         let name = table_name(relation);
         let config_of =
             |name: &TableName| self.subscription.source.table(&name.schema, &name.table);
@@ -149,7 +150,7 @@ impl Relations {
 
         // The name is part of the ordering key, so rows from before a rename get the table's current name. The exception is
         // when a configured table now has the name under which they were written.
-        let names = &self.subscription.names;
+        let names = &self.subscription.table_names;
         if let Some(current_name) = names.get(&relation.id)
             && names.values().all(|other| *other != name)
         {

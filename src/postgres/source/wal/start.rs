@@ -14,7 +14,7 @@ use super::Subscription;
 use crate::config::{Origin, PostgresConfig};
 use crate::outbox::Position;
 use crate::postgres::replication::quote::{literal, replication_literal};
-use crate::postgres::replication::slot::{PLUGIN, create_on, untagged};
+use crate::postgres::replication::slot::{PLUGIN, create_on_replication_connection, untagged};
 use crate::postgres::replication::{Connection, Identity, Stream};
 use crate::postgres::source::progress::Protocol;
 use crate::primitives::failure::Failure;
@@ -22,10 +22,10 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::window::Window;
 
 /// How long to wait for the response to `START_REPLICATION`. The server may have much WAL to read first.
-const START_BOUND: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a disconnected walsender may take to release the slot.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
-const RELEASE_POLL: Duration = Duration::from_millis(10);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Starts a session's stream. `resume` is the previous session's server and settled position, if there was one.
 /// The returned position is the requested one, where zero stands for the slot's own position.
@@ -40,7 +40,7 @@ pub(super) fn start(
     let slot = match &source.slot {
         Some(slot) => slot.clone(),
         None => {
-            if resume.is_some() && subscription.copied.is_none() {
+            if resume.is_some() && subscription.slot_to_copy.is_none() {
                 warn!(
                     "events committed while disconnected are not captured because `slot` is not \
                      set"
@@ -51,16 +51,16 @@ pub(super) fn start(
     };
 
     let start = resume_at(resume, &server);
-    let from = start.lsn().max(confirmed(&mut connection, &slot)?);
-    let sql = start_replication(&slot, start, source, subscription.protocol);
+    let from = start.lsn().max(read_confirmed_position(&mut connection, &slot)?);
+    let sql = start_replication_sql(&slot, start, source, subscription.protocol);
     let max_message = source.limits.max_event_size;
-    let stream = Stream::start(connection, &sql, START_BOUND, window.clone(), max_message)?;
+    let stream = Stream::start(connection, &sql, START_TIMEOUT, window.clone(), max_message)?;
     info!(%slot, %from, timeline = server.timeline, "replication started");
     Ok((server, start, stream))
 }
 
 /// Reads the slot's own position, before which the server sends nothing. Returns zero if the slot has none.
-fn confirmed(connection: &mut Connection, slot: &str) -> Result<Lsn, Failure> {
+fn read_confirmed_position(connection: &mut Connection, slot: &str) -> Result<Lsn, Failure> {
     let sql = format!(
         "SELECT confirmed_flush_lsn FROM pg_catalog.pg_replication_slots WHERE slot_name = {}",
         literal(slot)
@@ -77,7 +77,7 @@ fn connect(subscription: &Subscription) -> Result<(Connection, Identity), Failur
         Connection::connect(settings, application_name, source.wal_sender_timeout)?;
     let server = connection.identify()?;
     // Measure the round-trip time, which determines how reads are paced.
-    connection.tune()?;
+    connection.tune_read_pacing()?;
     Ok((connection, server))
 }
 
@@ -102,18 +102,27 @@ pub(super) fn reconnect(
     // Wait until the old walsender has released the slot.
     let is_held_sql = format!(
         "SELECT 1 FROM pg_catalog.pg_replication_slots WHERE active_pid = {}",
-        previous.walsender
+        previous.walsender_pid
     );
     let deadline = Instant::now() + RELEASE_TIMEOUT;
     while Instant::now() < deadline && !connection.query("read the slot", &is_held_sql)?.is_empty()
     {
-        runtime.block_on(async { sleep(RELEASE_POLL).await });
+        runtime.block_on(async { sleep(RELEASE_POLL_INTERVAL).await });
     }
 
-    let sql =
-        start_replication(source.slot.as_deref().unwrap_or_default(), position, source, protocol);
-    let stream =
-        Stream::start(connection, &sql, START_BOUND, window.clone(), source.limits.max_event_size)?;
+    let sql = start_replication_sql(
+        source.slot.as_deref().unwrap_or_default(),
+        position,
+        source,
+        protocol,
+    );
+    let stream = Stream::start(
+        connection,
+        &sql,
+        START_TIMEOUT,
+        window.clone(),
+        source.limits.max_event_size,
+    )?;
     Ok((server, stream))
 }
 
@@ -131,7 +140,7 @@ fn resume_at(resume: Option<(Identity, Position)>, server: &Identity) -> Positio
         .unwrap_or_default()
 }
 
-fn start_replication(
+fn start_replication_sql(
     slot: &str,
     start: Position,
     source: &PostgresConfig,
@@ -156,7 +165,7 @@ fn create_temporary_slot(
     subscription: &Subscription,
     runtime: &Handle,
 ) -> Result<String, Failure> {
-    let Subscription { settings, application_name, copied, .. } = subscription;
+    let Subscription { settings, application_name, slot_to_copy: copied, .. } = subscription;
     let slot = format!("pgoutbox_{:08x}", rand::random::<u32>());
     let sql = match copied {
         Some(copied) => format!(
@@ -165,7 +174,12 @@ fn create_temporary_slot(
         ),
         None => format!("CREATE_REPLICATION_SLOT {slot} TEMPORARY LOGICAL {PLUGIN}"),
     };
-    create_on(connection, &slot, &sql, (settings, &format!("{application_name} slot"), runtime))?;
+    create_on_replication_connection(
+        connection,
+        &slot,
+        &sql,
+        (settings, &format!("{application_name} slot"), runtime),
+    )?;
     connection.query("reset a setting", "RESET lock_timeout")?;
     info!(%slot, "reading through a temporary slot, which retains WAL until the process exits");
     Ok(slot)
@@ -177,10 +191,10 @@ mod tests {
     use crate::config::Config;
 
     #[test]
-    fn names_are_quoted_for_the_parser_they_meet() {
+    fn a_publication_name_is_quoted_as_an_identifier_within_a_literal() {
         let text = r#"source: {postgres: {url: x, publication: "it's \"mine\"", origin: none}}"#;
         let source = Config::parse(text, None, &|_| None).unwrap().postgres().unwrap().source;
-        let sql = start_replication("s", Position::from(Lsn::new(1)), &source, Protocol::V1);
+        let sql = start_replication_sql("s", Position::from(Lsn::new(1)), &source, Protocol::V1);
         assert_eq!(
             sql,
             "START_REPLICATION SLOT \"s\" LOGICAL 0/1 \

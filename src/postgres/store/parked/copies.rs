@@ -13,35 +13,38 @@ use std::sync::Arc;
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::own_row::{ENCODING, stored_forms};
-use super::read::event;
+use super::outbox_row::{VALUE_ENCODING_SQL, escaped_forms_sql};
+use super::read::decode_event;
 use super::rerouting::rename_tables;
-use super::stored::{IS_LETTER, StoredEvent, text_of};
-use super::{CopyFilter, ParkingHolder};
+use super::stored::{IS_PENDING_DEAD_LETTER, StoredEvent, unescape_string};
+use super::{CopyFilter, EpochHolder};
 use crate::config::PostgresConfig;
 use crate::outbox::{Place, Value};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::table::page::KEPT_VALUE;
+use crate::postgres::table::page::MAX_KEPT_VALUE_BYTES;
 use crate::postgres::table::{Catalog, Table, digest, digest_columns};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::parked::ParkedEvent;
 
-const DOING: &str = "comparing `pgoutbox.parked` with the outbox tables";
+const ERROR_CONTEXT: &str = "comparing `pgoutbox.parked` with the outbox tables";
 
 /// The position of renumbered events, which precedes every other.
-const RENUMBERED: Lsn = Lsn::ZERO;
+const RENUMBERED_LSN: Lsn = Lsn::ZERO;
 
-impl ParkingHolder {
+impl EpochHolder {
     /// Returns a holder for the relay `slot`, which must be used only to read that relay's stored events.
     #[must_use]
-    pub fn of_relay(&self, slot: &str) -> Self {
+    pub fn for_reading_relay(&self, slot: &str) -> Self {
         Self { slot: slot.to_owned(), ..self.clone() }
     }
 
-    pub async fn tables(&self, session: &SqlSession) -> Result<HashSet<TableName>, Failure> {
+    pub async fn tables_with_stored_events(
+        &self,
+        session: &SqlSession,
+    ) -> Result<HashSet<TableName>, Failure> {
         self.tables_where(session, "true").await
     }
 
@@ -50,7 +53,8 @@ impl ParkingHolder {
         &self,
         session: &SqlSession,
     ) -> Result<HashSet<TableName>, Failure> {
-        self.tables_where(session, &format!("fate = 'parked' AND NOT {IS_LETTER}")).await
+        self.tables_where(session, &format!("fate = 'parked' AND NOT {IS_PENDING_DEAD_LETTER}"))
+            .await
     }
 
     /// Returns the tables that have a parked event at or after `position`.
@@ -59,8 +63,9 @@ impl ParkingHolder {
         session: &SqlSession,
         position: Lsn,
     ) -> Result<HashSet<TableName>, Failure> {
-        let condition =
-            format!("fate = 'parked' AND NOT {IS_LETTER} AND commit_lsn >= '{position}'");
+        let condition = format!(
+            "fate = 'parked' AND NOT {IS_PENDING_DEAD_LETTER} AND commit_lsn >= '{position}'"
+        );
         self.tables_where(session, &condition).await
     }
 
@@ -72,10 +77,13 @@ impl ParkingHolder {
         let sql = format!(
             "SELECT DISTINCT table_schema, table_name FROM pgoutbox.parked WHERE slot = $1 AND {condition}"
         );
-        let rows = session.query(DOING, &sql, &[&self.slot]).await?;
+        let rows = session.query(ERROR_CONTEXT, &sql, &[&self.slot]).await?;
         Ok(rows
             .iter()
-            .map(|row| TableName { schema: text_of(row.get(0)), table: text_of(row.get(1)) })
+            .map(|row| TableName {
+                schema: unescape_string(row.get(0)),
+                table: unescape_string(row.get(1)),
+            })
             .collect())
     }
 
@@ -87,7 +95,7 @@ impl ParkingHolder {
     /// - The slot streams the events from `repeated_from` on again after the read, so they do not make a copy stay.
     /// - Copies before `kept_before` stay, and so keep their commit order, unless the read has an earlier row of their key.
     /// - A dry run fails for the same reasons as a real one, but removes nothing.
-    pub async fn release_copies(
+    pub async fn remove_copies(
         &self,
         session: &SqlSession,
         table: &Table,
@@ -101,7 +109,7 @@ impl ParkingHolder {
         }
 
         // This limits the removal to the copies that `kept_before` does not protect.
-        let restriction = kept_before.zip(preceded_copies(table, condition)).map_or(
+        let restriction = kept_before.zip(preceded_copies_sql(table, condition)).map_or(
             String::new(),
             |(position, ids)| {
                 format!(
@@ -119,18 +127,18 @@ impl ParkingHolder {
                  SELECT location FROM (
                      SELECT location, is_copy AND bool_and(is_copy OR commit_lsn >= '{repeated_from}')
                                 OVER (PARTITION BY key ORDER BY commit_lsn DESC, ordinal DESC) AS is_tail
-                     FROM matched WHERE fate = 'parked' AND NOT {IS_LETTER}) AS queued
+                     FROM matched WHERE fate = 'parked' AND NOT {IS_PENDING_DEAD_LETTER}) AS queued
                  WHERE is_tail{}{restriction}))",
-            self.matched(table, &table.name, condition),
-            table.is_same(),
-            self.locks_epoch(),
+            self.matching_cte_sql(table, &table.name, condition),
+            table.has_same_oid_sql(),
+            self.lock_epoch_sql(),
             dry_run_test
         );
-        session.execute(DOING, Limits::SCAN, &sql).await
+        session.execute(ERROR_CONTEXT, Limits::SCAN, &sql).await
     }
 
     /// Finds the parked, dead and skipped events whose rows meet `condition`, so that a read can omit those rows.
-    pub async fn copies(
+    pub async fn find_copies(
         &self,
         session: &SqlSession,
         source: &PostgresConfig,
@@ -140,11 +148,11 @@ impl ParkingHolder {
         let sql = format!(
             "{} SELECT to_json(parked) FROM pgoutbox.parked
              WHERE ctid = ANY (ARRAY(SELECT location FROM matched WHERE is_copy AND fate <> 'halted'))",
-            self.matched(table, &table.name, condition)
+            self.matching_cte_sql(table, &table.name, condition)
         );
         let mut filter = CopyFilter::default();
         let add_copy = |stored: &ParkedEvent| filter.add_copy(stored, order_value(table, stored));
-        each_event(session, source, Limits::SCAN, &sql, add_copy).await?;
+        for_each_event(session, source, Limits::SCAN, &sql, add_copy).await?;
         if filter.is_empty() {
             return Ok(filter);
         }
@@ -154,20 +162,20 @@ impl ParkingHolder {
         let sql = format!(
             "SELECT to_json(parked) FROM pgoutbox.parked WHERE ctid = ANY (ARRAY(
                  SELECT (array_agg(ctid ORDER BY commit_lsn DESC, ordinal DESC))[1] FROM pgoutbox.parked
-                 WHERE slot = {} AND table_schema IN ({}) AND table_name IN ({}) AND fate = 'parked' AND NOT {IS_LETTER}
+                 WHERE slot = {} AND table_schema IN ({}) AND table_name IN ({}) AND fate = 'parked' AND NOT {IS_PENDING_DEAD_LETTER}
                  GROUP BY key HAVING count(*) > 1))",
             literal(&self.slot),
-            stored_forms(&table.name.schema),
-            stored_forms(&table.name.table)
+            escaped_forms_sql(&table.name.schema),
+            escaped_forms_sql(&table.name.table)
         );
         let add_end =
             |stored: &ParkedEvent| filter.add_queue_end(stored, order_value(table, stored));
-        each_event(session, source, Limits::SCAN, &sql, add_end).await?;
+        for_each_event(session, source, Limits::SCAN, &sql, add_end).await?;
         Ok(filter)
     }
 
     /// Returns the digests of the table's skipped and dead-lettered events, whether or not their rows are processed.
-    pub async fn discarded(
+    pub async fn discarded_digests(
         &self,
         session: &SqlSession,
         source: &PostgresConfig,
@@ -175,19 +183,19 @@ impl ParkingHolder {
     ) -> Result<Vec<u64>, Failure> {
         let sql = format!(
             "SELECT to_json(parked) FROM pgoutbox.parked
-             WHERE slot = {} AND table_schema IN ({}) AND table_name IN ({}) AND (fate IN ('skipped', 'dead') OR {IS_LETTER})",
+             WHERE slot = {} AND table_schema IN ({}) AND table_name IN ({}) AND (fate IN ('skipped', 'dead') OR {IS_PENDING_DEAD_LETTER})",
             literal(&self.slot),
-            stored_forms(&table.schema),
-            stored_forms(&table.table)
+            escaped_forms_sql(&table.schema),
+            escaped_forms_sql(&table.table)
         );
         let mut digests = Vec::new();
         let add = |stored: &ParkedEvent| digests.push(digest(&stored.event));
-        each_event(session, source, Limits::INHERITED, &sql, add).await?;
+        for_each_event(session, source, Limits::INHERITED, &sql, add).await?;
         Ok(digests)
     }
 
     /// Visits the stored events before `position` in order. If a backfill read them, the slot may stream them again.
-    pub async fn each_before(
+    pub async fn for_each_event_before(
         &self,
         session: &SqlSession,
         source: &PostgresConfig,
@@ -199,7 +207,7 @@ impl ParkingHolder {
              ORDER BY commit_lsn, ordinal",
             literal(&self.slot)
         );
-        each_event(session, source, Limits::INHERITED, &sql, visit).await
+        for_each_event(session, source, Limits::INHERITED, &sql, visit).await
     }
 
     /// Returns the last place of a stored event whose commit is at or before `limit`.
@@ -210,7 +218,7 @@ impl ParkingHolder {
     ) -> Result<Option<Place>, Failure> {
         let sql = "SELECT concat(commit_lsn, ':', ordinal) FROM pgoutbox.parked WHERE slot = $1 AND commit_lsn <= $2::text::pg_lsn
                    ORDER BY commit_lsn DESC, ordinal DESC LIMIT 1";
-        let row = session.query_opt(DOING, sql, &[&self.slot, &limit.to_string()]).await?;
+        let row = session.query_opt(ERROR_CONTEXT, sql, &[&self.slot, &limit.to_string()]).await?;
         Ok(row.and_then(|row| row.get::<_, &str>(0).parse().ok()))
     }
 
@@ -222,14 +230,14 @@ impl ParkingHolder {
         // The new ordinals continue after those that are already in use at that LSN. `execute_fenced` defines the relation
         // `holder`, which is empty if this session has lost ownership, and passes the slot as `$1`.
         let sql = format!(
-            "UPDATE pgoutbox.parked AS kept SET commit_lsn = '{RENUMBERED}', ordinal = ranked.ordinal
+            "UPDATE pgoutbox.parked AS kept SET commit_lsn = '{RENUMBERED_LSN}', ordinal = ranked.ordinal
              FROM holder, (
                  SELECT ctid AS location, row_number() OVER (ORDER BY commit_lsn, ordinal) + (
-                            SELECT coalesce(max(ordinal), 0) FROM pgoutbox.parked WHERE slot = $1 AND commit_lsn = '{RENUMBERED}') AS ordinal
-                 FROM pgoutbox.parked WHERE slot = $1 AND commit_lsn > '{RENUMBERED}') AS ranked
+                            SELECT coalesce(max(ordinal), 0) FROM pgoutbox.parked WHERE slot = $1 AND commit_lsn = '{RENUMBERED_LSN}') AS ordinal
+                 FROM pgoutbox.parked WHERE slot = $1 AND commit_lsn > '{RENUMBERED_LSN}') AS ranked
              WHERE kept.ctid = ranked.location"
         );
-        self.change(session, "renumbering parked events", &sql, &[]).await.map(drop)
+        self.execute_fenced(session, "renumbering parked events", &sql, &[]).await.map(drop)
     }
 
     /// Takes over skipped events from the relay `from`. `rows` selects them by their table and an SQL condition on their
@@ -240,18 +248,18 @@ impl ParkingHolder {
         from: &str,
         rows: Option<(&Table, &str)>,
     ) -> Result<(), Failure> {
-        let previous = self.of_relay(from);
+        let previous = self.for_reading_relay(from);
         let chosen = rows.map_or("true".to_owned(), |(table, condition)| {
-            let matched = previous.matched(table, &table.name, condition);
+            let matched = previous.matching_cte_sql(table, &table.name, condition);
             format!("ctid = ANY (ARRAY({matched} SELECT location FROM matched WHERE is_copy))")
         });
         let own_slot = literal(&self.slot);
         let from = literal(from);
         // The new ordinals continue after those that this relay already uses at that LSN.
         let sql = format!(
-            "UPDATE pgoutbox.parked AS kept SET slot = {own_slot}, commit_lsn = '{RENUMBERED}', ordinal = ranked.ordinal
+            "UPDATE pgoutbox.parked AS kept SET slot = {own_slot}, commit_lsn = '{RENUMBERED_LSN}', ordinal = ranked.ordinal
              FROM (SELECT ctid AS location, row_number() OVER (ORDER BY commit_lsn, ordinal) + (
-                              SELECT coalesce(max(ordinal), 0) FROM pgoutbox.parked WHERE slot = {own_slot} AND commit_lsn = '{RENUMBERED}') AS ordinal
+                              SELECT coalesce(max(ordinal), 0) FROM pgoutbox.parked WHERE slot = {own_slot} AND commit_lsn = '{RENUMBERED_LSN}') AS ordinal
                    FROM pgoutbox.parked WHERE slot = {from} AND fate = 'skipped' AND {chosen}) AS ranked
              WHERE kept.ctid = ranked.location"
         );
@@ -260,12 +268,12 @@ impl ParkingHolder {
 
     /// Moves the stored events of each unknown table to the one table that has their rows. A dump keeps no OID, so only
     /// the rows can show that a table was renamed.
-    pub async fn follow_rows(
+    pub async fn detect_renamed_tables(
         &self,
         session: &SqlSession,
         catalog: &Catalog,
     ) -> Result<(), Failure> {
-        let stored_names = self.tables(session).await?;
+        let stored_names = self.tables_with_stored_events(session).await?;
         let tables = || catalog.tables.values();
         // An empty schema stands for logical messages, which have no table.
         let is_unknown = |name: &&TableName| {
@@ -278,9 +286,9 @@ impl ParkingHolder {
         for old in stored_names.iter().filter(is_unknown) {
             let mut candidate_renames = Vec::new();
             for table in tables().filter(may_be_renamed) {
-                let matched = self.matched(table, old, "true");
+                let matched = self.matching_cte_sql(table, old, "true");
                 let sql = format!("{matched} SELECT 1 FROM matched WHERE is_copy LIMIT 1");
-                if session.has_rows(DOING, Limits::SCAN, &sql).await? {
+                if session.has_rows(ERROR_CONTEXT, Limits::SCAN, &sql).await? {
                     candidate_renames.push((old.clone(), table.name.clone()));
                 }
             }
@@ -296,14 +304,14 @@ impl ParkingHolder {
     /// - `stored`: the events stored under `name`, with their `ctid` as `location`, and a hash of their ID as `id`;
     /// - `present`: the hashed values of the rows of `table` that meet `condition` and have one of those IDs;
     /// - `matched`: all of `stored`, with `is_copy` set if such a row has the same values.
-    fn matched(&self, table: &Table, name: &TableName, condition: &str) -> String {
+    fn matching_cte_sql(&self, table: &Table, name: &TableName, condition: &str) -> String {
         // This finds a column in a stored event's arrays, and hashes its unescaped value. An omitted value has only its length.
         let hashed_stored_value = |name: &str| {
             format!(
             "(SELECT coalesce(length, {}) FROM unnest(column_names, column_values, column_lengths) AS stored (name, raw, length),
-                  concat(CASE WHEN is_escaped THEN convert_from(decode(raw, 'escape'), {ENCODING}) ELSE raw END) AS value
+                  concat(CASE WHEN is_escaped THEN convert_from(decode(raw, 'escape'), {VALUE_ENCODING_SQL}) ELSE raw END) AS value
               WHERE name IN ({}))",
-            hashed("value"), stored_forms(name)
+            hash_sql("value"), escaped_forms_sql(name)
         )
         };
         let digest_list = |hash_column: &dyn Fn(&str) -> String| {
@@ -321,16 +329,16 @@ impl ParkingHolder {
                  WHERE EXISTS (SELECT FROM stored) AND {condition} AND {} IN (SELECT id FROM stored)
              ), matched AS (
                  SELECT stored.*, present.content IS NOT NULL AS is_copy FROM stored LEFT JOIN present USING (content))",
-            hashed_stored_value(&table.id), digest_list(&hashed_stored_value), literal(&self.slot), stored_forms(&name.schema), stored_forms(&name.table),
-            digest_list(&in_row), table.name.sql(), in_row(&table.id)
+            hashed_stored_value(&table.id_column), digest_list(&hashed_stored_value), literal(&self.slot), escaped_forms_sql(&name.schema), escaped_forms_sql(&name.table),
+            digest_list(&hashed_column_sql), table.name.sql(), hashed_column_sql(&table.id_column)
         )
     }
 }
 
 /// Returns a query for the hashed IDs of each key in which a row that is not stored precedes one that is. It needs the
 /// relations of [`EpochHolder::matching_cte_sql`]. Returns `None` if the order or the key of rows cannot be expressed in SQL.
-fn preceded_copies(table: &Table, condition: &str) -> Option<String> {
-    let (xid, order) = table.transaction_columns()?;
+fn preceded_copies_sql(table: &Table, condition: &str) -> Option<String> {
+    let (xid, order) = table.xid_and_order_sql()?;
     // The arguments are a row's hashed ID (0), its key (1), its order value (2, called `place`) and the table (3). `early`
     // has the rows up to the last one that is stored, and `judged` compares the places within each key.
     // If any row lacks its transaction ID or order value, all keys count, because the backfill may then repeat delivered rows.
@@ -344,31 +352,31 @@ fn preceded_copies(table: &Table, condition: &str) -> Option<String> {
                    WHERE place IS NULL OR place <= (SELECT max({2}) FROM {3} WHERE {condition} AND {0} IN (SELECT id FROM stored))) AS early
              WINDOW same_key AS (PARTITION BY key)) AS judged
          WHERE is_preceded OR EXISTS (SELECT FROM {3} WHERE {condition} AND ({xid} IS NULL OR {2} IS NULL))",
-        in_row(&table.id), table.infallible_key_hash()?, order, table.name.sql()
+        hashed_column_sql(&table.id_column), table.infallible_key_hash()?, order, table.name.sql()
     ))
 }
 
 /// Returns an SQL expression for the hash of `text`, or for its length if it is so large that it may not have been stored.
-fn hashed(text: &str) -> String {
+fn hash_sql(text: &str) -> String {
     format!(
-        "CASE WHEN octet_length({text}) > {KEPT_VALUE} THEN octet_length({text}) ELSE hashtextextended({text} COLLATE \"C\", 0) END"
+        "CASE WHEN octet_length({text}) > {MAX_KEPT_VALUE_BYTES} THEN octet_length({text}) ELSE hashtextextended({text} COLLATE \"C\", 0) END"
     )
 }
 
 /// Applies [`hash_sql`] to a column of an outbox row.
-fn in_row(column: &str) -> String {
-    hashed(&format!("concat({})", escape_identifier(column)))
+fn hashed_column_sql(column: &str) -> String {
+    hash_sql(&format!("concat({})", escape_identifier(column)))
 }
 
 /// Returns the event's value of the table's order column, or `None` if the event was stored without one.
 fn order_value(table: &Table, stored: &ParkedEvent) -> Option<i64> {
-    let column = stored.event.shape.column(table.order.as_ref()?)?;
+    let column = stored.event.shape.column_index(table.order_column.as_ref()?)?;
     let Value::Text(text) = stored.event.tuple.value(column)? else { return None };
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// Runs `sql`, which selects rows of `pgoutbox.parked` as JSON, and passes each decoded event to `visit`.
-async fn each_event(
+async fn for_each_event(
     session: &SqlSession,
     source: &PostgresConfig,
     limits: Limits,
@@ -379,10 +387,10 @@ async fn each_event(
         return Ok(());
     }
     let mut shape_cache = Vec::new();
-    let visit_all = session.each_text(DOING, limits, sql, |row| {
+    let visit_all = session.for_each_text_row(ERROR_CONTEXT, limits, sql, |row| {
         let stored: StoredEvent<'_> = serde_json::from_str(row.get(0).unwrap_or_default())
-            .map_err(|error| Failure::definite(DOING).cause(error))?;
-        visit(&event(source, &stored, &mut shape_cache));
+            .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
+        visit(&decode_event(source, &stored, &mut shape_cache));
         Ok(())
     });
     visit_all.await

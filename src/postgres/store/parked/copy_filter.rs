@@ -8,8 +8,8 @@ use std::collections::{HashMap, HashSet};
 
 use crate::outbox::OutboxEvent;
 use crate::postgres::table::{Digests, digest};
-use crate::relay::parked::{Fate, ParkedEvent};
-use crate::routing::{Ordering, ordering_hash};
+use crate::relay::parked::{ParkedEvent, ParkedState};
+use crate::routing::{KeyExtractor, ordering_hash};
 
 /// The copies of one table's rows that a read has not reached yet.
 #[derive(Clone, Debug, Default)]
@@ -59,20 +59,20 @@ impl CopyFilter {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.always_omitted.distinct() == 0 && self.parked.distinct() == 0
+        self.always_omitted.distinct_count() == 0 && self.parked.distinct_count() == 0
     }
 
     /// Takes the next row of the read, and returns whether to send it. `ordering` finds the row's ordering key.
-    pub fn should_send(&mut self, row: &OutboxEvent, ordering: &Ordering) -> bool {
-        if self.always_omitted.take(row) {
+    pub fn should_send(&mut self, row: &OutboxEvent, ordering: &KeyExtractor) -> bool {
+        if self.always_omitted.remove_event(row) {
             return false;
         }
-        if self.parked.distinct() == 0 {
+        if self.parked.distinct_count() == 0 {
             return true;
         }
 
-        let key = ordering.of_event(row);
-        if self.parked.take(row) {
+        let key = ordering.event_key_hash(row);
+        if self.parked.remove_event(row) {
             return key.is_some_and(|key| self.rewound_keys.contains(&key));
         }
         // This row will queue behind the copies of its key, although it precedes those that are still to be read.
@@ -87,7 +87,7 @@ impl CopyFilter {
 
 /// Returns the hash of the event's ordering key, or `None` if it has none or no longer waits for its destination.
 fn queue_key(stored: &ParkedEvent) -> Option<u64> {
-    if stored.fate != Fate::Parked || stored.letter().is_some() {
+    if stored.state != ParkedState::Parked || stored.dead_letter_cause().is_some() {
         return None;
     }
     let shape = &stored.event.shape;

@@ -5,83 +5,83 @@
 
 use tokio_postgres::types::ToSql;
 
-use super::text::TextColumn;
+use super::text::TextEncoding;
 use crate::outbox::Place;
 use crate::postgres::client::{SqlSession, functions};
 use crate::postgres::replication::quote::literal;
-use crate::postgres::table::Incarnation;
+use crate::postgres::table::ServerRun;
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
 /// The failure code of a write that was rejected because another session has raised the epoch.
-pub const OTHER_HOLDER: &str = "epoch";
+pub const EPOCH_LOST: &str = "epoch";
 
-const TAKE: &str = "\
+const RAISE_EPOCH_SQL: &str = "\
 UPDATE pgoutbox.relay SET epoch = epoch + 1, updated_at = now()
 WHERE slot = $1
 RETURNING epoch, current_setting('server_encoding'), set_config('synchronous_commit', 'local', true)";
 
 /// A session's claim to own a relay. It may be outdated, so every write checks it against the database.
 #[derive(Clone, Debug)]
-pub struct ParkingHolder {
+pub struct EpochHolder {
     pub slot: String,
     /// The epoch that this session set when it took over.
     pub epoch: i64,
     /// The run of the server in which the epoch was taken. A restart or failover fences this holder too.
-    pub incarnation: Incarnation,
+    pub server_run: ServerRun,
     /// Whether the session confirms positions to a slot. One that only polls must not call PostgreSQL's WAL functions.
-    pub streams: bool,
+    pub is_streaming: bool,
     /// Determines which bytes must be escaped in this database's text columns.
-    pub(super) column: TextColumn,
+    pub(super) encoding: TextEncoding,
 }
 
-impl ParkingHolder {
+impl EpochHolder {
     /// Raises the epoch without reading the relay's progress.
     #[cfg(feature = "internals")]
     pub async fn take(session: &SqlSession, slot: &str) -> Result<Self, Failure> {
-        Self::take_on(session, slot, Incarnation::read(session).await?).await
+        Self::raise_epoch(session, slot, ServerRun::read(session).await?).await
     }
 
     /// Raises the epoch, which fences the previous holder. It also deletes the stored copies of `halted` events: those were
     /// never confirmed, so the source delivers them again.
-    pub(in crate::postgres::store) async fn take_on(
+    pub(in crate::postgres::store) async fn raise_epoch(
         session: &SqlSession,
         slot: &str,
-        server_run: Incarnation,
+        server_run: ServerRun,
     ) -> Result<Self, Failure> {
         let context = "taking over `pgoutbox.parked`";
-        let Some(row) = session.query_opt(context, TAKE, &[&slot]).await? else {
+        let Some(row) = session.query_opt(context, RAISE_EPOCH_SQL, &[&slot]).await? else {
             return Err(Failure::definite(format!("{context}: slot `{slot}` has no relay state"))
                 .fix(format!("`{INIT}`")));
         };
-        let encoding = TextColumn::of(row.get(1));
+        let encoding = TextEncoding::from_server_encoding(row.get(1));
         let holder = Self {
             slot: slot.to_owned(),
             epoch: row.get(0),
-            incarnation: server_run,
-            streams: true,
-            column: encoding,
+            server_run,
+            is_streaming: true,
+            encoding,
         };
 
         let delete_halted = "DELETE FROM pgoutbox.parked AS kept USING holder \
                       WHERE kept.slot = holder.slot AND kept.fate = 'halted'";
-        holder.change(session, context, delete_halted, &[]).await?;
+        holder.execute_fenced(session, context, delete_halted, &[]).await?;
         Ok(holder)
     }
 
     /// Returns an SQL condition that holds while this session has the epoch, in the server run in which it took it.
-    pub fn has_epoch(&self) -> String {
-        format!("EXISTS ({})", self.own_row())
+    pub fn has_epoch_sql(&self) -> String {
+        format!("EXISTS ({})", self.select_owned_row_sql())
     }
 
     /// Like [`Self::has_epoch_sql`], but the condition also keeps others from raising the epoch until the transaction ends.
-    pub fn locks_epoch(&self) -> String {
-        format!("EXISTS ({} FOR SHARE)", self.own_row())
+    pub fn lock_epoch_sql(&self) -> String {
+        format!("EXISTS ({} FOR SHARE)", self.select_owned_row_sql())
     }
 
-    fn own_row(&self) -> String {
-        let Self { slot, epoch, incarnation: server_run, .. } = self;
+    fn select_owned_row_sql(&self) -> String {
+        let Self { slot, epoch, server_run, .. } = self;
         format!(
             "SELECT FROM pgoutbox.relay WHERE slot = {} AND epoch = {epoch} AND {}",
             literal(slot),
@@ -92,7 +92,7 @@ impl ParkingHolder {
     /// Returns the barrier of the session's writes so far. Once the stream has reached that position, they survive any
     /// failover that the slot survives.
     pub async fn barrier(&self, session: &SqlSession) -> Result<Lsn, Failure> {
-        if !self.streams {
+        if !self.is_streaming {
             // Polling need not wait: it stores its progress later in the same WAL, so no standby has that without these writes.
             return Ok(Lsn::ZERO);
         }
@@ -107,14 +107,14 @@ impl ParkingHolder {
     /// this holder is fenced. `$1` is the slot and `$2` the epoch, so `parameters` start at `$3`.
     ///
     /// The commit waits for this server's disk, because it settles events, but not for a standby, which may be unavailable.
-    pub(super) async fn change(
+    pub(super) async fn execute_fenced(
         &self,
         session: &SqlSession,
         context: &str,
         sql: &str,
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<Place>, Failure> {
-        let same_server = self.incarnation.condition();
+        let same_server = self.server_run.condition();
         let sql = format!(
             "WITH holder AS MATERIALIZED (
                  SELECT slot, set_config('synchronous_commit', 'local', true)
@@ -131,7 +131,7 @@ impl ParkingHolder {
         let has_epoch: bool = row.get(0);
         if !has_epoch {
             let message = format!("{context}: another relay holds the slot");
-            return Err(Failure::definite(message).code(OTHER_HOLDER));
+            return Err(Failure::definite(message).code(EPOCH_LOST));
         }
         let places: Vec<&str> = row.get(1);
         Ok(places.iter().filter_map(|place| place.parse().ok()).collect())

@@ -4,27 +4,27 @@
 //! The column `fate` has an event's state. It is `parked` or `halted` while the event waits, and `dead` or `skipped` once it
 //! has been set aside. `unit_hash` identifies the event's queue, which is that of its sink, table and ordering key.
 
-use super::stored::text_of;
-use super::write::unit_hash;
+use super::stored::unescape_string;
+use super::write::queue_hash_sql;
 use crate::outbox::Place;
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
-const DOING: &str = "reading `pgoutbox.parked`";
+const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 
 /// Selects the result of [`undelivered_before`]. The arithmetic tests whether `xid` precedes `$3`, modulo 2^32.
 ///
 /// Neither the time nor the transaction ID suffices alone: a polled event has its creation time in place of the commit time,
 /// and a restored one has the transaction ID of another server.
-const UNDELIVERED: &str = "\
+const UNDELIVERED_SQL: &str = "\
 SELECT count(*) OVER (), id, reason, fate = 'parked' AND coalesce(class, 'transient') = 'transient' AS is_transient FROM pgoutbox.parked
 WHERE slot = $1 AND fate <> 'skipped' AND (committed_at <= $2::text::timestamptz OR (($3 - 1 - xid) & 4294967295) < 2147483648)
 ORDER BY is_transient, commit_lsn, ordinal LIMIT 1";
 
 /// Returns the ID of the oldest event that the one at `place` waits for, and the reason for its rejection if it has one.
 /// Returns `None` if no event is ahead.
-pub async fn ahead_of(
+pub async fn blocking_event(
     session: &SqlSession,
     slot: &str,
     place: Place,
@@ -39,10 +39,12 @@ pub async fn ahead_of(
          WHERE own.slot = $1 AND (own.commit_lsn, own.ordinal) = ($2::text::pg_lsn, $3) AND own.fate IN ('parked', 'halted')
            AND head.fate IN ('parked', 'halted') AND (head.commit_lsn, head.ordinal) < (own.commit_lsn, own.ordinal)
          ORDER BY head.commit_lsn, head.ordinal LIMIT 1",
-        unit_hash("unrouted", "own")
+        queue_hash_sql("unrouted", "own")
     );
-    let head = session.query_opt(DOING, &sql, &[&slot, &position, &ordinal]).await?;
-    Ok(head.map(|row| (text_of(row.get(0)), row.get::<_, Option<&str>>(1).map(text_of))))
+    let head = session.query_opt(ERROR_CONTEXT, &sql, &[&slot, &position, &ordinal]).await?;
+    Ok(head.map(|row| {
+        (unescape_string(row.get(0)), row.get::<_, Option<&str>>(1).map(unescape_string))
+    }))
 }
 
 /// Summarizes the stored events, other than skipped ones, that were committed by `time` or before the transaction `xmax`.
@@ -57,12 +59,12 @@ pub async fn undelivered_before(
     xmax: u64,
 ) -> Result<Option<(u64, String, Option<String>, bool)>, Failure> {
     let first = session
-        .query_opt(DOING, UNDELIVERED, &[&slot, &time.to_string(), &xmax.cast_signed()])
+        .query_opt(ERROR_CONTEXT, UNDELIVERED_SQL, &[&slot, &time.to_string(), &xmax.cast_signed()])
         .await?;
     Ok(first.map(|row| {
         let count = row.get::<_, i64>(0).unsigned_abs();
-        let id = text_of(row.get(1));
-        let reason = row.get::<_, Option<&str>>(2).map(text_of);
+        let id = unescape_string(row.get(1));
+        let reason = row.get::<_, Option<&str>>(2).map(unescape_string);
         // Transient failures sort last, so the first row has one only if all do.
         let are_all_transient = row.get(3);
         (count, id, reason, are_all_transient)

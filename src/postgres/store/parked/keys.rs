@@ -5,17 +5,17 @@
 
 use tokio_postgres::SimpleQueryRow;
 
-use super::lookup::{place_arrays, rows_at};
-use super::stored::text_of;
+use super::lookup::{place_arrays, rows_at_place_sql};
+use super::stored::unescape_string;
 use crate::config::TableConfig;
-use crate::outbox::{Column, Place, receipt_column, time_micros, types};
+use crate::outbox::{Column, Place, receipt_time_column, time_micros, types};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal, text_array};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::ReceiptKey;
 
-const DOING: &str = "reading `pgoutbox.parked`";
+const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 
 /// Identifies the outbox row of one event in `pgoutbox.parked`.
 #[derive(Clone, Debug)]
@@ -45,7 +45,7 @@ pub async fn stored_identities<'a>(
             let (positions, ordinals) = place_arrays(places);
             // This formats an array literal, such as `'{0/10,0/28}'`.
             let positions = literal(&format!("{{{}}}", positions.join(",")));
-            let rows_at_place = rows_at("relay.slot", "place");
+            let rows_at_place = rows_at_place_sql("relay.slot", "place");
             format!(
                 "ctid = ANY (ARRAY(
                      SELECT found.ctid FROM unnest({slots}::text[]) AS relay (slot)
@@ -69,7 +69,7 @@ pub async fn stored_identities<'a>(
     let mut found = Vec::new();
     let add_identity = |row: &SimpleQueryRow| {
         let [schema, table, id, xmin] =
-            [0, 1, 2, 3].map(|column| text_of(row.get(column).unwrap_or_default()));
+            [0, 1, 2, 3].map(|column| unescape_string(row.get(column).unwrap_or_default()));
         let table = TableName { schema, table };
         let created = config(&table).and_then(|config| creation_time(config, row.get(4)?));
         let key = ReceiptKey::new(id.as_bytes(), created);
@@ -78,7 +78,7 @@ pub async fn stored_identities<'a>(
         found.push(StoredIdentity { table, key, created, xmin, is_waiting });
         Ok(())
     };
-    session.each_text(DOING, Limits::INHERITED, &sql, add_identity).await?;
+    session.for_each_text_row(ERROR_CONTEXT, Limits::INHERITED, &sql, add_identity).await?;
     Ok(found)
 }
 
@@ -87,9 +87,9 @@ fn creation_time(config: &TableConfig, times: &str) -> Option<Timestamp> {
     let times: Vec<(String, u32, Option<String>)> = serde_json::from_str(times).ok()?;
     let (columns, values): (Vec<_>, Vec<_>) = times
         .into_iter()
-        .map(|(name, type_oid, value)| (Column { name: text_of(&name), type_oid }, value))
+        .map(|(name, type_oid, value)| (Column { name: unescape_string(&name), type_oid }, value))
         .unzip();
-    let column_index = receipt_column(config, &columns)?;
+    let column_index = receipt_time_column(config, &columns)?;
     let value = values.get(column_index)?.as_ref()?;
     time_micros(value.as_bytes()).map(Timestamp::from_micros)
 }

@@ -10,7 +10,7 @@ use crate::outbox::Place;
 ///
 /// `OFFSET 0` keeps the planner from turning the lookup into a join. `ORDER BY id_hash` makes it prefer the primary key,
 /// `(slot, commit_lsn, ordinal, id_hash)`, to the table's other index, in which a hash of the ordering key precedes the place.
-pub(super) fn rows_at(slot: &str, place: &str) -> String {
+pub(super) fn rows_at_place_sql(slot: &str, place: &str) -> String {
     format!(
         "(SELECT candidate.ctid, candidate.* FROM pgoutbox.parked AS candidate
           WHERE candidate.slot = {slot}

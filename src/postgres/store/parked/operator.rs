@@ -12,32 +12,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 use tokio_postgres::types::ToSql;
 
-use super::ParkingHolder;
-use super::stored::text_of;
-use super::text::TextColumn;
+use super::EpochHolder;
+use super::stored::unescape_string;
+use super::text::TextEncoding;
 use crate::outbox::Place;
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::shell;
-use crate::relay::parked::{EventName, Fate, ParkedFilter};
-use crate::report::parked::{ParkedColumn, ParkedLine, ParkedRow};
+use crate::relay::parked::{EventName, ParkedFilter, ParkedState};
+use crate::report::parked::{ParkedColumn, ParkedEventSummary, ParkedRow};
 
-const DOING: &str = "reading `pgoutbox.parked`";
+const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 
-/// The select list for a [`ParkedLine`]. Texts stay escaped, so that an operator can type them into a filter.
-const LINE: &str = "\
+/// The select list for a [`ParkedEventSummary`]. Texts stay escaped, so that an operator can type them into a filter.
+const LINE_COLUMNS: &str = "\
 id, fate, sink, destination, array_to_string(key, '/', '') AS key, event_type, table_schema AS schema,
 table_name AS table, commit_lsn, ordinal, committed_at, code, reason, fix, attempts, first_tried_at,
 last_tried_at, parked_at, skipped_at, skipped_by, skip_reason, size AS bytes,
 class IS NOT DISTINCT FROM 'poison' AS is_poison";
 
 /// An SQL expression for `schema.table`. A logical message has no schema, and yields only its prefix.
-const TABLE: &str = "concat_ws('.', nullif(table_schema, ''), table_name)";
+const QUALIFIED_TABLE_SQL: &str = "concat_ws('.', nullif(table_schema, ''), table_name)";
 
 /// A [`ParkedFilter`] as query parameters. Each list has the operator's texts both verbatim and escaped, so that either
 /// spelling matches. `None` matches every event.
-struct Sought {
+struct FilterParameters {
     ids: Option<Vec<String>>,
     /// An aggregate ID, or the parts of an ordering key joined with `/`.
     key: Option<Vec<String>>,
@@ -48,11 +48,11 @@ struct Sought {
     table: Option<Vec<String>>,
 }
 
-impl Sought {
+impl FilterParameters {
     /// Returns `None` if the filter selects nothing, because it has neither a condition nor `all`.
-    fn new(filter: &ParkedFilter, encoding: TextColumn) -> Option<Self> {
+    fn new(filter: &ParkedFilter, encoding: TextEncoding) -> Option<Self> {
         let spellings = |texts: &[String]| {
-            let plain = texts.iter().filter_map(|text| encoding.take(text.as_bytes()));
+            let plain = texts.iter().filter_map(|text| encoding.verbatim(text.as_bytes()));
             let stored = texts.iter().map(|text| encoding.escape(text.as_bytes()).into_owned());
             (!texts.is_empty()).then(|| plain.map(str::to_owned).chain(stored).collect())
         };
@@ -77,7 +77,7 @@ impl Sought {
         // name either part. 14 is the length of `, routing key `.
         format!(
             "({ids}::text[] IS NULL OR id = ANY ({ids}))
-             AND ({table}::text[] IS NULL OR table_name = ANY ({table}) OR {TABLE} = ANY ({table}))
+             AND ({table}::text[] IS NULL OR table_name = ANY ({table}) OR {QUALIFIED_TABLE_SQL} = ANY ({table}))
              AND ({key}::text[] IS NULL OR aggregate_id = ANY ({key})
                   OR array_to_string(key, '/', '') = ANY ({key}))
              AND ({cause}::text[] IS NULL OR upper(code) IN (SELECT upper(cause) FROM unnest({cause}) AS cause))
@@ -91,10 +91,10 @@ impl Sought {
     }
 }
 
-async fn text_column(session: &SqlSession) -> Result<TextColumn, Failure> {
+async fn read_encoding(session: &SqlSession) -> Result<TextEncoding, Failure> {
     let encoding =
-        session.query_one(DOING, "SELECT current_setting('server_encoding')", &[]).await?;
-    Ok(TextColumn::of(encoding.get(0)))
+        session.query_one(ERROR_CONTEXT, "SELECT current_setting('server_encoding')", &[]).await?;
+    Ok(TextEncoding::from_server_encoding(encoding.get(0)))
 }
 
 /// Returns up to `limit` events that match `filter`, are in one of the `states` and follow the place `after`, oldest first.
@@ -102,11 +102,11 @@ pub async fn find(
     session: &SqlSession,
     slot: &str,
     filter: &ParkedFilter,
-    states: &[Fate],
+    states: &[ParkedState],
     after: Option<Place>,
     limit: usize,
-) -> Result<Vec<ParkedLine>, Failure> {
-    let Some(criteria) = Sought::new(filter, text_column(session).await?) else {
+) -> Result<Vec<ParkedEventSummary>, Failure> {
+    let Some(criteria) = FilterParameters::new(filter, read_encoding(session).await?) else {
         return Ok(Vec::new());
     };
     let states: Vec<&str> = states.iter().map(|state| state.name()).collect();
@@ -117,17 +117,19 @@ pub async fn find(
     };
 
     let sql = format!(
-        "SELECT {LINE} FROM pgoutbox.parked
+        "SELECT {LINE_COLUMNS} FROM pgoutbox.parked
          WHERE slot = $1 AND fate = ANY ($2) AND (commit_lsn, ordinal) > ($3::text::pg_lsn, $4::bigint)
            AND {}
          ORDER BY commit_lsn, ordinal, id_hash LIMIT $5",
-        Sought::condition(/* first_parameter */ 6)
+        FilterParameters::condition(/* first_parameter */ 6)
     );
     let position = position.to_string();
     let limit = i64::try_from(limit).unwrap_or(i64::MAX);
     let leading_parameters: [&(dyn ToSql + Sync); 5] =
         [&slot, &states, &position, &ordinal, &limit];
-    session.read(DOING, &sql, &[&leading_parameters[..], &criteria.parameters()].concat()).await
+    session
+        .read(ERROR_CONTEXT, &sql, &[&leading_parameters[..], &criteria.parameters()].concat())
+        .await
 }
 
 /// Fails if one of the filter's IDs selects events of several tables.
@@ -135,24 +137,31 @@ pub async fn check_unambiguous(
     session: &SqlSession,
     slot: &str,
     filter: &ParkedFilter,
-    states: &[Fate],
+    states: &[ParkedState],
 ) -> Result<(), Failure> {
     if filter.ids.is_empty() {
         return Ok(());
     }
-    let Some(criteria) = Sought::new(filter, text_column(session).await?) else { return Ok(()) };
+    let Some(criteria) = FilterParameters::new(filter, read_encoding(session).await?) else {
+        return Ok(());
+    };
 
     let states: Vec<&str> = states.iter().map(|state| state.name()).collect();
     let sql = format!(
-        "SELECT DISTINCT id, {TABLE} AS table FROM pgoutbox.parked WHERE slot = $1 AND fate = ANY ($2) AND {}",
-        Sought::condition(/* first_parameter */ 3)
+        "SELECT DISTINCT id, {QUALIFIED_TABLE_SQL} AS table FROM pgoutbox.parked WHERE slot = $1 AND fate = ANY ($2) AND {}",
+        FilterParameters::condition(/* first_parameter */ 3)
     );
     let leading_parameters: [&(dyn ToSql + Sync); 2] = [&slot, &states];
     let stored = session
-        .read::<EventName>(DOING, &sql, &[&leading_parameters[..], &criteria.parameters()].concat())
+        .read::<EventName>(
+            ERROR_CONTEXT,
+            &sql,
+            &[&leading_parameters[..], &criteria.parameters()].concat(),
+        )
         .await?;
-    let stored =
-        stored.iter().map(|it| EventName { id: text_of(&it.id), table: text_of(&it.table) });
+    let stored = stored
+        .iter()
+        .map(|it| EventName { id: unescape_string(&it.id), table: unescape_string(&it.table) });
 
     // The events that the relay still holds in memory count too.
     let mut tables_by_id: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -172,32 +181,32 @@ pub async fn check_unambiguous(
 /// Returns the stored events with this ID, including their column values. There is usually only one.
 pub async fn show(session: &SqlSession, slot: &str, id: &str) -> Result<Vec<ParkedRow>, Failure> {
     #[derive(Deserialize)]
-    struct Shown {
+    struct EventWithColumns {
         #[serde(flatten)]
-        line: ParkedLine,
+        line: ParkedEventSummary,
         column_names: Vec<String>,
         column_values: Vec<Option<String>>,
         /// The length of each value that was too large to store, or `None` if all values are stored.
         column_lengths: Option<Vec<Option<u64>>>,
     }
 
-    let encoding = text_column(session).await?;
+    let encoding = read_encoding(session).await?;
     let id_spellings = [
-        encoding.take(id.as_bytes()).map(str::to_owned),
+        encoding.verbatim(id.as_bytes()).map(str::to_owned),
         Some(encoding.escape(id.as_bytes()).into()),
     ];
     let sql = format!(
-        "SELECT {LINE}, column_names, column_values, column_lengths
+        "SELECT {LINE_COLUMNS}, column_names, column_values, column_lengths
          FROM pgoutbox.parked WHERE slot = $1 AND id = ANY ($2) ORDER BY commit_lsn, ordinal"
     );
 
-    let to_parked_row = |Shown { line, column_names, column_values, column_lengths }| {
+    let to_parked_row = |EventWithColumns { line, column_names, column_values, column_lengths }| {
         let lengths = column_lengths.unwrap_or_default().into_iter().chain(std::iter::repeat(None));
         let values = column_names.into_iter().zip(column_values).zip(lengths);
         let column = |((name, value), omitted_bytes)| ParkedColumn { name, value, omitted_bytes };
         ParkedRow { line, columns: values.map(column).collect() }
     };
-    let found = session.read(DOING, &sql, &[&slot, &&id_spellings[..]]).await?;
+    let found = session.read(ERROR_CONTEXT, &sql, &[&slot, &&id_spellings[..]]).await?;
     Ok(found.into_iter().map(to_parked_row).collect())
 }
 
@@ -205,43 +214,53 @@ pub async fn show(session: &SqlSession, slot: &str, id: &str) -> Result<Vec<Park
 /// why, when and by whom they were skipped.
 pub async fn skip(
     session: &SqlSession,
-    holder: &ParkingHolder,
+    holder: &EpochHolder,
     filter: &ParkedFilter,
     reason: &str,
     skipped_by: &str,
 ) -> Result<Vec<Place>, Failure> {
-    let Some(criteria) = Sought::new(filter, holder.column) else { return Ok(Vec::new()) };
-    check_unambiguous(session, &holder.slot, filter, &[Fate::Parked, Fate::Halted, Fate::Dead])
-        .await?;
+    let Some(criteria) = FilterParameters::new(filter, holder.encoding) else {
+        return Ok(Vec::new());
+    };
+    check_unambiguous(
+        session,
+        &holder.slot,
+        filter,
+        &[ParkedState::Parked, ParkedState::Halted, ParkedState::Dead],
+    )
+    .await?;
 
     let sql = format!(
         "UPDATE pgoutbox.parked AS kept
          SET fate = 'skipped', skipped_at = now(), skip_reason = $3, skipped_by = $4
          FROM holder WHERE kept.slot = holder.slot AND fate <> 'skipped' AND {}",
-        Sought::condition(/* first_parameter */ 5)
+        FilterParameters::condition(/* first_parameter */ 5)
     );
-    let reason = holder.column.readable(reason);
-    let skipped_by = holder.column.readable(skipped_by);
+    let reason = holder.encoding.replace_unsupported(reason);
+    let skipped_by = holder.encoding.replace_unsupported(skipped_by);
     let leading_parameters: [&(dyn ToSql + Sync); 2] = [&reason, &skipped_by];
     let parameters = [&leading_parameters[..], &criteria.parameters()].concat();
-    holder.change(session, "skipping parked events", &sql, &parameters).await
+    holder.execute_fenced(session, "skipping parked events", &sql, &parameters).await
 }
 
 /// Prepares a retry of the events that match `filter`, and returns the first place of each queue that has one.
 /// Dead and skipped events are parked again, but only if the filter names their IDs.
-pub async fn revive(
+pub async fn requeue(
     session: &SqlSession,
-    holder: &ParkingHolder,
+    holder: &EpochHolder,
     filter: &ParkedFilter,
 ) -> Result<Vec<Place>, Failure> {
     #[derive(Deserialize)]
-    struct First {
+    struct QueueHead {
         place: Place,
     }
 
-    let Some(criteria) = Sought::new(filter, holder.column) else { return Ok(Vec::new()) };
+    let Some(criteria) = FilterParameters::new(filter, holder.encoding) else {
+        return Ok(Vec::new());
+    };
     if criteria.ids.is_some() {
-        let states = [Fate::Parked, Fate::Halted, Fate::Dead, Fate::Skipped];
+        let states =
+            [ParkedState::Parked, ParkedState::Halted, ParkedState::Dead, ParkedState::Skipped];
         check_unambiguous(session, &holder.slot, filter, &states).await?;
         // The relay identifies waiting events by their places, but after a configuration change two events can share one.
         // So an event is not requeued while another waits at its place.
@@ -254,10 +273,10 @@ pub async fn revive(
                    SELECT FROM pgoutbox.parked AS other
                    WHERE other.slot = kept.slot AND other.commit_lsn = kept.commit_lsn
                      AND other.ordinal = kept.ordinal AND other.fate IN ('parked', 'halted'))",
-            Sought::condition(/* first_parameter */ 3)
+            FilterParameters::condition(/* first_parameter */ 3)
         );
         holder
-            .change(
+            .execute_fenced(
                 session,
                 "requeuing skipped or dead-lettered events",
                 &sql,
@@ -275,10 +294,10 @@ pub async fn revive(
                GROUP BY unit_hash, sink, table_schema, table_name, key
                HAVING bool_or({})) AS unit
          ORDER BY unit.place",
-        Sought::condition(/* first_parameter */ 2)
+        FilterParameters::condition(/* first_parameter */ 2)
     );
     let leading_parameters: [&(dyn ToSql + Sync); 1] = [&holder.slot];
     let parameters = [&leading_parameters[..], &criteria.parameters()].concat();
-    let heads = session.read::<First>(DOING, &sql, &parameters).await?;
+    let heads = session.read::<QueueHead>(ERROR_CONTEXT, &sql, &parameters).await?;
     Ok(heads.into_iter().map(|head| head.place).collect())
 }

@@ -12,10 +12,11 @@ use serde::Deserialize;
 use tokio_postgres::Row;
 use tokio_postgres::types::{PgLsn, ToSql};
 
-use super::lookup::{place_arrays, rows_at};
-use super::own_row;
+use super::lookup::{place_arrays, rows_at_place_sql};
+use super::outbox_row;
 use super::stored::{
-    COLUMNS, ColumnReader, StoredEvent, StoredRefusal, StoredRowError, key_of, text_of,
+    COLUMNS, ColumnReader, StoredEvent, StoredRefusal, StoredRowError, unescape_key,
+    unescape_string,
 };
 use crate::config::PostgresConfig;
 use crate::outbox::{OutboxEvent, Place, RoleSource, Shape, Transaction, Tuple, Value};
@@ -23,15 +24,15 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
-use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedTotals, ParkedUnit};
+use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedQueueSummary, ParkedTotals};
 
-const DOING: &str = "reading `pgoutbox.parked`";
+const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 /// How many of the most recently cached shapes are searched for one that an event can share.
-const KNOWN_SHAPES: usize = 32;
+const MAX_SHAPES_SEARCHED: usize = 32;
 
 /// Selects the first event of each queue, and the number of its events. An event without a key has a queue of its own.
-fn units_query() -> String {
-    let rows_at_first_place = rows_at("$1", "unit");
+fn queues_query() -> String {
+    let rows_at_first_place = rows_at_place_sql("$1", "unit");
     // Each place is converted to an array of two numbers, so that `min` can find the first of each queue.
     format!(
         "SELECT first.sink, first.table_schema, first.table_name, first.key, first.commit_lsn, first.ordinal,
@@ -50,7 +51,7 @@ fn units_query() -> String {
 
 /// The first event of a queue, with its texts still escaped.
 #[derive(Deserialize)]
-struct UnitRow {
+struct QueueRow {
     sink: Option<String>,
     table_schema: String,
     table_name: String,
@@ -67,17 +68,17 @@ struct UnitRow {
 }
 
 /// Returns a summary of each of the relay's queues, oldest first.
-pub async fn units(session: &SqlSession, slot: &str) -> Result<Vec<ParkedUnit>, Failure> {
-    let found = session.read::<UnitRow>(DOING, &units_query(), &[&slot]).await?;
-    let summarize = |row: UnitRow| ParkedUnit {
-        sink: row.sink.as_deref().map(text_of),
-        schema: text_of(&row.table_schema),
-        table: text_of(&row.table_name),
-        key: key_of(row.key.as_deref()),
+pub async fn queues(session: &SqlSession, slot: &str) -> Result<Vec<ParkedQueueSummary>, Failure> {
+    let found = session.read::<QueueRow>(ERROR_CONTEXT, &queues_query(), &[&slot]).await?;
+    let summarize = |row: QueueRow| ParkedQueueSummary {
+        sink: row.sink.as_deref().map(unescape_string),
+        schema: unescape_string(&row.table_schema),
+        table: unescape_string(&row.table_name),
+        key: unescape_key(row.key.as_deref()),
         first: Place { commit_lsn: row.commit_lsn, ordinal: row.ordinal },
-        refusal: row.refusal.without_ambiguous_fix(&row.destination).refusal(),
-        destination: text_of(&row.destination),
-        id: text_of(&row.id),
+        refusal: row.refusal.without_ambiguous_fix(&row.destination).to_refusal(),
+        destination: unescape_string(&row.destination),
+        id: unescape_string(&row.id),
         events: row.events,
     };
     Ok(found.into_iter().map(summarize).collect())
@@ -85,28 +86,31 @@ pub async fn units(session: &SqlSession, slot: &str) -> Result<Vec<ParkedUnit>, 
 
 /// Returns the place and ID of each settled event that is stored at or after `commit_lsn`, so that the relay recognizes it
 /// if the slot sends it again. The ID is needed because a place may be another event's after a configuration change.
-pub async fn kept_since(
+pub async fn settled_since(
     session: &SqlSession,
     slot: &str,
     commit_lsn: Lsn,
 ) -> Result<HashSet<(Place, String)>, Failure> {
     #[derive(Deserialize)]
-    struct Kept {
+    struct SettledPlaceRow {
         commit_lsn: Lsn,
         ordinal: u32,
         id: String,
     }
     let sql = "SELECT commit_lsn, ordinal, id FROM pgoutbox.parked
                WHERE slot = $1 AND commit_lsn >= $2::text::pg_lsn AND fate <> 'halted'";
-    let rows = session.read::<Kept>(DOING, sql, &[&slot, &commit_lsn.to_string()]).await?;
-    let place_and_id =
-        |Kept { commit_lsn, ordinal, id }| (Place { commit_lsn, ordinal }, text_of(&id));
+    let rows = session
+        .read::<SettledPlaceRow>(ERROR_CONTEXT, sql, &[&slot, &commit_lsn.to_string()])
+        .await?;
+    let place_and_id = |SettledPlaceRow { commit_lsn, ordinal, id }| {
+        (Place { commit_lsn, ordinal }, unescape_string(&id))
+    };
     Ok(rows.into_iter().map(place_and_id).collect())
 }
 
 /// A stored event that is settled: it is parked, a dead letter or skipped.
 #[derive(Clone, Debug, Deserialize)]
-pub struct KeptEvent {
+pub struct SettledEvent {
     pub table_schema: String,
     pub table_name: String,
     pub id: String,
@@ -115,14 +119,17 @@ pub struct KeptEvent {
 }
 
 /// Returns all settled events that the relay has stored.
-pub async fn kept(session: &SqlSession, slot: &str) -> Result<Vec<KeptEvent>, Failure> {
+pub async fn settled_events(
+    session: &SqlSession,
+    slot: &str,
+) -> Result<Vec<SettledEvent>, Failure> {
     let sql = "SELECT table_schema, table_name, id, fate <> 'parked' AS is_given_up
                FROM pgoutbox.parked WHERE slot = $1 AND fate <> 'halted'";
-    let found = session.read::<KeptEvent>(DOING, sql, &[&slot]).await?;
-    let unescape = |event: KeptEvent| KeptEvent {
-        table_schema: text_of(&event.table_schema),
-        table_name: text_of(&event.table_name),
-        id: text_of(&event.id),
+    let found = session.read::<SettledEvent>(ERROR_CONTEXT, sql, &[&slot]).await?;
+    let unescape = |event: SettledEvent| SettledEvent {
+        table_schema: unescape_string(&event.table_schema),
+        table_name: unescape_string(&event.table_name),
+        id: unescape_string(&event.id),
         ..event
     };
     Ok(found.into_iter().map(unescape).collect())
@@ -132,7 +139,7 @@ pub async fn kept(session: &SqlSession, slot: &str) -> Result<Vec<KeptEvent>, Fa
 pub async fn totals(session: &SqlSession, slot: &str) -> Result<ParkedTotals, Failure> {
     let sql = "SELECT count(*) AS events, coalesce(sum(size), 0)::bigint AS bytes
                FROM pgoutbox.parked WHERE slot = $1 AND fate IN ('parked', 'dead')";
-    let found = session.read(DOING, sql, &[&slot]).await?;
+    let found = session.read(ERROR_CONTEXT, sql, &[&slot]).await?;
     Ok(found.into_iter().next().unwrap_or_default())
 }
 
@@ -157,15 +164,15 @@ pub async fn load(
     let byte_limit = to_bigint(max_bytes);
     let parameters: [&(dyn ToSql + Sync); 5] =
         [&slot, &positions, &ordinals, &row_limit, &byte_limit];
-    let found = session.query_in_index_order(DOING, &pages_query(), &parameters).await?;
+    let found = session.query_in_index_order(ERROR_CONTEXT, &pages_query(), &parameters).await?;
 
     let mut pages: Vec<ParkedPage> = Vec::new();
     let mut shape_cache = Vec::new();
     for row in &found {
-        let LoadedRow { stored, page_index, next } =
-            LoadedRow::decode(row).map_err(|error| Failure::definite(DOING).cause(error))?;
+        let LoadedRow { stored, page_index, next } = LoadedRow::decode(row)
+            .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
         let Some(first) = page_starts.get(page_index).copied() else { continue };
-        let mut event = event(source, &stored, &mut shape_cache);
+        let mut event = decode_event(source, &stored, &mut shape_cache);
         fetch_omitted(session, source, &stored, &mut event).await?;
         match pages.last_mut().filter(|page| page.first == first) {
             Some(page) => {
@@ -177,13 +184,13 @@ pub async fn load(
     }
 
     if source.needs_declarations {
-        declare(session, source, &mut pages).await?;
+        add_declarations(session, source, &mut pages).await?;
     }
-    Ok(with_gone(page_starts, pages))
+    Ok(add_pages_for_removed_queues(page_starts, pages))
 }
 
 /// Adds the catalog's column declarations to the events, so that Kafka Connect's encodings treat them like live events.
-async fn declare(
+async fn add_declarations(
     session: &SqlSession,
     source: &PostgresConfig,
     pages: &mut [ParkedPage],
@@ -195,7 +202,7 @@ async fn declare(
         event.shape = match cache.iter().find(|(stored, _)| Arc::ptr_eq(stored, &event.shape)) {
             Some((_, declared)) => Arc::clone(declared),
             None => {
-                let declared = Catalog::declare(session, source, &event.shape).await?;
+                let declared = Catalog::add_declarations(session, source, &event.shape).await?;
                 cache.push((Arc::clone(&event.shape), Arc::clone(&declared)));
                 declared
             }
@@ -213,7 +220,7 @@ async fn declare(
 /// `parked_unit` has that order. The primary key would pass over the events of all other keys.
 fn pages_query() -> String {
     let event = COLUMNS.map(|(name, _)| format!("event.{name}")).join(", ");
-    let rows_at_wanted_place = rows_at("$1", "wanted");
+    let rows_at_wanted_place = rows_at_place_sql("$1", "wanted");
     format!(
         "SELECT {event}, found.nth - 1 AS page_index, found.next_commit_lsn, found.next_ordinal
          FROM (
@@ -273,7 +280,10 @@ impl<'a> LoadedRow<'a> {
 
 /// Adds an empty page for each queue that no longer exists. Those after the last loaded page get none, because they may
 /// merely have exceeded the byte limit.
-fn with_gone(page_starts: &[Place], mut pages: Vec<ParkedPage>) -> Vec<ParkedPage> {
+fn add_pages_for_removed_queues(
+    page_starts: &[Place],
+    mut pages: Vec<ParkedPage>,
+) -> Vec<ParkedPage> {
     let last = pages.last().map(|page| page.first);
     let before_last = page_starts.iter().take_while(|first| Some(**first) != last);
     let has_page = |first: &Place| pages.iter().any(|page| page.first == *first);
@@ -302,16 +312,16 @@ pub(super) async fn fetch_omitted(
         let length = omitted().filter_map(|(length, _)| *length).map(u64::from).sum::<u64>();
         if usize::try_from(length).is_ok_and(|length| length <= remaining_bytes)
             && let Some(values) =
-                own_row::values(session, event, id, &names, remaining_bytes).await?
+                outbox_row::read_values(session, event, id, &names, remaining_bytes).await?
         {
-            event.tuple = tuple(stored, &values);
+            event.tuple = build_tuple(stored, &values);
         }
     }
     Ok(())
 }
 
 /// Decodes a stored event, without its oversized values. Events with the same columns share a shape from `shape_cache`.
-pub(super) fn event(
+pub(super) fn decode_event(
     source: &PostgresConfig,
     stored: &StoredEvent<'_>,
     shape_cache: &mut Vec<Arc<Shape>>,
@@ -324,21 +334,21 @@ pub(super) fn event(
             commit_time_micros: stored.committed_at.as_micros(),
         },
         event: OutboxEvent {
-            shape: shape(source, stored, shape_cache),
-            tuple: tuple(stored, /* fetched_values */ &[]),
+            shape: cached_shape(source, stored, shape_cache),
+            tuple: build_tuple(stored, /* fetched_values */ &[]),
         },
-        id: text_of(&stored.id),
-        sink: stored.sink.as_deref().map(text_of),
-        destination: text_of(&stored.destination),
-        key: key_of(stored.key.as_deref()),
-        refusal: stored.refusal.refusal(),
-        fate: stored.fate,
+        id: unescape_string(&stored.id),
+        sink: stored.sink.as_deref().map(unescape_string),
+        destination: unescape_string(&stored.destination),
+        key: unescape_key(stored.key.as_deref()),
+        refusal: stored.refusal.to_refusal(),
+        state: stored.fate,
     }
 }
 
 /// Builds the event's row. `fetched_values` has the omitted values in column order, or is empty if they were not read from
 /// the outbox row.
-fn tuple(stored: &StoredEvent<'_>, fetched_values: &[Vec<u8>]) -> Tuple {
+fn build_tuple(stored: &StoredEvent<'_>, fetched_values: &[Vec<u8>]) -> Tuple {
     let values: Vec<_> = (0..stored.column_values.len()).map(|index| stored.value(index)).collect();
     let lengths = stored.column_lengths.iter().flatten().chain(std::iter::repeat(&None));
     let mut fetched_values = fetched_values.iter();
@@ -352,21 +362,22 @@ fn tuple(stored: &StoredEvent<'_>, fetched_values: &[Vec<u8>]) -> Tuple {
 }
 
 /// Returns the shape of the stored event, with the roles of the current configuration.
-fn shape(
+fn cached_shape(
     source: &PostgresConfig,
     stored: &StoredEvent<'_>,
     shape_cache: &mut Vec<Arc<Shape>>,
 ) -> Arc<Shape> {
-    if let Some(known) = shape_cache.iter().rev().take(KNOWN_SHAPES).find(|it| stored.has_shape(it))
+    if let Some(known) =
+        shape_cache.iter().rev().take(MAX_SHAPES_SEARCHED).find(|it| stored.has_shape(it))
     {
         return Arc::clone(known);
     }
 
-    let schema = text_of(&stored.table_schema);
-    let table = text_of(&stored.table_name);
+    let schema = unescape_string(&stored.table_schema);
+    let table = unescape_string(&stored.table_name);
     let columns = stored.columns();
     let shape = Arc::new(match source.table(&schema, &table) {
-        Some(config) => Shape::of(&config, columns),
+        Some(config) => Shape::resolve_lenient(&config, columns),
         None => {
             // The table is no longer configured, so none of the five roles has a column.
             let roles = [const { RoleSource::Missing }; 5];

@@ -6,18 +6,18 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
-use super::stored::{StoredEvent, text_of};
-use super::text::TextColumn;
+use super::stored::{StoredEvent, unescape_string};
+use super::text::TextEncoding;
 use crate::outbox::Column;
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
 /// The type of a dropped column in `pg_attribute`.
-const DROPPED: u32 = 0;
+const DROPPED_TYPE_OID: u32 = 0;
 
 /// Selects the name and type OID of each column of the table `$1.$2`, including dropped ones. The recursion resolves a
 /// domain to its base type, because that is the type that events have.
-const ATTRIBUTES: &str = "\
+const COLUMNS_SQL: &str = "\
 SELECT attname::text, (
     WITH RECURSIVE base (id, depth) AS (
         SELECT atttypid, 0 UNION ALL SELECT typbasetype, depth + 1 FROM base JOIN pg_type ON oid = id WHERE typtype = 'd')
@@ -34,24 +34,25 @@ pub(super) struct ColumnCache(HashMap<(String, String), Vec<Column>>);
 
 impl ColumnCache {
     /// Updates the column names in `stored`, and returns whether any changed.
-    pub(super) async fn rename(
+    pub(super) async fn update_column_names(
         &mut self,
         session: &SqlSession,
         stored: &mut StoredEvent<'_>,
-        encoding: TextColumn,
+        encoding: TextEncoding,
     ) -> Result<bool, Failure> {
         let is_logical_message = stored.table_schema.is_empty();
         if is_logical_message {
             return Ok(false);
         }
 
-        let table_name = (text_of(&stored.table_schema), text_of(&stored.table_name));
+        let table_name =
+            (unescape_string(&stored.table_schema), unescape_string(&stored.table_name));
         let current = match self.0.entry(table_name) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
                 let (schema, table) = entry.key();
                 let context = format!("reading the columns of `{schema}.{table}`");
-                let rows = session.query(&context, ATTRIBUTES, &[schema, table]).await?;
+                let rows = session.query(&context, COLUMNS_SQL, &[schema, table]).await?;
                 entry.insert(
                     rows.iter()
                         .map(|row| Column { name: row.get(0), type_oid: row.get(1) })
@@ -61,7 +62,7 @@ impl ColumnCache {
         };
 
         let columns = stored.columns();
-        let renames = renames(&columns, current);
+        let renames = find_renames(&columns, current);
         for (column, name) in columns.iter().zip(&mut stored.column_names) {
             if let Some((_, new)) = renames.iter().find(|(old, _)| *old == column.name) {
                 *name = encoding.escape(new.as_bytes()).into_owned().into();
@@ -72,7 +73,7 @@ impl ColumnCache {
 }
 
 /// Returns the old and the new name of each renamed column.
-fn renames<'a>(stored: &'a [Column], current: &'a [Column]) -> Vec<(&'a str, &'a str)> {
+fn find_renames<'a>(stored: &'a [Column], current: &'a [Column]) -> Vec<(&'a str, &'a str)> {
     let has_name =
         |columns: &[Column], column: &Column| columns.iter().any(|other| other.name == column.name);
     let unchanged_in_stored = stored.iter().filter(|it| has_name(current, it)).map(|it| &it.name);
@@ -98,7 +99,7 @@ fn renames<'a>(stored: &'a [Column], current: &'a [Column]) -> Vec<(&'a str, &'a
                 // At the end of the table, a column that follows a dropped one may have been added since.
                 new_run
                     .iter()
-                    .take_while(|other| !is_last_run || other.type_oid != DROPPED)
+                    .take_while(|other| !is_last_run || other.type_oid != DROPPED_TYPE_OID)
                     .find(has_same_type)
             } else {
                 None
@@ -143,7 +144,7 @@ mod tests {
             // The columns were reordered.
             ("b1 a1 x2", &[]),
         ] {
-            assert_eq!(renames(&stored, &columns(current)), expected, "{current}");
+            assert_eq!(find_renames(&stored, &columns(current)), expected, "{current}");
         }
     }
 }

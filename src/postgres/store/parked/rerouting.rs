@@ -12,24 +12,24 @@ use tokio_postgres::Row;
 use tokio_postgres::types::ToSql;
 use tracing::{info, warn};
 
-use super::lookup::rows_at;
+use super::lookup::rows_at_place_sql;
 use super::renamed_columns::ColumnCache;
 use super::stored::{COLUMNS, ColumnReader, StoredEvent, StoredRowError};
-use super::text::TextColumn;
-use super::write::unit_hash;
-use super::{ParkingHolder, read};
+use super::text::TextEncoding;
+use super::write::queue_hash_sql;
+use super::{EpochHolder, read};
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::{Role, RoleSource};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
-use crate::relay::parked::{Assignment, Fate, ParkedEvent, Rerouter, qualified_name};
+use crate::relay::parked::{Assignment, ParkedEvent, ParkedState, Rerouter, qualified_name};
 
-const DOING: &str = "rerouting parked events";
-const PAGE_EVENTS: usize = 1000;
+const ERROR_CONTEXT: &str = "rerouting parked events";
+const MAX_PAGE_EVENTS: usize = 1000;
 /// A page ends with the event that reaches or exceeds this total size.
-const PAGE_BYTES: usize = 4 << 20;
+const MAX_PAGE_BYTES: usize = 4 << 20;
 
 /// A row's primary key within its slot: `commit_lsn`, `ordinal` and `id_hash`.
 type Cursor = (Lsn, i64, i64);
@@ -55,16 +55,16 @@ impl<'a> PageRow<'a> {
 /// It must complete before each session. Rows are independent of each other, so the next call finishes an interrupted one.
 pub async fn reroute(
     session: &SqlSession,
-    holder: &ParkingHolder,
+    holder: &EpochHolder,
     config: &Config<PostgresConfig>,
 ) -> Result<(), Failure> {
-    let mut rerouter = Rerouter::new(&config.generic());
+    let mut rerouter = Rerouter::new(&config.to_generic());
     let mut column_cache = ColumnCache::default();
     let mut cursor = START_CURSOR;
     let mut changed_count = 0;
     let mut unmapped_tables = BTreeSet::new();
     loop {
-        let rows = page(session, &holder.slot, cursor).await?;
+        let rows = read_page(session, &holder.slot, cursor).await?;
         if rows.is_empty() {
             break;
         }
@@ -72,27 +72,30 @@ pub async fn reroute(
         let mut shape_cache = Vec::new();
         let mut changes = Vec::new();
         for row in &rows {
-            let mut row =
-                PageRow::decode(row).map_err(|error| Failure::definite(DOING).cause(error))?;
+            let mut row = PageRow::decode(row)
+                .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
             cursor = (row.stored.commit_lsn, row.stored.ordinal.into(), row.id_hash);
 
-            let is_renamed = column_cache.rename(session, &mut row.stored, holder.column).await?;
-            let mut event = read::event(&config.source, &row.stored, &mut shape_cache);
+            let is_renamed =
+                column_cache.update_column_names(session, &mut row.stored, holder.encoding).await?;
+            let mut event = read::decode_event(&config.source, &row.stored, &mut shape_cache);
             let mut assignment = rerouter.assign(&event);
             // The route or the key may depend on an oversized value.
-            if row.stored.is_partial() && (assignment.sink.is_none() || assignment.key.is_none()) {
+            if row.stored.has_omitted_values()
+                && (assignment.sink.is_none() || assignment.key.is_none())
+            {
                 read::fetch_omitted(session, &config.source, &row.stored, &mut event).await?;
                 assignment = rerouter.assign(&event);
             }
 
             if is_renamed || assignment != Assignment::of(&event) {
-                changes.push(change(&row, &assignment, holder.column));
+                changes.push(change_record(&row, &assignment, holder.encoding));
             }
             unmapped_tables.extend(unmapped_table(&event));
         }
         if !changes.is_empty() {
             changed_count += changes.len();
-            update(session, holder, changes).await?;
+            write_changes(session, holder, changes).await?;
         }
     }
 
@@ -114,13 +117,13 @@ pub async fn reroute(
 /// This is one statement, so tables can swap names, and it can be part of the transaction that records the new names.
 pub async fn rename_tables(
     session: &SqlSession,
-    holder: &ParkingHolder,
+    holder: &EpochHolder,
     renames: &[(TableName, TableName)],
 ) -> Result<(), Failure> {
     if renames.is_empty() {
         return Ok(());
     }
-    let escape = |name: &str| holder.column.escape(name.as_bytes()).into_owned();
+    let escape = |name: &str| holder.encoding.escape(name.as_bytes()).into_owned();
     let rename = |(old, new): &(TableName, TableName)| {
         json!({
             "old_schema": escape(&old.schema), "old_name": escape(&old.table),
@@ -135,16 +138,16 @@ pub async fn rename_tables(
               AS given (old_schema text, old_name text, table_schema text, table_name text)
          WHERE kept.slot = holder.slot
            AND (kept.table_schema, kept.table_name) = (given.old_schema, given.old_name)",
-        unit_hash("kept", "given")
+        queue_hash_sql("kept", "given")
     );
     holder
-        .change(session, "renaming the tables of parked events", &sql, &[&renames])
+        .execute_fenced(session, "renaming the tables of parked events", &sql, &[&renames])
         .await
         .map(drop)
 }
 
 /// Reads the next page of the relay's stored events in primary key order, with the columns of a [`PageRow`].
-async fn page(session: &SqlSession, slot: &str, after: Cursor) -> Result<Vec<Row>, Failure> {
+async fn read_page(session: &SqlSession, slot: &str, after: Cursor) -> Result<Vec<Row>, Failure> {
     let names = COLUMNS.map(|(name, _)| name).join(", ");
     let sql = format!(
         "SELECT id_hash, {names}
@@ -152,20 +155,20 @@ async fn page(session: &SqlSession, slot: &str, after: Cursor) -> Result<Vec<Row
                FROM (SELECT * FROM pgoutbox.parked
                      WHERE slot = $1
                        AND (commit_lsn, ordinal, id_hash) > ($2::text::pg_lsn, $3::bigint, $4::bigint)
-                     ORDER BY commit_lsn, ordinal, id_hash LIMIT {PAGE_EVENTS}) AS candidates) AS page
-         WHERE bytes_before < {PAGE_BYTES}
+                     ORDER BY commit_lsn, ordinal, id_hash LIMIT {MAX_PAGE_EVENTS}) AS candidates) AS page
+         WHERE bytes_before < {MAX_PAGE_BYTES}
          ORDER BY commit_lsn, ordinal, id_hash"
     );
     let (commit_lsn, ordinal, id_hash) = after;
     let parameters: [&(dyn ToSql + Sync); 4] = [&slot, &commit_lsn.to_string(), &ordinal, &id_hash];
-    session.query_in_index_order(DOING, &sql, &parameters).await
+    session.query_in_index_order(ERROR_CONTEXT, &sql, &parameters).await
 }
 
 /// Builds the JSON record with which [`write_changes`] stores a row's new sink, destination, key and column names.
-fn change(
+fn change_record(
     PageRow { id_hash, stored }: &PageRow<'_>,
     assignment: &Assignment,
-    encoding: TextColumn,
+    encoding: TextEncoding,
 ) -> Value {
     let key: Option<Vec<_>> = assignment.key.as_ref().map(|parts| {
         parts.iter().map(|part| part.as_ref().map(|part| encoding.escape(part))).collect()
@@ -179,9 +182,9 @@ fn change(
 }
 
 /// Writes the records that [`change_record`] has built. Fails if one of their rows no longer exists.
-async fn update(
+async fn write_changes(
     session: &SqlSession,
-    holder: &ParkingHolder,
+    holder: &EpochHolder,
     changes: Vec<Value>,
 ) -> Result<(), Failure> {
     let sql = format!(
@@ -193,15 +196,15 @@ async fn update(
                   sink text, destination text, key text[], column_names text[])
          CROSS JOIN LATERAL {} AS found
          WHERE found.id_hash = given.id_hash AND kept.ctid = found.ctid",
-        unit_hash("given", "kept"),
-        rows_at("$1", "given")
+        queue_hash_sql("given", "kept"),
+        rows_at_place_sql("$1", "given")
     );
     let expected = changes.len();
     let changes = Value::from(changes).to_string();
-    let changed_places = holder.change(session, DOING, &sql, &[&changes]).await?;
+    let changed_places = holder.execute_fenced(session, ERROR_CONTEXT, &sql, &[&changes]).await?;
     if changed_places.len() < expected {
         return Err(Failure::transient(format!(
-            "{DOING}: `pgoutbox.parked` was modified concurrently"
+            "{ERROR_CONTEXT}: `pgoutbox.parked` was modified concurrently"
         )));
     }
     Ok(())
@@ -213,6 +216,6 @@ fn unmapped_table(event: &ParkedEvent) -> Option<String> {
     let lacks_role =
         [Role::Id, Role::Payload].iter().any(|it| *shape.role(*it) == RoleSource::Missing);
     let is_logical_message = shape.schema.is_empty();
-    (lacks_role && event.fate == Fate::Parked && !is_logical_message)
+    (lacks_role && event.state == ParkedState::Parked && !is_logical_message)
         .then(|| qualified_name(&shape.schema, &shape.table))
 }

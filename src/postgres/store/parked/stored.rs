@@ -13,17 +13,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 pub(super) use self::decode::{ColumnReader, StoredRowError};
-use super::text::{TextColumn, unescape};
+use super::text::{TextEncoding, unescape};
 use crate::outbox::{Column, Place, Role, Shape, Value};
-use crate::primitives::failure::{CLASSES, Class, Failure};
+use crate::primitives::failure::{CLASS_NAMES, Failure, FailureClass};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::parked::{Fate, ParkedEvent, Refusal};
+use crate::relay::parked::{ParkedEvent, ParkedState, Refusal};
 
 /// A larger value is omitted, because the server could not parse it as part of the JSON in which events are written.
-const LARGEST: usize = 64 << 20;
+const MAX_STORED_VALUE_BYTES: usize = 64 << 20;
 /// The approximate size of a stored row without its values and key.
-const OVERHEAD: usize = 256;
+const ROW_OVERHEAD_BYTES: usize = 256;
 
 /// The columns that [`StoredEvent`] has, with their types.
 pub(super) const COLUMNS: [(&str, &str); 26] = [
@@ -59,10 +59,10 @@ pub(super) const COLUMNS: [(&str, &str); 26] = [
 ///
 /// Such an event has its original rejection appended to the column `class`, as JSON after a space. That needs no new
 /// column, and an earlier release reads the unknown class as `fixable`.
-pub(super) const IS_LETTER: &str = "((class LIKE '% {%') IS TRUE)";
+pub(super) const IS_PENDING_DEAD_LETTER: &str = "((class LIKE '% {%') IS TRUE)";
 
 /// The columns that [`StoredRefusal`] has.
-pub(super) const REFUSAL: [&str; 7] =
+pub(super) const REFUSAL_COLUMNS: [&str; 7] =
     ["code", "reason", "fix", "class", "attempts", "first_tried_at", "last_tried_at"];
 
 /// A row of `pgoutbox.parked`, without the columns that the server computes. It is written as JSON, and read as JSON or
@@ -74,7 +74,7 @@ pub(super) struct StoredEvent<'a> {
     pub(super) ordinal: u32,
     pub(super) id: Cow<'a, str>,
     /// Whether the event is parked, halted, a dead letter or skipped.
-    pub(super) fate: Fate,
+    pub(super) fate: ParkedState,
     /// This is `None` if the event has no route.
     pub(super) sink: Option<Cow<'a, str>>,
     pub(super) destination: Cow<'a, str>,
@@ -115,7 +115,7 @@ pub(super) struct StoredRefusal {
 }
 
 impl<'a> StoredEvent<'a> {
-    pub(super) fn new(parked: &'a ParkedEvent, encoding: TextColumn) -> Self {
+    pub(super) fn new(parked: &'a ParkedEvent, encoding: TextEncoding) -> Self {
         let ParkedEvent { place, transaction, event, .. } = parked;
         let shape = &event.shape;
         let role_text = |role| event.text(role).map(|text| encoding.escape(text));
@@ -124,16 +124,19 @@ impl<'a> StoredEvent<'a> {
         });
 
         let storable_bytes = |value| match value {
-            Value::Text(text) if text.len() <= LARGEST => Some(text),
+            Value::Text(text) if text.len() <= MAX_STORED_VALUE_BYTES => Some(text),
             _ => None,
         };
-        let is_escaped =
-            event.tuple.values().filter_map(storable_bytes).any(|it| encoding.take(it).is_none());
-        let encode_value = |text| match encoding.take(text) {
+        let is_escaped = event
+            .tuple
+            .values()
+            .filter_map(storable_bytes)
+            .any(|it| encoding.verbatim(it).is_none());
+        let encode_value = |text| match encoding.verbatim(text) {
             Some(text) if !is_escaped => Cow::Borrowed(text),
             _ => encoding.escape(text),
         };
-        let omitted_lengths: Vec<_> = event.tuple.values().map(length).collect();
+        let omitted_lengths: Vec<_> = event.tuple.values().map(omitted_length).collect();
         let value_sizes = event.tuple.values().filter_map(storable_bytes).map(<[u8]>::len);
         let key_sizes = parked.key.iter().flatten().flatten().map(Bytes::len);
 
@@ -141,7 +144,7 @@ impl<'a> StoredEvent<'a> {
             commit_lsn: place.commit_lsn,
             ordinal: place.ordinal,
             id: encoding.escape(parked.id.as_bytes()),
-            fate: parked.fate,
+            fate: parked.state,
             sink: parked.sink.as_ref().map(|sink| encoding.escape(sink.as_bytes())),
             destination: encoding.escape(parked.destination.as_bytes()),
             key,
@@ -165,18 +168,18 @@ impl<'a> StoredEvent<'a> {
                 .collect(),
             column_lengths: omitted_lengths.iter().any(Option::is_some).then_some(omitted_lengths),
             is_escaped,
-            size: OVERHEAD + value_sizes.chain(key_sizes).sum::<usize>(),
+            size: ROW_OVERHEAD_BYTES + value_sizes.chain(key_sizes).sum::<usize>(),
         }
     }
 
     /// Whether a value has to be read from the event's outbox row.
-    pub(super) fn is_partial(&self) -> bool {
+    pub(super) fn has_omitted_values(&self) -> bool {
         self.column_lengths.is_some()
     }
 
     pub(super) fn columns(&self) -> Vec<Column> {
         let typed = self.column_names.iter().zip(&self.column_types);
-        typed.map(|(name, oid)| Column { name: text_of(name), type_oid: *oid }).collect()
+        typed.map(|(name, oid)| Column { name: unescape_string(name), type_oid: *oid }).collect()
     }
 
     /// Whether `shape` has this event's table and columns.
@@ -204,22 +207,22 @@ impl<'a> StoredEvent<'a> {
 }
 
 /// Returns the length of a value that is too large to store, and `None` for any other.
-fn length(value: Value<'_>) -> Option<u32> {
+fn omitted_length(value: Value<'_>) -> Option<u32> {
     match value {
         Value::Omitted(length) => Some(length),
-        Value::Text(text) if text.len() > LARGEST => u32::try_from(text.len()).ok(),
+        Value::Text(text) if text.len() > MAX_STORED_VALUE_BYTES => u32::try_from(text.len()).ok(),
         _ => None,
     }
 }
 
 /// Restores the original bytes of [`StoredEvent::key`].
-pub(super) fn key_of(parts: Option<&[Option<Cow<'_, str>>]>) -> Option<Vec<Option<Bytes>>> {
+pub(super) fn unescape_key(parts: Option<&[Option<Cow<'_, str>>]>) -> Option<Vec<Option<Bytes>>> {
     let part = |part: &Cow<'_, str>| Bytes::from(unescape(part));
     parts.map(|parts| parts.iter().map(|it| it.as_ref().map(part)).collect())
 }
 
 /// Restores a stored text. Invalid UTF-8 becomes replacement characters.
-pub(super) fn text_of(text: &str) -> String {
+pub(super) fn unescape_string(text: &str) -> String {
     unescaped_text(text).into_owned()
 }
 
@@ -238,23 +241,29 @@ impl StoredRefusal {
         if destination.contains('`') { Self { fix: None, ..self } } else { self }
     }
 
-    pub(super) fn new(refusal: Option<&Refusal>, encoding: TextColumn) -> Self {
-        let Some(Refusal { failure, attempts, first_at, last_at, letter: dead_letter }) = refusal
+    pub(super) fn new(refusal: Option<&Refusal>, encoding: TextEncoding) -> Self {
+        let Some(Refusal {
+            failure,
+            attempts,
+            first_failed_at: first_at,
+            last_failed_at: last_at,
+            letter: dead_letter,
+        }) = refusal
         else {
             return Self::default();
         };
-        let code = failure.peer_code();
+        let code = failure.error_code();
         let text = failure.to_string();
         // A failure's text ends with its code, which has a column of its own here.
         let reason =
             code.and_then(|code| text.strip_suffix(&format!(" ({code})"))).unwrap_or(&text);
-        let dead_letter_suffix = dead_letter
-            .as_ref()
-            .map(|pending| format!(" {}", encoding.readable(&json!(pending).to_string())));
+        let dead_letter_suffix = dead_letter.as_ref().map(|pending| {
+            format!(" {}", encoding.replace_unsupported(&json!(pending).to_string()))
+        });
         Self {
-            code: code.map(|code| encoding.readable(code)),
-            reason: Some(encoding.readable(reason)),
-            fix: failure.known_fix().map(|fix| encoding.readable(fix)),
+            code: code.map(|code| encoding.replace_unsupported(code)),
+            reason: Some(encoding.replace_unsupported(reason)),
+            fix: failure.known_fix().map(|fix| encoding.replace_unsupported(fix)),
             class: Some(
                 class_name(failure.class()).to_owned() + &dead_letter_suffix.unwrap_or_default(),
             ),
@@ -265,11 +274,11 @@ impl StoredRefusal {
     }
 
     /// Restores the history, or returns `None` if no failure is stored.
-    pub(super) fn refusal(&self) -> Option<Refusal> {
+    pub(super) fn to_refusal(&self) -> Option<Refusal> {
         let Self { code, reason, fix, class, attempts, .. } = self;
         let class = class.as_deref()?;
         let (class, dead_letter_json) = class.split_once(' ').unwrap_or((class, "null"));
-        let mut failure = Failure::new(class_of(class), reason.as_ref()?);
+        let mut failure = Failure::new(parse_class(class), reason.as_ref()?);
         if let Some(code) = code {
             failure = failure.code(code);
         }
@@ -282,18 +291,21 @@ impl StoredRefusal {
         Some(Refusal {
             failure,
             attempts: *attempts,
-            first_at,
-            last_at,
+            first_failed_at: first_at,
+            last_failed_at: last_at,
             letter: serde_json::from_str(dead_letter_json).unwrap_or_default(),
         })
     }
 }
 
-fn class_name(class: Class) -> &'static str {
-    CLASSES.iter().find(|(it, _)| *it == class).map_or("fixable", |(_, name)| name)
+fn class_name(class: FailureClass) -> &'static str {
+    CLASS_NAMES.iter().find(|(it, _)| *it == class).map_or("fixable", |(_, name)| name)
 }
 
 /// Parses a stored class. An unknown name counts as fixable, which brings the failure to an operator's attention.
-fn class_of(name: &str) -> Class {
-    CLASSES.iter().find(|(_, it)| *it == name).map_or(Class::Fixable, |(class, _)| *class)
+fn parse_class(name: &str) -> FailureClass {
+    CLASS_NAMES
+        .iter()
+        .find(|(_, it)| *it == name)
+        .map_or(FailureClass::Fixable, |(class, _)| *class)
 }

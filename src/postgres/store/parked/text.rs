@@ -9,14 +9,14 @@ use std::fmt::Write as _;
 
 /// The characters, other than NUL, that a database's text columns are certain to accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TextColumn {
+pub(super) enum TextEncoding {
     Unicode,
     /// Only ASCII is safe, because every encoding but UTF-8 lacks some characters.
     Ascii,
 }
 
-impl TextColumn {
-    pub(super) fn of(server_encoding: &str) -> Self {
+impl TextEncoding {
+    pub(super) fn from_server_encoding(server_encoding: &str) -> Self {
         // `SQL_ASCII` stores any bytes, but the server still checks that the client sends valid UTF-8.
         match server_encoding {
             "UTF8" | "SQL_ASCII" => Self::Unicode,
@@ -25,14 +25,14 @@ impl TextColumn {
     }
 
     /// Returns `bytes` as text if the database can store them without escaping.
-    pub(super) fn take(self, bytes: &[u8]) -> Option<&str> {
+    pub(super) fn verbatim(self, bytes: &[u8]) -> Option<&str> {
         let text = str::from_utf8(bytes).ok()?;
         (!bytes.contains(&0) && (self == Self::Unicode || text.is_ascii())).then_some(text)
     }
 
     /// Escapes `bytes` so that the database can store them, and [`unescape`] restores them exactly.
     pub(super) fn escape(self, bytes: &[u8]) -> Cow<'_, str> {
-        if let Some(text) = self.take(bytes).filter(|text| !text.contains('\\')) {
+        if let Some(text) = self.verbatim(bytes).filter(|text| !text.contains('\\')) {
             return Cow::Borrowed(text);
         }
 
@@ -42,7 +42,7 @@ impl TextColumn {
             for character in chunk.valid().chars() {
                 let mut buffer = [0; 4];
                 let bytes = character.encode_utf8(&mut buffer).as_bytes();
-                match self.take(bytes) {
+                match self.verbatim(bytes) {
                     Some("\\") => escaped.push_str("\\\\"),
                     Some(text) => escaped.push_str(text),
                     None => push_octal(&mut escaped, bytes),
@@ -54,7 +54,7 @@ impl TextColumn {
     }
 
     /// Replaces each character that the database cannot store with `?`. This loses information, so it is only for messages.
-    pub(super) fn readable(self, text: &str) -> String {
+    pub(super) fn replace_unsupported(self, text: &str) -> String {
         let is_supported = |c: char| c != '\0' && (self == Self::Unicode || c.is_ascii());
         text.chars().map(|c| if is_supported(c) { c } else { '?' }).collect()
     }
@@ -95,19 +95,19 @@ mod tests {
     proptest! {
         #[test]
         fn escaped_bytes_are_storable_and_round_trip(bytes: Vec<u8>) {
-            for encoding in [TextColumn::Unicode, TextColumn::Ascii] {
+            for encoding in [TextEncoding::Unicode, TextEncoding::Ascii] {
                 let escaped = encoding.escape(&bytes);
-                prop_assert!(encoding.take(escaped.as_bytes()).is_some());
+                prop_assert!(encoding.verbatim(escaped.as_bytes()).is_some());
                 prop_assert_eq!(unescape(&escaped), &*bytes);
             }
         }
     }
 
     #[test]
-    fn ordinary_texts_stay_as_they_are() {
-        assert_eq!(TextColumn::Unicode.escape("Müller/7".as_bytes()), "Müller/7");
-        assert_eq!(TextColumn::Ascii.escape("Müller/7".as_bytes()), r"M\303\274ller/7");
-        assert_eq!(TextColumn::Unicode.escape(b"a\\b\0\xff"), r"a\\b\000\377");
-        assert_eq!(TextColumn::Ascii.readable("…x\0"), "?x?");
+    fn only_backslashes_and_unsupported_bytes_are_escaped() {
+        assert_eq!(TextEncoding::Unicode.escape("Müller/7".as_bytes()), "Müller/7");
+        assert_eq!(TextEncoding::Ascii.escape("Müller/7".as_bytes()), r"M\303\274ller/7");
+        assert_eq!(TextEncoding::Unicode.escape(b"a\\b\0\xff"), r"a\\b\000\377");
+        assert_eq!(TextEncoding::Ascii.replace_unsupported("…x\0"), "?x?");
     }
 }

@@ -15,21 +15,21 @@
 
 use std::collections::HashSet;
 
-use super::lookup::{place_arrays, rows_at};
-use super::stored::{COLUMNS, REFUSAL, StoredEvent, StoredRefusal};
-use super::{ParkingHolder, own_row};
+use super::lookup::{place_arrays, rows_at_place_sql};
+use super::stored::{COLUMNS, REFUSAL_COLUMNS, StoredEvent, StoredRefusal};
+use super::{EpochHolder, outbox_row};
 use crate::outbox::Place;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
-use crate::relay::parked::{Fate, ParkedEvent, Refusal};
+use crate::relay::parked::{ParkedEvent, ParkedState, Refusal};
 
 /// The result of [`park`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ParkedWrite {
     /// The end of the WAL after the write's commit. The events may be confirmed once this position is durable.
-    pub position: Lsn,
+    pub barrier: Lsn,
     /// The events that could not be stored, and so remain unsettled. Either a value is too large to store and its outbox row
     /// is gone, or an event that was parked under an earlier configuration occupies the place.
     pub missing: Vec<Place>,
@@ -39,15 +39,15 @@ pub struct ParkedWrite {
 /// become `dead` or `skipped` here, but never the reverse. A `halted` one takes whatever state and queue it is given.
 pub async fn park(
     session: &SqlSession,
-    holder: &ParkingHolder,
+    holder: &EpochHolder,
     events: &[ParkedEvent],
 ) -> Result<ParkedWrite, Failure> {
     let mut stored = Vec::with_capacity(events.len());
     for event in events {
-        let row = StoredEvent::new(event, holder.column);
+        let row = StoredEvent::new(event, holder.encoding);
         // An oversized value is not stored, so a retry must read it from the outbox row. Only `parked` events are retried from here.
-        let needs_outbox_row = event.fate == Fate::Parked && row.is_partial();
-        if !needs_outbox_row || own_row::exists(session, &event.event, &event.id).await? {
+        let needs_outbox_row = event.state == ParkedState::Parked && row.has_omitted_values();
+        if !needs_outbox_row || outbox_row::exists(session, &event.event, &event.id).await? {
             stored.push(row);
         }
     }
@@ -56,12 +56,12 @@ pub async fn park(
     let rows =
         serde_json::to_string(&stored).map_err(|error| Failure::definite(context).cause(error))?;
     drop(stored);
-    let written = holder.change(session, context, &insert(), &[&rows]).await?;
+    let written = holder.execute_fenced(session, context, &upsert_sql(), &[&rows]).await?;
 
     let written: HashSet<Place> = written.into_iter().collect();
     let places = events.iter().map(|event| event.place);
     Ok(ParkedWrite {
-        position: holder.barrier(session).await?,
+        barrier: holder.barrier(session).await?,
         missing: places.filter(|place| !written.contains(place)).collect(),
     })
 }
@@ -71,11 +71,11 @@ pub async fn park(
 ///
 /// After a configuration change, two events can have the same place. The relay identifies waiting events by their places,
 /// so the second is not inserted while the first still waits.
-fn insert() -> String {
+fn upsert_sql() -> String {
     let names = COLUMNS.map(|(name, _)| name).join(", ");
     let given = COLUMNS.map(|(name, _)| format!("given.{name}")).join(", ");
     let column_definitions = COLUMNS.map(|(name, kind)| format!("{name} {kind}")).join(", ");
-    let refusal_assignments = REFUSAL.map(|name| {
+    let refusal_assignments = REFUSAL_COLUMNS.map(|name| {
         format!(
             "{name} = CASE WHEN excluded.reason IS NULL THEN kept.{name} ELSE excluded.{name} END"
         )
@@ -83,8 +83,8 @@ fn insert() -> String {
     let queue_assignments = ["sink", "destination", "key", "unit_hash"].map(|name| {
         format!("{name} = CASE WHEN kept.fate = 'halted' THEN excluded.{name} ELSE kept.{name} END")
     });
-    let hash = unit_hash("given", "given");
-    let rows_at_place = rows_at("$1", "given");
+    let hash = queue_hash_sql("given", "given");
+    let rows_at_place = rows_at_place_sql("$1", "given");
 
     format!(
         "INSERT INTO pgoutbox.parked AS kept (slot, {names}, id_hash, unit_hash)
@@ -107,7 +107,7 @@ fn insert() -> String {
 
 /// Returns the SQL expression for `unit_hash`. `route` names the relation that has the sink, key and place, and `table` the
 /// one that has the table's name. An event without a key hashes its place, and so has a queue of its own.
-pub(super) fn unit_hash(route: &str, table: &str) -> String {
+pub(super) fn queue_hash_sql(route: &str, table: &str) -> String {
     format!(
         "hashtextextended(
              ROW({route}.sink, {table}.table_schema, {table}.table_name, {route}.key,
@@ -117,8 +117,8 @@ pub(super) fn unit_hash(route: &str, table: &str) -> String {
 }
 
 /// Returns the condition that the row `kept` is a waiting event at one of the places in `$3` (LSNs) and `$4` (ordinals).
-fn is_at_places() -> String {
-    let rows_at_place = rows_at("$1", "place");
+fn is_at_places_sql() -> String {
+    let rows_at_place = rows_at_place_sql("$1", "place");
     format!(
         "kept.fate IN ('parked', 'halted') AND kept.ctid = ANY (ARRAY(
              SELECT found.ctid
@@ -130,32 +130,33 @@ fn is_at_places() -> String {
 /// Deletes events that were delivered, and returns the barrier of that write.
 pub async fn remove(
     session: &SqlSession,
-    holder: &ParkingHolder,
+    holder: &EpochHolder,
     places: &[Place],
 ) -> Result<Lsn, Failure> {
     let (positions, ordinals) = place_arrays(places);
-    let sql = format!("DELETE FROM pgoutbox.parked AS kept USING holder WHERE {}", is_at_places());
+    let sql =
+        format!("DELETE FROM pgoutbox.parked AS kept USING holder WHERE {}", is_at_places_sql());
     let context = "removing from `pgoutbox.parked`";
-    holder.change(session, context, &sql, &[&positions, &ordinals]).await?;
+    holder.execute_fenced(session, context, &sql, &[&positions, &ordinals]).await?;
     holder.barrier(session).await
 }
 
 /// Records that a parked event was rejected again. Its state does not change.
-pub async fn refuse(
+pub async fn record_rejection(
     session: &SqlSession,
-    holder: &ParkingHolder,
+    holder: &EpochHolder,
     place: Place,
     refusal: &Refusal,
 ) -> Result<(), Failure> {
-    note(session, holder, place, refusal, "fate = kept.fate").await
+    update_refusal(session, holder, place, refusal, "fate = kept.fate").await
 }
 
 /// Turns a permanently rejected event into a dead letter. It stays stored, and its key continues without it.
 ///
 /// If it has yet to reach a dead-letter destination, it stays `parked` for that destination, in a queue of its own.
-pub async fn bury(
+pub async fn make_dead_letter(
     session: &SqlSession,
-    holder: &ParkingHolder,
+    holder: &EpochHolder,
     place: Place,
     refusal: &Refusal,
 ) -> Result<(), Failure> {
@@ -164,28 +165,28 @@ pub async fn bury(
         Some(dead_letter) => format!(
             "key = NULL, destination = {}, unit_hash = (
                  SELECT {} FROM (SELECT kept.sink, NULL::text[] AS key, kept.commit_lsn, kept.ordinal) AS alone)",
-            literal(&holder.column.escape(dead_letter.destination.as_bytes())),
-            unit_hash("alone", "kept")
+            literal(&holder.encoding.escape(dead_letter.destination.as_bytes())),
+            queue_hash_sql("alone", "kept")
         ),
     };
-    note(session, holder, place, refusal, &assignments).await
+    update_refusal(session, holder, place, refusal, &assignments).await
 }
 
 /// Stores `refusal` for the waiting event at `place`. `assignments` is a further part of the `SET` clause.
-async fn note(
+async fn update_refusal(
     session: &SqlSession,
-    holder: &ParkingHolder,
+    holder: &EpochHolder,
     place: Place,
     refusal: &Refusal,
     assignments: &str,
 ) -> Result<(), Failure> {
     let context = "updating `pgoutbox.parked`";
     let (positions, ordinals) = place_arrays(&[place]);
-    let refusal = serde_json::to_string(&StoredRefusal::new(Some(refusal), holder.column))
+    let refusal = serde_json::to_string(&StoredRefusal::new(Some(refusal), holder.encoding))
         .map_err(|error| Failure::definite(context).cause(error))?;
 
-    let names = REFUSAL.join(", ");
-    let column_definitions = COLUMNS.into_iter().filter(|(name, _)| REFUSAL.contains(name));
+    let names = REFUSAL_COLUMNS.join(", ");
+    let column_definitions = COLUMNS.into_iter().filter(|(name, _)| REFUSAL_COLUMNS.contains(name));
     let column_definitions: Vec<_> =
         column_definitions.map(|(name, kind)| format!("{name} {kind}")).collect();
     let sql = format!(
@@ -193,7 +194,10 @@ async fn note(
              SELECT {names} FROM json_to_record($5::text::json) AS given ({}))
          FROM holder WHERE {}",
         column_definitions.join(", "),
-        is_at_places()
+        is_at_places_sql()
     );
-    holder.change(session, context, &sql, &[&positions, &ordinals, &refusal]).await.map(drop)
+    holder
+        .execute_fenced(session, context, &sql, &[&positions, &ordinals, &refusal])
+        .await
+        .map(drop)
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::store::state::{CreatedRange, Exemption, Horizon, ReceiptLoss, State};
+use crate::postgres::store::state::{CreatedRange, Exemption, ReceiptHorizon, ReceiptLoss, State};
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::receipt::ReceiptBatch;
 
@@ -54,7 +54,7 @@ impl DiscardedReceipts {
 
     /// Clears the pending exemptions after `stored`, a result of [`Self::pending`], has been written. If more were added
     /// meanwhile, all of them stay, and the next write repeats them.
-    pub fn remove(&self, stored: &PendingExemptions) {
+    pub fn clear_stored(&self, stored: &PendingExemptions) {
         let mut pending = self.0.lock();
         if pending.generation == stored.generation {
             pending.tables.clear();
@@ -72,15 +72,18 @@ impl PendingExemptions {
     /// stored progress and before `now`. Earlier exemptions without an upper bound end at `now` too.
     ///
     /// `now` must have been read after `self` was cloned, so that it follows every event whose receipt was discarded.
-    pub fn apply(&self, stored: &State, next: &mut State, now: Horizon) {
+    pub fn apply(&self, stored: &State, next: &mut State, now: ReceiptHorizon) {
         if sabotage::active(Fault::OmitExemption) {
             return;
         }
         for (name, (loss, created)) in &self.tables {
-            for oid in entries_named(next, name) {
+            for oid in candidate_table_oids(next, name) {
                 let after = Some(stored.least_progress(oid));
                 let created = created.map(|it| vec![it]);
-                next.exempt(oid, Exemption { loss: *loss, after, before: Some(now), created });
+                next.add_exemption(
+                    oid,
+                    Exemption { loss: *loss, after, before: Some(now), created },
+                );
             }
         }
         next.close_exemptions(now);
@@ -91,10 +94,10 @@ impl PendingExemptions {
 ///
 /// If no table has the name, one was renamed, so all are returned. The exception is the name of a *retired* table, one that
 /// was dropped or removed from the relay, for which none is returned.
-pub(super) fn entries_named(state: &State, name: &TableName) -> Vec<u32> {
-    let mut oids = state.oids();
+pub(super) fn candidate_table_oids(state: &State, name: &TableName) -> Vec<u32> {
+    let mut oids = state.table_oids();
     oids.retain(|oid| state.entry(*oid).is_some_and(|entry| entry.name == *name));
     let is_retired =
         || state.registry.retired.values().any(|retired_name| *retired_name == name.to_string());
-    if oids.is_empty() && !is_retired() { state.oids() } else { oids }
+    if oids.is_empty() && !is_retired() { state.table_oids() } else { oids }
 }

@@ -20,17 +20,17 @@ use crate::relay::receipt::ReceiptKey;
 /// unaccounted rows keeps its receipts instead of expiring them.
 pub const MAX_UNACCOUNTED: usize = 10_000;
 
-const READING: &str = "reading the audit results";
-const WRITING: &str = "writing the audit results";
+const READ_ERROR_CONTEXT: &str = "reading the audit results";
+const WRITE_ERROR_CONTEXT: &str = "writing the audit results";
 
 /// Selects the progress of the relay `$1`, the number of its unaccounted rows, and the oldest three as examples.
 /// The outer join yields one row even if no audit has run yet.
-const STATUS: &str = "\
+const STATUS_SQL: &str = "\
 SELECT accounted_until, expired_before, (SELECT count(*) FROM pgoutbox.unaccounted WHERE relay = $1) AS unaccounted_rows,
        ARRAY(SELECT json_build_array(table_name, left(id, 100)) FROM pgoutbox.unaccounted WHERE relay = $1 ORDER BY created_at, id LIMIT 3) AS examples
 FROM (SELECT) AS always LEFT JOIN pgoutbox.audit ON relay = $1";
 
-const LIST: &str = "\
+const LIST_UNACCOUNTED_SQL: &str = "\
 SELECT table_oid, table_name AS table, id, id_column, created_at::text, found_at, encode(key, 'hex') AS key
 FROM pgoutbox.unaccounted WHERE relay = $1 ORDER BY table_name, unaccounted.created_at, id";
 
@@ -76,7 +76,7 @@ struct ListedRow {
 
 /// Reads and writes the audit results of one relay.
 #[derive(Clone, Copy)]
-pub struct Findings<'a> {
+pub struct AuditStore<'a> {
     pub session: &'a SqlSession,
     /// The configured slot name, which all shards share.
     pub relay: &'a str,
@@ -85,7 +85,7 @@ pub struct Findings<'a> {
 impl UnaccountedRow {
     /// Whether this row was found in `table`, and the table's ID column has since been converted or replaced.
     pub fn has_other_id_column(&self, table: &Table) -> bool {
-        (table.members.contains(&self.table_oid) || self.table == table.name.to_string())
+        (table.member_oids.contains(&self.table_oid) || self.table == table.name.to_string())
             && self.id_column != table.id_signature()
     }
 
@@ -95,22 +95,31 @@ impl UnaccountedRow {
     }
 }
 
-impl Findings<'_> {
+impl AuditStore<'_> {
     /// Reads the summary that `pgoutbox status` shows. `state` can be that of any of the relay's shards.
     pub async fn status(self, state: &State) -> Result<ReceiptStatus, Failure> {
-        let status: ReceiptStatus =
-            self.session.read(READING, STATUS, &[&self.relay]).await?.pop().unwrap_or_default();
+        let status: ReceiptStatus = self
+            .session
+            .read(READ_ERROR_CONTEXT, STATUS_SQL, &[&self.relay])
+            .await?
+            .pop()
+            .unwrap_or_default();
         Ok(status.with_state(state))
     }
 
     pub async fn progress(self) -> Result<AuditProgress, Failure> {
         let sql =
             "SELECT accounted_until, expired_before, cursors FROM pgoutbox.audit WHERE relay = $1";
-        Ok(self.session.read(READING, sql, &[&self.relay]).await?.pop().unwrap_or_default())
+        Ok(self
+            .session
+            .read(READ_ERROR_CONTEXT, sql, &[&self.relay])
+            .await?
+            .pop()
+            .unwrap_or_default())
     }
 
     /// Stores the fields of `progress` that are `Some`. A stored time never moves backward.
-    pub async fn store(self, progress: &AuditProgress) -> Result<(), Failure> {
+    pub async fn store_progress(self, progress: &AuditProgress) -> Result<(), Failure> {
         let sql = format!(
             "{LOCAL_COMMIT}
              INSERT INTO pgoutbox.audit AS stored (relay, accounted_until, expired_before, cursors) VALUES ({}, {}, {}, {})
@@ -123,10 +132,10 @@ impl Findings<'_> {
             time_literal(progress.expired_before),
             progress.cursors.as_deref().map_or("NULL".to_owned(), literal)
         );
-        self.session.execute(WRITING, WRITE_LIMITS, &sql).await
+        self.session.execute(WRITE_ERROR_CONTEXT, WRITE_LIMITS, &sql).await
     }
 
-    pub async fn list(self) -> Result<Vec<UnaccountedRow>, Failure> {
+    pub async fn list_unaccounted(self) -> Result<Vec<UnaccountedRow>, Failure> {
         let parse_row =
             |ListedRow { table_oid, table, id, id_column, created_at, found_at, key }| {
                 // A key is shorter than a `u128`, so it occupies the last bytes of the parsed number.
@@ -146,16 +155,17 @@ impl Findings<'_> {
                 })
             };
 
-        let rows = self.session.read(READING, LIST, &[&self.relay]).await?;
+        let rows =
+            self.session.read(READ_ERROR_CONTEXT, LIST_UNACCOUNTED_SQL, &[&self.relay]).await?;
         rows.into_iter()
             .map(parse_row)
             .collect::<Option<_>>()
-            .ok_or_else(|| Failure::definite(format!("{READING}: invalid key")))
+            .ok_or_else(|| Failure::definite(format!("{READ_ERROR_CONTEXT}: invalid key")))
     }
 
     /// Adds rows while the list has room. A row created before `expired_before` is ignored, because its receipt may have
     /// expired while the audit ran.
-    pub async fn add(self, rows: &[UnaccountedRow]) -> Result<(), Failure> {
+    pub async fn add_unaccounted(self, rows: &[UnaccountedRow]) -> Result<(), Failure> {
         if rows.is_empty() {
             return Ok(());
         }
@@ -181,10 +191,10 @@ impl Findings<'_> {
              ON CONFLICT DO NOTHING",
             values.join(", ")
         );
-        self.session.execute(WRITING, WRITE_LIMITS, &sql).await
+        self.session.execute(WRITE_ERROR_CONTEXT, WRITE_LIMITS, &sql).await
     }
 
-    pub async fn remove(self, rows: &[UnaccountedRow]) -> Result<(), Failure> {
+    pub async fn remove_unaccounted(self, rows: &[UnaccountedRow]) -> Result<(), Failure> {
         if rows.is_empty() {
             return Ok(());
         }
@@ -197,7 +207,7 @@ impl Findings<'_> {
             literal(self.relay),
             keys.join(", ")
         );
-        self.session.execute(WRITING, WRITE_LIMITS, &sql).await
+        self.session.execute(WRITE_ERROR_CONTEXT, WRITE_LIMITS, &sql).await
     }
 }
 

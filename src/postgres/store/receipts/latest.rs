@@ -11,9 +11,9 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use tokio_postgres::SimpleQueryRow;
 
-use super::read::{DOING, ReceiptFilter, ReceiptSource, ScanPosition, micros};
+use super::read::{ERROR_CONTEXT, ReceiptFilter, ReceiptSource, ScanPosition, epoch_micros_sql};
 use super::write::time_literal;
-use crate::postgres::client::{Limits, SqlSession, Switch};
+use crate::postgres::client::{Limits, QuerySetting, SqlSession};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::{Receipt, ReceiptBatch, ReceiptKey};
@@ -47,7 +47,7 @@ impl WantedReceipt {
     }
 
     /// Returns an SQL condition for the batches that may have this receipt. It tests the times first, to avoid reading `keys`.
-    fn candidates(&self) -> String {
+    fn candidate_batches_sql(&self) -> String {
         format!(
             "CASE WHEN {} NOT BETWEEN oldest_created AND newest_created THEN false ELSE position(decode('{:016x}', 'hex') IN keys) > 0 END",
             time_literal(self.created),
@@ -145,26 +145,26 @@ async fn next_candidate(
 
     // A plan that sorts could not stop at the first match.
     let limits = Limits::INHERITED
-        .with(Switch::NoSort)
-        .with(Switch::NoParallelWorkers)
+        .with(QuerySetting::NoSort)
+        .with(QuerySetting::NoParallelWorkers)
         .with_statement(Duration::from_secs(10 * 60));
     let sql = format!(
         "SELECT {}, number, {}, xmin, encode(outcomes, 'base64'), encode(details, 'base64'), encode(keys, 'base64')
          FROM pgoutbox.receipts WHERE {} AND {is_earlier} AND {spans_a_time} AND ({})
          ORDER BY written_at DESC, number DESC LIMIT 1",
-        micros("written_at"),
-        micros("settled_from"),
+        epoch_micros_sql("written_at"),
+        epoch_micros_sql("settled_from"),
         source.condition(ReceiptFilter { written: (written_from, written_until), created }),
-        wanted.iter().map(WantedReceipt::candidates).collect::<Vec<_>>().join(" OR ")
+        wanted.iter().map(WantedReceipt::candidate_batches_sql).collect::<Vec<_>>().join(" OR ")
     );
 
-    let rows = session.texts(DOING, limits, &sql).await?;
-    let invalid = || Failure::definite(format!("{DOING}: a stored row is invalid"));
-    rows.first().map(|row| parse(row).ok_or_else(invalid)).transpose()
+    let rows = session.query_text_rows(ERROR_CONTEXT, limits, &sql).await?;
+    let invalid = || Failure::definite(format!("{ERROR_CONTEXT}: a stored row is invalid"));
+    rows.first().map(|row| parse_batch(row).ok_or_else(invalid)).transpose()
 }
 
 /// Parses the columns `written_at`, `number`, `settled_from`, `xmin`, `outcomes`, `details` and `keys`, in that order.
-fn parse(row: &SimpleQueryRow) -> Option<StoredBatch> {
+fn parse_batch(row: &SimpleQueryRow) -> Option<StoredBatch> {
     let number = |column: usize| row.get(column)?.parse::<i64>().ok();
     let bytes = |column: usize| BASE64_STANDARD.decode(row.get(column)?.replace('\n', "")).ok();
     Some(StoredBatch {

@@ -17,13 +17,13 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::ReceiptBatch;
 
-pub(super) const DOING: &str = "reading `pgoutbox.receipts`";
+pub(super) const ERROR_CONTEXT: &str = "reading `pgoutbox.receipts`";
 
 /// How many batches one query reads. Each has at most 40 KiB of keys.
-const PAGE: usize = 64;
+const BATCHES_PER_PAGE: usize = 64;
 
 /// Selects the distinct sources of the relay `$1`. The recursion is a loose index scan, with one lookup per source.
-const SOURCES: &str = "\
+const SOURCES_SQL: &str = "\
 WITH RECURSIVE source AS (
     (SELECT table_oid, table_name FROM pgoutbox.receipts WHERE relay = $1 ORDER BY 1, 2 LIMIT 1)
     UNION ALL
@@ -56,7 +56,7 @@ pub type ScanPosition = (Timestamp, i64);
 
 impl ReceiptSource {
     pub async fn all(session: &SqlSession, relay: &str) -> Result<Vec<Self>, Failure> {
-        session.read(DOING, SOURCES, &[&relay]).await
+        session.read(ERROR_CONTEXT, SOURCES_SQL, &[&relay]).await
     }
 
     /// Returns the source under which new receipts of `table` are stored.
@@ -73,28 +73,29 @@ impl ReceiptSource {
     }
 
     /// Reads the position and packed keys of the next batches after `after`, oldest first. The result is empty at the end.
-    pub async fn keys(
+    pub async fn read_keys(
         &self,
         session: &SqlSession,
         filter: ReceiptFilter,
         after: Option<ScanPosition>,
     ) -> Result<Vec<(ScanPosition, Vec<u8>)>, Failure> {
-        let rows = self.page(session, "keys", filter, after).await?;
-        Ok(rows.iter().map(|row| (position(row), row.get("keys"))).collect())
+        let rows = self.read_page(session, "keys", filter, after).await?;
+        Ok(rows.iter().map(|row| (scan_position(row), row.get("keys"))).collect())
     }
 
     /// Like [`Self::read_keys`], but reads the whole receipts.
-    pub async fn batches(
+    pub async fn read_batches(
         &self,
         session: &SqlSession,
         filter: ReceiptFilter,
         after: Option<ScanPosition>,
     ) -> Result<Vec<(ScanPosition, ReceiptBatch)>, Failure> {
-        let columns = format!("{} AS settled, outcomes, details, keys", micros("settled_from"));
+        let columns =
+            format!("{} AS settled, outcomes, details, keys", epoch_micros_sql("settled_from"));
         let mut batches = Vec::new();
-        for row in self.page(session, &columns, filter, after).await? {
+        for row in self.read_page(session, &columns, filter, after).await? {
             let dispositions = serde_json::from_slice(row.get("outcomes"))
-                .map_err(|error| Failure::definite(DOING).cause(error))?;
+                .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
             let batch = ReceiptBatch {
                 settled_from: Timestamp::from_micros(row.get("settled")),
                 dispositions,
@@ -102,13 +103,13 @@ impl ReceiptSource {
                 keys: row.get("keys"),
                 ..ReceiptBatch::default()
             };
-            batches.push((position(&row), batch));
+            batches.push((scan_position(&row), batch));
         }
         Ok(batches)
     }
 
     /// Reads the next batches after `after`, each with its [`scan_position`] followed by `columns`.
-    async fn page(
+    async fn read_page(
         &self,
         session: &SqlSession,
         columns: &str,
@@ -119,11 +120,11 @@ impl ReceiptSource {
             format!("(written_at, number) > ({}, {number})", time_literal(Some(time)))
         });
         let sql = format!(
-            "SELECT {}, number, {columns} FROM pgoutbox.receipts WHERE {} AND {after} ORDER BY written_at, number LIMIT {PAGE}",
-            micros("written_at"),
+            "SELECT {}, number, {columns} FROM pgoutbox.receipts WHERE {} AND {after} ORDER BY written_at, number LIMIT {BATCHES_PER_PAGE}",
+            epoch_micros_sql("written_at"),
             self.condition(filter)
         );
-        session.query(DOING, &sql, &[]).await
+        session.query(ERROR_CONTEXT, &sql, &[]).await
     }
 
     /// Whether this source has a batch that only rows created before `before` can need.
@@ -134,15 +135,15 @@ impl ReceiptSource {
     ) -> Result<bool, Failure> {
         let sql = format!(
             "SELECT FROM pgoutbox.receipts WHERE {} ORDER BY written_at LIMIT 1",
-            self.expired(before)
+            self.expired_sql(before)
         );
-        Ok(session.query_opt(DOING, &sql, &[]).await?.is_some())
+        Ok(session.query_opt(ERROR_CONTEXT, &sql, &[]).await?.is_some())
     }
 
     /// Returns an SQL condition for the batches that were written before `before`, and whose rows were all created before it.
     ///
     /// The application's clock can date a row later than its receipt. If the creation times are unknown, an hour allows for that.
-    pub(super) fn expired(&self, before: Timestamp) -> String {
+    pub(super) fn expired_sql(&self, before: Timestamp) -> String {
         format!(
             "{} AND coalesce(newest_created, written_at + interval '1 hour') < {}",
             self.condition(ReceiptFilter { written: (None, Some(before)), created: None }),
@@ -180,10 +181,10 @@ impl ReceiptSource {
 pub fn may_be_table(oid: u32, name: &str, table: &Table, state: &State) -> bool {
     let is_other_table = || {
         state.registry.tables.iter().any(|(other, entry)| {
-            !table.members.contains(other) && (*other == oid || entry.name.to_string() == name)
+            !table.member_oids.contains(other) && (*other == oid || entry.name.to_string() == name)
         })
     };
-    let has_own_oid = table.members.contains(&oid);
+    let has_own_oid = table.member_oids.contains(&oid);
     // Without an entry of its own in the state, the table is read through its parent.
     let is_read_through_parent = || state.entry(table.oid).is_none();
     // A detached partition accepts the receipts of its former parent. It does not accept the parent's parked events, which
@@ -191,7 +192,7 @@ pub fn may_be_table(oid: u32, name: &str, table: &Table, state: &State) -> bool 
     let is_former_parent = || oid != 0 && state.was_partition_of(table, oid, name);
     let has_own_name =
         || name == table.name.to_string() && !state.registry.retired.contains_key(&oid);
-    let is_ruled_out = || is_foreign(oid, name, state) || is_other_table();
+    let is_ruled_out = || is_retired_or_message(oid, name, state) || is_other_table();
 
     has_own_oid
         || is_read_through_parent()
@@ -201,15 +202,15 @@ pub fn may_be_table(oid: u32, name: &str, table: &Table, state: &State) -> bool 
 }
 
 /// Whether this OID or name is that of a retired table or of logical messages.
-pub fn is_foreign(oid: u32, name: &str, state: &State) -> bool {
+pub fn is_retired_or_message(oid: u32, name: &str, state: &State) -> bool {
     let Registry { retired, prefixes, .. } = &*state.registry;
     retired.contains_key(&oid) || retired.values().chain(prefixes).any(|it| it == name)
 }
 
-fn position(row: &Row) -> ScanPosition {
+fn scan_position(row: &Row) -> ScanPosition {
     (Timestamp::from_micros(row.get(0)), row.get(1))
 }
 
-pub(super) fn micros(column: &str) -> String {
+pub(super) fn epoch_micros_sql(column: &str) -> String {
     format!("(extract(epoch FROM {column}) * 1000000)::bigint")
 }

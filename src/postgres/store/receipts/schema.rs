@@ -14,14 +14,14 @@ use crate::primitives::failure::Failure;
 
 pub const TABLES: [&str; 3] = ["receipts", "unaccounted", "audit"];
 
-const CREATE: &str = include_str!("../../../../migrations/0011_receipts.sql");
+const CREATE_TABLES: &str = include_str!("../../../../migrations/0011_receipts.sql");
 
 /// Turns off compression for the packed columns, because the digests in them do not compress.
-const STORAGE: &str = "ALTER TABLE pgoutbox.receipts ALTER keys SET STORAGE EXTERNAL, ALTER details SET STORAGE EXTERNAL;\n";
+const DISABLE_COMPRESSION: &str = "ALTER TABLE pgoutbox.receipts ALTER keys SET STORAGE EXTERNAL, ALTER details SET STORAGE EXTERNAL;\n";
 
 /// Lets the role of every relay read the tables, because each relay's retention must see the receipts of the others.
 /// Such a role is recognized by its `UPDATE` privilege on `pgoutbox.relay`. Grantee 0 is `PUBLIC`.
-const SHARE: &str = "\
+const GRANT_READ_TO_RELAYS: &str = "\
 DO $share$
 DECLARE reader text;
 BEGIN
@@ -32,7 +32,7 @@ BEGIN
 END $share$;\n";
 
 /// Selects how many of the tables `$2` exist, whether the role `$1` may read them all, and whether it may also write them.
-const ACCESS: &str = "\
+const ACCESS_SQL: &str = "\
 SELECT count(DISTINCT class.oid), bool_and(is_granted) FILTER (WHERE privilege = 'SELECT') IS TRUE, bool_and(is_granted) IS TRUE
 FROM pg_class AS class JOIN pg_namespace AS schema ON schema.oid = relnamespace, unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) AS privilege,
      has_table_privilege(coalesce($1::text::name, current_user), class.oid, privilege) AS is_granted
@@ -54,7 +54,7 @@ impl ReceiptAccess {
     /// Reads the access of `role`, or of the connected role if that is `None`.
     pub async fn read(session: &SqlSession, role: Option<&str>) -> Result<Self, Failure> {
         let row = session
-            .query_one("checking for `pgoutbox.receipts`", ACCESS, &[&role, &&TABLES[..]])
+            .query_one("checking for `pgoutbox.receipts`", ACCESS_SQL, &[&role, &&TABLES[..]])
             .await?;
         let all_exist = row.get::<_, i64>(0).unsigned_abs() == TABLES.len() as u64;
         let may_read: bool = row.get(1);
@@ -101,7 +101,7 @@ pub async fn obstructing_publication(
 
 /// Returns the SQL that creates the tables unless they exist.
 pub fn create_sql() -> String {
-    format!("{CREATE}{STORAGE}{SHARE}")
+    format!("{CREATE_TABLES}{DISABLE_COMPRESSION}{GRANT_READ_TO_RELAYS}")
 }
 
 pub fn grant_sql(role: &str) -> String {
@@ -132,7 +132,7 @@ pub fn script(source: &PostgresConfig, role: &str) -> String {
     let body = format!(
         "BEGIN\nIF to_regclass('pgoutbox.receipts') IS NULL THEN\n\
          -- A subscriber of a publication that includes these tables would stop. `receipts: on` omits this test.\n\
-         IF EXISTS ({}) THEN RETURN; END IF;\n{CREATE}{STORAGE}{SHARE}END IF;\n{};\nEND",
+         IF EXISTS ({}) THEN RETURN; END IF;\n{CREATE_TABLES}{DISABLE_COMPRESSION}{GRANT_READ_TO_RELAYS}END IF;\n{};\nEND",
         obstruction_sql(source),
         grant_sql(role)
     );

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::read::{DOING, ReceiptFilter, ReceiptSource};
+use super::read::{ERROR_CONTEXT, ReceiptFilter, ReceiptSource};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 use crate::relay::receipt::Disposition;
@@ -27,9 +27,9 @@ pub async fn latest_sink_names(
                  ORDER BY written_at DESC, number DESC LIMIT {BATCHES_PER_TABLE}) AS newest",
             table.condition(ReceiptFilter::default())
         );
-        for row in session.query(DOING, &sql, &[]).await? {
+        for row in session.query(ERROR_CONTEXT, &sql, &[]).await? {
             let outcomes: Vec<Disposition> = serde_json::from_slice(row.get(0))
-                .map_err(|error| Failure::definite(DOING).cause(error))?;
+                .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
             names.extend(outcomes.into_iter().filter_map(|outcome| outcome.sink));
         }
     }

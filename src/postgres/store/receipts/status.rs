@@ -11,7 +11,7 @@ use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
 
 /// A failure to store receipts is a problem for this many seconds after it last occurred.
-const RECENT: f64 = 300.0;
+const WRITE_FAILURE_REPORT_SECONDS: f64 = 300.0;
 
 /// How far the audit has come, what it has found, and when receipts were lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -56,7 +56,7 @@ impl ReceiptStatus {
 
         // The audit starts at the earliest receipt horizon.
         let audited_until = self.accounted_until.max(table_horizons.iter().copied().min());
-        let lag_micros = match state.published_until().zip(audited_until) {
+        let lag_micros = match state.processed_until().zip(audited_until) {
             // Unaccounted rows stop `accounted_until`, but have their own alert, so they are not reported as lag too.
             Some((processed, audited)) if self.unaccounted_rows == 0 => {
                 processed.as_micros() - audited.as_micros()
@@ -82,19 +82,19 @@ impl ReceiptStatus {
         };
         Some(format!(
             "{}, so the rows settled then are exempt from the audit{more}",
-            describe(latest)
+            describe_loss(latest)
         ))
     }
 
     /// Describes a current or recent failure to store receipts and its fix, if there is one.
-    pub fn write_problem(&self) -> Option<Advice> {
+    pub fn write_failure_advice(&self) -> Option<Advice> {
         let is_recent = |loss: &&ReceiptLoss| {
             loss.cause == LossCause::WriteFailure
-                && Timestamp::now().seconds_since(loss.until) < RECENT
+                && Timestamp::now().seconds_since(loss.until) < WRITE_FAILURE_REPORT_SECONDS
         };
         let loss = self.exemptions.iter().rfind(is_recent)?;
         let fix = format!("the relay's log has the error; `{CHECK}` tests the privileges");
-        Some(Advice { cause: describe(loss), fix })
+        Some(Advice { cause: describe_loss(loss), fix })
     }
 
     /// Describes how far the audit has come. Returns `None` while no row needs a receipt.
@@ -104,15 +104,18 @@ impl ReceiptStatus {
         Some(match self.accounted_until.filter(|until| *until > horizon) {
             Some(until) => format!(
                 "all audited rows are accounted for from {} to {}",
-                horizon.clock(now),
-                until.clock(now)
+                horizon.format_to_minute(now),
+                until.format_to_minute(now)
             ),
-            None => format!("expected since {}; no row has been audited yet", horizon.clock(now)),
+            None => format!(
+                "expected since {}; no row has been audited yet",
+                horizon.format_to_minute(now)
+            ),
         })
     }
 
     /// Describes the unaccounted rows and the fix, if there are any.
-    pub fn problem(&self) -> Option<Advice> {
+    pub fn unaccounted_rows_advice(&self) -> Option<Advice> {
         let examples: Vec<_> =
             self.examples.iter().map(|(table, id)| format!("`{id}` in `{table}`")).collect();
         let rows = self.unaccounted_rows;
@@ -131,8 +134,8 @@ impl ReceiptStatus {
     }
 }
 
-fn describe(loss: &ReceiptLoss) -> String {
-    let [since, until] = [loss.since, loss.until].map(|it| it.clock(Timestamp::now()));
+fn describe_loss(loss: &ReceiptLoss) -> String {
+    let [since, until] = [loss.since, loss.until].map(|it| it.format_to_minute(Timestamp::now()));
     match loss.cause {
         LossCause::Failover => format!("the failover at {since} may have lost receipts"),
         LossCause::WriteFailure if since == until => {

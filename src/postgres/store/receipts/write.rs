@@ -10,13 +10,13 @@ use base64::prelude::BASE64_STANDARD;
 use super::ReceiptSource;
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
-use crate::postgres::store::state::Horizon;
+use crate::postgres::store::state::ReceiptHorizon;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::parked::qualified_name;
 use crate::relay::receipt::ReceiptBatch;
 
-const WRITING: &str = "writing to `pgoutbox.receipts`";
+const ERROR_CONTEXT: &str = "writing to `pgoutbox.receipts`";
 
 /// A prefix that keeps a write's commit from waiting for a standby, which may be down. Both statements are sent as one simple
 /// query, and so form one implicit transaction, which a frozen relay cannot leave open.
@@ -24,9 +24,9 @@ pub(super) const LOCAL_COMMIT: &str = "SET LOCAL synchronous_commit = local;";
 /// The timeouts of a write to the receipts or the audit results.
 pub(super) const WRITE_LIMITS: Limits = Limits::INHERITED.with_lock(Duration::from_secs(2));
 
-const EXPIRED_AT_ONCE: u64 = 200;
+const MAX_BATCHES_PER_DELETE: u64 = 200;
 
-const NOW: &str = "SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint AS xid, clock_timestamp() AS time";
+const CURRENT_HORIZON_SQL: &str = "SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint AS xid, clock_timestamp() AS time";
 
 /// Stores `batches` under the configured slot name `relay`. Each gets its table's current OID, or 0 if no such table exists.
 pub async fn insert(
@@ -37,7 +37,7 @@ pub async fn insert(
     if batches.is_empty() {
         return Ok(());
     }
-    let rows = batches.iter().map(values).collect::<Result<Vec<_>, _>>()?;
+    let rows = batches.iter().map(values_row_sql).collect::<Result<Vec<_>, _>>()?;
     let sql = format!(
         "{LOCAL_COMMIT}
          INSERT INTO pgoutbox.receipts (relay, table_oid, table_name, oldest_created, newest_created, settled_from, outcomes, details, keys)
@@ -49,7 +49,7 @@ pub async fn insert(
         literal(relay),
         rows.join(", ")
     );
-    session.execute(WRITING, WRITE_LIMITS, &sql).await
+    session.execute(ERROR_CONTEXT, WRITE_LIMITS, &sql).await
 }
 
 /// Deletes the oldest batches of one table that only rows created before `before` can need. Returns whether it reached
@@ -62,18 +62,22 @@ pub async fn expire(
     let sql = format!(
         "{LOCAL_COMMIT}
          WITH gone AS (DELETE FROM pgoutbox.receipts WHERE ctid = ANY (ARRAY(
-             SELECT ctid FROM pgoutbox.receipts WHERE {} ORDER BY written_at LIMIT {EXPIRED_AT_ONCE})) RETURNING 1)
-         SELECT count(*) = {EXPIRED_AT_ONCE} FROM gone",
-        source.expired(before)
+             SELECT ctid FROM pgoutbox.receipts WHERE {} ORDER BY written_at LIMIT {MAX_BATCHES_PER_DELETE})) RETURNING 1)
+         SELECT count(*) = {MAX_BATCHES_PER_DELETE} FROM gone",
+        source.expired_sql(before)
     );
-    let rows = session.texts("deleting expired receipts", WRITE_LIMITS, &sql).await?;
+    let rows = session.query_text_rows("deleting expired receipts", WRITE_LIMITS, &sql).await?;
     Ok(rows.first().and_then(|row| row.get(0)) == Some("t"))
 }
 
 /// Returns a receipt horizon that every row committed so far precedes.
-pub async fn current_horizon(session: &SqlSession) -> Result<Horizon, Failure> {
+pub async fn current_receipt_horizon(session: &SqlSession) -> Result<ReceiptHorizon, Failure> {
     let context = "reading a snapshot";
-    session.read(context, NOW, &[]).await?.pop().ok_or_else(|| Failure::transient(context))
+    session
+        .read(context, CURRENT_HORIZON_SQL, &[])
+        .await?
+        .pop()
+        .ok_or_else(|| Failure::transient(context))
 }
 
 /// Formats `time` as an SQL literal. The result is NULL for `None`, and for a time that PostgreSQL would not accept.
@@ -85,11 +89,11 @@ pub(super) fn time_literal(time: Option<Timestamp>) -> String {
 }
 
 /// Formats `batch` as one row of the `VALUES` list in [`insert`].
-fn values(batch: &ReceiptBatch) -> Result<String, Failure> {
+fn values_row_sql(batch: &ReceiptBatch) -> Result<String, Failure> {
     let ReceiptBatch { schema, table, created, settled_from, dispositions, keys, details } = batch;
     // The JSON is stored as `bytea`, because the database's encoding may lack some of its characters.
     let outcomes = serde_json::to_vec(dispositions)
-        .map_err(|error| Failure::definite(WRITING).cause(error))?;
+        .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
     let names =
         [schema, table, &qualified_name(schema, table)].map(|name| literal(name)).join(", ");
     let (oldest, newest) = created.unzip();

@@ -12,16 +12,16 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use super::discarded::{DiscardedReceipts, entries_named};
-use super::write::{current_horizon, insert};
+use super::discarded::{DiscardedReceipts, candidate_table_oids};
+use super::write::{current_receipt_horizon, insert};
 use crate::config::PostgresConfig;
 use crate::outbox::Place;
 use crate::postgres::client::{RenewedSession, SqlSession};
-use crate::postgres::store::parked::{ParkingHolder, StoredIdentity, stored_identities};
+use crate::postgres::store::parked::{EpochHolder, StoredIdentity, stored_identities};
 use crate::postgres::store::state::{LossCause, ReceiptLoss};
-use crate::postgres::store::write::amend;
+use crate::postgres::store::write::amend_state;
 use crate::primitives::advice::CHECK;
-use crate::primitives::backoff::Pauses;
+use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
 use crate::primitives::timestamp::Timestamp;
@@ -29,8 +29,8 @@ use crate::relay::receipt::{Disposition, ReceiptBatch, Receipts};
 
 /// How long a write is retried before receipts are discarded.
 const RETRY_PERIOD: Duration = Duration::from_secs(60);
-const BACKOFF: Pauses =
-    Pauses { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
+const BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
 /// The time between two attempts to write while receipts are being discarded.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// How many of the next jobs that remove parked events can concern a discarded receipt. A delivered event is removed by one
@@ -45,7 +45,7 @@ pub struct FailingSince(Arc<Mutex<Option<(Timestamp, Instant)>>>);
 #[derive(Debug)]
 pub struct ReceiptWriter {
     source: PostgresConfig,
-    holder: ParkingHolder,
+    holder: EpochHolder,
     /// Collects the discarded receipts until the next write of the relay's state exempts their rows.
     discarded: DiscardedReceipts,
     failing_since: FailingSince,
@@ -58,7 +58,7 @@ pub struct ReceiptWriter {
 impl ReceiptWriter {
     pub fn new(
         source: PostgresConfig,
-        holder: ParkingHolder,
+        holder: EpochHolder,
         discarded: DiscardedReceipts,
         failing_since: FailingSince,
     ) -> Self {
@@ -139,7 +139,7 @@ impl ReceiptWriter {
         batches: &[ReceiptBatch],
     ) -> Result<(), Failure> {
         // Receipts are stored under the configured slot name, which all shards of a set share.
-        let relay = self.source.sharding.set.as_deref().unwrap_or_default();
+        let relay = self.source.sharding.set_name.as_deref().unwrap_or_default();
         let mut attempts = 0;
         loop {
             let attempt = async { insert(session.get().await?, relay, batches).await };
@@ -158,7 +158,7 @@ impl ReceiptWriter {
             if attempts == 2 {
                 warn!(%failure, fix = format!("`{CHECK}`"), "retrying a write of receipts; the position waits for up to 60 s");
             }
-            sleep(BACKOFF.after(attempts)).await;
+            sleep(BACKOFF.jittered_delay(attempts)).await;
             attempts += 1;
         }
     }
@@ -181,10 +181,10 @@ impl ReceiptWriter {
             return Ok(());
         }
 
-        let now = current_horizon(session).await?;
-        amend(session, &self.holder.slot, self.holder.epoch, |state| {
+        let now = current_receipt_horizon(session).await?;
+        amend_state(session, &self.holder.slot, self.holder.epoch, |state| {
             for (name, times) in &times_by_table {
-                for oid in entries_named(state, name) {
+                for oid in candidate_table_oids(state, name) {
                     state.exempt_parked(oid, loss, now, times);
                 }
             }
@@ -200,7 +200,7 @@ impl ReceiptWriter {
     ) -> Result<Vec<StoredIdentity>, Failure> {
         let slots = std::slice::from_ref(&self.holder.slot);
         stored_identities(session, slots, Some(places), |name| {
-            self.source.kind(&name.schema, &name.table)
+            self.source.table_config(&name.schema, &name.table)
         })
         .await
     }

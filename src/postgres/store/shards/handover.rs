@@ -7,12 +7,14 @@
 //! A shard's state consists of a `checkpoint`, with its position and the progress that its tables share, and a `registry`,
 //! with one entry per table.
 
-use super::transition::{DOING, changed, end_reader, is_prepared, lock};
+use super::transition::{
+    ERROR_CONTEXT, concurrent_change_failure, is_prepared, lock_relays, terminate_slot_holder,
+};
 use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::slot;
 use crate::postgres::store::state::{ReplacedSet, Source, State};
-use crate::postgres::store::{Edit, View, lease, relays, resend_job};
+use crate::postgres::store::{RelayView, StateTransaction, lease, relays, resend_job};
 use crate::postgres::table::Progress;
 use crate::primitives::advice::{CHECK, INIT, PARKED_LIST, RECOVER, RESEND};
 use crate::primitives::failure::Failure;
@@ -20,8 +22,8 @@ use crate::primitives::unit::counted;
 
 /// The configuration and the stored state of each old and each new shard.
 pub struct Handover<'a> {
-    old: Vec<(&'a PostgresConfig, View)>,
-    new: Vec<(&'a PostgresConfig, View)>,
+    old: Vec<(&'a PostgresConfig, RelayView)>,
+    new: Vec<(&'a PostgresConfig, RelayView)>,
 }
 
 impl<'a> Handover<'a> {
@@ -33,26 +35,26 @@ impl<'a> Handover<'a> {
     ) -> Result<Self, Failure> {
         let mut views = Vec::new();
         for source in old.iter().chain(new) {
-            views.push((source, View::require(session, source).await?));
+            views.push((source, RelayView::require(session, source).await?));
         }
         let new = views.split_off(old.len());
         Ok(Self { old: views, new })
     }
 
     /// Fails on any problem that prevents the handover and that waiting would not resolve.
-    pub fn check(&self) -> Result<(), Failure> {
-        for (source, View { stored, state, catalog, .. }) in &self.old {
+    pub fn check_preconditions(&self) -> Result<(), Failure> {
+        for (source, RelayView { stored, state, catalog, .. }) in &self.old {
             let slot = &stored.row.slot;
             if !stored.is_trusted {
                 let message = format!("the state of `{slot}` comes from a copy of the database");
                 return Err(Failure::fixable(message).fix(format!("`{RECOVER}`")));
             }
-            if state.is_pending() {
-                return Err(changed());
+            if state.is_pending_shard() {
+                return Err(concurrent_change_failure());
             }
 
             // The prefixes must come from the stored state, because in `state` this configuration has replaced them.
-            let prefix = stored.current().and_then(|it| it.registry.prefixes.first());
+            let prefix = stored.current_state().and_then(|it| it.registry.prefixes.first());
             if let Some(prefix) = prefix
                 && source.mode == SourceMode::Wal
             {
@@ -116,7 +118,7 @@ impl<'a> Handover<'a> {
         }
 
         for (_, view) in &self.old {
-            let View { stored, state, catalog, .. } = view;
+            let RelayView { stored, state, catalog, .. } = view;
             let slot = &stored.row.slot;
             let streams = state.checkpoint.source == Source::Slot;
             let parked = relays::undelivered_events(session, slot).await?;
@@ -127,7 +129,8 @@ impl<'a> Handover<'a> {
                 .find_map(|entry| Some((&entry.name, entry.pin.as_ref()?)));
             let is_running = view.slot.as_ref().is_some_and(|it| it.holder.is_some());
 
-            let obstacle = if stored.current().is_none() || !state.renames(catalog).is_empty() {
+            let obstacle = if stored.current_state().is_none() || !state.renames(catalog).is_empty()
+            {
                 "must be started once with this version and configuration".to_owned()
             } else if streams && !view.has_usable_slot() {
                 format!("has lost its slot: `{RECOVER}`")
@@ -137,7 +140,11 @@ impl<'a> Handover<'a> {
                 format!("has an unfinished resend: `{RESEND}`")
             } else if let Some((table, pin)) = pinned_table {
                 format!("has a gap in table `{table}` ({}): `{CHECK}`", pin.reason)
-            } else if state.oids().into_iter().any(|oid| state.pending_repeat(oid).is_some()) {
+            } else if state
+                .table_oids()
+                .into_iter()
+                .any(|oid| state.backfill_that_may_repeat(oid).is_some())
+            {
                 format!(
                     "has not streamed past its last backfill{}",
                     if is_running { "" } else { "; start its relay" }
@@ -161,40 +168,40 @@ impl<'a> Handover<'a> {
         new: &'a [PostgresConfig],
     ) -> Result<Option<String>, Failure> {
         let all: Vec<_> = old.iter().chain(new).collect();
-        let mut locked_rows = lock(session, &all).await?;
+        let mut locked_rows = lock_relays(session, &all).await?;
         let handover = Self::read(session, old, new).await?;
-        handover.check()?;
+        handover.check_preconditions()?;
         if handover.new.iter().any(|(source, view)| !is_prepared(source, view)) {
-            return Err(changed());
+            return Err(concurrent_change_failure());
         }
         if let Some(obstacle) = handover.obstacle(session).await? {
-            session.rollback(DOING).await?;
+            session.rollback(ERROR_CONTEXT).await?;
             return Ok(Some(obstacle));
         }
 
         let (old_rows, new_rows) = locked_rows.split_at_mut(old.len());
         for (transaction, (_, view)) in new_rows.iter_mut().zip(&handover.new) {
-            handover.hand_to(session, transaction, view).await?;
+            handover.activate_shard(session, transaction, view).await?;
         }
         for (transaction, (_, view)) in old_rows.iter().zip(&handover.old) {
             if view.state.checkpoint.source == Source::Slot {
-                end_reader(session, &view.stored.row.slot).await?;
+                terminate_slot_holder(session, &view.stored.row.slot).await?;
             }
             transaction.delete().await?;
         }
-        session.commit(DOING).await?;
+        session.commit(ERROR_CONTEXT).await?;
         Ok(None)
     }
 
     /// Activates the new shard `view`: advances its slot, and gives it the old shards' progress, skipped events and leases.
-    async fn hand_to(
+    async fn activate_shard(
         &self,
         session: &SqlSession,
-        transaction: &mut Edit<'_>,
-        view: &View,
+        transaction: &mut StateTransaction<'_>,
+        view: &RelayView,
     ) -> Result<(), Failure> {
-        let View { stored, catalog, .. } = view;
-        let state = &mut self.inherit(view.state.clone());
+        let RelayView { stored, catalog, .. } = view;
+        let state = &mut self.inherit_state(view.state.clone());
         if state.checkpoint.source == Source::Slot {
             let sql = "SELECT FROM pg_replication_slot_advance($1::text::name, least($2::text::pg_lsn, pg_current_wal_flush_lsn()))";
             // A tagged position is one byte short of a WAL record, which shows that the relay itself moved the slot. The slot is
@@ -202,24 +209,27 @@ impl<'a> Handover<'a> {
             let position = slot::tagged(state.checkpoint.position);
             let confirmed = view.slot.as_ref().and_then(|it| it.confirmed_flush_lsn);
             if confirmed.is_none_or(|confirmed| confirmed < position) {
-                session.query(DOING, sql, &[&stored.row.slot, &position.to_string()]).await?;
+                session
+                    .query(ERROR_CONTEXT, sql, &[&stored.row.slot, &position.to_string()])
+                    .await?;
             }
         }
-        let holder = transaction.take(state, catalog).await?;
+        let holder = transaction.take_ownership(state, catalog).await?;
 
         // Each shard takes the skipped events of its own rows. The last takes all that remain, including those whose rows are gone.
         let is_last =
             state.registry.shard.as_ref().is_some_and(|shard| shard.index + 1 == shard.of);
         for (_, old) in &self.old {
             let from = &old.stored.row.slot;
-            let with_events = holder.of_relay(from).tables(session).await?;
+            let with_events =
+                holder.for_reading_relay(from).tables_with_stored_events(session).await?;
             if is_last {
                 holder.adopt_skipped(session, from, /* rows */ None).await?;
                 continue;
             }
             let tables = catalog.tables.values().filter(|table| with_events.contains(&table.name));
             for table in tables.filter(|table| table.may_select()) {
-                let own_rows = state.events(table);
+                let own_rows = state.row_filter_sql(table);
                 holder.adopt_skipped(session, from, Some((table, own_rows.as_str()))).await?;
             }
         }
@@ -229,7 +239,7 @@ impl<'a> Handover<'a> {
         let start_snapshots = self.old.iter().map(|(_, old)| old.stored.row.published_from.clone());
         let start_snapshot =
             start_snapshots.reduce(|common, next| Some(common?.intersection(&next?))).flatten();
-        transaction.set_origin(start_snapshot.as_ref()).await?;
+        transaction.set_start_snapshot(start_snapshot.as_ref()).await?;
 
         let old_slots = Vec::from_iter(self.old.iter().map(|(_, old)| &*old.stored.row.slot));
         lease::inherit(session, &stored.row.slot, &old_slots).await?;
@@ -237,7 +247,7 @@ impl<'a> Handover<'a> {
     }
 
     /// Turns the `state` of a pending shard into an active one, in which a row is processed only if all old shards have passed it.
-    fn inherit(&self, mut state: State) -> State {
+    fn inherit_state(&self, mut state: State) -> State {
         let old_states = || self.old.iter().map(|(_, view)| &view.state);
         let least_progress = |progress_of: &dyn Fn(&State) -> Progress| {
             old_states().map(progress_of).reduce(|least, next| least.min(&next)).unwrap_or_default()
@@ -249,7 +259,7 @@ impl<'a> Handover<'a> {
         }
 
         let mut shared = least_progress(&|old| old.checkpoint.progress.clone());
-        for oid in state.oids() {
+        for oid in state.table_oids() {
             let progress = least_progress(&|old| old.progress(oid));
             // A table that is polled by its status column does not hold the shared progress back. If an old shard had not adopted
             // that column yet, its processed rows are unmarked, which only causes duplicates.
@@ -264,7 +274,7 @@ impl<'a> Handover<'a> {
             for record in old_entries().flat_map(|old| old.leftovers.clone()) {
                 record.add_to(&mut leftovers);
             }
-            state.edit(oid, |entry| {
+            state.edit_entry(oid, |entry| {
                 entry.progress = progress;
                 entry.mark = status_column;
                 entry.leftovers = leftovers;
@@ -276,7 +286,7 @@ impl<'a> Handover<'a> {
 
         // A baseline bounds the processed rows of a single table, so the shared progress has none.
         state.checkpoint.progress = Progress { baseline: None, ..shared };
-        state.inherit_horizons(&old_states().collect::<Vec<_>>());
+        state.inherit_receipt_horizons(&old_states().collect::<Vec<_>>());
         state.checkpoint.at = old_states().filter_map(|old| old.checkpoint.at.clone()).min();
 
         let registry = state.registry_mut();

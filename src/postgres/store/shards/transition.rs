@@ -9,12 +9,12 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::slot;
 use crate::postgres::store::state::{ReplacedSet, Source, State};
-use crate::postgres::store::{Edit, Stored, View, record_slot};
+use crate::postgres::store::{RelayView, StateTransaction, StoredState, record_slot};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
-pub(super) const DOING: &str = "changing the set of shards";
+pub(super) const ERROR_CONTEXT: &str = "changing the set of shards";
 
 /// Resets the state of a pending shard. `position` is the start of its new slot, or `None` if the shard polls.
 /// `catalog` must have been read before the slot was created, so that any later change to the tables is noticed.
@@ -25,9 +25,9 @@ pub async fn restart_pending(
     position: Option<Lsn>,
 ) -> Result<(), Failure> {
     let name = source.slot.as_deref().unwrap_or_default();
-    let mut transaction = Edit::begin(session, name).await?;
-    if !View::require(session, source).await?.state.is_pending() {
-        return Err(changed());
+    let mut transaction = StateTransaction::begin(session, name).await?;
+    if !RelayView::require(session, source).await?.state.is_pending_shard() {
+        return Err(concurrent_change_failure());
     }
 
     let mut state = State::of_pending_shard(source, catalog);
@@ -36,20 +36,20 @@ pub async fn restart_pending(
         state.checkpoint.position = position;
         record_slot(session, name, position).await?;
     }
-    transaction.take(&mut state, catalog).await?;
+    transaction.take_ownership(&mut state, catalog).await?;
     transaction.commit(&state).await
 }
 
 /// Whether a pending shard can take over: nothing has happened to its tables or its slot since it was prepared.
-pub fn is_prepared(source: &PostgresConfig, view: &View) -> bool {
+pub fn is_prepared(source: &PostgresConfig, view: &RelayView) -> bool {
     let state = &view.state;
     let has_source = match state.checkpoint.source {
         Source::Slot => source.mode == SourceMode::Wal && view.has_usable_slot(),
         Source::Tables => source.mode == SourceMode::Table,
     };
-    let has_same_tables = state.oids().iter().eq(view.catalog.tables.keys());
+    let has_same_tables = state.table_oids().iter().eq(view.catalog.tables.keys());
     let is_from_dump = !view.stored.is_trusted;
-    state.is_pending()
+    state.is_pending_shard()
         && !is_from_dump
         && has_source
         && has_same_tables
@@ -58,17 +58,17 @@ pub fn is_prepared(source: &PostgresConfig, view: &View) -> bool {
 
 /// Removes pending shards. Each slot is dropped before its state, so that an interruption leaves no slot without state.
 pub async fn cancel(session: &SqlSession, pending: &[PostgresConfig]) -> Result<(), Failure> {
-    let locked_rows = lock(session, &Vec::from_iter(pending)).await?;
+    let locked_rows = lock_relays(session, &Vec::from_iter(pending)).await?;
     for (transaction, source) in locked_rows.iter().zip(pending) {
         let name = source.slot.as_deref().unwrap_or_default();
-        let stored = Stored::read(session, name).await?;
+        let stored = StoredState::read(session, name).await?;
         if stored.is_some_and(|relay| relay.membership().is_none_or(|shard| !shard.is_pending)) {
-            return Err(changed());
+            return Err(concurrent_change_failure());
         }
         drop_slot(session, name).await?;
         transaction.delete().await?;
     }
-    session.commit(DOING).await
+    session.commit(ERROR_CONTEXT).await
 }
 
 /// Drops the slots of the replaced set, unless a stored relay has the same name. Returns the names of the dropped slots.
@@ -83,7 +83,7 @@ pub async fn drop_replaced_slots(
     }
     let shard_count = replaced.of;
     for name in Shard::all(shard_count).map(|shard| shard.name_in(set)) {
-        if Stored::read(session, &name).await?.is_none() && drop_slot(session, &name).await? {
+        if StoredState::read(session, &name).await?.is_none() && drop_slot(session, &name).await? {
             dropped.push(name);
         }
     }
@@ -93,11 +93,11 @@ pub async fn drop_replaced_slots(
 /// Records that nothing of the replaced set remains. A running relay is not fenced, and adopts the change at its next write.
 pub async fn forget_replaced(session: &SqlSession, source: &PostgresConfig) -> Result<(), Failure> {
     let name = source.slot.as_deref().unwrap_or_default();
-    let transaction = Edit::begin(session, name).await?;
+    let transaction = StateTransaction::begin(session, name).await?;
     // State that comes from a dump, or that an earlier release has outdated, is left alone.
-    let stored = Stored::read(session, name).await?.filter(|it| it.is_trusted);
-    let Some(mut state) = stored.as_ref().and_then(Stored::current).cloned() else {
-        return transaction.end().await;
+    let stored = StoredState::read(session, name).await?.filter(|it| it.is_trusted);
+    let Some(mut state) = stored.as_ref().and_then(StoredState::current_state).cloned() else {
+        return transaction.commit_without_saving().await;
     };
     if let Some(shard) = &mut state.registry_mut().shard {
         shard.replaces = None;
@@ -106,23 +106,23 @@ pub async fn forget_replaced(session: &SqlSession, source: &PostgresConfig) -> R
 }
 
 /// Drops the slot of a pending shard, unless a concurrent `reshard` has handed over to it.
-pub async fn drop_pending_slot(session: &SqlSession, view: &View) -> Result<(), Failure> {
+pub async fn drop_pending_slot(session: &SqlSession, view: &RelayView) -> Result<(), Failure> {
     let name = &view.stored.row.slot;
-    let transaction = Edit::begin(session, name).await?;
-    let stored = Stored::read(session, name).await?;
-    if stored.as_ref().and_then(Stored::membership).is_none_or(|it| !it.is_pending) {
-        return Err(changed());
+    let transaction = StateTransaction::begin(session, name).await?;
+    let stored = StoredState::read(session, name).await?;
+    if stored.as_ref().and_then(StoredState::membership).is_none_or(|it| !it.is_pending) {
+        return Err(concurrent_change_failure());
     }
     drop_slot(session, name).await?;
-    transaction.end().await
+    transaction.commit_without_saving().await
 }
 
 /// Drops a slot of this database, even if another client is reading or creating it. Returns whether it existed.
 async fn drop_slot(session: &SqlSession, name: &str) -> Result<bool, Failure> {
-    if !slot::describe(session, name).await?.is_some_and(|it| it.is_local()) {
+    if !slot::describe(session, name).await?.is_some_and(|it| it.is_local_pgoutput()) {
         return Ok(false);
     }
-    end_reader(session, name).await?;
+    terminate_slot_holder(session, name).await?;
     // A slot that was still being created disappears with its creator, so it is dropped only if it still exists.
     let exists =
         format!("EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = {})", literal(name));
@@ -130,27 +130,27 @@ async fn drop_slot(session: &SqlSession, name: &str) -> Result<bool, Failure> {
 }
 
 /// Terminates the server process that holds `slot`, and waits up to 5 seconds for it to exit.
-pub(super) async fn end_reader(session: &SqlSession, slot: &str) -> Result<(), Failure> {
+pub(super) async fn terminate_slot_holder(session: &SqlSession, slot: &str) -> Result<(), Failure> {
     let sql = "SELECT pg_terminate_backend(active_pid, 5000) FROM pg_replication_slots
                WHERE slot_name = $1::text::name AND active_pid IS NOT NULL";
-    session.query(DOING, sql, &[&slot]).await.map(drop)
+    session.query(ERROR_CONTEXT, sql, &[&slot]).await.map(drop)
 }
 
 /// Begins one transaction that locks the rows of these relays, so that they cannot write. Returns a handle to it for each.
-pub(super) async fn lock<'a>(
+pub(super) async fn lock_relays<'a>(
     session: &'a SqlSession,
     sources: &[&'a PostgresConfig],
-) -> Result<Vec<Edit<'a>>, Failure> {
-    let mut locked_rows: Vec<Edit<'a>> = Vec::new();
+) -> Result<Vec<StateTransaction<'a>>, Failure> {
+    let mut locked_rows: Vec<StateTransaction<'a>> = Vec::new();
     for name in sources.iter().filter_map(|it| it.slot.as_deref()) {
         locked_rows.push(match locked_rows.first() {
-            Some(first) => first.also(name).await?,
-            None => Edit::begin(session, name).await?,
+            Some(first) => first.lock_other_relay(name).await?,
+            None => StateTransaction::begin(session, name).await?,
         });
     }
     Ok(locked_rows)
 }
 
-pub(super) fn changed() -> Failure {
+pub(super) fn concurrent_change_failure() -> Failure {
     Failure::transient("the shards or their tables changed during the reshard")
 }

@@ -4,14 +4,14 @@
 //! A backfill can start once it has a *target*: the measured range of rows that it will read. It sorts them by the table's
 //! *order column*, an identity or serial column.
 
-use super::{Repair, Source, State, Target};
+use super::{BackfillTarget, Repair, Source, State};
 use crate::config::{Origin, PostgresConfig, SourceMode};
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::sabotage::{self, Fault};
 
 /// What a session does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum SessionAction {
     /// Stream from the slot.
     Stream,
     /// Stream what the slot retains, and then switch to polling.
@@ -23,25 +23,27 @@ pub enum Action {
 }
 
 impl State {
-    pub fn action(&self, source: &PostgresConfig, catalog: &Catalog) -> Action {
-        let is_backfill_ready = |table: &Table| self.target(source, table).is_some();
+    pub fn action(&self, source: &PostgresConfig, catalog: &Catalog) -> SessionAction {
+        let is_backfill_ready = |table: &Table| self.backfill_target(source, table).is_some();
         match (self.checkpoint.source, source.mode) {
-            (Source::Tables, _) => Action::Poll,
-            _ if catalog.tables.values().any(|table| is_backfill_ready(table)) => Action::Backfill,
-            (Source::Slot, SourceMode::Wal) => Action::Stream,
-            (Source::Slot, SourceMode::Table) => Action::Drain,
+            (Source::Tables, _) => SessionAction::Poll,
+            _ if catalog.tables.values().any(|table| is_backfill_ready(table)) => {
+                SessionAction::Backfill
+            }
+            (Source::Slot, SourceMode::Wal) => SessionAction::Stream,
+            (Source::Slot, SourceMode::Table) => SessionAction::Drain,
         }
     }
 
     /// Whether the relay backfills the table without an operator, and holds its later rows back until then.
-    pub fn backfills(&self, source: &PostgresConfig, table: &Table) -> bool {
+    pub fn will_backfill(&self, source: &PostgresConfig, table: &Table) -> bool {
         let Some(pin) = self.pin_of(table.oid) else { return false };
         match self.checkpoint.source {
             Source::Tables => matches!(pin.repair, Repair::Backfill | Repair::Requested),
             Source::Slot => {
                 // Without an order column, a backfill would reorder events, and it cannot filter rows by their replication origin.
                 // Such a backfill runs only if it was explicitly requested.
-                let is_safe = table.order.is_some() && source.origin == Origin::Any;
+                let is_safe = table.order_column.is_some() && source.origin == Origin::Any;
                 let is_wanted = is_safe
                     || pin.repair == Repair::Requested
                     || sabotage::active(Fault::BackfillUnordered);
@@ -56,25 +58,29 @@ impl State {
     pub fn awaits_backfill(source: &PostgresConfig, table: &Table) -> bool {
         let is_published = table.fingerprint.is_some();
         let can_read_rows = source.origin == Origin::Any && table.may_select();
-        table.order.is_some() && (!is_published || can_read_rows)
+        table.order_column.is_some() && (!is_published || can_read_rows)
     }
 
     /// Returns the target of the table's backfill, if that can run now.
-    pub fn target(&self, source: &PostgresConfig, table: &Table) -> Option<&Target> {
+    pub fn backfill_target(
+        &self,
+        source: &PostgresConfig,
+        table: &Table,
+    ) -> Option<&BackfillTarget> {
         let target = self.pin_of(table.oid)?.target.as_ref()?;
-        self.backfills(source, table).then_some(target)
+        self.will_backfill(source, table).then_some(target)
     }
 
     /// Stores the target of a table's backfill. If it has no rows, the backfill is complete at once.
-    pub fn set_target(&mut self, oid: u32, target: &Target) {
+    pub fn set_backfill_target(&mut self, oid: u32, target: &BackfillTarget) {
         let mut target = target.clone();
         // Leftovers record the rows that are not sent because of a status such as `failed`. They must outlast the backfill.
         if let Some(leftovers) = target.leftovers.take() {
-            self.edit(oid, |entry| leftovers.add_to(&mut entry.leftovers));
+            self.edit_entry(oid, |entry| leftovers.add_to(&mut entry.leftovers));
         }
 
         if target.is_empty() {
-            self.backfilled(oid, &target.progress);
+            self.complete_backfill(oid, &target.progress);
         } else {
             self.edit_pin(oid, |pin| {
                 pin.target = Some(target);

@@ -68,7 +68,7 @@ pub struct RoundCursor {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct BackfillCursor {
     pub oid: u32,
-    pub phase: Phase,
+    pub phase: BackfillPhase,
     /// The last settled value of the phase's sort key, or `None` at the start of the phase.
     pub after: Option<i128>,
     /// Identifies the table's data files. A rewrite changes them and moves rows, which invalidates a cursor by `ctid`.
@@ -81,7 +81,7 @@ pub struct BackfillCursor {
 /// The parts of a backfill, in sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Phase {
+pub enum BackfillPhase {
     /// Reads the rows without an order value whose `xmin` precedes the backfill's snapshot, sorted by `ctid`.
     Stable,
     /// Reads the other rows without an order value, sorted by `xmin`. An update moves a row here, even from behind the cursor.

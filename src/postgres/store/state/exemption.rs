@@ -6,16 +6,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Entry, Horizon, State};
+use super::{ReceiptHorizon, State, TableEntry};
 use crate::postgres::table::{Progress, Table};
 use crate::primitives::timestamp::Timestamp;
 
 /// Beyond this number, a table's two oldest exemptions are merged.
-const MAX_EXEMPTIONS: usize = 16;
+const MAX_EXEMPTIONS_PER_TABLE: usize = 16;
 /// How many ranges of creation times an exemption for parked events can have. Beyond this, the closest ones are merged.
 const MAX_RANGES: usize = 100;
 /// How far the application's clock may differ from the server's, in microseconds.
-pub const CLOCK_SKEW: i64 = 60_000_000;
+pub const MAX_CLOCK_SKEW_MICROS: i64 = 60_000_000;
 
 /// The oldest and the newest creation time of some rows, both inclusive.
 pub type CreatedRange = (Timestamp, Timestamp);
@@ -45,7 +45,7 @@ pub struct Exemption {
     /// whose rows count as processed before they have a receipt.
     pub after: Option<Progress>,
     /// A bound that follows every event whose receipt was lost. It is `None` until the running relay next writes the state.
-    pub before: Option<Horizon>,
+    pub before: Option<ReceiptHorizon>,
     /// The creation times of the rows whose receipts were lost, as sorted ranges, or `None` if some are unknown.
     pub created: Option<Vec<CreatedRange>>,
 }
@@ -58,16 +58,16 @@ impl ReceiptLoss {
 
 impl Exemption {
     /// Returns an SQL condition for the exempt rows. It is never NULL for a row with a creation time.
-    pub fn rows(&self, table: &Table) -> String {
-        let after = self.after.as_ref().map(|progress| progress.unpublished(table));
+    pub fn exempt_rows_sql(&self, table: &Table) -> String {
+        let after = self.after.as_ref().map(|progress| progress.unprocessed_sql(table));
 
         // An update gives a row a new `xmin`, so that only its creation time, from the application's clock, can precede the bound.
         // The bound allows for clock skew if `created` limits the rows too.
         let before = self.before.map(|mut bound| {
             if self.created.is_some() {
-                bound.time = bound.time.plus_micros(CLOCK_SKEW);
+                bound.time = bound.time.plus_micros(MAX_CLOCK_SKEW_MICROS);
             }
-            format!("NOT {}", bound.later_rows(table))
+            format!("NOT {}", bound.later_rows_sql(table))
         });
 
         let created = self.created.as_ref().zip(table.creation_time()).map(|(ranges, column)| {
@@ -94,7 +94,7 @@ impl Exemption {
     }
 
     /// Widens this exemption to cover the rows of `other` as well. A bound that either lacks is dropped.
-    fn absorb(&mut self, other: Self) {
+    fn merge(&mut self, other: Self) {
         self.loss.until = self.loss.until.max(other.loss.until);
         self.after = self.after.take().zip(other.after).map(|(ours, theirs)| ours.min(&theirs));
         self.before = self.before.zip(other.before).map(|(ours, theirs)| ours.max(theirs));
@@ -108,20 +108,20 @@ impl Exemption {
     }
 }
 
-impl Entry {
+impl TableEntry {
     /// Adds an exemption, or merges it into one for the same loss. Those for parked events, which have no `after`, stay separate.
-    pub(super) fn exempt(&mut self, new: Exemption) {
+    pub(super) fn add_exemption(&mut self, new: Exemption) {
         let identity = |exemption: &Exemption| {
             (exemption.loss.cause, exemption.loss.since, exemption.after.is_some())
         };
         match self.exemptions.iter_mut().find(|exemption| identity(exemption) == identity(&new)) {
-            Some(known) => known.absorb(new),
+            Some(known) => known.merge(new),
             None => self.exemptions.push(new),
         }
-        if self.exemptions.len() > MAX_EXEMPTIONS {
+        if self.exemptions.len() > MAX_EXEMPTIONS_PER_TABLE {
             let second = self.exemptions.remove(1);
             if let Some(first) = self.exemptions.first_mut() {
-                first.absorb(second);
+                first.merge(second);
             }
         }
     }
@@ -129,10 +129,10 @@ impl Entry {
 
 impl State {
     /// Exempts the rows that are unprocessed now, for a loss of which no details are known.
-    pub fn exempt_unpublished(&mut self, loss: ReceiptLoss) {
-        for oid in self.oids() {
+    pub fn exempt_unprocessed(&mut self, loss: ReceiptLoss) {
+        for oid in self.table_oids() {
             let after = Some(self.least_progress(oid));
-            self.exempt(oid, Exemption { loss, after, before: None, created: None });
+            self.add_exemption(oid, Exemption { loss, after, before: None, created: None });
         }
     }
 
@@ -141,17 +141,17 @@ impl State {
         &mut self,
         oid: u32,
         loss: ReceiptLoss,
-        now: Horizon,
+        now: ReceiptHorizon,
         times: &[Timestamp],
     ) {
         let created = Some(coalesce(times.iter().map(|time| (*time, *time)).collect(), MAX_RANGES));
-        self.exempt(oid, Exemption { loss, after: None, before: Some(now), created });
+        self.add_exemption(oid, Exemption { loss, after: None, before: Some(now), created });
     }
 
     /// Adds an exemption to a table, unless that has no receipt horizon, in which case none of its rows needs a receipt.
-    pub fn exempt(&mut self, oid: u32, exemption: Exemption) {
+    pub fn add_exemption(&mut self, oid: u32, exemption: Exemption) {
         if self.entry(oid).is_some_and(|it| it.horizon.is_some()) {
-            self.edit(oid, |entry| entry.exempt(exemption));
+            self.edit_entry(oid, |entry| entry.add_exemption(exemption));
         }
     }
 
@@ -160,7 +160,7 @@ impl State {
     }
 
     /// Sets `now` as the upper bound of every exemption that has none yet.
-    pub fn close_exemptions(&mut self, now: Horizon) {
+    pub fn close_exemptions(&mut self, now: ReceiptHorizon) {
         for exemption in self.registry_mut().tables.values_mut().flat_map(|it| &mut it.exemptions) {
             exemption.before.get_or_insert(now);
         }

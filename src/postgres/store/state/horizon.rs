@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Entry, LossCause, ReceiptLoss, State};
+use super::{LossCause, ReceiptLoss, State, TableEntry};
 use crate::outbox::time_micros;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::table::{Catalog, Progress, Table};
@@ -16,7 +16,7 @@ use crate::primitives::timestamp::Timestamp;
 /// The point from which rows need a receipt. A row needs none if its `xmin` precedes `xid`, or if it was created before
 /// `time`. The time is needed because an update or a rewrite gives an old row a new `xmin`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Horizon {
+pub struct ReceiptHorizon {
     /// A transaction ID. No row precedes 0, so with that value only `time` applies.
     pub xid: u64,
     pub time: Timestamp,
@@ -26,7 +26,7 @@ pub struct Horizon {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ReceiptPeriod {
     /// The start of the period, which is also the receipt horizon of new tables.
-    pub horizon: Horizon,
+    pub horizon: ReceiptHorizon,
     /// The timeline on which the slot was last confirmed; `None` without a slot.
     pub timeline: Option<u32>,
     /// The latest time to which the expiry of receipts has moved a horizon. It is used only for reporting.
@@ -37,14 +37,14 @@ pub struct ReceiptPeriod {
 /// A table's receipt horizon. It is valid only while `columns` and `filter` are unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct TableHorizon {
-    pub horizon: Horizon,
+    pub horizon: ReceiptHorizon,
     /// The signature of the table's ID and creation time columns, by which rows are matched with receipts.
     columns: String,
     /// The SQL row filter that selects the relay's events, if there is one.
     filter: Option<String>,
 }
 
-impl Horizon {
+impl ReceiptHorizon {
     /// Returns the horizon that a row precedes if it precedes either of the two.
     pub fn max(self, other: Self) -> Self {
         Self { xid: self.xid.max(other.xid), time: self.time.max(other.time) }
@@ -56,20 +56,25 @@ impl State {
     ///
     /// After a failover, the slot may have passed events whose receipts the promoted standby never received. That server does
     /// have the receipts of the rows that its copy of the state calls processed, so only the other rows become exempt.
-    pub fn expect_receipts(&mut self, now: Horizon, timeline: Option<u32>, catalog: &Catalog) {
+    pub fn expect_receipts(
+        &mut self,
+        now: ReceiptHorizon,
+        timeline: Option<u32>,
+        catalog: &Catalog,
+    ) {
         let has_failed_over = |period: &ReceiptPeriod| {
             period.timeline.zip(timeline).is_some_and(|(before, now)| before != now)
                 && !sabotage::active(Fault::KeepHorizon)
         };
         if self.registry.receipts.as_ref().is_some_and(has_failed_over) {
-            self.exempt_unpublished(ReceiptLoss::at(LossCause::Failover, now.time));
+            self.exempt_unprocessed(ReceiptLoss::at(LossCause::Failover, now.time));
         }
         self.close_exemptions(now);
 
         let new_period = ReceiptPeriod { horizon: now, timeline, expired_before: None };
         let period = self.registry_mut().receipts.get_or_insert(new_period);
         period.timeline = timeline;
-        self.set_missing_horizons(now, catalog);
+        self.set_missing_receipt_horizons(now, catalog);
     }
 
     /// Ends the receipt period, so that no row needs a receipt.
@@ -84,7 +89,7 @@ impl State {
 
     /// Advances the table's receipt horizon to `time`, so that the receipts of earlier rows can be deleted.
     pub fn expire_receipts(&mut self, oid: u32, time: Timestamp) {
-        self.edit(oid, |entry| {
+        self.edit_entry(oid, |entry| {
             if let Some(stored) = &mut entry.horizon {
                 stored.horizon.time = stored.horizon.time.max(time);
             }
@@ -98,7 +103,7 @@ impl State {
 
     /// Remembers the OID and name of a table whose entry is about to be removed. Otherwise its receipts would look like those of a
     /// renamed table, and be accepted for the rows of another.
-    pub fn retire(&mut self, oid: u32) {
+    pub fn retire_table(&mut self, oid: u32) {
         if let Some(entry) = self.entry(oid)
             && self.registry.receipts.is_some()
         {
@@ -109,21 +114,21 @@ impl State {
 
     /// Returns an SQL condition, never NULL, for the rows of `table` that need a receipt. `oid` selects the entry, as in
     /// [`Self::receipt_horizon`].
-    pub fn needs_receipt(&self, oid: u32, table: &Table) -> String {
-        let Some((entry, horizon)) = self.entry(oid).zip(self.horizon(oid, table)) else {
+    pub fn needs_receipt_sql(&self, oid: u32, table: &Table) -> String {
+        let Some((entry, horizon)) = self.entry(oid).zip(self.receipt_horizon(oid, table)) else {
             return "false".to_owned();
         };
         let not_exempt: String = entry
             .exemptions
             .iter()
-            .map(|exemption| format!(" AND NOT {}", exemption.rows(table)))
+            .map(|exemption| format!(" AND NOT {}", exemption.exempt_rows_sql(table)))
             .collect();
-        format!("({}{not_exempt})", horizon.later_rows(table))
+        format!("({}{not_exempt})", horizon.later_rows_sql(table))
     }
 
     /// Returns the time before which every committed row is processed. Returns `None` if that is unknown, as it is while a
     /// table is pinned, or if no table has a receipt horizon.
-    pub fn published_until(&self) -> Option<Timestamp> {
+    pub fn processed_until(&self) -> Option<Timestamp> {
         let entries = || self.registry.tables.values();
         let is_known =
             entries().any(|it| it.horizon.is_some()) && entries().all(|it| it.pin.is_none());
@@ -135,42 +140,44 @@ impl State {
     }
 
     /// Sets `now` as the receipt horizon of every table that can have one, but has none.
-    pub fn set_missing_horizons(&mut self, now: Horizon, catalog: &Catalog) {
+    pub fn set_missing_receipt_horizons(&mut self, now: ReceiptHorizon, catalog: &Catalog) {
         for table in catalog.tables.values() {
-            if self.lacks_horizon(table) {
-                self.edit(table.oid, |entry| entry.horizon = entry.horizon_at(now, table));
+            if self.lacks_receipt_horizon(table) {
+                self.edit_entry(table.oid, |entry| {
+                    entry.horizon = entry.bind_receipt_horizon(now, table)
+                });
             }
         }
     }
 
     /// Whether the relay stores receipts and could audit `table`, but the table has no valid receipt horizon.
-    pub fn lacks_horizon(&self, table: &Table) -> bool {
-        let can_have_horizon = |(entry, period): (&Entry, ReceiptPeriod)| {
-            entry.horizon_at(period.horizon, table).is_some()
+    pub fn lacks_receipt_horizon(&self, table: &Table) -> bool {
+        let can_have_horizon = |(entry, period): (&TableEntry, ReceiptPeriod)| {
+            entry.bind_receipt_horizon(period.horizon, table).is_some()
         };
         self.entry(table.oid).zip(self.registry.receipts).is_some_and(can_have_horizon)
-            && self.horizon(table.oid, table).is_none()
+            && self.receipt_horizon(table.oid, table).is_none()
     }
 
     /// Returns the receipt horizon in the entry `oid`, if it is valid for the columns of `table`. The entry is that of `table`
     /// itself, or of one of its parents or partitions.
-    pub fn horizon(&self, oid: u32, table: &Table) -> Option<Horizon> {
+    pub fn receipt_horizon(&self, oid: u32, table: &Table) -> Option<ReceiptHorizon> {
         let entry = self.entry(oid)?;
         let stored = entry.horizon.as_ref()?;
         let expects_receipts = self.registry.receipts.is_some();
         // The rebuilt value has the current columns and filter, so it is equal only if they are unchanged.
-        let is_valid =
-            expects_receipts && entry.horizon_at(stored.horizon, table).as_ref() == Some(stored);
+        let is_valid = expects_receipts
+            && entry.bind_receipt_horizon(stored.horizon, table).as_ref() == Some(stored);
         is_valid.then_some(stored.horizon)
     }
 
     /// Takes over the latest receipt horizons and all exemptions of the shards that this one replaces. If any of them lacks a
     /// horizon, so does this shard.
-    pub fn inherit_horizons(&mut self, old_shards: &[&Self]) {
+    pub fn inherit_receipt_horizons(&mut self, old_shards: &[&Self]) {
         let periods: Option<Vec<_>> =
             old_shards.iter().map(|shard| shard.registry.receipts).collect();
         let horizon =
-            periods.into_iter().flatten().map(|period| period.horizon).reduce(Horizon::max);
+            periods.into_iter().flatten().map(|period| period.horizon).reduce(ReceiptHorizon::max);
         let registry = self.registry_mut();
         let expired_before =
             old_shards.iter().filter_map(|shard| shard.registry.receipts?.expired_before).max();
@@ -192,7 +199,7 @@ impl State {
 
             let old_entries = old_shards.iter().filter_map(|shard| shard.entry(*oid));
             for exemption in old_entries.flat_map(|old_entry| &old_entry.exemptions) {
-                entry.exempt(exemption.clone());
+                entry.add_exemption(exemption.clone());
             }
         }
     }
@@ -219,11 +226,15 @@ impl State {
     }
 }
 
-impl Entry {
+impl TableEntry {
     /// Binds `horizon` to the table's current columns and row filter. Returns `None` if the table cannot be audited: it lacks
     /// suitable columns, or it is polled by a status column (`mark`), in which other clients can mark rows too.
-    pub(super) fn horizon_at(&self, horizon: Horizon, table: &Table) -> Option<TableHorizon> {
-        let columns = table.receipt_columns()?;
+    pub(super) fn bind_receipt_horizon(
+        &self,
+        horizon: ReceiptHorizon,
+        table: &Table,
+    ) -> Option<TableHorizon> {
+        let columns = table.receipt_signature()?;
         if self.mark.is_some() {
             return None;
         }
@@ -231,14 +242,14 @@ impl Entry {
     }
 }
 
-impl Horizon {
+impl ReceiptHorizon {
     /// Returns an SQL condition, never NULL, for the rows that follow this horizon by both `xmin` and creation time.
-    pub fn later_rows(self, table: &Table) -> String {
+    pub fn later_rows_sql(self, table: &Table) -> String {
         let Some(created) = table.creation_time() else { return "false".to_owned() };
         // A horizon from another server can be ahead of this server's transaction IDs. Only the time applies then.
         let has_later_xmin = format!(
             "({} OR (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint < {}))",
-            Progress { horizon: self.xid, ..Progress::default() }.is_recent(),
+            Progress { horizon: self.xid, ..Progress::default() }.past_horizon_sql(),
             self.xid
         );
         let time = literal(&created.surely_after(self.time).to_string());

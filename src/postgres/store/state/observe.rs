@@ -10,7 +10,8 @@
 //! - `horizon` and `exemptions`: which rows need a receipt.
 
 use super::{
-    Checkpoint, Entry, Inherited, LossCause, Membership, Pin, ReceiptLoss, Repair, Source, State,
+    Checkpoint, InheritedProgress, LossCause, Membership, Pin, ReceiptLoss, Repair, Source, State,
+    TableEntry,
 };
 use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::replication::quote::TableName;
@@ -19,29 +20,30 @@ use crate::postgres::table::{Catalog, Leftovers, Progress, Table};
 use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 
-const NOT_CONFIGURED: &str = "the relay ran without it in its configuration";
+const REASON_NOT_CONFIGURED: &str = "the relay ran without it in its configuration";
 /// This is the only reason for a pin that does not imply a gap in the slot, so any later reason replaces it.
-pub(super) const RENAMED: &str = "it was renamed while the relay ran";
-const MERGED: &str = "another table of the relay has become part of it";
+pub(super) const REASON_RENAMED: &str = "it was renamed while the relay ran";
+const REASON_MERGED: &str = "another table of the relay has become part of it";
 
 impl State {
     /// Returns the state of a new shard, which has processed nothing and waits for `reshard` to activate it.
     pub fn of_pending_shard(source: &PostgresConfig, catalog: &Catalog) -> Self {
         let mut state = Self::default();
-        let entry =
-            |table: &Table| (table.oid, Entry::new(table, Progress::default(), /* pin */ None));
+        let entry = |table: &Table| {
+            (table.oid, TableEntry::new(table, Progress::default(), /* pin */ None))
+        };
         state.checkpoint.source = Source::Tables;
         state.registry_mut().tables = catalog.tables.values().map(|it| entry(it)).collect();
-        state.registry_mut().shard = Membership::of(source, /* is_pending */ true);
-        state.observe(source, catalog);
+        state.registry_mut().shard = Membership::from_config(source, /* is_pending */ true);
+        state.reconcile(source, catalog);
         state
     }
 
     /// Registers new tables, removes dropped ones, and pins those that have changed or that this configuration does not read.
-    pub fn observe(&mut self, source: &PostgresConfig, catalog: &Catalog) {
-        self.remember(source);
+    pub fn reconcile(&mut self, source: &PostgresConfig, catalog: &Catalog) {
+        self.remember_configured_tables(source);
         for oid in &catalog.dropped {
-            self.retire(*oid);
+            self.retire_table(*oid);
         }
         let registry = self.registry_mut();
         if source.mode == SourceMode::Wal {
@@ -52,33 +54,39 @@ impl State {
         // A detached partition inherits from its former parent, so this must happen before the entries of dropped tables are removed.
         for table in catalog.tables.values() {
             if self.entry(table.oid).is_none()
-                && let Some(entry) = self.entry_of_detached(table)
+                && let Some(entry) = self.entry_for_detached_partition(table)
             {
                 self.registry_mut().tables.insert(table.oid, entry);
             }
         }
         self.registry_mut().tables.retain(|oid, _| !catalog.dropped.contains(oid));
         for table in catalog.tables.values() {
-            self.observe_table(table);
+            self.reconcile_table(table);
         }
 
         // A known table that is no longer configured may have become part of a configured one. Otherwise it is pinned.
-        for member in catalog.others.values() {
-            if let Some(root) = catalog.tables.values().find(|it| it.members.contains(&member.oid))
+        for member in catalog.unconfigured.values() {
+            if let Some(root) =
+                catalog.tables.values().find(|it| it.member_oids.contains(&member.oid))
             {
-                self.merge(member, root);
+                self.merge_into_root(member, root);
             }
         }
-        for oid in self.oids().into_iter().filter(|oid| !catalog.tables.contains_key(oid)) {
+        for oid in self.table_oids().into_iter().filter(|oid| !catalog.tables.contains_key(oid)) {
             let is_renamed = self.entry(oid).is_some_and(|entry| is_listed(source, &entry.name));
-            self.pin(oid, Repair::Backfill, if is_renamed { RENAMED } else { NOT_CONFIGURED });
+            self.pin(
+                oid,
+                Repair::Backfill,
+                if is_renamed { REASON_RENAMED } else { REASON_NOT_CONFIGURED },
+            );
         }
     }
 
     /// Moves the entry of `member`, which has become a partition or child of `root`, into that of `root`. The root is pinned, and
     /// its backfill omits the rows that were already processed in `member`.
-    fn merge(&mut self, member: &Table, root: &Table) {
-        let Some(Entry { pin, key, leftovers, exemptions, .. }) = self.entry(member.oid).cloned()
+    fn merge_into_root(&mut self, member: &Table, root: &Table) {
+        let Some(TableEntry { pin, key, leftovers, exemptions, .. }) =
+            self.entry(member.oid).cloned()
         else {
             return;
         };
@@ -91,50 +99,53 @@ impl State {
 
         // The root's pin takes over the member's progress, and the selections that limit the member's unfinished backfill.
         let Pin { repair, mut selections, mut inherited, .. } =
-            pin.unwrap_or_else(|| Pin::new(Repair::Backfill, MERGED));
-        selections.extend(self.after_cursor(member));
-        inherited.push(Inherited {
-            members: member.members.clone(),
+            pin.unwrap_or_else(|| Pin::new(Repair::Backfill, REASON_MERGED));
+        selections.extend(self.selection_after_cursor(member));
+        inherited.push(InheritedProgress {
+            members: member.member_oids.clone(),
             progress: self.progress(member.oid),
         });
-        self.pin(root.oid, repair.max(Repair::Backfill), MERGED);
+        self.pin(root.oid, repair.max(Repair::Backfill), REASON_MERGED);
         self.edit_pin(root.oid, |pin| {
             pin.selections.extend(selections);
             pin.inherited.extend(inherited);
         });
 
         // The later receipt horizon applies to the merged table. If either table has none, the result has none.
-        let horizons = self.horizon(member.oid, root).zip(self.horizon(root.oid, root));
-        self.edit(root.oid, |entry| {
+        let horizons =
+            self.receipt_horizon(member.oid, root).zip(self.receipt_horizon(root.oid, root));
+        self.edit_entry(root.oid, |entry| {
             entry.leftovers.extend(leftovers);
             for exemption in exemptions {
-                entry.exempt(exemption);
+                entry.add_exemption(exemption);
             }
-            entry.horizon =
-                horizons.and_then(|(member, own)| entry.horizon_at(own.max(member), root));
+            entry.horizon = horizons
+                .and_then(|(member, own)| entry.bind_receipt_horizon(own.max(member), root));
         });
-        self.forget(member.oid);
+        self.remove_table(member.oid);
     }
 
     /// Adds the configured table names and patterns, so that the retention of other relays keeps the rows that this one needs.
-    pub fn remember(&mut self, source: &PostgresConfig) {
+    pub fn remember_configured_tables(&mut self, source: &PostgresConfig) {
         let registry = self.registry_mut();
         registry.names.extend(source.tables.iter().map(TableName::from));
         registry.add_patterns(source);
     }
 
     /// Creates or updates the entry of a configured table, and pins it if it is new or has changed.
-    fn observe_table(&mut self, table: &Table) {
+    fn reconcile_table(&mut self, table: &Table) {
         let Some(entry) = self.entry(table.oid) else {
             let pin = if sabotage::active(Fault::TrustNewTables) {
                 None
             } else {
                 Some(Pin::new(Repair::Backfill, "it is new to the relay"))
             };
-            let entry = Entry::new(table, Progress::default(), pin);
-            let horizon =
-                self.registry.receipts.and_then(|period| entry.horizon_at(period.horizon, table));
-            self.registry_mut().tables.insert(table.oid, Entry { horizon, ..entry });
+            let entry = TableEntry::new(table, Progress::default(), pin);
+            let horizon = self
+                .registry
+                .receipts
+                .and_then(|period| entry.bind_receipt_horizon(period.horizon, table));
+            self.registry_mut().tables.insert(table.oid, TableEntry { horizon, ..entry });
             return;
         };
 
@@ -142,10 +153,10 @@ impl State {
             table.fingerprint.is_some() && entry.fingerprint == table.fingerprint;
         let may_have_cursor = entry.pin.is_some() || self.checkpoint.source == Source::Tables;
         let is_polled_by_xid = self.checkpoint.source == Source::Tables && entry.mark.is_none();
-        if is_polled_by_xid && entry.xid_column.is_some_and(|it| it != table.xid_number()) {
+        if is_polled_by_xid && entry.xid_column.is_some_and(|it| it != table.xid_attnum()) {
             // The existing rows have NULL in the new `xid` column, so polling would send later rows first.
             self.pin(table.oid, Repair::Backfill, "its transaction ID column changed");
-        } else if may_have_cursor && entry.order != table.order_number() {
+        } else if may_have_cursor && entry.order != table.order_attnum() {
             // The cursor of an unfinished read refers to the old column, and pinning discards it.
             self.pin(table.oid, Repair::Poll, "its order column changed");
         }
@@ -153,9 +164,9 @@ impl State {
             self.pin(table.oid, Repair::Backfill, "its publication changed");
         }
 
-        self.edit(table.oid, |entry| {
-            entry.order = table.order_number();
-            entry.xid_column = Some(table.xid_number());
+        self.edit_entry(table.oid, |entry| {
+            entry.order = table.order_attnum();
+            entry.xid_column = Some(table.xid_attnum());
             entry.fingerprint.clone_from(&table.fingerprint);
             let key = table.valid_shard_key();
             let is_key_compatible = entry
@@ -170,8 +181,8 @@ impl State {
             }
         });
         // This removes a receipt horizon that a change of the columns or the filter has invalidated.
-        if self.horizon(table.oid, table).is_none() {
-            self.edit(table.oid, |entry| entry.horizon = None);
+        if self.receipt_horizon(table.oid, table).is_none() {
+            self.edit_entry(table.oid, |entry| entry.horizon = None);
         }
     }
 
@@ -180,7 +191,7 @@ impl State {
     ///
     /// The relay either stores a position before it confirms it, or *tags* it by confirming one byte less, which no WAL record
     /// is aligned to. Two bytes less also says that receipts were discarded, and that the state has no exemption for them yet.
-    pub fn observe_slot(&mut self, slot: &SlotInfo, is_upgraded: bool, now: Timestamp) {
+    pub fn reconcile_slot(&mut self, slot: &SlotInfo, is_upgraded: bool, now: Timestamp) {
         let (Source::Slot, Some(confirmed)) = (self.checkpoint.source, slot.confirmed_flush_lsn)
         else {
             return;
@@ -200,7 +211,7 @@ impl State {
             && slot::lacks_receipts(confirmed)
             && !sabotage::active(Fault::IgnoreReceiptTag)
         {
-            self.exempt_unpublished(ReceiptLoss::at(LossCause::WriteFailure, now));
+            self.exempt_unprocessed(ReceiptLoss::at(LossCause::WriteFailure, now));
         }
         self.checkpoint.position = self.checkpoint.position.max(slot::untagged(confirmed));
     }
@@ -222,13 +233,14 @@ impl State {
         catalog: &Catalog,
         table: &Table,
     ) -> Option<&TableName> {
-        let Entry { name, pin, fingerprint, .. } = self.entry(table.oid)?;
+        let TableEntry { name, pin, fingerprint, .. } = self.entry(table.oid)?;
         // If another table has taken its name, this one usually leaves the publication after its last row, which is not a gap.
         let is_replaced = catalog.tables.values().any(|it| it.name == *name);
         let was_always_covered =
             is_replaced || fingerprint.is_some() && *fingerprint == table.fingerprint;
-        let has_gap = !was_always_covered || pin.as_ref().is_some_and(|pin| pin.reason != RENAMED);
-        (is_listed(source, name) && has_gap && table.order.is_some()).then_some(name)
+        let has_gap =
+            !was_always_covered || pin.as_ref().is_some_and(|pin| pin.reason != REASON_RENAMED);
+        (is_listed(source, name) && has_gap && table.order_column.is_some()).then_some(name)
     }
 
     /// Whether stored progress can be used as it is. `is_original` says that it was written in this database, not restored.
@@ -238,18 +250,18 @@ impl State {
 
     /// Returns the part of the state that remains true in a logical copy of the database, such as a restored dump. Names, row
     /// filters and status columns remain, but no OID, snapshot or position, so every table is pinned without progress.
-    pub fn in_copy(&self, catalog: &Catalog) -> Self {
+    pub fn for_logical_copy(&self, catalog: &Catalog) -> Self {
         let restored_entry = |table: &Table| {
             let known = self.registry.tables.values().find(|entry| entry.name == table.name);
             let pin = Some(Pin::new(Repair::Requested, "the database was restored"));
-            let mut entry = known
-                .cloned()
-                .unwrap_or_else(|| Entry::new(table, Progress::default(), /* pin */ None));
+            let mut entry = known.cloned().unwrap_or_else(|| {
+                TableEntry::new(table, Progress::default(), /* pin */ None)
+            });
             entry.partitions.clear();
             entry.closed_gap = None;
-            let key = entry.key.as_ref().map(|key| key.in_copy(table));
-            let leftovers = entry.leftovers.iter().map(Leftovers::in_copy).collect();
-            (table.oid, Entry { progress: Progress::default(), pin, key, leftovers, ..entry })
+            let key = entry.key.as_ref().map(|key| key.for_logical_copy(table));
+            let leftovers = entry.leftovers.iter().map(Leftovers::for_logical_copy).collect();
+            (table.oid, TableEntry { progress: Progress::default(), pin, key, leftovers, ..entry })
         };
 
         let mut copy = Self {

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Entry, Partitions, Pin, Repair, State};
+use super::{Partitions, Pin, Repair, State, TableEntry};
 use crate::postgres::table::Table;
 
 impl State {
@@ -38,7 +38,7 @@ impl State {
 
     /// Builds the entry of a new table that the relay has polled as a partition, so that its backfill omits the processed rows.
     /// Returns `None` if it was no such partition, or if its former parent's progress does not apply to it.
-    pub(super) fn entry_of_detached(&self, table: &Table) -> Option<Entry> {
+    pub(super) fn entry_for_detached_partition(&self, table: &Table) -> Option<TableEntry> {
         let mut entries = self.registry.tables.iter();
         let (&root_oid, root) =
             entries.find(|(_, entry)| entry.partitions.contains_key(&table.oid))?;
@@ -46,7 +46,7 @@ impl State {
             return None;
         }
         let own_progress = root.partitions.get(&table.oid)?.clone();
-        Some(Entry {
+        Some(TableEntry {
             name: table.name.clone(),
             progress: own_progress.unwrap_or_else(|| self.progress(root_oid)),
             pin: Some(Pin::new(Repair::Backfill, "it was detached from another table")),

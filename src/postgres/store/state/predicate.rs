@@ -14,20 +14,24 @@
 //! If a table's entry has a `mark`, the table is polled by that status column, which then decides which rows are processed.
 //! Its `leftovers` record the rows that were not sent because they had another status, such as `failed`.
 
-use super::{BackfillCursor, Inherited, Phase, RoundCursor, Selection, Source, State, Target};
+use super::{
+    BackfillCursor, BackfillPhase, BackfillTarget, InheritedProgress, RoundCursor, Selection,
+    Source, State,
+};
 use crate::postgres::client::{HasSqlState as _, SqlState};
 use crate::postgres::replication::quote::text_array;
 use crate::postgres::table::sql::Condition;
-use crate::postgres::table::{Mark, OtherStatus, Table};
+use crate::postgres::table::{OtherStatus, StatusColumn, Table};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
 /// An SQL expression for a row's `ctid` as a number of 48 bits: the block number, followed by 16 bits for the offset.
-const LOCATION: &str = "(((ctid::text::point)[0]::bigint << 16) + (ctid::text::point)[1]::bigint)";
+const CTID_NUMBER_SQL: &str =
+    "(((ctid::text::point)[0]::bigint << 16) + (ctid::text::point)[1]::bigint)";
 
 impl State {
     /// Returns the status column by which the table is polled, if there is one and it still exists.
-    pub fn mark(&self, table: &Table) -> Option<&Mark> {
+    pub fn polled_status_column(&self, table: &Table) -> Option<&StatusColumn> {
         self.entry(table.oid)?
             .mark
             .as_ref()
@@ -35,25 +39,29 @@ impl State {
     }
 
     /// Returns the condition for the rows that are events of this relay.
-    pub fn events(&self, table: &Table) -> Condition {
+    pub fn row_filter_sql(&self, table: &Table) -> Condition {
         let filter = self.entry(table.oid).map_or(&table.filter, |entry| &entry.filter);
         filter.as_ref().map_or_else(Condition::always, Condition::from_sql)
     }
 
     /// Returns the condition for the rows that the relay no longer needs. It is never NULL, and is false if the table was replaced.
-    pub fn published(&self, table: &Table) -> Condition {
-        let is_processed = match self.mark(table) {
+    pub fn processed_sql(&self, table: &Table) -> Condition {
+        let is_processed = match self.polled_status_column(table) {
             Some(status_column) => {
-                format!("({} OR {} IS NOT TRUE)", status_column.is_sent(), self.events(table))
+                format!(
+                    "({} OR {} IS NOT TRUE)",
+                    status_column.is_marked_sql(),
+                    self.row_filter_sql(table)
+                )
             }
-            None => format!("NOT {}", self.unpublished(table)),
+            None => format!("NOT {}", self.beyond_progress_sql(table)),
         };
-        Condition::from_sql(format!("{} AND {is_processed}", table.is_same()))
+        Condition::from_sql(format!("{} AND {is_processed}", table.has_same_oid_sql()))
     }
 
     /// Returns the condition for the leftovers whose status has since been reset to the `unsent` value. They count as processed,
     /// but were never sent. Returns `None` if no leftovers apply to the table.
-    pub fn reset_rows(&self, table: &Table) -> Option<String> {
+    pub fn reset_rows_sql(&self, table: &Table) -> Option<String> {
         let entry = self.entry(table.oid).filter(|entry| entry.mark.is_none())?;
         let conditions = entry.leftovers.iter().filter_map(|it| it.reset_rows(table));
         conditions.reduce(|all, next| format!("({all} OR {next})"))
@@ -72,25 +80,26 @@ impl State {
     }
 
     /// Returns the condition for the events that no selection has excluded.
-    pub fn selected(&self, table: &Table) -> Condition {
+    pub fn selected_sql(&self, table: &Table) -> Condition {
         // A selection does not apply to rows beyond its `scope`. The newline ends any `--` comment in an operator's condition.
         let term = |Selection { condition, scope }: &Selection| match scope {
-            Some(scope) => format!(" AND (({condition}\n) OR {})", scope.unpublished(table)),
+            Some(scope) => format!(" AND (({condition}\n) OR {})", scope.unprocessed_sql(table)),
             None => format!(" AND ({condition}\n)"),
         };
         let selections = self.pin_of(table.oid).into_iter().flat_map(|pin| &pin.selections);
         let terms: String = selections.map(term).collect();
-        Condition::from_sql(format!("{}{terms}", self.events(table)))
+        Condition::from_sql(format!("{}{terms}", self.row_filter_sql(table)))
     }
 
     /// Returns the condition for the selected events that are not processed.
-    pub fn unsent(&self, table: &Table) -> Condition {
-        let is_unprocessed =
-            self.mark(table).map_or_else(|| self.unpublished(table), Mark::is_unsent);
+    pub fn unprocessed_sql(&self, table: &Table) -> Condition {
+        let is_unprocessed = self
+            .polled_status_column(table)
+            .map_or_else(|| self.beyond_progress_sql(table), StatusColumn::is_unmarked_sql);
         // `recover` stores this text and messages quote it, so it is one flat conjunction.
-        let selected = self.selected(table);
+        let selected = self.selected_sql(table);
         let unprocessed = format!("{is_unprocessed} AND {}", selected.without_parentheses());
-        match self.unmarked(table) {
+        match self.processed_but_unmarked_sql(table) {
             Some(is_delivered) => {
                 Condition::from_sql(format!("{unprocessed} AND NOT {is_delivered}"))
             }
@@ -100,24 +109,24 @@ impl State {
 
     /// Returns the condition for the rows that are processed but not marked, because they were locked when the relay began to poll
     /// by the status column. Returns `None` if there are none.
-    pub fn unmarked(&self, table: &Table) -> Option<String> {
+    pub fn processed_but_unmarked_sql(&self, table: &Table) -> Option<String> {
         let entry = self
             .entry(table.oid)
             .filter(|entry| entry.mark.is_some() && !entry.unmarked.is_empty())?;
         // The identity comes first, so that the server hashes no other row's payload.
         Some(format!(
             "({} = ANY ({}) AND {} = ANY ({}))",
-            table.identity(),
+            table.row_identity_sql(),
             text_array(entry.unmarked.iter().map(|(identity, _)| identity)),
-            table.event_hash(),
+            table.event_hash_sql(),
             text_array(entry.unmarked.iter().map(|(_, event_hash)| event_hash))
         ))
     }
 
     /// Returns the condition for the rows that a backfill sends. These are the unprocessed rows and, if `target.repeats_keys` is
     /// set, all later rows of their keys, so that each key ends on its newest event.
-    pub fn to_backfill(&self, table: &Table, target: &Target) -> String {
-        let unprocessed = self.unsent(table);
+    pub fn backfill_rows_sql(&self, table: &Table, target: &BackfillTarget) -> String {
+        let unprocessed = self.unprocessed_sql(table);
         if !target.repeats_keys {
             return unprocessed.to_string();
         }
@@ -135,24 +144,25 @@ impl State {
                  SELECT jsonb_object_agg(key, first)
                  FROM (SELECT {key} AS key, min({order}) AS first FROM {}
                        WHERE {unprocessed} AND {order} BETWEEN {first} AND {last} GROUP BY 1) AS keys) ->> {key})::bigint)",
-            self.selected(table),
+            self.selected_sql(table),
             table.name.sql()
         )
     }
 
     /// Returns the condition for the unprocessed events, without those that an unfinished round or backfill has settled.
-    pub fn pending(&self, table: &Table) -> Condition {
-        let settled = self.passed_by_round(table).or_else(|| self.passed_by_backfill(table));
+    pub fn pending_sql(&self, table: &Table) -> Condition {
+        let settled =
+            self.settled_by_round_sql(table).or_else(|| self.settled_by_backfill_sql(table));
         match settled {
-            Some(settled) if self.mark(table).is_none() => {
-                Condition::from_sql(format!("{} AND ({settled}) IS NOT TRUE", self.unsent(table)))
-            }
-            _ => self.unsent(table),
+            Some(settled) if self.polled_status_column(table).is_none() => Condition::from_sql(
+                format!("{} AND ({settled}) IS NOT TRUE", self.unprocessed_sql(table)),
+            ),
+            _ => self.unprocessed_sql(table),
         }
     }
 
     /// If `failure` is about an undefined column, adds a fix that quotes the table's stored SQL conditions, which may use it.
-    pub fn with_condition_fix(&self, oid: u32, failure: Failure) -> Failure {
+    pub fn with_undefined_column_fix(&self, oid: u32, failure: Failure) -> Failure {
         let Some(entry) = self.entry(oid) else { return failure };
         if !failure.is(SqlState::UNDEFINED_COLUMN) {
             return failure;
@@ -175,14 +185,14 @@ impl State {
 
     /// Returns a selection that excludes the rows that the table's backfill has settled, or `None` without a valid cursor by the
     /// order column. It tests `tableoid`, so it can be applied to a table of which this one has become a partition.
-    pub(super) fn after_cursor(&self, table: &Table) -> Option<Selection> {
-        let entry = self.entry(table.oid).filter(|it| it.order == table.order_number())?;
+    pub(super) fn selection_after_cursor(&self, table: &Table) -> Option<Selection> {
+        let entry = self.entry(table.oid).filter(|it| it.order == table.order_attnum())?;
         let cursor = self.checkpoint.backfill.as_ref();
-        let cursor =
-            cursor.filter(|cursor| cursor.oid == table.oid && cursor.phase == Phase::Ordered)?;
+        let cursor = cursor
+            .filter(|cursor| cursor.oid == table.oid && cursor.phase == BackfillPhase::Ordered)?;
         let condition = format!(
             "(tableoid = ANY (ARRAY{:?}::oid[]) AND {} <= {}) IS NOT TRUE",
-            table.members,
+            table.member_oids,
             table.order_sql()?,
             cursor.after?
         );
@@ -193,13 +203,13 @@ impl State {
     }
 
     /// Returns the condition for the rows that the table's progress does not cover. It is never NULL.
-    fn unpublished(&self, table: &Table) -> String {
-        let own = self.progress(table.oid).unpublished(table);
+    fn beyond_progress_sql(&self, table: &Table) -> String {
+        let own = self.progress(table.oid).unprocessed_sql(table);
         // A partition that used to be a table of its own has its own progress, which the pin has inherited.
-        let case = |Inherited { members, progress }: &Inherited| {
+        let case = |InheritedProgress { members, progress }: &InheritedProgress| {
             format!(
                 "WHEN tableoid = ANY (ARRAY{members:?}::oid[]) THEN {} ",
-                progress.unpublished(table)
+                progress.unprocessed_sql(table)
             )
         };
         let inherited = self.pin_of(table.oid).into_iter().flat_map(|pin| &pin.inherited);
@@ -208,10 +218,10 @@ impl State {
     }
 
     /// Returns the condition for the rows that the unfinished round has settled, or `None` if it has not read this table.
-    fn passed_by_round(&self, table: &Table) -> Option<String> {
+    fn settled_by_round_sql(&self, table: &Table) -> Option<String> {
         let RoundCursor { to: snapshot, oid: cursor_oid, after } =
             self.checkpoint.round.as_ref()?;
-        let (xid, order) = table.transaction_columns()?;
+        let (xid, order) = table.xid_and_order_sql()?;
         let is_visible = format!("pg_visible_in_snapshot({xid}, '{snapshot}')");
         match after {
             Some(after) if table.oid == *cursor_oid => {
@@ -225,51 +235,61 @@ impl State {
     }
 
     /// Returns the condition for the rows that the table's backfill has settled: its earlier phases, and this one up to the cursor.
-    fn passed_by_backfill(&self, table: &Table) -> Option<String> {
+    fn settled_by_backfill_sql(&self, table: &Table) -> Option<String> {
         let BackfillCursor { phase, after, .. } =
             self.checkpoint.backfill.as_ref().filter(|it| it.oid == table.oid)?;
         let target = self.pin_of(table.oid)?.target.as_ref()?;
         let earlier_phases =
-            [Phase::Stable, Phase::Recent].into_iter().take_while(|it| it != phase);
+            [BackfillPhase::Stable, BackfillPhase::Recent].into_iter().take_while(|it| it != phase);
         let current = after.map(|after| {
-            format!("{} AND {} <= {after}", phase.rows(table, target), phase.key(table, target))
+            format!(
+                "{} AND {} <= {after}",
+                phase.rows_sql(table, target),
+                phase.sort_key_sql(table, target)
+            )
         });
         earlier_phases
-            .map(|it| it.rows(table, target))
+            .map(|it| it.rows_sql(table, target))
             .chain(current)
             .reduce(|all, next| format!("{all} OR {next}"))
     }
 }
 
-impl Target {
+impl BackfillTarget {
     /// Returns an SQL condition for the rows within the target. Rows without an order value are in it if `has_unordered` is set.
-    pub fn rows(&self, table: &Table) -> String {
-        let order = Phase::Ordered.key(table, self);
+    pub fn rows_sql(&self, table: &Table) -> String {
+        let order = BackfillPhase::Ordered.sort_key_sql(table, self);
         let empty_range = (1, 0);
         let (first, last) = self.range.unwrap_or(empty_range);
         format!("coalesce({order} BETWEEN {first} AND {last}, {})", self.has_unordered)
     }
 }
 
-impl Phase {
+impl BackfillPhase {
     /// Returns an SQL condition for the rows that this phase of a backfill reads. The first two phases divide the rows without an
     /// order value by whether their `xmin` precedes the target's progress horizon.
-    pub fn rows(self, table: &Table, target: &Target) -> String {
+    pub fn rows_sql(self, table: &Table, target: &BackfillTarget) -> String {
         let order = table.order_sql().unwrap_or("NULL".to_owned());
         match self {
-            Self::Stable => format!("{order} IS NULL AND NOT {}", target.progress.is_recent()),
-            Self::Recent => format!("{order} IS NULL AND {}", target.progress.is_recent()),
+            Self::Stable => {
+                format!("{order} IS NULL AND NOT {}", target.progress.past_horizon_sql())
+            }
+            Self::Recent => format!("{order} IS NULL AND {}", target.progress.past_horizon_sql()),
             Self::Ordered => format!("{order} IS NOT NULL"),
         }
     }
 
     /// Returns the SQL expression by which this phase sorts its rows.
-    pub fn key(self, table: &Table, target: &Target) -> String {
+    pub fn sort_key_sql(self, table: &Table, target: &BackfillTarget) -> String {
         match self {
-            Self::Stable => LOCATION.to_owned(),
+            Self::Stable => CTID_NUMBER_SQL.to_owned(),
             Self::Recent => {
                 // This sorts by `xmin` and then by `ctid`, which occupies the lower 48 bits.
-                format!("({}::numeric * {} + {LOCATION})", target.progress.version(), 1_u64 << 48)
+                format!(
+                    "({}::numeric * {} + {CTID_NUMBER_SQL})",
+                    target.progress.xmin_distance_sql(),
+                    1_u64 << 48
+                )
             }
             Self::Ordered => table.order_sql().unwrap_or("NULL::bigint".to_owned()),
         }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{ClosedGap, Deployment, Exemption, ReceiptPeriod, TableHorizon};
 use crate::config::{PostgresConfig, Shard};
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::{Leftovers, Mark, Progress, ShardKey, Table};
+use crate::postgres::table::{Leftovers, Progress, ShardKey, StatusColumn, Table};
 use crate::primitives::sabotage::{self, Fault};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -26,7 +26,7 @@ pub struct Registry {
     /// The logical message prefixes that were last streamed.
     pub prefixes: Vec<String>,
     /// The entry of each table that the relay tracks, by its OID.
-    pub tables: BTreeMap<u32, Entry>,
+    pub tables: BTreeMap<u32, TableEntry>,
     /// The relay's membership in a set of shards, or `None` if it has never been sharded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<Membership>,
@@ -66,7 +66,7 @@ pub struct ReplacedSet {
 
 /// What the relay has recorded about one outbox table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Entry {
+pub struct TableEntry {
     /// The name under which the table's events are parked. It is outdated after a rename, until the next session starts.
     pub name: TableName,
     /// The rows that are processed in this table. Unless it is pinned, those of the shared progress are processed as well.
@@ -98,7 +98,7 @@ pub struct Entry {
     pub key: Option<ShardKey>,
     /// The status column by which the table is polled. If this is set, it decides which rows are processed, not `progress`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub mark: Option<Mark>,
+    pub mark: Option<StatusColumn>,
     /// The processed rows that could not be marked when polling by `mark` began, because they were locked. They are not sent
     /// again. Each pair is the text that identifies the row, and a hash of its event.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -131,10 +131,10 @@ pub struct Pin {
     /// The conditions that limit the backfill. A row must pass all of them.
     pub selections: Vec<Selection>,
     /// The extent of the backfill. It is `None` until that has been measured, and the backfill cannot start before.
-    pub target: Option<Target>,
+    pub target: Option<BackfillTarget>,
     /// Replaces the table's progress for some of its partitions or children.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub inherited: Vec<Inherited>,
+    pub inherited: Vec<InheritedProgress>,
 }
 
 /// Maps a partition's OID to the progress at which it left its parent, or to `None` while the parent's progress holds for it.
@@ -142,7 +142,7 @@ pub type Partitions = BTreeMap<u32, Option<Progress>>;
 
 /// The progress of a table that has become a partition or child of another.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Inherited {
+pub struct InheritedProgress {
     /// The OIDs of that table and of its own partitions or children.
     pub members: Vec<u32>,
     pub progress: Progress,
@@ -171,7 +171,7 @@ pub struct Selection {
 
 /// The extent of a backfill.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Target {
+pub struct BackfillTarget {
     /// The progress that the table will have once the backfill is settled.
     pub progress: Progress,
     /// The lowest and highest value of the order column among the rows to send, or `None` if none of them has one.
@@ -214,14 +214,14 @@ impl Registry {
 
 impl Membership {
     /// Returns the membership that `source` configures, or `None` if it has no slot name.
-    pub fn of(source: &PostgresConfig, is_pending: bool) -> Option<Self> {
-        let set = source.sharding.set.clone()?;
-        let Shard { index, of } = source.sharding.own;
+    pub fn from_config(source: &PostgresConfig, is_pending: bool) -> Option<Self> {
+        let set = source.sharding.set_name.clone()?;
+        let Shard { index, count: of } = source.sharding.own_shard;
         Some(Self { set, index, of, is_pending, replaces: None })
     }
 }
 
-impl Entry {
+impl TableEntry {
     pub fn new(table: &Table, progress: Progress, pin: Option<Pin>) -> Self {
         let fingerprint = table.fingerprint.clone();
         let filter = table.filter.clone();
@@ -230,8 +230,8 @@ impl Entry {
             progress,
             pin,
             fingerprint,
-            order: table.order_number(),
-            xid_column: Some(table.xid_number()),
+            order: table.order_attnum(),
+            xid_column: Some(table.xid_attnum()),
             partitions: Partitions::new(),
             detached_from: None,
             filter,
@@ -260,7 +260,7 @@ impl Pin {
     }
 }
 
-impl Target {
+impl BackfillTarget {
     /// Returns the first and last order value that the backfill reads. It leaves later rows to the source, which has them in
     /// commit order.
     pub fn bounds(&self) -> Option<(i64, i64)> {

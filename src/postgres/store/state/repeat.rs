@@ -21,7 +21,7 @@ use super::{Pin, Selection, Source, State};
 use crate::postgres::table::{PgSnapshot, Progress, Table};
 use crate::primitives::sabotage::{self, Fault};
 
-const REASON: &str = "the slot sent only some of its rows again after its backfill";
+const REPEAT_REASON: &str = "the slot sent only some of its rows again after its backfill";
 
 /// The record of a table's latest backfill, which has what is needed to repeat it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -54,7 +54,7 @@ pub enum GapStage {
 }
 
 impl ClosedGap {
-    fn is_pending(&self) -> bool {
+    fn is_in_overlap(&self) -> bool {
         self.stage > GapStage::Passed
     }
 }
@@ -62,32 +62,32 @@ impl ClosedGap {
 impl State {
     /// Returns the table's latest backfill if it may still have to be repeated: one of its keys is rewound, or the slot may yet
     /// send a row from before a publication gap.
-    pub fn pending_repeat(&self, oid: u32) -> Option<&ClosedGap> {
+    pub fn backfill_that_may_repeat(&self, oid: u32) -> Option<&ClosedGap> {
         let gap = self.entry(oid)?.closed_gap.as_deref()?;
         if self.checkpoint.source != Source::Slot {
             return None;
         }
         let is_rewound = gap.stage >= GapStage::Rewound;
-        let overlaps_publication_gap = gap.is_pending() && gap.closed_by.is_some();
+        let overlaps_publication_gap = gap.is_in_overlap() && gap.closed_by.is_some();
         (is_rewound || overlaps_publication_gap).then_some(gap)
     }
 
     /// Records the start of the table's backfill. `now` is a snapshot that was taken after `table` was read from the catalog.
-    pub fn note_gap(&mut self, table: &Table, now: &PgSnapshot) {
+    pub fn record_backfill_start(&mut self, table: &Table, now: &PgSnapshot) {
         let Some(entry) = self.entry(table.oid) else { return };
         let is_polled_by_status_column = entry.mark.is_some();
-        if is_polled_by_status_column || table.order.is_none() {
+        if is_polled_by_status_column || table.order_column.is_none() {
             return;
         }
         let (Some(pin), Source::Slot) = (&entry.pin, self.checkpoint.source) else { return };
 
         // These transactions wrote the catalog rows that publish the table. One that is newer than its progress ended a publication gap.
-        let coverage_xids = table.covered_by.iter().map(|xid| now.whole(*xid));
+        let coverage_xids = table.coverage_xids.iter().map(|xid| now.widen_xid(*xid));
         let closed_by =
             coverage_xids.filter(|xid| now.sees(*xid) && !entry.progress.snapshot.sees(*xid)).max();
 
         let is_nested = self.checkpoint.position < self.checkpoint.overlap_until;
-        let gap = match entry.closed_gap.as_deref().filter(|it| it.is_pending()) {
+        let gap = match entry.closed_gap.as_deref().filter(|it| it.is_in_overlap()) {
             // A repeat must cover the earlier backfill too, so it keeps that starting point.
             Some(earlier) => ClosedGap {
                 closed_by: closed_by.max(earlier.closed_by),
@@ -96,13 +96,18 @@ impl State {
             },
             None => ClosedGap {
                 progress: entry.progress.clone(),
-                pin: Pin { reason: REASON.to_owned(), error: None, target: None, ..pin.clone() },
+                pin: Pin {
+                    reason: REPEAT_REASON.to_owned(),
+                    error: None,
+                    target: None,
+                    ..pin.clone()
+                },
                 closed_by,
                 stage: GapStage::Overlapping,
                 is_nested,
             },
         };
-        self.edit(table.oid, |entry| entry.closed_gap = Some(gap.into()));
+        self.edit_entry(table.oid, |entry| entry.closed_gap = Some(gap.into()));
     }
 
     /// Records that the table's backfill is queued ahead of a parked event, which may be older than the backfilled rows.
@@ -110,7 +115,7 @@ impl State {
     /// That rewinds the event's key, just as if the slot had sent the event after the backfill. If the slot is lost before it
     /// has sent the rest of the key, the backfill must therefore be repeated.
     pub fn note_overtaken_event(&mut self, oid: u32) {
-        self.edit(oid, |entry| {
+        self.edit_entry(oid, |entry| {
             if let Some(gap) = &mut entry.closed_gap
                 && gap.stage == GapStage::Overlapping
             {
@@ -145,13 +150,13 @@ impl State {
             self.registry.tables.iter().filter(|(_, entry)| entry.pin.is_none() || !has_slot);
         let gaps = entries.filter_map(|(oid, entry)| Some((*oid, entry.closed_gap.as_deref()?)));
         let ended: Vec<_> = gaps
-            .filter(|(_, gap)| gap.is_pending() || !has_slot)
+            .filter(|(_, gap)| gap.is_in_overlap() || !has_slot)
             .map(|(oid, gap)| (oid, gap.clone()))
             .collect();
 
         for (oid, gap) in ended {
             if gap.stage == GapStage::MustRepeat {
-                self.pin(oid, gap.pin.repair, REASON);
+                self.pin(oid, gap.pin.repair, REPEAT_REASON);
                 // A selection applies only to the rows within its scope. That is capped at the current progress, so that the earlier
                 // selections exclude no row that is unprocessed now.
                 let processed = self.progress(oid);
@@ -159,7 +164,7 @@ impl State {
                     let scope = selection.scope.as_ref().unwrap_or(&processed).min(&processed);
                     Selection { scope: Some(scope), ..selection.clone() }
                 };
-                self.edit(oid, |entry| entry.progress = processed.min(&gap.progress));
+                self.edit_entry(oid, |entry| entry.progress = processed.min(&gap.progress));
                 self.edit_pin(oid, |pin| {
                     pin.selections.extend(gap.pin.selections.iter().map(scoped));
                     pin.inherited.extend(gap.pin.inherited.clone());
@@ -171,7 +176,7 @@ impl State {
             let is_first_backfill = gap.progress.snapshot.is_empty();
             let keeps_record = has_slot && gap.closed_by.is_some() && !is_first_backfill;
             let kept = keeps_record.then(|| ClosedGap { stage: GapStage::Passed, ..gap }.into());
-            self.edit(oid, |entry| entry.closed_gap = kept);
+            self.edit_entry(oid, |entry| entry.closed_gap = kept);
         }
     }
 }

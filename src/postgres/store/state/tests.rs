@@ -24,12 +24,12 @@ proptest! {
     #[test]
     fn progress_is_exactly_what_was_read(steps in prop::collection::vec((0..7, 0..TABLE_COUNT), 1..40)) {
         let mut state = State::default();
-        state.registry_mut().tables = (0..TABLE_COUNT).map(|oid| (oid, Entry::default())).collect();
+        state.registry_mut().tables = (0..TABLE_COUNT).map(|oid| (oid, TableEntry::default())).collect();
         let mut models = [Model::default(); TABLE_COUNT as usize];
 
         // Each step picks a transition and a table. `now` is the next transaction ID, which starts above the reserved ones.
         for (now, (step, oid)) in (10..).zip(steps) {
-            let progress = Progress::of(PgSnapshot::before(now));
+            let progress = Progress::from_snapshot(PgSnapshot::before(now));
             let table = oid as usize;
             match step {
                 // The source misses rows of the table.
@@ -39,13 +39,13 @@ proptest! {
                 }
                 // A backfill ends. A polled table then still has to catch up with the others.
                 1 => {
-                    state.backfilled(oid, &progress);
+                    state.complete_backfill(oid, &progress);
                     let is_polled = state.checkpoint.source == Source::Tables;
                     models[table] = Model { read_before: now, has_gap: is_polled };
                 }
                 // The table catches up.
                 2 => {
-                    state.rejoin(oid, &progress);
+                    state.unpin(oid, &progress);
                     models[table] = Model { read_before: now, has_gap: false };
                 }
                 // The source changes, which leaves a gap in every table.

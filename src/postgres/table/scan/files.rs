@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::postgres::client::{SqlSession, is_lasting};
+use crate::postgres::client::{SqlSession, is_persistent};
 use crate::postgres::table::Table;
 use crate::postgres::table::sql::Condition;
 use crate::primitives::failure::Failure;
@@ -62,7 +62,7 @@ impl TableFile {
 }
 
 /// Fails if a file or the table itself was replaced. A dropped partition passes, because it has no rows to miss.
-pub(super) async fn check_unmoved(
+pub(super) async fn check_not_rewritten(
     session: &SqlSession,
     table: &Table,
     files: &[TableFile],
@@ -72,7 +72,7 @@ pub(super) async fn check_unmoved(
     let sql = format!(
         "SELECT {} AND NOT EXISTS (SELECT FROM unnest($1::bigint[], $2::bigint[]) AS file (oid, node)
                                    WHERE pg_relation_filenode(oid::oid) <> node::oid)",
-        table.is_same()
+        table.has_same_oid_sql()
     );
     let is_unchanged: bool = session
         .query_one(&format!("reading `{}`", table.name), &sql, &[&oids, &nodes])
@@ -87,7 +87,7 @@ pub(super) async fn check_unmoved(
 
 /// Returns the constraint of each of these partitions, by which the planner prunes the others. Returns `None` unless all
 /// have a usable one, which hash partitions do not.
-pub(super) async fn constraints(
+pub(super) async fn partition_constraints(
     session: &SqlSession,
     table: &Table,
     oids: &[u32],
@@ -118,7 +118,7 @@ pub(super) async fn constraints(
         Condition::any(conditions.clone())
     );
     match session.batch(&doing, &probe_sql).await {
-        Err(failure) if is_lasting(&failure) => Ok(None),
+        Err(failure) if is_persistent(&failure) => Ok(None),
         result => result.map(|()| Some(conditions)),
     }
 }

@@ -19,13 +19,13 @@ use tokio::time::Instant;
 use crate::sink::{DeliveryId, Lane, MAX_IN_FLIGHT};
 
 /// The credit that one request costs if there is a single producer. It allows 800 requests per second.
-const PER_REQUEST: Duration = Duration::from_micros(1250);
+const BASE_REQUEST_INTERVAL: Duration = Duration::from_micros(1250);
 /// The most unused credit that can accrue.
-const BURST: Duration = Duration::from_millis(20);
+const MAX_CREDIT: Duration = Duration::from_millis(20);
 /// Delayed partitions are checked again when new events arrive, or at the latest after this time.
-const TICK: Duration = Duration::from_millis(10);
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// A request that is unanswered this long after its batch's deadline is stuck, and no longer counts as in flight.
-const STUCK: Duration = Duration::from_millis(250);
+const STUCK_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// How the relay is keeping up with its source, which determines whether events may be delayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub enum Load {
 struct PartitionBatch {
     lane: Lane,
     /// The request counts as answered once this delivery is settled.
-    first: DeliveryId,
+    first_delivery: DeliveryId,
     /// The batch is released at this time even without credit.
     deadline: Instant,
 }
@@ -53,74 +53,80 @@ pub struct Batching {
     /// The longest time for which a partition may be delayed.
     max_delay: Duration,
     /// How many requests all producers together can have in flight.
-    pipeline: usize,
+    max_in_flight: usize,
     /// The credit that one request costs with the current number of producers.
-    per_request: Duration,
+    request_interval: Duration,
     /// The batches of the delayed partitions, earliest deadline first.
     queue: VecDeque<PartitionBatch>,
     /// The lanes that have a batch in `queue`.
-    held: HashSet<Lane>,
+    delayed_lanes: HashSet<Lane>,
     in_flight: Vec<PartitionBatch>,
     /// The credit is the time that has passed since this instant. `None` means full credit.
     spent_until: Option<Instant>,
     /// Events or acknowledgements have arrived since the last release.
     has_changed: bool,
     /// When to check the delayed partitions again, or `None` if there are none.
-    due: Option<Instant>,
+    next_check_at: Option<Instant>,
 }
 
 impl Batching {
     pub fn new(max_delay: Duration) -> Self {
         Self {
             max_delay,
-            pipeline: MAX_IN_FLIGHT,
-            per_request: PER_REQUEST,
+            max_in_flight: MAX_IN_FLIGHT,
+            request_interval: BASE_REQUEST_INTERVAL,
             queue: VecDeque::new(),
-            held: HashSet::default(),
+            delayed_lanes: HashSet::default(),
             in_flight: Vec::new(),
             spent_until: None,
             has_changed: false,
-            due: None,
+            next_check_at: None,
         }
     }
 
     /// Adapts the limits to the number of producers. Each producer after the first raises the request rate by only a
     /// quarter of the base rate, because it does not make requests cheaper for the broker.
-    pub fn scale(&mut self, producers: usize) {
-        self.pipeline = MAX_IN_FLIGHT * producers;
-        self.per_request = PER_REQUEST.div_f64(0.75 + 0.25 * producers as f64);
+    pub fn set_producer_count(&mut self, producers: usize) {
+        self.max_in_flight = MAX_IN_FLIGHT * producers;
+        self.request_interval = BASE_REQUEST_INTERVAL.div_f64(0.75 + 0.25 * producers as f64);
     }
 
     /// Records an event for `lane`, which is delayed from now until it is released.
     pub fn push(&mut self, lane: Lane, id: DeliveryId, now: Instant) {
         self.has_changed = true;
-        if self.held.insert(lane) {
+        if self.delayed_lanes.insert(lane) {
             self.queue.push_back(PartitionBatch {
                 lane,
-                first: id,
+                first_delivery: id,
                 deadline: now + self.max_delay,
             });
         }
     }
 
     /// Forgets the requests that are no longer in flight.
-    pub fn settle(&mut self, is_unsettled: impl Fn(DeliveryId) -> bool, now: Instant) {
+    pub fn forget_finished_requests(
+        &mut self,
+        is_unsettled: impl Fn(DeliveryId) -> bool,
+        now: Instant,
+    ) {
         let count_before = self.in_flight.len();
-        self.in_flight.retain(|batch| now < batch.deadline + STUCK && is_unsettled(batch.first));
+        self.in_flight.retain(|batch| {
+            now < batch.deadline + STUCK_REQUEST_TIMEOUT && is_unsettled(batch.first_delivery)
+        });
 
-        let were_connections_full = count_before >= self.pipeline;
+        let were_connections_full = count_before >= self.max_in_flight;
         if were_connections_full && self.in_flight.len() < count_before {
             self.has_changed = true;
         }
     }
 
-    pub fn holds(&self, lane: Lane) -> bool {
-        self.held.contains(&lane)
+    pub fn is_delayed(&self, lane: Lane) -> bool {
+        self.delayed_lanes.contains(&lane)
     }
 
     /// When to call [`Batching::release`] at the latest.
     pub fn next_due(&self) -> Option<Instant> {
-        self.due
+        self.next_check_at
     }
 
     /// Releases the partitions that are due. Returns false if some wait and none was released.
@@ -129,7 +135,7 @@ impl Batching {
             return true;
         }
         let has_changed = std::mem::take(&mut self.has_changed);
-        let is_check_due = has_changed || self.due.is_none_or(|due| due <= now);
+        let is_check_due = has_changed || self.next_check_at.is_none_or(|due| due <= now);
         if !is_check_due && load != Load::Urgent {
             return false;
         }
@@ -144,30 +150,32 @@ impl Batching {
             Load::Backlog | Load::Urgent => {
                 self.spent_until = Some(now);
                 self.queue.clear();
-                self.held.clear();
+                self.delayed_lanes.clear();
             }
         }
-        self.due = self.queue.front().map(|batch| (now + TICK).min(batch.deadline));
+        self.next_check_at =
+            self.queue.front().map(|batch| (now + CHECK_INTERVAL).min(batch.deadline));
         self.queue.len() < delayed_before
     }
 
     /// Releases the partitions for which there is credit, and those that have reached their deadline. The latter can use
     /// up the credit, but never make it negative.
     fn release_within_budget(&mut self, now: Instant) {
-        let mut credit =
-            self.spent_until.map_or(BURST, |at| now.saturating_duration_since(at).min(BURST));
+        let mut credit = self
+            .spent_until
+            .map_or(MAX_CREDIT, |at| now.saturating_duration_since(at).min(MAX_CREDIT));
         self.queue.retain(|batch| {
             let awaits_previous_request = || {
-                self.in_flight.len() >= self.pipeline
+                self.in_flight.len() >= self.max_in_flight
                     && self.in_flight.iter().any(|request| request.lane == batch.lane)
             };
             // A batch that is close to its deadline is released early, which saves a wakeup just for that batch.
-            let can_wait = batch.deadline > now + TICK / 2;
+            let can_wait = batch.deadline > now + CHECK_INTERVAL / 2;
             let stays_delayed =
-                can_wait && (credit < self.per_request || awaits_previous_request());
+                can_wait && (credit < self.request_interval || awaits_previous_request());
             if !stays_delayed {
-                credit = credit.saturating_sub(self.per_request);
-                self.held.remove(&batch.lane);
+                credit = credit.saturating_sub(self.request_interval);
+                self.delayed_lanes.remove(&batch.lane);
                 self.in_flight.push(*batch);
             }
             stays_delayed
@@ -184,7 +192,7 @@ mod tests {
 
     /// Gives each partition an event every `every_ms` for a second, and then runs for another second without events.
     /// The broker answers immediately. Returns the number of requests, and the longest wait of an event in milliseconds.
-    fn run(partitions: u64, every_ms: u64, max_delay_ms: u64, load: Load) -> (usize, u64) {
+    fn simulate(partitions: u64, every_ms: u64, max_delay_ms: u64, load: Load) -> (usize, u64) {
         let mut batching = Batching::new(Duration::from_millis(max_delay_ms));
         let start = Instant::now();
         let mut waiting = HashMap::new();
@@ -199,11 +207,11 @@ mod tests {
                     waiting.entry(lane).or_insert(ms);
                 }
             }
-            batching.settle(|_| false, now);
+            batching.forget_finished_requests(|_| false, now);
             if (has_events || batching.next_due().is_some_and(|due| due <= now))
                 && batching.release(load, now)
             {
-                for (_, since) in waiting.extract_if(|lane, _| !batching.holds(*lane)) {
+                for (_, since) in waiting.extract_if(|lane, _| !batching.is_delayed(*lane)) {
                     requests += 1;
                     longest = longest.max(ms - since);
                 }
@@ -216,17 +224,20 @@ mod tests {
     #[test]
     fn nothing_waits_within_the_budget() {
         // Each event gets its own request: 3 partitions have 100 events each, and then 60 partitions have 10 each.
-        assert_eq!(run(3, 10, 40, Load::Live), (300, 0));
-        assert_eq!(run(60, 100, 40, Load::Backlog), (600, 0));
+        assert_eq!(simulate(3, 10, 40, Load::Live), (300, 0));
+        assert_eq!(simulate(60, 100, 40, Load::Backlog), (600, 0));
     }
 
     #[test]
     fn partitions_take_turns_beyond_the_budget() {
         // 20 partitions get 4,000 events in a second. The budget may be exceeded by the initial credit and a last round.
-        let budget = usize::try_from(1_000_000 / PER_REQUEST.as_micros()).unwrap();
-        let (requests, longest) = run(20, 5, 500, Load::Live);
+        let budget = usize::try_from(1_000_000 / BASE_REQUEST_INTERVAL.as_micros()).unwrap();
+        let (requests, longest) = simulate(20, 5, 500, Load::Live);
         assert!((budget..budget + 40).contains(&requests), "{requests}");
-        assert!(Duration::from_millis(longest) <= PER_REQUEST * 20 + TICK, "{longest}");
+        assert!(
+            Duration::from_millis(longest) <= BASE_REQUEST_INTERVAL * 20 + CHECK_INTERVAL,
+            "{longest}"
+        );
     }
 
     #[test]
@@ -243,19 +254,19 @@ mod tests {
         assert!(!batching.release(Load::Live, now));
 
         // Lane 1 is released when its request is answered, and lane 0 only at its deadline.
-        batching.settle(|id| id != DeliveryId(1), now);
+        batching.forget_finished_requests(|id| id != DeliveryId(1), now);
         batching.release(Load::Live, now);
-        assert!(batching.holds(Lane(0)) && !batching.holds(Lane(1)));
+        assert!(batching.is_delayed(Lane(0)) && !batching.is_delayed(Lane(1)));
         batching.release(Load::Live, now + batching.max_delay);
-        assert!(!batching.holds(Lane(0)));
+        assert!(!batching.is_delayed(Lane(0)));
     }
 
     #[test]
-    fn each_producer_adds_to_the_budget_and_the_pipeline() {
+    fn each_producer_raises_the_budget_and_the_in_flight_limit() {
         let released = |producers, partitions: u64| {
             let mut batching = Batching::new(Duration::from_millis(40));
             let now = Instant::now();
-            batching.scale(producers);
+            batching.set_producer_count(producers);
             for id in 0..100 {
                 batching.push(Lane(id % partitions), DeliveryId(id), now);
                 batching.release(Load::Live, now);
@@ -273,10 +284,10 @@ mod tests {
     #[test]
     fn the_deadline_and_urgency_override_the_budget() {
         for (load, max_delay) in [(Load::Live, 0), (Load::Live, 33), (Load::Backlog, 33)] {
-            let (_, longest_wait) = run(1000, 5, max_delay, load);
+            let (_, longest_wait) = simulate(1000, 5, max_delay, load);
             assert!((max_delay / 2..=max_delay).contains(&longest_wait));
         }
-        let (_, longest_wait) = run(1000, 5, 40, Load::Urgent);
+        let (_, longest_wait) = simulate(1000, 5, 40, Load::Urgent);
         assert_eq!(longest_wait, 0);
     }
 }

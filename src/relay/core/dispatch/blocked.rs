@@ -10,48 +10,48 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::log_limit::LogLimit;
 use crate::relay::report::state::{BlockedDestination, State};
 
 /// The status lists at most this many blocked destinations per sink.
-const LISTED: usize = 100;
+const MAX_LISTED_DESTINATIONS: usize = 100;
 /// While the same cause is reported again and again, it is logged this often.
-const LOG_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The blocked destinations of one sink.
 #[derive(Debug)]
-pub struct Blocked {
-    sink: String,
+pub struct BlockedDestinations {
+    sink_name: String,
     /// The key is the destination's name, or `None` for the whole sink.
-    destinations: BTreeMap<Option<String>, Block>,
+    destinations: BTreeMap<Option<String>, Blockage>,
 }
 
 #[derive(Debug)]
-struct Block {
+struct Blockage {
     failure: Failure,
-    lines: LogLimit,
+    log_limit: LogLimit,
 }
 
-impl Blocked {
+impl BlockedDestinations {
     pub fn new(sink: String) -> Self {
-        Self { sink, destinations: BTreeMap::new() }
+        Self { sink_name: sink, destinations: BTreeMap::new() }
     }
 
     /// Records that a destination, or with `None` the whole sink, is blocked. This replaces its earlier failure.
     pub fn add(&mut self, destination: Option<String>, failure: Failure, now: Instant) {
         let name = destination.clone().unwrap_or_default();
-        let block = self
-            .destinations
-            .entry(destination)
-            .or_insert_with(|| Block { failure: failure.clone(), lines: LogLimit::new(LOG_EVERY) });
+        let block = self.destinations.entry(destination).or_insert_with(|| Blockage {
+            failure: failure.clone(),
+            log_limit: LogLimit::new(LOG_INTERVAL),
+        });
 
         if !is_same_cause(&block.failure, &failure) {
-            block.lines = LogLimit::new(LOG_EVERY);
+            block.log_limit = LogLimit::new(LOG_INTERVAL);
         }
-        let may_log = block.lines.admit(now).is_some();
+        let may_log = block.log_limit.admit(now).is_some();
         if may_log {
-            let sink = &self.sink;
+            let sink = &self.sink_name;
             let fix = failure.known_fix().unwrap_or("");
             warn!(sink, destination = name, %failure, fix, "blocked");
         }
@@ -62,19 +62,20 @@ impl Blocked {
     pub fn remove(&mut self, destination: &Option<String>) {
         if self.destinations.remove(destination).is_some() {
             let name = destination.as_deref().unwrap_or("");
-            info!(sink = self.sink, destination = name, "no longer blocked");
+            info!(sink = self.sink_name, destination = name, "no longer blocked");
         }
     }
 
     /// Why the whole sink is blocked, if it is.
-    pub fn whole(&self) -> Option<&Failure> {
+    pub fn sink_failure(&self) -> Option<&Failure> {
         self.destinations.get(&None).map(|block| &block.failure)
     }
 
     /// Why this destination is blocked, if it is. A failure of the whole sink is not considered.
-    pub fn failure(&self, destination: &str) -> Option<&Failure> {
+    pub fn destination_failure(&self, destination: &str) -> Option<&Failure> {
         // A lookup by key would have to allocate a `String`, and the map is small, so it is searched linearly.
-        let has_name = |(name, _): &(&Option<String>, &Block)| name.as_deref() == Some(destination);
+        let has_name =
+            |(name, _): &(&Option<String>, &Blockage)| name.as_deref() == Some(destination);
         self.destinations.iter().find(has_name).map(|(_, block)| &block.failure)
     }
 
@@ -97,25 +98,28 @@ impl Blocked {
 
     /// Why an event to `destination` waits.
     pub fn reason(&self, destination: &str) -> Option<String> {
-        self.whole().or_else(|| self.failure(destination)).map(Failure::to_string)
+        self.sink_failure()
+            .or_else(|| self.destination_failure(destination))
+            .map(Failure::to_string)
     }
 
     /// The relay's state if the whole sink is blocked, and otherwise `None`.
     pub fn state(&self) -> Option<State> {
-        let failure = self.whole()?;
-        let reason = format!("sink `{}`: {failure}", self.sink);
+        let failure = self.sink_failure()?;
+        let reason = format!("sink `{}`: {failure}", self.sink_name);
         let fix = failure.known_fix().map(str::to_owned);
         Some(match failure.class() {
-            Class::Transient => State::Blocked { reason },
+            FailureClass::Transient => State::Blocked { reason },
             _ => State::Halted { reason, fix },
         })
     }
 
     /// Lists the blocked destinations for the status.
     pub fn list(&self) -> Vec<BlockedDestination> {
-        let listed = self.destinations.iter().take(LISTED).map(|(destination, block)| {
-            BlockedDestination::new(destination.clone(), &block.failure)
-        });
+        let listed =
+            self.destinations.iter().take(MAX_LISTED_DESTINATIONS).map(|(destination, block)| {
+                BlockedDestination::new(destination.clone(), &block.failure)
+            });
         listed.collect()
     }
 }
@@ -123,7 +127,7 @@ impl Blocked {
 /// Whether two failures have the same class and error code. Messages differ in details such as an event ID or a port,
 /// so they are compared only if neither failure has a code.
 fn is_same_cause(one: &Failure, other: &Failure) -> bool {
-    let is_same = match (one.peer_code(), other.peer_code()) {
+    let is_same = match (one.error_code(), other.error_code()) {
         (None, None) => one.to_string() == other.to_string(),
         (one, other) => one == other,
     };
@@ -134,13 +138,13 @@ fn is_same_cause(one: &Failure, other: &Failure) -> bool {
 mod tests {
     use super::*;
 
-    fn add(blocked: &mut Blocked, destination: Option<&str>, failure: Failure) {
+    fn add(blocked: &mut BlockedDestinations, destination: Option<&str>, failure: Failure) {
         blocked.add(destination.map(str::to_owned), failure, Instant::now());
     }
 
     #[test]
     fn a_destination_alone_does_not_block_the_sink() {
-        let mut blocked = Blocked::new("tasks".to_owned());
+        let mut blocked = BlockedDestinations::new("tasks".to_owned());
         add(&mut blocked, Some("a"), Failure::fixable("not allowed"));
         assert!(blocked.state().is_none() && blocked.has_destinations());
         assert_eq!(blocked.reason("a").as_deref(), Some("not allowed"));

@@ -27,24 +27,24 @@ use crate::sink::Lane;
 
 /// A breaker opens after this many failures, if nothing succeeds for [`OPEN_AFTER`]. The count alone is not enough,
 /// because a healthy receiver with a rate limit fails many requests at once.
-const THRESHOLD: usize = 3;
+const FAILURE_THRESHOLD: usize = 3;
 const OPEN_AFTER: Duration = Duration::from_secs(3);
 /// A `Retry-After` that is longer than this opens the breaker at once. A shorter one is only backpressure.
-const LONG_PAUSE: Duration = Duration::from_secs(10);
+const LONG_RETRY_AFTER: Duration = Duration::from_secs(10);
 /// A failing sink counts as stalled only after this long without an acknowledgement. A busy sink would otherwise count
 /// as stalled between each failure and its next acknowledgement.
-const QUIET: Duration = Duration::from_secs(1);
+const STALLED_AFTER: Duration = Duration::from_secs(1);
 /// A failure that has not recurred for this long is forgotten. Every backoff between retries is shorter than this.
 const FORGET_AFTER: Duration = Duration::from_secs(300);
 /// Limits the number of destination breakers, because routing can produce any number of destinations.
 const MAX_DESTINATIONS: usize = 4096;
 /// Limits the size of each generation of failed keys.
-const MAX_KEYS: usize = 100_000;
+const MAX_FAILED_KEYS: usize = 100_000;
 
 #[derive(Debug, Default)]
 pub struct Breakers {
-    name: String,
-    threshold: usize,
+    sink_name: String,
+    failure_threshold: usize,
     /// The breaker of the whole sink.
     sink: Option<Breaker>,
     /// The breakers of the destinations, by name.
@@ -71,7 +71,7 @@ struct PartitionBreaker {
 struct Breaker {
     state: BreakerState,
     failure: Failure,
-    failed_at: Instant,
+    last_failed_at: Instant,
     /// The end of a `Retry-After`.
     paused_until: Option<Instant>,
 }
@@ -87,8 +87,8 @@ impl Breakers {
     /// to 2, because reaching the usual one would take several timeouts in a row.
     pub(super) fn new(name: String, concurrency: Option<usize>) -> Self {
         Self {
-            name,
-            threshold: concurrency.unwrap_or(THRESHOLD).clamp(2, THRESHOLD),
+            sink_name: name,
+            failure_threshold: concurrency.unwrap_or(FAILURE_THRESHOLD).clamp(2, FAILURE_THRESHOLD),
             ..Self::default()
         }
     }
@@ -100,26 +100,26 @@ impl Breakers {
         failure: &Failure,
         now: Instant,
     ) -> bool {
-        let is_first = !self.has_failed(event);
+        let is_first = !self.has_key_failed(event);
         let name = event.destination.name();
-        self.recent_failed_keys.insert(key(event));
+        self.recent_failed_keys.insert(key_hash(event));
         if is_first {
             if !self.destinations.contains_key(&*name) {
                 self.on_unavailable(&name, failure, now);
                 if let Some(sink_breaker) = &mut self.sink {
-                    sink_breaker.count(failure, 1, now);
+                    sink_breaker.count_failure(failure, 1, now);
                 }
             }
             let has_long_retry_after =
-                failure.retry_after().is_some_and(|delay| delay > LONG_PAUSE);
-            let weight = if has_long_retry_after { THRESHOLD } else { 1 };
+                failure.retry_after().is_some_and(|delay| delay > LONG_RETRY_AFTER);
+            let weight = if has_long_retry_after { FAILURE_THRESHOLD } else { 1 };
             if let Some(breaker) = self.destinations.get_mut(&*name) {
-                breaker.count(failure, weight, now);
+                breaker.count_failure(failure, weight, now);
             }
         }
 
         if let Some(breaker) = self.destinations.get_mut(&*name) {
-            breaker.failed_at = now;
+            breaker.last_failed_at = now;
         }
         is_first
     }
@@ -127,7 +127,7 @@ impl Breakers {
     /// Notes that a destination fails, without counting towards its threshold.
     pub(super) fn on_unavailable(&mut self, name: &str, failure: &Failure, now: Instant) {
         if let Some(known) = self.destinations.get_mut(name) {
-            known.failed_at = now;
+            known.last_failed_at = now;
             return;
         }
         if self.destinations.len() >= MAX_DESTINATIONS {
@@ -179,7 +179,7 @@ impl Breakers {
 
         let closed =
             if was_sink_open { String::new() } else { closed_topic.or(closed_destination)? };
-        info!(sink = self.name, destination = closed, "circuit breaker closed");
+        info!(sink = self.sink_name, destination = closed, "circuit breaker closed");
         Some(closed)
     }
 
@@ -188,7 +188,7 @@ impl Breakers {
     pub(super) fn on_response(&mut self, event: &RoutedEvent) -> Option<String> {
         for keys in [&mut self.recent_failed_keys, &mut self.older_failed_keys] {
             if !keys.is_empty() {
-                keys.remove(&key(event));
+                keys.remove(&key_hash(event));
             }
         }
         if self.destinations.is_empty() {
@@ -202,7 +202,7 @@ impl Breakers {
     /// `Retry-After` has ended, with an empty name for the whole sink.
     pub fn advance(&mut self, now: Instant) -> Vec<String> {
         let generation_age = now - *self.rotated_at.get_or_insert(now);
-        if generation_age >= FORGET_AFTER || self.recent_failed_keys.len() >= MAX_KEYS {
+        if generation_age >= FORGET_AFTER || self.recent_failed_keys.len() >= MAX_FAILED_KEYS {
             let recent = std::mem::take(&mut self.recent_failed_keys);
             // After a long time without a call, even the recent generation has expired.
             self.older_failed_keys =
@@ -210,7 +210,7 @@ impl Breakers {
             self.rotated_at = Some(now);
         }
         self.destinations.retain(|_, breaker| {
-            now < breaker.paused_until.unwrap_or(breaker.failed_at) + FORGET_AFTER
+            now < breaker.paused_until.unwrap_or(breaker.last_failed_at) + FORGET_AFTER
         });
         self.partitions.retain(|_, breaker| now < breaker.last_reported_at + FORGET_AFTER);
 
@@ -220,17 +220,17 @@ impl Breakers {
         let whole_sink = self.sink.as_mut().map(|breaker| ("", breaker));
         for (destination, breaker) in destinations.chain(whole_sink) {
             if let BreakerState::Closed { failures, opens_at } = breaker.state
-                && failures >= self.threshold
+                && failures >= self.failure_threshold
                 && now >= opens_at
                 && !sabotage::active(Fault::NeverOpenBreaker)
             {
                 breaker.state = BreakerState::Open;
                 let failure = &breaker.failure;
                 let fix = breaker.failure.known_fix().unwrap_or("");
-                warn!(sink = self.name, destination, %failure, fix, breaker = "open", "blocked");
+                warn!(sink = self.sink_name, destination, %failure, fix, breaker = "open", "blocked");
             }
             if breaker.paused_until.take_if(|until| *until <= now).is_some() {
-                breaker.failed_at = now;
+                breaker.last_failed_at = now;
                 resumed.push(destination.to_owned());
             }
         }
@@ -238,15 +238,15 @@ impl Breakers {
     }
 
     /// Whether the last attempt for this event's key has failed.
-    pub fn has_failed(&self, event: &RoutedEvent) -> bool {
+    pub fn has_key_failed(&self, event: &RoutedEvent) -> bool {
         let generations = [&self.recent_failed_keys, &self.older_failed_keys];
-        generations.iter().any(|keys| !keys.is_empty() && keys.contains(&key(event)))
+        generations.iter().any(|keys| !keys.is_empty() && keys.contains(&key_hash(event)))
     }
 
     /// Whether nothing was acknowledged since a destination began to fail. An earlier acknowledgement proves nothing,
     /// because the fault may have hit idle destinations too.
     pub fn is_stalled(&self, now: Instant) -> bool {
-        self.sink.is_some() && self.acknowledged_at.is_none_or(|at| now >= at + QUIET)
+        self.sink.is_some() && self.acknowledged_at.is_none_or(|at| now >= at + STALLED_AFTER)
     }
 
     /// Whether the destination or one of its partitions has a breaker, even one that is still closed.
@@ -255,7 +255,7 @@ impl Breakers {
             || self.partitions.values().any(|breaker| breaker.topic == destination)
     }
 
-    pub fn acknowledged_at(&self) -> Option<Instant> {
+    pub fn last_acknowledged_at(&self) -> Option<Instant> {
         self.acknowledged_at
     }
 
@@ -269,11 +269,11 @@ impl Breakers {
     }
 
     pub fn is_any_open(&self) -> bool {
-        self.open().next().is_some()
+        self.open_breakers().next().is_some()
     }
 
     /// Lists the destination and the failure of each open breaker. The destination is `None` for the whole sink.
-    pub(super) fn open(&self) -> impl Iterator<Item = (Option<&String>, &Failure)> {
+    pub(super) fn open_breakers(&self) -> impl Iterator<Item = (Option<&String>, &Failure)> {
         let whole_sink = self.sink.iter().map(|breaker| (None, breaker));
         let destinations = self.destinations.iter().map(|(name, breaker)| (Some(name), breaker));
         let open = whole_sink.chain(destinations).filter(|(_, breaker)| breaker.is_open());
@@ -296,7 +296,7 @@ impl Breakers {
 impl Breaker {
     fn new(failure: &Failure, opens_at: Instant, now: Instant) -> Self {
         let state = BreakerState::Closed { failures: 0, opens_at };
-        Self { state, failure: failure.clone(), failed_at: now, paused_until: None }
+        Self { state, failure: failure.clone(), last_failed_at: now, paused_until: None }
     }
 
     fn is_open(&self) -> bool {
@@ -304,7 +304,7 @@ impl Breaker {
     }
 
     /// Adds `weight` failures to the count, and applies the failure's `Retry-After`.
-    fn count(&mut self, failure: &Failure, weight: usize, now: Instant) {
+    fn count_failure(&mut self, failure: &Failure, weight: usize, now: Instant) {
         self.failure = failure.clone();
         if let Some(delay) = failure.retry_after() {
             let until = now + delay;
@@ -313,7 +313,7 @@ impl Breaker {
 
         let BreakerState::Closed { failures, opens_at } = &mut self.state else { return };
         match failure.retry_after() {
-            Some(pause) if pause > LONG_PAUSE => *opens_at = now,
+            Some(pause) if pause > LONG_RETRY_AFTER => *opens_at = now,
             // Nothing can succeed during a short `Retry-After`, so that time does not count towards opening.
             Some(pause) if *failures == 0 => *opens_at += pause,
             _ => {}
@@ -323,6 +323,6 @@ impl Breaker {
 }
 
 /// The hash of the event's ordering key, or of its ID if it has no key.
-fn key(event: &RoutedEvent) -> u64 {
+fn key_hash(event: &RoutedEvent) -> u64 {
     event.ordering_key.unwrap_or_else(|| FixedState::default().hash_one(&event.id))
 }

@@ -11,24 +11,24 @@ use tokio::time::Instant;
 use crate::primitives::failure::{Failure, FailureKind};
 
 /// The limit is counted in *steps*. Each success adds one step, and this many steps allow one more request in flight.
-const STEPS: usize = 4;
+const STEPS_PER_REQUEST: usize = 4;
 /// An overload at the floor multiplies the spacing by this factor.
-const SLOWDOWN: f64 = 1.1;
+const SPACING_GROWTH_FACTOR: f64 = 1.1;
 /// A success multiplies the spacing by this factor, so about four successes undo one failure. The rate therefore settles
 /// where a rate limiter rejects a fifth of the requests, and rarer random failures build up no spacing.
-const SPEEDUP: f64 = 0.975;
+const SPACING_DECAY_FACTOR: f64 = 0.975;
 /// This is added to the spacing before it is multiplied, and subtracted afterwards. Multiplication alone could neither
 /// raise a spacing of zero nor bring one back to zero.
-const OFFSET: Duration = Duration::from_millis(5);
+const SPACING_OFFSET: Duration = Duration::from_millis(5);
 /// Caps the spacing, so that successes bring it back to zero within 8 s.
 const MAX_SPACING: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 pub(super) struct AdaptiveLimit {
     /// The current limit on requests in flight, which stays between the floor and the ceiling.
-    current: usize,
-    floor: usize,
-    ceiling: usize,
+    current_steps: usize,
+    floor_steps: usize,
+    ceiling_steps: usize,
     spacing: Duration,
     /// The earliest start of the next request that the spacing allows.
     next_start: Option<Instant>,
@@ -39,11 +39,11 @@ pub(super) struct AdaptiveLimit {
 impl AdaptiveLimit {
     /// Creates a limit that varies between `floor` and `ceiling` requests in flight, and starts at `ceiling`.
     pub(super) fn new(floor: usize, ceiling: usize) -> Self {
-        let ceiling_steps = ceiling.saturating_mul(STEPS);
+        let ceiling_steps = ceiling.saturating_mul(STEPS_PER_REQUEST);
         Self {
-            current: ceiling_steps,
-            floor: floor.min(ceiling).saturating_mul(STEPS),
-            ceiling: ceiling_steps,
+            current_steps: ceiling_steps,
+            floor_steps: floor.min(ceiling).saturating_mul(STEPS_PER_REQUEST),
+            ceiling_steps,
             spacing: Duration::ZERO,
             next_start: None,
             paused_until: None,
@@ -52,11 +52,11 @@ impl AdaptiveLimit {
 
     /// How many requests may be in flight.
     pub(super) fn concurrency(&self) -> usize {
-        self.current / STEPS
+        self.current_steps / STEPS_PER_REQUEST
     }
 
     pub(super) fn is_reduced(&self) -> bool {
-        self.current < self.ceiling || !self.spacing.is_zero()
+        self.current_steps < self.ceiling_steps || !self.spacing.is_zero()
     }
 
     /// When the next request may start, or `None` if it may start now.
@@ -71,24 +71,24 @@ impl AdaptiveLimit {
 
     pub(super) fn on_success(&mut self) {
         if self.spacing.is_zero() {
-            self.current = self.ceiling.min(self.current.saturating_add(1));
+            self.current_steps = self.ceiling_steps.min(self.current_steps.saturating_add(1));
         } else {
-            self.scale_spacing(SPEEDUP);
+            self.scale_spacing(SPACING_DECAY_FACTOR);
         }
     }
 
     /// Halves the limit. If that is already at its floor, any failure but a timeout increases the spacing.
     pub(super) fn on_overload(&mut self, failure: &Failure, now: Instant) {
-        if self.current == self.floor && failure.kind() != FailureKind::TimedOut {
-            self.scale_spacing(SLOWDOWN);
+        if self.current_steps == self.floor_steps && failure.kind() != FailureKind::TimedOut {
+            self.scale_spacing(SPACING_GROWTH_FACTOR);
             // A rejected request has used none of the receiver's quota, so the next one waits only a quarter as long.
             self.next_start = Some(now + self.spacing / 4);
         }
-        self.current = self.floor.max(self.current / 2);
+        self.current_steps = self.floor_steps.max(self.current_steps / 2);
     }
 
     /// Delays all requests until the failure's `Retry-After` ends, if it has one. An existing delay is never shortened.
-    pub(super) fn pause(&mut self, failure: &Failure, now: Instant) {
+    pub(super) fn apply_retry_after(&mut self, failure: &Failure, now: Instant) {
         if let Some(delay) = failure.retry_after() {
             let until = now + delay;
             self.paused_until = Some(self.paused_until.unwrap_or(until).max(until));
@@ -96,12 +96,15 @@ impl AdaptiveLimit {
     }
 
     pub(super) fn reset(&mut self) {
-        *self = Self::new(self.floor / STEPS, self.ceiling / STEPS);
+        *self =
+            Self::new(self.floor_steps / STEPS_PER_REQUEST, self.ceiling_steps / STEPS_PER_REQUEST);
     }
 
     fn scale_spacing(&mut self, factor: f64) {
-        self.spacing =
-            (self.spacing + OFFSET).mul_f64(factor).saturating_sub(OFFSET).min(MAX_SPACING);
+        self.spacing = (self.spacing + SPACING_OFFSET)
+            .mul_f64(factor)
+            .saturating_sub(SPACING_OFFSET)
+            .min(MAX_SPACING);
     }
 }
 
@@ -138,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn it_finds_the_rate_of_a_limiter() {
+    fn the_limit_converges_on_the_rate_of_a_rate_limiter() {
         // The receiver accepts one request per 50 ms on average, so the optimum is 1,000 requests in 50 s.
         for burst in [1, 20] {
             let mut accepted: Vec<u64> = Vec::new();

@@ -22,9 +22,9 @@ use tracing::warn;
 
 pub use self::reports::Outcomes;
 use super::batching::{Batching, Load};
-use super::blocked::Blocked;
+use super::blocked::BlockedDestinations;
 use super::breakers::Breakers;
-use super::rate::Rate;
+use super::rate::RateLimiter;
 use super::returned;
 use super::slots::RequestSlots;
 use super::spans::SinkSpans;
@@ -32,99 +32,99 @@ use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::SinkMetrics;
 use crate::relay::core::budget::RetryBudget;
-use crate::relay::core::doubts::Doubts;
-use crate::relay::core::order::Order;
+use crate::relay::core::doubts::InDoubtEvents;
+use crate::relay::core::order::DeliveryQueue;
 use crate::relay::core::unsettled::{Origin, Unsettled};
-use crate::relay::report::board::Board;
+use crate::relay::report::board::TrafficBoard;
 use crate::routing::{Destination, RouteIndex, RoutedEvent, SinkIndex};
-use crate::sink::{DeliveryId, Lane, Lanes, Mailbox, Pace, Report, Sink};
+use crate::sink::{DeliveryId, Lane, LaneLimit, Mailbox, Pace, Report, Sink};
 
 /// Limits how often rejections are logged, because a full broker queue can reject a thousand keys at once.
-const REFUSALS_EVERY: Duration = Duration::from_secs(1);
+const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A sink with its queued events, limits and circuit breakers. It outlives a session.
 #[derive(Debug)]
-pub struct Outgoing {
+pub struct SinkDispatcher {
     pub index: SinkIndex,
     pub name: String,
     pub sink: Sink,
     pub metrics: SinkMetrics,
     mailbox: Mailbox,
-    reports: Vec<Report>,
+    report_buffer: Vec<Report>,
     /// All deliveries, in their lanes.
-    order: Order<Unsettled>,
+    order: DeliveryQueue<Unsettled>,
     /// The sink had no room for an event, and has not reported since that it has room again.
-    is_full: bool,
+    is_sink_full: bool,
     /// Enforces the setting `max_rate`, if it is set.
-    rate: Option<Rate>,
+    rate_limiter: Option<RateLimiter>,
     /// The rate limiter is delaying an event.
-    is_limited: bool,
+    is_rate_limited: bool,
     batching: Option<Batching>,
-    blocked: Blocked,
+    blocked: BlockedDestinations,
     pub breakers: Breakers,
     /// Schedules the deliveries that `order` has released. It is `None` unless the sink makes one request per event.
     slots: Option<RequestSlots>,
     /// Limits how often events that keep failing are retried within their lane.
-    budget: RetryBudget,
+    retry_budget: RetryBudget,
     /// Since when this sink's events have filled most of the window, if they do.
     saturated_since: Option<Instant>,
     /// Events that this process has transmitted without learning the outcome.
-    pub(in crate::relay::core) doubts: Doubts,
+    pub(in crate::relay::core) in_doubt: InDoubtEvents,
     /// The deliveries that the sink has reported as never reaching the broker. They are not in doubt when it resets.
     withdrawn: HashSet<DeliveryId>,
     /// [`Self::evict_all`] has been called since the sink became unreachable, and it still is unreachable.
-    is_emptied: bool,
-    refusals: LogLimit,
+    is_evicting: bool,
+    rejection_log: LogLimit,
     /// Records OpenTelemetry spans, if they are enabled.
     pub(super) spans: Option<SinkSpans>,
-    board: Board,
+    traffic_statistics: TrafficBoard,
 }
 
-impl Outgoing {
+impl SinkDispatcher {
     pub fn new(
         index: SinkIndex,
         name: String,
         sink: Sink,
         mailbox: Mailbox,
         metrics: SinkMetrics,
-        rate_limiter: Option<Rate>,
-        traffic_statistics: Board,
+        rate_limiter: Option<RateLimiter>,
+        traffic_statistics: TrafficBoard,
     ) -> Self {
         Self {
-            order: Order::new(sink.lanes()),
-            blocked: Blocked::new(name.clone()),
+            order: DeliveryQueue::new(sink.lane_limit()),
+            blocked: BlockedDestinations::new(name.clone()),
             breakers: Breakers::new(name.clone(), sink.concurrency()),
             slots: sink.concurrency().map(RequestSlots::new),
-            budget: returned::BUDGET,
+            retry_budget: returned::RETRY_BUDGET,
             saturated_since: None,
-            doubts: Doubts::default(),
+            in_doubt: InDoubtEvents::default(),
             withdrawn: HashSet::new(),
             index,
             name,
             sink,
             metrics,
             mailbox,
-            reports: Vec::new(),
-            is_full: false,
-            rate: rate_limiter,
-            is_limited: false,
+            report_buffer: Vec::new(),
+            is_sink_full: false,
+            rate_limiter,
+            is_rate_limited: false,
             batching: None,
             spans: None,
-            is_emptied: false,
-            refusals: LogLimit::new(REFUSALS_EVERY),
-            board: traffic_statistics,
+            is_evicting: false,
+            rejection_log: LogLimit::new(REJECTION_LOG_INTERVAL),
+            traffic_statistics,
         }
     }
 
     /// Enables adaptive batching, unless the sink has a rate limit. A rate limit already sends events in bursts, and
     /// would starve the last lanes if events were grouped by lane.
     pub fn batch_adaptively(&mut self, max_delay: Duration) {
-        self.batching = self.rate.is_none().then(|| Batching::new(max_delay));
+        self.batching = self.rate_limiter.is_none().then(|| Batching::new(max_delay));
     }
 
     /// Forgets the events of the previous session, so that they are not sent and reports about them are ignored.
     pub fn begin_session(&mut self) {
-        self.doubt_in_flight();
+        self.record_in_flight_as_in_doubt();
         self.order.clear();
         self.prune_slots();
     }
@@ -133,7 +133,7 @@ impl Outgoing {
     pub fn push(&mut self, unsettled: Unsettled, now: Instant) {
         let (lane, is_open) = self.sink.lane(&unsettled.event);
         if unsettled.was_rejected() {
-            self.metrics.resent.inc();
+            self.metrics.retries.inc();
         }
         let id = self.order.push(unsettled, lane, is_open, now);
         if let Some(batching) = &mut self.batching {
@@ -151,14 +151,14 @@ impl Outgoing {
         let Self { order, blocked, .. } = self;
         let is_blocked = |unsettled: &Unsettled, is_lane_closed| {
             let destination = unsettled.event.destination.name();
-            is_lane_closed && blocked.failure(&destination).is_some()
+            is_lane_closed && blocked.destination_failure(&destination).is_some()
         };
         let taken = order.take_if(now, |unsettled, is_lane_closed| {
             must_wait(unsettled) || is_blocked(unsettled, is_lane_closed)
         });
 
         let with_reason = |unsettled: Unsettled| {
-            let reason = match blocked.failure(&unsettled.event.destination.name()) {
+            let reason = match blocked.destination_failure(&unsettled.event.destination.name()) {
                 Some(failure) if !must_wait(&unsettled) => Some(failure.clone()),
                 _ => None,
             };
@@ -173,23 +173,23 @@ impl Outgoing {
 
     /// If the sink is unreachable, removes all unsent events and returns them with the sink's failure. The client is
     /// told to withdraw the events in flight, which a later call then returns.
-    pub fn take_all(&mut self, now: Instant) -> Option<(Vec<Unsettled>, Failure)> {
-        let failure = self.blocked.whole()?.clone();
-        self.sink.give_back();
-        self.is_emptied = true;
+    pub fn evict_all(&mut self, now: Instant) -> Option<(Vec<Unsettled>, Failure)> {
+        let failure = self.blocked.sink_failure()?.clone();
+        self.sink.withdraw_all();
+        self.is_evicting = true;
         let events = self.order.take_if(now, |_, _| true);
         self.prune_slots();
         Some((events, failure))
     }
 
     /// Removes and returns the unsent events whose circuit breaker is open, each with its failure, unless `stays` selects them.
-    pub fn evict(
+    pub fn evict_from_open_breakers(
         &mut self,
         mut stays: impl FnMut(&Unsettled) -> bool,
         now: Instant,
     ) -> Vec<(Unsettled, Failure)> {
         // New events are the best probes, so they get the free slots first.
-        if !self.is_full {
+        if !self.is_sink_full {
             self.fill_slots(now);
         }
 
@@ -223,7 +223,7 @@ impl Outgoing {
 
     /// Ends the sink's backoffs and resets its adaptive limits, because an operator has requested a retry.
     pub fn end_backoffs(&mut self) {
-        self.sink.hurry();
+        self.sink.cancel_backoff();
         if let Some(slots) = &mut self.slots {
             slots.reset_limits();
         }
@@ -231,8 +231,10 @@ impl Outgoing {
 
     /// If the sink is unreachable and has a retry in flight, withdraws all events from its client. They stay queued here.
     pub fn withdraw_retries(&mut self) {
-        if self.is_away() && self.order.is_any_out(|event| event.origin.retry().is_some()) {
-            self.sink.give_back();
+        if self.is_unreachable()
+            && self.order.is_any_in_flight(|event| event.origin.retry().is_some())
+        {
+            self.sink.withdraw_all();
         }
     }
 
@@ -248,7 +250,7 @@ impl Outgoing {
         for id in self.order.find(is_cancelled).into_iter().rev() {
             let Some(delivery) = self.order.settle(id, is_acknowledged, now) else { continue };
             if delivery.is_in_flight() {
-                self.doubts.add(&delivery.event);
+                self.in_doubt.add(&delivery.event);
             }
             cancelled.push(delivery.event);
         }
@@ -257,13 +259,13 @@ impl Outgoing {
     }
 
     /// Whether an event is in flight to this destination.
-    pub fn has_out(&self, destination: &Destination) -> bool {
-        self.order.is_any_out(|unsettled| unsettled.event.destination == *destination)
+    pub fn has_in_flight_to(&self, destination: &Destination) -> bool {
+        self.order.is_any_in_flight(|unsettled| unsettled.event.destination == *destination)
     }
 
     /// Whether the sink has a new or resent event whose destination is not blocked. Retries and probes do not count,
     /// because they are likely to fail again.
-    pub fn is_moving(&self) -> bool {
+    pub fn has_deliverable_events(&self) -> bool {
         let is_deliverable = |unsettled: &Unsettled| {
             let destination = unsettled.event.destination.name();
             matches!(unsettled.origin, Origin::Live { .. } | Origin::Resent { .. })
@@ -278,19 +280,19 @@ impl Outgoing {
         self.events().all(|event| self.breakers.why_open(event, lane).is_some())
     }
 
-    pub fn has_blocked(&self) -> bool {
+    pub fn has_blocked_destinations(&self) -> bool {
         self.blocked.has_destinations()
     }
 
     /// Whether [`Self::evict_all`] has been called during the sink's current outage. It must then be called again,
     /// because the events that were in flight return to their lanes later, and would hold back the confirmed position.
-    pub fn is_emptied(&self) -> bool {
-        self.is_emptied
+    pub fn is_evicting(&self) -> bool {
+        self.is_evicting
     }
 
     /// Whether the sink has reported itself as blocked for all destinations.
-    pub fn is_away(&self) -> bool {
-        self.blocked.whole().is_some()
+    pub fn is_unreachable(&self) -> bool {
+        self.blocked.sink_failure().is_some()
     }
 
     pub fn is_connected(&self) -> bool {
@@ -300,14 +302,15 @@ impl Outgoing {
     /// Whether this destination is reported as unavailable, or has failed since its last response.
     pub fn is_failing(&self, destination: &str) -> bool {
         self.breakers.is_failing(destination)
-            || self.blocked.failure(destination).is_some_and(Failure::is_unavailability)
+            || self.blocked.destination_failure(destination).is_some_and(Failure::is_unavailability)
     }
 
     /// Whether the broker is unreachable, or a circuit breaker is open for the sink or this destination.
     pub fn is_down_for(&self, destination: &str) -> bool {
         // The breaker of the whole sink has no destination name.
-        let mut open_breakers = self.breakers.open();
-        self.is_away() || open_breakers.any(|(name, _)| name.is_none_or(|name| name == destination))
+        let mut open_breakers = self.breakers.open_breakers();
+        self.is_unreachable()
+            || open_breakers.any(|(name, _)| name.is_none_or(|name| name == destination))
     }
 
     /// The failure with which the sink has reported itself, or else one of its destinations, as unavailable.
@@ -318,7 +321,7 @@ impl Outgoing {
     /// The lane of the event's Kafka partition, which can fail on its own. It is `None` for other sinks.
     pub fn partition(&mut self, event: &RoutedEvent) -> Option<Lane> {
         // Only Kafka, whose lanes are partitions, uses slow start.
-        if self.sink.lanes() != Lanes::SlowStart {
+        if self.sink.lane_limit() != LaneLimit::SlowStart {
             return None;
         }
         let (lane, _) = self.sink.lane(event);
@@ -336,12 +339,12 @@ impl Outgoing {
     }
 
     /// How many probes of the lookahead are queued or in flight.
-    pub fn probes(&self) -> usize {
+    pub fn lookahead_probe_count(&self) -> usize {
         self.origins().filter(|it| *it == Origin::Probe).count()
     }
 
     /// Whether a dead letter that exists only in memory is queued or in flight.
-    pub fn has_letters(&self) -> bool {
+    pub fn has_unstored_dead_letters(&self) -> bool {
         self.order.events().any(|unsettled| {
             let is_from_source = unsettled.origin.number().is_some();
             unsettled.event.route == RouteIndex::DEAD_LETTER && is_from_source
@@ -351,99 +354,107 @@ impl Outgoing {
     /// The earliest time at which a delayed event may be sent, or `None` if no event waits for a timer.
     pub fn next_due(&self) -> Option<Instant> {
         let backoff_due = self.order.next_due();
-        let rate_due = if self.is_limited { self.rate.as_ref().map(Rate::due) } else { None };
-        let slot_due =
-            if self.is_full { None } else { self.slots.as_ref().and_then(RequestSlots::next_due) };
+        let rate_due = if self.is_rate_limited {
+            self.rate_limiter.as_ref().map(RateLimiter::next_due)
+        } else {
+            None
+        };
+        let slot_due = if self.is_sink_full {
+            None
+        } else {
+            self.slots.as_ref().and_then(RequestSlots::next_due)
+        };
         let batch_due = self.batching.as_ref().and_then(Batching::next_due);
         [backoff_due, rate_due, slot_due, batch_due].into_iter().flatten().min()
     }
 
-    pub fn unsettled(&self) -> usize {
-        self.order.unsettled()
+    pub fn unsettled_count(&self) -> usize {
+        self.order.unsettled_count()
     }
 
     /// Hands the sink every event that may be sent now, as far as it has room.
     pub fn dispatch(&mut self, load: Load, now: Instant) {
-        self.order.wake(now);
+        self.order.resume_due_lanes(now);
         // Report how many rejections were left out of the log.
-        if let Some(events) = self.refusals.rest(now) {
+        if let Some(events) = self.rejection_log.take_suppressed(now) {
             warn!(sink = self.name, events, "more events were rejected and will be retried");
         }
-        if !self.is_full {
+        if !self.is_sink_full {
             // `enqueue` sets this again if the rate limit still delays an event.
-            self.is_limited = false;
+            self.is_rate_limited = false;
         }
 
         // While the sink sends events one by one to find out which is rejected, there is nothing to batch.
         let load = if self.order.pace() == Pace::SlowStart { load } else { Load::Urgent };
         let is_due = match &mut self.batching {
             Some(batching) => {
-                batching.settle(|id| self.order.get(id).is_some(), now);
+                batching.forget_finished_requests(|id| self.order.get(id).is_some(), now);
                 batching.release(load, now)
             }
             None => true,
         };
-        if !is_due || self.is_full {
+        if !is_due || self.is_sink_full {
             return;
         }
 
         self.fill_slots(now);
         // The client sends as soon as it has anything, so a partition's events must reach it in one burst.
         if let Some(batching) = &self.batching {
-            self.order.group_ready(|lane| batching.holds(lane));
+            self.order.group_ready_by_lane(|lane| batching.is_delayed(lane));
         }
 
         let mut has_sent = false;
-        while let Some((id, lane, _)) = self.order.next()
-            && !self.batching.as_ref().is_some_and(|batching| batching.holds(lane))
+        while let Some((id, lane, _)) = self.order.peek_ready()
+            && !self.batching.as_ref().is_some_and(|batching| batching.is_delayed(lane))
             && self.enqueue(id, now)
         {
             has_sent = true;
             self.order.pop_ready();
         }
         if has_sent {
-            self.sink.seal();
+            self.sink.end_batch();
         }
     }
 
     /// Queues every released delivery for a request slot, and sends those that get one.
     fn fill_slots(&mut self, now: Instant) {
         let Some(mut slots) = self.slots.take() else { return };
-        while let Some((id, _, Unsettled { event, origin, .. })) = self.order.next() {
+        while let Some((id, _, Unsettled { event, origin, .. })) = self.order.peek_ready() {
             let lane = None; // A sink with request slots has no partition breakers.
             let is_retry = origin.retry().is_some();
-            let is_probe = self.breakers.has_failed(event)
+            let is_probe = self.breakers.has_key_failed(event)
                 || (is_retry && self.breakers.why_open(event, lane).is_some());
             slots.push(id, &event.destination, is_probe);
             self.order.pop_ready();
         }
 
         let mut has_sent = false;
-        while slots.start(now, |id| self.enqueue(id, now)) {
+        while slots.start_next(now, |id| self.enqueue(id, now)) {
             has_sent = true;
         }
         if has_sent {
-            self.sink.seal();
+            self.sink.end_batch();
         }
         self.slots = Some(slots);
     }
 
     /// Offers one delivery to the sink. Returns whether the rate limit allowed that, and the sink had room.
     fn enqueue(&mut self, id: DeliveryId, now: Instant) -> bool {
-        self.is_limited = self.rate.as_mut().is_some_and(|rate| !rate.take(now));
-        if self.is_limited {
+        self.is_rate_limited =
+            self.rate_limiter.as_mut().is_some_and(|rate| !rate.try_take_token(now));
+        if self.is_rate_limited {
             return false;
         }
         let Some(delivery) = self.order.get(id) else { return false };
 
-        self.is_full = !self.sink.enqueue(id, delivery.lane, &delivery.event.event);
-        if self.is_full {
-            if let Some(rate_limiter) = &mut self.rate {
-                rate_limiter.give_back();
+        self.is_sink_full = !self.sink.enqueue(id, delivery.lane, &delivery.event.event);
+        if self.is_sink_full {
+            if let Some(rate_limiter) = &mut self.rate_limiter {
+                rate_limiter.refund_token();
             }
             return false;
         }
-        self.order.mark_sent(id);
+        self.order.record_sent(id);
         true
     }
 }

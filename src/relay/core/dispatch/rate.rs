@@ -9,33 +9,34 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// A full bucket holds the tokens of this many seconds.
-const BURST: f64 = 0.05;
+const BURST_SECONDS: f64 = 0.05;
 
 /// A token counts as complete if it lacks at most this fraction. The wakeup time is rounded to nanoseconds, so the token
 /// can be very slightly short by then, and the caller would spin.
-const ROUNDING: f64 = 1e-6;
+const TOKEN_TOLERANCE: f64 = 1e-6;
 
 #[derive(Clone, Debug)]
-pub struct Rate {
+pub struct RateLimiter {
     per_second: f64,
     tokens: f64,
-    at: Instant,
+    refilled_at: Instant,
 }
 
-impl Rate {
+impl RateLimiter {
     /// Creates a bucket that starts with one token.
     pub fn new(per_second: usize, now: Instant) -> Self {
         #[expect(clippy::cast_precision_loss, reason = "no relay is as fast as 2^52 a second")]
         let per_second = per_second as f64;
-        Self { per_second, tokens: 1.0, at: now }
+        Self { per_second, tokens: 1.0, refilled_at: now }
     }
 
     /// Takes the token for one event if there is one, and returns whether it did.
-    pub fn take(&mut self, now: Instant) -> bool {
-        let gained = now.saturating_duration_since(self.at).as_secs_f64() * self.per_second;
-        self.tokens = (self.tokens + gained).min(self.size());
-        self.at = self.at.max(now);
-        let has_token = self.tokens >= 1.0 - ROUNDING;
+    pub fn try_take_token(&mut self, now: Instant) -> bool {
+        let gained =
+            now.saturating_duration_since(self.refilled_at).as_secs_f64() * self.per_second;
+        self.tokens = (self.tokens + gained).min(self.capacity());
+        self.refilled_at = self.refilled_at.max(now);
+        let has_token = self.tokens >= 1.0 - TOKEN_TOLERANCE;
         if has_token {
             self.tokens -= 1.0;
         }
@@ -43,18 +44,18 @@ impl Rate {
     }
 
     /// Puts back the token of an event that could not be sent after all.
-    pub fn give_back(&mut self) {
+    pub fn refund_token(&mut self) {
         self.tokens += 1.0;
     }
 
     /// When the bucket will be half full and have at least one token, so that the caller should try again.
-    pub fn due(&self) -> Instant {
-        let missing = (self.size() / 2.0).max(1.0) - self.tokens;
-        self.at + Duration::from_secs_f64(missing.max(0.0) / self.per_second)
+    pub fn next_due(&self) -> Instant {
+        let missing = (self.capacity() / 2.0).max(1.0) - self.tokens;
+        self.refilled_at + Duration::from_secs_f64(missing.max(0.0) / self.per_second)
     }
 
-    fn size(&self) -> f64 {
-        (self.per_second * BURST).max(1.0)
+    fn capacity(&self) -> f64 {
+        (self.per_second * BURST_SECONDS).max(1.0)
     }
 }
 
@@ -66,17 +67,17 @@ mod tests {
 
     /// Counts the events that are allowed within `millis` if the caller wakes at each due time. Panics if a due time is
     /// not in the future, which would make the caller spin.
-    fn count(per_second: usize, millis: u64) -> usize {
+    fn count_allowed(per_second: usize, millis: u64) -> usize {
         let begun = Instant::now();
         let end = begun + Duration::from_millis(millis);
-        let mut rate = Rate::new(per_second, begun);
+        let mut rate = RateLimiter::new(per_second, begun);
         let mut now = begun;
         let mut count = 0;
         while now <= end {
-            while rate.take(now) {
+            while rate.try_take_token(now) {
                 count += 1;
             }
-            let due = rate.due();
+            let due = rate.next_due();
             assert!(due > now, "{per_second} a second: hot");
             now = due;
         }
@@ -87,7 +88,7 @@ mod tests {
         #[test]
         fn a_limited_sink_gets_its_rate_and_no_more(per_second in 1_usize..100_000) {
             let seconds = 10;
-            let count = count(per_second, seconds * 1000);
+            let count = count_allowed(per_second, seconds * 1000);
             // The count may exceed the rate by a full bucket and the initial token, and must reach 95% of it.
             let most = per_second * 10 + (per_second / 20).max(1) + 1;
             prop_assert!(count <= most, "{count} in {seconds} s at {per_second} a second");
@@ -96,19 +97,19 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_does_not_divide_a_second_is_not_asked_hot() {
+    fn rounding_never_makes_the_caller_spin() {
         for per_second in 1..100 {
-            count(per_second, 10_000);
+            count_allowed(per_second, 10_000);
         }
     }
 
     #[test]
-    fn what_was_not_used_does_not_add_up() {
+    fn unused_tokens_accumulate_only_up_to_the_capacity() {
         let begun = Instant::now();
-        let mut rate = Rate::new(1000, begun);
+        let mut rate = RateLimiter::new(1000, begun);
         let later = begun + Duration::from_secs(3600);
         let mut burst = 0;
-        while rate.take(later) {
+        while rate.try_take_token(later) {
             burst += 1;
         }
         // The capacity is 0.05 s at 1,000 events per second.
@@ -116,11 +117,11 @@ mod tests {
     }
 
     #[test]
-    fn what_did_not_go_may_go_later() {
+    fn a_refunded_token_can_be_taken_again() {
         let now = Instant::now();
-        let mut rate = Rate::new(1, now);
-        assert!(rate.take(now) && !rate.take(now));
-        rate.give_back();
-        assert!(rate.take(now));
+        let mut rate = RateLimiter::new(1, now);
+        assert!(rate.try_take_token(now) && !rate.try_take_token(now));
+        rate.refund_token();
+        assert!(rate.try_take_token(now));
     }
 }

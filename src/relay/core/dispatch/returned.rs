@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use rand::Rng;
 
-use crate::primitives::backoff::Pauses;
-use crate::primitives::failure::{Class, Failure, FailureKind};
+use crate::primitives::backoff::BackoffPolicy;
+use crate::primitives::failure::{Failure, FailureClass, FailureKind};
 use crate::relay::core::budget::RetryBudget;
 use crate::sink::NO_ROUTE;
 
@@ -18,13 +18,13 @@ pub const LOGGED_ATTEMPT: u16 = 3;
 const MAX_ATTEMPTS: u16 = 10;
 /// Each sink may repeat retries at a rate of one per 100 ms, in bursts of up to 100. When this budget is used up, an event
 /// that fails again, and may itself be the cause, leaves its lane early.
-pub(super) const BUDGET: RetryBudget = RetryBudget::new(Duration::from_millis(100), 100);
-const BACKOFF: Pauses =
-    Pauses { first: Duration::from_millis(100), longest: Duration::from_secs(2) };
+pub(super) const RETRY_BUDGET: RetryBudget = RetryBudget::new(Duration::from_millis(100), 100);
+const BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_millis(100), longest: Duration::from_secs(2) };
 
 /// The delay before the next retry. `attempts` counts the failed attempts so far, and must be at least 1.
 pub fn backoff(attempts: u16, jitter: &mut impl Rng) -> Duration {
-    BACKOFF.jittered(u32::from(attempts) - 1, jitter)
+    BACKOFF.jittered_delay_with(u32::from(attempts) - 1, jitter)
 }
 
 /// Whether the event should leave its lane and block its key. A rejection is persistent at once, and so is a timeout,
@@ -37,7 +37,7 @@ pub fn is_persistent(failure: &Failure, attempts: u16) -> bool {
 /// Whether RabbitMQ has no queue bound for the message, and the sink will not declare one. If the sink were about to
 /// declare one, the failure's class would be `Transient`.
 pub fn is_unroutable(failure: &Failure) -> bool {
-    failure.class() == Class::Fixable && failure.peer_code() == Some(NO_ROUTE)
+    failure.class() == FailureClass::Fixable && failure.error_code() == Some(NO_ROUTE)
 }
 
 #[cfg(test)]

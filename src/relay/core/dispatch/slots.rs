@@ -23,22 +23,22 @@ use crate::routing::Destination;
 use crate::sink::DeliveryId;
 
 /// After this many destinations have begun to fail with no success in between, the whole sink counts as overloaded.
-const ALL_FAILING: usize = 8;
+const FAILING_DESTINATIONS_THRESHOLD: usize = 8;
 /// A destination that gets in line for a probe waits behind at most this many others.
 const MAX_TURNS_BEFORE_PROBE: usize = 8;
 /// Each successful probe makes this many repeated failures count against its destination's limit.
 const COUNTED_REPEATS_PER_PROBE: usize = 2;
 /// A successful probe suggests that the earlier failure came from a rate limit. Up to this many further failures that would
 /// otherwise be ignored then count against a limit.
-const SHARED_FAILURES: usize = 8;
+const MAX_COUNTED_FAILURES: usize = 8;
 /// If a sink has a single slot, a risky request that fails after this long or longer makes other risky requests wait.
-const SLOW_REQUEST: Duration = Duration::from_secs(1);
+const SLOW_REQUEST_DURATION: Duration = Duration::from_secs(1);
 /// Overloads are reported as throttling once they have recurred for this long.
 const MIN_THROTTLING_DURATION: Duration = Duration::from_secs(1);
 /// Overloads that are less than this far apart belong to one period.
-const RECENT: Duration = Duration::from_secs(10);
+const MAX_OVERLOAD_GAP: Duration = Duration::from_secs(10);
 /// Beyond this many idle destinations, their limits are forgotten.
-const MAX_IDLE: usize = 4096;
+const MAX_IDLE_DESTINATIONS: usize = 4096;
 
 #[derive(Debug)]
 pub(super) struct RequestSlots {
@@ -50,11 +50,11 @@ pub(super) struct RequestSlots {
     /// The destinations with queued deliveries, in round-robin order.
     turns: VecDeque<Destination>,
     in_flight: HashMap<DeliveryId, SlotRequest, FixedState>,
-    doubtful: usize,
+    risky_in_flight: usize,
     /// How many destinations have begun to fail since the last success.
-    failing: usize,
+    failing_destinations: usize,
     /// How many more failures of unproven destinations count against the sink's limit.
-    shared_failures: usize,
+    unproven_failures_to_count: usize,
     /// Until this time, the slot of a sink that has only one is not given to risky requests.
     reserved_until: Option<Instant>,
     overload: Option<OverloadPeriod>,
@@ -82,14 +82,14 @@ struct DestinationSlots {
     first_attempts: SlotQueue,
     probes: SlotQueue,
     /// Whether the latest request was a probe, so that the two queues can alternate.
-    was_probe: bool,
+    last_was_probe: bool,
     /// Whether the destination has been overloaded since it last answered.
     is_failing: bool,
     /// How many more failures of already failing keys count against `limit`. Such failures are normally ignored, but a
     /// rate limit that happens to reject only retries would then go unnoticed.
-    counted_repeats: usize,
+    repeated_failures_to_count: usize,
     /// The start of the latest request that was answered, or `None` if the destination is unproven.
-    worked_at: Option<Instant>,
+    last_success_at: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -102,7 +102,7 @@ struct SlotQueue {
 struct SlotRequest {
     destination: Destination,
     is_probe: bool,
-    is_doubtful: bool,
+    is_risky: bool,
     started_at: Instant,
 }
 
@@ -114,9 +114,9 @@ pub(super) enum LoadSignal<'a> {
     /// The destination seems overloaded, and this is the first failure of the event's key.
     Overloaded(&'a Failure),
     /// The destination seems overloaded, but the key had already failed, so it may be the cause itself.
-    Repeated(&'a Failure),
+    RepeatedFailure(&'a Failure),
     /// The outcome says nothing about the load, as when the connection was lost.
-    Nothing,
+    Inconclusive,
 }
 
 impl RequestSlots {
@@ -129,9 +129,9 @@ impl RequestSlots {
             destinations: HashMap::default(),
             turns: VecDeque::new(),
             in_flight: HashMap::default(),
-            doubtful: 0,
-            failing: 0,
-            shared_failures: 0,
+            risky_in_flight: 0,
+            failing_destinations: 0,
+            unproven_failures_to_count: 0,
             reserved_until: None,
             overload: None,
             next_due: None,
@@ -140,14 +140,16 @@ impl RequestSlots {
 
     /// Queues a delivery until it gets a slot.
     pub(super) fn push(&mut self, id: DeliveryId, destination: &Destination, is_probe: bool) {
-        if self.destinations.len() >= MAX_IDLE + self.turns.len() + self.in_flight.len() {
+        if self.destinations.len()
+            >= MAX_IDLE_DESTINATIONS + self.turns.len() + self.in_flight.len()
+        {
             // Forget the idle destinations, except for a bounded number whose limit is reduced.
             let mut kept_idle = 0;
             self.destinations.retain(|_, slots| {
                 if slots.has_queued() || slots.in_flight() > 0 {
                     return true;
                 }
-                let keep = slots.limit.is_reduced() && kept_idle < MAX_IDLE / 2;
+                let keep = slots.limit.is_reduced() && kept_idle < MAX_IDLE_DESTINATIONS / 2;
                 if keep {
                     kept_idle += 1;
                 }
@@ -194,7 +196,7 @@ impl RequestSlots {
     pub(super) fn clear(&mut self, now: Instant) {
         self.retain(|_| false);
         for id in Vec::from_iter(self.in_flight.keys().copied()) {
-            self.finish(id, LoadSignal::Nothing, now);
+            self.finish(id, LoadSignal::Inconclusive, now);
         }
     }
 
@@ -209,7 +211,11 @@ impl RequestSlots {
     }
 
     /// Offers the next delivery to `send`, and gives it a slot if `send` returns true. Returns whether a request was started.
-    pub(super) fn start(&mut self, now: Instant, send: impl FnOnce(DeliveryId) -> bool) -> bool {
+    pub(super) fn start_next(
+        &mut self,
+        now: Instant,
+        send: impl FnOnce(DeliveryId) -> bool,
+    ) -> bool {
         let Some((turn, kind)) = self.choose(now) else { return false };
         let is_probe = kind == AttemptKind::Probe;
         let Some(slots) =
@@ -226,7 +232,7 @@ impl RequestSlots {
         let Some(destination) = self.turns.remove(turn) else { return false };
         queue.queued.pop_front();
         queue.in_flight += 1;
-        slots.was_probe = is_probe;
+        slots.last_was_probe = is_probe;
         slots.limit.on_start(now);
         self.limit.on_start(now);
         if slots.has_queued() {
@@ -235,12 +241,9 @@ impl RequestSlots {
 
         let is_risky = is_probe || slots.is_failing;
         if is_risky {
-            self.doubtful += 1;
+            self.risky_in_flight += 1;
         }
-        self.in_flight.insert(
-            id,
-            SlotRequest { destination, is_probe, is_doubtful: is_risky, started_at: now },
-        );
+        self.in_flight.insert(id, SlotRequest { destination, is_probe, is_risky, started_at: now });
         true
     }
 
@@ -259,14 +262,14 @@ impl RequestSlots {
             && limit > 2
             && self.destinations.len() > 1
             && !sabotage::active(Fault::FixedConcurrency);
-        let admits_risky = self.doubtful < (limit / 2).max(1)
+        let admits_risky = self.risky_in_flight < (limit / 2).max(1)
             && self.reserved_until.is_none_or(|until| until <= now);
 
         let mut best = None;
         let mut fewest_in_flight = usize::MAX;
         for (turn, destination) in self.turns.iter().enumerate() {
             let Some(slots) = self.destinations.get(destination) else { continue };
-            let Some(kind) = slots.next(admits_risky) else { continue };
+            let Some(kind) = slots.next_attempt(admits_risky) else { continue };
             let in_flight = slots.in_flight();
             if reserves_last_slot && in_flight > 0 {
                 continue;
@@ -288,38 +291,38 @@ impl RequestSlots {
         let Some(request) = self.in_flight.remove(&id) else { return };
         let Some(slots) = self.destinations.get_mut(&request.destination) else { return };
         slots.queue(request.is_probe).in_flight -= 1;
-        if request.is_doubtful {
-            self.doubtful -= 1;
+        if request.is_risky {
+            self.risky_in_flight -= 1;
         }
 
         // After a slow, risky request has wasted the only slot, healthy events get the slot for just as long.
         let elapsed = now - request.started_at;
         if self.concurrency == 1
-            && request.is_doubtful
-            && elapsed >= SLOW_REQUEST
+            && request.is_risky
+            && elapsed >= SLOW_REQUEST_DURATION
             && !matches!(signal, LoadSignal::Answered)
         {
             self.reserved_until = Some(now + elapsed);
         }
 
         let failure = match signal {
-            LoadSignal::Overloaded(failure) | LoadSignal::Repeated(failure)
+            LoadSignal::Overloaded(failure) | LoadSignal::RepeatedFailure(failure)
                 if !sabotage::active(Fault::FixedConcurrency) =>
             {
                 failure
             }
             LoadSignal::Answered => {
-                if request.is_probe && slots.worked_at.is_none() {
-                    self.shared_failures = SHARED_FAILURES;
+                if request.is_probe && slots.last_success_at.is_none() {
+                    self.unproven_failures_to_count = MAX_COUNTED_FAILURES;
                 }
                 if request.is_probe {
-                    slots.counted_repeats =
-                        SHARED_FAILURES.min(slots.counted_repeats + COUNTED_REPEATS_PER_PROBE);
+                    slots.repeated_failures_to_count = MAX_COUNTED_FAILURES
+                        .min(slots.repeated_failures_to_count + COUNTED_REPEATS_PER_PROBE);
                 }
                 slots.is_failing = false;
-                self.failing = 0;
-                if slots.worked_at.is_none_or(|at| at < request.started_at) {
-                    slots.worked_at = Some(request.started_at);
+                self.failing_destinations = 0;
+                if slots.last_success_at.is_none_or(|at| at < request.started_at) {
+                    slots.last_success_at = Some(request.started_at);
                 }
                 slots.limit.on_success();
                 self.limit.on_success();
@@ -329,30 +332,31 @@ impl RequestSlots {
         };
 
         // The request has failed. Unproven destinations may share one rate limit, to which only the sink's limit can adapt.
-        let counts_against_sink = self.shared_failures > 0 && slots.worked_at.is_none();
+        let counts_against_sink =
+            self.unproven_failures_to_count > 0 && slots.last_success_at.is_none();
         if counts_against_sink {
-            self.shared_failures -= 1;
+            self.unproven_failures_to_count -= 1;
             self.limit.on_overload(failure, now);
         }
         // A repeated failure can only slow down a destination that is already limited to one request at a time.
-        if let LoadSignal::Repeated(_) = signal {
-            if slots.counted_repeats > 0 && slots.limit.concurrency() == 1 {
-                slots.counted_repeats -= 1;
+        if let LoadSignal::RepeatedFailure(_) = signal {
+            if slots.repeated_failures_to_count > 0 && slots.limit.concurrency() == 1 {
+                slots.repeated_failures_to_count -= 1;
                 slots.limit.on_overload(failure, now);
             }
             return;
         }
 
         // If a request that started in the second half of this one's wait has succeeded, only this key hangs.
-        let has_later_success = slots.worked_at.is_some_and(|at| at > now - elapsed / 2);
+        let has_later_success = slots.last_success_at.is_some_and(|at| at > now - elapsed / 2);
         if failure.kind() == FailureKind::TimedOut && has_later_success {
             return;
         }
         let is_newly_failing = !slots.limit.is_reduced();
         if is_newly_failing {
-            self.failing += 1;
-            if self.failing >= ALL_FAILING {
-                self.limit.pause(failure, now);
+            self.failing_destinations += 1;
+            if self.failing_destinations >= FAILING_DESTINATIONS_THRESHOLD {
+                self.limit.apply_retry_after(failure, now);
                 // The same failure must not lower the sink's limit twice.
                 if !counts_against_sink {
                     self.limit.on_overload(failure, now);
@@ -361,10 +365,10 @@ impl RequestSlots {
         }
 
         slots.is_failing = true;
-        slots.limit.pause(failure, now);
+        slots.limit.apply_retry_after(failure, now);
         slots.limit.on_overload(failure, now);
         let first_at = match &self.overload {
-            Some(period) if now < period.last_at + RECENT => period.first_at,
+            Some(period) if now < period.last_at + MAX_OVERLOAD_GAP => period.first_at,
             _ => now,
         };
         self.overload =
@@ -377,7 +381,7 @@ impl RequestSlots {
             return None;
         }
         let period = self.overload.as_ref()?;
-        let is_ongoing = now < period.last_at + RECENT;
+        let is_ongoing = now < period.last_at + MAX_OVERLOAD_GAP;
         let has_recurred = period.last_at >= period.first_at + MIN_THROTTLING_DURATION;
         (is_ongoing && has_recurred).then_some(&period.last_failure)
     }
@@ -389,10 +393,10 @@ impl DestinationSlots {
             limit: AdaptiveLimit::new(1, concurrency),
             first_attempts: SlotQueue::default(),
             probes: SlotQueue::default(),
-            was_probe: false,
-            counted_repeats: 0,
+            last_was_probe: false,
+            repeated_failures_to_count: 0,
             is_failing: false,
-            worked_at: None,
+            last_success_at: None,
         }
     }
 
@@ -409,14 +413,14 @@ impl DestinationSlots {
     }
 
     /// The queue from which the destination's next request comes, or `None` if it may not start one.
-    fn next(&self, admits_risky: bool) -> Option<AttemptKind> {
+    fn next_attempt(&self, admits_risky: bool) -> Option<AttemptKind> {
         let limit = self.limit.concurrency();
         let is_ready =
             |queue: &SlotQueue, limit| !queue.queued.is_empty() && queue.in_flight < limit;
         let has_first = is_ready(&self.first_attempts, limit) && (admits_risky || !self.is_failing);
         let has_probe = is_ready(&self.probes, limit.div_ceil(2)) && admits_risky;
         match (has_first, has_probe) {
-            (true, true) if self.was_probe => Some(AttemptKind::First),
+            (true, true) if self.last_was_probe => Some(AttemptKind::First),
             (_, true) => Some(AttemptKind::Probe),
             (true, false) => Some(AttemptKind::First),
             (false, false) => None,

@@ -52,10 +52,13 @@ impl SinkSpans {
             template: self.templates.get(usize::from(event.route.0)).cloned().flatten(),
             routing_key: routing_key.filter(|it| !it.is_empty()).cloned(),
             event_id: String::from_utf8_lossy(&event.id).into_owned(),
-            record: outcome.ok().flatten().map(|record| (record.partition, record.offset)),
+            partition_and_offset: outcome
+                .ok()
+                .flatten()
+                .map(|record| (record.partition, record.offset)),
             error: outcome
                 .err()
-                .map(|failure| failure.peer_code().unwrap_or("rejected").to_owned()),
+                .map(|failure| failure.error_code().unwrap_or("rejected").to_owned()),
         });
     }
 }

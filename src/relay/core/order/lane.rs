@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::sink::{Lanes, Pace};
+use crate::sink::{LaneLimit, Pace};
 
 /// A lane that has had no acknowledgement for this long starts with a single event again. By then, retention may have deleted the
 /// records by which a Kafka broker knows the producer.
-pub(super) const COLD_AFTER: Duration = Duration::from_secs(30 * 60);
+pub(super) const SLOW_START_AFTER_IDLE: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Debug, Default)]
 pub(super) struct LaneState {
@@ -23,29 +23,29 @@ pub(super) struct LaneState {
     pub(super) waiting: VecDeque<u64>,
     pub(super) last_ack: Option<Instant>,
     /// The sink cannot send here at the moment.
-    pub(super) closed: bool,
+    pub(super) is_closed: bool,
     /// The end of the backoff after a failed delivery. The parent module clears it once that time has passed.
-    pub(super) paused: Option<Instant>,
+    pub(super) paused_until: Option<Instant>,
 }
 
 impl LaneState {
     /// Whether one more delivery may be admitted. `lane_limit` is the sink's permanent rule, which applies at the normal
     /// pace, `Pace::SlowStart`. A sink overrides it with `Pace::OneByOne` to find out which event the broker rejects.
-    pub(super) fn has_room(&self, pace: Pace, lane_limit: Lanes, now: Instant) -> bool {
+    pub(super) fn has_room(&self, pace: Pace, lane_limit: LaneLimit, now: Instant) -> bool {
         let has_recent_ack =
-            || self.last_ack.is_some_and(|ack| now.duration_since(ack) < COLD_AFTER);
+            || self.last_ack.is_some_and(|ack| now.duration_since(ack) < SLOW_START_AFTER_IDLE);
         let limit = match (pace, lane_limit) {
-            _ if self.closed || self.paused.is_some() => 0,
+            _ if self.is_closed || self.paused_until.is_some() => 0,
             (Pace::OneByOne, _) => 1,
-            (Pace::SlowStart, Lanes::Fixed(limit)) => limit,
-            (Pace::SlowStart, Lanes::SlowStart) if !has_recent_ack() => 1,
-            (Pace::SlowStart, Lanes::SlowStart | Lanes::Unlimited) => usize::MAX,
+            (Pace::SlowStart, LaneLimit::Fixed(limit)) => limit,
+            (Pace::SlowStart, LaneLimit::SlowStart) if !has_recent_ack() => 1,
+            (Pace::SlowStart, LaneLimit::SlowStart | LaneLimit::Unlimited) => usize::MAX,
         };
         self.admitted < limit
     }
 
     /// Makes an admitted delivery wait again, ahead of those with higher IDs.
-    pub(super) fn take_back(&mut self, id: u64) {
+    pub(super) fn requeue(&mut self, id: u64) {
         self.admitted -= 1;
         let index = self.waiting.partition_point(|waiting| *waiting < id);
         self.waiting.insert(index, id);
@@ -53,6 +53,6 @@ impl LaneState {
 
     /// Whether the lane has neither deliveries nor a backoff.
     pub(super) fn is_empty(&self) -> bool {
-        self.admitted == 0 && self.waiting.is_empty() && self.paused.is_none()
+        self.admitted == 0 && self.waiting.is_empty() && self.paused_until.is_none()
     }
 }

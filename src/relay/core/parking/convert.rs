@@ -10,52 +10,55 @@ use std::time::Duration;
 use crate::outbox::{OutboxEvent, Place, Position, Transaction, Value};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::primitives::window::Share;
+use crate::primitives::window::WindowReservation;
 use crate::relay::core::context::Context;
-use crate::relay::core::doubts::Doubts;
-use crate::relay::core::queues::{Cause, HeldEvent, QueueId, StoredQueue, behind};
+use crate::relay::core::doubts::InDoubtEvents;
+use crate::relay::core::queues::{Cause, HeldEvent, QueueId, StoredQueue, waiting_behind_failure};
 use crate::relay::core::unsettled::Unsettled;
-use crate::relay::parked::{Fate, ParkedEvent, ParkedUnit, PendingLetter, Refusal};
+use crate::relay::parked::{
+    ParkedEvent, ParkedQueueSummary, ParkedState, PendingDeadLetter, Refusal,
+};
 use crate::relay::store::StoreContent;
 use crate::routing::{DeadLetterCause, RoutedEvent, Undeliverable, ordering_hash};
 
 /// Converts an event that leaves its sink to wait in memory. `rejection` is `None` if it only waits behind another event.
-pub(super) fn held(
+pub(super) fn to_held_event(
     cx: &Context<'_>,
     event: Unsettled,
     number: u64,
     rejection: Option<Refusal>,
-    state: Fate,
+    state: ParkedState,
 ) -> HeldEvent {
     let Unsettled { place, event, share: reservation, refusal: earlier, .. } = event;
     // A dead letter keeps its earlier record, because only that identifies it as a dead letter.
     let dead_letter_record = earlier.filter(|record| record.letter.is_some()).map(|boxed| *boxed);
     let rejection = rejection.or(dead_letter_record);
     // The wait counts from the first failure, so that retries do not postpone parking.
-    let age = rejection.as_ref().map(|record| age(cx, record.first_at)).unwrap_or_default();
+    let age =
+        rejection.as_ref().map(|record| time_since(cx, record.first_failed_at)).unwrap_or_default();
     HeldEvent {
-        since: cx.now.instant.checked_sub(age).unwrap_or(cx.now.instant),
+        waiting_since: cx.now.instant.checked_sub(age).unwrap_or(cx.now.instant),
         id: String::from_utf8_lossy(&event.id).into_owned(),
         destination: event.destination.name().into_owned(),
-        refusal: rejection,
-        fate: state,
-        ..held_row(cx, event.event, event.transaction, number, place, &reservation)
+        rejection,
+        state,
+        ..row_to_held_event(cx, event.event, event.transaction, number, place, &reservation)
     }
 }
 
 /// Wraps a row as a held event, whose ID and destination the caller must fill in. The row is copied if the memory for
 /// held events allows, so that it does not pin the whole buffer that it was read into.
-pub(super) fn held_row(
+pub(super) fn row_to_held_event(
     cx: &Context<'_>,
     row: OutboxEvent,
     transaction: Transaction,
     number: u64,
     place: Place,
-    reservation: &Share,
+    reservation: &WindowReservation,
 ) -> HeldEvent {
     let is_partial = row.tuple.values().any(|value| matches!(value, Value::Omitted(_)));
-    let (event, reservation) = match cx.pipeline.held_window.try_take(row.tuple.size()) {
-        Some(own_reservation) => (row.copied(), own_reservation),
+    let (event, reservation) = match cx.pipeline.held_window.try_reserve(row.tuple.size()) {
+        Some(own_reservation) => (row.deep_copy(), own_reservation),
         None => (row, reservation.clone()),
     };
     HeldEvent {
@@ -65,45 +68,45 @@ pub(super) fn held_row(
         transaction,
         id: String::new(),
         destination: String::new(),
-        refusal: None,
-        fate: Fate::Parked,
-        is_partial,
-        since: cx.now.instant,
-        share: reservation,
+        rejection: None,
+        state: ParkedState::Parked,
+        has_omitted_value: is_partial,
+        waiting_since: cx.now.instant,
+        reservation,
     }
 }
 
 /// Converts a held event of `queue` for the store, where it will have this `state`.
-pub(super) fn parked(
+pub(super) fn to_parked_event(
     cx: &mut Context<'_>,
     queue: QueueId,
     event: &HeldEvent,
-    state: Fate,
+    state: ParkedState,
 ) -> ParkedEvent {
-    relocate_doubt(cx, event);
+    update_in_doubt_place(cx, event);
     ParkedEvent {
         place: event.place,
         transaction: event.transaction,
         event: event.event.clone(),
         id: event.id.clone(),
-        sink: queue.sink.and_then(|sink| cx.pipeline.dispatch.name(sink)),
+        sink: queue.sink.and_then(|sink| cx.pipeline.dispatch.sink_name(sink)),
         destination: event.destination.clone(),
         // A dead letter that waits to be sent has a queue of its own, and is stored without its key. That key has
         // continued, and must not wait for the dead letter after a restart either.
         key: match state {
-            Fate::Parked if queue.is_keyless(event.place) => None,
+            ParkedState::Parked if queue.is_keyless(event.place) => None,
             _ => cx.pipeline.router.key_parts(&event.event, &event.transaction),
         },
-        refusal: event.refusal.clone(),
-        fate: state,
+        refusal: event.rejection.clone(),
+        state,
     }
 }
 
 /// If an earlier read of this row is in doubt, records its current place as in doubt too. A row can get a new place when
 /// it is read again, and the store identifies skipped events by place.
-pub(super) fn relocate_doubt(cx: &mut Context<'_>, held: &HeldEvent) {
+pub(super) fn update_in_doubt_place(cx: &mut Context<'_>, held: &HeldEvent) {
     for sink in cx.pipeline.dispatch.sinks_mut() {
-        sink.doubts.relocate(&held.event, &held.id, held.place);
+        sink.in_doubt.add_place_if_in_doubt(&held.event, &held.id, held.place);
     }
 }
 
@@ -111,26 +114,35 @@ pub(super) fn relocate_doubt(cx: &mut Context<'_>, held: &HeldEvent) {
 ///
 /// A queue that starts with an invalid event has a definite outcome. Every stored event from the oldest other queue on is
 /// assumed to be in doubt.
-pub(super) fn doubts(content: &StoreContent, start: Position) -> Doubts {
-    let starts_with_invalid_event = |queue: &ParkedUnit| {
-        queue.refusal.as_ref().is_some_and(|rejection| rejection.failure.is_of_event())
+pub(super) fn stored_events_in_doubt(content: &StoreContent, start: Position) -> InDoubtEvents {
+    let starts_with_invalid_event = |queue: &ParkedQueueSummary| {
+        queue.refusal.as_ref().is_some_and(|rejection| rejection.failure.is_caused_by_event())
     };
-    let other_queues = content.units.iter().filter(|queue| !starts_with_invalid_event(queue));
+    let other_queues = content.queues.iter().filter(|queue| !starts_with_invalid_event(queue));
 
-    let mut in_doubt = Doubts::default();
+    let mut in_doubt = InDoubtEvents::default();
     if let Some(first) = other_queues.map(|queue| queue.first).min() {
         // Each stored event either precedes `start`, or is listed as one that the source may redeliver.
         let redeliverable = content.kept.iter().map(|(place, _)| *place);
-        let last = redeliverable.fold(start.next_row(), Place::max);
+        let last = redeliverable.fold(start.next_row_place(), Place::max);
         in_doubt.add_range(first, last);
     }
     in_doubt
 }
 
 /// Converts the store's summary of one key's parked events into the form that the queues use.
-pub(super) fn stored_queue(cx: &Context<'_>, summary: ParkedUnit) -> StoredQueue {
-    let ParkedUnit { sink, schema, table, key, first, refusal: rejection, destination, id, events } =
-        summary;
+pub(super) fn to_stored_queue(cx: &Context<'_>, summary: ParkedQueueSummary) -> StoredQueue {
+    let ParkedQueueSummary {
+        sink,
+        schema,
+        table,
+        key,
+        first,
+        refusal: rejection,
+        destination,
+        id,
+        events,
+    } = summary;
     // The store applied the current routes to its events before the session, so it names only configured sinks.
     let sink = cx
         .pipeline
@@ -139,18 +151,18 @@ pub(super) fn stored_queue(cx: &Context<'_>, summary: ParkedUnit) -> StoredQueue
         .find(|dispatcher| Some(&dispatcher.name) == sink.as_ref())
         .map(|dispatcher| dispatcher.index);
     let key = key.map(|parts| ordering_hash(&schema, &table, &parts));
-    let age = rejection.as_ref().map(|it| age(cx, it.first_at));
+    let age = rejection.as_ref().map(|it| time_since(cx, it.first_failed_at));
     let (failure, since) = match rejection {
-        Some(rejection) => (rejection.failure, rejection.first_at),
-        None => (behind(), cx.now.wall),
+        Some(rejection) => (rejection.failure, rejection.first_failed_at),
+        None => (waiting_behind_failure(), cx.now.wall),
     };
-    let cause = Cause { sink, destination, failure, event: id, since, age };
-    StoredQueue { id: QueueId::new(sink, key, first), first, events: events as u32, cause }
+    let cause = Cause { sink, destination, failure, event_id: id, since, age };
+    StoredQueue { id: QueueId::new(sink, key, first), first, event_count: events as u32, cause }
 }
 
 /// The key under which unreadable logical messages with this event's prefix wait, or `None` if the event is a table row.
 /// The real key of such a message is unknown, so every later message with its prefix must wait for it.
-pub(in crate::relay::core) fn prefix_key(event: &RoutedEvent) -> Option<u64> {
+pub(in crate::relay::core) fn message_prefix_key(event: &RoutedEvent) -> Option<u64> {
     let shape = &event.event.shape;
     // A logical message has no schema, and has its prefix in place of a table name.
     shape.schema.is_empty().then(|| ordering_hash("", &shape.table, &[]))
@@ -160,7 +172,7 @@ pub(in crate::relay::core) fn prefix_key(event: &RoutedEvent) -> Option<u64> {
 /// the key of its whole prefix.
 pub(in crate::relay::core) fn unroutable_key(event: &Undeliverable) -> Option<u64> {
     let shape = &event.event.shape;
-    if event.is_unread {
+    if event.is_unreadable_message {
         Some(ordering_hash(&shape.schema, &shape.table, &[]))
     } else {
         event.ordering_key
@@ -168,34 +180,34 @@ pub(in crate::relay::core) fn unroutable_key(event: &Undeliverable) -> Option<u6
 }
 
 /// Describes a failure that has just happened to this event.
-pub(super) fn cause(cx: &Context<'_>, event: &RoutedEvent, failure: Failure) -> Cause {
+pub(super) fn failure_cause(cx: &Context<'_>, event: &RoutedEvent, failure: Failure) -> Cause {
     Cause {
         sink: Some(event.sink),
         destination: event.destination.name().into_owned(),
         failure,
-        event: String::from_utf8_lossy(&event.id).into_owned(),
+        event_id: String::from_utf8_lossy(&event.id).into_owned(),
         since: cx.now.wall,
         age: None,
     }
 }
 
-pub(super) fn age(cx: &Context<'_>, first_failure: Timestamp) -> Duration {
+pub(super) fn time_since(cx: &Context<'_>, first_failure: Timestamp) -> Duration {
     Duration::try_from_secs_f64(cx.now.wall.seconds_since(first_failure)).unwrap_or_default()
 }
 
 /// Builds an event's rejection record from its `earlier` one and `attempts` further failures. It counts at least one attempt.
-pub(super) fn refusal(earlier: Option<&Refusal>, cause: &Cause, attempts: u32) -> Refusal {
+pub(super) fn rejection_record(earlier: Option<&Refusal>, cause: &Cause, attempts: u32) -> Refusal {
     Refusal {
         failure: cause.failure.clone(),
         attempts: earlier.map_or(0, |it| it.attempts).saturating_add(attempts).max(1),
-        first_at: earlier.map_or(cause.since, |it| it.first_at),
-        last_at: cause.since,
+        first_failed_at: earlier.map_or(cause.since, |it| it.first_failed_at),
+        last_failed_at: cause.since,
         letter: earlier.and_then(|it| it.letter.clone()),
     }
 }
 
 /// Builds the rejection record that identifies an event as a dead letter which has not been attempted yet.
-pub(super) fn new_letter(
+pub(super) fn dead_letter_record(
     cx: &Context<'_>,
     letter: &RoutedEvent,
     cause: DeadLetterCause,
@@ -204,8 +216,8 @@ pub(super) fn new_letter(
     Refusal {
         failure: Failure::fixable("its dead letter is waiting to be sent"),
         attempts: 0,
-        first_at: cx.now.wall,
-        last_at: cx.now.wall,
-        letter: Some(Box::new(PendingLetter { cause, destination })),
+        first_failed_at: cx.now.wall,
+        last_failed_at: cx.now.wall,
+        letter: Some(Box::new(PendingDeadLetter { cause, destination })),
     }
 }

@@ -12,17 +12,17 @@ use tokio::time::Instant;
 use super::Parker;
 use crate::primitives::failure::Failure;
 use crate::relay::core::context::Context;
-use crate::relay::core::dispatch::Outgoing;
+use crate::relay::core::dispatch::SinkDispatcher;
 use crate::relay::core::unsettled::Unsettled;
 
 /// Parking stays suspended for this long after an outage, because the other destinations usually recover moments later.
-const RECOVERY: Duration = Duration::from_secs(5);
+const RECOVERY_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct OutageState {
     /// Whether there was an outage at the last call of [`Parker::track_outage`].
     is_active: bool,
-    recovers_until: Option<Instant>,
+    grace_period_ends_at: Option<Instant>,
     /// No later event can be read until the held ones are stored, so they are parked despite the outage.
     is_starved: bool,
     /// The source reads nothing more until all its events are settled.
@@ -40,20 +40,22 @@ impl Parker {
     pub(in crate::relay::core) fn why_unavailable<'a>(
         &'a self,
         cx: &'a Context<'_>,
-        sink: &'a Outgoing,
+        sink: &'a SinkDispatcher,
     ) -> Option<&'a Failure> {
-        if !sink.is_away() && !sink.breakers.is_stalled(cx.now.instant) {
+        if !sink.is_unreachable() && !sink.breakers.is_stalled(cx.now.instant) {
             // A sink that could not connect at startup may not have reported its state yet.
             return cx.pipeline.startup_failure.as_ref();
         }
-        let mut failures = self.queues.groups.failing(sink.index).map(|cause| &cause.failure);
+        let mut failures =
+            self.queues.groups.failing_causes(sink.index).map(|cause| &cause.failure);
         sink.unavailability().or_else(|| failures.find(|it| it.is_unavailability()))
     }
 
     /// Whether any dead letters are in memory. They are parked even during an outage, so the window will then have room
     /// without a lookahead.
-    pub(in crate::relay::core) fn will_park_letters(&self, cx: &Context<'_>) -> bool {
-        self.queues.holds_letters() || cx.pipeline.dispatch.sinks().any(Outgoing::has_letters)
+    pub(in crate::relay::core) fn will_park_dead_letters(&self, cx: &Context<'_>) -> bool {
+        self.queues.holds_dead_letters()
+            || cx.pipeline.dispatch.sinks().any(SinkDispatcher::has_unstored_dead_letters)
     }
 
     /// Records whether reading has to wait until the held events are stored.
@@ -75,7 +77,7 @@ impl Parker {
         let was_outage = self.outage.is_active;
         self.outage.is_active = is_outage;
         if was_outage && !is_outage {
-            self.outage.recovers_until = Some(cx.now.instant + RECOVERY);
+            self.outage.grace_period_ends_at = Some(cx.now.instant + RECOVERY_GRACE_PERIOD);
             self.queues.groups.retry_now(cx.now.instant, |_| true);
         }
     }
@@ -83,7 +85,8 @@ impl Parker {
     /// How many bytes of events may be parked for unavailable destinations, with `u64::MAX` for no limit. An operator's
     /// skip request lifts the limit, because it selects its events in the store.
     pub(super) fn outage_allowance(&self, cx: &Context<'_>) -> u64 {
-        let is_recovering = self.outage.recovers_until.is_some_and(|until| cx.now.instant < until);
+        let is_recovering =
+            self.outage.grace_period_ends_at.is_some_and(|until| cx.now.instant < until);
         let is_suspended = (self.outage.is_active || is_recovering || self.is_outage(cx))
             && !self.outage.is_starved
             && !self.has_skip_request();

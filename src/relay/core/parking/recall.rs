@@ -9,7 +9,7 @@ use super::Parker;
 use super::rejection::FailureOrigin;
 use crate::primitives::failure::Failure;
 use crate::relay::core::context::Context;
-use crate::relay::core::queues::MAX_PROBES;
+use crate::relay::core::queues::MAX_PROBES_PER_SINK;
 use crate::relay::core::resent;
 use crate::relay::core::unsettled::{Origin, Unsettled};
 
@@ -20,7 +20,7 @@ impl Parker {
             let sink = cx.pipeline.dispatch.sink_mut(index);
             let queues = &self.queues;
             let resend = &cx.resending.reporter;
-            if queues.is_empty() && !sink.has_blocked() && resend.in_flight() == 0 {
+            if queues.is_empty() && !sink.has_blocked_destinations() && resend.in_flight() == 0 {
                 continue;
             }
 
@@ -59,7 +59,7 @@ impl Parker {
     /// Evicts the events of unreachable sinks once they threaten to fill the window, stall the source or delay a stop.
     /// During a total outage, that would help no other sink, so it is done only under WAL pressure.
     pub(super) fn evict_from_unreachable_sinks(&mut self, cx: &mut Context<'_>) {
-        let has_wal_pressure = cx.pipeline.pressure.evicts();
+        let has_wal_pressure = cx.pipeline.pressure.requires_eviction();
         let can_park = self.has_store() && !self.queues.store.is_full();
         if !can_park || (self.is_outage(cx) && !has_wal_pressure) {
             return;
@@ -70,8 +70,8 @@ impl Parker {
         let is_urgent = cx.shutdown.is_stopping() || (cx.shutdown.is_running() && holds_up_source);
         for index in cx.pipeline.dispatch.indexes() {
             let sink = cx.pipeline.dispatch.sink_mut(index);
-            if (is_urgent || sink.is_emptied())
-                && let Some((events, failure)) = sink.take_all(cx.now.instant)
+            if (is_urgent || sink.is_evicting())
+                && let Some((events, failure)) = sink.evict_all(cx.now.instant)
             {
                 for event in events {
                     self.on_rejected(cx, event, failure.clone(), FailureOrigin::BlockedDestination);
@@ -85,18 +85,18 @@ impl Parker {
     pub(super) fn update_breakers(&mut self, cx: &mut Context<'_>) {
         let is_full = self.is_window_full(cx);
         let is_half_full = self.is_half_full(cx);
-        let total = self.unsettled(cx);
-        let has_wal_pressure = cx.pipeline.pressure.evicts();
+        let total = self.unsettled_count(cx);
+        let has_wal_pressure = cx.pipeline.pressure.requires_eviction();
         for index in cx.pipeline.dispatch.indexes() {
             let sink = cx.pipeline.dispatch.sink_mut(index);
-            let crowds_window = is_full && sink.unsettled() > total / 4;
+            let crowds_window = is_full && sink.unsettled_count() > total / 4;
             let can_park = self.has_store() && !self.queues.store.is_full();
             if (has_wal_pressure || crowds_window) && can_park {
                 sink.sink.withdraw_stalled();
             }
 
             // The status reports a sink as slow if it stays saturated.
-            let is_saturated = is_half_full && sink.unsettled() > total / 2;
+            let is_saturated = is_half_full && sink.unsettled_count() > total / 2;
             sink.set_saturated(is_saturated, cx.now.instant);
 
             for name in sink.breakers.advance(cx.now.instant) {
@@ -113,10 +113,11 @@ impl Parker {
             }
 
             // A held event keeps the position from advancing, which is harmless only in a total outage without WAL pressure.
-            let held_may_probe = self.is_outage(cx) && !cx.pipeline.pressure.evicts();
+            let held_may_probe = self.is_outage(cx) && !cx.pipeline.pressure.requires_eviction();
             let may_probe = cx.shutdown.is_running() && !self.has_request();
             // Probes may take a quarter of the window, and one is always allowed.
-            let mut probes_left = MAX_PROBES.min(cx.pipeline.limits.window_events / 4).max(1);
+            let mut probes_left =
+                MAX_PROBES_PER_SINK.min(cx.pipeline.limits.window_events / 4).max(1);
             let stays = |event: &Unsettled| {
                 if !may_probe {
                     return false;
@@ -135,7 +136,11 @@ impl Parker {
                 true
             };
 
-            let evicted = cx.pipeline.dispatch.sink_mut(index).evict(stays, cx.now.instant);
+            let evicted = cx
+                .pipeline
+                .dispatch
+                .sink_mut(index)
+                .evict_from_open_breakers(stays, cx.now.instant);
             if evicted.is_empty() {
                 continue;
             }

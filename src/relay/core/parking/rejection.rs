@@ -17,21 +17,21 @@ use std::time::Duration;
 use tracing::{error, warn};
 
 use super::{Parker, convert, schema_wait};
-use crate::config::Refused;
+use crate::config::RejectionPolicy;
 use crate::outbox::{OutboxEvent, Place, Transaction};
-use crate::primitives::failure::{Class, Failure, FailureScope};
-use crate::primitives::window::Share;
+use crate::primitives::failure::{Failure, FailureClass, FailureScope};
+use crate::primitives::window::WindowReservation;
 use crate::relay::backend::Storage;
 use crate::relay::core::context::Context;
 use crate::relay::core::queues::{Cause, HeldEvent, QueueId, RetryId};
 use crate::relay::core::recorder::dropped_by;
 use crate::relay::core::resent;
 use crate::relay::core::unsettled::{Origin, Unsettled};
-use crate::relay::parked::{Fate, Refusal};
+use crate::relay::parked::{ParkedState, Refusal};
 use crate::relay::receipt::{Disposition, FinalOutcome};
-use crate::relay::report::journal::SeenOutcome;
+use crate::relay::report::journal::SampledOutcome;
 use crate::relay::store::StoreJob;
-use crate::routing::{DeadLetterCause, RouteIndex, UNMATCHED, Undeliverable};
+use crate::routing::{DeadLetterCause, RouteIndex, UNMATCHED_CODE, Undeliverable};
 
 /// How an event came to have a failure.
 #[derive(Clone, Copy)]
@@ -66,7 +66,7 @@ impl Parker {
     ) {
         if unsettled.origin == Origin::Probe {
             // The lookahead retries its probes, unless the event itself is invalid.
-            if !failure.is_of_event() {
+            if !failure.is_caused_by_event() {
                 self.outage.rejected_probes.push(unsettled);
             }
             return;
@@ -75,11 +75,11 @@ impl Parker {
             return resent::on_failure(cx, ticket, &unsettled, failure);
         }
 
-        let mut cause = convert::cause(cx, &unsettled.event, failure);
-        cx.pipeline.journal.see(
+        let mut cause = convert::failure_cause(cx, &unsettled.event, failure);
+        cx.pipeline.journal.sample_event(
             &unsettled.event.event,
             &cause.destination,
-            SeenOutcome::Refused,
+            SampledOutcome::Refused,
             &cause.failure.to_string(),
         );
         let number = unsettled.origin.number();
@@ -91,7 +91,7 @@ impl Parker {
             }
         }
 
-        let mut rejection = convert::refusal(
+        let mut rejection = convert::rejection_record(
             unsettled.refusal.as_deref(),
             &cause,
             failure_origin.counted_attempts(),
@@ -99,12 +99,12 @@ impl Parker {
         // Only a key that has failed itself gets its own backoff, which grows with the age of its first failure.
         let was_attempted = matches!(failure_origin, FailureOrigin::OwnAttempts(_));
         let breakers = &cx.pipeline.dispatch.sink_mut(unsettled.event.sink).breakers;
-        let has_key_failed = was_attempted || breakers.has_failed(&unsettled.event);
-        cause.age = has_key_failed.then(|| convert::age(cx, rejection.first_at));
+        let has_key_failed = was_attempted || breakers.has_key_failed(&unsettled.event);
+        cause.age = has_key_failed.then(|| convert::time_since(cx, rejection.first_failed_at));
 
         let route = Some(unsettled.event.route);
-        let is_event_invalid = cause.failure.is_of_event();
-        let state = self.decide(
+        let is_event_invalid = cause.failure.is_caused_by_event();
+        let state = self.apply_policy(
             cx,
             &unsettled.event.event,
             route,
@@ -112,23 +112,27 @@ impl Parker {
             is_event_invalid,
             rejection.attempts,
         );
-        if state == Some(Fate::Dead) {
-            warn!(event = cause.event, reason = %cause.failure, "event permanently rejected; dead-lettering it");
+        if state == Some(ParkedState::Dead) {
+            warn!(event = cause.event_id, reason = %cause.failure, "event permanently rejected; dead-lettering it");
             let cause = DeadLetterCause::new(&cause.failure, rejection.attempts);
             if let Some(letter) = cx.pipeline.router.dead_letter(&unsettled.event, &cause) {
-                let rejection = convert::new_letter(cx, &letter, cause);
-                return self.send_letter(cx, Unsettled { event: letter, ..unsettled }, rejection);
+                let rejection = convert::dead_letter_record(cx, &letter, cause);
+                return self.send_dead_letter(
+                    cx,
+                    Unsettled { event: letter, ..unsettled },
+                    rejection,
+                );
             }
             // No dead-letter destination can take the event, so it is stored as dead.
             rejection.letter = None;
         }
-        record_if_dead(cx, &unsettled.event.event, state, &cause);
+        record_receipt_if_dead(cx, &unsettled.event.event, state, &cause);
 
         if let Origin::Stored { retry } = unsettled.origin {
             return self.reject_stored(cx, retry, unsettled.place, state, cause, rejection);
         }
         let Some(number) = number else { return };
-        let Some(state) = state else { return self.settle_number(cx, number) };
+        let Some(state) = state else { return self.settle_source_event(cx, number) };
 
         let sink = unsettled.event.sink;
         let destination = unsettled.event.destination.clone();
@@ -136,24 +140,30 @@ impl Parker {
         // An event that may be at fault itself says nothing about its destination.
         let blames_destination = was_attempted
             && matches!(cause.failure.scope(), FailureScope::Destination | FailureScope::Sink);
-        self.hold(cx, queue, convert::held(cx, unsettled, number, Some(rejection), state), cause);
+        self.hold(
+            cx,
+            queue,
+            convert::to_held_event(cx, unsettled, number, Some(rejection), state),
+            cause,
+        );
         // Several rejections in a row block the destination. This one counts only if no event in flight could still succeed.
-        if blames_destination && !cx.pipeline.dispatch.sink_mut(sink).has_out(&destination) {
+        if blames_destination && !cx.pipeline.dispatch.sink_mut(sink).has_in_flight_to(&destination)
+        {
             self.queues.count_rejection(queue, destination);
         }
     }
 
     /// Sends an event to its dead-letter destination. A stored event is not sent yet: the store first moves it to a queue
     /// of its own, so that no restart can send the original after the later events of its key.
-    fn send_letter(&mut self, cx: &mut Context<'_>, letter: Unsettled, rejection: Refusal) {
+    fn send_dead_letter(&mut self, cx: &mut Context<'_>, letter: Unsettled, rejection: Refusal) {
         if let Some(number) = letter.origin.number() {
-            self.queues.mark_copy_outdated(number);
+            self.queues.invalidate_stored_copy(number);
             return cx.send(
                 Unsettled { origin: Origin::Live { number }, ..letter }
                     .with_refusal(Some(rejection)),
             );
         }
-        self.dead.push((letter.place, rejection));
+        self.new_dead_letters.push((letter.place, rejection));
         self.queues.on_settled(letter.origin, letter.place);
         self.may_retry = true;
     }
@@ -166,10 +176,16 @@ impl Parker {
         transaction: Transaction,
         number: u64,
         place: Place,
-        reservation: &Share,
+        reservation: &WindowReservation,
     ) {
-        let held =
-            convert::held_row(cx, event.event.clone(), transaction, number, place, reservation);
+        let held = convert::row_to_held_event(
+            cx,
+            event.event.clone(),
+            transaction,
+            number,
+            place,
+            reservation,
+        );
         self.on_held_unroutable(cx, event, held);
     }
 
@@ -184,37 +200,39 @@ impl Parker {
         let queue = QueueId::new(event.sink, convert::unroutable_key(&event), held.place);
         let held =
             HeldEvent { id: event.id.clone(), destination: event.destination.clone(), ..held };
-        if let Some(cause) = schema_wait::cause(cx, &event, held.since, held.refusal.as_ref()) {
+        if let Some(cause) =
+            schema_wait::request_refresh(cx, &event, held.waiting_since, held.rejection.as_ref())
+        {
             // The wait does not count as an attempt.
-            let rejection = convert::refusal(held.refusal.as_ref(), &cause, 0);
+            let rejection = convert::rejection_record(held.rejection.as_ref(), &cause, 0);
             let rejection = Some(Refusal { attempts: 0, letter: None, ..rejection });
             return self.hold(
                 cx,
                 queue,
-                HeldEvent { refusal: rejection, fate: Fate::Parked, ..held },
+                HeldEvent { rejection, state: ParkedState::Parked, ..held },
                 cause,
             );
         }
 
         let cause = count_unroutable(cx, &event);
         let Undeliverable { event: row, route, destination, .. } = event;
-        cx.pipeline.journal.see(
+        cx.pipeline.journal.sample_event(
             &row,
             &destination,
-            SeenOutcome::Refused,
+            SampledOutcome::Refused,
             &cause.failure.to_string(),
         );
         let is_event_invalid = true;
         let attempts = 1;
-        let state = self.decide(cx, &row, route, &cause, is_event_invalid, attempts);
-        record_if_dead(cx, &row, state, &cause);
-        let Some(state) = state else { return self.settle_number(cx, held.number) };
+        let state = self.apply_policy(cx, &row, route, &cause, is_event_invalid, attempts);
+        record_receipt_if_dead(cx, &row, state, &cause);
+        let Some(state) = state else { return self.settle_source_event(cx, held.number) };
         let earlier = None;
-        let rejection = Some(convert::refusal(earlier, &cause, attempts));
+        let rejection = Some(convert::rejection_record(earlier, &cause, attempts));
         self.hold(
             cx,
             queue,
-            HeldEvent { refusal: rejection, fate: state, since: cx.now.instant, ..held },
+            HeldEvent { rejection, state, waiting_since: cx.now.instant, ..held },
             cause,
         );
     }
@@ -229,18 +247,20 @@ impl Parker {
         earlier: Option<&Refusal>,
     ) {
         // The schemas must have been refreshed since the event's first failure, and within this session.
-        let failed_at = earlier
-            .and_then(|record| cx.now.instant.checked_sub(convert::age(cx, record.first_at)));
+        let failed_at = earlier.and_then(|record| {
+            cx.now.instant.checked_sub(convert::time_since(cx, record.first_failed_at))
+        });
         let read_at = failed_at.unwrap_or(self.opened_at).max(self.opened_at);
-        if let Some(cause) = schema_wait::cause(cx, event, read_at, earlier) {
+        if let Some(cause) = schema_wait::request_refresh(cx, event, read_at, earlier) {
             return self.queues.on_stored_rejected(retry, place, cause, cx.now.instant);
         }
 
         let cause = count_unroutable(cx, event);
         let new_attempts = 1;
-        let rejection = Refusal { letter: None, ..convert::refusal(earlier, &cause, new_attempts) };
+        let rejection =
+            Refusal { letter: None, ..convert::rejection_record(earlier, &cause, new_attempts) };
         let is_event_invalid = true;
-        let state = self.decide(
+        let state = self.apply_policy(
             cx,
             &event.event,
             event.route,
@@ -248,13 +268,13 @@ impl Parker {
             is_event_invalid,
             rejection.attempts,
         );
-        record_if_dead(cx, &event.event, state, &cause);
+        record_receipt_if_dead(cx, &event.event, state, &cause);
         self.reject_stored(cx, retry, place, state, cause, rejection);
     }
 
     /// Decides the state of a failed event, and updates the metrics. Returns `None` if the event is discarded, as its
     /// route or `run --skip` demands. The latter applies only if the event itself is at fault (`is_event_invalid`).
-    fn decide(
+    fn apply_policy(
         &self,
         cx: &mut Context<'_>,
         row: &OutboxEvent,
@@ -262,43 +282,43 @@ impl Parker {
         cause: &Cause,
         is_event_invalid: bool,
         attempts: u32,
-    ) -> Option<Fate> {
-        let Cause { event, destination, failure, .. } = cause;
+    ) -> Option<ParkedState> {
+        let Cause { event_id: event, destination, failure, .. } = cause;
         let metrics = &cx.pipeline.metrics;
-        if is_event_invalid && cx.pipeline.skip.contains(event) {
+        if is_event_invalid && cx.pipeline.skip_event_ids.contains(event) {
             warn!(event, destination, reason = %failure, "skipped an undeliverable event named by `--skip`");
             metrics.events_skipped.inc();
             let by = "`run --skip`".to_owned();
-            let reason = failure.peer_code().map(str::to_owned);
-            cx.receipts.discarded(row, cx.now, || {
+            let reason = failure.error_code().map(str::to_owned);
+            cx.receipts.add_discarded(row, cx.now, || {
                 Disposition::new(FinalOutcome::Skipped, Some(by), reason)
             });
             return None;
         }
 
-        let policy = cx.pipeline.router.refused(route);
+        let policy = cx.pipeline.router.rejection_policy(route);
         // A policy drops or dead-letters only poison events.
-        let gives_up = policy.gives_up(failure);
+        let gives_up = policy.drops_or_dead_letters(failure);
         match (policy, gives_up) {
-            (Refused::Drop, true) => {
+            (RejectionPolicy::Drop, true) => {
                 warn!(event, reason = %failure, "event permanently rejected; dropped as configured by its route");
                 metrics.events_refused.inc();
-                cx.receipts.discarded(row, cx.now, || dropped_by(route, failure.peer_code()));
+                cx.receipts.add_discarded(row, cx.now, || dropped_by(route, failure.error_code()));
                 None
             }
-            _ if matches!(self.storage, Storage::Unavailable(_)) => Some(Fate::Halted),
-            (Refused::DeadLetter(_), true) => {
+            _ if matches!(self.storage, Storage::Unavailable(_)) => Some(ParkedState::Halted),
+            (RejectionPolicy::DeadLetter(_), true) => {
                 // An event that the dead-letter destination has rejected was already counted.
                 if route != Some(RouteIndex::DEAD_LETTER) {
                     metrics.events_dead.inc();
                 }
-                Some(Fate::Dead)
+                Some(ParkedState::Dead)
             }
-            (Refused::Halt, _) => Some(Fate::Halted),
+            (RejectionPolicy::Halt, _) => Some(ParkedState::Halted),
             // `max_attempts` applies only to invalid events. An outage, or a missing topic or route, is no reason to break the
             // order of a key.
-            _ if failure.is_of_event()
-                && failure.peer_code() != Some(UNMATCHED)
+            _ if failure.is_caused_by_event()
+                && failure.error_code() != Some(UNMATCHED_CODE)
                 && self.has_store()
                 && cx
                     .pipeline
@@ -307,27 +327,27 @@ impl Parker {
                     .is_some_and(|max_attempts| attempts >= max_attempts) =>
             {
                 metrics.events_dead.inc();
-                Some(Fate::Dead)
+                Some(ParkedState::Dead)
             }
-            _ => Some(Fate::Parked),
+            _ => Some(ParkedState::Parked),
         }
     }
 
     /// Keeps a rejected live event in memory. Unless it is dead, later events of its `queue` wait behind it.
     fn hold(&mut self, cx: &mut Context<'_>, queue: QueueId, event: HeldEvent, cause: Cause) {
-        match event.fate {
-            Fate::Dead if self.has_store() => self.queues.hold_dead(queue, event),
-            Fate::Dead => {
+        match event.state {
+            ParkedState::Dead if self.has_store() => self.queues.hold_dead_letter(queue, event),
+            ParkedState::Dead => {
                 warn!(
                     event = event.id,
                     "event dropped: storing dead letters requires `source.postgres.slot`"
                 );
-                cx.marks.settle(event.number);
+                cx.acks.settle(event.number);
             }
             state => {
                 // Only poison events are logged individually. A blocked destination is logged once, when it begins to fail.
-                if state == Fate::Halted && cause.failure.class() == Class::Poison {
-                    let Cause { destination, failure: reason, event, .. } = &cause;
+                if state == ParkedState::Halted && cause.failure.class() == FailureClass::Poison {
+                    let Cause { destination, failure: reason, event_id: event, .. } = &cause;
                     let fix = reason.known_fix().unwrap_or("");
                     error!(event, destination, %reason, fix, "halted by an event that cannot be delivered");
                 }
@@ -342,18 +362,18 @@ impl Parker {
         cx: &Context<'_>,
         retry: RetryId,
         place: Place,
-        state: Option<Fate>,
+        state: Option<ParkedState>,
         cause: Cause,
         rejection: Refusal,
     ) {
         match state {
             None => self.queues.on_settled(Origin::Stored { retry }, place),
-            Some(Fate::Dead) => {
-                self.dead.push((place, rejection));
+            Some(ParkedState::Dead) => {
+                self.new_dead_letters.push((place, rejection));
                 self.queues.on_settled(Origin::Stored { retry }, place);
             }
             Some(_) => {
-                self.jobs.push(StoreJob::Refuse(place, rejection));
+                self.jobs.push(StoreJob::RecordRejection(place, rejection));
                 self.queues.on_stored_rejected(retry, place, cause, cx.now.instant);
             }
         }
@@ -362,22 +382,28 @@ impl Parker {
 
 /// Records a receipt if the event is being stored as dead. Its stored row is no lasting proof of the outcome, because an
 /// operator may delete it.
-fn record_if_dead(cx: &mut Context<'_>, row: &OutboxEvent, state: Option<Fate>, cause: &Cause) {
-    if state == Some(Fate::Dead) {
-        let reason = cause.failure.peer_code().map(str::to_owned);
-        cx.receipts
-            .discarded(row, cx.now, || Disposition::new(FinalOutcome::DeadLettered, None, reason));
+fn record_receipt_if_dead(
+    cx: &mut Context<'_>,
+    row: &OutboxEvent,
+    state: Option<ParkedState>,
+    cause: &Cause,
+) {
+    if state == Some(ParkedState::Dead) {
+        let reason = cause.failure.error_code().map(str::to_owned);
+        cx.receipts.add_discarded(row, cx.now, || {
+            Disposition::new(FinalOutcome::DeadLettered, None, reason)
+        });
     }
 }
 
 /// Counts a routing failure and returns it as a cause.
 fn count_unroutable(cx: &mut Context<'_>, event: &Undeliverable) -> Cause {
-    let Undeliverable { id, reason, word: error_code, sink, destination, .. } = event;
+    let Undeliverable { id, reason, code: error_code, sink, destination, .. } = event;
     match sink {
-        Some(sink) => cx.pipeline.dispatch.sink_mut(*sink).metrics.failed(error_code),
-        None => cx.pipeline.metrics.failed_unrouted(error_code),
+        Some(sink) => cx.pipeline.dispatch.sink_mut(*sink).metrics.count_failure(error_code),
+        None => cx.pipeline.metrics.count_unrouted_failure(error_code),
     }
-    let failure = match reason.peer_code() {
+    let failure = match reason.error_code() {
         Some(_) => reason.clone(),
         None => reason.clone().code(*error_code),
     };
@@ -385,7 +411,7 @@ fn count_unroutable(cx: &mut Context<'_>, event: &Undeliverable) -> Cause {
         sink: *sink,
         destination: destination.clone(),
         failure,
-        event: id.clone(),
+        event_id: id.clone(),
         since: cx.now.wall,
         // This age selects the longest backoff, because only a reload or a new schema version can change the outcome.
         age: Some(Duration::MAX),

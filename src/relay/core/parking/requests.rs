@@ -22,11 +22,11 @@ use crate::primitives::unit::counted;
 use crate::relay::backend::Storage;
 use crate::relay::control::{ParkedAnswer, ParkedRequest};
 use crate::relay::core::context::Context;
-use crate::relay::core::dispatch::Outgoing;
+use crate::relay::core::dispatch::SinkDispatcher;
 use crate::relay::core::interface::Effects;
 use crate::relay::core::queues::{Flush, HeldEvent};
 use crate::relay::core::unsettled::{Origin, Unsettled};
-use crate::relay::parked::{EventName, ParkedFilter, ParkedUnit, qualified_name};
+use crate::relay::parked::{EventName, ParkedFilter, ParkedQueueSummary, qualified_name};
 use crate::relay::receipt::{Disposition, FinalOutcome};
 use crate::relay::report::journal::Tone;
 use crate::relay::store::{StoreContent, StoreJob};
@@ -35,13 +35,13 @@ use crate::relay::store::{StoreContent, StoreJob};
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
-pub(super) struct PendingRequest {
+pub(super) struct ActiveRequest {
     request: ParkedRequest,
     /// When to stop waiting for the flush. It is `None` once the request has been submitted.
     flush_deadline: Option<Instant>,
 }
 
-impl PendingRequest {
+impl ActiveRequest {
     fn new(request: ParkedRequest, now: Instant) -> Self {
         Self { request, flush_deadline: Some(now + FLUSH_TIMEOUT) }
     }
@@ -75,7 +75,7 @@ impl Parker {
             effects.wake_resender = true;
             effects.reply = Some(Ok(ParkedAnswer::default()));
         } else {
-            self.request = Some(PendingRequest::new(request, cx.now.instant));
+            self.request = Some(ActiveRequest::new(request, cx.now.instant));
             if self.has_skip_request() {
                 self.has_skipped = true;
             }
@@ -86,14 +86,17 @@ impl Parker {
     /// Counts the events in memory that `filter` selects. Held events count as `waiting`. The others are with a sink, or
     /// are settled but have no stored receipt yet.
     fn locate(&self, cx: &Context<'_>, filter: &ParkedFilter) -> ParkedAnswer {
-        let with_sinks = cx.pipeline.dispatch.sinks().flat_map(Outgoing::events);
+        let with_sinks = cx.pipeline.dispatch.sinks().flat_map(SinkDispatcher::events);
         let with_sinks = with_sinks.filter(|routed| {
-            filter.names(&String::from_utf8_lossy(&routed.id), &routed.event.shape)
+            filter.selects_by_id(&String::from_utf8_lossy(&routed.id), &routed.event.shape)
         });
         let includes = |schema: &str, table: &str| filter.includes_table(schema, table);
         let awaiting_receipt: usize =
             filter.ids.iter().map(|id| cx.receipts.count_unrecorded(id, includes)).sum();
-        let waiting = self.queues.held().filter(|held| filter.names(&held.id, &held.event.shape));
+        let waiting = self
+            .queues
+            .held_events()
+            .filter(|held| filter.selects_by_id(&held.id, &held.event.shape));
         ParkedAnswer {
             events: (with_sinks.count() + awaiting_receipt) as u64,
             waiting: waiting.count() as u64,
@@ -108,20 +111,20 @@ impl Parker {
 
     pub(super) fn refresh_if_stale(&mut self, cx: &Context<'_>) {
         if self.is_stale() && !self.has_request() {
-            self.request = Some(PendingRequest::new(ParkedRequest::Refresh, cx.now.instant));
+            self.request = Some(ActiveRequest::new(ParkedRequest::Refresh, cx.now.instant));
         }
     }
 
     /// Flushes what is in memory, and submits the pending request once that is done.
     pub(super) fn advance_request(&mut self, cx: &mut Context<'_>) {
-        let Some(PendingRequest { request, flush_deadline: Some(deadline) }) = &self.request else {
+        let Some(ActiveRequest { request, flush_deadline: Some(deadline) }) = &self.request else {
             return;
         };
         let selects_events = *request != ParkedRequest::Refresh;
         let is_overdue = cx.now.instant >= *deadline;
 
         if self.has_skip_request() {
-            cx.pipeline.dispatch.sinks_mut().for_each(Outgoing::withdraw_retries);
+            cx.pipeline.dispatch.sinks_mut().for_each(SinkDispatcher::withdraw_retries);
         }
         self.recall_blocked(cx);
         self.write_held(cx, Flush::ForRequest);
@@ -135,11 +138,13 @@ impl Parker {
             pending.flush_deadline = None;
             // A skip also applies to the selected events that are still in memory.
             if let ParkedRequest::Skip { filter, .. } = &mut pending.request {
-                let selected =
-                    self.queues.held().filter(|held| filter.names(&held.id, &held.event.shape));
+                let selected = self
+                    .queues
+                    .held_events()
+                    .filter(|held| filter.selects_by_id(&held.id, &held.event.shape));
                 filter.held = selected.map(event_name).collect();
             }
-            self.jobs.push(StoreJob::Ask(pending.request.clone()));
+            self.jobs.push(StoreJob::ApplyRequest(pending.request.clone()));
         }
     }
 
@@ -166,9 +171,9 @@ impl Parker {
                         Some(by.clone()),
                         Some(reason.clone()),
                     );
-                    for held in self.queues.held() {
+                    for held in self.queues.held_events() {
                         if filter.held.contains(&event_name(held)) {
-                            cx.receipts.discarded(&held.event, cx.now, || skipped.clone());
+                            cx.receipts.add_discarded(&held.event, cx.now, || skipped.clone());
                         }
                     }
                     let answer = self.complete_skip(cx, affected, &filter.held, content);
@@ -182,7 +187,7 @@ impl Parker {
 
     fn complete_refresh(&mut self, cx: &mut Context<'_>, content: StoreContent) -> ParkedAnswer {
         let events = content.totals.events;
-        let keys = content.units.len() as u64;
+        let keys = content.queues.len() as u64;
         self.queues.store.set_usage(content.dead_events(), content.totals.bytes);
         if self.is_stale() {
             self.reconcile_without_skips(cx, content);
@@ -198,19 +203,19 @@ impl Parker {
         content: StoreContent,
     ) -> ParkedAnswer {
         let selected_queues =
-            content.units.iter().filter(|queue| first_places.contains(&queue.first));
+            content.queues.iter().filter(|queue| first_places.contains(&queue.first));
         let keys = first_places.len() as u64;
         // Every selected key has at least one event.
         let events = selected_queues.map(|queue| queue.events).sum::<u64>().max(keys);
         let answer = ParkedAnswer { events, keys, ..ParkedAnswer::default() };
         info!(?answer, "retrying parked events at an operator's request");
-        cx.pipeline.journal.note(
+        cx.pipeline.journal.log_activity(
             Tone::Plain,
             format!("an operator retried {}", counted(answer.events, "parked event")),
         );
 
         // A sink would otherwise reject the events from its cache of earlier rejections, without asking the broker.
-        cx.pipeline.dispatch.sinks_mut().for_each(Outgoing::end_backoffs);
+        cx.pipeline.dispatch.sinks_mut().for_each(SinkDispatcher::end_backoffs);
         self.reconcile_without_skips(cx, content);
         self.queues.retry_now(first_places, cx.now.instant);
         answer
@@ -229,14 +234,14 @@ impl Parker {
         let events = (stored.len() + unstored.len()) as u64;
 
         // A skipped row may have been delivered while the request was running.
-        for place in self.queues.delivered() {
+        for place in self.queues.rows_awaiting_removal() {
             if stored.contains(&place) {
-                self.stored_doubts.add_place(place);
+                self.stored_in_doubt.add_place(place);
             }
         }
         let is_in_doubt = |place: &Place| {
-            self.stored_doubts.contains(*place)
-                || cx.pipeline.dispatch.sinks().any(|sink| sink.doubts.contains(*place))
+            self.stored_in_doubt.contains(*place)
+                || cx.pipeline.dispatch.sinks().any(|sink| sink.in_doubt.contains(*place))
         };
         let in_doubt = stored.into_iter().chain(unstored).filter(is_in_doubt).count() as u64;
         ParkedAnswer { events, in_doubt, ..ParkedAnswer::default() }
@@ -255,7 +260,7 @@ impl Parker {
                         _ => self
                             .queues
                             .replay
-                            .barrier_of(unsettled.place, &unsettled.event.id)
+                            .barrier_if_stored(unsettled.place, &unsettled.event.id)
                             .is_some(),
                     }
             };
@@ -289,24 +294,24 @@ impl Parker {
         self.queues.replay.set_stored(content.kept, content.barrier.unwrap_or_default());
         self.cancel_deliveries(cx, skipped);
 
-        let to_queue = |summary: ParkedUnit| {
+        let to_queue = |summary: ParkedQueueSummary| {
             let table = (summary.schema.clone(), summary.table.clone());
-            let queue = convert::stored_queue(cx, summary);
+            let queue = convert::to_stored_queue(cx, summary);
             // This session does not retry the events of a deferred table, because unread rows may precede them.
             if self.deferred_tables.contains(&table) {
                 self.queues.deferred.insert(queue.id);
             }
             queue
         };
-        let stored = content.units.into_iter().map(to_queue).collect();
+        let stored = content.queues.into_iter().map(to_queue).collect();
 
         let is_skipped = |held: &HeldEvent| skipped_held.contains(&event_name(held));
         let mut unstored = Vec::new();
         for event in self.queues.reconcile(stored, is_skipped, cx.now.instant) {
             if !self.settle_if_stored(cx, event.number, event.place, event.id.as_bytes()) {
-                cx.marks.settle(event.number);
+                cx.acks.settle(event.number);
                 self.queues.keep_stored_row(event.number);
-                convert::relocate_doubt(cx, &event);
+                convert::update_in_doubt_place(cx, &event);
                 unstored.push(event.place);
             }
         }
@@ -327,7 +332,7 @@ fn log_skip(
     if in_doubt > 0 {
         note += &format!(" ({in_doubt} may already have reached the broker)");
     }
-    cx.pipeline.journal.note(Tone::Warning, note);
+    cx.pipeline.journal.log_activity(Tone::Warning, note);
     cx.pipeline.metrics.events_skipped.inc_by(events);
 }
 

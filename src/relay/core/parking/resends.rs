@@ -9,7 +9,7 @@
 use std::collections::HashSet;
 
 use super::Parker;
-use crate::primitives::failure::{BEHIND, FailureScope};
+use crate::primitives::failure::{BEHIND_EARLIER_EVENT, FailureScope};
 use crate::relay::core::context::Context;
 use crate::relay::core::queues::{Cause, GroupId, QueueId, Queues};
 use crate::relay::core::unsettled::Unsettled;
@@ -54,7 +54,7 @@ fn is_blocked_by_outage(
         return false;
     }
     // A session that starts during a catch-up finds keys whose first parked event has never been attempted.
-    let is_untried = cause.failure.peer_code() == Some(BEHIND);
+    let is_untried = cause.failure.error_code() == Some(BEHIND_EARLIER_EVENT);
     if is_untried || queues.groups.is_catching_up(group) {
         return true;
     }

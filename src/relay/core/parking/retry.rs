@@ -11,12 +11,12 @@ use tracing::warn;
 use super::{Parker, convert};
 use crate::outbox::{OutboxEvent, Position, Value};
 use crate::primitives::failure::Failure;
-use crate::primitives::window::Share;
+use crate::primitives::window::WindowReservation;
 use crate::relay::core::context::Context;
 use crate::relay::core::queues::{Cause, HeldEvent, QueueId, RetryId};
 use crate::relay::core::recorder::dropped_by;
 use crate::relay::core::unsettled::{Origin, Unsettled};
-use crate::relay::parked::{Fate, ParkedEvent, ParkedPage, Refusal};
+use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedState, Refusal};
 use crate::relay::store::StoreJob;
 use crate::routing::{RouteIndex, Routed, Undeliverable};
 
@@ -62,8 +62,8 @@ impl Parker {
         // Later events of those keys may be confirmed only once the removal would survive a failover.
         if let Some(barrier) = barrier {
             match released.iter().map(|(_, event)| event.number).min() {
-                Some(first) => cx.marks.depends(first, barrier),
-                None => cx.marks.depends_from_here(barrier),
+                Some(first) => cx.acks.add_barrier(first, barrier),
+                None => cx.acks.add_barrier_for_future_events(barrier),
             }
         }
         for (retry, event) in released {
@@ -78,14 +78,14 @@ impl Parker {
             place,
             event,
             transaction,
-            refusal: rejection,
-            share: reservation,
+            rejection,
+            reservation,
             id,
-            since,
+            waiting_since: since,
             ..
         } = held;
         let origin = Origin::Held { number, retry };
-        let dead_letter_cause = rejection.as_ref().and_then(Refusal::letter);
+        let dead_letter_cause = rejection.as_ref().and_then(Refusal::dead_letter_cause);
         let (dropped_row, route) =
             match cx.pipeline.router.reroute(event, &transaction, dead_letter_cause) {
                 Routed::Deliver(event) => {
@@ -98,14 +98,20 @@ impl Parker {
                     };
                     self.queues.on_recalled(origin, place);
                     let own_rejection = None;
-                    let held = convert::held(cx, event, number, own_rejection, Fate::Parked);
+                    let held = convert::to_held_event(
+                        cx,
+                        event,
+                        number,
+                        own_rejection,
+                        ParkedState::Parked,
+                    );
                     return self.queues.hold_rejected(queue, held, cause, cx.now.instant);
                 }
                 Routed::Undeliverable(event) => {
                     self.queues.on_recalled(origin, place);
                     // If the store has a copy of this held event, it does not show the new error.
-                    self.queues.mark_copy_outdated(number);
-                    let held = convert::held_row(
+                    self.queues.invalidate_stored_copy(number);
+                    let held = convert::row_to_held_event(
                         cx,
                         event.event.clone(),
                         transaction,
@@ -116,7 +122,7 @@ impl Parker {
                     return self.on_held_unroutable(
                         cx,
                         event,
-                        HeldEvent { since, refusal: rejection, ..held },
+                        HeldEvent { waiting_since: since, rejection, ..held },
                     );
                 }
                 Routed::Dropped(dropped_row, route) => (dropped_row, Some(route)),
@@ -140,12 +146,12 @@ impl Parker {
         if self.queues.must_recall(queue, origin, place) {
             return self.queues.on_recalled(origin, place);
         }
-        let dead_letter_cause = rejection.as_ref().and_then(Refusal::letter);
+        let dead_letter_cause = rejection.as_ref().and_then(Refusal::dead_letter_cause);
         let (dropped_row, route) =
             match cx.pipeline.router.reroute(event, &transaction, dead_letter_cause) {
                 Routed::Deliver(event) => {
                     // Events from the store take none of the window's bytes, so their reservation is empty.
-                    let event = Unsettled::new(event, place, origin, Share::default());
+                    let event = Unsettled::new(event, place, origin, WindowReservation::default());
                     let Some(cause) = self.predecessor_cause(queue, &event) else {
                         return cx.send(event.with_refusal(rejection));
                     };
@@ -165,8 +171,9 @@ impl Parker {
     /// If a queue other than `current_queue` has an event that must precede this one, returns why that queue is blocked.
     /// An example is an earlier event of the same key that has no route.
     fn predecessor_cause(&self, current_queue: QueueId, event: &Unsettled) -> Option<Cause> {
-        let prefix = convert::prefix_key(&event.event);
-        let group = self.queues.predecessor(current_queue, event.queue(), prefix, event.place)?;
+        let prefix = convert::message_prefix_key(&event.event);
+        let group =
+            self.queues.predecessor_group(current_queue, event.queue(), prefix, event.place)?;
         self.queues.groups.cause(group).cloned()
     }
 
@@ -179,7 +186,7 @@ impl Parker {
         route: Option<RouteIndex>,
     ) {
         let error_code = None;
-        cx.receipts.discarded(row, cx.now, || dropped_by(route, error_code));
+        cx.receipts.add_discarded(row, cx.now, || dropped_by(route, error_code));
         let metrics = &cx.pipeline.metrics;
         let (counter, setting) = match route {
             None => (&metrics.events_unmatched, "`on_unmatched`"),
@@ -207,7 +214,7 @@ fn explain_missing_row(event: Undeliverable, max_event_size: usize) -> Undeliver
         _ => 0,
     });
     let size = omitted_lengths.sum::<u64>() + tuple.size() as u64;
-    let has_too_large_error = event.word == "too_large";
+    let has_too_large_error = event.code == "too_large";
     let is_logical_message = shape.schema.is_empty();
     if !has_too_large_error || is_logical_message || size > max_event_size as u64 {
         return event;

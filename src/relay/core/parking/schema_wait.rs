@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Parker;
-use crate::primitives::failure::{Class, Failure};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::core::context::Context;
 use crate::relay::core::queues::{Cause, SCHEMA_REFRESH};
@@ -22,7 +22,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Requests a refresh of the event's schemas, unless one has begun since `read_at`, by which time the event had been read.
 /// Returns the cause with which to block its key, or `None` if it need not wait. `earlier` is its previous rejection.
-pub(super) fn cause(
+pub(super) fn request_refresh(
     cx: &Context<'_>,
     event: &Undeliverable,
     read_at: Instant,
@@ -32,9 +32,9 @@ pub(super) fn cause(
     let provisional_verdict = event.provisional.as_ref()?;
     let must_wait = provisional_verdict.request_refresh(read_at);
     // An event that was rejected with the same error before has already had its refresh.
-    let error_code = event.word;
+    let error_code = event.code;
     let has_waited =
-        earlier.is_some_and(|rejection| rejection.failure.peer_code() == Some(error_code));
+        earlier.is_some_and(|rejection| rejection.failure.error_code() == Some(error_code));
     if !must_wait || has_waited || sabotage::active(Fault::SkipSchemaRefresh) {
         return None;
     }
@@ -44,12 +44,12 @@ pub(super) fn cause(
         destination: event.destination.clone(),
         // `Poison` blames the event alone, so that its destination does not count as blocked.
         failure: Failure::new(
-            Class::Poison,
+            FailureClass::Poison,
             format!("{}; waiting for the schema registry", event.reason),
         )
         .code(SCHEMA_REFRESH)
         .fix("no action is needed: the relay decides once the registry answers"),
-        event: event.id.clone(),
+        event_id: event.id.clone(),
         since: cx.now.wall,
         // The event has not failed an attempt, so its key gets no backoff of its own.
         age: None,
@@ -70,13 +70,13 @@ impl Parker {
         if updates.has_new_version() {
             self.queues.retry_groups(|cause| {
                 let is_schema_error =
-                    cause.failure.peer_code().is_some_and(|code| SCHEMA_CODES.contains(&code));
-                let has_new_version = |sink| updates.extends(sink, &cause.destination);
+                    cause.failure.error_code().is_some_and(|code| SCHEMA_CODES.contains(&code));
+                let has_new_version = |sink| updates.has_new_version_for(sink, &cause.destination);
                 is_schema_error && cause.sink.is_some_and(has_new_version)
             });
         }
 
-        if updates.ends_wait || now >= self.schemas_retried_at + RETRY_INTERVAL {
+        if updates.has_finished_refresh || now >= self.schemas_retried_at + RETRY_INTERVAL {
             self.schemas_retried_at = now;
             for (retry, event) in self.queues.end_schema_waits() {
                 self.retry_held(cx, retry, event);

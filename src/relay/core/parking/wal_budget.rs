@@ -6,7 +6,7 @@
 
 use super::{Parker, convert};
 use crate::relay::core::context::Context;
-use crate::relay::core::dispatch::Outgoing;
+use crate::relay::core::dispatch::SinkDispatcher;
 use crate::relay::core::pressure::{ParkingDemand, WaitingEvent};
 use crate::relay::parked::ParkedTotals;
 use crate::relay::report::state::BudgetState;
@@ -25,7 +25,7 @@ impl Parker {
             let sink = cx.pipeline.dispatch.sinks().find(|sink| sink.index == event.sink);
             let Some(sink) = sink else { return true };
             let has_delivered_since =
-                sink.breakers.acknowledged_at().is_some_and(|at| at >= began_at);
+                sink.breakers.last_acknowledged_at().is_some_and(|at| at >= began_at);
             has_delivered_since && !self.is_unavailable(cx, sink, &event.destination)
         });
 
@@ -33,27 +33,27 @@ impl Parker {
             pressure.observe_oldest(
                 self.oldest_event(cx),
                 log,
-                cx.marks.confirmed(),
+                cx.acks.confirmed(),
                 cx.now.instant,
             );
             let demand = pressure.has_outage().then(|| self.demand(cx, log));
             pressure.update(log, demand);
         } else {
-            pressure.pause();
+            pressure.clear_allowance();
         }
         cx.pipeline.pressure = pressure;
     }
 
-    fn is_unavailable(&self, cx: &Context<'_>, sink: &Outgoing, destination: &str) -> bool {
+    fn is_unavailable(&self, cx: &Context<'_>, sink: &SinkDispatcher, destination: &str) -> bool {
         sink.is_failing(destination) || self.why_unavailable(cx, sink).is_some()
     }
 
     /// Describes the oldest unsettled event. Returns `None` unless it is with a sink, or is held for one.
     fn oldest_event(&self, cx: &Context<'_>) -> Option<WaitingEvent> {
-        let number = cx.marks.oldest()?;
+        let number = cx.acks.oldest_unsettled()?;
         let sinks = || cx.pipeline.dispatch.sinks();
         let with_sink = sinks().find_map(|sink| {
-            let description = sink.holds_back(number)?;
+            let description = sink.describe_unsettled_event(number)?;
             Some((sink, description.event, description.destination))
         });
         let (sink, id, destination) = with_sink.or_else(|| {
@@ -64,19 +64,19 @@ impl Parker {
 
         // The destination has been unavailable since the oldest such failure among the keys that wait for it.
         let unavailable_for = self.is_unavailable(cx, sink, &destination).then(|| {
-            let causes = self.queues.groups.failing(sink.index);
+            let causes = self.queues.groups.failing_causes(sink.index);
             let outages = causes.filter(|cause| {
                 cause.destination == destination && cause.failure.is_unavailability()
             });
-            outages.map(|cause| convert::age(cx, cause.since)).max().unwrap_or_default()
+            outages.map(|cause| convert::time_since(cx, cause.since)).max().unwrap_or_default()
         });
         Some(WaitingEvent { id, sink: sink.index, destination, unavailable_for })
     }
 
     fn demand(&self, cx: &Context<'_>, log: RetainedLog) -> ParkingDemand {
         let with_sinks =
-            cx.pipeline.dispatch.sinks().flat_map(Outgoing::events).map(|it| &it.event);
-        let events = self.queues.held().map(|it| &it.event).chain(with_sinks);
+            cx.pipeline.dispatch.sinks().flat_map(SinkDispatcher::events).map(|it| &it.event);
+        let events = self.queues.held_events().map(|it| &it.event).chain(with_sinks);
         let lacks_store = !self.has_store() || self.queues.write_failure().is_some();
         let obstacle = if self.queues.halted_state().is_some() {
             Some(BudgetState::Halted)
@@ -87,13 +87,13 @@ impl Parker {
         };
 
         ParkingDemand {
-            confirmed: cx.marks.confirmed(),
+            confirmed: cx.acks.confirmed(),
             unsettled: ParkedTotals {
-                events: self.unsettled(cx) as u64,
+                events: self.unsettled_count(cx) as u64,
                 bytes: events.map(|it| it.tuple.size() as u64).sum(),
             },
             // While the window has room, the relay is assumed to have read all events up to the end of the WAL.
-            read_to: if self.is_window_full(cx) { cx.marks.received() } else { log.end },
+            read_to: if self.is_window_full(cx) { cx.acks.received() } else { log.end },
             room: self.queues.store.room(),
             obstacle,
         }

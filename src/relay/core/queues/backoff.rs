@@ -9,10 +9,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::QueueId;
-use crate::primitives::backoff::Pauses;
+use crate::primitives::backoff::BackoffPolicy;
 
 /// The highest level, at which the delay has doubled five times.
-const LEVELS: u8 = 6;
+const MAX_LEVEL: u8 = 6;
 
 /// Tenths of a second since the session began. An `Instant` per key would take four times the memory.
 pub(super) type Ticks = u32;
@@ -31,7 +31,7 @@ pub(super) struct KeyBackoff {
 pub(super) struct WaitingKeys {
     untried: VecDeque<QueueId>,
     /// The failed keys, with one list per level, starting at level 1.
-    failed: [VecDeque<QueueId>; LEVELS as usize],
+    failed: [VecDeque<QueueId>; MAX_LEVEL as usize],
     /// Flips with each choice between new and old keys, so that neither can starve the other.
     prefers_new: bool,
 }
@@ -39,15 +39,15 @@ pub(super) struct WaitingKeys {
 impl KeyBackoff {
     /// Starts a backoff at `now`. `age` is the time since the key's first failure, or `None` if it is untried. The delay
     /// depends on that age because the time of the first failure is stored, and so survives a restart.
-    pub(super) fn new(age: Option<Duration>, policy: Pauses, now: Ticks) -> Self {
-        let delay = |doublings: u8| policy.whole(u32::from(doublings));
+    pub(super) fn new(age: Option<Duration>, policy: BackoffPolicy, now: Ticks) -> Self {
+        let delay = |doublings: u8| policy.delay(u32::from(doublings));
         let Some(age) = age else {
             return Self { level: 0, due: now.saturating_add(ticks(delay(0))) };
         };
 
         // Double the delay until it exceeds the age.
         let mut doublings = 0;
-        while doublings < LEVELS - 1 && delay(doublings) <= age {
+        while doublings < MAX_LEVEL - 1 && delay(doublings) <= age {
             doublings += 1;
         }
         Self { level: doublings + 1, due: now.saturating_add(ticks(delay(doublings))) }
@@ -69,7 +69,7 @@ impl WaitingKeys {
         self.iter().next().is_none()
     }
 
-    pub(super) fn untried(&self) -> usize {
+    pub(super) fn untried_count(&self) -> usize {
         self.untried.len()
     }
 
@@ -81,7 +81,7 @@ impl WaitingKeys {
     }
 
     /// The list in which a key with this backoff belongs.
-    pub(super) fn list(&mut self, backoff: KeyBackoff) -> &mut VecDeque<QueueId> {
+    pub(super) fn list_for(&mut self, backoff: KeyBackoff) -> &mut VecDeque<QueueId> {
         let index = usize::from(backoff.level).checked_sub(1);
         index.and_then(|it| self.failed.get_mut(it)).unwrap_or(&mut self.untried)
     }
@@ -142,7 +142,8 @@ mod tests {
     use crate::outbox::Place;
 
     fn backoff(age_seconds: u64, now: Ticks) -> KeyBackoff {
-        let policy = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
+        let policy =
+            BackoffPolicy { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
         KeyBackoff::new(Some(Duration::from_secs(age_seconds)), policy, now)
     }
 
@@ -160,7 +161,7 @@ mod tests {
         let backoff_of = |key| if key == 999 { backoff(0, 5000) } else { backoff(9999, 0) };
         let mut waiting = WaitingKeys::default();
         for key in 0..1000 {
-            waiting.list(backoff_of(key)).push_back(QueueId::new(
+            waiting.list_for(backoff_of(key)).push_back(QueueId::new(
                 None,
                 Some(key),
                 Place::default(),

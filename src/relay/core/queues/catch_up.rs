@@ -94,7 +94,7 @@ impl Queues {
         let samples = &mut self.catch_up.samples;
         if self.groups.all.values().any(FailureGroup::is_catching_up) {
             samples.retain(|(at, _)| now - *at <= RATE_WINDOW);
-            samples.push_back((now, self.store.parked));
+            samples.push_back((now, self.store.parked_events));
         } else {
             samples.clear();
         }

@@ -28,7 +28,7 @@ impl Queues {
     }
 
     /// Notes that an event has a new error or has become a dead letter, which its copy does not show.
-    pub fn mark_copy_outdated(&mut self, number: u64) {
+    pub fn invalidate_stored_copy(&mut self, number: u64) {
         if let Some(copy) = self.copies.get_mut(&number) {
             copy.is_outdated = true;
         }

@@ -27,7 +27,7 @@ impl ParkedKey {
             sink,
             destination: "orders".to_owned(),
             failure,
-            event: "1".to_owned(),
+            event_id: "1".to_owned(),
             since: Timestamp::from_micros(0),
             // The key has no failed attempt of its own.
             age: None,
@@ -38,7 +38,7 @@ impl ParkedKey {
 
         let mut queues = Queues::new(ParkedTotals::default(), LoadCapacity::default(), now);
         // Block the key as the start of a session does, when it finds parked events in the store.
-        let stored = StoredQueue { id: queue, first, events: 3, cause };
+        let stored = StoredQueue { id: queue, first, event_count: 3, cause };
         let is_skipped = |_: &HeldEvent| false;
         queues.reconcile(vec![stored], is_skipped, now);
         let group = queues.group_of(queue).expect("a key with parked events has a group");

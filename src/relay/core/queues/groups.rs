@@ -17,28 +17,29 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::backoff::WaitingKeys;
-use crate::primitives::backoff::Pauses;
-use crate::primitives::failure::{BEHIND, Failure, FailureScope};
+use crate::primitives::backoff::BackoffPolicy;
+use crate::primitives::failure::{BEHIND_EARLIER_EVENT, Failure, FailureScope};
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, SinkIndex};
 
-const BACKOFF: Pauses = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
+const BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
 /// The backoff for invalid events is longer, because they are rarely accepted later.
-const INVALID_BACKOFF: Pauses =
-    Pauses { first: Duration::from_secs(30), longest: Duration::from_secs(600) };
+const INVALID_EVENT_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_secs(30), longest: Duration::from_secs(600) };
 /// One invalid event says nothing about the others, so this many keys are retried together.
-const INVALID_PROBES: usize = 10;
+const INVALID_EVENT_PROBES: usize = 10;
 /// If keys can fail independently, each success lets this many skip their backoff, up to a limit. A recovered destination
 /// then drains at a growing rate, whereas one recovered key does not retry all the others.
-const EARLY_PER_SUCCESS: usize = 2;
-const MAX_EARLY: usize = 200;
+const EARLY_RETRIES_PER_SUCCESS: usize = 2;
+const MAX_EARLY_RETRIES: usize = 200;
 /// After this many consecutive rejections, new events for a destination wait without an attempt.
 const MAX_REJECTIONS: u32 = 3;
 /// Beyond this many groups, keys are grouped by sink and error code only, because every event can have its own destination.
 const MAX_GROUPS: usize = 1000;
 /// Beyond this many groups, a new one is logged only once per [`LOG_INTERVAL`]. No more are logged as resolved at once.
-const LOGGED_GROUPS: usize = 3;
+const MAX_LOGGED_GROUPS: usize = 3;
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -52,7 +53,7 @@ pub struct Cause {
     /// The destination's name, which is empty if it is unknown.
     pub destination: String,
     pub failure: Failure,
-    pub event: String,
+    pub event_id: String,
     /// The time of the first failure.
     pub since: Timestamp,
     /// For how long this very event has failed. `None` if it was withdrawn without a failed attempt.
@@ -66,18 +67,18 @@ pub(super) struct FailureGroup {
     /// The keys that wait for a retry.
     pub(super) waiting: WaitingKeys,
     /// How many blocked keys belong to the group.
-    pub(super) keys: usize,
+    pub(super) key_count: usize,
     /// How many of its retries are running.
-    pub(super) retries: usize,
+    pub(super) running_retries: usize,
     /// How many bytes of the [load capacity](super::capacity) the events of those retries take.
     pub(super) loaded_cost: usize,
     /// A sequence number of the last time that the group loaded stored events, or 0 while it is failing. Groups with lower
     /// numbers are served first, so that they take turns.
     pub(super) last_turn: u64,
     /// How often the group has backed off since its last success. It is 0 exactly if the group has recovered.
-    pub(super) failures: u32,
+    pub(super) consecutive_failures: u32,
     /// How many more keys may skip their backoff.
-    pub(super) early: usize,
+    pub(super) early_retries: usize,
     /// When a failing group may send its next probe.
     pub(super) retry_at: Instant,
 }
@@ -87,9 +88,9 @@ pub struct FailureGroups {
     pub(super) all: BTreeMap<GroupId, FailureGroup>,
     /// Indexes the groups by sink, destination and error code.
     by_cause: HashMap<(Option<SinkIndex>, String, String), GroupId>,
-    last: GroupId,
+    last_id: GroupId,
     /// Limits the warnings about new groups. It is created with the first of them.
-    log: Option<LogLimit>,
+    log_limit: Option<LogLimit>,
     rejections: HashMap<(SinkIndex, Destination), RejectionStreak>,
 }
 
@@ -103,43 +104,44 @@ struct RejectionStreak {
 }
 
 impl Cause {
-    pub(super) fn pauses(&self) -> Pauses {
-        if self.failure.is_of_event() { INVALID_BACKOFF } else { BACKOFF }
+    pub(super) fn backoff_policy(&self) -> BackoffPolicy {
+        if self.failure.is_caused_by_event() { INVALID_EVENT_BACKOFF } else { BACKOFF }
     }
 }
 
 impl FailureGroup {
     pub(super) fn has_recovered(&self) -> bool {
-        self.failures == 0
+        self.consecutive_failures == 0
     }
 
     /// Whether the group has recovered, so that its keys only wait for their turn. This is never true of a group of invalid
     /// events, because the delivery of one says nothing about the others.
     pub(super) fn is_catching_up(&self) -> bool {
-        self.has_recovered() && self.keys > 0 && !self.cause.failure.is_of_event()
+        self.has_recovered() && self.key_count > 0 && !self.cause.failure.is_caused_by_event()
     }
 
     /// How many keys may start a retry now, regardless of their own backoff.
-    pub(super) fn allowance(&self, now: Instant) -> usize {
+    pub(super) fn retry_allowance(&self, now: Instant) -> usize {
         if !self.has_recovered() {
-            let is_probe_due = self.retries == 0 && self.retry_at <= now;
-            return if is_probe_due { self.probes() } else { 0 };
+            let is_probe_due = self.running_retries == 0 && self.retry_at <= now;
+            return if is_probe_due { self.probes_per_round() } else { 0 };
         }
         match self.cause.failure.scope() {
             // The keys that have failed may be at fault themselves, so only some of them skip their backoff.
             FailureScope::Unknown => {
-                let allowed = self.waiting.untried() + self.early;
+                let allowed = self.waiting.untried_count() + self.early_retries;
                 // An idle group always retries one key, so that it keeps making progress.
-                if self.retries == 0 { allowed.max(1) } else { allowed }
+                if self.running_retries == 0 { allowed.max(1) } else { allowed }
             }
-            _ => self.keys,
+            _ => self.key_count,
         }
     }
 
     /// Whether each key is also retried when its own backoff ends. That is needed if keys fail independently, and there are
     /// more of them than one round of probes covers.
     pub(super) fn retries_each_key(&self) -> bool {
-        self.keys_fail_independently() && self.keys + self.retries > self.probes()
+        self.keys_fail_independently()
+            && self.key_count + self.running_retries > self.probes_per_round()
     }
 
     pub(super) fn keys_fail_independently(&self) -> bool {
@@ -147,42 +149,43 @@ impl FailureGroup {
     }
 
     pub(super) fn may_retry(&self, now: Instant) -> bool {
-        !self.waiting.is_empty() && (self.allowance(now) > 0 || self.retries_each_key())
+        !self.waiting.is_empty() && (self.retry_allowance(now) > 0 || self.retries_each_key())
     }
 
-    fn probes(&self) -> usize {
-        if self.cause.failure.is_of_event() { INVALID_PROBES } else { 1 }
+    fn probes_per_round(&self) -> usize {
+        if self.cause.failure.is_caused_by_event() { INVALID_EVENT_PROBES } else { 1 }
     }
 
     pub(super) fn on_success(&mut self) {
-        self.failures = 0;
-        self.early = MAX_EARLY.min(self.early + EARLY_PER_SUCCESS);
+        self.consecutive_failures = 0;
+        self.early_retries = MAX_EARLY_RETRIES.min(self.early_retries + EARLY_RETRIES_PER_SUCCESS);
     }
 
     pub(super) fn back_off(&mut self, now: Instant) {
-        self.retry_at = now + self.cause.pauses().whole(self.failures);
-        self.failures += 1;
-        self.early = 0;
+        self.retry_at = now + self.cause.backoff_policy().delay(self.consecutive_failures);
+        self.consecutive_failures += 1;
+        self.early_retries = 0;
         self.last_turn = 0;
     }
 
     /// Makes the next probe due now, and restarts the backoff from its beginning. A failing group stays failing.
     pub(super) fn reset_backoff(&mut self, now: Instant) {
-        self.failures = if self.has_recovered() { 0 } else { 1 };
+        self.consecutive_failures = if self.has_recovered() { 0 } else { 1 };
         self.retry_at = now;
     }
 
     /// Merges a new failure into the group's cause. The cause keeps naming the same event, unless that is probably no
     /// longer waiting.
-    fn update_cause(&mut self, Cause { event: event_id, failure, since, .. }: Cause) {
+    fn update_cause(&mut self, Cause { event_id, failure, since, .. }: Cause) {
         let has_recovered = self.has_recovered();
         let known = &mut self.cause;
         known.since = known.since.min(since);
         // An event's own failure, such as its size, must stay with that event's ID.
-        let is_other_invalid_event =
-            failure.is_of_event() && known.failure.is_of_event() && known.event != event_id;
+        let is_other_invalid_event = failure.is_caused_by_event()
+            && known.failure.is_caused_by_event()
+            && known.event_id != event_id;
         if self.waiting.is_empty() || (is_other_invalid_event && has_recovered) {
-            known.event = event_id;
+            known.event_id = event_id;
             known.failure = failure;
         } else if !is_other_invalid_event {
             known.failure = failure;
@@ -212,10 +215,10 @@ impl FailureGroups {
             if cause.is_schema_wait() {
                 return self.insert(cause, now);
             }
-            let Cause { destination, failure, event, .. } = &cause;
-            let suppressed = self.log.get_or_insert(LogLimit::new(LOG_INTERVAL)).admit(now);
+            let Cause { destination, failure, event_id: event, .. } = &cause;
+            let suppressed = self.log_limit.get_or_insert(LogLimit::new(LOG_INTERVAL)).admit(now);
             let is_within_log_limit = suppressed.is_some();
-            if is_within_log_limit || self.all.len() < LOGGED_GROUPS {
+            if is_within_log_limit || self.all.len() < MAX_LOGGED_GROUPS {
                 warn!(
                     event, destination, reason = %failure, fix = failure.known_fix().unwrap_or(""), suppressed,
                     "an event cannot be delivered; later events with the same ordering key will wait"
@@ -241,7 +244,7 @@ impl FailureGroups {
 
     pub(super) fn find(&self, cause: &Cause) -> Option<GroupId> {
         let find_by_destination = |name: &str| {
-            self.by_cause.get(&(cause.sink, name.to_owned(), code(&cause.failure))).copied()
+            self.by_cause.get(&(cause.sink, name.to_owned(), error_code(&cause.failure))).copied()
         };
         match find_by_destination(&cause.destination) {
             // The groups beyond the limit have no destination.
@@ -255,29 +258,31 @@ impl FailureGroups {
         if self.all.len() >= MAX_GROUPS {
             cause.destination.clear();
         }
-        self.last.0 += 1;
-        self.by_cause
-            .insert((cause.sink, cause.destination.clone(), code(&cause.failure)), self.last);
+        self.last_id.0 += 1;
+        self.by_cause.insert(
+            (cause.sink, cause.destination.clone(), error_code(&cause.failure)),
+            self.last_id,
+        );
 
         let waiting = WaitingKeys::default();
         let group = FailureGroup {
             cause,
             waiting,
-            keys: 0,
-            retries: 0,
+            key_count: 0,
+            running_retries: 0,
             loaded_cost: 0,
             last_turn: 0,
-            failures: 0,
-            early: 0,
+            consecutive_failures: 0,
+            early_retries: 0,
             retry_at: now,
         };
-        self.all.entry(self.last).or_insert(group).back_off(now);
-        self.last
+        self.all.entry(self.last_id).or_insert(group).back_off(now);
+        self.last_id
     }
 
     /// Counts a rejection by a destination towards [`MAX_REJECTIONS`]. `id` is the group of the rejected key.
     pub(super) fn count_rejection(&mut self, destination: (SinkIndex, Destination), id: GroupId) {
-        let code = code(&self.get_mut(id).cause.failure);
+        let code = error_code(&self.get_mut(id).cause.failure);
         let streak = self.rejections.entry(destination).or_default();
         let count = if streak.code == code { streak.count + 1 } else { 1 };
         *streak = RejectionStreak { count, code, group: id };
@@ -292,7 +297,11 @@ impl FailureGroups {
     }
 
     /// The group that new events join if their destination rejects everything.
-    pub fn blocking(&self, sink: SinkIndex, destination: &Destination) -> Option<GroupId> {
+    pub fn group_blocking_destination(
+        &self,
+        sink: SinkIndex,
+        destination: &Destination,
+    ) -> Option<GroupId> {
         let streak = self.rejections.get(&(sink, destination.clone()))?;
         let is_blocked =
             streak.count >= MAX_REJECTIONS && !self.all.get(&streak.group)?.has_recovered();
@@ -300,7 +309,7 @@ impl FailureGroups {
     }
 
     /// The causes of a sink's groups that have not recovered, oldest first.
-    pub fn failing(&self, sink: SinkIndex) -> impl Iterator<Item = &Cause> {
+    pub fn failing_causes(&self, sink: SinkIndex) -> impl Iterator<Item = &Cause> {
         let failing = self.all.values().filter(|it| !it.has_recovered()).map(|it| &it.cause);
         failing.filter(move |cause| cause.sink == Some(sink))
     }
@@ -316,10 +325,12 @@ impl FailureGroups {
 
     /// Removes the groups that have neither keys nor retries, and logs their failures as resolved.
     pub fn remove_unused(&mut self) {
-        let resolved: Vec<_> =
-            self.all.extract_if(.., |_, group| group.keys + group.retries == 0).collect();
+        let resolved: Vec<_> = self
+            .all
+            .extract_if(.., |_, group| group.key_count + group.running_retries == 0)
+            .collect();
         let reportable = resolved.into_iter().filter(|(_, group)| !group.cause.is_schema_wait());
-        for (_, group) in reportable.take(LOGGED_GROUPS) {
+        for (_, group) in reportable.take(MAX_LOGGED_GROUPS) {
             let Cause { destination, failure, .. } = group.cause;
             info!(destination, was = %failure, "delivery failure resolved");
         }
@@ -329,11 +340,12 @@ impl FailureGroups {
 }
 
 /// The failure that is shown for an event which was not rejected itself, but waits behind one that was.
-pub fn behind() -> Failure {
-    Failure::transient("an earlier event with the same ordering key was rejected").code(BEHIND)
+pub fn waiting_behind_failure() -> Failure {
+    Failure::transient("an earlier event with the same ordering key was rejected")
+        .code(BEHIND_EARLIER_EVENT)
 }
 
 /// The error code by which a failure is grouped, with a generic one if it has none.
-pub(super) fn code(failure: &Failure) -> String {
-    failure.peer_code().unwrap_or("refused").to_owned()
+pub(super) fn error_code(failure: &Failure) -> String {
+    failure.error_code().unwrap_or("refused").to_owned()
 }

@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use tokio::time::Instant;
 
 use crate::outbox::{OutboxEvent, Place, Transaction};
-use crate::primitives::window::Share;
-use crate::relay::parked::{Fate, Refusal};
+use crate::primitives::window::WindowReservation;
+use crate::relay::parked::{ParkedState, Refusal};
 
 /// An event that waits in memory. It is kept as an unrouted row, and is routed again for each retry.
 #[derive(Debug)]
@@ -22,15 +22,15 @@ pub struct HeldEvent {
     /// The name of the destination that it was last routed to, which is empty if it is unknown.
     pub destination: String,
     /// The record of its failed attempts, or `None` if it only waits behind another event.
-    pub refusal: Option<Refusal>,
+    pub rejection: Option<Refusal>,
     /// The state that it will have in the store. A `Halted` event stays in memory until it is delivered or skipped.
-    pub fate: Fate,
+    pub state: ParkedState,
     /// A value was too large to be read, so the store can only refer to the outbox row for it.
-    pub is_partial: bool,
+    pub has_omitted_value: bool,
     /// When the event first failed or began to wait. The delay before it is parked counts from here.
-    pub since: Instant,
+    pub waiting_since: Instant,
     /// Keeps the memory of the row reserved.
-    pub share: Share,
+    pub reservation: WindowReservation,
 }
 
 #[derive(Debug, Default)]
@@ -38,10 +38,10 @@ pub(super) struct HeldEvents {
     /// The events that are being written to the store, followed by the others. Each part is in commit order.
     pub(super) events: VecDeque<HeldEvent>,
     /// How many events at the front are being written.
-    pub(super) writing: usize,
+    pub(super) writing_count: usize,
     /// Nothing is written before this time. It is set when the store could not take the first event, because the later
     /// ones must not be parked without it.
-    pub(super) next_write: Option<Instant>,
+    pub(super) next_write_at: Option<Instant>,
 }
 
 impl HeldEvents {
@@ -50,8 +50,8 @@ impl HeldEvents {
         let is_earlier = |held: &HeldEvent| held.number < event.number;
         let index = match self.events.back() {
             Some(last) if !is_earlier(last) => {
-                let (_, unwritten) = self.events.make_contiguous().split_at(self.writing);
-                self.writing + unwritten.partition_point(is_earlier)
+                let (_, unwritten) = self.events.make_contiguous().split_at(self.writing_count);
+                self.writing_count + unwritten.partition_point(is_earlier)
             }
             _ => self.events.len(),
         };
@@ -60,17 +60,17 @@ impl HeldEvents {
 
     /// Merges the two parts into one commit order again, after a write has succeeded or failed.
     pub(super) fn end_write(&mut self) {
-        self.writing = 0;
+        self.writing_count = 0;
         self.events.make_contiguous().sort_by_key(|event| event.number);
     }
 
     /// The place of the oldest event, which is at the start of one of the two parts.
     pub(super) fn first_place(&self) -> Option<Place> {
-        let part_starts = [self.events.front(), self.events.get(self.writing)];
+        let part_starts = [self.events.front(), self.events.get(self.writing_count)];
         part_starts.into_iter().flatten().map(|event| event.place).min()
     }
 
     pub(super) fn is_halted(&self) -> bool {
-        self.events.iter().any(|event| event.fate == Fate::Halted)
+        self.events.iter().any(|event| event.state == ParkedState::Halted)
     }
 }

@@ -6,14 +6,17 @@
 use super::retries::RetryKind;
 use super::{KeyState, Queues};
 use crate::relay::core::unsettled::Origin;
-use crate::relay::parked::Fate;
+use crate::relay::parked::ParkedState;
 
 impl Queues {
     /// Panics if anything is inconsistent. `origins` has the origin of every event that is queued for a sink or in flight.
     pub fn check_invariants(&self, origins: &[Origin]) {
         let Self { keys, held, due, stale, retries, groups, store, .. } = self;
-        assert_eq!(self.held_count, self.held().count());
-        assert_eq!(store.parked, keys.values().map(|key| u64::from(key.stored)).sum::<u64>());
+        assert_eq!(self.held_count, self.held_events().count());
+        assert_eq!(
+            store.parked_events,
+            keys.values().map(|key| u64::from(key.stored_count)).sum::<u64>()
+        );
 
         // Every retried event belongs to a running retry, and the totals match. `loaded` has the retry of each loaded event.
         let from_store = origins.iter().filter(|origin| matches!(origin, Origin::Stored { .. }));
@@ -44,9 +47,9 @@ impl Queues {
                 group.loaded_cost,
                 of_group.map(|retry| retry.cost_per_event).sum::<usize>()
             );
-            assert_eq!(group.keys, keys.values().filter(|key| key.group == *id).count());
+            assert_eq!(group.key_count, keys.values().filter(|key| key.group == *id).count());
             assert_eq!(
-                group.retries,
+                group.running_retries,
                 retries.all.values().filter(|retry| retry.group == *id).count()
             );
         }
@@ -56,8 +59,8 @@ impl Queues {
             let running_retry = key.retry().and_then(|retry| retries.all.get(&retry));
             let in_flight = running_retry.map(|retry| retry.in_flight);
             let has_events_to_retry = match key.next_page() {
-                Some(_) => key.stored > 0,
-                None => key.stored == 0 && held.contains_key(id),
+                Some(_) => key.stored_count > 0,
+                None => key.stored_count == 0 && held.contains_key(id),
             };
             let is_valid = groups.all.get(&key.group).is_some_and(|group| match key.state {
                 KeyState::Waiting => {
@@ -78,18 +81,18 @@ impl Queues {
         for (id, retry) in &retries.all {
             let rows = retries.delivered.iter().chain(&retries.removing);
             assert_eq!(
-                retry.unremoved,
+                retry.awaiting_removal,
                 rows.filter(|(_, row_retry)| *row_retry == Some(*id)).count()
             );
             assert_eq!(
                 retry.in_flight,
                 origins.iter().filter(|origin| origin.retry() == Some(*id)).count()
             );
-            let has_no_events = retry.in_flight + retry.unremoved == 0;
+            let has_no_events = retry.in_flight + retry.awaiting_removal == 0;
             assert_eq!(has_no_events, retries.loading.contains(id));
             // The retry of a page belongs to its key, unless that key has become stale and waits to be read from the store again.
             let is_held = matches!(retry.kind, RetryKind::Held { .. });
-            assert!(is_held || self.owner(*id).is_some() || stale.contains(&retry.queue));
+            assert!(is_held || self.key_of_retry(*id).is_some() || stale.contains(&retry.queue));
         }
 
         // Held events belong to a blocked key or are dead letters. Those that are not being written are in commit order.
@@ -97,13 +100,13 @@ impl Queues {
             assert!(
                 held.events
                     .front()
-                    .is_some_and(|first| first.fate == Fate::Dead || keys.contains_key(id))
+                    .is_some_and(|first| first.state == ParkedState::Dead || keys.contains_key(id))
             );
             assert_eq!(
-                held.writing > 0,
+                held.writing_count > 0,
                 store.writing.iter().any(|(written_id, _)| written_id == id)
             );
-            assert!(held.events.range(held.writing..).is_sorted_by_key(|event| event.number));
+            assert!(held.events.range(held.writing_count..).is_sorted_by_key(|event| event.number));
         }
     }
 }

@@ -53,9 +53,9 @@ pub(super) struct BlockedKey {
     pub(super) group: GroupId,
     pub(super) backoff: KeyBackoff,
     /// How many events the key has in the store, including the page that is being retried.
-    pub(super) stored: u32,
+    pub(super) stored_count: u32,
     /// Where the next page starts. It is `Place::MAX` if there is none, and during a load, when that is not known yet.
-    pub(super) next_stored: Place,
+    pub(super) next_page_start: Place,
 }
 
 impl QueueId {
@@ -92,7 +92,7 @@ impl BlockedKey {
 
     /// Where the next page starts, if one is known.
     pub(super) fn next_page(&self) -> Option<Place> {
-        if self.next_stored == Place::MAX { None } else { Some(self.next_stored) }
+        if self.next_page_start == Place::MAX { None } else { Some(self.next_page_start) }
     }
 
     /// Whether more events of this key may be parked now. They may not during a load or while its last page is retried,

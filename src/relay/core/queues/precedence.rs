@@ -21,7 +21,7 @@ impl Queues {
     ///
     /// The event is routed to `target`. It comes from `current`, which is not searched. If it is a logical message,
     /// `prefix_key` is the key under which unreadable messages with its prefix wait.
-    pub fn predecessor(
+    pub fn predecessor_group(
         &self,
         current: QueueId,
         target: QueueId,
@@ -31,7 +31,9 @@ impl Queues {
         for key in [Some(target.ordering_key()), prefix_key].into_iter().flatten() {
             let routed = QueueId::new(target.sink, Some(key), place);
             for candidate in [routed.unrouted(), routed] {
-                if candidate != current && self.head(candidate).is_some_and(|first| first < place) {
+                if candidate != current
+                    && self.first_place(candidate).is_some_and(|first| first < place)
+                {
                     return self.group_of(candidate);
                 }
             }
@@ -43,14 +45,16 @@ impl Queues {
     pub fn must_recall(&self, id: QueueId, origin: Origin, place: Place) -> bool {
         // An event of a page may be sent only while its key is still sending that page.
         if let Origin::Stored { retry } = origin {
-            return self.owner(retry).is_none_or(|(_, key)| key.state != KeyState::Sending(retry));
+            return self
+                .key_of_retry(retry)
+                .is_none_or(|(_, key)| key.state != KeyState::Sending(retry));
         }
         let Some(key) = self.keys.get(&id) else { return false };
 
         // The key may be blocked only by an unrouted event that follows this one, which need not wait then.
-        if let Some(unrouted) = self.first_unrouted(id)
+        if let Some(unrouted) = self.first_unrouted_place(id)
             && place < unrouted
-            && self.head(id).is_some_and(|first| unrouted < first)
+            && self.first_place(id).is_some_and(|first| unrouted < first)
         {
             return false;
         }
@@ -59,7 +63,7 @@ impl Queues {
         if !self.precedes_page(id, place) {
             return true;
         }
-        let first_waiting = key.next_stored.min(self.first_held(id));
+        let first_waiting = key.next_page_start.min(self.first_held_place(id));
         first_waiting < place
     }
 
@@ -68,23 +72,23 @@ impl Queues {
     pub(super) fn precedes_page(&self, id: QueueId, place: Place) -> bool {
         let Some(key) = self.keys.get(&id) else { return false };
         let is_recalling = matches!(key.state, KeyState::Recalling(_));
-        !is_recalling && self.page(key).is_some_and(|page| place < page.last)
+        !is_recalling && self.current_page(key).is_some_and(|page| place < page.last)
     }
 
     /// The place of the first unrouted event with this queue's key. It is `None` for the queue of unrouted events itself.
-    pub(super) fn first_unrouted(&self, id: QueueId) -> Option<Place> {
-        if id.sink.is_some() { self.head(id.unrouted()) } else { None }
+    pub(super) fn first_unrouted_place(&self, id: QueueId) -> Option<Place> {
+        if id.sink.is_some() { self.first_place(id.unrouted()) } else { None }
     }
 
     /// The place of the queue's first held event, or `Place::MAX` if it has none.
-    pub(super) fn first_held(&self, id: QueueId) -> Place {
+    pub(super) fn first_held_place(&self, id: QueueId) -> Place {
         self.held.get(&id).and_then(super::HeldEvents::first_place).unwrap_or(Place::MAX)
     }
 
     /// A lower bound on the places of a queue's stored, held and retried events, or `None` if its key is not blocked.
-    pub(super) fn head(&self, id: QueueId) -> Option<Place> {
+    pub(super) fn first_place(&self, id: QueueId) -> Option<Place> {
         let key = self.keys.get(&id)?;
-        let retried = self.page(key).map_or(Place::MAX, |page| page.first);
-        Some(key.next_stored.min(retried).min(self.first_held(id)))
+        let retried = self.current_page(key).map_or(Place::MAX, |page| page.first);
+        Some(key.next_page_start.min(retried).min(self.first_held_place(id)))
     }
 }

@@ -26,7 +26,7 @@ pub struct StoredQueue {
     pub id: QueueId,
     /// The place of the first event.
     pub first: Place,
-    pub events: u32,
+    pub event_count: u32,
     /// Why the first event is parked.
     pub cause: Cause,
 }
@@ -40,7 +40,7 @@ impl Queues {
         if self.stale.is_empty() {
             return false;
         }
-        let retrying = self.keys_with_page();
+        let retrying = self.keys_retrying_a_page();
         self.stale.iter().any(|id| !retrying.contains(id))
     }
 
@@ -53,12 +53,12 @@ impl Queues {
         now: Instant,
     ) -> Vec<HeldEvent> {
         // Find the keys that have changed.
-        let (settled, mut changed) = self.extract_held(is_skipped);
+        let (settled, mut changed) = self.take_settled_held_events(is_skipped);
         changed.extend(self.differing_keys(&stored));
         self.has_uncertain_change = false;
         changed.sort_unstable();
         changed.dedup();
-        self.unlist(&changed);
+        self.remove_from_lists(&changed);
 
         // The change may have removed the event that was failing, so their groups may retry at once.
         let groups: HashSet<_> = changed.iter().filter_map(|id| self.group_of(*id)).collect();
@@ -68,7 +68,7 @@ impl Queues {
         self.refresh_causes(groups, &stored);
 
         // Select the stored queues to restore: those of new keys, and those of changed keys that are not being retried.
-        let retrying = self.keys_with_page();
+        let retrying = self.keys_retrying_a_page();
         let is_replaced =
             |id: &QueueId| changed.binary_search(id).is_ok() && !retrying.contains(id);
         stored.retain(|queue| is_replaced(&queue.id) || !self.keys.contains_key(&queue.id));
@@ -78,16 +78,16 @@ impl Queues {
         // Forget what was known about the stored events of the changed keys.
         for &id in &changed {
             let Some(group) = self.group_of(id) else { continue };
-            let Some(first_place) = self.head(id) else { continue };
+            let Some(first_place) = self.first_place(id) else { continue };
             if retrying.contains(&id) {
                 // Which rows remain is known only once the page has its outcomes.
-                self.update_stored(id, |key| key.next_stored = first_place);
+                self.update_stored(id, |key| key.next_page_start = first_place);
                 self.transition(id, group, KeyState::Stale);
                 continue;
             }
             self.update_stored(id, |key| {
-                key.stored = 0;
-                key.next_stored = Place::MAX; // There is no next page.
+                key.stored_count = 0;
+                key.next_page_start = Place::MAX; // There is no next page.
             });
             if !self.held.contains_key(&id) {
                 self.unblock(id);
@@ -99,7 +99,7 @@ impl Queues {
         for queue in stored {
             self.restore(queue, now);
         }
-        self.wake_successors(&changed);
+        self.retry_keys_waiting_behind(&changed);
         self.groups.remove_unused();
         settled
     }
@@ -108,7 +108,7 @@ impl Queues {
     /// only in memory, so the backoff of their groups is reset too.
     pub fn retry_now(&mut self, first_places: &HashSet<Place>, now: Instant) {
         let is_selected =
-            |id: &QueueId| self.head(*id).is_some_and(|first| first_places.contains(&first));
+            |id: &QueueId| self.first_place(*id).is_some_and(|first| first_places.contains(&first));
         let selected: HashSet<_> = self.keys.keys().copied().filter(is_selected).collect();
         let unstored =
             self.held.iter().filter(|(_, held)| !self.is_copied(held)).map(|(id, _)| *id);
@@ -120,21 +120,25 @@ impl Queues {
     }
 
     /// Blocks the key of a stored queue, and lets it be retried at once.
-    fn restore(&mut self, StoredQueue { id, first, events, cause }: StoredQueue, now: Instant) {
+    fn restore(
+        &mut self,
+        StoredQueue { id, first, event_count: events, cause }: StoredQueue,
+        now: Instant,
+    ) {
         let mut backoff = self.backoff(&cause, now);
         backoff.due = 0; // This is the start of the session, so the backoff has ended.
 
         // A queue that waits behind events of its key that have no route joins their group.
         let prefix_key = None;
-        let predecessor = self.predecessor(id, id, prefix_key, first);
+        let predecessor = self.predecessor_group(id, id, prefix_key, first);
         let group = predecessor.unwrap_or_else(|| self.groups.restore(cause, now));
         // The cause may have been fixed since it was stored.
         self.groups.get_mut(group).reset_backoff(now);
-        if self.keys.get(&id).is_none_or(|key| key.stored == 0) {
+        if self.keys.get(&id).is_none_or(|key| key.stored_count == 0) {
             self.set_state(id, group, KeyState::Waiting, backoff);
             self.update_stored(id, |key| {
-                key.stored = events;
-                key.next_stored = first;
+                key.stored_count = events;
+                key.next_page_start = first;
             });
         }
     }
@@ -148,9 +152,9 @@ impl Queues {
             let starts_at_same_event = match key.retry() {
                 // During a retry, the key does not know its first row. That is assumed to match, unless a change is uncertain.
                 Some(_) => !self.has_uncertain_change,
-                None => key.next_stored == queue.first,
+                None => key.next_page_start == queue.first,
             };
-            if starts_at_same_event && key.stored == queue.events {
+            if starts_at_same_event && key.stored_count == queue.event_count {
                 agreeing.insert(queue.id);
             } else {
                 differing.push(queue.id);
@@ -159,19 +163,20 @@ impl Queues {
 
         // This also finds the keys whose stored events have all disappeared.
         let unmatched =
-            self.keys.iter().filter(|(id, key)| key.stored > 0 && !agreeing.contains(id));
+            self.keys.iter().filter(|(id, key)| key.stored_count > 0 && !agreeing.contains(id));
         differing.into_iter().chain(unmatched.map(|(id, _)| *id)).collect()
     }
 
     /// Removes the held events that were skipped, or that the store now has. Returns them, and the keys that they belonged to.
-    fn extract_held(
+    fn take_settled_held_events(
         &mut self,
         is_skipped: impl Fn(&HeldEvent) -> bool,
     ) -> (Vec<HeldEvent>, Vec<QueueId>) {
         let mut events = Vec::new();
         let mut ids = Vec::new();
         let is_settled = |event: &HeldEvent| {
-            is_skipped(event) || self.replay.barrier_of(event.place, event.id.as_bytes()).is_some()
+            is_skipped(event)
+                || self.replay.barrier_if_stored(event.place, event.id.as_bytes()).is_some()
         };
         for (id, held) in self.held.iter_mut().filter(|(id, _)| self.keys.contains_key(id)) {
             let (taken, kept): (VecDeque<_>, VecDeque<_>) =
@@ -200,7 +205,7 @@ impl Queues {
         }
     }
 
-    fn keys_with_page(&self) -> HashSet<QueueId> {
+    fn keys_retrying_a_page(&self) -> HashSet<QueueId> {
         let pages = self.retries.all.values().filter(|it| matches!(it.kind, RetryKind::Stored(_)));
         pages.map(|it| it.queue).collect()
     }

@@ -54,7 +54,7 @@ impl Replay {
         if self.last_read.is_none_or(|last_read| place > last_read) {
             self.last_read = Some(place);
         }
-        let barrier = self.barrier_of(place, id)?;
+        let barrier = self.barrier_if_stored(place, id)?;
         // The replay ends here rather than at the commit, because the rest of the transaction may not fit into the window.
         if self.last_stored == Some(place) {
             self.is_pending = false;
@@ -63,7 +63,7 @@ impl Replay {
     }
 
     /// Returns the barrier if the store has the event with this place and ID.
-    pub fn barrier_of(&self, place: Place, id: &[u8]) -> Option<Position> {
+    pub fn barrier_if_stored(&self, place: Place, id: &[u8]) -> Option<Position> {
         // Most events come after the replay, and need no allocation for the lookup.
         if place > self.last_stored? {
             return None;

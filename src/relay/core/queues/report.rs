@@ -8,21 +8,21 @@ use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
-use super::groups::{FailureGroup, code};
+use super::groups::{FailureGroup, error_code};
 use super::retries::{KeyRetry, RetryKind};
 use super::{Cause, GroupId, HeldEvent, Queues};
 use crate::primitives::advice::{CHECK, PARKED_LIST};
-use crate::primitives::failure::{Class, Failure};
-use crate::relay::parked::{Fate, may_skip};
+use crate::primitives::failure::{Failure, FailureClass};
+use crate::relay::parked::{ParkedState, may_skip};
 use crate::relay::report::state::{
-    BlockedDestination, HaltedEvent, ObstacleStatus, ParkedStatus, State, decide,
+    BlockedDestination, HaltedEvent, ObstacleStatus, ParkedStatus, State, show_or_skip_fix,
 };
 use crate::routing::{Destination, SinkIndex};
 
 /// The most entries in each of the status's lists of groups, destinations and events.
-const LISTED: usize = 100;
+const MAX_LISTED: usize = 100;
 /// The most halted events that the relay's state names.
-const NAMED: usize = 3;
+const MAX_NAMED_EVENTS: usize = 3;
 
 /// The fix for events whose destination has recovered.
 const NO_ACTION: &str = "no action is needed; the relay delivers these events automatically";
@@ -30,8 +30,8 @@ const NO_ACTION: &str = "no action is needed; the relay delivers these events au
 /// A summary of the keys and retries of one failure group.
 #[derive(Default)]
 struct GroupCounts {
-    stored: u64,
-    held: u64,
+    stored_events: u64,
+    held_events: u64,
     /// The events that are in flight to test whether the destination has recovered.
     probes_in_flight: u64,
     keys_with_stored_events: u64,
@@ -57,7 +57,7 @@ impl Queues {
         now: Instant,
     ) -> ParkedStatus {
         let retry_failure =
-            if self.store.parked > 0 { self.catch_up.store_failure(now) } else { None };
+            if self.store.parked_events > 0 { self.catch_up.store_failure(now) } else { None };
 
         let mut obstacles = Vec::new();
         let mut keys = 0;
@@ -66,8 +66,8 @@ impl Queues {
             keys += counts.keys_with_stored_events;
             let Some(group) = self.groups.all.get(&id) else { continue };
             // A wait for a schema refresh is too brief to report, unless it has stored events.
-            if counts.stored == 0 && group.cause.is_schema_wait() {
-                unreported += counts.held;
+            if counts.stored_events == 0 && group.cause.is_schema_wait() {
+                unreported += counts.held_events;
                 continue;
             }
             obstacles.push(describe_group(
@@ -82,15 +82,15 @@ impl Queues {
 
         let catching_up = obstacles.iter().filter(|obstacle| obstacle.catching_up);
         let catch_up_events = catching_up.map(|obstacle| obstacle.events).sum();
-        let unlisted_obstacles = obstacles.len().saturating_sub(LISTED);
-        obstacles.truncate(LISTED);
+        let unlisted_obstacles = obstacles.len().saturating_sub(MAX_LISTED);
+        obstacles.truncate(MAX_LISTED);
 
         // A store that accepts no events matters only while a key is blocked.
         let write_failure = if self.is_empty() { None } else { self.write_failure() };
         ParkedStatus {
-            events: self.store.parked,
+            events: self.store.parked_events,
             // Dead letters take room in the store, but are not waiting for delivery.
-            settled: self.store.dead,
+            settled: self.store.dead_events,
             bytes: self.store.bytes,
             keys,
             waiting: if self.is_empty() { 0 } else { self.held_count as u64 - unreported },
@@ -108,15 +108,15 @@ impl Queues {
         let mut by_group = BTreeMap::<GroupId, GroupCounts>::new();
         for (id, key) in &self.keys {
             let counts = by_group.entry(key.group).or_default();
-            if key.stored > 0 {
-                counts.stored += u64::from(key.stored);
+            if key.stored_count > 0 {
+                counts.stored_events += u64::from(key.stored_count);
                 counts.keys_with_stored_events += 1;
             }
             if self.deferred.contains(id) {
                 counts.deferred_keys += 1;
             }
             if let Some(held) = self.held.get(id) {
-                counts.held += held.events.len() as u64;
+                counts.held_events += held.events.len() as u64;
                 if held.is_halted() {
                     counts.is_halted = true;
                 }
@@ -135,7 +135,7 @@ impl Queues {
 
     /// Why the store accepts no events.
     pub fn write_failure(&self) -> Option<String> {
-        let events = self.store.events();
+        let events = self.store.total_events();
         let bytes = self.store.bytes;
         if self.store.is_full() {
             return Some(format!(
@@ -146,9 +146,15 @@ impl Queues {
     }
 
     /// The destinations of a sink that reject events.
-    pub fn blocked(&self, sink: SinkIndex) -> impl Iterator<Item = BlockedDestination> {
-        let causes =
-            self.groups.failing(sink).filter(|cause| !cause.failure.is_of_event()).take(LISTED);
+    pub fn blocked_destinations(
+        &self,
+        sink: SinkIndex,
+    ) -> impl Iterator<Item = BlockedDestination> {
+        let causes = self
+            .groups
+            .failing_causes(sink)
+            .filter(|cause| !cause.failure.is_caused_by_event())
+            .take(MAX_LISTED);
         causes.map(|cause| BlockedDestination::new(Some(cause.destination.clone()), &cause.failure))
     }
 
@@ -159,12 +165,12 @@ impl Queues {
     }
 
     /// Lists the halting events, oldest first.
-    fn halting(&self) -> Vec<HaltingEvent<'_>> {
+    fn halting_events(&self) -> Vec<HaltingEvent<'_>> {
         let mut halting: Vec<_> = self
-            .held()
-            .filter(|event| event.fate == Fate::Halted)
+            .held_events()
+            .filter(|event| event.state == ParkedState::Halted)
             .filter_map(|event| {
-                let failure = &event.refusal.as_ref()?.failure;
+                let failure = &event.rejection.as_ref()?.failure;
                 Some(HaltingEvent {
                     number: event.number,
                     id: &event.id,
@@ -185,7 +191,7 @@ impl Queues {
             for cause in causes.into_values().flatten() {
                 halting.push(HaltingEvent {
                     number: 0,
-                    id: &cause.event,
+                    id: &cause.event_id,
                     destination: &cause.destination,
                     failure: &cause.failure,
                 });
@@ -196,10 +202,10 @@ impl Queues {
 
     /// Lists the halting events that need an operator, because their failure is not transient.
     pub fn halted_events(&self) -> Vec<HaltedEvent> {
-        self.halting()
+        self.halting_events()
             .into_iter()
-            .filter(|event| event.failure.class() != Class::Transient)
-            .take(LISTED)
+            .filter(|event| event.failure.class() != FailureClass::Transient)
+            .take(MAX_LISTED)
             .map(|event| HaltedEvent {
                 id: event.id.to_owned(),
                 destination: event.destination.to_owned(),
@@ -211,9 +217,9 @@ impl Queues {
     /// The relay's state if there are halting events, with a reason that names the oldest of them. The relay is only
     /// blocked if all of those have transient failures, and is halted otherwise.
     pub fn halted_state(&self) -> Option<State> {
-        let mut halting = self.halting();
-        let more = halting.len().saturating_sub(NAMED);
-        halting.truncate(NAMED);
+        let mut halting = self.halting_events();
+        let more = halting.len().saturating_sub(MAX_NAMED_EVENTS);
+        halting.truncate(MAX_NAMED_EVENTS);
         if halting.is_empty() {
             return None;
         }
@@ -231,14 +237,14 @@ impl Queues {
             reasons.push(format!("{more} more (`{PARKED_LIST}`)"));
         }
         let reason = reasons.join("; ");
-        if halting.iter().all(|event| event.failure.class() == Class::Transient) {
+        if halting.iter().all(|event| event.failure.class() == FailureClass::Transient) {
             return Some(State::Blocked { reason });
         }
 
         let mut fixes: Vec<String> = Vec::new();
-        let known_fixes = halting.iter().filter_map(|event| fix(event.failure));
+        let known_fixes = halting.iter().filter_map(|event| fix_for(event.failure));
         let first_skippable = halting.iter().find(|event| may_skip(event.failure));
-        let how_to_skip = first_skippable.map(|event| decide(event.id));
+        let how_to_skip = first_skippable.map(|event| show_or_skip_fix(event.id));
         for fix in known_fixes.chain(how_to_skip) {
             if !fixes.contains(&fix) {
                 fixes.push(fix);
@@ -256,15 +262,15 @@ impl Queues {
 
         // A dead letter has no group, and waits only for room in the store.
         let cause = self.group_of(*id).and_then(|group| self.groups.cause(group));
-        let own_failure = event.refusal.as_ref().map(|refusal| &refusal.failure);
+        let own_failure = event.rejection.as_ref().map(|refusal| &refusal.failure);
         let is_catching_up = !self.deferred.contains(id)
             && self.group_of(*id).is_some_and(|group| self.groups.is_catching_up(group));
         let reason = match (own_failure, cause) {
-            (Some(own_failure), cause) if cause.is_none() || own_failure.is_of_event() => {
+            (Some(own_failure), cause) if cause.is_none() || own_failure.is_caused_by_event() => {
                 own_failure.to_string()
             }
             _ if is_catching_up => "waiting for its key's turn in the catch-up".to_owned(),
-            (_, Some(Cause { event: first, failure, .. })) if *first != event.id => {
+            (_, Some(Cause { event_id: first, failure, .. })) if *first != event.id => {
                 format!("waiting on the failure first seen for event `{first}`: {failure}")
             }
             (_, cause) => cause.map(|it| it.failure.to_string()).unwrap_or_default(),
@@ -281,57 +287,61 @@ fn describe_group(
     is_reachable: impl Fn(SinkIndex) -> bool,
     is_store_failing: bool,
 ) -> ObstacleStatus {
-    let Cause { sink, destination, failure, event, since, .. } = group.cause.clone();
-    let is_held_up_by_store = counts.stored > 0 && is_store_failing;
+    let Cause { sink, destination, failure, event_id: event, since, .. } = group.cause.clone();
+    let is_held_up_by_store = counts.stored_events > 0 && is_store_failing;
     let catching_up = group.is_catching_up()
-        && counts.deferred_keys < group.keys
+        && counts.deferred_keys < group.key_count
         && sink.is_none_or(is_reachable)
         && !is_held_up_by_store
         && !counts.is_halted;
     let fix = if is_held_up_by_store {
-        Some(restore_store_access())
+        Some(restore_store_access_fix())
     } else if catching_up {
         Some(NO_ACTION.to_owned())
     } else {
-        fix(&failure)
+        fix_for(&failure)
     };
 
-    let key_count = if group.keys == 0 { group.retries } else { group.keys };
+    let key_count = if group.key_count == 0 { group.running_retries } else { group.key_count };
     ObstacleStatus {
         sink: sink.map(sink_name).unwrap_or_default(),
         destination,
-        code: code(&failure),
+        code: error_code(&failure),
         reason: failure.to_string(),
         fix,
         since,
         event,
         // A key leaves its group while its held events are retried, so a group without keys is described by its retries.
-        events: if group.keys == 0 { counts.probes_in_flight } else { counts.stored + counts.held },
+        events: if group.key_count == 0 {
+            counts.probes_in_flight
+        } else {
+            counts.stored_events + counts.held_events
+        },
         keys: key_count as u64,
-        parked: counts.stored,
+        parked: counts.stored_events,
         halts: counts.is_halted,
         catching_up,
     }
 }
 
 /// The fix to show for a failure. It is `None` only if the event may be skipped, which the status then suggests.
-fn fix(failure: &Failure) -> Option<String> {
+fn fix_for(failure: &Failure) -> Option<String> {
     match failure.known_fix() {
         Some(known_fix) => Some(known_fix.to_owned()),
         None if may_skip(failure) => None,
-        None => Some(restore()),
+        None => Some(restore_destination_fix()),
     }
 }
 
 /// The fix for a failing destination whose sink knows no better one.
-fn restore() -> String {
+fn restore_destination_fix() -> String {
     format!(
         "restore the destination, which `{CHECK}` tests; the relay then delivers the events automatically"
     )
 }
 
 /// The fix for parked events that cannot be read or removed.
-fn restore_store_access() -> String {
+fn restore_store_access_fix() -> String {
     format!(
         "restore the relay's access to the database, which `{CHECK}` tests; the relay logs the error, and continues automatically once access is restored"
     )
@@ -363,7 +373,7 @@ mod tests {
 
         let silent = status_at(&mut queues, after(10));
         assert!(!silent.obstacles[0].catching_up);
-        assert_eq!(silent.obstacles[0].fix, Some(restore_store_access()));
+        assert_eq!(silent.obstacles[0].fix, Some(restore_store_access_fix()));
         assert!(silent.retry_failure.unwrap().contains("has not completed a read"));
 
         queues.catch_up.on_store_answer();
@@ -395,9 +405,9 @@ mod tests {
 
     #[test]
     fn only_an_invalid_event_is_left_without_a_fix() {
-        assert_eq!(fix(&Failure::transient("no leader")), Some(restore()));
-        assert_eq!(fix(&Failure::fixable("policy violation")), Some(restore()));
-        assert_eq!(fix(&Failure::new(Class::Poison, "invalid record")), None);
+        assert_eq!(fix_for(&Failure::transient("no leader")), Some(restore_destination_fix()));
+        assert_eq!(fix_for(&Failure::fixable("policy violation")), Some(restore_destination_fix()));
+        assert_eq!(fix_for(&Failure::new(FailureClass::Poison, "invalid record")), None);
     }
 
     #[test]
@@ -409,7 +419,7 @@ mod tests {
         let bytes = 900;
         queues.store.set_usage(dead_events, bytes);
         let status = queues.report(|_| String::new(), |_| true, now);
-        let used_fraction = status.share();
+        let used_fraction = status.fill_ratio();
         assert_eq!((status.events, status.settled, used_fraction), (0, 9, Some(0.9)));
     }
 }

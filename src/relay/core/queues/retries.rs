@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::{BlockedKey, Cause, GroupId, HeldEvent, KeyBackoff, KeyState, QueueId, Queues};
 use crate::outbox::Place;
 use crate::relay::core::unsettled::Origin;
-use crate::relay::parked::{Fate, ParkedEvent, ParkedPage};
+use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedState};
 
 /// Delivered rows are removed without delay once one in this many retries has nothing else left to do.
 const RETRIES_PER_FINISHED_PAGE: usize = 16;
@@ -43,7 +43,7 @@ pub(super) struct KeyRetry {
     /// The bytes of the [load capacity](super::capacity) that each event takes: the page's average, or 0 for held events.
     pub(super) cost_per_event: usize,
     /// How many delivered events of the page are still in the store.
-    pub(super) unremoved: usize,
+    pub(super) awaiting_removal: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -67,7 +67,7 @@ pub(super) struct StoredPage {
 #[derive(Debug, Default)]
 pub(super) struct Retries {
     pub(super) all: HashMap<RetryId, KeyRetry, FixedState>,
-    last: RetryId,
+    last_id: RetryId,
     /// How many events of stored pages are queued for a sink or in flight.
     pub(super) loaded_events: usize,
     /// What those events take of the [capacity](super::capacity).
@@ -89,7 +89,7 @@ impl Queues {
     }
 
     /// The rows that wait for the next removal.
-    pub fn delivered(&self) -> impl ExactSizeIterator<Item = Place> {
+    pub fn rows_awaiting_removal(&self) -> impl ExactSizeIterator<Item = Place> {
         self.retries.delivered.iter().map(|(place, _)| *place)
     }
 
@@ -99,15 +99,15 @@ impl Queues {
         let mut pages: HashMap<_, _> = pages.into_iter().map(|page| (page.first, page)).collect();
         let mut events = Vec::new();
         for retry in std::mem::take(&mut self.retries.loading) {
-            let Some((id, key)) = self.owner(retry) else { continue };
-            let Some(StoredPage { first, .. }) = self.page(&key) else { continue };
+            let Some((id, key)) = self.key_of_retry(retry) else { continue };
+            let Some(StoredPage { first, .. }) = self.current_page(&key) else { continue };
             let page = pages.remove(&first);
             // An empty page means that its first event was deleted from the store, although the key may have others.
             let is_stale = page.as_ref().is_some_and(|page| page.events.is_empty());
 
             // The page must not overtake an earlier event that was rejected and held during the load.
             if let Some(page) = page
-                && page.events.first().is_some_and(|event| event.place <= self.first_held(id))
+                && page.events.first().is_some_and(|event| event.place <= self.first_held_place(id))
             {
                 let accepted = self.accept_page(id, retry, page);
                 events.extend(accepted.into_iter().map(|event| (id, retry, event)));
@@ -116,7 +116,7 @@ impl Queues {
             }
 
             // The page is not sent, so it remains the key's next one.
-            self.update_stored(id, |key| key.next_stored = first);
+            self.update_stored(id, |key| key.next_page_start = first);
             if is_stale {
                 self.transition(id, key.group, KeyState::Stale);
             }
@@ -137,16 +137,17 @@ impl Queues {
         let first = events.first().map_or(first, |it| it.place);
         // The first event is kept even behind an unrouted one. Parking then finds out that it must wait, and records why.
         let unrouted_limit =
-            self.first_unrouted(id).map_or(Place::MAX, |unrouted| unrouted.max(first));
-        let limit = unrouted_limit.min(self.first_held(id));
+            self.first_unrouted_place(id).map_or(Place::MAX, |unrouted| unrouted.max(first));
+        let limit = unrouted_limit.min(self.first_held_place(id));
         let count = events.partition_point(|event| event.place <= limit);
 
         let page_len = events.len() as u32;
         self.update_stored(id, |key| {
             // An operator may have added or deleted rows, so the count is corrected. A further page has at least one event.
-            key.stored = if next.is_some() { key.stored.max(page_len + 1) } else { page_len };
+            key.stored_count =
+                if next.is_some() { key.stored_count.max(page_len + 1) } else { page_len };
             let first_cut_off = events.get(count).map(|event| event.place);
-            key.next_stored = first_cut_off.or(next).unwrap_or(Place::MAX);
+            key.next_page_start = first_cut_off.or(next).unwrap_or(Place::MAX);
         });
 
         events.truncate(count);
@@ -185,10 +186,10 @@ impl Queues {
         let Some(retry) = origin.retry() else { return };
         let group = self.retry_mut(retry).group;
         self.groups.get_mut(group).on_success();
-        self.budgets.failing.refill(RETRY_TOKENS_PER_SUCCESS);
+        self.budgets.failing_keys.refill(RETRY_TOKENS_PER_SUCCESS);
 
         // A success resets the key's own backoff, unless another event of the page has failed.
-        if let Some((id, key)) = self.owner(retry)
+        if let Some((id, key)) = self.key_of_retry(retry)
             && matches!(key.state, KeyState::Sending(_))
             && key.backoff != KeyBackoff::default()
         {
@@ -196,28 +197,29 @@ impl Queues {
         }
 
         if let Origin::Stored { .. } = origin {
-            self.retry_mut(retry).unremoved += 1;
+            self.retry_mut(retry).awaiting_removal += 1;
             self.retries.delivered.push((place, Some(retry)));
         }
-        self.end_attempt(retry);
+        self.finish_event(retry);
     }
 
     /// Records that an event has left its sink undelivered, if it belongs to a retry. A stored event will be loaded again,
     /// but the caller must hold any other event again.
     pub fn on_recalled(&mut self, origin: Origin, place: Place) {
         let Some(retry) = origin.retry() else { return };
-        if let Some((id, key)) = self.owner(retry) {
-            self.update_stored(id, |key| key.next_stored = key.next_stored.min(place));
+        if let Some((id, key)) = self.key_of_retry(retry) {
+            self.update_stored(id, |key| key.next_page_start = key.next_page_start.min(place));
             self.transition(id, key.group, KeyState::Recalling(retry));
         }
-        self.end_attempt(retry);
+        self.finish_event(retry);
     }
 
     /// Records the rejection of an event in a page. The page's first failure determines the key's new group and backoff.
     pub fn on_stored_rejected(&mut self, retry: RetryId, place: Place, cause: Cause, now: Instant) {
         let backoff = self.backoff(&cause, now);
         let group = self.groups.record_failure(cause, now);
-        if let Some((id, BlockedKey { state: KeyState::Sending(_), .. })) = self.owner(retry) {
+        if let Some((id, BlockedKey { state: KeyState::Sending(_), .. })) = self.key_of_retry(retry)
+        {
             self.set_state(id, group, KeyState::Recalling(retry), backoff);
         }
         self.on_recalled(Origin::Stored { retry }, place);
@@ -239,7 +241,7 @@ impl Queues {
         if !self.retries.removing.is_empty() || self.retries.delivered.is_empty() {
             return None;
         }
-        let places = self.delivered().collect();
+        let places = self.rows_awaiting_removal().collect();
         self.retries.removing = std::mem::take(&mut self.retries.delivered);
         self.retries.finished_pages = 0;
         Some(places)
@@ -249,15 +251,15 @@ impl Queues {
     /// held events that may now be sent, in commit order.
     pub fn on_removed(&mut self, deleted: usize) -> Vec<(RetryId, HeldEvent)> {
         let rows = std::mem::take(&mut self.retries.removing);
-        let events_before = self.store.events();
-        self.store.dead += (rows.len() - deleted) as u64;
+        let events_before = self.store.total_events();
+        self.store.dead_events += (rows.len() - deleted) as u64;
 
         let mut released = Vec::new();
         let mut advanced_keys = Vec::new();
         for retry in rows.into_iter().filter_map(|(_, retry)| retry) {
-            self.retry_mut(retry).unremoved -= 1;
-            if let Some((id, _)) = self.owner(retry) {
-                self.update_stored(id, |key| key.stored -= 1);
+            self.retry_mut(retry).awaiting_removal -= 1;
+            if let Some((id, _)) = self.key_of_retry(retry) {
+                self.update_stored(id, |key| key.stored_count -= 1);
                 advanced_keys.push(id);
             }
             released.extend(self.advance_retry(retry));
@@ -265,8 +267,8 @@ impl Queues {
 
         // The sizes of the deleted rows are unknown, so they are assumed to be average.
         let average_row_bytes = self.store.bytes.checked_div(events_before).unwrap_or(0);
-        self.store.bytes = average_row_bytes * self.store.events();
-        self.wake_successors(&advanced_keys);
+        self.store.bytes = average_row_bytes * self.store.total_events();
+        self.retry_keys_waiting_behind(&advanced_keys);
         released.sort_by_key(|(_, event)| event.number);
         released
     }
@@ -281,7 +283,7 @@ impl Queues {
         if events.is_empty() {
             return Vec::new();
         }
-        let is_halted = events.iter().any(|it| it.fate == Fate::Halted);
+        let is_halted = events.iter().any(|it| it.state == ParkedState::Halted);
         let retry = self.add_retry(id, group, RetryKind::Held { is_halted }, events.len());
         events.into_iter().map(|event| (retry, event)).collect()
     }
@@ -294,24 +296,24 @@ impl Queues {
         kind: RetryKind,
         in_flight: usize,
     ) -> RetryId {
-        let Retries { all, last: last_id, .. } = &mut self.retries;
+        let Retries { all, last_id, .. } = &mut self.retries;
         last_id.0 = last_id.0.wrapping_add(1);
         all.insert(
             *last_id,
-            KeyRetry { queue, group, kind, in_flight, cost_per_event: 0, unremoved: 0 },
+            KeyRetry { queue, group, kind, in_flight, cost_per_event: 0, awaiting_removal: 0 },
         );
-        self.groups.get_mut(group).retries += 1;
+        self.groups.get_mut(group).running_retries += 1;
         *last_id
     }
 
     /// The key whose state refers to this retry. There is none for held events, or once the key is stale.
-    pub(super) fn owner(&self, retry: RetryId) -> Option<(QueueId, BlockedKey)> {
+    pub(super) fn key_of_retry(&self, retry: RetryId) -> Option<(QueueId, BlockedKey)> {
         let id = self.retries.all.get(&retry)?.queue;
         self.keys.get(&id).filter(|key| key.retry() == Some(retry)).map(|key| (id, *key))
     }
 
     /// The page that this key is retrying, if any.
-    pub(super) fn page(&self, key: &BlockedKey) -> Option<StoredPage> {
+    pub(super) fn current_page(&self, key: &BlockedKey) -> Option<StoredPage> {
         let RetryKind::Stored(page) = self.retries.all.get(&key.retry()?)?.kind else {
             return None;
         };
@@ -323,11 +325,10 @@ impl Queues {
     }
 
     /// Records that one event of a retry has left its sink, whatever the outcome, and frees its part of the load capacity.
-    fn end_attempt(&mut self, retry: RetryId) {
+    fn finish_event(&mut self, retry: RetryId) {
         let record = self.retry_mut(retry);
         record.in_flight -= 1;
-        let KeyRetry { group, cost_per_event, in_flight, unremoved: awaiting_removal, .. } =
-            *record;
+        let KeyRetry { group, cost_per_event, in_flight, awaiting_removal, .. } = *record;
         if in_flight == 0 && awaiting_removal > 0 {
             self.retries.finished_pages += 1;
         }
@@ -343,14 +344,14 @@ impl Queues {
     /// Moves a retry and its key to their next state, once none of its events is in flight. Returns the held events that
     /// this releases, which can happen only after a removal.
     fn advance_retry(&mut self, retry: RetryId) -> Vec<(RetryId, HeldEvent)> {
-        let KeyRetry { group, in_flight, unremoved: awaiting_removal, .. } = *self.retry_mut(retry);
+        let KeyRetry { group, in_flight, awaiting_removal, .. } = *self.retry_mut(retry);
         if in_flight > 0 {
             return Vec::new();
         }
-        let owner = self.owner(retry);
+        let owner = self.key_of_retry(retry);
         if awaiting_removal == 0 {
             self.retries.all.remove(&retry);
-            self.groups.get_mut(group).retries -= 1;
+            self.groups.get_mut(group).running_retries -= 1;
         }
 
         let Some((id, key)) = owner else { return Vec::new() };
@@ -367,7 +368,7 @@ impl Queues {
             self.transition(id, key.group, KeyState::Waiting);
             // The key is now last in its list. If its page was not loaded, it moves to the front, and so keeps its turn.
             if key.state == KeyState::Loading(retry) {
-                self.groups.get_mut(key.group).waiting.list(key.backoff).rotate_right(1);
+                self.groups.get_mut(key.group).waiting.list_for(key.backoff).rotate_right(1);
             }
         }
         Vec::new()

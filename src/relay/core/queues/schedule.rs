@@ -28,30 +28,30 @@ const MAX_EVENTS_PER_LOAD: usize = 1000;
 /// One load serves up to this many keys of recovered groups, and separately up to this many keys of failing groups.
 const MAX_KEYS_PER_LOAD: usize = 100;
 /// The search of a list for keys that can be retried stops after passing over this many that cannot.
-const MAX_DEFERRED: usize = 1000;
+const MAX_PASSED_OVER_KEYS: usize = 1000;
 /// No further probes start while a sink's failing groups have this many retries running.
-pub const MAX_PROBES: usize = 32;
+pub const MAX_PROBES_PER_SINK: usize = 32;
 /// No key is retried by its own backoff while its group has this many retries running.
 const MAX_PROBES_PER_GROUP: usize = 16;
 /// With more groups than this, destinations probably contain IDs, so that each group has a single key. Probes are then
 /// subject to the same budget as the retries of single keys.
-const MANY_GROUPS: usize = 100;
+const MAX_GROUPS_WITH_FREE_PROBES: usize = 100;
 
 /// Limits the rate of the retries that keys get by their own backoff, because each can cost a query and a write.
 #[derive(Debug)]
-pub(super) struct Budgets {
+pub(super) struct KeyRetryBudgets {
     /// The budget for keys whose event is not known to be invalid.
-    pub(super) failing: RetryBudget,
+    pub(super) failing_keys: RetryBudget,
     /// The budget for invalid events is smaller, because each rejection can force the Kafka sink to replace its producer.
-    invalid: RetryBudget,
+    invalid_events: RetryBudget,
 }
 
-impl Default for Budgets {
+impl Default for KeyRetryBudgets {
     fn default() -> Self {
         // The arguments are the sustained interval between retries, and the largest burst.
         Self {
-            failing: RetryBudget::new(Duration::from_millis(200), 20),
-            invalid: RetryBudget::new(Duration::from_secs(30), 10),
+            failing_keys: RetryBudget::new(Duration::from_millis(200), 20),
+            invalid_events: RetryBudget::new(Duration::from_secs(30), 10),
         }
     }
 }
@@ -87,7 +87,7 @@ pub struct RetryBatch {
 enum KeyReadiness {
     Ready,
     /// The key must wait for earlier events of its own, so other keys may go first.
-    Deferred,
+    AwaitsEarlierEvents,
     /// The key keeps its place in line until the store has answered, or fewer events are in flight.
     Busy,
 }
@@ -100,18 +100,18 @@ impl Queues {
     /// Starts the retries of due keys and recovered groups, and of groups and keys whose backoff has ended.
     pub fn begin_retries(&mut self, now: Instant) -> RetryBatch {
         let recovered_groups = self.groups.all.values().filter(|group| group.has_recovered());
-        let recovered_keys = recovered_groups.map(|group| group.keys).sum();
+        let recovered_keys = recovered_groups.map(|group| group.key_count).sum();
         let plan =
             self.capacity.plan_pages(recovered_keys, self.recent_event_size, MAX_EVENTS_PER_LOAD);
         let mut batch = RetryBatch { plan, ..RetryBatch::default() };
 
-        self.begin_listed(Candidates::Due, usize::MAX, &mut batch);
+        self.retry_candidates(Candidates::Due, usize::MAX, &mut batch);
         let mut only_probes = batch.pages.is_empty();
 
         let mut probes_by_sink = HashMap::<_, usize>::new();
         for group in self.groups.all.values() {
-            if group.retries > 0 && !group.has_recovered() {
-                *probes_by_sink.entry(group.cause.sink).or_default() += group.retries;
+            if group.running_retries > 0 && !group.has_recovered() {
+                *probes_by_sink.entry(group.cause.sink).or_default() += group.running_retries;
             }
         }
 
@@ -120,42 +120,44 @@ impl Queues {
         let ready = self.groups.all.iter().filter(|(_, group)| group.may_retry(now));
         let mut ready: Vec<_> = ready
             .map(|(id, group)| {
-                let has_failed_repeatedly = group.failures > 1;
+                let has_failed_repeatedly = group.consecutive_failures > 1;
                 (has_failed_repeatedly, group.last_turn, group.retry_at, Reverse(*id))
             })
             .collect();
         ready.sort_unstable();
 
-        let has_many_groups = self.groups.all.len() > MANY_GROUPS;
+        let has_many_groups = self.groups.all.len() > MAX_GROUPS_WITH_FREE_PROBES;
         for (.., Reverse(id)) in ready {
             let group = self.groups.get_mut(id);
             let pages_before = batch.pages.len();
-            let allowance = group.allowance(now);
-            let untried = group.waiting.untried();
+            let allowance = group.retry_allowance(now);
+            let untried = group.waiting.untried_count();
             let probes_of_sink = probes_by_sink.entry(group.cause.sink).or_default();
             if group.has_recovered() {
                 // Keys that have failed themselves go first, because the turns of the untried ones would never leave room for
                 // them. Each uses up one of the early retries that the group's successes have earned.
                 let for_failed_keys = allowance.saturating_sub(untried);
                 let started =
-                    self.begin_listed(Candidates::Failed(id), for_failed_keys, &mut batch);
-                let early_retries = &mut self.groups.get_mut(id).early;
+                    self.retry_candidates(Candidates::Failed(id), for_failed_keys, &mut batch);
+                let early_retries = &mut self.groups.get_mut(id).early_retries;
                 *early_retries = early_retries.saturating_sub(started);
-                self.begin_listed(Candidates::Any(id), untried, &mut batch);
+                self.retry_candidates(Candidates::Any(id), untried, &mut batch);
                 if batch.pages.len() != pages_before {
                     only_probes = false;
                 }
-            } else if *probes_of_sink < MAX_PROBES {
+            } else if *probes_of_sink < MAX_PROBES_PER_SINK {
                 let needs_token = has_many_groups && group.keys_fail_independently();
-                if !needs_token || self.budgets.failing.has_token(now) {
-                    let started = self.begin_listed(Candidates::Any(id), allowance, &mut batch);
+                if !needs_token || self.budgets.failing_keys.has_token(now) {
+                    let started = self.retry_candidates(Candidates::Any(id), allowance, &mut batch);
                     *probes_of_sink += started;
                     if needs_token && started > 0 {
-                        self.budgets.failing.take(now);
+                        self.budgets.failing_keys.try_take_token(now);
                     }
                 }
             }
-            while *probes_of_sink < MAX_PROBES && self.begin_expired(id, now, &mut batch) {
+            while *probes_of_sink < MAX_PROBES_PER_SINK
+                && self.retry_expired_key(id, now, &mut batch)
+            {
                 *probes_of_sink += 1;
             }
         }
@@ -216,7 +218,7 @@ impl Queues {
             .iter()
             .flat_map(|(group_id, group)| group.waiting.iter().map(|id| (*id, *group_id)));
         let (ids, groups): (Vec<_>, Vec<_>) = waiting.filter(|(id, _)| is_selected(*id)).unzip();
-        self.unlist(&ids);
+        self.remove_from_lists(&ids);
         for (id, group) in ids.into_iter().zip(groups) {
             self.transition(id, group, KeyState::Due);
         }
@@ -224,7 +226,7 @@ impl Queues {
 
     /// Takes queues that have lost events. If one holds a key's events without a route, that key's queues for the sinks may
     /// have been waiting behind it, and become due.
-    pub(super) fn wake_successors(&mut self, advanced: &[QueueId]) {
+    pub(super) fn retry_keys_waiting_behind(&mut self, advanced: &[QueueId]) {
         let unrouted: HashSet<_> = advanced.iter().filter(|id| id.sink.is_none()).collect();
         if !unrouted.is_empty() {
             self.make_due(|id| id.sink.is_some() && unrouted.contains(&id.unrouted()));
@@ -232,10 +234,10 @@ impl Queues {
     }
 
     /// Starts the retry of one key whose own backoff has ended, if the budget allows. Returns whether it did.
-    fn begin_expired(&mut self, id: GroupId, now: Instant, batch: &mut RetryBatch) -> bool {
+    fn retry_expired_key(&mut self, id: GroupId, now: Instant, batch: &mut RetryBatch) -> bool {
         let group = self.groups.get_mut(id);
         let may_retry = group.retries_each_key()
-            && group.retries < MAX_PROBES_PER_GROUP
+            && group.running_retries < MAX_PROBES_PER_GROUP
             && !sabotage::active(Fault::ShareBackoff)
             && self.budget(id).has_token(now);
         if !may_retry {
@@ -243,20 +245,20 @@ impl Queues {
         }
 
         let max_keys = 1;
-        let started = self.begin_listed(Candidates::Expired(id, now), max_keys, batch);
+        let started = self.retry_candidates(Candidates::Expired(id, now), max_keys, batch);
         if started == 0 {
             return false;
         }
-        self.budget(id).take(now)
+        self.budget(id).try_take_token(now)
     }
 
     fn budget(&mut self, id: GroupId) -> &mut RetryBudget {
-        let Budgets { failing, invalid } = &mut self.budgets;
-        if self.groups.get_mut(id).cause.failure.is_of_event() { invalid } else { failing }
+        let KeyRetryBudgets { failing_keys: failing, invalid_events: invalid } = &mut self.budgets;
+        if self.groups.get_mut(id).cause.failure.is_caused_by_event() { invalid } else { failing }
     }
 
     /// Starts the retries of up to `max_keys` of the candidates, and returns how many it started.
-    fn begin_listed(
+    fn retry_candidates(
         &mut self,
         candidates: Candidates,
         max_keys: usize,
@@ -265,8 +267,8 @@ impl Queues {
         let mut started = 0;
         let mut passed_over = Vec::new();
         while started < max_keys
-            && passed_over.len() < MAX_DEFERRED
-            && let Some(id) = self.pop(candidates)
+            && passed_over.len() < MAX_PASSED_OVER_KEYS
+            && let Some(id) = self.pop_candidate(candidates)
         {
             match self.readiness(id, batch) {
                 KeyReadiness::Ready => {
@@ -278,7 +280,7 @@ impl Queues {
                     self.list_of(id).push_front(id);
                     break;
                 }
-                KeyReadiness::Busy | KeyReadiness::Deferred => passed_over.push(id),
+                KeyReadiness::Busy | KeyReadiness::AwaitsEarlierEvents => passed_over.push(id),
             }
         }
         for id in passed_over {
@@ -287,7 +289,7 @@ impl Queues {
         started
     }
 
-    fn pop(&mut self, candidates: Candidates) -> Option<QueueId> {
+    fn pop_candidate(&mut self, candidates: Candidates) -> Option<QueueId> {
         let due_time = |id: &QueueId| self.keys.get(id).map_or(0, |key| key.backoff.due);
         match candidates {
             Candidates::Due => self.due.pop_front(),
@@ -307,7 +309,7 @@ impl Queues {
     /// The list of a key that is waiting or due.
     fn list_of(&mut self, id: QueueId) -> &mut VecDeque<QueueId> {
         match self.keys.get(&id).filter(|it| it.state == KeyState::Waiting) {
-            Some(key) => self.groups.get_mut(key.group).waiting.list(key.backoff),
+            Some(key) => self.groups.get_mut(key.group).waiting.list_for(key.backoff),
             None => &mut self.due,
         }
     }
@@ -315,15 +317,15 @@ impl Queues {
     fn readiness(&self, id: QueueId, batch: &RetryBatch) -> KeyReadiness {
         let is_busy = match self.keys.get(&id).and_then(super::BlockedKey::next_page) {
             // The key has only held events, which cannot be sent while they are being written.
-            None => self.held.get(&id).is_some_and(|it| it.writing > 0),
+            None => self.held.get(&id).is_some_and(|it| it.writing_count > 0),
             // An earlier event may exist: the source is still redelivering stored events after a restart, a held event must be
             // stored first, or the key's table has unread rows.
             Some(first)
                 if !self.replay.is_complete()
-                    || self.first_held(id) < first
+                    || self.first_held_place(id) < first
                     || self.deferred.contains(&id) =>
             {
-                return KeyReadiness::Deferred;
+                return KeyReadiness::AwaitsEarlierEvents;
             }
             Some(_) => {
                 let awaits_earlier_load = self.retries.loading.len() > batch.pages.len();
@@ -345,7 +347,7 @@ impl Queues {
         let page = RetryKind::Stored(StoredPage { first, last: first });
         let in_flight = 0;
         let retry = self.add_retry(id, key.group, page, in_flight);
-        self.update_stored(id, |key| key.next_stored = Place::MAX);
+        self.update_stored(id, |key| key.next_page_start = Place::MAX);
         self.transition(id, key.group, KeyState::Loading(retry));
         self.retries.loading.push(retry);
         batch.pages.push(first);

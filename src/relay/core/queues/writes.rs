@@ -18,7 +18,7 @@ use crate::outbox::Place;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
 use crate::relay::core::pressure::parking_cost;
-use crate::relay::parked::{Fate, ParkedTotals};
+use crate::relay::parked::{ParkedState, ParkedTotals};
 
 /// Most failures end within this time, so an event is held for this long before it is written.
 const PARKING_DELAY: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ const FAILED_WRITE_DELAY: Duration = Duration::from_secs(2);
 /// time, because the slot can deliver a row before queries see it.
 const MISSING_ROW_DELAY: Duration = Duration::from_secs(10);
 /// The size limit of one write. Its last event may exceed the limit on bytes.
-const MAX_WRITE: ParkedTotals = ParkedTotals { events: 1000, bytes: 8 << 20 };
+const MAX_WRITE_SIZE: ParkedTotals = ParkedTotals { events: 1000, bytes: 8 << 20 };
 
 /// Which held events to write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,9 +58,9 @@ pub(super) enum WriteMode {
 pub struct StoreWrites {
     pub(super) limits: ParkedTotals,
     /// How many events all blocked keys have in the store.
-    pub(super) parked: u64,
+    pub(super) parked_events: u64,
     /// How many dead letters the store has, which count towards its limits too.
-    pub(super) dead: u64,
+    pub(super) dead_events: u64,
     /// The size of all stored events. It is an estimate between two reads of the store.
     pub(super) bytes: u64,
     /// The queues in the pending write. It is empty if no write is pending.
@@ -71,35 +71,35 @@ pub struct StoreWrites {
 }
 
 impl StoreWrites {
-    pub(super) fn events(&self) -> u64 {
-        self.parked + self.dead
+    pub(super) fn total_events(&self) -> u64 {
+        self.parked_events + self.dead_events
     }
 
     pub fn is_full(&self) -> bool {
-        self.events() >= self.limits.events || self.bytes >= self.limits.bytes
+        self.total_events() >= self.limits.events || self.bytes >= self.limits.bytes
     }
 
     /// Replaces the estimates with the store's own counts, because an operator may have deleted dead letters.
     pub fn set_usage(&mut self, dead_events: u64, bytes: u64) {
-        self.dead = dead_events;
+        self.dead_events = dead_events;
         self.bytes = bytes;
     }
 
     /// The most that the next write may contain. A full store gets only required writes, which may exceed its limits.
     fn write_limit(&self) -> ParkedTotals {
         if self.is_full() {
-            return MAX_WRITE;
+            return MAX_WRITE_SIZE;
         }
         let room = self.room();
         ParkedTotals {
-            events: MAX_WRITE.events.min(room.events),
-            bytes: MAX_WRITE.bytes.min(room.bytes),
+            events: MAX_WRITE_SIZE.events.min(room.events),
+            bytes: MAX_WRITE_SIZE.bytes.min(room.bytes),
         }
     }
 
     pub fn room(&self) -> ParkedTotals {
         ParkedTotals {
-            events: self.limits.events.saturating_sub(self.events()),
+            events: self.limits.events.saturating_sub(self.total_events()),
             bytes: self.limits.bytes.saturating_sub(self.bytes),
         }
     }
@@ -112,7 +112,7 @@ struct PlannedWrite {
     id: QueueId,
     mode: WriteMode,
     /// The events count against the allowance for unavailable destinations.
-    is_metered: bool,
+    uses_allowance: bool,
     /// The events must fit within the [`CatchUpLimit`].
     is_catch_up_write: bool,
 }
@@ -125,8 +125,8 @@ impl Queues {
         flush: Flush,
         mut allowance: u64,
         now: Instant,
-    ) -> Vec<(QueueId, &HeldEvent, Fate)> {
-        let usage = ParkedTotals { events: self.store.events(), bytes: self.store.bytes };
+    ) -> Vec<(QueueId, &HeldEvent, ParkedState)> {
+        let usage = ParkedTotals { events: self.store.total_events(), bytes: self.store.bytes };
         let catch_up_room = self.store.catch_up_limit.update(usage, self.store.limits);
         let is_delayed = self.store.failure.as_ref().is_some_and(|(_, until)| now < *until);
         if is_delayed || !self.store.writing.is_empty() {
@@ -137,7 +137,8 @@ impl Queues {
         let plan = |(id, held): (&QueueId, &HeldEvents)| {
             let first = held.events.front()?;
             // Tests can shorten the delay. It must stay below their longest backoff, so it gets a third of that.
-            let is_overdue = now - first.since >= PARKING_DELAY.min(sabotage::max_wait() / 3);
+            let is_overdue =
+                now - first.waiting_since >= PARKING_DELAY.min(sabotage::max_wait() / 3);
             let required = self.required_write(*id, held, flush, is_overdue);
             let uses_allowance = required.is_none()
                 && !held.is_halted()
@@ -145,10 +146,10 @@ impl Queues {
                 && self.awaits_recovery(*id);
             let is_catch_up_write = required.is_none()
                 && matches!(flush, Flush::Overdue | Flush::All)
-                && first.fate == Fate::Parked
+                && first.state == ParkedState::Parked
                 && self.only_awaits_catch_up(*id);
-            let is_withheld =
-                (uses_allowance && allowance == 0) || self.stays_for_schemas(*id, held, now);
+            let is_withheld = (uses_allowance && allowance == 0)
+                || self.stays_in_memory_for_schema_refresh(*id, held, now);
             let mode = match required {
                 Some(mode) => mode,
                 None if self.store.is_full() => return None,
@@ -158,7 +159,7 @@ impl Queues {
                 first_number: first.number,
                 id: *id,
                 mode,
-                is_metered: uses_allowance,
+                uses_allowance,
                 is_catch_up_write,
             })
         };
@@ -169,14 +170,13 @@ impl Queues {
         let limit = self.store.write_limit();
         let mut events = 0;
         let mut bytes = 0;
-        for PlannedWrite { id, mode, is_metered: uses_allowance, is_catch_up_write, .. } in planned
-        {
+        for PlannedWrite { id, mode, uses_allowance, is_catch_up_write, .. } in planned {
             let Some(held) = self.held.get_mut(&id) else { continue };
             let mut count = held.events.len();
             if let WriteMode::ParkHalted(leading_events) = mode {
                 count = leading_events;
                 for event in held.events.range_mut(..count) {
-                    event.fate = Fate::Parked;
+                    event.state = ParkedState::Parked;
                 }
             }
             for event in held.events.range(..count) {
@@ -199,13 +199,13 @@ impl Queues {
                 }
                 events += 1;
                 bytes += size;
-                held.writing += 1;
+                held.writing_count += 1;
                 // The store can take an oversized event only if its outbox row exists, and later events must not be stored without it.
-                if event.is_partial {
+                if event.has_omitted_value {
                     break;
                 }
             }
-            if held.writing > 0 {
+            if held.writing_count > 0 {
                 self.store.writing.push((id, mode));
             }
         }
@@ -213,8 +213,9 @@ impl Queues {
         let mut batch = Vec::new();
         for (id, mode) in &self.store.writing {
             let Some(held) = self.held.get(id) else { continue };
-            for event in held.events.range(..held.writing) {
-                let state = if *mode == WriteMode::Copy { Fate::Halted } else { event.fate };
+            for event in held.events.range(..held.writing_count) {
+                let state =
+                    if *mode == WriteMode::Copy { ParkedState::Halted } else { event.state };
                 batch.push((*id, event, state));
             }
         }
@@ -262,9 +263,11 @@ impl Queues {
                 .then_some(WriteMode::Copy);
         }
         let is_wanted = match flush {
-            Flush::Overdue => is_overdue || held.events.front()?.fate == Fate::Dead,
+            Flush::Overdue => is_overdue || held.events.front()?.state == ParkedState::Dead,
             Flush::All | Flush::ForStop => true,
-            Flush::ForRequest => !self.is_copied(held) || held.events.front()?.fate == Fate::Dead,
+            Flush::ForRequest => {
+                !self.is_copied(held) || held.events.front()?.state == ParkedState::Dead
+            }
         };
         (is_wanted && !is_withheld).then_some(WriteMode::Park)
     }
@@ -278,7 +281,7 @@ impl Queues {
         for (id, mode) in std::mem::take(&mut self.store.writing) {
             let Some(mut held) = self.held.remove(&id) else { continue };
             let is_written = |event: &&HeldEvent| !missing.contains(&event.place);
-            let submitted = held.events.range(..held.writing);
+            let submitted = held.events.range(..held.writing_count);
             // How many leading events now live only in the store. Those behind a missing one stay in memory.
             let moved = match mode {
                 WriteMode::Copy => 0,
@@ -288,7 +291,8 @@ impl Queues {
                 self.record_copy(event);
             }
             if mode != WriteMode::Copy {
-                held.next_write = (moved < held.writing).then_some(now + MISSING_ROW_DELAY);
+                held.next_write_at =
+                    (moved < held.writing_count).then_some(now + MISSING_ROW_DELAY);
             }
 
             for event in held.events.drain(..moved) {
@@ -308,15 +312,15 @@ impl Queues {
     fn count_stored(&mut self, id: QueueId, event: &HeldEvent) {
         self.held_count -= 1;
         self.store.bytes += event.event.tuple.size() as u64;
-        if event.fate == Fate::Dead {
-            self.store.dead += 1;
+        if event.state == ParkedState::Dead {
+            self.store.dead_events += 1;
             return;
         }
         self.update_stored(id, |key| {
-            key.stored += 1;
+            key.stored_count += 1;
             // If the key's events are being loaded, the store does that after this write, and its answer accounts for the event.
             if !matches!(key.state, KeyState::Loading(_)) {
-                key.next_stored = key.next_stored.min(event.place);
+                key.next_page_start = key.next_page_start.min(event.place);
             }
         });
     }
@@ -330,12 +334,12 @@ impl Queues {
 
     /// Whether [`Flush::ForStop`] would write more.
     pub fn has_unwritten(&self, allowance: u64, now: Instant) -> bool {
-        let exceeds_allowance =
-            allowance < u64::MAX && self.held().any(|held| parking_cost(&held.event) >= allowance);
+        let exceeds_allowance = allowance < u64::MAX
+            && self.held_events().any(|held| parking_cost(&held.event) >= allowance);
         let stays_in_memory = |(id, held): (&QueueId, &HeldEvents)| {
             held.is_halted()
                 || (exceeds_allowance && self.awaits_recovery(*id))
-                || self.stays_for_schemas(*id, held, now)
+                || self.stays_in_memory_for_schema_refresh(*id, held, now)
         };
         let store_accepts_events = self.store.failure.is_none() && !self.store.is_full();
         store_accepts_events && !self.writable(now).all(stays_in_memory)
@@ -344,14 +348,14 @@ impl Queues {
     /// The queues whose held events may be written now, as far as their own state is concerned.
     fn writable(&self, now: Instant) -> impl Iterator<Item = (&QueueId, &HeldEvents)> {
         self.held.iter().filter(move |(id, held)| {
-            let is_delayed = held.next_write.is_some_and(|at| now < at);
+            let is_delayed = held.next_write_at.is_some_and(|at| now < at);
             !is_delayed && self.keys.get(id).is_none_or(BlockedKey::accepts_writes)
         })
     }
 
     /// Whether any held event waits to be sent to a dead-letter destination.
-    pub fn holds_letters(&self) -> bool {
-        self.held.values().any(is_letter)
+    pub fn holds_dead_letters(&self) -> bool {
+        self.held.values().any(is_dead_letter_queue)
     }
 
     /// Whether a key waits only for the delivery of its parked events: neither it nor its destination is failing.
@@ -365,13 +369,13 @@ impl Queues {
     /// Whether a key waits for an unavailable destination. A dead letter does not count: it must not hold back the position.
     fn awaits_recovery(&self, id: QueueId) -> bool {
         let cause = self.group_of(id).and_then(|group| self.groups.cause(group));
-        !self.held.get(&id).is_some_and(is_letter)
+        !self.held.get(&id).is_some_and(is_dead_letter_queue)
             && cause.is_some_and(|cause| cause.sink.is_some() && cause.failure.is_unavailability())
     }
 }
 
 /// Whether this queue waits for a dead-letter destination. Each dead letter has its own queue, so the first event decides.
-fn is_letter(held: &HeldEvents) -> bool {
-    let rejection = held.events.front().and_then(|event| event.refusal.as_ref());
-    rejection.is_some_and(|rejection| rejection.letter().is_some())
+fn is_dead_letter_queue(held: &HeldEvents) -> bool {
+    let rejection = held.events.front().and_then(|event| event.rejection.as_ref());
+    rejection.is_some_and(|rejection| rejection.dead_letter_cause().is_some())
 }

@@ -17,13 +17,13 @@ use crate::routing::Destination;
 
 /// The most live acks that are reported for a watched key between two outcomes. Without this limit, a route that puts
 /// the event ID into the destination's name would cause a report for every event.
-const MAX_DESTINATIONS: usize = 16;
+const MAX_LIVE_ACKS_PER_KEY: usize = 16;
 
 #[derive(Debug, Default)]
 pub struct ResendReporter {
     /// The channel to the resender, which is `None` before the first watch.
     reports: Option<ReportSender>,
-    paused: HashSet<u64, FixedState>,
+    paused_keys: HashSet<u64, FixedState>,
     /// The first ticket of the current watch. Events with smaller tickets are obsolete.
     first_ticket: ResendTicket,
     next_ticket: ResendTicket,
@@ -40,7 +40,7 @@ impl ResendReporter {
     pub fn watch(&mut self, keys: &[u64], incomplete: Vec<(u64, String)>, reports: ReportSender) {
         self.reports = Some(reports);
         self.first_ticket = self.next_ticket;
-        self.paused.clear();
+        self.paused_keys.clear();
         self.reported = keys.iter().map(|key| (*key, Vec::new())).collect();
         self.incomplete.clear();
         for (key, destination) in incomplete {
@@ -58,12 +58,12 @@ impl ResendReporter {
     }
 
     pub fn resume(&mut self, key: u64) {
-        self.paused.remove(&key);
+        self.paused_keys.remove(&key);
     }
 
     /// Whether a resent event must not be sent, because it belongs to an earlier watch or its key is paused.
     pub fn must_withhold(&self, ticket: ResendTicket, key: Option<u64>) -> bool {
-        let is_paused = key.is_some_and(|key| self.paused.contains(&key));
+        let is_paused = key.is_some_and(|key| self.paused_keys.contains(&key));
         let is_obsolete = ticket < self.first_ticket;
         is_obsolete || (is_paused && !sabotage::active(Fault::ResendPastFailure))
     }
@@ -80,7 +80,7 @@ impl ResendReporter {
         if ticket >= self.first_ticket {
             if let Some(key) = key {
                 if outcome.pauses_key {
-                    self.paused.insert(key);
+                    self.paused_keys.insert(key);
                 }
                 // The resent event may have arrived after the reported live events, so the next live acks matter again.
                 if let Some(reported) = self.reported.get_mut(&key) {
@@ -101,7 +101,7 @@ impl ResendReporter {
 
         let mut is_new = false;
         if let Some(reported) = self.reported.get_mut(&key)
-            && reported.len() < MAX_DESTINATIONS
+            && reported.len() < MAX_LIVE_ACKS_PER_KEY
             && !reported.contains(destination)
         {
             reported.push(destination.clone());

@@ -9,8 +9,8 @@ use serde::Serialize;
 
 use crate::primitives::timestamp::Timestamp;
 
-const MOST: usize = 240;
-const HOUR: f64 = 3600.0;
+const MAX_POINTS: usize = 240;
+const MAX_AGE_SECONDS: f64 = 3600.0;
 
 /// The statistics of one interval, which is a point in the charts. Unknown values are `None`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -35,60 +35,62 @@ pub struct HourPoint {
 
 impl HourPoint {
     /// Merges two adjacent points. The result has the WAL sizes of the later one, and the higher of each percentile.
-    fn join(self, later: Self) -> Self {
+    fn merge(self, later: Self) -> Self {
         Self {
             seconds: self.seconds + later.seconds,
             delivered: self.delivered + later.delivered,
-            p50: longer(self.p50, later.p50),
-            p99: longer(self.p99, later.p99),
+            p50: max_known(self.p50, later.p50),
+            p99: max_known(self.p99, later.p99),
             ..later
         }
     }
 }
 
 /// Returns the larger of the values that are known.
-fn longer(one: Option<f64>, other: Option<f64>) -> Option<f64> {
+fn max_known(one: Option<f64>, other: Option<f64>) -> Option<f64> {
     one.into_iter().chain(other).reduce(f64::max)
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Hour {
+pub(super) struct HourHistory {
     points: VecDeque<HourPoint>,
     /// The newest point absorbs further ones until it covers this time.
-    step: f64,
+    min_point_seconds: f64,
 }
 
-impl Hour {
+impl HourHistory {
     /// Adds the newest point, and discards those that are more than an hour older.
     pub(super) fn push(&mut self, point: HourPoint) {
-        let is_expired = |oldest: &HourPoint| point.at.seconds_since(oldest.at) > HOUR;
+        let is_expired = |oldest: &HourPoint| point.at.seconds_since(oldest.at) > MAX_AGE_SECONDS;
         while self.points.front().is_some_and(is_expired) {
             self.points.pop_front();
         }
 
         match self.points.pop_back() {
-            Some(last) if last.seconds < self.step => self.points.push_back(last.join(point)),
+            Some(last) if last.seconds < self.min_point_seconds => {
+                self.points.push_back(last.merge(point))
+            }
             Some(last) => self.points.extend([last, point]),
             None => self.points.push_back(point),
         }
-        if self.points.len() > MOST {
-            self.thin_out();
+        if self.points.len() > MAX_POINTS {
+            self.halve_resolution();
         }
     }
 
     /// Merges the points in pairs, and makes future points as long as the merged ones.
-    fn thin_out(&mut self) {
+    fn halve_resolution(&mut self) {
         let mut all = std::mem::take(&mut self.points).into_iter();
         while let Some(first) = all.next() {
             self.points.push_back(match all.next() {
-                Some(second) => first.join(second),
+                Some(second) => first.merge(second),
                 None => first,
             });
         }
 
         // Intervals vary slightly, so a point counts as complete at 90% of the merged length.
         let merged_seconds = self.points.front().map_or(0.0, |point| point.seconds);
-        self.step = self.step.max(merged_seconds * 0.9);
+        self.min_point_seconds = self.min_point_seconds.max(merged_seconds * 0.9);
     }
 
     pub(super) fn points(&self) -> impl Iterator<Item = &HourPoint> {

@@ -8,26 +8,26 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use super::push;
+use super::push_bounded;
 use crate::outbox::{OutboxEvent, Role};
 use crate::primitives::timestamp::Timestamp;
 
 /// How many of the latest events one sample keeps.
-const KEPT: usize = 200;
+const MAX_SAMPLED_EVENTS: usize = 200;
 
 /// How many events may be sampled after each poll of the web UI.
-pub(super) const FOR_A_LOOK: u32 = 50;
+pub(super) const QUOTA_PER_UI_POLL: u32 = 50;
 /// How many events may be sampled per second without such a poll.
-pub(super) const FOR_A_SECOND: u32 = 5;
+pub(super) const QUOTA_PER_SECOND: u32 = 5;
 
 /// An ID, key, event type or destination is truncated to this length.
-const NAME: usize = 200;
+const MAX_NAME_BYTES: usize = 200;
 /// A payload or an explanation is truncated to this length.
-const PAYLOAD: usize = 400;
+const MAX_TEXT_BYTES: usize = 400;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum SeenOutcome {
+pub enum SampledOutcome {
     /// The broker has acknowledged the event.
     Acknowledged,
     /// The destination has rejected the event, or the event has no destination.
@@ -40,7 +40,7 @@ pub enum SeenOutcome {
 
 /// An event as the web UI lists it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct SeenEvent {
+pub struct SampledEvent {
     /// The sequence number that the journal assigns when it adds the event.
     #[serde(skip)]
     pub(super) number: u64,
@@ -52,38 +52,38 @@ pub struct SeenEvent {
     pub event_type: String,
     /// This is empty if the event has no destination.
     pub destination: String,
-    pub outcome: SeenOutcome,
+    pub outcome: SampledOutcome,
     /// The explanation of the outcome, which may be empty.
     pub why: String,
     /// The start of the payload, if the configuration allows showing it.
     pub payload: Option<String>,
 }
 
-impl SeenEvent {
+impl SampledEvent {
     pub(super) fn new(
         event: &OutboxEvent,
         destination: &str,
-        outcome: SeenOutcome,
+        outcome: SampledOutcome,
         why: &str,
         include_payload: bool,
     ) -> Self {
-        let text = |role, max_bytes| beginning(event.text(role).unwrap_or_default(), max_bytes);
+        let text = |role, max_bytes| preview(event.text(role).unwrap_or_default(), max_bytes);
         Self {
             number: 0,
             at: Timestamp::now(),
-            id: text(Role::Id, NAME),
-            key: text(Role::AggregateId, NAME),
-            event_type: text(Role::EventType, NAME),
-            destination: beginning(destination.as_bytes(), NAME),
+            id: text(Role::Id, MAX_NAME_BYTES),
+            key: text(Role::AggregateId, MAX_NAME_BYTES),
+            event_type: text(Role::EventType, MAX_NAME_BYTES),
+            destination: preview(destination.as_bytes(), MAX_NAME_BYTES),
             outcome,
-            why: beginning(why.as_bytes(), PAYLOAD),
-            payload: include_payload.then(|| text(Role::Payload, PAYLOAD)),
+            why: preview(why.as_bytes(), MAX_TEXT_BYTES),
+            payload: include_payload.then(|| text(Role::Payload, MAX_TEXT_BYTES)),
         }
     }
 }
 
 /// Returns at most `max_bytes` of `bytes` as text, or in hexadecimal if they are binary. An ellipsis shows a truncation.
-fn beginning(bytes: &[u8], max_bytes: usize) -> String {
+fn preview(bytes: &[u8], max_bytes: usize) -> String {
     let is_truncated = bytes.len() > max_bytes;
     let ellipsis = if is_truncated { "…" } else { "" };
     let start = bytes.get(..max_bytes).unwrap_or(bytes);
@@ -101,35 +101,35 @@ fn beginning(bytes: &[u8], max_bytes: usize) -> String {
 
 /// A bounded list of the latest sampled events.
 #[derive(Debug, Default)]
-pub(super) struct Shelf {
+pub(super) struct EventSample {
     /// How many more events may be added before the next refill.
-    room: AtomicU32,
-    events: Mutex<VecDeque<SeenEvent>>,
+    quota: AtomicU32,
+    events: Mutex<VecDeque<SampledEvent>>,
 }
 
-impl Shelf {
-    pub(super) fn has_room(&self) -> bool {
-        self.room.load(Ordering::Relaxed) > 0
+impl EventSample {
+    pub(super) fn has_quota(&self) -> bool {
+        self.quota.load(Ordering::Relaxed) > 0
     }
 
     /// Uses up the quota for one event. Returns `false` if none is left.
-    pub(super) fn takes_one(&self) -> bool {
+    pub(super) fn try_take_quota(&self) -> bool {
         let decrement = |quota: u32| quota.checked_sub(1);
-        self.has_room()
-            && self.room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
+        self.has_quota()
+            && self.quota.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
     }
 
     /// Raises the quota to `events`, unless it is already higher.
-    pub(super) fn make_room(&self, events: u32) {
-        self.room.fetch_max(events, Ordering::Relaxed);
+    pub(super) fn refill_quota(&self, events: u32) {
+        self.quota.fetch_max(events, Ordering::Relaxed);
     }
 
-    pub(super) fn put(&self, event: SeenEvent) {
-        push(&self.events, event, KEPT);
+    pub(super) fn put(&self, event: SampledEvent) {
+        push_bounded(&self.events, event, MAX_SAMPLED_EVENTS);
     }
 
     /// Returns the events with a sequence number above `number`.
-    pub(super) fn after(&self, number: u64) -> Vec<SeenEvent> {
+    pub(super) fn after(&self, number: u64) -> Vec<SampledEvent> {
         self.events.lock().iter().filter(|event| event.number > number).cloned().collect()
     }
 }
@@ -140,8 +140,8 @@ mod tests {
 
     #[test]
     fn binary_keys_are_shown_in_hexadecimal() {
-        assert_eq!(beginning(b"\x00\xff", 8), "0x00ff");
+        assert_eq!(preview(b"\x00\xff", 8), "0x00ff");
         // Text that is truncated in the middle of a character does not count as binary.
-        assert!(beginning("aé".as_bytes(), 2).starts_with('a'));
+        assert!(preview("aé".as_bytes(), 2).starts_with('a'));
     }
 }

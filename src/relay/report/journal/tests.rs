@@ -33,62 +33,62 @@ fn event(id: &str) -> OutboxEvent {
     OutboxEvent { shape: Arc::new(shape), tuple: Tuple::from_values(values) }
 }
 
-fn see(journal: &Journal, id: &str, outcome: SeenOutcome) {
-    journal.see(&event(id), "orders", outcome, /* why */ "");
+fn offer_event(journal: &Journal, id: &str, outcome: SampledOutcome) {
+    journal.sample_event(&event(id), "orders", outcome, /* why */ "");
 }
 
 #[test]
-fn only_a_few_events_are_kept_between_two_looks() {
+fn event_sampling_needs_quota_and_is_bounded() {
     let journal = Journal::default();
     // A new journal has no quota.
-    see(&journal, "unseen", SeenOutcome::Acknowledged);
-    assert!(journal.events(0).is_empty());
+    offer_event(&journal, "unseen", SampledOutcome::Acknowledged);
+    assert!(journal.events_after(0).is_empty());
 
     // Each poll admits 50 events, and the journal keeps the latest 200.
     for _ in 0..10 {
-        journal.look();
+        journal.on_ui_poll();
         for _ in 0..1000 {
-            see(&journal, "a", SeenOutcome::Acknowledged);
+            offer_event(&journal, "a", SampledOutcome::Acknowledged);
         }
     }
-    let events = journal.events(0);
+    let events = journal.events_after(0);
     assert_eq!(events.len(), 200);
-    let last = journal.last();
-    assert!(journal.events(last).is_empty());
+    let last = journal.last_number();
+    assert!(journal.events_after(last).is_empty());
 
     // Undelivered events have a quota of their own.
-    see(&journal, "b", SeenOutcome::Refused);
-    let [event] = &journal.events(last)[..] else { panic!("one event") };
+    offer_event(&journal, "b", SampledOutcome::Refused);
+    let [event] = &journal.events_after(last)[..] else { panic!("one event") };
     assert_eq!((event.id.as_str(), event.payload.as_deref()), ("b", None));
 }
 
 #[test]
-fn a_payload_is_kept_only_where_that_is_allowed() {
+fn a_sampled_event_has_its_payload_if_allowed_and_a_truncated_id() {
     let journal = Journal::default();
     journal.allow_payloads(true);
-    journal.look();
-    see(&journal, &"x".repeat(10_000), SeenOutcome::Dropped);
-    let [event] = &journal.events(0)[..] else { panic!("one event") };
+    journal.on_ui_poll();
+    offer_event(&journal, &"x".repeat(10_000), SampledOutcome::Dropped);
+    let [event] = &journal.events_after(0)[..] else { panic!("one event") };
     assert_eq!(event.payload.as_deref(), Some("secret"));
     // An ID is truncated to 200 bytes and an ellipsis.
     assert!(event.id.len() < 300, "{}", event.id.len());
 }
 
 #[test]
-fn what_happened_is_short_and_the_oldest_goes() {
+fn the_activity_log_truncates_texts_and_evicts_the_oldest_entries() {
     let journal = Journal::default();
     for number in 0..1000 {
-        journal.note(Tone::Plain, format!("{number}{}", "ü".repeat(1000)));
+        journal.log_activity(Tone::Plain, format!("{number}{}", "ü".repeat(1000)));
     }
-    let entries = journal.happenings(0);
-    assert_eq!(entries.len(), HAPPENINGS);
+    let entries = journal.activity_after(0);
+    assert_eq!(entries.len(), MAX_ACTIVITY_ENTRIES);
     assert!(entries.last().unwrap().text.starts_with("999ü"));
     // A text is truncated to 500 characters, and `ü` takes two bytes.
     assert!(entries.iter().all(|it| it.text.len() < 1100));
 }
 
 #[test]
-fn an_hour_keeps_its_events_and_its_longest_delay() {
+fn merging_chart_points_preserves_the_event_count_and_the_highest_p99() {
     let point_at = |second: i64, delivered, p99| HourPoint {
         at: Timestamp::from_micros(second * 1_000_000),
         seconds: 1.0,
@@ -96,7 +96,7 @@ fn an_hour_keeps_its_events_and_its_longest_delay() {
         p99: Some(p99),
         ..HourPoint::default()
     };
-    let mut hour = Hour::default();
+    let mut hour = HourHistory::default();
     for second in 0..200 {
         hour.push(point_at(second, 1, 0.1));
     }

@@ -41,7 +41,7 @@ pub enum BudgetState {
 }
 
 impl BudgetState {
-    pub fn is_pressure(self) -> bool {
+    pub fn is_under_pressure(self) -> bool {
         !matches!(self, Self::Idle | Self::Waiting)
     }
 }

@@ -115,7 +115,7 @@ impl ParkedStatus {
     }
 
     /// Returns how full the table is, from 0 to 1, by events or by bytes, whichever is higher. It is `None` without limits.
-    pub fn share(&self) -> Option<f64> {
+    pub fn fill_ratio(&self) -> Option<f64> {
         let ratio = |part: u64, limit: u64| (limit > 0).then(|| part as f64 / limit as f64);
         let of_events = ratio(self.stored(), self.max_events)?;
         Some(of_events.max(ratio(self.bytes, self.max_bytes)?))
@@ -125,7 +125,7 @@ impl ParkedStatus {
 impl ObstacleStatus {
     /// Describes the obstacle, as in
     /// ``43 events with 2 keys have been parked since 10:41 UTC, starting with event `7`: REASON``.
-    pub fn sentence(&self, now: Timestamp) -> String {
+    pub fn describe(&self, now: Timestamp) -> String {
         let Self { events, parked, keys, since, reason, halts, .. } = self;
         let mut text = counted(*events, "event");
         // The number of keys is left out if it equals the number of events.
@@ -134,7 +134,7 @@ impl ObstacleStatus {
         }
         if self.catching_up {
             let are = if *events == 1 { "is" } else { "are" };
-            let since = since.clock(now);
+            let since = since.format_to_minute(now);
             return format!("{text} {are} left to deliver; the failure of {since} has ended");
         }
 
@@ -150,20 +150,20 @@ impl ObstacleStatus {
             event if *events == 1 => format!(" (event `{event}`)"),
             event => format!(", starting with event `{event}`"),
         };
-        format!("{text} {have} {state} since {}{first}: {reason}", since.clock(now))
+        format!("{text} {have} {state} since {}{first}: {reason}", since.format_to_minute(now))
     }
 
     /// Returns the obstacle's fix, after which the relay continues automatically. Only an invalid event can lack a fix,
     /// and the result is then the commands that inspect and skip the oldest event.
-    pub fn way_out(&self) -> String {
-        self.fix.clone().unwrap_or_else(|| decide(&self.event))
+    pub fn remediation(&self) -> String {
+        self.fix.clone().unwrap_or_else(|| show_or_skip_fix(&self.event))
     }
 }
 
 /// Returns a fix with the commands that show and skip the event with this ID.
-pub fn decide(event: &str) -> String {
-    let show = PARKED_SHOW.with([event]);
-    let skip = PARKED_SKIP.with(["--id", event]);
+pub fn show_or_skip_fix(event: &str) -> String {
+    let show = PARKED_SHOW.with_args([event]);
+    let skip = PARKED_SKIP.with_args(["--id", event]);
     format!("`{show}`; to skip the event: `{skip} --reason 'WHY'`")
 }
 
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_summary_adds_up_codes_and_counts_what_is_not_listed() {
+    fn the_summary_names_the_most_frequent_code_and_counts_unlisted_events() {
         let obstacle = |(code, events): (&str, u64)| ObstacleStatus {
             code: code.to_owned(),
             reason: format!("`{code}` is missing"),
@@ -189,7 +189,7 @@ mod tests {
         assert_eq!(ParkedStatus::default().summary(), None);
     }
 
-    const MINUTE: i64 = 60_000_000;
+    const MINUTE_MICROS: i64 = 60_000_000;
 
     fn obstacle(events: u64, parked: u64, keys: u64) -> ObstacleStatus {
         let reason = "writing to topic `refund` is not allowed".to_owned();
@@ -198,37 +198,43 @@ mod tests {
 
     /// Asserts that the obstacle's description consists of `expected` and the reason.
     #[track_caller]
-    fn says(obstacle: &ObstacleStatus, expected: &str) {
-        let text = obstacle.sentence(Timestamp::from_micros(5 * MINUTE));
+    fn assert_description(obstacle: &ObstacleStatus, expected: &str) {
+        let text = obstacle.describe(Timestamp::from_micros(5 * MINUTE_MICROS));
         let (text, reason) = text.split_once(": writing").unwrap();
         assert_eq!((text, reason), (expected, " to topic `refund` is not allowed"));
     }
 
     #[test]
-    fn a_sentence_counts_the_events_and_says_where_they_are() {
-        says(&obstacle(43, 43, 2), "43 events with 2 keys have been parked since 00:00 UTC");
-        says(
+    fn a_description_counts_the_events_and_says_where_they_wait() {
+        assert_description(
+            &obstacle(43, 43, 2),
+            "43 events with 2 keys have been parked since 00:00 UTC",
+        );
+        assert_description(
             &obstacle(43, 40, 1),
             "43 events with 1 key have been waiting (40 parked) since 00:00 UTC",
         );
-        says(&obstacle(2, 0, 2), "2 events have been waiting in memory since 00:00 UTC");
-        says(&obstacle(1, 1, 1), "1 event has been parked since 00:00 UTC");
+        assert_description(
+            &obstacle(2, 0, 2),
+            "2 events have been waiting in memory since 00:00 UTC",
+        );
+        assert_description(&obstacle(1, 1, 1), "1 event has been parked since 00:00 UTC");
         let halts = ObstacleStatus { halts: true, ..obstacle(1, 0, 1) };
-        says(&halts, "1 event has been waiting (`refused: halt`) since 00:00 UTC");
+        assert_description(&halts, "1 event has been waiting (`refused: halt`) since 00:00 UTC");
     }
 
     #[test]
-    fn a_cause_without_a_fix_leads_to_its_oldest_event() {
+    fn an_obstacle_without_a_fix_suggests_skipping_its_oldest_event() {
         // The apostrophe in the ID must be quoted for the shell.
         let obstacle = ObstacleStatus { event: "it's".to_owned(), ..obstacle(2, 2, 1) };
-        insta::assert_snapshot!(obstacle.way_out(), @r#"`pgoutbox parked show "$(printf 'it\047s')"`; to skip the event: `pgoutbox parked skip --id "$(printf 'it\047s')" --reason 'WHY'`"#);
+        insta::assert_snapshot!(obstacle.remediation(), @r#"`pgoutbox parked show "$(printf 'it\047s')"`; to skip the event: `pgoutbox parked skip --id "$(printf 'it\047s')" --reason 'WHY'`"#);
         let fix = "kafka-topics.sh --create".to_owned();
         let obstacle = ObstacleStatus { fix: Some(fix.clone()), ..obstacle };
-        assert_eq!(obstacle.way_out(), fix);
+        assert_eq!(obstacle.remediation(), fix);
     }
 
     #[test]
-    fn the_nearer_limit_counts() {
+    fn the_fill_ratio_is_the_higher_of_events_and_bytes() {
         let parked = |events, bytes, max_events| ParkedStatus {
             events,
             bytes,
@@ -236,10 +242,10 @@ mod tests {
             max_bytes: 1000,
             ..ParkedStatus::default()
         };
-        assert_eq!(parked(50, 900, 100).share(), Some(0.9));
-        assert_eq!(parked(50, 100, 100).share(), Some(0.5));
-        assert_eq!(parked(0, 0, 0).share(), None, "nothing can be parked");
+        assert_eq!(parked(50, 900, 100).fill_ratio(), Some(0.9));
+        assert_eq!(parked(50, 100, 100).fill_ratio(), Some(0.5));
+        assert_eq!(parked(0, 0, 0).fill_ratio(), None, "nothing can be parked");
         let dead = ParkedStatus { settled: 30, ..parked(50, 100, 100) };
-        assert_eq!(dead.share(), Some(0.8), "what is dead takes room as well");
+        assert_eq!(dead.fill_ratio(), Some(0.8), "what is dead takes room as well");
     }
 }

@@ -18,7 +18,7 @@ pub(in crate::service::alert) fn config() -> Config {
 }
 
 /// Returns a firing alert with this name, and with arbitrary other fields.
-pub(in crate::service::alert) fn alert(name: &str) -> Alert {
+pub(in crate::service::alert) fn firing_alert(name: &str) -> Alert {
     Alert {
         name: name.to_owned(),
         severity: Severity::Warning,
@@ -33,14 +33,14 @@ pub(in crate::service::alert) fn alert(name: &str) -> Alert {
 
 /// Returns a rule that fires once the lag has been above 10 s for 2 s, and is resolved once the lag has been at most
 /// 5 s for 2 s.
-fn rule() -> AlertRule {
+fn lag_rule() -> AlertRule {
     AlertRule {
         name: "Lag".to_owned(),
         metric: AlertMetric::SlotLagSeconds,
         bound: Bound::Above,
         threshold: 10.0,
-        clear: 5.0,
-        wait: Duration::from_secs(2),
+        clear_threshold: 5.0,
+        fire_after: Duration::from_secs(2),
         clear_after: Duration::from_secs(2),
         severity: Severity::Critical,
         labels: BTreeMap::from([("team".to_owned(), "shop".to_owned())]),
@@ -49,30 +49,30 @@ fn rule() -> AlertRule {
 }
 
 /// One rule with a simulated clock. Each `second` parameter is the time since `start`.
-struct Story {
+struct Fixture {
     rule: RuleState,
-    begin: Moment,
+    start: Moment,
 }
 
-impl Story {
-    fn of(rule: AlertRule) -> Self {
+impl Fixture {
+    fn new(rule: AlertRule) -> Self {
         let mut config = config();
         config.alerts.labels = BTreeMap::from([("env".to_owned(), "test".to_owned())]);
         config.alerts.rules = vec![rule];
-        Self { rule: RuleState::all(&config).remove(0), begin: Moment::now() }
+        Self { rule: RuleState::all(&config).remove(0), start: Moment::now() }
     }
 
     fn moment(&self, second: f64) -> Moment {
-        let micros = self.begin.time.as_micros() + (second * 1e6) as i64;
-        let instant = self.begin.instant + Duration::from_secs_f64(second);
+        let micros = self.start.time.as_micros() + (second * 1e6) as i64;
+        let instant = self.start.instant + Duration::from_secs_f64(second);
         Moment { instant, time: Timestamp::from_micros(micros) }
     }
 
     /// Evaluates the rule with a sample of this lag, where `None` means that the lag is unknown. Returns the alert if
     /// it has just fired or been resolved.
-    fn see(&mut self, second: f64, lag_seconds: Option<f64>) -> Option<Alert> {
+    fn evaluate_lag(&mut self, second: f64, lag_seconds: Option<f64>) -> Option<Alert> {
         let looked_at = Some(Timestamp::from_micros(1));
-        self.look(
+        self.evaluate_slot(
             second,
             SlotReport {
                 lag: LagReport { looked_at, lag_seconds, ..LagReport::default() },
@@ -82,22 +82,23 @@ impl Story {
     }
 
     /// Evaluates the rule with this report on the slot, for a relay that is halted because it has no broker.
-    fn look(&mut self, second: f64, slot: SlotReport) -> Option<Alert> {
+    fn evaluate_slot(&mut self, second: f64, slot: SlotReport) -> Option<Alert> {
         let fix = Some("start the broker".to_owned());
         let state = State::Halted { reason: "no broker".to_owned(), fix };
         let relay = RelayStatus { state, ..RelayStatus::default() };
-        let readings = Readings { relay, slot, ..Readings::default() };
+        let readings = Readings { relay, monitor: slot, ..Readings::default() };
         self.rule.evaluate(&readings, self.moment(second))
     }
 
     /// Evaluates the rule with one lag value per second. Returns for each the transition, `fired` or `resolved`, or
     /// else the rule's state.
-    fn values(&mut self, values: &[f64]) -> Vec<Cow<'static, str>> {
-        let step = |(second, value): (usize, &f64)| match self.see(second as f64, Some(*value)) {
-            None => self.rule.status().state,
-            Some(Alert { ends_at: None, .. }) => "fired".into(),
-            Some(_) => "resolved".into(),
-        };
+    fn states_for_lags(&mut self, values: &[f64]) -> Vec<Cow<'static, str>> {
+        let step =
+            |(second, value): (usize, &f64)| match self.evaluate_lag(second as f64, Some(*value)) {
+                None => self.rule.status().state,
+                Some(Alert { ends_at: None, .. }) => "fired".into(),
+                Some(_) => "resolved".into(),
+            };
         values.iter().enumerate().map(step).collect()
     }
 
@@ -107,8 +108,9 @@ impl Story {
 }
 
 #[test]
-fn it_fires_after_its_time_and_is_over_after_another() {
-    let seen = Story::of(rule()).values(&[9.0, 11.0, 12.0, 13.0, 14.0, 5.0, 5.0, 4.0, 4.0]);
+fn a_rule_fires_after_wait_and_is_resolved_after_clear_after() {
+    let seen = Fixture::new(lag_rule())
+        .states_for_lags(&[9.0, 11.0, 12.0, 13.0, 14.0, 5.0, 5.0, 4.0, 4.0]);
     let expected = [
         "inactive", "pending", "pending", "fired", "firing", "firing", "firing", "resolved",
         "inactive",
@@ -117,36 +119,40 @@ fn it_fires_after_its_time_and_is_over_after_another() {
 }
 
 #[test]
-fn what_does_not_last_never_fires() {
-    let seen = Story::of(rule()).values(&[11.0, 11.0, 9.0, 11.0, 11.0, 10.0]);
+fn a_breach_shorter_than_wait_never_fires() {
+    let seen = Fixture::new(lag_rule()).states_for_lags(&[11.0, 11.0, 9.0, 11.0, 11.0, 10.0]);
     assert_eq!(seen, ["pending", "pending", "inactive", "pending", "pending", "inactive"]);
 }
 
 #[test]
-fn a_rule_without_a_time_fires_at_once() {
-    let at_once = AlertRule { wait: Duration::ZERO, clear_after: Duration::ZERO, ..rule() };
-    assert_eq!(Story::of(at_once).values(&[11.0, 6.0, 5.0]), ["fired", "firing", "resolved"]);
+fn a_rule_without_delays_fires_and_is_resolved_immediately() {
+    let at_once =
+        AlertRule { fire_after: Duration::ZERO, clear_after: Duration::ZERO, ..lag_rule() };
+    assert_eq!(
+        Fixture::new(at_once).states_for_lags(&[11.0, 6.0, 5.0]),
+        ["fired", "firing", "resolved"]
+    );
 }
 
 #[test]
-fn below_is_the_other_way_round() {
+fn a_below_rule_fires_under_its_threshold() {
     let below = AlertRule {
         bound: Bound::Below,
         threshold: 5.0,
-        clear: 10.0,
-        wait: Duration::ZERO,
+        clear_threshold: 10.0,
+        fire_after: Duration::ZERO,
         clear_after: Duration::ZERO,
-        ..rule()
+        ..lag_rule()
     };
-    let seen = Story::of(below).values(&[5.0, 4.0, 9.0, 10.0]);
+    let seen = Fixture::new(below).states_for_lags(&[5.0, 4.0, 9.0, 10.0]);
     assert_eq!(seen, ["inactive", "fired", "firing", "resolved"]);
 }
 
 #[test]
-fn an_alert_names_cause_fix_and_where_it_comes_from() {
-    let mut fixture = Story::of(rule());
-    fixture.see(0.0, Some(11.0));
-    let alert = fixture.see(2.0, Some(12.0)).unwrap();
+fn an_alert_has_its_labels_cause_and_fix() {
+    let mut fixture = Fixture::new(lag_rule());
+    fixture.evaluate_lag(0.0, Some(11.0));
+    let alert = fixture.evaluate_lag(2.0, Some(12.0)).unwrap();
     let label = |name: &str| alert.labels[name].as_str();
     let labels = ["alertname", "severity", "relay", "slot", "team", "env"].map(label);
     assert_eq!(labels, ["Lag", "critical", "orders", "orders_slot", "shop", "test"]);
@@ -166,13 +172,13 @@ fn an_alert_names_cause_fix_and_where_it_comes_from() {
 }
 
 #[test]
-fn an_alert_says_how_things_are_until_it_is_over() {
-    let mut fixture = Story::of(AlertRule { wait: Duration::ZERO, ..rule() });
-    fixture.see(0.0, Some(11.0));
-    fixture.see(1.0, Some(20.0));
+fn an_alert_shows_the_latest_breaching_value_even_when_resolved() {
+    let mut fixture = Fixture::new(AlertRule { fire_after: Duration::ZERO, ..lag_rule() });
+    fixture.evaluate_lag(0.0, Some(11.0));
+    fixture.evaluate_lag(1.0, Some(20.0));
     assert_eq!(fixture.summary(), "No broker: the slot is 20s behind the server (relay `orders`)");
-    fixture.see(2.0, Some(1.0));
-    let alert = fixture.see(4.0, Some(1.0)).unwrap();
+    fixture.evaluate_lag(2.0, Some(1.0));
+    let alert = fixture.evaluate_lag(4.0, Some(1.0)).unwrap();
     assert_eq!(
         alert.annotations["summary"],
         "No broker: the slot is 20s behind the server (relay `orders`)"
@@ -181,57 +187,57 @@ fn an_alert_says_how_things_are_until_it_is_over() {
 }
 
 #[test]
-fn what_is_not_known_keeps_an_alert_and_begins_none() {
-    let mut fixture = Story::of(rule());
-    fixture.see(0.0, Some(11.0));
-    assert_eq!(fixture.see(2.0, None), None);
+fn an_unknown_metric_resets_a_pending_rule_and_keeps_an_alert_firing() {
+    let mut fixture = Fixture::new(lag_rule());
+    fixture.evaluate_lag(0.0, Some(11.0));
+    assert_eq!(fixture.evaluate_lag(2.0, None), None);
     assert_eq!(fixture.rule.status().state, "inactive");
-    fixture.see(3.0, Some(11.0));
-    assert!(fixture.see(5.0, Some(11.0)).is_some());
-    fixture.see(6.0, Some(1.0));
+    fixture.evaluate_lag(3.0, Some(11.0));
+    assert!(fixture.evaluate_lag(5.0, Some(11.0)).is_some());
+    fixture.evaluate_lag(6.0, Some(1.0));
     // The unknown sample restarts `clear_after`, so the alert is resolved at second 10 instead of 8.
-    assert_eq!(fixture.see(7.0, None), None);
-    assert_eq!(fixture.see(8.0, Some(1.0)), None);
-    assert!(fixture.see(10.0, Some(1.0)).is_some());
+    assert_eq!(fixture.evaluate_lag(7.0, None), None);
+    assert_eq!(fixture.evaluate_lag(8.0, Some(1.0)), None);
+    assert!(fixture.evaluate_lag(10.0, Some(1.0)).is_some());
 }
 
 #[test]
-fn a_limit_that_is_not_drawn_nearer_to_is_over() {
+fn an_exhaustion_alert_is_resolved_when_the_slot_stops_approaching_the_wal_limit() {
     let rule = AlertRule {
         metric: AlertMetric::SlotSecondsToExhaustion,
         bound: Bound::Below,
         threshold: 5.0,
-        clear: 10.0,
-        wait: Duration::ZERO,
-        ..rule()
+        clear_threshold: 10.0,
+        fire_after: Duration::ZERO,
+        ..lag_rule()
     };
-    let mut fixture = Story::of(rule);
+    let mut fixture = Fixture::new(rule);
     // A sample without a forecast means that the time left is infinite, not that it is unknown.
     let with_seconds_left = |seconds_to_exhaustion| SlotReport {
         lag: LagReport { looked_at: Some(Timestamp::from_micros(1)), ..LagReport::default() },
         seconds_to_exhaustion,
         ..SlotReport::default()
     };
-    assert!(fixture.look(0.0, with_seconds_left(Some(4.0))).is_some());
-    fixture.look(1.0, with_seconds_left(None));
-    assert!(fixture.look(3.0, with_seconds_left(None)).unwrap().ends_at.is_some());
+    assert!(fixture.evaluate_slot(0.0, with_seconds_left(Some(4.0))).is_some());
+    fixture.evaluate_slot(1.0, with_seconds_left(None));
+    assert!(fixture.evaluate_slot(3.0, with_seconds_left(None)).unwrap().ends_at.is_some());
     assert_eq!(fixture.rule.status().value, None);
 }
 
 #[test]
-fn what_fired_before_a_reload_goes_on_or_is_over() {
-    let mut before = Story::of(AlertRule { wait: Duration::ZERO, ..rule() });
-    let firing = before.see(0.0, Some(11.0)).unwrap();
-    let mut after = Story::of(AlertRule { wait: Duration::from_secs(100), ..rule() });
-    let now = after.begin;
-    let mut alerts = [firing.clone(), alert("Gone")];
-    take_over(std::slice::from_mut(&mut after.rule), alerts.iter_mut(), now);
-    assert_eq!(alerts, [firing.clone(), Alert { ends_at: Some(now.time), ..alert("Gone") }]);
+fn a_reload_keeps_a_firing_alert_unless_its_rule_was_removed() {
+    let mut before = Fixture::new(AlertRule { fire_after: Duration::ZERO, ..lag_rule() });
+    let firing = before.evaluate_lag(0.0, Some(11.0)).unwrap();
+    let mut after = Fixture::new(AlertRule { fire_after: Duration::from_secs(100), ..lag_rule() });
+    let now = after.start;
+    let mut alerts = [firing.clone(), firing_alert("Gone")];
+    inherit_firing_alerts(std::slice::from_mut(&mut after.rule), alerts.iter_mut(), now);
+    assert_eq!(alerts, [firing.clone(), Alert { ends_at: Some(now.time), ..firing_alert("Gone") }]);
     // The inherited alert does not fire a second time, and keeps its start time.
-    assert_eq!(after.see(1.0, Some(12.0)), None);
+    assert_eq!(after.evaluate_lag(1.0, Some(12.0)), None);
     assert_eq!(after.rule.alert.as_ref().unwrap().starts_at, firing.starts_at);
-    after.see(2.0, Some(1.0));
-    assert!(after.see(4.0, Some(1.0)).unwrap().ends_at.is_some());
+    after.evaluate_lag(2.0, Some(1.0));
+    assert!(after.evaluate_lag(4.0, Some(1.0)).unwrap().ends_at.is_some());
 }
 
 fn reading() -> impl Strategy<Value = Option<f64>> {
@@ -243,16 +249,16 @@ proptest! {
     #[test]
     fn an_alert_is_resolved_exactly_once_for_each_time_it_fired(
         readings in prop::collection::vec((reading(), 0_u8..4), 0..300),
-        (wait, clear_after) in (0_u64..4, 0_u64..4),
+        (fire_after, clear_after) in (0_u64..4, 0_u64..4),
     ) {
-        let wait = Duration::from_secs(wait);
+        let fire_after = Duration::from_secs(fire_after);
         let clear_after = Duration::from_secs(clear_after);
-        let mut fixture = Story::of(AlertRule { wait, clear_after, ..rule() });
+        let mut fixture = Fixture::new(AlertRule { fire_after, clear_after, ..lag_rule() });
         let mut second = 0.0;
         let mut is_firing = false;
         for (reading, elapsed_seconds) in readings {
             second += f64::from(elapsed_seconds);
-            if let Some(change) = fixture.see(second, reading) {
+            if let Some(change) = fixture.evaluate_lag(second, reading) {
                 let fired = change.ends_at.is_none();
                 prop_assert_ne!(fired, is_firing, "the same change twice");
                 is_firing = fired;
@@ -270,19 +276,19 @@ proptest! {
         is_firing in any::<bool>(),
         values in prop::collection::vec(6_u8..=10, 1..100),
     ) {
-        let mut fixture = Story::of(AlertRule { wait: Duration::ZERO, ..rule() });
+        let mut fixture = Fixture::new(AlertRule { fire_after: Duration::ZERO, ..lag_rule() });
         if is_firing {
-            fixture.see(0.0, Some(11.0));
+            fixture.evaluate_lag(0.0, Some(11.0));
         }
         for (second, value) in values.into_iter().enumerate() {
-            prop_assert_eq!(fixture.see(second as f64 + 1.0, Some(f64::from(value))), None);
+            prop_assert_eq!(fixture.evaluate_lag(second as f64 + 1.0, Some(f64::from(value))), None);
         }
     }
 }
 
 #[test]
 fn replicas_have_their_own_instance_label_unless_one_is_configured() {
-    let instance = |config: &Config| labels(config, "a", Severity::Info)["instance"].clone();
+    let instance = |config: &Config| common_labels(config, "a", Severity::Info)["instance"].clone();
     let mut config = config();
     assert_eq!(instance(&config), format!("{}:7432", host::name()));
     config.http_listen = None;

@@ -6,7 +6,7 @@
 use crate::service::status::ProblemKind as Kind;
 
 /// The effect that most alerts have.
-pub(super) const DELAYED: &str = "events are delayed";
+pub(super) const EVENTS_DELAYED: &str = "events are delayed";
 
 /// The possible causes of an alert, and its effect.
 pub struct Relation {
@@ -49,14 +49,14 @@ impl Relation {
             Kind::Throttled,
         ],
         latent: LatentCauses::StandbyAndSinks,
-        effect: DELAYED,
+        effect: EVENTS_DELAYED,
     };
 
     /// The relation of alerts about held or parked events.
     pub const REJECTION: Self = Self {
         causes: &[Kind::Parked, Kind::SinkDown, Kind::Blocked, Kind::Halted, Kind::CatchUp],
         latent: LatentCauses::Sinks,
-        effect: DELAYED,
+        effect: EVENTS_DELAYED,
     };
 
     /// This relation has the causes of `DELAY`, followed by those of `REJECTION`.
@@ -75,7 +75,7 @@ impl Relation {
             Kind::CatchUp,
         ],
         latent: LatentCauses::StandbyAndSinks,
-        effect: DELAYED,
+        effect: EVENTS_DELAYED,
     };
 
     /// The relation of alerts about a slot that is lost, or may be lost soon.

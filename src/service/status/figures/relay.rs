@@ -7,21 +7,23 @@
 //! `readings.sample()` is the latest report of the task that monitors the database. It is `None` before the first report, and
 //! while that task fails. `parked.table()` is `None` while the totals of `pgoutbox.parked` are unknown.
 
-use super::relation::{DELAYED, LatentCauses, Relation};
-use super::{Figure, explain_delay, flag, no_symptom, unchanged};
+use super::relation::{EVENTS_DELAYED, LatentCauses, Relation};
+use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
 use crate::primitives::metrics::FailureCount;
 use crate::primitives::unit::{counted, show_bytes};
 use crate::relay::report::state::State;
 use crate::service::status::explanation::MAX_LISTED_ITEMS;
-use crate::service::status::{Explanation, ProblemKind as Kind, Readings, oldest_age};
+use crate::service::status::{
+    Explanation, ProblemKind as Kind, Readings, oldest_unsettled_seconds,
+};
 
 /// After a lost connection, a relay can stand by for 15 s behind its own previous walsender. Only after
 /// longer than that does it assume that another relay is active.
 const HANDOVER_SECONDS: f64 = 30.0;
 
-pub(super) const WINDOW_EVENTS: Figure = Figure {
+pub(super) const WINDOW_EVENTS: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.relay.window_events as f64),
-    for_rules: unchanged,
+    value_for_rules: measured_value,
     symptom: |readings, formatted_value| {
         let headline = format!("{formatted_value} events have been read but not settled");
         Some(explain_delay(readings, headline))
@@ -29,9 +31,9 @@ pub(super) const WINDOW_EVENTS: Figure = Figure {
     relation: Relation::DELAY,
 };
 
-pub(super) const WINDOW_BYTES: Figure = Figure {
+pub(super) const WINDOW_BYTES: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.relay.window_bytes as f64),
-    for_rules: unchanged,
+    value_for_rules: measured_value,
     symptom: |readings, formatted_value| {
         let headline = format!("{formatted_value} of events have been read but not settled");
         Some(explain_delay(readings, headline))
@@ -39,48 +41,48 @@ pub(super) const WINDOW_BYTES: Figure = Figure {
     relation: Relation::DELAY,
 };
 
-pub(super) const WINDOW_FULL: Figure = Figure {
-    value: |readings| flag(readings.relay.window_full),
-    for_rules: unchanged,
+pub(super) const WINDOW_FULL: MetricDefinition = MetricDefinition {
+    value: |readings| one_if(readings.relay.window_full),
+    value_for_rules: measured_value,
     symptom: |readings, _| {
         readings.relay.window_full.then(|| explain_delay(readings, "the window is full".to_owned()))
     },
     relation: Relation::DELAY,
 };
 
-pub(super) const PARKED_EVENTS: Figure = Figure {
+pub(super) const PARKED_EVENTS: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.relay.parked.table()?.events as f64),
-    for_rules: zero_after_handover,
-    symptom: |readings, _| Some(parked_totals(readings)),
+    value_for_rules: zero_after_handover,
+    symptom: |readings, _| Some(explain_parked_totals(readings)),
     relation: Relation::REJECTION,
 };
 
-pub(super) const PARKED_BYTES: Figure = Figure {
+pub(super) const PARKED_BYTES: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.relay.parked.table()?.bytes as f64),
-    for_rules: zero_after_handover,
-    symptom: |readings, _| Some(parked_totals(readings)),
+    value_for_rules: zero_after_handover,
+    symptom: |readings, _| Some(explain_parked_totals(readings)),
     relation: Relation::REJECTION,
 };
 
-pub(super) const PARKED_KEYS: Figure = Figure {
+pub(super) const PARKED_KEYS: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.relay.parked.table()?.keys as f64),
-    for_rules: zero_after_handover,
-    symptom: |readings, _| Some(parked_totals(readings)),
+    value_for_rules: zero_after_handover,
+    symptom: |readings, _| Some(explain_parked_totals(readings)),
     relation: Relation::REJECTION,
 };
 
 /// Measures how full the parking table is, from 0 to 1.
-pub(super) const PARKED_SHARE: Figure = Figure {
-    value: |readings| readings.relay.parked.share(),
-    for_rules: zero_after_handover,
-    symptom: |readings, _| Some(parking_limits(readings)),
+pub(super) const PARKED_SHARE: MetricDefinition = MetricDefinition {
+    value: |readings| readings.relay.parked.fill_ratio(),
+    value_for_rules: zero_after_handover,
+    symptom: |readings, _| Some(explain_parking_limits(readings)),
     relation: Relation::REJECTION,
 };
 
 /// Counts the events that are held in memory, because they or an earlier event of their key were rejected.
-pub(super) const WAITING_EVENTS: Figure = Figure {
+pub(super) const WAITING_EVENTS: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.relay.parked.waiting as f64),
-    for_rules: unchanged,
+    value_for_rules: measured_value,
     symptom: |readings, formatted_value| {
         let headline = format!("{formatted_value} events are waiting in memory");
         Some(explain_rejection(readings, headline))
@@ -88,9 +90,9 @@ pub(super) const WAITING_EVENTS: Figure = Figure {
     relation: Relation::REJECTION,
 };
 
-pub(super) const OLDEST_UNACKNOWLEDGED_SECONDS: Figure = Figure {
-    value: |readings| Some(oldest_age(&readings.relay, readings.time).unwrap_or(0.0)),
-    for_rules: unchanged,
+pub(super) const OLDEST_UNACKNOWLEDGED_SECONDS: MetricDefinition = MetricDefinition {
+    value: |readings| Some(oldest_unsettled_seconds(&readings.relay, readings.time).unwrap_or(0.0)),
+    value_for_rules: measured_value,
     symptom: |readings, formatted_value| {
         let headline = format!("the oldest unsettled event was committed {formatted_value} ago");
         Some(explain_delay(readings, headline))
@@ -98,9 +100,9 @@ pub(super) const OLDEST_UNACKNOWLEDGED_SECONDS: Figure = Figure {
     relation: Relation::DELAY,
 };
 
-pub(super) const SECONDS_SINCE_DELIVERY: Figure = Figure {
-    value: |readings| Some(readings.since_delivery),
-    for_rules: unchanged,
+pub(super) const SECONDS_SINCE_DELIVERY: MetricDefinition = MetricDefinition {
+    value: |readings| Some(readings.seconds_since_delivery),
+    value_for_rules: measured_value,
     symptom: |readings, formatted_value| {
         let events = readings.relay.undelivered();
         let headline = format!(
@@ -111,9 +113,9 @@ pub(super) const SECONDS_SINCE_DELIVERY: Figure = Figure {
     relation: Relation::DELAY_OR_REJECTION,
 };
 
-pub(super) const SECONDS_SINCE_CONFIRM: Figure = Figure {
-    value: |readings| Some(readings.since_confirm),
-    for_rules: unchanged,
+pub(super) const SECONDS_SINCE_CONFIRM: MetricDefinition = MetricDefinition {
+    value: |readings| Some(readings.seconds_since_confirm),
+    value_for_rules: measured_value,
     symptom: |readings, formatted_value| {
         let slot = readings.relay.stream_name();
         let position = &readings.relay.confirmed;
@@ -125,12 +127,12 @@ pub(super) const SECONDS_SINCE_CONFIRM: Figure = Figure {
     relation: Relation::DELAY,
 };
 
-pub(super) const FAILURES_PER_MINUTE: Figure = Figure {
+pub(super) const FAILURES_PER_MINUTE: MetricDefinition = MetricDefinition {
     value: |readings| {
         // This uses `fold`, because `sum` returns -0 for an empty iterator of floats.
         Some(readings.failures.iter().fold(0.0, |sum, failures| sum + failures.total))
     },
-    for_rules: unchanged,
+    value_for_rules: measured_value,
     symptom: |readings, formatted_value| {
         let headline = format!("{formatted_value} deliveries failed within a minute");
         Some(
@@ -141,32 +143,36 @@ pub(super) const FAILURES_PER_MINUTE: Figure = Figure {
     relation: Relation::REJECTION,
 };
 
-pub(super) const SINKS_DISCONNECTED: Figure = Figure {
+pub(super) const SINKS_DISCONNECTED: MetricDefinition = MetricDefinition {
     value: |readings| {
         Some(readings.relay.sinks.iter().filter(|sink| !sink.connected).count() as f64)
     },
-    for_rules: unchanged,
+    value_for_rules: measured_value,
     symptom: no_symptom,
-    relation: Relation { causes: &[Kind::SinkDown], latent: LatentCauses::Sinks, effect: DELAYED },
+    relation: Relation {
+        causes: &[Kind::SinkDown],
+        latent: LatentCauses::Sinks,
+        effect: EVENTS_DELAYED,
+    },
 };
 
-pub(super) const SINKS_BLOCKED: Figure = Figure {
+pub(super) const SINKS_BLOCKED: MetricDefinition = MetricDefinition {
     value: |readings| {
         let connected = readings.relay.sinks.iter().filter(|sink| sink.connected);
         Some(connected.filter(|sink| readings.relay.is_blocked(sink)).count() as f64)
     },
-    for_rules: unchanged,
+    value_for_rules: measured_value,
     symptom: no_symptom,
     relation: Relation {
         causes: &[Kind::SinkDown, Kind::Parked, Kind::Blocked, Kind::Halted],
         latent: LatentCauses::Sinks,
-        effect: DELAYED,
+        effect: EVENTS_DELAYED,
     },
 };
 
-pub(super) const PARTITIONS_CHANGED: Figure = Figure {
+pub(super) const PARTITIONS_CHANGED: MetricDefinition = MetricDefinition {
     value: |readings| Some(changed_topics(readings).count() as f64),
-    for_rules: unchanged,
+    value_for_rules: measured_value,
     symptom: |readings, _| {
         let topics: Vec<_> = changed_topics(readings)
             .take(MAX_LISTED_ITEMS)
@@ -182,16 +188,16 @@ pub(super) const PARTITIONS_CHANGED: Figure = Figure {
     relation: Relation::new(&[], "consumers may see the events of a key out of order"),
 };
 
-pub(super) const TOPICS_RECREATED: Figure = Figure {
+pub(super) const TOPICS_RECREATED: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.relay.recreated_topics().count() as f64),
-    for_rules: unchanged,
+    value_for_rules: measured_value,
     symptom: no_symptom,
     relation: Relation::new(&[Kind::TopicRecreated], "consumers may miss events"),
 };
 
-pub(super) const RELAY_ACTIVE: Figure = Figure {
-    value: |readings| flag(has_active_relay(readings)),
-    for_rules: unchanged,
+pub(super) const RELAY_ACTIVE: MetricDefinition = MetricDefinition {
+    value: |readings| one_if(has_active_relay(readings)),
+    value_for_rules: measured_value,
     symptom: |readings, _| {
         if has_active_relay(readings) {
             return None;
@@ -201,27 +207,27 @@ pub(super) const RELAY_ACTIVE: Figure = Figure {
     relation: Relation::DELAY,
 };
 
-pub(super) const HALTED: Figure = Figure {
-    value: |readings| flag(matches!(readings.relay.state, State::Halted { .. })),
-    for_rules: unchanged,
+pub(super) const HALTED: MetricDefinition = MetricDefinition {
+    value: |readings| one_if(matches!(readings.relay.state, State::Halted { .. })),
+    value_for_rules: measured_value,
     symptom: no_symptom,
-    relation: Relation::new(&[Kind::SlotLost, Kind::Halted], DELAYED),
+    relation: Relation::new(&[Kind::SlotLost, Kind::Halted], EVENTS_DELAYED),
 };
 
-pub(super) const INACTIVE_SHARDS: Figure = Figure {
+pub(super) const INACTIVE_SHARDS: MetricDefinition = MetricDefinition {
     value: |readings| {
         Some(readings.sample()?.shards.as_ref().map_or(0.0, |set| set.inactive.len() as f64))
     },
-    for_rules: unchanged,
+    value_for_rules: measured_value,
     symptom: no_symptom,
-    relation: Relation::new(&[Kind::ShardStopped], DELAYED),
+    relation: Relation::new(&[Kind::ShardStopped], EVENTS_DELAYED),
 };
 
-pub(super) const RESHARDING: Figure = Figure {
+pub(super) const RESHARDING: MetricDefinition = MetricDefinition {
     value: |readings| {
-        flag(readings.sample()?.shards.as_ref().is_some_and(|set| set.resharding_to.is_some()))
+        one_if(readings.sample()?.shards.as_ref().is_some_and(|set| set.resharding_to.is_some()))
     },
-    for_rules: unchanged,
+    value_for_rules: measured_value,
     symptom: no_symptom,
     relation: Relation::new(&[Kind::Resharding], "unused slots may retain WAL"),
 };
@@ -244,7 +250,7 @@ fn changed_topics(readings: &Readings) -> impl Iterator<Item = &String> {
     readings.relay.sinks.iter().flat_map(|sink| &sink.changed_topics)
 }
 
-fn parked_totals(readings: &Readings) -> Explanation {
+fn explain_parked_totals(readings: &Readings) -> Explanation {
     let parked = &readings.relay.parked;
     let events = counted(parked.events, "event");
     let keys = counted(parked.keys, "key");
@@ -253,7 +259,7 @@ fn parked_totals(readings: &Readings) -> Explanation {
     explain_rejection(readings, format!("{events} with {keys} {are} parked ({bytes})"))
 }
 
-fn parking_limits(readings: &Readings) -> Explanation {
+fn explain_parking_limits(readings: &Readings) -> Explanation {
     let parked = &readings.relay.parked;
     let headline = format!(
         "{} of at most {} events are parked, using {} of at most {}",
@@ -270,7 +276,7 @@ fn parking_limits(readings: &Readings) -> Explanation {
 fn explain_rejection(readings: &Readings, headline: String) -> Explanation {
     let parked = &readings.relay.parked;
     // An obstacle is a destination that rejects events for one reason.
-    let obstacles = parked.obstacles.iter().map(|obstacle| obstacle.sentence(readings.time));
+    let obstacles = parked.obstacles.iter().map(|obstacle| obstacle.describe(readings.time));
     let write_failure = parked.failure.as_ref().map(|it| format!("cannot park events: {it}"));
     Explanation::new(headline).with_details(obstacles).with_details(write_failure)
 }

@@ -9,9 +9,9 @@
 //! `managed` service that hosts the server, such as Amazon RDS.
 
 use super::relation::{LatentCauses, Relation};
-use super::{Figure, explain_delay, flag, no_symptom, unchanged};
+use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
 use crate::config::WAL_STATUSES;
-use crate::postgres::monitor::{SlotFigures, SlotReport};
+use crate::postgres::monitor::{SlotReport, SlotStatistics};
 use crate::postgres::preflight::danger::{limit_wal, retain_more_wal};
 use crate::primitives::advice::CHECK;
 use crate::primitives::unit::show_bytes;
@@ -19,9 +19,9 @@ use crate::relay::report::state::BudgetState;
 use crate::report::finding::Remedy;
 use crate::service::status::{Explanation, ProblemKind as Kind, Readings, confirmed_lag};
 
-pub(super) const SLOT_CONFIRMED_LAG_BYTES: Figure = Figure {
-    value: |readings| Some(confirmed_lag(&readings.relay, &readings.slot)? as f64),
-    for_rules: zero_without_slot,
+pub(super) const SLOT_CONFIRMED_LAG_BYTES: MetricDefinition = MetricDefinition {
+    value: |readings| Some(confirmed_lag(&readings.relay, &readings.monitor)? as f64),
+    value_for_rules: zero_without_slot,
     symptom: |readings, formatted_value| {
         let slot = readings.relay.stream_name();
         let headline = format!("{slot} is {formatted_value} of WAL behind the server");
@@ -30,9 +30,9 @@ pub(super) const SLOT_CONFIRMED_LAG_BYTES: Figure = Figure {
     relation: Relation::DELAY,
 };
 
-pub(super) const SLOT_UNREAD_WAL_BYTES: Figure = Figure {
+pub(super) const SLOT_UNREAD_WAL_BYTES: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.sample()?.unread_wal_bytes? as f64),
-    for_rules: zero_without_slot,
+    value_for_rules: zero_without_slot,
     symptom: |readings, formatted_value| {
         let slot = readings.relay.stream_name();
         let headline = format!("{formatted_value} of WAL for {slot} has not been read");
@@ -41,11 +41,11 @@ pub(super) const SLOT_UNREAD_WAL_BYTES: Figure = Figure {
     relation: Relation::DELAY,
 };
 
-pub(super) const SLOT_LAG_SECONDS: Figure = Figure {
+pub(super) const SLOT_LAG_SECONDS: MetricDefinition = MetricDefinition {
     value: |readings| readings.sample()?.lag.lag_seconds,
-    for_rules: zero_without_slot,
+    value_for_rules: zero_without_slot,
     symptom: |readings, formatted_value| {
-        let is_polling = readings.slot.unsent_events.is_some();
+        let is_polling = readings.monitor.unsent_events.is_some();
         let headline = if is_polling {
             format!("the oldest unpublished row was written {formatted_value} ago")
         } else {
@@ -56,37 +56,37 @@ pub(super) const SLOT_LAG_SECONDS: Figure = Figure {
     relation: Relation::DELAY,
 };
 
-pub(super) const SLOT_RETAINED_WAL_BYTES: Figure = Figure {
+pub(super) const SLOT_RETAINED_WAL_BYTES: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.sampled_slot()?.retained_wal_bytes? as f64),
-    for_rules: zero_without_slot,
+    value_for_rules: zero_without_slot,
     symptom: |readings, formatted_value| {
         let slot = readings.relay.stream_name();
         let headline = format!("the server retains {formatted_value} of WAL for {slot}");
-        Some(explain_retention(readings, headline, None))
+        Some(explain_retained_wal(readings, headline, None))
     },
     relation: Relation::WAL_GROWTH,
 };
 
 /// Measures the retained WAL if the server sets no limit on it, and is 0 otherwise.
-pub(super) const SLOT_UNLIMITED_WAL_BYTES: Figure = Figure {
+pub(super) const SLOT_UNLIMITED_WAL_BYTES: MetricDefinition = MetricDefinition {
     value: |readings| match readings.sample()?.max_slot_wal_keep_size {
         Some(_) => Some(0.0),
         None => (SLOT_RETAINED_WAL_BYTES.value)(readings),
     },
-    for_rules: zero_without_slot,
+    value_for_rules: zero_without_slot,
     symptom: |readings, formatted_value| {
         let slot = readings.relay.stream_name();
         let headline = format!(
             "the server retains {formatted_value} of WAL for {slot}, with no retention limit"
         );
-        Some(explain_retention(readings, headline, Some(limit_wal())))
+        Some(explain_retained_wal(readings, headline, Some(limit_wal())))
     },
     relation: Relation::WAL_GROWTH,
 };
 
-pub(super) const SLOT_SAFE_WAL_BYTES: Figure = Figure {
+pub(super) const SLOT_SAFE_WAL_BYTES: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.sampled_slot()?.safe_wal_size? as f64),
-    for_rules: |readings, value| {
+    value_for_rules: |readings, value| {
         if is_slot_missing_or_lost(readings) {
             return Some(f64::INFINITY);
         }
@@ -97,14 +97,14 @@ pub(super) const SLOT_SAFE_WAL_BYTES: Figure = Figure {
     symptom: |readings, formatted_value| {
         let slot = readings.relay.stream_name();
         let headline = format!("{slot} may be lost after another {formatted_value} of WAL");
-        Some(explain_retention(readings, headline, Some(retain_more_wal())))
+        Some(explain_retained_wal(readings, headline, Some(retain_more_wal())))
     },
     relation: Relation::SLOT_LOSS,
 };
 
-pub(super) const SLOT_SECONDS_TO_EXHAUSTION: Figure = Figure {
+pub(super) const SLOT_SECONDS_TO_EXHAUSTION: MetricDefinition = MetricDefinition {
     value: |readings| readings.sample()?.seconds_to_exhaustion,
-    for_rules: |readings, value| {
+    value_for_rules: |readings, value| {
         if is_slot_missing_or_lost(readings) {
             return Some(f64::INFINITY);
         }
@@ -114,66 +114,66 @@ pub(super) const SLOT_SECONDS_TO_EXHAUSTION: Figure = Figure {
         let slot = readings.relay.stream_name();
         let headline =
             format!("{slot} may be lost in {formatted_value}, when `safe_wal_size` reaches zero");
-        Some(explain_retention(readings, headline, Some(retain_more_wal())))
+        Some(explain_retained_wal(readings, headline, Some(retain_more_wal())))
     },
     relation: Relation::SLOT_LOSS,
 };
 
-pub(super) const SLOT_SECONDS_TO_FULL_DISK: Figure = Figure {
+pub(super) const SLOT_SECONDS_TO_FULL_DISK: MetricDefinition = MetricDefinition {
     value: |readings| readings.sample()?.seconds_to_full_disk,
-    for_rules: infinite_if_absent,
+    value_for_rules: infinite_if_absent,
     symptom: |readings, formatted_value| {
         let remedy = Remedy::Text("to gain time, enlarge the volume");
         let headline = format!("the server's WAL volume will be full in {formatted_value}");
-        Some(explain_retention(readings, headline, Some(remedy)))
+        Some(explain_retained_wal(readings, headline, Some(remedy)))
     },
     relation: Relation { latent: LatentCauses::WalHolders, ..Relation::WAL_GROWTH },
 };
 
-pub(super) const SLOT_CATALOG_XMIN_AGE: Figure = Figure {
+pub(super) const SLOT_CATALOG_XMIN_AGE: MetricDefinition = MetricDefinition {
     value: |readings| readings.sampled_slot()?.catalog_xmin_age.map(f64::from),
-    for_rules: zero_without_slot,
+    value_for_rules: zero_without_slot,
     symptom: |readings, formatted_value| {
         let slot = readings.relay.stream_name();
         let headline = format!(
             "{slot} has held back vacuum of the system catalogs for {formatted_value} transactions"
         );
-        Some(explain_retention(readings, headline, None))
+        Some(explain_retained_wal(readings, headline, None))
     },
     relation: Relation { effect: "the system catalogs bloat", ..Relation::WAL_GROWTH },
 };
 
-pub(super) const SLOT_WAL_STATUS: Figure = Figure {
+pub(super) const SLOT_WAL_STATUS: MetricDefinition = MetricDefinition {
     value: |readings| {
         let status = readings.sampled_slot()?.wal_status.as_deref()?;
         // The metric is the index of the status, from `reserved` to `lost`.
         WAL_STATUSES.iter().position(|name| *name == status).map(|index| index as f64)
     },
-    for_rules: |readings, value| match readings.sampled_slot() {
+    value_for_rules: |readings, value| match readings.sampled_slot() {
         Some(_) => value,
         None => zero_without_slot(readings, value),
     },
     symptom: |readings, _| {
-        let danger = readings.slot.of_wal_status()?;
-        let headline = match readings.slot.slot.as_ref()?.safe_wal_size {
+        let danger = readings.monitor.wal_status_danger()?;
+        let headline = match readings.monitor.slot.as_ref()?.safe_wal_size {
             Some(left) => format!("{danger}; `safe_wal_size` is {}", show_bytes(left as f64)),
             None => danger.to_string(),
         };
-        Some(explain_retention(readings, headline, Some(danger.remedy)))
+        Some(explain_retained_wal(readings, headline, Some(danger.remedy)))
     },
     relation: Relation::SLOT_LOSS,
 };
 
-pub(super) const SLOT_ACTIVE: Figure = Figure {
-    value: |readings| flag(readings.sample()?.slot.as_ref().is_some_and(|slot| slot.active)),
-    for_rules: |readings, _| flag(is_active_or_backfilling(readings)?),
+pub(super) const SLOT_ACTIVE: MetricDefinition = MetricDefinition {
+    value: |readings| one_if(readings.sample()?.slot.as_ref().is_some_and(|slot| slot.active)),
+    value_for_rules: |readings, _| one_if(is_active_or_backfilling(readings)?),
     symptom: |readings, _| {
         if is_active_or_backfilling(readings) == Some(true) {
             return None;
         }
         let slot = readings.relay.stream_name();
-        let headline = match &readings.slot.slot {
-            Some(SlotFigures { inactive_since: Some(since), .. }) => {
+        let headline = match &readings.monitor.slot {
+            Some(SlotStatistics { inactive_since: Some(since), .. }) => {
                 format!("{slot} has been inactive since {since}")
             }
             Some(_) => format!("{slot} is inactive"),
@@ -185,29 +185,29 @@ pub(super) const SLOT_ACTIVE: Figure = Figure {
 };
 
 /// Is 1 if `synchronous_standby_names` matches the relay, so that commits could wait for it.
-pub(super) const WALSENDER_SYNCHRONOUS: Figure = Figure {
-    value: |readings| flag(readings.sample()?.counts_as_synchronous()?),
-    for_rules: |readings, value| match readings.sample()?.walsender {
+pub(super) const WALSENDER_SYNCHRONOUS: MetricDefinition = MetricDefinition {
+    value: |readings| one_if(readings.sample()?.counts_as_synchronous()?),
+    value_for_rules: |readings, value| match readings.sample()?.walsender {
         Some(_) => value,
         // Without a walsender, an unknown value counts as not synchronous, so that the alert can resolve.
         None => Some(value.unwrap_or(0.0)),
     },
     symptom: |readings, _| {
-        let danger = readings.slot.synchronous()?;
+        let danger = readings.monitor.synchronous_standby_danger()?;
         let explanation = Explanation::new(danger.to_string());
-        Some(explanation.with_fix(danger.remedy.render(readings.slot.managed.as_ref())))
+        Some(explanation.with_fix(danger.remedy.render(readings.monitor.managed.as_ref())))
     },
     relation: Relation::new(&[], "no events are delivered until the setting changes"),
 };
 
 /// Measures the age of the oldest open transaction that holds the slot back.
-pub(super) const HOLDING_TRANSACTION_SECONDS: Figure = Figure {
+pub(super) const HOLDING_TRANSACTION_SECONDS: MetricDefinition = MetricDefinition {
     value: |readings| {
         let sample = readings.sample()?;
         // The age is unknown unless the relay's role may see the transactions of other roles.
         sample.sees_others.then(|| oldest_transaction_seconds(sample))
     },
-    for_rules: |readings, _| {
+    value_for_rules: |readings, _| {
         // A rule checks the visible transactions, even if the role cannot see all of them.
         readings.sample().map(oldest_transaction_seconds)
     },
@@ -215,29 +215,29 @@ pub(super) const HOLDING_TRANSACTION_SECONDS: Figure = Figure {
     relation: Relation { latent: LatentCauses::Transactions, ..Relation::WAL_GROWTH },
 };
 
-pub(super) const SLOT_UNSYNCHRONIZED_STANDBYS: Figure = Figure {
-    value: |readings| Some(readings.sample()?.unsynchronized().len() as f64),
-    for_rules: unchanged,
+pub(super) const SLOT_UNSYNCHRONIZED_STANDBYS: MetricDefinition = MetricDefinition {
+    value: |readings| Some(readings.sample()?.unsynchronized_standbys().len() as f64),
+    value_for_rules: measured_value,
     symptom: |readings, _| {
         let slot = readings.relay.stream_name();
-        let standby = Explanation::of_first(readings.slot.unsynchronized())?;
+        let standby = Explanation::from_advice_list(readings.monitor.unsynchronized_standbys())?;
         let headline = format!("{slot} would not survive a promotion: {}", standby.headline);
         Some(Explanation { headline, ..standby })
     },
     relation: Relation::new(&[], "delivery stops after a failover"),
 };
 
-pub(super) const OTHER_PRIMARIES: Figure = Figure {
+pub(super) const OTHER_PRIMARIES: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.sample()?.other_primaries().len() as f64),
-    for_rules: unchanged,
-    symptom: |readings, _| Explanation::of_first(readings.slot.other_primaries()),
+    value_for_rules: measured_value,
+    symptom: |readings, _| Explanation::from_advice_list(readings.monitor.other_primaries()),
     relation: Relation::new(&[], "rows written to another primary are not delivered"),
 };
 
-pub(super) const MONITOR_UP: Figure = Figure {
-    value: |readings| flag(readings.sample().is_some()),
-    for_rules: |readings, value| {
-        let lag = &readings.slot.lag;
+pub(super) const MONITOR_UP: MetricDefinition = MetricDefinition {
+    value: |readings| one_if(readings.sample().is_some()),
+    value_for_rules: |readings, value| {
+        let lag = &readings.monitor.lag;
         let is_starting = lag.looked_at.is_none() && lag.failure.is_none();
         if is_starting { None } else { value }
     },
@@ -246,7 +246,7 @@ pub(super) const MONITOR_UP: Figure = Figure {
             return None;
         }
         let source = readings.relay.lock_name();
-        let failure = readings.slot.lag.failure.clone();
+        let failure = readings.monitor.lag.failure.clone();
         let headline = format!("{source} cannot be monitored");
         Some(Explanation::new(headline).with_details(failure).with_fix(format!("`{CHECK}`")))
     },
@@ -266,7 +266,7 @@ fn infinite_if_absent(readings: &Readings, value: Option<f64>) -> Option<f64> {
 
 fn is_slot_missing_or_lost(readings: &Readings) -> bool {
     let Some(sample) = readings.sample() else { return false };
-    readings.relay.slot.is_some() && sample.slot.as_ref().is_none_or(SlotFigures::is_lost)
+    readings.relay.slot.is_some() && sample.slot.as_ref().is_none_or(SlotStatistics::is_lost)
 }
 
 /// Whether the slot is active, or a backfill leaves it inactive by design. Returns `None` without a sample, or if the relay
@@ -283,10 +283,14 @@ fn oldest_transaction_seconds(sample: &SlotReport) -> f64 {
 }
 
 /// Describes what the slot retains. The details give the state of the WAL budget, and what the forecast of WAL growth omits.
-fn explain_retention(readings: &Readings, headline: String, remedy: Option<Remedy>) -> Explanation {
+fn explain_retained_wal(
+    readings: &Readings,
+    headline: String,
+    remedy: Option<Remedy>,
+) -> Explanation {
     let budget = readings.relay.wal_budget.filter(|budget| budget.state != BudgetState::Idle);
     Explanation::new(headline)
         .with_details(budget.map(|budget| budget.to_string()))
-        .with_details(readings.slot.forecast_omissions.iter().cloned())
-        .with_fix(remedy.map(|remedy| remedy.render(readings.slot.managed.as_ref())))
+        .with_details(readings.monitor.forecast_omissions.iter().cloned())
+        .with_fix(remedy.map(|remedy| remedy.render(readings.monitor.managed.as_ref())))
 }

@@ -8,16 +8,16 @@
 //! `readings.sample()` is the latest report of the task that monitors the database. It is `None` before the first report, and
 //! while that task fails.
 
-use super::relation::{DELAYED, Relation};
-use super::{Figure, explain_delay, flag, no_symptom, unchanged};
+use super::relation::{EVENTS_DELAYED, Relation};
+use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
 use crate::postgres::jobs::schedule::ScheduleStatus;
 use crate::primitives::advice::{AUDIT, CHECK};
 use crate::service::status::{Explanation, ProblemKind as Kind, RankedGaps, Readings};
 
 /// Counts the unprocessed rows of a polling relay.
-pub(super) const UNSENT_EVENTS: Figure = Figure {
+pub(super) const UNSENT_EVENTS: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.sample()?.unsent_events? as f64),
-    for_rules: unchanged,
+    value_for_rules: measured_value,
     symptom: |readings, formatted_value| {
         let headline = format!("the polled tables have {formatted_value} unpublished rows");
         Some(explain_delay(readings, headline))
@@ -26,12 +26,12 @@ pub(super) const UNSENT_EVENTS: Figure = Figure {
 };
 
 /// Applies only to Cassandra, whose relay has a consumer group instead of a slot, and reads rows after a configured delay.
-pub(super) const LAG_SECONDS: Figure = Figure {
+pub(super) const LAG_SECONDS: MetricDefinition = MetricDefinition {
     value: |readings| {
         let is_cassandra = readings.relay.group.is_some();
         if is_cassandra { readings.sample()?.lag.lag_seconds } else { None }
     },
-    for_rules: unchanged,
+    value_for_rules: measured_value,
     symptom: |readings, formatted_value| {
         let group = readings.relay.stream_name();
         let headline = format!("{group} is {formatted_value} behind, not counting its delay");
@@ -41,17 +41,17 @@ pub(super) const LAG_SECONDS: Figure = Figure {
 };
 
 /// Counts the time buckets of a Cassandra outbox that have rows which the relay does not read.
-pub(super) const UNREAD_BUCKETS: Figure = Figure {
+pub(super) const UNREAD_BUCKETS: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.sample()?.lag.unread.as_ref()?.buckets as f64),
-    for_rules: unchanged,
+    value_for_rules: measured_value,
     symptom: no_symptom,
-    relation: Relation::new(&[Kind::UnreadRows], DELAYED),
+    relation: Relation::new(&[Kind::UnreadRows], EVENTS_DELAYED),
 };
 
 /// Counts the outbox tables with daily partitions that have none for tomorrow.
-pub(super) const MISSING_PARTITIONS: Figure = Figure {
+pub(super) const MISSING_PARTITIONS: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.missing_partitions as f64),
-    for_rules: unchanged,
+    value_for_rules: measured_value,
     symptom: |_, formatted_value| {
         let detail = "their rows go to the default partition and must be deleted individually";
         let headline = format!("outbox tables without a partition for tomorrow: {formatted_value}");
@@ -65,50 +65,50 @@ pub(super) const MISSING_PARTITIONS: Figure = Figure {
 };
 
 /// Is 1 while the publication omits changes that the relay needs.
-pub(super) const PUBLICATION_GAP: Figure = Figure {
-    value: |readings| flag(readings.relay.publication_gap.is_some()),
-    for_rules: unchanged,
+pub(super) const PUBLICATION_GAP: MetricDefinition = MetricDefinition {
+    value: |readings| one_if(readings.relay.publication_gap.is_some()),
+    value_for_rules: measured_value,
     symptom: |readings, _| {
         let gap = readings.relay.publication_gap.as_ref()?;
         Some(Explanation::new(gap.reason.clone()).with_fix(gap.fix.clone()))
     },
-    relation: Relation::new(&[Kind::SlotLost, Kind::Halted], DELAYED),
+    relation: Relation::new(&[Kind::SlotLost, Kind::Halted], EVENTS_DELAYED),
 };
 
-pub(super) const TABLE_GAPS: Figure = Figure {
+pub(super) const TABLE_GAPS: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.sample()?.gaps.len() as f64),
-    for_rules: unchanged,
+    value_for_rules: measured_value,
     symptom: no_symptom,
-    relation: Relation::new(&[Kind::Gap, Kind::Backfill], DELAYED),
+    relation: Relation::new(&[Kind::Gap, Kind::Backfill], EVENTS_DELAYED),
 };
 
 /// Counts the gaps that the relay cannot repair without an operator.
-pub(super) const MANUAL_TABLE_GAPS: Figure = Figure {
-    value: |readings| Some(RankedGaps::manual(&readings.sample()?.gaps).count() as f64),
-    for_rules: unchanged,
+pub(super) const MANUAL_TABLE_GAPS: MetricDefinition = MetricDefinition {
+    value: |readings| Some(RankedGaps::needing_operator(&readings.sample()?.gaps).count() as f64),
+    value_for_rules: measured_value,
     symptom: no_symptom,
-    relation: Relation::new(&[Kind::Gap], DELAYED),
+    relation: Relation::new(&[Kind::Gap], EVENTS_DELAYED),
 };
 
 /// Counts the ordering keys for which a resend may have delivered old events but not the newest one.
-pub(super) const INCOMPLETE_KEYS: Figure = Figure {
+pub(super) const INCOMPLETE_KEYS: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.sample()?.incomplete_keys.0.len() as f64),
-    for_rules: unchanged,
+    value_for_rules: measured_value,
     symptom: no_symptom,
     relation: Relation::new(&[Kind::IncompleteKeys], "consumers may have outdated state"),
 };
 
 /// Counts the processed rows for which the audit has found no receipt.
-pub(super) const UNACCOUNTED_ROWS: Figure = Figure {
+pub(super) const UNACCOUNTED_ROWS: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.sample()?.receipts.as_ref()?.unaccounted_rows as f64),
-    for_rules: zero_if_absent,
+    value_for_rules: zero_if_absent,
     symptom: no_symptom,
-    relation: Relation::new(&[Kind::UnaccountedRows], DELAYED),
+    relation: Relation::new(&[Kind::UnaccountedRows], EVENTS_DELAYED),
 };
 
-pub(super) const AUDIT_LAG_SECONDS: Figure = Figure {
+pub(super) const AUDIT_LAG_SECONDS: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.sample()?.receipts.as_ref()?.audit_lag_seconds as f64),
-    for_rules: zero_if_absent,
+    value_for_rules: zero_if_absent,
     symptom: |_, formatted_value| {
         let fix =
             format!("`{AUDIT}` names a table that cannot be read; otherwise raise `audit_budget`");
@@ -118,22 +118,22 @@ pub(super) const AUDIT_LAG_SECONDS: Figure = Figure {
     relation: Relation::new(&[], "delivery is unaffected, but receipts accumulate"),
 };
 
-pub(super) const SCHEDULE_OVERDUE_SECONDS: Figure = Figure {
+pub(super) const SCHEDULE_OVERDUE_SECONDS: MetricDefinition = MetricDefinition {
     value: |readings| Some(ScheduleStatus::totals(schedules(readings)?).overdue_seconds),
-    for_rules: zero_if_absent,
+    value_for_rules: zero_if_absent,
     symptom: |_, formatted_value| {
         let headline = format!("scheduled events are {formatted_value} overdue");
         Some(Explanation::new(headline))
     },
-    relation: Relation::new(&[Kind::ScheduleOverdue], DELAYED),
+    relation: Relation::new(&[Kind::ScheduleOverdue], EVENTS_DELAYED),
 };
 
 /// Counts the schedule tables that have failed rows or cannot be used.
-pub(super) const SCHEDULE_ERRORS: Figure = Figure {
+pub(super) const SCHEDULE_ERRORS: MetricDefinition = MetricDefinition {
     value: |readings| Some(ScheduleStatus::totals(schedules(readings)?).errors),
-    for_rules: zero_if_absent,
+    value_for_rules: zero_if_absent,
     symptom: no_symptom,
-    relation: Relation::new(&[Kind::ScheduleFailed], DELAYED),
+    relation: Relation::new(&[Kind::ScheduleFailed], EVENTS_DELAYED),
 };
 
 /// Substitutes 0 if there is a sample but the feature is unused. An unknown value would keep its alerts firing.

@@ -6,8 +6,10 @@
 use super::super::readings::{History, Moment};
 use super::*;
 use crate::config::AlertRule;
-use crate::postgres::client::{Managed, Manager};
-use crate::postgres::monitor::{HoldingTransaction, SlotFigures, SlotReport, WalHolder, Walsender};
+use crate::postgres::client::{HostingPlatform, ManagedServer};
+use crate::postgres::monitor::{
+    HoldingTransaction, SlotReport, SlotStatistics, WalHolder, Walsender,
+};
 use crate::postgres::store::gap::TableGap;
 use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::advice::CHECK;
@@ -18,7 +20,7 @@ use crate::relay::report::state::{
     BlockedDestination, ObstacleStatus, ParkedStatus, PublicationGap, RelayStatus, SinkStatus,
 };
 use crate::report::lag::{LagReport, UnreadStatus};
-use crate::service::status::{ProblemTracker, StatusAnswer};
+use crate::service::status::{ProblemTracker, StatusSnapshot};
 
 /// Tells `History` that the relay holds the slot.
 const IS_ACTIVE: bool = true;
@@ -31,7 +33,7 @@ fn sink(delivered: u64) -> SinkStatus {
 }
 
 /// Returns a healthy relay that has confirmed everything up to LSN 1000.
-fn relay() -> RelayStatus {
+fn streaming_relay() -> RelayStatus {
     RelayStatus {
         state: State::Streaming,
         slot: Some("orders".to_owned()),
@@ -43,14 +45,14 @@ fn relay() -> RelayStatus {
 }
 
 /// Returns the monitor's report of an active slot that retains 5 GiB of WAL and lags by 3 GiB.
-fn report() -> SlotReport {
-    let slot = SlotFigures {
+fn monitor_report() -> SlotReport {
+    let slot = SlotStatistics {
         name: "orders".to_owned(),
         active: true,
         wal_status: Some("reserved".to_owned()),
         retained_wal_bytes: Some(5 << 30),
         confirmed_lag_bytes: Some(3 << 30),
-        ..SlotFigures::default()
+        ..SlotStatistics::default()
     };
     SlotReport {
         lag: LagReport {
@@ -64,8 +66,8 @@ fn report() -> SlotReport {
 }
 
 /// Returns the readings of an active relay without earlier samples or delivery failures.
-fn read(relay: RelayStatus, slot: SlotReport) -> Readings {
-    History::default().read(relay, slot, IS_ACTIVE, Vec::new(), Moment::now())
+fn readings_of(relay: RelayStatus, slot: SlotReport) -> Readings {
+    History::default().take_readings(relay, slot, IS_ACTIVE, Vec::new(), Moment::now())
 }
 
 fn after(begin: Moment, seconds: f64) -> Moment {
@@ -73,22 +75,22 @@ fn after(begin: Moment, seconds: f64) -> Moment {
 }
 
 #[track_caller]
-fn known(readings: &Readings, metric: M) -> (f64, Explanation) {
+fn value_and_explanation(readings: &Readings, metric: M) -> (f64, Explanation) {
     (readings.rule_value(metric).unwrap(), readings.explain(metric))
 }
 
 #[track_caller]
-fn check(readings: &Readings, metric: M, expected: f64) {
-    let (value, explanation) = known(readings, metric);
+fn assert_value(readings: &Readings, metric: M, expected: f64) {
+    let (value, explanation) = value_and_explanation(readings, metric);
     assert!((value - expected).abs() < 0.01, "{metric:?} is {value}: {explanation:?}");
 }
 
 #[test]
-fn a_healthy_relay_gives_no_rule_a_reason() {
-    let mut slot = report();
+fn a_healthy_relay_triggers_no_default_rule() {
+    let mut slot = monitor_report();
     slot.max_slot_wal_keep_size = Some(10 << 30);
     slot.slot.as_mut().unwrap().confirmed_lag_bytes = Some(0);
-    let readings = read(relay(), slot);
+    let readings = readings_of(streaming_relay(), slot);
     for rule in AlertRule::defaults("docs/runbooks") {
         if let Some(value) = readings.rule_value(rule.metric) {
             assert!(!rule.bound.is_past(value, rule.threshold), "{} at {value}", rule.name);
@@ -97,26 +99,27 @@ fn a_healthy_relay_gives_no_rule_a_reason() {
 }
 
 #[test]
-fn nothing_delivered_is_measured_only_while_events_wait() {
+fn the_time_since_a_delivery_grows_only_while_events_wait() {
     let mut history = History::default();
     let begin = Moment::now();
     let mut read_at = |second, delivered, window_events| {
-        let relay = RelayStatus { window_events, sinks: vec![sink(delivered)], ..relay() };
-        history.read(relay, report(), IS_ACTIVE, Vec::new(), after(begin, second))
+        let relay =
+            RelayStatus { window_events, sinks: vec![sink(delivered)], ..streaming_relay() };
+        history.take_readings(relay, monitor_report(), IS_ACTIVE, Vec::new(), after(begin, second))
     };
 
     // Three events start to wait at second 100.
-    check(&read_at(0.0, 7, 0), M::SecondsSinceDelivery, 0.0);
-    check(&read_at(100.0, 7, 3), M::SecondsSinceDelivery, 0.0);
+    assert_value(&read_at(0.0, 7, 0), M::SecondsSinceDelivery, 0.0);
+    assert_value(&read_at(100.0, 7, 3), M::SecondsSinceDelivery, 0.0);
     let readings = read_at(160.0, 7, 3);
-    check(&readings, M::SecondsSinceDelivery, 60.0);
-    let (_, explanation) = known(&readings, M::SecondsSinceDelivery);
+    assert_value(&readings, M::SecondsSinceDelivery, 60.0);
+    let (_, explanation) = value_and_explanation(&readings, M::SecondsSinceDelivery);
     let headline = "no event has been acknowledged for 1m although 3 are waiting";
     assert_eq!(explanation.headline, headline);
 
     // A delivery resets the time, and an empty window keeps it at 0.
-    check(&read_at(170.0, 8, 3), M::SecondsSinceDelivery, 0.0);
-    check(&read_at(500.0, 8, 0), M::SecondsSinceDelivery, 0.0);
+    assert_value(&read_at(170.0, 8, 3), M::SecondsSinceDelivery, 0.0);
+    assert_value(&read_at(500.0, 8, 0), M::SecondsSinceDelivery, 0.0);
 }
 
 #[test]
@@ -124,13 +127,13 @@ fn parked_events_count_as_undelivered() {
     let mut history = History::default();
     let begin = Moment::now();
     let mut read_at = |second| {
-        let relay = RelayStatus { parked: parked(43), sinks: vec![sink(7)], ..relay() };
-        history.read(relay, report(), IS_ACTIVE, Vec::new(), after(begin, second))
+        let relay = RelayStatus { parked: parked(43), sinks: vec![sink(7)], ..streaming_relay() };
+        history.take_readings(relay, monitor_report(), IS_ACTIVE, Vec::new(), after(begin, second))
     };
     read_at(0.0);
     let readings = read_at(60.0);
-    check(&readings, M::SecondsSinceDelivery, 60.0);
-    let (_, explanation) = known(&readings, M::SecondsSinceDelivery);
+    assert_value(&readings, M::SecondsSinceDelivery, 60.0);
+    let (_, explanation) = value_and_explanation(&readings, M::SecondsSinceDelivery);
     assert_eq!(explanation.fix.as_deref(), Some("kafka-acls.sh --add"));
 }
 
@@ -139,43 +142,52 @@ fn a_position_is_stuck_only_while_there_is_wal_past_it() {
     let mut history = History::default();
     let begin = Moment::now();
     let mut read_at = |second, received| {
-        let relay = RelayStatus { received: Lsn::new(received).into(), ..relay() };
-        history.read(relay, report(), IS_ACTIVE, Vec::new(), after(begin, second))
+        let relay = RelayStatus { received: Lsn::new(received).into(), ..streaming_relay() };
+        history.take_readings(relay, monitor_report(), IS_ACTIVE, Vec::new(), after(begin, second))
     };
     // The confirmed position stays at 1000, and the WAL passes it at second 901.
-    check(&read_at(0.0, 1000), M::SecondsSinceConfirm, 0.0);
-    check(&read_at(900.0, 1000), M::SecondsSinceConfirm, 0.0);
-    check(&read_at(901.0, 1500), M::SecondsSinceConfirm, 0.0);
-    check(&read_at(1501.0, 1500), M::SecondsSinceConfirm, 600.0);
+    assert_value(&read_at(0.0, 1000), M::SecondsSinceConfirm, 0.0);
+    assert_value(&read_at(900.0, 1000), M::SecondsSinceConfirm, 0.0);
+    assert_value(&read_at(901.0, 1500), M::SecondsSinceConfirm, 0.0);
+    assert_value(&read_at(1501.0, 1500), M::SecondsSinceConfirm, 600.0);
 }
 
 #[test]
 fn topics_with_new_partitions_are_named() {
     let changed = SinkStatus { changed_topics: vec!["orders".to_owned()], ..sink(7) };
-    let readings = read(RelayStatus { sinks: vec![sink(7), changed], ..relay() }, report());
-    check(&readings, M::PartitionsChanged, 1.0);
+    let readings = readings_of(
+        RelayStatus { sinks: vec![sink(7), changed], ..streaming_relay() },
+        monitor_report(),
+    );
+    assert_value(&readings, M::PartitionsChanged, 1.0);
     assert_eq!(
-        known(&readings, M::PartitionsChanged).1.headline,
+        value_and_explanation(&readings, M::PartitionsChanged).1.headline,
         "the partition count of `orders` changed, which remaps keys"
     );
 }
 
 #[test]
-fn failures_are_those_of_the_last_minute_by_reason() {
+fn failures_are_counted_by_reason_over_the_last_minute() {
     let mut history = History::default();
     let begin = Moment::now();
     let mut read_at = |second, total| {
         let reason = "NOT_ENOUGH_REPLICAS".to_owned();
         let failures = vec![FailureCount { sink: "events".to_owned(), reason, total }];
-        history.read(relay(), report(), IS_ACTIVE, failures, after(begin, second))
+        history.take_readings(
+            streaming_relay(),
+            monitor_report(),
+            IS_ACTIVE,
+            failures,
+            after(begin, second),
+        )
     };
 
     // One delivery fails per second, for 90 seconds.
     for second in 0..=50 {
         let second = f64::from(second);
-        check(&read_at(second, second), M::FailuresPerMinute, second);
+        assert_value(&read_at(second, second), M::FailuresPerMinute, second);
     }
-    let (value, explanation) = known(&read_at(90.0, 90.0), M::FailuresPerMinute);
+    let (value, explanation) = value_and_explanation(&read_at(90.0, 90.0), M::FailuresPerMinute);
     assert!((55.0..=65.0).contains(&value), "{value}");
     let cause = "in sink `events`: NOT_ENOUGH_REPLICAS";
     assert!(explanation.details[0].ends_with(cause), "{explanation:?}");
@@ -185,13 +197,13 @@ fn failures_are_those_of_the_last_minute_by_reason() {
         read_at(second, 90.0);
     }
     let readings = read_at(201.0, 90.0);
-    check(&readings, M::FailuresPerMinute, 0.0);
-    let (_, explanation) = known(&readings, M::FailuresPerMinute);
+    assert_value(&readings, M::FailuresPerMinute, 0.0);
+    let (_, explanation) = value_and_explanation(&readings, M::FailuresPerMinute);
     assert_eq!(explanation.headline, "0 deliveries failed within a minute");
 }
 
 #[test]
-fn a_sink_without_its_broker_is_not_one_that_is_blocked() {
+fn a_disconnected_sink_does_not_count_as_blocked() {
     let blocked = |destination: Option<&str>, reason: &str| BlockedDestination {
         fix: None,
         destination: destination.map(str::to_owned),
@@ -207,27 +219,33 @@ fn a_sink_without_its_broker_is_not_one_that_is_blocked() {
         blocked: vec![blocked(Some("payments"), "low on memory")],
         ..sink(0)
     };
-    let readings = read(RelayStatus { sinks: vec![disconnected, stuck], ..relay() }, report());
+    let readings = readings_of(
+        RelayStatus { sinks: vec![disconnected, stuck], ..streaming_relay() },
+        monitor_report(),
+    );
 
-    let (count, explanation) = known(&readings, M::SinksDisconnected);
+    let (count, explanation) = value_and_explanation(&readings, M::SinksDisconnected);
     assert!((count - 1.0).abs() < f64::EPSILON);
     assert_eq!(explanation.headline, "sink `events` cannot connect to its broker");
     assert_eq!(explanation.details, ["connection refused"]);
 
-    let (count, explanation) = known(&readings, M::SinksBlocked);
+    let (count, explanation) = value_and_explanation(&readings, M::SinksBlocked);
     assert!((count - 1.0).abs() < f64::EPSILON);
     assert_eq!(explanation.headline, "`payments` of sink `tasks` is blocked: low on memory");
 }
 
 #[test]
-fn a_sink_is_blocked_too_by_an_event_that_must_not_be_parked() {
+fn an_event_that_must_not_be_parked_blocks_its_sink() {
     // `halts` means that the route has `refused: halt`, so that its rejected events stay in memory.
-    let halts = ObstacleStatus { halts: true, parked: 0, ..refund() };
+    let halts = ObstacleStatus { halts: true, parked: 0, ..refund_obstacle() };
     let parked = ParkedStatus { obstacles: vec![halts], ..parked(0) };
     let state = State::Blocked { reason: "event `7`".to_owned() };
-    let readings = read(RelayStatus { state, parked: parked.clone(), ..relay() }, report());
-    check(&readings, M::SinksBlocked, 1.0);
-    let (_, explanation) = known(&readings, M::SinksBlocked);
+    let readings = readings_of(
+        RelayStatus { state, parked: parked.clone(), ..streaming_relay() },
+        monitor_report(),
+    );
+    assert_value(&readings, M::SinksBlocked, 1.0);
+    let (_, explanation) = value_and_explanation(&readings, M::SinksBlocked);
     assert_eq!(
         (&*explanation.headline, explanation.fix.as_deref()),
         ("event `7`", Some("kafka-acls.sh --add"))
@@ -235,11 +253,15 @@ fn a_sink_is_blocked_too_by_an_event_that_must_not_be_parked() {
 
     // Once the relay is halted, the alert on the halt reports the event instead.
     let state = State::Halted { reason: "event `7`".to_owned(), fix: None };
-    check(&read(RelayStatus { state, parked, ..relay() }, report()), M::SinksBlocked, 0.0);
+    assert_value(
+        &readings_of(RelayStatus { state, parked, ..streaming_relay() }, monitor_report()),
+        M::SinksBlocked,
+        0.0,
+    );
 }
 
 #[test]
-fn a_halt_names_its_events_and_what_to_type() {
+fn the_halt_alert_names_the_event_and_the_fix() {
     let event = |number: u32| ObstacleStatus {
         event: number.to_string(),
         destination: "orders".to_owned(),
@@ -251,9 +273,9 @@ fn a_halt_names_its_events_and_what_to_type() {
     let halted = RelayStatus {
         state: State::Halted { reason, fix: Some("pgoutbox parked skip --id 0".to_owned()) },
         parked: ParkedStatus { obstacles: (0..8).map(event).collect(), ..ParkedStatus::default() },
-        ..relay()
+        ..streaming_relay()
     };
-    let (_, explanation) = known(&read(halted, report()), M::Halted);
+    let (_, explanation) = value_and_explanation(&readings_of(halted, monitor_report()), M::Halted);
     assert!(
         explanation.headline.contains("event `0` cannot be delivered to `orders`"),
         "{explanation:?}"
@@ -262,7 +284,7 @@ fn a_halt_names_its_events_and_what_to_type() {
 }
 
 /// Returns an obstacle with 43 parked events of two keys, which the topic `refund` has rejected since 2026-01-02 03:04 UTC.
-fn refund() -> ObstacleStatus {
+fn refund_obstacle() -> ObstacleStatus {
     ObstacleStatus {
         sink: "events".to_owned(),
         destination: "refund".to_owned(),
@@ -285,7 +307,7 @@ fn parked(events: u64) -> ParkedStatus {
         keys: 2,
         max_events: 200,
         max_bytes: 1 << 30,
-        obstacles: vec![refund()],
+        obstacles: vec![refund_obstacle()],
         ..ParkedStatus::default()
     }
 }
@@ -293,11 +315,11 @@ fn parked(events: u64) -> ParkedStatus {
 #[test]
 fn a_relay_that_stays_a_standby_has_no_parked_events() {
     let standby_for = |seconds: i64| {
-        let mut relay = RelayStatus { parked: parked(190), ..relay() };
+        let mut relay = RelayStatus { parked: parked(190), ..streaming_relay() };
         relay.state = State::Standby { holder: "another relay".to_owned() };
         relay.state_since = Timestamp::now().plus_micros(-seconds * 1_000_000);
         relay.clear_session();
-        read(relay, report())
+        readings_of(relay, monitor_report())
     };
     // The values are unknown at first, and become 0 after 30 s as a standby.
     for metric in [M::ParkedEvents, M::ParkedBytes, M::ParkedKeys, M::ParkedShare] {
@@ -307,11 +329,12 @@ fn a_relay_that_stays_a_standby_has_no_parked_events() {
 }
 
 #[test]
-fn parked_events_are_told_with_what_refuses_them() {
-    let readings = read(RelayStatus { parked: parked(43), ..relay() }, report());
-    check(&readings, M::ParkedEvents, 43.0);
-    check(&readings, M::ParkedShare, 0.215); // The table holds 43 of 200 events.
-    let (_, explanation) = known(&readings, M::ParkedEvents);
+fn the_alert_on_parked_events_names_the_rejection() {
+    let readings =
+        readings_of(RelayStatus { parked: parked(43), ..streaming_relay() }, monitor_report());
+    assert_value(&readings, M::ParkedEvents, 43.0);
+    assert_value(&readings, M::ParkedShare, 0.215); // The table holds 43 of 200 events.
+    let (_, explanation) = value_and_explanation(&readings, M::ParkedEvents);
     assert_eq!(
         explanation.headline,
         "writing to topic `refund` is not allowed: 43 events are parked"
@@ -321,7 +344,8 @@ fn parked_events_are_told_with_what_refuses_them() {
 
     // A limit of 0 means that the parking table has not been read, or does not exist.
     let unknown = ParkedStatus { max_events: 0, ..parked(0) };
-    let readings = read(RelayStatus { parked: unknown, ..relay() }, report());
+    let readings =
+        readings_of(RelayStatus { parked: unknown, ..streaming_relay() }, monitor_report());
     assert_eq!(
         (readings.rule_value(M::ParkedEvents), readings.rule_value(M::ParkedShare)),
         (None, None)
@@ -329,10 +353,11 @@ fn parked_events_are_told_with_what_refuses_them() {
 }
 
 #[test]
-fn a_limit_that_comes_near_is_told_with_what_follows() {
-    let readings = read(RelayStatus { parked: parked(180), ..relay() }, report());
-    check(&readings, M::ParkedShare, 0.9);
-    let (_, explanation) = known(&readings, M::ParkedShare);
+fn the_alert_on_a_nearly_full_parking_table_names_its_limits() {
+    let readings =
+        readings_of(RelayStatus { parked: parked(180), ..streaming_relay() }, monitor_report());
+    assert_value(&readings, M::ParkedShare, 0.9);
+    let (_, explanation) = value_and_explanation(&readings, M::ParkedShare);
     assert!(
         explanation
             .headline
@@ -348,14 +373,14 @@ fn every_alert_of_an_outage_has_the_cause_and_fix_of_its_problem() {
         state: State::Blocked { reason: "refused".to_owned() },
         sinks: vec![SinkStatus { connected: false, blocked, ..sink(0) }],
         window_full: true,
-        blocked_by: Some(HoldsBack::default()),
+        blocked_by: Some(OldestUnsettledEvent::default()),
         parked: parked(43),
-        ..relay()
+        ..streaming_relay()
     };
-    let status = StatusAnswer { relay: relay.clone(), ..StatusAnswer::default() };
+    let status = StatusSnapshot { relay: relay.clone(), ..StatusSnapshot::default() };
     let problem = ProblemTracker::default().update(&status).remove(0);
 
-    let mut readings = read(relay, report());
+    let mut readings = readings_of(relay, monitor_report());
     for metric in [
         M::SinksDisconnected,
         M::SecondsSinceDelivery,
@@ -372,62 +397,65 @@ fn every_alert_of_an_outage_has_the_cause_and_fix_of_its_problem() {
     }
 
     // If the archiver fills the disk, it is the cause instead of the outage.
-    readings.slot.disk_filled_by = Some(WalHolder::Archiver);
+    readings.monitor.disk_filled_by = Some(WalHolder::Archiver);
     assert!(readings.explain(M::SlotSecondsToFullDisk).headline.starts_with("the WAL archiver"));
 }
 
 #[test]
-fn a_standby_that_is_waited_for_is_named() {
+fn the_lag_alert_names_the_wait_for_a_database_standby() {
     let walsender = Walsender {
         wait_event: Some("WaitForStandbyConfirmation".to_owned()),
         ..Walsender::default()
     };
-    let readings = read(relay(), SlotReport { walsender: Some(walsender), ..report() });
+    let readings = readings_of(
+        streaming_relay(),
+        SlotReport { walsender: Some(walsender), ..monitor_report() },
+    );
     assert!(
         readings.explain(M::SlotLagSeconds).fix.unwrap().contains("synchronized_standby_slots")
     );
 }
 
 #[test]
-fn a_slot_that_another_client_reads_has_no_relay() {
+fn a_slot_that_a_foreign_client_holds_has_no_active_relay() {
     let held = RelayStatus {
         state: State::Blocked { reason: "slot `orders` is held by pid 7 (`psql`)".to_owned() },
-        ..relay()
+        ..streaming_relay()
     };
-    let other = Readings { is_active: false, ..read(held, report()) };
-    let (value, explanation) = known(&other, M::RelayActive);
+    let other = Readings { is_active: false, ..readings_of(held, monitor_report()) };
+    let (value, explanation) = value_and_explanation(&other, M::RelayActive);
     assert!(value.abs() < f64::EPSILON);
     assert!(explanation.headline.contains("pid 7 (`psql`)"), "{explanation:?}");
 
     // A standby knows that the holder is another relay.
     let standby = State::Standby { holder: "pid 8 (`pgoutbox:orders`)".to_owned() };
-    let standby = RelayStatus { state: standby, ..relay() };
-    let standby = Readings { is_active: false, ..read(standby, report()) };
-    check(&standby, M::RelayActive, 1.0);
+    let standby = RelayStatus { state: standby, ..streaming_relay() };
+    let standby = Readings { is_active: false, ..readings_of(standby, monitor_report()) };
+    assert_value(&standby, M::RelayActive, 1.0);
 }
 
 /// Returns a report in which a 12-minute-old transaction of pid 4711 makes the slot retain 3 GiB of WAL.
-fn open_transaction() -> SlotReport {
+fn report_with_open_transaction() -> SlotReport {
     let holder = HoldingTransaction {
         pid: Some(4711),
         database: Some("shop".to_owned()),
         age_seconds: 720.0,
         ..HoldingTransaction::default()
     };
-    let statistics = SlotFigures {
+    let statistics = SlotStatistics {
         name: "orders".to_owned(),
         retained_wal_bytes: Some(3 << 30),
         catalog_xmin_age: Some(120_000_000),
-        ..SlotFigures::default()
+        ..SlotStatistics::default()
     };
     let wal_position = Lsn::new(1000 + (3 << 30));
-    SlotReport { holding: vec![holder], slot: Some(statistics), wal_position, ..report() }
+    SlotReport { holding: vec![holder], slot: Some(statistics), wal_position, ..monitor_report() }
 }
 
 #[test]
-fn an_open_transaction_is_why_wal_is_kept() {
-    let readings = read(relay(), open_transaction());
-    let (value, explanation) = known(&readings, M::SlotRetainedWalBytes);
+fn an_open_transaction_explains_retained_wal() {
+    let readings = readings_of(streaming_relay(), report_with_open_transaction());
+    let (value, explanation) = value_and_explanation(&readings, M::SlotRetainedWalBytes);
     assert!((value - 3.0 * GIB).abs() < 1.0);
     assert!(explanation.headline.ends_with(": the server retains 3GiB of WAL for slot `orders`"));
     assert!(
@@ -435,54 +463,56 @@ fn an_open_transaction_is_why_wal_is_kept() {
         "{explanation:?}"
     );
     assert_eq!(explanation.fix.as_deref(), Some("`SELECT pg_terminate_backend(4711)`"));
-    check(&readings, M::SlotCatalogXminAge, 120e6);
+    assert_value(&readings, M::SlotCatalogXminAge, 120e6);
 }
 
 #[test]
-fn a_cloud_has_its_own_words_for_what_to_do() {
-    let managed = Some(Managed { by: Manager::Rds, cluster: String::new() });
-    let readings = read(relay(), SlotReport { managed, ..open_transaction() });
-    let fix = known(&readings, M::SlotUnlimitedWalBytes).1.fix.unwrap();
+fn the_fix_is_worded_for_the_managed_service() {
+    let managed = Some(ManagedServer { platform: HostingPlatform::Rds, cluster: String::new() });
+    let readings =
+        readings_of(streaming_relay(), SlotReport { managed, ..report_with_open_transaction() });
+    let fix = value_and_explanation(&readings, M::SlotUnlimitedWalBytes).1.fix.unwrap();
     assert!(fix.contains("DB parameter group") && !fix.contains("ALTER SYSTEM"), "{fix}");
 }
 
 #[test]
-fn an_open_transaction_is_not_to_be_ended_for_what_it_does_not_hold() {
+fn an_open_transaction_is_not_blamed_for_a_broker_outage() {
     let state = State::Starting { reason: "no broker of `b:1` can be reached".to_owned() };
-    let starting = RelayStatus { state, ..relay() };
-    let readings = Readings { is_active: false, ..read(starting, open_transaction()) };
+    let starting = RelayStatus { state, ..streaming_relay() };
+    let readings =
+        Readings { is_active: false, ..readings_of(starting, report_with_open_transaction()) };
     for metric in [M::RelayActive, M::SlotActive, M::SlotConfirmedLagBytes] {
-        let (_, explanation) = known(&readings, metric);
+        let (_, explanation) = value_and_explanation(&readings, metric);
         assert!(explanation.headline.contains("no broker of `b:1`"), "{metric:?}: {explanation:?}");
         assert!(!explanation.fix.unwrap().contains("4711"), "{metric:?}");
     }
 
     // The transaction does retain WAL, but it is only a detail, because the outage is the more likely cause.
-    let (_, explanation) = known(&readings, M::SlotRetainedWalBytes);
+    let (_, explanation) = value_and_explanation(&readings, M::SlotRetainedWalBytes);
     assert!(explanation.details[0].contains("4711") && !explanation.fix.unwrap().contains("4711"));
 }
 
 #[test]
-fn a_monitor_that_fails_makes_its_figures_unknown() {
+fn a_failing_monitor_makes_its_metrics_unknown() {
     let failing = SlotReport {
-        lag: LagReport { failure: Some("connection refused".to_owned()), ..report().lag },
-        ..report()
+        lag: LagReport { failure: Some("connection refused".to_owned()), ..monitor_report().lag },
+        ..monitor_report()
     };
-    let readings = read(relay(), failing);
-    check(&readings, M::MonitorUp, 0.0);
-    assert_eq!(known(&readings, M::MonitorUp).1.details, ["connection refused"]);
+    let readings = readings_of(streaming_relay(), failing);
+    assert_value(&readings, M::MonitorUp, 0.0);
+    assert_eq!(value_and_explanation(&readings, M::MonitorUp).1.details, ["connection refused"]);
     for metric in [M::SlotWalStatus, M::SlotActive, M::SlotSecondsToExhaustion] {
         assert_eq!(readings.rule_value(metric), None);
     }
 
     // Before the first sample, it is also unknown whether the monitor works.
-    let readings = read(relay(), SlotReport::default());
+    let readings = readings_of(streaming_relay(), SlotReport::default());
     assert_eq!(readings.rule_value(M::MonitorUp), None);
 }
 
 #[test]
 fn rules_have_a_value_where_a_gauge_has_nothing_to_measure() {
-    let readings = read(relay(), SlotReport { slot: None, ..report() });
+    let readings = readings_of(streaming_relay(), SlotReport { slot: None, ..monitor_report() });
     for (metric, expected) in [
         (M::SlotConfirmedLagBytes, 0.0),
         (M::SlotRetainedWalBytes, 0.0),
@@ -498,36 +528,45 @@ fn rules_have_a_value_where_a_gauge_has_nothing_to_measure() {
         (M::SlotSecondsToExhaustion, f64::INFINITY),
         (M::SlotSecondsToFullDisk, f64::INFINITY),
     ] {
-        assert_eq!((Figure::of(metric).value)(&readings), None, "{metric:?}");
+        assert_eq!((MetricDefinition::of(metric).value)(&readings), None, "{metric:?}");
         assert_eq!(readings.rule_value(metric), Some(expected), "{metric:?}");
     }
 }
 
 #[test]
-fn no_time_to_exhaustion_is_good_news() {
-    let readings = read(relay(), report());
+fn the_time_to_exhaustion_is_infinite_without_a_forecast() {
+    let readings = readings_of(streaming_relay(), monitor_report());
     assert_eq!(readings.rule_value(M::SlotSecondsToExhaustion), Some(f64::INFINITY));
 }
 
 #[test]
-fn what_the_slot_shows_is_named() {
-    let mut slot = report();
+fn faults_of_the_slot_walsender_and_publication_are_reported() {
+    let mut slot = monitor_report();
     let statistics = slot.slot.as_mut().unwrap();
     statistics.wal_status = Some("unreserved".to_owned());
     statistics.active = false;
     slot.walsender =
         Some(Walsender { pid: 9, sync_state: Some("sync".to_owned()), ..Walsender::default() });
     let gap = PublicationGap::new("no table".to_owned(), Some("ALTER …".to_owned()));
-    let readings = read(RelayStatus { publication_gap: Some(gap), ..relay() }, slot);
+    let readings =
+        readings_of(RelayStatus { publication_gap: Some(gap), ..streaming_relay() }, slot);
 
     // The value 2 stands for `unreserved`, after `reserved` and `extended`.
-    check(&readings, M::SlotWalStatus, 2.0);
-    check(&readings, M::SlotActive, 0.0);
-    check(&readings, M::WalsenderSynchronous, 1.0);
-    check(&readings, M::PublicationGap, 1.0);
-    check(&readings, M::SlotUnlimitedWalBytes, 5.0 * GIB);
-    assert!(known(&readings, M::WalsenderSynchronous).1.headline.contains("matches the relay"));
-    assert_eq!(known(&readings, M::PublicationGap).1.fix.as_deref(), Some("ALTER …"));
+    assert_value(&readings, M::SlotWalStatus, 2.0);
+    assert_value(&readings, M::SlotActive, 0.0);
+    assert_value(&readings, M::WalsenderSynchronous, 1.0);
+    assert_value(&readings, M::PublicationGap, 1.0);
+    assert_value(&readings, M::SlotUnlimitedWalBytes, 5.0 * GIB);
+    assert!(
+        value_and_explanation(&readings, M::WalsenderSynchronous)
+            .1
+            .headline
+            .contains("matches the relay")
+    );
+    assert_eq!(
+        value_and_explanation(&readings, M::PublicationGap).1.fix.as_deref(),
+        Some("ALTER …")
+    );
 }
 
 #[test]
@@ -539,26 +578,26 @@ fn the_gap_alert_names_only_gaps_that_need_an_operator() {
         reason: "no order column".to_owned(),
         fix: fix.map(str::to_owned),
     };
-    let mut slot = SlotReport { gaps: vec![gap("a.automatic", None)], ..report() };
-    check(&read(relay(), slot.clone()), M::TableGaps, 1.0);
-    check(&read(relay(), slot.clone()), M::ManualTableGaps, 0.0);
+    let mut slot = SlotReport { gaps: vec![gap("a.automatic", None)], ..monitor_report() };
+    assert_value(&readings_of(streaming_relay(), slot.clone()), M::TableGaps, 1.0);
+    assert_value(&readings_of(streaming_relay(), slot.clone()), M::ManualTableGaps, 0.0);
 
     slot.gaps.extend(vec![gap("a.b", Some("`pgoutbox recover`")); 1000]);
-    let readings = read(relay(), slot.clone());
-    check(&readings, M::ManualTableGaps, 1000.0);
+    let readings = readings_of(streaming_relay(), slot.clone());
+    assert_value(&readings, M::ManualTableGaps, 1000.0);
     let Explanation { headline, details, fix } = readings.explain(M::ManualTableGaps);
     assert_eq!(headline, "table `a.b` has a gap of 20 unpublished rows (and 1000 more gaps)");
     assert_eq!(details, ["no order column"]);
     assert_eq!(fix.as_deref(), Some("`pgoutbox recover`"));
 
     slot.lag.failure = Some("timed out".to_owned());
-    assert_eq!(read(relay(), slot).rule_value(M::ManualTableGaps), None);
+    assert_eq!(readings_of(streaming_relay(), slot).rule_value(M::ManualTableGaps), None);
 }
 
 #[test]
-fn whatever_is_wrong_has_words() {
+fn every_metric_has_a_specific_explanation() {
     // Build a status in which as much as possible is wrong at once.
-    let mut slot = open_transaction();
+    let mut slot = report_with_open_transaction();
     let shards = crate::postgres::store::members::SetStatus {
         of: 2,
         inactive: vec![1],
@@ -585,13 +624,13 @@ fn whatever_is_wrong_has_words() {
             recreated_topics: vec!["a".to_owned()],
             ..sink(0)
         }],
-        ..relay()
+        ..streaming_relay()
     };
     slot.standbys = serde_json::from_str(
         r#"[{"server": "a", "copy": "missing"}, {"server": "b", "copy": "primary"}]"#,
     )
     .unwrap();
-    let readings = Readings { is_active: false, ..read(relay, slot) };
+    let readings = Readings { is_active: false, ..readings_of(relay, slot) };
 
     // No headline may be the generic "`metric` is value". The monitor must be up for the other metrics to have values,
     // and this status has no schedule table, so those two metrics have nothing to explain.

@@ -9,7 +9,7 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{PublicationGap, RelayStatus, State};
 use crate::report::lag::LagReport;
-use crate::service::status::{Headline, ProblemTracker, Status, StatusAnswer, lines};
+use crate::service::status::{Headline, ProblemTracker, Status, StatusSnapshot, status_lines};
 
 const RECOVER: &str = "`pgoutbox recover`";
 
@@ -21,15 +21,15 @@ fn gap(table: &str, rows: Option<u64>, fix: Option<&str>) -> TableGap {
 }
 
 /// Returns the status of a streaming relay whose latest sample of the database has these gaps.
-fn streaming(gaps: Vec<TableGap>) -> StatusAnswer {
-    StatusAnswer {
+fn streaming(gaps: Vec<TableGap>) -> StatusSnapshot {
+    StatusSnapshot {
         relay: RelayStatus { state: State::Streaming, ..RelayStatus::default() },
         monitor: SlotReport {
             lag: LagReport { looked_at: Some(Timestamp::now()), ..LagReport::default() },
             gaps,
             ..SlotReport::default()
         },
-        ..StatusAnswer::default()
+        ..StatusSnapshot::default()
     }
 }
 
@@ -43,11 +43,11 @@ fn a_thousand_gaps_take_a_few_lines_with_the_most_urgent_first() {
         TableGap { table: None, ..gap("", Some(0), Some(RECOVER)) },
     ]);
     let previous_status = None;
-    let lines = lines(&streaming(gaps), previous_status);
+    let lines = status_lines(&streaming(gaps), previous_status);
 
     // Render the lines between `relay` and `events`, without color or a width limit.
     let shown = lines[1..].iter().take_while(|line| line.label != Some("events"));
-    let shown = Vec::from_iter(shown.map(|line| line.show(false, usize::MAX)));
+    let shown = Vec::from_iter(shown.map(|line| line.render(false, usize::MAX)));
     insta::assert_snapshot!(shown.join("\n"), @r"
     state       streaming, with 1000 gaps
     gaps        the slot has a gap of 0 unpublished rows: added late
@@ -80,17 +80,17 @@ fn the_headline_of_a_ready_relay_names_the_gap() {
 }
 
 #[test]
-fn neither_mode_is_drained_while_events_may_remain() {
+fn neither_streaming_nor_polling_is_caught_up_while_events_may_remain() {
     let mut wal = streaming(Vec::new());
     let mut polling = streaming(Vec::new());
     wal.monitor.wal_position = Lsn::new(8);
     wal.relay.confirmed = Lsn::new(8).into();
     polling.monitor.unsent_events = Some(0);
 
-    let is_caught_up_after = |status: &StatusAnswer, change: fn(&mut StatusAnswer)| {
+    let is_caught_up_after = |status: &StatusSnapshot, change: fn(&mut StatusSnapshot)| {
         let mut status = status.clone();
         change(&mut status);
-        lines(&status, None).iter().any(|line| line.text.contains("caught up"))
+        status_lines(&status, None).iter().any(|line| line.text.contains("caught up"))
     };
 
     for status in [&wal, &polling] {
@@ -112,7 +112,8 @@ async fn gauges_count_gaps_and_omit_what_is_unknown() {
     let gap_gauges = |monitor: SlotReport| {
         let relay = watch::Sender::new(RelayStatus::default()).subscribe();
         let reports = watch::Sender::new(monitor).subscribe();
-        let text = Status { slots: reports, ..Status::example(relay).unwrap() }.metrics().unwrap();
+        let text =
+            Status { monitor: reports, ..Status::example(relay).unwrap() }.metrics().unwrap();
         ["table_gaps", "manual_table_gaps", "table_gap_rows"].map(|name| {
             let prefix = format!("pgoutbox_{name}{{relay=\"orders\"}} ");
             text.lines().find_map(|line| line.strip_prefix(&prefix)?.parse::<u64>().ok())

@@ -9,71 +9,74 @@ use crate::primitives::advice::PARKED_LIST;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_bytes;
 use crate::relay::report::state::{ObstacleStatus, ParkedStatus, RelayStatus};
-use crate::service::status::{StatusAnswer, StatusLine, Tone};
+use crate::service::status::{StatusLine, StatusSnapshot, Tone};
 
 /// How many obstacles are listed. Further ones are only counted.
-const NAMED: usize = 5;
+const MAX_LISTED_OBSTACLES: usize = 5;
 
 /// The parking limits are shown once this fraction of either is used.
-const NEARLY_FULL: f64 = 0.5;
+const MIN_SHOWN_FILL_RATIO: f64 = 0.5;
 
 /// Describes each obstacle with its fix, and any trouble with the parking table. A healthy relay has no such lines.
-pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
-    let StatusAnswer { relay, uptime_seconds, .. } = status;
+pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
+    let StatusSnapshot { relay, uptime_seconds, .. } = status;
     let ParkedStatus { obstacles, more_obstacles, failure, retry_failure, .. } = &relay.parked;
-    let now = now(relay, *uptime_seconds);
-    let mut lines: Vec<StatusLine> = full(relay).into_iter().collect();
+    let now = relay_clock_time(relay, *uptime_seconds);
+    let mut lines: Vec<StatusLine> = full_window_line(relay).into_iter().collect();
 
-    for obstacle in obstacles.iter().take(NAMED) {
+    for obstacle in obstacles.iter().take(MAX_LISTED_OBSTACLES) {
         // The outage of a sink is reported separately, with its reason and its fix.
         if relay.outage_of(&obstacle.sink).is_some() {
             let reason = format!("sink `{}` is down", obstacle.sink);
             let outage = ObstacleStatus { reason, catching_up: false, ..obstacle.clone() };
-            lines.push(line(outage.sentence(now)));
+            lines.push(parked_line(outage.describe(now)));
             continue;
         }
         if obstacle.catching_up {
-            lines.push(line(obstacle.sentence(now)));
+            lines.push(parked_line(obstacle.describe(now)));
             continue;
         }
-        lines.push(line(obstacle.sentence(now)).tone(Tone::Warning));
-        lines.push(line(format!("  {}", obstacle.way_out())));
+        lines.push(parked_line(obstacle.describe(now)).with_tone(Tone::Warning));
+        lines.push(parked_line(format!("  {}", obstacle.remediation())));
     }
-    let more = obstacles.len().saturating_sub(NAMED) as u64 + more_obstacles;
+    let more = obstacles.len().saturating_sub(MAX_LISTED_OBSTACLES) as u64 + more_obstacles;
     if more > 0 {
-        lines.push(line(format!("and {more} more causes: `{PARKED_LIST}`")));
+        lines.push(parked_line(format!("and {more} more causes: `{PARKED_LIST}`")));
     }
 
     if let Some(failure) = retry_failure {
-        lines.push(line(format!("cannot deliver parked events: {failure}")).tone(Tone::Bad));
+        lines.push(
+            parked_line(format!("cannot deliver parked events: {failure}")).with_tone(Tone::Bad),
+        );
     }
-    lines.extend(limits(&relay.parked));
+    lines.extend(capacity_line(&relay.parked));
     if let Some(failure) = failure {
-        lines.push(line(format!("cannot park events: {failure}")).tone(Tone::Bad));
+        lines.push(parked_line(format!("cannot park events: {failure}")).with_tone(Tone::Bad));
     }
     lines
 }
 
 /// Returns the time of the status on the relay's clock, which may differ from that of this machine.
-fn now(relay: &RelayStatus, uptime_seconds: f64) -> Timestamp {
+fn relay_clock_time(relay: &RelayStatus, uptime_seconds: f64) -> Timestamp {
     let uptime_micros = Duration::try_from_secs_f64(uptime_seconds).unwrap_or_default().as_micros();
     let uptime_micros = i64::try_from(uptime_micros).unwrap_or_default();
     Timestamp::from_micros(relay.started_at.as_micros().saturating_add(uptime_micros))
 }
 
-fn line(text: String) -> StatusLine {
+fn parked_line(text: String) -> StatusLine {
     StatusLine::new("parked", text)
 }
 
-fn full(relay: &RelayStatus) -> Option<StatusLine> {
+fn full_window_line(relay: &RelayStatus) -> Option<StatusLine> {
     let event = relay.blocked_by.as_ref().map_or("", |it| it.event.as_str());
     let text = format!("the window is full: delivery is blocked by event `{event}`");
-    relay.window_full.then(|| line(text).tone(Tone::Bad))
+    relay.window_full.then(|| parked_line(text).with_tone(Tone::Bad))
 }
 
-fn limits(parked: &ParkedStatus) -> Option<StatusLine> {
+fn capacity_line(parked: &ParkedStatus) -> Option<StatusLine> {
     let ParkedStatus { max_events, bytes, max_bytes, .. } = parked;
-    let fill_ratio = parked.share().filter(|fill_ratio| *fill_ratio >= NEARLY_FULL)?;
+    let fill_ratio =
+        parked.fill_ratio().filter(|fill_ratio| *fill_ratio >= MIN_SHOWN_FILL_RATIO)?;
     let tone = if fill_ratio >= 1.0 { Tone::Bad } else { Tone::Warning };
     let bytes = show_bytes(*bytes as f64);
     let max_bytes = show_bytes(*max_bytes as f64);
@@ -81,5 +84,5 @@ fn limits(parked: &ParkedStatus) -> Option<StatusLine> {
         "capacity used: {} of {max_events} events, {bytes} of {max_bytes}",
         parked.stored()
     );
-    Some(line(text).tone(tone))
+    Some(parked_line(text).with_tone(tone))
 }

@@ -3,40 +3,40 @@
 //! Most values come from the *monitor*, the task that periodically samples the database. A line's *tone* is the severity
 //! that determines its color.
 
-use super::figure;
-use crate::postgres::monitor::{HoldingTransaction, SlotFigures, SlotReport, Walsender};
+use super::show_or_unknown;
+use crate::postgres::monitor::{HoldingTransaction, SlotReport, SlotStatistics, Walsender};
 use crate::postgres::preflight::danger::STREAM_LARGE_TRANSACTIONS;
 use crate::primitives::advice::RECOVER;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::unit::{counted, show_bytes, show_seconds};
 use crate::relay::report::state::BudgetState;
-use crate::service::status::{PgoutputStatus, StatusAnswer, StatusLine, Tone};
+use crate::service::status::{PgoutputStatus, StatusLine, StatusSnapshot, Tone};
 
 /// If a limit will be reached within this time, an operator must act immediately.
-const HOUR: f64 = 3600.0;
+const CRITICAL_SECONDS_LEFT: f64 = 3600.0;
 
 /// If a limit will be reached within this time, an operator must act today.
-const HOURS: f64 = 6.0 * 3600.0;
+const WARNING_SECONDS_LEFT: f64 = 6.0 * 3600.0;
 
 /// A sample up to this age counts as current. An older one is shown with its age.
-const FRESH: f64 = 2.0;
+const MAX_FRESH_SAMPLE_SECONDS: f64 = 2.0;
 
 /// How many of the transactions that hold the slot back are listed. Further ones are only counted.
-const NAMED: usize = 3;
+const MAX_LISTED_TRANSACTIONS: usize = 3;
 
 /// Returns all lines about the slot or, for a relay without one, about its backlog.
-pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
+pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
     let monitor = &status.monitor;
 
     // A Cassandra relay has a consumer group, and reads rows after a configured delay. Late rows arrived after that.
     if let Some(group) = &status.relay.group {
-        let lag = figure(monitor.lag.lag_seconds, |lag| {
+        let lag = show_or_unknown(monitor.lag.lag_seconds, |lag| {
             format!("{}, not counting the delay", show_seconds(lag))
         });
         let late = counted(status.late_events.unwrap_or_default(), "late row");
         let lines =
             [StatusLine::new("group", format!("{group}, {late}")), StatusLine::new("lag", lag)];
-        return lines.into_iter().chain(monitor_itself(monitor)).collect();
+        return lines.into_iter().chain(monitor_lines(monitor)).collect();
     }
 
     if monitor.is_preview {
@@ -45,7 +45,7 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
 
     // Only a polling relay counts its unprocessed rows.
     if let Some(unprocessed) = monitor.unsent_events {
-        let oldest = figure(monitor.lag.lag_seconds, show_seconds);
+        let oldest = show_or_unknown(monitor.lag.lag_seconds, show_seconds);
         let text =
             format!("{} unpublished, the oldest written {oldest} ago", counted(unprocessed, "row"));
         let text = match unprocessed {
@@ -54,68 +54,70 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
             _ => text,
         };
         return std::iter::once(StatusLine::new("tables", text))
-            .chain(monitor_itself(monitor))
+            .chain(monitor_lines(monitor))
             .collect();
     }
 
     if monitor.backfill.is_some() && monitor.slot.is_none() {
         let slot = StatusLine::new("slot", "created after the backfill, so no WAL is retained");
-        return std::iter::once(slot).chain(monitor_itself(monitor)).collect();
+        return std::iter::once(slot).chain(monitor_lines(monitor)).collect();
     }
 
-    let mut lines = vec![lag(status), time_left(monitor), slot(status), wal(status)];
+    let mut lines =
+        vec![lag_line(status), time_left_line(monitor), slot_line(status), wal_line(status)];
     let budget = status.relay.wal_budget.filter(|budget| budget.state != BudgetState::Idle);
     lines.extend(
-        budget.map(|budget| StatusLine::new("WAL", budget.to_string()).tone(Tone::Warning)),
+        budget.map(|budget| StatusLine::new("WAL", budget.to_string()).with_tone(Tone::Warning)),
     );
-    lines.extend(monitor.walsender.iter().map(|sender| walsender(sender, monitor)));
-    lines.extend(status.pgoutput.map(pgoutput));
-    lines.extend(decoding(monitor).into_iter().chain(spill(monitor)));
-    lines.extend(holding(&monitor.holding));
-    lines.extend(monitor_itself(monitor));
+    lines.extend(monitor.walsender.iter().map(|sender| walsender_line(sender, monitor)));
+    lines.extend(status.pgoutput.map(pgoutput_line));
+    lines.extend(busy_walsender_line(monitor).into_iter().chain(spill_line(monitor)));
+    lines.extend(transaction_lines(&monitor.holding));
+    lines.extend(monitor_lines(monitor));
     lines
 }
 
 /// Describes a slot in one line, for commands that cannot get the status from a running relay.
-pub fn slot_summary(slot: &SlotFigures) -> String {
-    let lag = lag_size(slot.confirmed_lag_bytes);
-    let retained = size(slot.retained_wal_bytes);
+pub fn slot_summary(slot: &SlotStatistics) -> String {
+    let lag = show_lag_bytes(slot.confirmed_lag_bytes);
+    let retained = show_size(slot.retained_wal_bytes);
     let headroom =
         slot.safe_wal_size.map(|bytes| format!(", {} headroom", show_bytes(bytes as f64)));
     match slot.is_lost() {
         true => format!("lost; fix: `{RECOVER}`"),
         false => format!(
             "{}, lag {lag}, {retained} of WAL retained{}",
-            reader(slot),
+            describe_activity(slot),
             headroom.unwrap_or_default()
         ),
     }
 }
 
-fn size(bytes: Option<u64>) -> String {
-    figure(bytes, |bytes| show_bytes(bytes as f64))
+fn show_size(bytes: Option<u64>) -> String {
+    show_or_unknown(bytes, |bytes| show_bytes(bytes as f64))
 }
 
 /// Formats a lag, and shows up to 2 bytes as 0. The relay may confirm a position 1 or 2 bytes short, to leave a flag in
 /// the slot for its next session, and that is no real lag.
-fn lag_size(bytes: Option<u64>) -> String {
-    size(bytes.map(|lag| if lag <= 2 { 0 } else { lag }))
+fn show_lag_bytes(bytes: Option<u64>) -> String {
+    show_size(bytes.map(|lag| if lag <= 2 { 0 } else { lag }))
 }
 
-fn lag(status: &StatusAnswer) -> StatusLine {
+fn lag_line(status: &StatusSnapshot) -> StatusLine {
     let monitor = &status.monitor;
     let sampled_bytes = monitor.slot.as_ref().and_then(|slot| slot.confirmed_lag_bytes);
-    let bytes = lag_size(sampled_bytes.or(status.confirmed_lag_bytes));
-    let seconds = figure(monitor.lag.lag_seconds, show_seconds);
+    let bytes = show_lag_bytes(sampled_bytes.or(status.confirmed_lag_bytes));
+    let seconds = show_or_unknown(monitor.lag.lag_seconds, show_seconds);
     let is_from_sample = sampled_bytes.is_some() || monitor.lag.lag_seconds.is_some();
-    let age = status.monitor_age_seconds.filter(|age| is_from_sample && *age > FRESH);
+    let age =
+        status.monitor_age_seconds.filter(|age| is_from_sample && *age > MAX_FRESH_SAMPLE_SECONDS);
     let age = age.map_or_else(String::new, |age| format!(" ({} ago)", show_seconds(age)));
     StatusLine::new("lag", format!("{bytes}, {seconds}{age}"))
 }
 
 /// Lists the forecasts of when a limit will be reached. The earliest one determines the tone.
-fn time_left(monitor: &SlotReport) -> StatusLine {
-    let is_lost = monitor.slot.as_ref().is_some_and(SlotFigures::is_lost);
+fn time_left_line(monitor: &SlotReport) -> StatusLine {
+    let is_lost = monitor.slot.as_ref().is_some_and(SlotStatistics::is_lost);
     let seconds_to_slot_loss = if is_lost { None } else { monitor.seconds_to_exhaustion };
     let forecasts = [
         (seconds_to_slot_loss, "until the slot may be lost"),
@@ -128,16 +130,16 @@ fn time_left(monitor: &SlotReport) -> StatusLine {
     let descriptions = descriptions.collect::<Vec<_>>().join(", ");
 
     let (text, tone) = match known.map(|(seconds, _)| seconds).reduce(f64::min) {
-        None => no_end_in_sight(monitor),
-        Some(earliest) if earliest < HOUR => (&*descriptions, Tone::Bad),
-        Some(earliest) if earliest < HOURS => (&*descriptions, Tone::Warning),
+        None => explain_missing_forecast(monitor),
+        Some(earliest) if earliest < CRITICAL_SECONDS_LEFT => (&*descriptions, Tone::Bad),
+        Some(earliest) if earliest < WARNING_SECONDS_LEFT => (&*descriptions, Tone::Warning),
         Some(_) => (&*descriptions, Tone::Plain),
     };
-    StatusLine::new("time left", text).tone(tone)
+    StatusLine::new("time left", text).with_tone(tone)
 }
 
 /// Returns the text and the tone of the `time left` line if there is no forecast.
-fn no_end_in_sight(monitor: &SlotReport) -> (&'static str, Tone) {
+fn explain_missing_forecast(monitor: &SlotReport) -> (&'static str, Tone) {
     match &monitor.slot {
         Some(slot) if slot.is_lost() => ("none: the slot is lost", Tone::Bad),
         Some(slot) if slot.safe_wal_size.is_some() && monitor.free_bytes.is_none() => {
@@ -153,13 +155,13 @@ fn no_end_in_sight(monitor: &SlotReport) -> (&'static str, Tone) {
     }
 }
 
-fn slot(status: &StatusAnswer) -> StatusLine {
+fn slot_line(status: &StatusSnapshot) -> StatusLine {
     let Some(slot) = &status.monitor.slot else {
         let name = status.relay.slot.as_deref().unwrap_or("unknown");
         return StatusLine::new("slot", format!("{name}: unknown"));
     };
     let wal_status = slot.wal_status.as_deref().unwrap_or("unknown");
-    let mut attributes = vec![reader(slot), format!("wal_status {wal_status}")];
+    let mut attributes = vec![describe_activity(slot), format!("wal_status {wal_status}")];
     attributes.extend(slot.invalidation_reason.as_ref().map(|why| format!("invalidated: {why}")));
     for (is_set, flag) in
         [(slot.conflicting, "conflicting"), (slot.failover, "failover"), (slot.synced, "synced")]
@@ -174,10 +176,10 @@ fn slot(status: &StatusAnswer) -> StatusLine {
         "extended" => Tone::Warning,
         _ => Tone::Plain,
     };
-    StatusLine::new("slot", format!("{}: {}", slot.name, attributes.join(", "))).tone(tone)
+    StatusLine::new("slot", format!("{}: {}", slot.name, attributes.join(", "))).with_tone(tone)
 }
 
-fn reader(slot: &SlotFigures) -> String {
+fn describe_activity(slot: &SlotStatistics) -> String {
     match (slot.active, slot.active_pid, slot.inactive_since) {
         (true, Some(pid), _) => format!("active (pid {pid})"),
         (true, None, _) => "active".to_owned(),
@@ -186,13 +188,13 @@ fn reader(slot: &SlotFigures) -> String {
     }
 }
 
-fn wal(status: &StatusAnswer) -> StatusLine {
+fn wal_line(status: &StatusSnapshot) -> StatusLine {
     let monitor = &status.monitor;
     let slot = monitor.slot.as_ref();
     let retained = match slot.and_then(|slot| slot.retained_wal_bytes) {
-        None if slot.is_some_and(SlotFigures::is_lost) => "none retained".to_owned(),
+        None if slot.is_some_and(SlotStatistics::is_lost) => "none retained".to_owned(),
         None => "retained size unknown".to_owned(),
-        bytes => format!("{} retained", size(bytes)),
+        bytes => format!("{} retained", show_size(bytes)),
     };
 
     let safe_wal_size = slot.and_then(|slot| slot.safe_wal_size);
@@ -203,16 +205,17 @@ fn wal(status: &StatusAnswer) -> StatusLine {
         }),
     };
 
-    let growth = figure(monitor.wal_bytes_per_second, |rate| format!("{}/s", show_bytes(rate)));
-    let confirmed = figure(confirmed(status), |lsn| lsn.to_string());
+    let growth =
+        show_or_unknown(monitor.wal_bytes_per_second, |rate| format!("{}/s", show_bytes(rate)));
+    let confirmed = show_or_unknown(confirmed_position(status), |lsn| lsn.to_string());
     let text = format!("{retained}, {headroom}, growth {growth}; confirmed up to {confirmed}");
     StatusLine::new("WAL", text)
 }
 
 /// Returns the later of the relay's and the monitor's confirmed position, or `None` if neither knows one. The relay's is
 /// zero before it streams, and is outdated on a standby, whose slot another instance advances.
-fn confirmed(status: &StatusAnswer) -> Option<Lsn> {
-    let StatusAnswer { relay, monitor, .. } = status;
+fn confirmed_position(status: &StatusSnapshot) -> Option<Lsn> {
+    let StatusSnapshot { relay, monitor, .. } = status;
     let sampled_lag = monitor.slot.as_ref().and_then(|slot| slot.confirmed_lag_bytes);
     let sampled_position =
         sampled_lag.and_then(|lag| monitor.wal_position.as_u64().checked_sub(lag));
@@ -221,20 +224,21 @@ fn confirmed(status: &StatusAnswer) -> Option<Lsn> {
     (position != Lsn::ZERO).then_some(position)
 }
 
-fn walsender(walsender: &Walsender, monitor: &SlotReport) -> StatusLine {
+fn walsender_line(walsender: &Walsender, monitor: &SlotReport) -> StatusLine {
     let Walsender { pid, sent_lag_bytes, write_lag_bytes, flush_lag_bytes, .. } = walsender;
-    let [sent, write, flush] = [*sent_lag_bytes, *write_lag_bytes, *flush_lag_bytes].map(lag_size);
+    let [sent, write, flush] =
+        [*sent_lag_bytes, *write_lag_bytes, *flush_lag_bytes].map(show_lag_bytes);
     let sync_state = walsender.sync_state.as_deref().unwrap_or("sync_state unknown");
     let wait = walsender.wait_event.as_ref().map(|event| format!(", waiting on {event}"));
     let text = format!(
         "pid {pid}, lag: sent {sent}, write {write}, flush {flush}; {sync_state}{}",
         wait.unwrap_or_default()
     );
-    let tone = if monitor.synchronous().is_some() { Tone::Bad } else { Tone::Plain };
-    StatusLine::new("walsender", text).tone(tone)
+    let tone = if monitor.synchronous_standby_danger().is_some() { Tone::Bad } else { Tone::Plain };
+    StatusLine::new("walsender", text).with_tone(tone)
 }
 
-fn pgoutput(PgoutputStatus { protocol, fallbacks }: PgoutputStatus) -> StatusLine {
+fn pgoutput_line(PgoutputStatus { protocol, fallbacks }: PgoutputStatus) -> StatusLine {
     let verb = if protocol == 1 { "spills" } else { "streams" };
     let fallbacks = counted(fallbacks, "fallback");
     StatusLine::new(
@@ -243,26 +247,26 @@ fn pgoutput(PgoutputStatus { protocol, fallbacks }: PgoutputStatus) -> StatusLin
     )
 }
 
-fn decoding(monitor: &SlotReport) -> Option<StatusLine> {
+fn busy_walsender_line(monitor: &SlotReport) -> Option<StatusLine> {
     let time = show_seconds(monitor.walsender.as_ref()?.busy_seconds?);
     let text = format!(
         "the walsender has been busy for {time}, usually with a large transaction; later events wait, and a restart repeats the work"
     );
-    Some(StatusLine::new("decoding", text).tone(Tone::Warning))
+    Some(StatusLine::new("decoding", text).with_tone(Tone::Warning))
 }
 
 /// Describes how much logical decoding has spilled to the server's disk, if anything.
-fn spill(monitor: &SlotReport) -> Option<StatusLine> {
+fn spill_line(monitor: &SlotReport) -> Option<StatusLine> {
     let total = *monitor.slot.as_ref()?.decoding.as_ref()?.get("spilled_bytes")?;
     let files = monitor
         .spill_file_bytes
-        .map(|bytes| format!("{} on the server's disk, ", size(Some(bytes))));
+        .map(|bytes| format!("{} on the server's disk, ", show_size(Some(bytes))));
     let advice =
         (!monitor.streams_large_transactions).then(|| format!("; {STREAM_LARGE_TRANSACTIONS}"));
     let text = format!(
         "{}{} in total{}",
         files.unwrap_or_default(),
-        size(Some(total)),
+        show_size(Some(total)),
         advice.unwrap_or_default()
     );
     let has_spill_files = monitor.spill_file_bytes.is_some_and(|bytes| bytes > 0);
@@ -270,15 +274,16 @@ fn spill(monitor: &SlotReport) -> Option<StatusLine> {
 }
 
 /// Lists the open transactions that hold the slot back.
-fn holding(transactions: &[HoldingTransaction]) -> Vec<StatusLine> {
-    let mut texts: Vec<String> = transactions.iter().take(NAMED).map(in_words).collect();
-    if transactions.len() > NAMED {
-        texts.push(format!("and by {} more", transactions.len() - NAMED));
+fn transaction_lines(transactions: &[HoldingTransaction]) -> Vec<StatusLine> {
+    let mut texts: Vec<String> =
+        transactions.iter().take(MAX_LISTED_TRANSACTIONS).map(describe_transaction).collect();
+    if transactions.len() > MAX_LISTED_TRANSACTIONS {
+        texts.push(format!("and by {} more", transactions.len() - MAX_LISTED_TRANSACTIONS));
     }
     texts.into_iter().map(|text| StatusLine::new("WAL held", text)).collect()
 }
 
-fn in_words(transaction: &HoldingTransaction) -> String {
+fn describe_transaction(transaction: &HoldingTransaction) -> String {
     let HoldingTransaction { pid, gid, database, application_name, age_seconds } = transaction;
     let who = match (gid, pid, application_name) {
         (Some(gid), ..) => format!("prepared transaction `{gid}`"),
@@ -291,7 +296,7 @@ fn in_words(transaction: &HoldingTransaction) -> String {
 }
 
 /// Lists the monitor's own failure, its warnings, and its notes on the values that it cannot measure.
-fn monitor_itself(monitor: &SlotReport) -> impl Iterator<Item = StatusLine> {
+fn monitor_lines(monitor: &SlotReport) -> impl Iterator<Item = StatusLine> {
     let failure = monitor.lag.failure.as_ref().map(|failure| {
         let last_success =
             monitor.lag.looked_at.map_or_else(|| "never".to_owned(), |at| at.to_string());
@@ -300,5 +305,5 @@ fn monitor_itself(monitor: &SlotReport) -> impl Iterator<Item = StatusLine> {
     let warnings = failure.into_iter().chain(monitor.warnings.iter().cloned());
     let warnings = warnings.map(|text| (text, Tone::Warning));
     let missing = monitor.missing.iter().map(|text| (text.clone(), Tone::Plain));
-    warnings.chain(missing).map(|(text, tone)| StatusLine::new("monitor", text).tone(tone))
+    warnings.chain(missing).map(|(text, tone)| StatusLine::new("monitor", text).with_tone(tone))
 }

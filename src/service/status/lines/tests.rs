@@ -7,11 +7,11 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::*;
-use crate::postgres::monitor::{HoldingTransaction, SlotFigures, SlotReport, Walsender};
+use crate::postgres::monitor::{HoldingTransaction, SlotReport, SlotStatistics, Walsender};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{
-    BlockedDestination, HoldsBack, LastError, ObstacleStatus, ParkedStatus, RelayStatus,
+    BlockedDestination, LastError, ObstacleStatus, OldestUnsettledEvent, ParkedStatus, RelayStatus,
     SinkStatus, State,
 };
 use crate::report::lag::LagReport;
@@ -24,8 +24,8 @@ const EXAMPLE_TIME_MICROS: i64 = 1_767_323_045_000_000;
 
 /// Returns the status of a relay that has been up for 3h12m. Its oldest unsettled event, if any, is 12.5 s old, and the
 /// monitor's sample, if any, is 0.5 s old.
-fn answer(relay: &RelayStatus, monitor: &SlotReport) -> StatusAnswer {
-    StatusAnswer {
+fn status_of(relay: &RelayStatus, monitor: &SlotReport) -> StatusSnapshot {
+    StatusSnapshot {
         overdue_rows: 0,
         name: "orders".to_owned(),
         version: "0.1.0".to_owned(),
@@ -45,15 +45,15 @@ fn answer(relay: &RelayStatus, monitor: &SlotReport) -> StatusAnswer {
 }
 
 /// Returns the text of `status`, with its problems, without color or a width limit. Rates need `before`, an earlier status.
-fn shown(status: &StatusAnswer, before: Option<&StatusAnswer>) -> String {
+fn render(status: &StatusSnapshot, before: Option<&StatusSnapshot>) -> String {
     let mut problems = ProblemTracker::default().update(status);
     // A fixed time keeps the snapshots stable.
     for problem in &mut problems {
         problem.since = Timestamp::default();
     }
-    let status = &StatusAnswer { problems, ..status.clone() };
+    let status = &StatusSnapshot { problems, ..status.clone() };
     let lines: Vec<String> =
-        lines(status, before).iter().map(|line| line.show(false, usize::MAX)).collect();
+        status_lines(status, before).iter().map(|line| line.render(false, usize::MAX)).collect();
     lines.join("\n")
 }
 
@@ -79,7 +79,7 @@ fn healthy() -> (RelayStatus, SlotReport) {
         },
         wal_bytes_per_second: Some(1.25 * MIB),
         max_slot_wal_keep_size: Some(4 << 30),
-        slot: Some(SlotFigures {
+        slot: Some(SlotStatistics {
             name: "orders".to_owned(),
             retained_wal_bytes: Some(24 << 20),
             confirmed_lag_bytes: Some(2048),
@@ -88,7 +88,7 @@ fn healthy() -> (RelayStatus, SlotReport) {
             wal_status: Some("reserved".to_owned()),
             safe_wal_size: Some(4 << 30),
             failover: Some(true),
-            ..SlotFigures::default()
+            ..SlotStatistics::default()
         }),
         walsender: Some(Walsender {
             is_busy: false,
@@ -106,14 +106,14 @@ fn healthy() -> (RelayStatus, SlotReport) {
 }
 
 #[test]
-fn a_relay_in_order() {
+fn a_healthy_relay_shows_its_rates_and_its_slot() {
     let (relay, monitor) = healthy();
-    let status = answer(&relay, &monitor);
+    let status = status_of(&relay, &monitor);
     // The earlier status is 2 s older, so both rates round to 120/s.
-    let mut before = StatusAnswer { uptime_seconds: 11_518.0, ..status.clone() };
+    let mut before = StatusSnapshot { uptime_seconds: 11_518.0, ..status.clone() };
     before.events_received -= 240;
     before.relay.sinks[0].delivered -= 239;
-    insta::assert_snapshot!(shown(&status, Some(&before)), @r"
+    insta::assert_snapshot!(render(&status, Some(&before)), @r"
     relay       orders, version 0.1.0, up for 3h12m
     state       streaming
     events      received 120/s, delivered 120/s
@@ -131,11 +131,11 @@ fn a_relay_in_order() {
 }
 
 #[test]
-fn a_relay_is_drained_once_it_has_confirmed_the_end_that_the_monitor_saw() {
+fn a_relay_is_caught_up_once_it_has_confirmed_the_sampled_end_of_the_wal() {
     let (mut relay, mut monitor) = healthy();
     monitor.wal_position = relay.confirmed.lsn();
     let unsettled = |relay: &RelayStatus, monitor: &SlotReport| {
-        let shown = shown(&answer(relay, monitor), None);
+        let shown = render(&status_of(relay, monitor), None);
         shown.lines().find(|line| line.starts_with("unsettled")).unwrap().to_owned()
     };
     insta::assert_snapshot!(
@@ -152,7 +152,7 @@ fn a_relay_is_drained_once_it_has_confirmed_the_end_that_the_monitor_saw() {
 }
 
 #[test]
-fn a_relay_that_is_halted_with_a_slot_in_danger() {
+fn a_halted_relay_shows_its_fix_its_alerts_and_the_risk_to_its_slot() {
     let (mut relay, mut monitor) = healthy();
     let reason = "event `7` cannot be delivered to `orders`: too large (10)".to_owned();
     let fix = "to give it up: `pgoutbox parked skip --id 7`".to_owned();
@@ -160,7 +160,7 @@ fn a_relay_that_is_halted_with_a_slot_in_danger() {
     relay.window_events = 3;
     relay.window_bytes = 12_288;
     relay.oldest_unacknowledged = Some(Timestamp::default());
-    relay.blocked_by = Some(HoldsBack {
+    relay.blocked_by = Some(OldestUnsettledEvent {
         event: "7".to_owned(),
         sink: "events".to_owned(),
         destination: "orders".to_owned(),
@@ -182,7 +182,7 @@ fn a_relay_that_is_halted_with_a_slot_in_danger() {
     monitor.warnings = vec!["the slot is about to be lost: raise it".to_owned()];
 
     // Two alerts fire because of the halt.
-    let mut status = answer(&relay, &monitor);
+    let mut status = status_of(&relay, &monitor);
     let halted = AlertStatus {
         name: "PgoutboxHalted".to_owned(),
         state: "firing".into(),
@@ -207,7 +207,7 @@ fn a_relay_that_is_halted_with_a_slot_in_danger() {
     };
     status.alerts = vec![halted, backlog];
 
-    insta::assert_snapshot!(shown(&status, None), @r"
+    insta::assert_snapshot!(render(&status, None), @r"
     relay       orders, version 0.1.0, up for 3h12m, 2 reconnects to PostgreSQL
     state       halted
     critical    event `7` cannot be delivered to `orders`: too large (10)
@@ -232,7 +232,7 @@ fn a_relay_that_is_halted_with_a_slot_in_danger() {
 }
 
 #[test]
-fn a_relay_whose_broker_and_database_both_trouble_it() {
+fn blocked_sinks_and_open_transactions_are_listed() {
     let (mut relay, mut monitor) = healthy();
     relay.state = State::Streaming;
     let blocked = |destination: Option<&str>, reason: &str| BlockedDestination {
@@ -277,7 +277,7 @@ fn a_relay_whose_broker_and_database_both_trouble_it() {
         open_transaction(10),
     ];
 
-    insta::assert_snapshot!(shown(&answer(&relay, &monitor), None), @r"
+    insta::assert_snapshot!(render(&status_of(&relay, &monitor), None), @r"
     relay       orders, version 0.1.0, up for 3h12m
     state       streaming
     critical    sink `events` cannot connect to its broker
@@ -306,7 +306,7 @@ fn a_relay_whose_broker_and_database_both_trouble_it() {
 }
 
 #[test]
-fn a_relay_with_events_that_wait() {
+fn held_and_parked_events_are_listed_by_cause() {
     let (mut relay, monitor) = healthy();
     relay.started_at = Timestamp::from_micros(EXAMPLE_TIME_MICROS);
     let minutes_after_start =
@@ -346,7 +346,7 @@ fn a_relay_with_events_that_wait() {
     };
 
     let parked_section = |relay: &RelayStatus| {
-        let shown = shown(&answer(relay, &monitor), None);
+        let shown = render(&status_of(relay, &monitor), None);
         let begin = shown.find("\nparked ").unwrap() + 1;
         shown[begin..shown.find("lag  ").unwrap()].to_owned()
     };
@@ -364,7 +364,8 @@ fn a_relay_with_events_that_wait() {
     relay.parked.more_obstacles = 0;
     relay.parked.failure = Some("cannot execute INSERT in a read-only transaction".to_owned());
     relay.window_full = true;
-    relay.blocked_by = Some(HoldsBack { event: "7".to_owned(), ..HoldsBack::default() });
+    relay.blocked_by =
+        Some(OldestUnsettledEvent { event: "7".to_owned(), ..OldestUnsettledEvent::default() });
     insta::assert_snapshot!(parked_section(&relay), @r"
     parked      the window is full: delivery is blocked by event `7`
                 capacity used: 200000 of 200000 events, 12KiB of 1GiB
@@ -374,25 +375,25 @@ fn a_relay_with_events_that_wait() {
 
 /// A relay of another version may send unknown fields, and omit known ones.
 #[test]
-fn an_answer_is_read_as_far_as_it_is_known() {
+fn a_status_with_unknown_or_missing_fields_is_parsed() {
     let (relay, monitor) = healthy();
-    let mut document = serde_json::to_value(answer(&relay, &monitor)).unwrap();
+    let mut document = serde_json::to_value(status_of(&relay, &monitor)).unwrap();
     document["later"] = json!({"figure": 1});
-    let status = StatusAnswer::deserialize(&document).unwrap();
-    assert_eq!(shown(&status, None), shown(&answer(&relay, &monitor), None));
+    let status = StatusSnapshot::deserialize(&document).unwrap();
+    assert_eq!(render(&status, None), render(&status_of(&relay, &monitor), None));
 
     let document = json!({"name": "orders", "version": "9", "state": "standby", "holder": "pid 7"});
-    let status = StatusAnswer::deserialize(&document).unwrap();
+    let status = StatusSnapshot::deserialize(&document).unwrap();
     assert_eq!(status.relay.state, State::Standby { holder: "pid 7".to_owned() });
-    assert!(shown(&status, None).contains("slot        unknown: unknown\n"));
+    assert!(render(&status, None).contains("slot        unknown: unknown\n"));
     assert!(
-        StatusAnswer::deserialize(&json!({"name": "orders"})).is_err(),
+        StatusSnapshot::deserialize(&json!({"name": "orders"})).is_err(),
         "a relay gives its state"
     );
 }
 
 #[test]
-fn the_last_error_is_shown_where_the_reason_does_not_say_it() {
+fn the_last_error_is_omitted_if_it_is_the_reason_for_the_state() {
     let (mut relay, monitor) = healthy();
     let at = Timestamp::from_micros(EXAMPLE_TIME_MICROS);
     relay.last_error = Some(LastError { at, reason: "no broker".to_owned() });
@@ -403,25 +404,25 @@ fn the_last_error_is_shown_where_the_reason_does_not_say_it() {
         (State::Blocked { reason: "no broker".to_owned() }, false),
     ] {
         relay.state = state;
-        let lines = shown(&answer(&relay, &monitor), None);
+        let lines = render(&status_of(&relay, &monitor), None);
         assert_eq!(lines.ends_with(last), is_shown, "{lines}");
         assert_eq!(lines.contains("last error"), is_shown, "{lines}");
     }
 }
 
 #[test]
-fn a_look_that_is_not_of_this_moment_has_its_age_beside_the_lag() {
+fn the_lag_shows_the_age_of_a_sample_older_than_two_seconds() {
     let (relay, monitor) = healthy();
-    let mut status = answer(&relay, &monitor);
+    let mut status = status_of(&relay, &monitor);
     for (age, expected) in [(2.0, "2KiB, 250ms\n"), (4.0, "2KiB, 250ms (4s ago)\n")] {
         status.monitor_age_seconds = Some(age);
-        let lines = shown(&status, None);
+        let lines = render(&status, None);
         assert!(lines.contains(&format!("\nlag         {expected}")), "{lines}");
     }
 
     // Without a sample, the lag comes from the relay, and is always current.
     status.monitor = SlotReport::default();
-    let lines = shown(&status, None);
+    let lines = render(&status, None);
     assert!(lines.contains("\nlag         0B, unknown\n"), "{lines}");
 }
 
@@ -432,19 +433,19 @@ fn one_event_and_one_reconnect_are_singular() {
     relay.window_bytes = 512;
     relay.reconnects = 1;
     relay.oldest_unacknowledged = Some(Timestamp::default());
-    let lines = shown(&answer(&relay, &monitor), None);
+    let lines = render(&status_of(&relay, &monitor), None);
     assert!(lines.contains(", 1 reconnect to PostgreSQL\n"), "{lines}");
     assert!(lines.contains("unsettled   1 event (in 512B of read buffers), "), "{lines}");
 }
 
 #[test]
-fn before_anything_was_confirmed_the_slots_own_position_is_shown() {
+fn the_later_of_the_relays_and_the_slots_confirmed_position_is_shown() {
     let (mut relay, mut monitor) = healthy();
     relay.confirmed = Default::default();
     relay.received = Default::default();
     relay.state = State::Standby { holder: "pid 7 (`pgoutbox:orders`)".to_owned() };
     let assert_confirmed = |relay: &RelayStatus, monitor: &SlotReport, expected: &str| {
-        let lines = shown(&answer(relay, monitor), None);
+        let lines = render(&status_of(relay, monitor), None);
         assert!(lines.contains(&format!("; confirmed up to {expected}\n")), "{expected}: {lines}");
     };
 
@@ -461,58 +462,59 @@ fn before_anything_was_confirmed_the_slots_own_position_is_shown() {
 }
 
 #[test]
-fn before_the_monitors_first_look_the_slot_is_unknown() {
+fn the_slot_is_unknown_before_the_first_sample() {
     let (relay, _) = healthy();
-    let lines = shown(&answer(&relay, &SlotReport::default()), None);
+    let lines = render(&status_of(&relay, &SlotReport::default()), None);
     assert!(lines.contains("time left   unknown\n"), "{lines}");
     assert!(lines.contains("slot        orders: unknown\n"), "{lines}");
 }
 
 /// Returns a status with these event counters. A different `started_micros` means that the relay has restarted.
-fn counted_at(
+fn status_with_counters(
     uptime_seconds: f64,
     started_micros: i64,
     received: u64,
     delivered: u64,
-) -> StatusAnswer {
+) -> StatusSnapshot {
     let (mut relay, monitor) = healthy();
     relay.started_at = Timestamp::from_micros(started_micros);
     relay.sinks[0].delivered = delivered;
     relay.sinks.push(SinkStatus::default());
-    StatusAnswer { uptime_seconds, events_received: received, ..answer(&relay, &monitor) }
+    StatusSnapshot { uptime_seconds, events_received: received, ..status_of(&relay, &monitor) }
 }
 
 #[test]
-fn rates_come_from_two_answers_of_one_start() {
-    let before = counted_at(7.0, 1, 10, 5);
+fn rates_need_two_statuses_without_a_restart_in_between() {
+    let before = status_with_counters(7.0, 1, 10, 5);
     for (now, rates) in [
-        (counted_at(9.0, 1, 30, 6), "received 10.0/s, delivered 0.5/s"),
+        (status_with_counters(9.0, 1, 30, 6), "received 10.0/s, delivered 0.5/s"),
         // The relay has restarted.
-        (counted_at(9.0, 2, 30, 6), "received unknown, delivered unknown"),
+        (status_with_counters(9.0, 2, 30, 6), "received unknown, delivered unknown"),
         // The count of delivered events has decreased.
-        (counted_at(9.0, 1, 20, 1), "received 5.0/s, delivered unknown"),
+        (status_with_counters(9.0, 1, 20, 1), "received 5.0/s, delivered unknown"),
         // No time has passed.
         (before.clone(), "received unknown, delivered unknown"),
     ] {
-        let lines = shown(&now, Some(&before));
+        let lines = render(&now, Some(&before));
         assert!(lines.contains(&format!("\nevents      {rates}\n")), "{rates}: {lines}");
     }
 }
 
 #[test]
-fn a_rate_has_a_digit_while_it_says_something() {
+fn only_a_low_rate_has_a_decimal() {
     assert_eq!(show_rate(0.0), "0.0/s");
     assert_eq!(show_rate(12.34), "12.3/s");
     assert_eq!(show_rate(1234.5), "1234/s");
 }
 
 #[test]
-fn idle_and_unknown_values_read_plainly() {
-    let mut status = StatusAnswer::default();
+fn an_empty_routing_key_a_one_byte_lag_and_unknown_sizes_are_simplified() {
+    let mut status = StatusSnapshot::default();
     let destination = "exchange orders, routing key ".to_owned();
-    status.relay.blocked_by = Some(HoldsBack { destination, ..HoldsBack::default() });
+    status.relay.blocked_by =
+        Some(OldestUnsettledEvent { destination, ..OldestUnsettledEvent::default() });
     status.monitor.walsender = Some(Walsender { flush_lag_bytes: Some(1), ..Walsender::default() });
-    let text: String = lines(&status, None).into_iter().map(|it| it.text).collect();
+    let text: String = status_lines(&status, None).into_iter().map(|it| it.text).collect();
     for expected in ["`exchange orders`", "flush 0B", "retained size unknown, headroom unknown"] {
         assert!(text.contains(expected), "{text}");
     }

@@ -8,17 +8,17 @@
 use super::{Problem, ProblemKind as Kind};
 use crate::config::Severity::{Critical, Info, Warning};
 use crate::postgres::jobs::schedule::ScheduleStatus;
-use crate::postgres::monitor::{SlotFigures, SlotReport};
+use crate::postgres::monitor::{SlotReport, SlotStatistics};
 use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::advice::{CHECK, CLEAN, PARKED_LIST};
 use crate::primitives::unit::{counted, show_seconds};
 use crate::relay::report::state::{ObstacleStatus, ParkedStatus, RelayStatus, SinkStatus, State};
 use crate::report::lag::UnreadStatus;
-use crate::service::status::{RankedGaps, StatusAnswer};
+use crate::service::status::{RankedGaps, StatusSnapshot};
 
-const STOPPED: &str = "no events are delivered; they wait in the database";
-const KEYS_WAIT: &str = "later events with the same ordering keys wait behind them";
+const EFFECT_DELIVERY_STOPPED: &str = "no events are delivered; they wait in the database";
+const EFFECT_KEYS_WAIT: &str = "later events with the same ordering keys wait behind them";
 const NO_ACTION: &str = "no action is needed";
 
 /// The SQLSTATE of "permission denied".
@@ -30,30 +30,30 @@ pub(super) fn find(relay: &RelayStatus, monitor: &SlotReport) -> Vec<Problem> {
     let unknown = SlotReport::default();
     let sample = if monitor.lag.failure.is_none() { monitor } else { &unknown };
 
-    let state =
-        of_state(relay, monitor).map(|problem| Problem { since: relay.state_since, ..problem });
-    let sinks = relay.sinks.iter().map(|sink| of_sink(relay, sink).or_else(|| throttled(sink)));
+    let state = state_problem(relay, monitor)
+        .map(|problem| Problem { since: relay.state_since, ..problem });
+    let sinks = relay.sinks.iter().map(|sink| sink_outage(relay, sink).or_else(|| throttled(sink)));
     let relay_problems = [
         // A lost slot explains the relay's state, so it replaces that problem.
         lost_slot(relay, sample).or(state),
-        unavailable_state(relay),
-        gap(sample),
+        unavailable_stored_state(relay),
+        most_urgent_gap(sample),
         backfill(relay, sample),
-        unreadable_parked_events(relay).or_else(|| parked(relay)),
+        unreadable_parked_events(relay).or_else(|| parked_events(relay)),
         catch_up(relay),
         recreated_topic(relay),
         stale_schemas(relay),
     ];
 
     let mut problems: Vec<Problem> = relay_problems.into_iter().chain(sinks).flatten().collect();
-    problems.extend(of_database(sample));
-    problems.extend(sample.schedules.iter().flat_map(of_schedule).flatten());
+    problems.extend(database_problems(sample));
+    problems.extend(sample.schedules.iter().flat_map(schedule_problems).flatten());
     problems
 }
 
 fn lost_slot(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
-    let danger = monitor.of_wal_status()?;
-    if !monitor.slot.as_ref().is_some_and(SlotFigures::is_lost) {
+    let danger = monitor.wal_status_danger()?;
+    if !monitor.slot.as_ref().is_some_and(SlotStatistics::is_lost) {
         return None;
     }
 
@@ -77,7 +77,7 @@ fn lost_slot(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
 }
 
 /// Explains why the relay is neither streaming nor a standby.
-fn of_state(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
+fn state_problem(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
     Some(match &relay.state {
         State::Streaming | State::Standby { .. } => return None,
         State::Halted { reason, fix } => {
@@ -85,13 +85,13 @@ fn of_state(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
             Problem::new(Kind::Halted, Critical, reason, effect).with_fix(fix.clone())
         }
         State::Starting { reason } | State::Blocked { reason }
-            if lacks_database(relay, monitor) =>
+            if is_database_unavailable(relay, monitor) =>
         {
             let problem = Problem::new(
                 Kind::SourceUnreachable,
                 Critical,
                 "the database is unavailable",
-                STOPPED,
+                EFFECT_DELIVERY_STOPPED,
             );
             let fix = format!(
                 "restore the connection, which `{CHECK}` tests; the relay then resumes automatically"
@@ -109,12 +109,18 @@ fn of_state(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
                     .flat_map(|sink| &sink.blocked)
                     .find_map(|blocked| blocked.fix.clone())
             };
-            let fix =
-                relay.parked.obstacles.first().map(ObstacleStatus::way_out).or_else(first_sink_fix);
+            let fix = relay
+                .parked
+                .obstacles
+                .first()
+                .map(ObstacleStatus::remediation)
+                .or_else(first_sink_fix);
             Problem::new(Kind::Blocked, severity, reason, "new events wait in the database")
                 .with_fix(fix)
         }
-        State::Starting { reason } => Problem::new(Kind::NotStreaming, Warning, reason, STOPPED),
+        State::Starting { reason } => {
+            Problem::new(Kind::NotStreaming, Warning, reason, EFFECT_DELIVERY_STOPPED)
+        }
         State::Stopping { reason } => {
             Problem::new(Kind::NotStreaming, Warning, reason, "new events wait for the next relay")
                 .with_fix(NO_ACTION.to_owned())
@@ -122,10 +128,10 @@ fn of_state(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
     })
 }
 
-fn unavailable_state(relay: &RelayStatus) -> Option<Problem> {
+fn unavailable_stored_state(relay: &RelayStatus) -> Option<Problem> {
     let error = relay.state_error.as_ref()?;
     let (severity, effect) = match error.stops_delivery {
-        true => (Critical, STOPPED),
+        true => (Critical, EFFECT_DELIVERY_STOPPED),
         false => (Warning, "rows stay unpublished, and delivery can stop at any time"),
     };
     let cause = "the relay cannot read or write its state in `pgoutbox.relay`";
@@ -137,7 +143,7 @@ fn unavailable_state(relay: &RelayStatus) -> Option<Problem> {
 ///
 /// A polling relay that cannot connect keeps its session at first, and reports `Blocked`. A blocked relay with a slot,
 /// however, still has its replication connection, so the server is up and at worst has no ordinary connections left.
-fn lacks_database(relay: &RelayStatus, monitor: &SlotReport) -> bool {
+fn is_database_unavailable(relay: &RelayStatus, monitor: &SlotReport) -> bool {
     let has_other_cause = matches!(relay.state, State::Blocked { .. })
         && (relay.slot.is_some() || is_total_outage(relay) || !relay.parked.obstacles.is_empty());
     monitor.lag.failure.is_some() && !has_other_cause
@@ -147,7 +153,7 @@ fn is_total_outage(relay: &RelayStatus) -> bool {
     !relay.sinks.is_empty() && relay.sinks.iter().all(|sink| sink.outage().is_some())
 }
 
-fn of_sink(relay: &RelayStatus, sink: &SinkStatus) -> Option<Problem> {
+fn sink_outage(relay: &RelayStatus, sink: &SinkStatus) -> Option<Problem> {
     let outage = sink.outage()?;
     let name = &sink.name;
     let cause = match sink.connected {
@@ -156,7 +162,7 @@ fn of_sink(relay: &RelayStatus, sink: &SinkStatus) -> Option<Problem> {
     };
     let effect = match relay.state {
         State::Standby { .. } => "this standby could not deliver to that sink",
-        _ if is_total_outage(relay) => STOPPED,
+        _ if is_total_outage(relay) => EFFECT_DELIVERY_STOPPED,
         _ => "events for this sink wait or are parked",
     };
     let next_step = outage.fix.as_deref().unwrap_or("delivery then resumes automatically");
@@ -190,8 +196,8 @@ fn unreadable_parked_events(relay: &RelayStatus) -> Option<Problem> {
     let events = counted(relay.parked.events, "parked event");
     let cause = format!("{events} cannot be delivered: {failure}");
     let stored = relay.parked.obstacles.iter().find(|obstacle| obstacle.parked > 0);
-    let problem = Problem::new(Kind::Parked, Warning, cause, KEYS_WAIT);
-    Some(problem.with_fix(stored.map(ObstacleStatus::way_out)))
+    let problem = Problem::new(Kind::Parked, Warning, cause, EFFECT_KEYS_WAIT);
+    Some(problem.with_fix(stored.map(ObstacleStatus::remediation)))
 }
 
 /// Reports the progress of the obstacles that are catching up.
@@ -216,12 +222,12 @@ fn catch_up(relay: &RelayStatus) -> Option<Problem> {
             "no action is needed, unless that number keeps growing after the backlog in the WAL is read: then new events arrive faster than the destination takes them",
         ),
     };
-    Some(Problem::new(Kind::CatchUp, Info, cause, KEYS_WAIT).with_fix(fix.to_owned()))
+    Some(Problem::new(Kind::CatchUp, Info, cause, EFFECT_KEYS_WAIT).with_fix(fix.to_owned()))
 }
 
 /// Reports the held and parked events that no other problem covers. It omits those of a sink that is down, those of a
 /// catch-up, and those that already block or halt the relay.
-fn parked(relay: &RelayStatus) -> Option<Problem> {
+fn parked_events(relay: &RelayStatus) -> Option<Problem> {
     let mut parked = relay.parked.clone();
     parked.obstacles.retain(|obstacle| !obstacle.catching_up);
     parked.obstacles.retain(|obstacle| {
@@ -241,12 +247,12 @@ fn parked(relay: &RelayStatus) -> Option<Problem> {
         (parked.obstacles.len() > 1).then(|| format!("; `{PARKED_LIST}` shows every cause"));
     Some(Problem {
         since: parked.obstacles.first()?.since,
-        fix: parked.main_obstacle()?.way_out() + &list_hint.unwrap_or_default(),
-        ..Problem::new(Kind::Parked, Warning, parked.summary()?, KEYS_WAIT)
+        fix: parked.main_obstacle()?.remediation() + &list_hint.unwrap_or_default(),
+        ..Problem::new(Kind::Parked, Warning, parked.summary()?, EFFECT_KEYS_WAIT)
     })
 }
 
-fn gap(monitor: &SlotReport) -> Option<Problem> {
+fn most_urgent_gap(monitor: &SlotReport) -> Option<Problem> {
     let gaps = RankedGaps::outside_backfill(monitor);
     let gap = gaps.headline()?;
     // A gap without a table concerns the slot as a whole.
@@ -304,7 +310,7 @@ fn stale_schemas(relay: &RelayStatus) -> Option<Problem> {
 }
 
 /// Reports the expired rows that retention has not deleted.
-pub(super) fn retention(status: &StatusAnswer) -> Option<Problem> {
+pub(super) fn retention_problem(status: &StatusSnapshot) -> Option<Problem> {
     let cause = format!("{} kept by retention", counted(status.overdue_rows, "expired row"));
     let problem = Problem::new(
         Kind::Retention,
@@ -317,7 +323,7 @@ pub(super) fn retention(status: &StatusAnswer) -> Option<Problem> {
 }
 
 /// Returns the two possible problems of a schedule table: a failure, and overdue events.
-fn of_schedule(status: &ScheduleStatus) -> [Option<Problem>; 2] {
+fn schedule_problems(status: &ScheduleStatus) -> [Option<Problem>; 2] {
     let overdue_fix = match &status.retry_error {
         // If logical replication writes the table, the publisher's relay moves its rows.
         _ if status.subscription.is_some() => {
@@ -341,19 +347,19 @@ fn of_schedule(status: &ScheduleStatus) -> [Option<Problem>; 2] {
     };
     let failed = status.error().map(|(cause, fix)| problem(Kind::ScheduleFailed, cause, fix));
     let overdue = status
-        .delay()
+        .overdue_message()
         .map(|cause| problem(Kind::ScheduleOverdue, cause, Some(overdue_fix.to_owned())));
     [failed, overdue]
 }
 
 /// Returns the problems with shards, receipts, incomplete keys and, for Cassandra, rows that the relay does not read.
-fn of_database(monitor: &SlotReport) -> Vec<Problem> {
+fn database_problems(monitor: &SlotReport) -> Vec<Problem> {
     let shards = monitor.shards.as_ref();
     let receipts = monitor.receipts.as_ref();
     let unread = monitor.lag.unread.as_ref();
 
     let mut problems = Vec::new();
-    if let Some(advice) = shards.and_then(SetStatus::inactivity) {
+    if let Some(advice) = shards.and_then(SetStatus::inactive_shards_advice) {
         let effect = "the events of a stopped shard wait in the database";
         problems.push(Problem::from_advice(Kind::ShardStopped, Critical, advice, effect));
     }
@@ -361,7 +367,7 @@ fn of_database(monitor: &SlotReport) -> Vec<Problem> {
         let effect = "the current shards keep delivering";
         problems.push(Problem::from_advice(Kind::Resharding, Warning, advice, effect));
     }
-    if let Some(advice) = receipts.and_then(ReceiptStatus::problem) {
+    if let Some(advice) = receipts.and_then(ReceiptStatus::unaccounted_rows_advice) {
         let effect = "these rows may not have been delivered; retention keeps them";
         problems.push(Problem::from_advice(Kind::UnaccountedRows, Critical, advice, effect));
     }
@@ -369,7 +375,7 @@ fn of_database(monitor: &SlotReport) -> Vec<Problem> {
         let effect = "consumers may have outdated state for these keys until their next event";
         problems.push(Problem::from_advice(Kind::IncompleteKeys, Warning, advice, effect));
     }
-    if let Some(advice) = receipts.and_then(ReceiptStatus::write_problem) {
+    if let Some(advice) = receipts.and_then(ReceiptStatus::write_failure_advice) {
         let effect = "delivery is unaffected, but the audit cannot check the rows of that time";
         problems.push(Problem::from_advice(Kind::ReceiptsDiscarded, Warning, advice, effect));
     }

@@ -11,7 +11,7 @@ use crate::config::{AlertMetric as M, Severity};
 use crate::postgres::monitor::SlotReport;
 use crate::relay::report::state::{BudgetState, RelayStatus, SinkStatus};
 use crate::service::status::AlertStatus;
-use crate::service::status::figures::{Figure, LatentCauses, Relation};
+use crate::service::status::figures::{LatentCauses, MetricDefinition, Relation};
 
 /// The problems that a relay and its monitor show at one moment.
 pub struct Diagnosis<'a> {
@@ -27,7 +27,7 @@ impl<'a> Diagnosis<'a> {
 
     /// Returns the problems that explain an alert on `metric`, the most likely first.
     pub fn causes_of(&self, metric: M) -> Vec<Problem> {
-        let relation = Figure::of(metric).relation;
+        let relation = MetricDefinition::of(metric).relation;
         let problems = self.related_problems(metric, relation.causes);
         if !problems.is_empty() {
             return problems;
@@ -61,8 +61,8 @@ impl<'a> Diagnosis<'a> {
     fn add_alert(&mut self, alert: &AlertStatus) {
         // `condition` describes how the threshold is exceeded. A firing alert that lacks it is about to resolve.
         let Some(condition) = &alert.condition else { return };
-        let Some(metric) = M::named(&alert.metric) else { return };
-        let relation = Figure::of(metric).relation;
+        let Some(metric) = M::from_name(&alert.metric) else { return };
+        let relation = MetricDefinition::of(metric).relation;
         let subject = Some(metric.name().to_owned());
         // The alert has its severity as text.
         let severity = [Severity::Critical, Severity::Info]

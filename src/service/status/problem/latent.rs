@@ -4,7 +4,7 @@
 use super::{Problem, ProblemKind as Kind};
 use crate::config::Severity::Warning;
 use crate::postgres::monitor::{HoldingTransaction, SlotReport, WalHolder};
-use crate::postgres::preflight::danger::release_standby;
+use crate::postgres::preflight::danger::stop_waiting_for_standby;
 use crate::postgres::replication::quote::literal;
 use crate::primitives::unit::show_seconds;
 use crate::relay::report::state::SinkStatus;
@@ -15,7 +15,7 @@ const STANDBY_WAIT: &str = "WaitForStandbyConfirmation";
 
 /// Creates a problem of which only the cause and the fix matter, because the alert has its own severity and effect.
 /// With a `fix` of `None`, the problem refers to `pgoutbox check`.
-fn latent(cause: String, fix: impl Into<Option<String>>) -> Problem {
+fn latent_problem(cause: String, fix: impl Into<Option<String>>) -> Problem {
     Problem::new(Kind::Alert, Warning, cause, "").with_fix(fix)
 }
 
@@ -38,7 +38,7 @@ pub(super) fn open_transaction(transaction: &HoldingTransaction) -> Problem {
         }
         (None, None) => ("a transaction".to_owned(), None),
     };
-    latent(format!("{name}{in_database}, {age} old, holds the slot back"), fix)
+    latent_problem(format!("{name}{in_database}, {age} old, holds the slot back"), fix)
 }
 
 /// Returns a problem if the relay's walsender is waiting for a standby of the database.
@@ -54,19 +54,19 @@ pub(super) fn awaited_standby(monitor: &SlotReport) -> Option<Problem> {
     );
     // The fix empties the setting, and is worded for the managed service that hosts the server, if any.
     let remaining_slots = "";
-    let fix = release_standby(remaining_slots).render(monitor.managed.as_ref());
-    Some(latent(cause, fix))
+    let fix = stop_waiting_for_standby(remaining_slots).render(monitor.managed.as_ref());
+    Some(latent_problem(cause, fix))
 }
 
 /// Returns a problem if something other than the relay's slot is filling the WAL volume.
 pub(super) fn other_wal_holder(monitor: &SlotReport) -> Option<Problem> {
     Some(match monitor.disk_filled_by.as_ref()? {
         WalHolder::Slot => return None,
-        WalHolder::OtherSlot(name) => latent(
+        WalHolder::OtherSlot(name) => latent_problem(
             format!("slot `{name}`, which this relay does not read, is falling behind"),
             format!("restore its reader, or if it is unused: `SELECT pg_drop_replication_slot({})`", literal(name)),
         ),
-        WalHolder::Archiver => latent(
+        WalHolder::Archiver => latent_problem(
             "the WAL archiver is failing or falling behind".to_owned(),
             "repair `archive_command`; `SELECT * FROM pg_stat_archiver` and the server's log show its state".to_owned(),
         ),
@@ -80,7 +80,10 @@ pub(super) fn failing_sink(sink: &SinkStatus) -> Option<Problem> {
         return None;
     }
     if !sink.connected {
-        return Some(latent(format!("sink `{}` is not connected to its broker", sink.name), None));
+        return Some(latent_problem(
+            format!("sink `{}` is not connected to its broker", sink.name),
+            None,
+        ));
     }
     let blocked = sink.blocked.first()?;
     let cause = format!(
@@ -89,5 +92,5 @@ pub(super) fn failing_sink(sink: &SinkStatus) -> Option<Problem> {
         sink.name,
         blocked.reason
     );
-    Some(latent(cause, blocked.fix.clone()))
+    Some(latent_problem(cause, blocked.fix.clone()))
 }

@@ -7,7 +7,7 @@ use super::*;
 use crate::service::status::AlertStatus;
 
 /// Parses `document` as a response of `/status`, and adds a firing alert for each pair of a metric and a severity.
-fn status(document: Value, alerts: &[(&str, &str)]) -> StatusAnswer {
+fn status(document: Value, alerts: &[(&str, &str)]) -> StatusSnapshot {
     let alert = |(metric, severity): &(&str, &str)| {
         let alert = json!({"name": metric, "metric": metric, "severity": severity, "state": "firing", "rule": "", "labels": {}});
         AlertStatus {
@@ -15,14 +15,14 @@ fn status(document: Value, alerts: &[(&str, &str)]) -> StatusAnswer {
             ..serde_json::from_value(alert).unwrap()
         }
     };
-    StatusAnswer {
+    StatusSnapshot {
         alerts: alerts.iter().map(alert).collect(),
         ..serde_json::from_value(document).unwrap()
     }
 }
 
 /// Returns the problems in the order of their rank, each as its severity, its kind and the names of its alerts.
-fn ranked(status: &StatusAnswer) -> Vec<String> {
+fn ranked_problems(status: &StatusSnapshot) -> Vec<String> {
     let problems = ProblemTracker::default().update(status);
     problems
         .iter()
@@ -41,7 +41,7 @@ fn a_backfill_explains_lag_but_not_a_full_disk() {
         &[("slot_lag_seconds", "warning"), ("slot_seconds_to_full_disk", "critical")],
     );
     assert_eq!(
-        ranked(&status),
+        ranked_problems(&status),
         ["Critical Alert slot_seconds_to_full_disk", "Warning Backfill slot_lag_seconds"]
     );
 
@@ -49,7 +49,7 @@ fn a_backfill_explains_lag_but_not_a_full_disk() {
     for alert in &mut status.alerts {
         alert.condition = None;
     }
-    assert_eq!(ranked(&status), ["Info Backfill "]);
+    assert_eq!(ranked_problems(&status), ["Info Backfill "]);
 }
 
 #[test]
@@ -59,11 +59,11 @@ fn the_sample_of_a_failing_monitor_is_ignored() {
         json!({"state": "starting", "reason": "refused", "monitor": monitor}),
         &[("monitor_up", "warning")],
     );
-    assert_eq!(ranked(&status), ["Critical SourceUnreachable monitor_up"]);
+    assert_eq!(ranked_problems(&status), ["Critical SourceUnreachable monitor_up"]);
 }
 
 #[test]
-fn a_problem_keeps_its_start_until_it_is_resolved() {
+fn a_problem_keeps_its_start_time_until_it_is_resolved() {
     let tracker = ProblemTracker::default();
     // This reports a state that began at `micros`, and returns the start time of the resulting problem, if any.
     let problem_start = |state: &str, micros| {
@@ -83,11 +83,11 @@ fn a_problem_keeps_its_start_until_it_is_resolved() {
 }
 
 #[test]
-fn a_stream_that_briefly_waits_for_a_connection_is_not_critical() {
+fn a_failing_monitor_does_not_make_a_blocked_wal_stream_critical() {
     // The relay still has its replication connection, so the server is only out of ordinary connections.
     let document =
         json!({"state": "blocked", "reason": "", "slot": "a", "monitor": {"failure": "full"}});
-    assert_eq!(ranked(&status(document, &[])), ["Warning Blocked "]);
+    assert_eq!(ranked_problems(&status(document, &[])), ["Warning Blocked "]);
 }
 
 #[test]

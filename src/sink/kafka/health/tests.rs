@@ -22,7 +22,7 @@ fn start() -> (ProducerHealth, impl Fn(u64) -> Instant) {
 }
 
 #[test]
-fn a_throttling_leader_keeps_the_producer_and_hides_no_other() {
+fn throttling_excuses_only_the_stalls_of_the_throttling_leader() {
     let (mut health, at) = start();
     let throttled_until = at(100);
     health.on_throttled(LEADER, throttled_until);
@@ -43,7 +43,7 @@ fn a_throttling_leader_keeps_the_producer_and_hides_no_other() {
 }
 
 #[test]
-fn a_leader_that_acknowledges_other_partitions_keeps_the_producer() {
+fn the_producer_is_not_replaced_while_the_leader_acknowledges_other_partitions() {
     let (mut health, at) = start();
     for (time, verdict) in [(30, StallVerdict::Slow), (300, StallVerdict::Starved)] {
         health.on_acknowledged(LEADER, at(time - 2));
@@ -75,7 +75,7 @@ fn a_silent_leader_times_out_sooner_if_the_window_is_full() {
 }
 
 #[test]
-fn an_unreachable_cluster_costs_the_producer_only_if_it_answers_others() {
+fn failed_lookups_replace_the_producer_only_if_brokers_answer_another_client() {
     let (mut health, at) = start();
     // The cluster counts as unreachable after lookups have failed for 10 s.
     let other_client_answered = false;
@@ -94,7 +94,7 @@ fn an_unreachable_cluster_costs_the_producer_only_if_it_answers_others() {
 }
 
 #[test]
-fn a_withdrawal_lasts_until_a_broker_answers() {
+fn after_the_relay_withdraws_its_events_none_is_accepted_until_a_broker_answers() {
     let (mut health, _) = start();
     health.on_withdrawal();
     // `resume` returns whether it has resumed the sink.

@@ -10,11 +10,11 @@ use rdkafka::message::{BorrowedMessage, Headers, Message};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
-use super::{BATCH, PartitionSpan, TopicLogs, consumer, first_offsets};
+use super::{MAX_BATCH_RECORDS, PartitionSpan, TopicLogs, consumer, first_offsets};
 use crate::primitives::failure::Failure;
 use crate::sink::RecordOffset;
-use crate::sink::kafka::admin::Quiet;
-use crate::sink::kafka::cluster::blocking;
+use crate::sink::kafka::admin::QuietContext;
+use crate::sink::kafka::cluster::run_blocking;
 use crate::sink::kafka::error;
 
 /// A batch ends with the record that takes it past this size.
@@ -96,7 +96,7 @@ impl TopicLogs {
         let this = self.clone();
         let topic = topic.to_owned();
         let span = PartitionSpan { start: offset, end: offset + 1, ..span };
-        blocking(move || {
+        run_blocking(move || {
             let mut found = None;
             this.each_message(&consumer(&this.properties)?, &topic, &[span], |message| {
                 found = Some(WholeRecord::of(message));
@@ -111,7 +111,7 @@ impl TopicLogs {
     /// Reads one topic's sample, and passes it in batches to `send`, which returns whether to continue.
     fn sample_topic(
         &self,
-        client: &BaseConsumer<Quiet>,
+        client: &BaseConsumer<QuietContext>,
         topic: &str,
         range: SampleRange,
         send: impl Fn(Vec<WholeRecord>) -> bool,
@@ -130,7 +130,7 @@ impl TopicLogs {
             let record = WholeRecord::of(message);
             bytes += record.size();
             batch.push(record);
-            if batch.len() < BATCH && bytes < BATCH_BYTES {
+            if batch.len() < MAX_BATCH_RECORDS && bytes < BATCH_BYTES {
                 return true;
             }
             bytes = 0;
@@ -143,11 +143,11 @@ impl TopicLogs {
     /// Returns the last `range.count` offsets of each partition within the time range.
     fn newest_spans(
         &self,
-        client: &BaseConsumer<Quiet>,
+        client: &BaseConsumer<QuietContext>,
         topic: &str,
         range: SampleRange,
     ) -> Result<Vec<PartitionSpan>, KafkaError> {
-        let mut spans = self.ask_spans(client, topic, range.since)?;
+        let mut spans = self.fetch_spans(client, topic, range.since)?;
         if let Some(until) = range.until {
             let ends = first_offsets(client, topic, &spans, until)?;
             for (span, end) in spans.iter_mut().zip(ends) {

@@ -13,7 +13,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::time::Instant;
 
 use super::{ClientState, MonitorAction, TopicMonitor};
-use crate::primitives::failure::Class;
+use crate::primitives::failure::FailureClass;
 use crate::sink::kafka::admin::{Lookup, Replicas};
 use crate::sink::kafka::block::Until;
 use crate::sink::kafka::error;
@@ -52,7 +52,7 @@ impl TopicMonitor {
         let has_problem = !self.is_cluster_available(is_connected) || topic.has_problem(now);
         let interval = if has_problem { RECHECK_INTERVAL } else { self.refresh_interval };
         let end_of_backoff = self.health.next_lookup(now);
-        topic.tracker.due(interval).max(end_of_backoff)
+        topic.tracker.next_lookup_at(interval).max(end_of_backoff)
     }
 
     /// Opens, closes or blocks the topic according to a lookup's answer, and requests new producers if the current ones cannot continue.
@@ -83,7 +83,7 @@ impl TopicMonitor {
             }
             (Gate::Stale, Lookup::Refused(_)) => {
                 // The next lookup may create the topic, and the producers' sequence numbers would not match it.
-                topic.state.tracker.enter(Gate::Unknown, now);
+                topic.state.tracker.enter_gate(Gate::Unknown, now);
                 self.health.request_replacement(Replacement::Planned);
             }
             (Gate::Open, Lookup::Refused(code)) => {
@@ -93,12 +93,12 @@ impl TopicMonitor {
             (Gate::Unknown, Lookup::Refused(code))
                 if error::is_missing(*code) && may_be_propagating => {}
             (Gate::Unknown | Gate::Closed, Lookup::Refused(code)) => {
-                let failure = self.error_context.topic(topic.name, *code);
+                let failure = self.error_context.topic_failure(topic.name, *code);
                 self.block(Some(topic.name), failure, Until::Cleared);
             }
-            (_, Lookup::Uncreated(failure)) => {
+            (_, Lookup::CreationFailed(failure)) => {
                 // A transient failure may only mean that the controller is changing. A `Fixable` one needs an operator.
-                if failure.class() == Class::Fixable || !may_be_propagating {
+                if failure.class() == FailureClass::Fixable || !may_be_propagating {
                     self.block(Some(topic.name), failure.clone(), Until::Cleared);
                 }
             }
@@ -112,7 +112,7 @@ impl TopicMonitor {
 
         // A lookup shows that a missing topic is back, but only an acknowledgement shows that writes are allowed again.
         let until = if error::is_missing(code) { Until::Cleared } else { Until::Acked(acked) };
-        let failure = self.error_context.topic(topic.name, code);
+        let failure = self.error_context.topic_failure(topic.name, code);
         self.block(Some(topic.name), failure, until);
     }
 
@@ -133,8 +133,8 @@ impl TopicMonitor {
             return;
         }
 
-        topic.state.limit.learn(SizeSettings::of(&answer.settings));
-        let limit = topic.state.limit.bytes();
+        topic.state.size_limit.update_settings(SizeSettings::of(&answer.settings));
+        let limit = topic.state.size_limit.bytes();
         // A limit of 0 is ignored: no batch size would satisfy it, and all topics share the producers' batch size.
         let needs_smaller_batches = limit.is_some_and(|it| (1..client.batch_size).contains(&it));
         if needs_smaller_batches {

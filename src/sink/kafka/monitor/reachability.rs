@@ -13,8 +13,8 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::time::Instant;
 
 use super::{ClientState, MonitorAction, TopicMonitor};
-use crate::primitives::failure::{Class, Failure};
-use crate::sink::kafka::admin::PATIENCE as LOOKUP_TIMEOUT;
+use crate::primitives::failure::{Failure, FailureClass};
+use crate::sink::kafka::admin::ADMIN_TIMEOUT as LOOKUP_TIMEOUT;
 use crate::sink::kafka::block::Until;
 use crate::sink::kafka::error;
 use crate::sink::kafka::pool::ClusterState;
@@ -141,7 +141,10 @@ impl TopicMonitor {
 
         // A recent connection or authentication error explains more than the lookup's own failure.
         let failure = client.failure.clone().unwrap_or(failure);
-        if self.health.is_unreachable(now) || self.has_stall || failure.class() == Class::Fixable {
+        if self.health.is_unreachable(now)
+            || self.has_stall
+            || failure.class() == FailureClass::Fixable
+        {
             // Block the whole sink until `on_broker_answered` clears the block.
             self.block(None, failure, Until::Cleared);
         }

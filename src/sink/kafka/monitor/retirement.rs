@@ -38,7 +38,7 @@ impl TopicMonitor {
 
         // Entering the current gate again resets the topic's lookup schedule.
         let gate = topic.state.tracker.gate;
-        topic.state.tracker.enter(gate, now);
+        topic.state.tracker.enter_gate(gate, now);
     }
 
     /// Records an upper bound on how long ago the relay read its oldest unconfirmed event. That period does not count as idle time.
@@ -106,7 +106,7 @@ impl TopicMonitor {
     /// Stops monitoring the topic, unblocks it, and sets its gate to `gate`, which is `Stale` or `Unknown`.
     fn retire(&mut self, topic: &mut LockedTopic<'_>, gate: Gate, now: Instant) {
         topic.state.usage = TopicUsage::Retired;
-        topic.state.tracker.enter(gate, now);
+        topic.state.tracker.enter_gate(gate, now);
         topic.state.tracker.clear_in_flight();
         self.retired_in_producers.insert(topic.index);
         self.actions.push(MonitorAction::Retire(topic.index));

@@ -27,7 +27,7 @@ const NO_PROGRESS: &str = "NO_PROGRESS";
 #[derive(Debug)]
 pub(in crate::sink::kafka) struct TopicProgress {
     acked: u64,
-    is_in_flight: bool,
+    has_events_in_flight: bool,
     /// The partitions that have waited at least `STALL_TIMEOUT` for an acknowledgement. This includes those that do not count as
     /// stalled because they only wait behind other partitions of a busy leader.
     long_waits: Vec<PartitionWait>,
@@ -58,7 +58,11 @@ impl TopicMonitor {
             }
             None => Vec::new(),
         };
-        TopicProgress { acked: topic.acked(), is_in_flight: topic.has_in_flight(), long_waits }
+        TopicProgress {
+            acked: topic.acked(),
+            has_events_in_flight: topic.has_in_flight(),
+            long_waits,
+        }
     }
 
     /// Evaluates the samples of all active topics, keyed by name. Requests new producers if a stall has timed out, and unblocks the topics,
@@ -101,7 +105,7 @@ impl TopicMonitor {
             let Some(progress) = topics.get(name) else { return false };
             let activity = if stall_ages.contains_key(name) {
                 DestinationActivity::Stalled
-            } else if progress.is_in_flight {
+            } else if progress.has_events_in_flight {
                 DestinationActivity::Sending
             } else {
                 DestinationActivity::Idle
@@ -138,16 +142,16 @@ impl TopicMonitor {
         if let Some((_, failure)) = unavailable.pop_first() {
             self.health.request_replacement(Replacement::Planned);
             // Attach the remediation, which tells the operator to start the brokers that are down.
-            let failure = failure.fix(self.error_context.start_brokers(topic.name));
+            let failure = failure.fix(self.error_context.start_brokers_fix(topic.name));
             self.block(Some(topic.name), failure, Until::Cleared);
         } else {
-            self.judge_leaders(topic, &stall, &stalled, client, now);
+            self.report_unresponsive_leaders(topic, &stall, &stalled, client, now);
         }
     }
 
     /// Reports stalled partitions that have a leader and enough replicas, if the leader is silent (`Hanging`) or has served only other
     /// partitions for too long (`Starved`). A leader that is merely throttling or busy (`Slow`) is not reported.
-    fn judge_leaders(
+    fn report_unresponsive_leaders(
         &mut self,
         topic: &mut LockedTopic<'_>,
         stall: &Stall,
@@ -174,12 +178,12 @@ impl TopicMonitor {
         if stall.partitions.iter().any(|id| topic.state.has_large_in_flight(*id)) {
             // A large event is in flight. Azure Event Hubs closes the connection on an oversized request, which the client would retry
             // forever. Keep large events from this topic for a while, and replace the producers to cancel the request.
-            topic.state.limit.on_large_event_stalled(now);
+            topic.state.size_limit.on_large_event_stalled(now);
             self.health.request_replacement(Replacement::Planned);
             return;
         }
 
-        let failure = client.failure.clone().unwrap_or_else(|| no_progress(topic.name));
+        let failure = client.failure.clone().unwrap_or_else(|| no_progress_failure(topic.name));
         // If the broker is unavailable, as opposed to rejecting the client, `Report::Stalled` opens the circuit breaker of
         // each partition whose leader is silent.
         if failure.is_unavailability() {
@@ -240,7 +244,7 @@ impl TopicMonitor {
     }
 }
 
-fn no_progress(topic: &str) -> Failure {
+fn no_progress_failure(topic: &str) -> Failure {
     let message = format!(
         "topic `{topic}` is not acknowledging events although it has leaders and enough \
          in-sync replicas: a broker may be unresponsive"

@@ -25,20 +25,20 @@ use crate::sink::kafka::pool::ClusterState;
 #[test]
 fn a_missing_topic_is_reported_after_the_propagation_time_until_it_exists() {
     // A topic without partitions is missing. That is tolerated at first, because new metadata takes time to propagate.
-    let mut fixture = MonitorFixture::new(0);
-    fixture.run(3);
+    let mut fixture = MonitorFixture::with_partitions(0);
+    fixture.run_seconds(3);
     assert!(fixture.take_reports().is_empty());
 
-    fixture.run(10);
+    fixture.run_seconds(10);
     fixture.leaders = vec![1];
-    fixture.run(5);
+    fixture.run_seconds(5);
     assert_eq!(fixture.take_reports(), ["UNKNOWN_TOPIC_OR_PART", "announced", "unblocked"]);
 }
 
 #[test]
-fn an_answer_from_before_a_closure_does_not_open_the_topic() {
-    let mut fixture = MonitorFixture::new(1);
-    let answer = fixture.answer();
+fn metadata_fetched_before_a_topic_was_closed_does_not_reopen_it() {
+    let mut fixture = MonitorFixture::with_partitions(1);
+    let answer = fixture.lookup_answer();
     fixture.topic.update(|topic| {
         fixture.monitor.close(topic, Code::TopicAuthorizationFailed, fixture.now);
         fixture.monitor.on_topic_answer(topic, &answer, &fixture.client, fixture.now);
@@ -48,57 +48,57 @@ fn an_answer_from_before_a_closure_does_not_open_the_topic() {
 
 #[test]
 fn a_partition_without_a_leader_is_suspended_until_it_has_one() {
-    let mut fixture = MonitorFixture::open(2);
+    let mut fixture = MonitorFixture::with_open_partitions(2);
     fixture.leaders = vec![1, NO_LEADER];
     fixture.send(1);
-    fixture.run(15);
+    fixture.run_seconds(15);
     assert_eq!(fixture.replacements, [Replacement::Planned]);
     assert!(fixture.send(0) && !fixture.send(1));
 
     fixture.leaders = vec![1, 2];
-    fixture.run(5);
+    fixture.run_seconds(5);
     assert_eq!(fixture.take_reports(), ["LEADER_NOT_AVAILABLE", "relane", "unblocked"]);
 }
 
 #[test]
 fn a_silent_leader_is_reported_until_it_acknowledges() {
-    let mut fixture = MonitorFixture::open(1);
+    let mut fixture = MonitorFixture::with_open_partitions(1);
     fixture.send(0);
-    fixture.run(13);
+    fixture.run_seconds(13);
     assert_eq!(fixture.cluster_state(), ClusterState::Degraded);
 
     fixture.acknowledge(0);
-    fixture.run(1);
+    fixture.run_seconds(1);
     assert_eq!(fixture.take_reports(), ["stalled", "NO_PROGRESS", "unblocked"]);
 }
 
 #[test]
 fn an_outage_does_not_count_as_a_leaders_silence() {
     // The event waits through an outage of 90 s, and then for 9 s, which is just under the stall timeout.
-    let mut fixture = MonitorFixture::open(1);
+    let mut fixture = MonitorFixture::with_open_partitions(1);
     fixture.send(0);
     fixture.is_reachable = false;
-    fixture.run(90);
+    fixture.run_seconds(90);
     fixture.is_reachable = true;
-    fixture.run(9);
+    fixture.run_seconds(9);
     assert_eq!(fixture.take_reports(), ["_TIMED_OUT", "unblocked"]);
     assert!(fixture.replacements.is_empty());
 
     // Only the time since the outage makes the partition stall.
-    fixture.run(10);
+    fixture.run_seconds(10);
     assert_eq!(fixture.take_reports()[..2], ["stalled", "NO_PROGRESS"]);
 }
 
 #[test]
 fn occasional_failed_lookups_do_not_hide_a_silent_leader() {
-    let mut fixture = MonitorFixture::open(1);
+    let mut fixture = MonitorFixture::with_open_partitions(1);
     fixture.send(0);
     // Metadata requests fail for 5 s out of every 20 s, and the event is never acknowledged.
     for _ in 0..10 {
         fixture.is_reachable = false;
-        fixture.run(5);
+        fixture.run_seconds(5);
         fixture.is_reachable = true;
-        fixture.run(15);
+        fixture.run_seconds(15);
     }
     assert_eq!(fixture.replacements, [Replacement::TimedOut]);
 }
@@ -106,7 +106,7 @@ fn occasional_failed_lookups_do_not_hide_a_silent_leader() {
 #[test]
 fn partitions_that_queue_for_a_slow_leader_are_healthy() {
     for has_several_producers in [false, true] {
-        let mut fixture = MonitorFixture::open(100);
+        let mut fixture = MonitorFixture::with_open_partitions(100);
         fixture.client.has_several_producers = has_several_producers;
         for partition in 0..100 {
             fixture.send(partition);
@@ -116,7 +116,7 @@ fn partitions_that_queue_for_a_slow_leader_are_healthy() {
         for second in 0..300 {
             fixture.acknowledge(second % 100);
             fixture.send(second % 100);
-            fixture.run(1);
+            fixture.run_seconds(1);
             assert_eq!(fixture.cluster_state(), ClusterState::Healthy, "after {second} s");
         }
         assert!(fixture.take_reports().is_empty());
@@ -125,9 +125,9 @@ fn partitions_that_queue_for_a_slow_leader_are_healthy() {
 }
 
 #[test]
-fn a_partition_that_the_queue_keeps_passing_is_detected() {
+fn a_partition_that_a_busy_leader_never_serves_is_detected() {
     for has_several_producers in [false, true] {
-        let mut fixture = MonitorFixture::open(21);
+        let mut fixture = MonitorFixture::with_open_partitions(21);
         fixture.client.has_several_producers = has_several_producers;
         for partition in 0..21 {
             fixture.send(partition);
@@ -137,7 +137,7 @@ fn a_partition_that_the_queue_keeps_passing_is_detected() {
         for second in 0..100 {
             fixture.acknowledge(second % 20);
             fixture.send(second % 20);
-            fixture.run(1);
+            fixture.run_seconds(1);
         }
 
         // With several producers, the leader's connection limit may be the cause, so they are replaced.

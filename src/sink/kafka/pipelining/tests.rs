@@ -13,8 +13,8 @@ const NOW: i64 = 1_800_000_000_000;
 const OLD: i64 = NOW - 3 * 24 * 3_600_000;
 const MINUTE_MS: i64 = 60_000;
 // With Kafka's default expiry, which is capped at two hours, records become old and batches stale beyond these ages.
-const RECENT_MS: i64 = 30 * MINUTE_MS;
-const STALE_MS: i64 = 60 * MINUTE_MS;
+const OLD_AFTER_MS: i64 = 30 * MINUTE_MS;
+const STALE_AFTER_MS: i64 = 60 * MINUTE_MS;
 const LANE: Lane = Lane(7);
 const RECORD_BYTES: usize = 100;
 const THREE_RECORDS: BatchLimit = BatchLimit { records: 3, bytes: usize::MAX };
@@ -134,7 +134,7 @@ fn nothing_counts_as_delivered_from_the_first_report_without_an_offset() {
 }
 
 #[test]
-fn a_broker_that_never_reports_offsets_is_believed_but_the_clients_inference_is_not() {
+fn a_broker_that_omits_offsets_is_trusted_but_an_inferred_delivery_is_not() {
     let mut partition = PartitionFixture::new(ProducerExpiry::KAFKA_DEFAULT);
     partition.submit(&[NOW]);
     assert_eq!(partition.report(0, UNKNOWN_OFFSET), DeliveredAtUnknownOffset);
@@ -144,11 +144,11 @@ fn a_broker_that_never_reports_offsets_is_believed_but_the_clients_inference_is_
 }
 
 #[test]
-fn only_several_batches_become_stale_during_an_outage() {
-    let much_later = NOW + 2 * STALE_MS;
+fn pipelined_batches_become_stale_during_an_outage_but_a_single_batch_does_not() {
+    let much_later = NOW + 2 * STALE_AFTER_MS;
     let mut pipelined = PartitionFixture::after_first_event(NOW);
     pipelined.submit(&[NOW; 2]);
-    assert!(!pipelined.pipelines.has_stale_batches(NOW + RECENT_MS));
+    assert!(!pipelined.pipelines.has_stale_batches(NOW + OLD_AFTER_MS));
     assert!(pipelined.pipelines.has_stale_batches(much_later));
 
     let mut single = PartitionFixture::after_first_event(OLD);
@@ -168,7 +168,7 @@ fn a_shorter_expiry_lowers_both_age_limits() {
 }
 
 #[test]
-fn only_an_unknown_expiry_ends_its_single_batches_when_a_long_one_is_learned() {
+fn learning_a_long_expiry_enables_pipelining_only_if_the_expiry_was_unknown() {
     for (expiry, released_afterwards) in [
         (ProducerExpiry::Unknown, vec![4, 5]),
         // Pipelining needs an expiry of at least 20 minutes.
@@ -179,7 +179,7 @@ fn only_an_unknown_expiry_ends_its_single_batches_when_a_long_one_is_learned() {
         assert_eq!(partition.submit(&[NOW; 6]), [0]);
         partition.deliver(&[0]);
         assert_eq!(partition.release(THREE_RECORDS), [1, 2, 3]);
-        assert!(!partition.pipelines.has_stale_batches(NOW + 2 * STALE_MS));
+        assert!(!partition.pipelines.has_stale_batches(NOW + 2 * STALE_AFTER_MS));
 
         partition.pipelines.learn_expiry(ProducerExpiry::KAFKA_DEFAULT, NOW);
         assert_eq!(partition.release(THREE_RECORDS), released_afterwards, "{expiry:?}");

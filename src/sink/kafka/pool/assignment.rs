@@ -11,7 +11,7 @@ use crate::sink::kafka::partition;
 /// Limits the producers that topics use beyond their first, summed over all topics. This bounds memory, because a
 /// producer keeps statistics and state for every partition of each topic that it has written to. The busiest topics tend
 /// to send first, so they get the extra producers.
-pub(super) const MAX_TOPIC_COPIES: usize = 256;
+pub(super) const MAX_EXTRA_TOPIC_PRODUCERS: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct Assignment {
@@ -21,17 +21,17 @@ pub(super) struct Assignment {
     /// The key is the leader's broker ID and the producer's index.
     connections: HashMap<(i32, usize), ConnectionLoad>,
     /// The producers that write to each topic, by the topic's index.
-    topics: HashMap<u32, Vec<usize>>,
+    producers_by_topic: HashMap<u32, Vec<usize>>,
     /// How much of [`MAX_EXTRA_TOPIC_PRODUCERS`] is used.
-    topic_copies: usize,
-    in_flight: usize,
+    extra_topic_producers: usize,
+    events_in_flight: usize,
 }
 
 #[derive(Debug)]
 struct AssignedPartition {
     producer: usize,
     leader: i32,
-    in_flight: usize,
+    events_in_flight: usize,
 }
 
 /// The load on one producer's connection to one broker, as numbers of partitions.
@@ -48,9 +48,9 @@ impl Assignment {
             size,
             partitions: HashMap::default(),
             connections: HashMap::default(),
-            topics: HashMap::default(),
-            topic_copies: 0,
-            in_flight: 0,
+            producers_by_topic: HashMap::default(),
+            extra_topic_producers: 0,
+            events_in_flight: 0,
         }
     }
 
@@ -60,20 +60,20 @@ impl Assignment {
 
     /// Returns the number of unacknowledged events.
     pub(super) fn in_flight(&self) -> usize {
-        self.in_flight
+        self.events_in_flight
     }
 
     /// Returns the number of partitions with events in flight on the busiest connection.
-    pub(super) fn depth(&self) -> usize {
+    pub(super) fn max_busy_partitions(&self) -> usize {
         self.connections.values().map(|it| it.busy).max().unwrap_or_default()
     }
 
     /// Returns the partition's producer, and assigns one at the first call. If the leader has changed, the partition keeps its
     /// producer, and its load moves to that producer's connection to the new leader.
-    pub(super) fn producer(&mut self, lane: Lane, leader: i32) -> usize {
+    pub(super) fn producer_for(&mut self, lane: Lane, leader: i32) -> usize {
         let Some(known) = self.partitions.get_mut(&lane) else { return self.assign(lane, leader) };
         if known.leader != leader {
-            let is_busy = known.in_flight > 0;
+            let is_busy = known.events_in_flight > 0;
             let old_connection =
                 self.connections.entry((known.leader, known.producer)).or_default();
             old_connection.assigned -= 1;
@@ -93,9 +93,10 @@ impl Assignment {
 
     /// Chooses, records and returns the producer of a partition that has none yet.
     fn assign(&mut self, lane: Lane, leader: i32) -> usize {
-        let (topic_index, _) = partition::parts(lane);
-        let topic_producers = self.topics.entry(topic_index).or_default();
-        let may_add_producer = topic_producers.is_empty() || self.topic_copies < MAX_TOPIC_COPIES;
+        let (topic_index, _) = partition::topic_and_partition(lane);
+        let topic_producers = self.producers_by_topic.entry(topic_index).or_default();
+        let may_add_producer =
+            topic_producers.is_empty() || self.extra_topic_producers < MAX_EXTRA_TOPIC_PRODUCERS;
         let candidates = (0..self.size)
             .filter(|producer| may_add_producer || topic_producers.contains(producer));
 
@@ -110,33 +111,33 @@ impl Assignment {
 
         if !topic_producers.contains(&producer) {
             if !topic_producers.is_empty() {
-                self.topic_copies += 1;
+                self.extra_topic_producers += 1;
             }
             topic_producers.push(producer);
         }
         self.connections.entry((leader, producer)).or_default().assigned += 1;
-        self.partitions.insert(lane, AssignedPartition { producer, leader, in_flight: 0 });
+        self.partitions.insert(lane, AssignedPartition { producer, leader, events_in_flight: 0 });
         producer
     }
 
     pub(super) fn on_sent(&mut self, lane: Lane) {
         let Some(partition) = self.partitions.get_mut(&lane) else { return };
-        if partition.in_flight == 0 {
+        if partition.events_in_flight == 0 {
             self.connections.entry((partition.leader, partition.producer)).or_default().busy += 1;
         }
-        partition.in_flight += 1;
-        self.in_flight += 1;
+        partition.events_in_flight += 1;
+        self.events_in_flight += 1;
     }
 
     pub(super) fn on_acknowledged(&mut self, lane: Lane) {
         let Some(partition) = self.partitions.get_mut(&lane) else { return };
-        if partition.in_flight == 0 {
+        if partition.events_in_flight == 0 {
             return;
         }
 
-        partition.in_flight -= 1;
-        self.in_flight -= 1;
-        if partition.in_flight == 0 {
+        partition.events_in_flight -= 1;
+        self.events_in_flight -= 1;
+        if partition.events_in_flight == 0 {
             self.connections.entry((partition.leader, partition.producer)).or_default().busy -= 1;
         }
     }

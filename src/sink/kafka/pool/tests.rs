@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::assignment::MAX_TOPIC_COPIES;
-use super::scaling::{IDLE_TIMEOUT, MAX_TOPICS};
+use super::assignment::MAX_EXTRA_TOPIC_PRODUCERS;
+use super::scaling::{IDLE_TIMEOUT, MAX_TOPICS_TO_GROW};
 use super::*;
 use crate::sink::kafka::partition::{self, lane};
 
@@ -21,7 +21,7 @@ const HEALTHY: Observation = Observation {
     accepts_events: true,
     cluster: ClusterState::Healthy,
     pace: Pace::SlowStart,
-    topics: 1,
+    active_topics: 1,
     needs_renewal: false,
     has_connected: None,
 };
@@ -51,21 +51,21 @@ struct Model {
     /// The index of the producer that each partition has used since the last reset.
     producers: BTreeMap<Lane, usize>,
     /// The sequence number of the last report in the sink's mailbox.
-    reported: u64,
+    last_report: u64,
     /// The sequence number of the last reset report.
-    reset: u64,
+    last_reset_report: u64,
     /// How many reports the relay has taken.
-    taken: u64,
+    reports_taken: u64,
     /// Whether the pool has declined an event, and the relay has taken no new report since.
-    is_waiting: bool,
-    is_closed: bool,
+    is_relay_waiting: bool,
+    are_producers_closed: bool,
     /// The pool's size after each resize or replacement.
     sizes: Vec<usize>,
-    abandoned: usize,
+    abandoned_resizes: usize,
 }
 
 impl Model {
-    fn new(max_size: usize) -> Self {
+    fn with_max_size(max_size: usize) -> Self {
         let now = Instant::now();
         Self {
             pool: Pool::new(max_size, now),
@@ -75,24 +75,27 @@ impl Model {
             can_connect: true,
             in_flight: VecDeque::new(),
             producers: BTreeMap::new(),
-            reported: 0,
-            reset: 0,
-            taken: 0,
-            is_waiting: false,
-            is_closed: false,
+            last_report: 0,
+            last_reset_report: 0,
+            reports_taken: 0,
+            is_relay_waiting: false,
+            are_producers_closed: false,
             sizes: Vec::new(),
-            abandoned: 0,
+            abandoned_resizes: 0,
         }
     }
 
     /// Offers one event to the pool, as the relay would.
     fn send(&mut self, partition: u32, leader: i32) {
         let lane = lane(0, partition);
-        let Some(producer) = self.pool.admit(lane, leader, self.taken) else {
-            self.is_waiting = true;
+        let Some(producer) = self.pool.admit(lane, leader, self.reports_taken) else {
+            self.is_relay_waiting = true;
             return;
         };
-        assert!(!self.is_closed && self.taken >= self.reset, "sent before the slow start");
+        assert!(
+            !self.are_producers_closed && self.reports_taken >= self.last_reset_report,
+            "sent before the slow start"
+        );
         assert!(producer < self.pool.size());
         let first_producer = *self.producers.entry(lane).or_insert(producer);
         assert_eq!(first_producer, producer, "a partition moved");
@@ -103,9 +106,9 @@ impl Model {
     }
 
     fn take_reports(&mut self) {
-        if self.taken != self.reported {
-            self.taken = self.reported;
-            self.is_waiting = false;
+        if self.reports_taken != self.last_report {
+            self.reports_taken = self.last_report;
+            self.is_relay_waiting = false;
         }
     }
 
@@ -125,7 +128,7 @@ impl Model {
             Action::Wait(_) | Action::Run(_) => {}
             Action::Replace(_) => {
                 self.connecting = None;
-                self.is_closed = true;
+                self.are_producers_closed = true;
                 self.observed.replacement = None;
                 self.in_flight.clear();
                 self.pool.back_off(self.now + Duration::from_millis(100));
@@ -143,12 +146,12 @@ impl Model {
             }
             Action::Abandon(_) => {
                 self.connecting = None;
-                self.abandoned += 1;
+                self.abandoned_resizes += 1;
             }
             Action::Resume => {
                 assert!(self.observed.accepts_events);
-                self.reported += 1;
-                self.pool.open(self.reported);
+                self.last_report += 1;
+                self.pool.open(self.last_report);
             }
         }
     }
@@ -156,27 +159,27 @@ impl Model {
     /// Starts to use `size` new producers, and reports a reset.
     fn activate(&mut self, size: usize) {
         assert!(self.in_flight.is_empty(), "the reset would duplicate events");
-        self.reported += 1;
-        self.reset = self.reported;
-        self.is_closed = false;
+        self.last_report += 1;
+        self.last_reset_report = self.last_report;
+        self.are_producers_closed = false;
         self.producers.clear();
         self.sizes.push(size);
         self.pool.on_created(size, self.now);
         if self.observed.accepts_events {
-            self.pool.open(self.reported);
+            self.pool.open(self.last_report);
         }
     }
 
     /// Runs for `ticks` of 10 ms, and keeps one event in flight on each of `partitions` partitions, which must be at most 64.
     /// `capacity` maps the pool's size to the number of requests that the broker completes per tick.
-    fn load(&mut self, ticks: u64, partitions: u32, capacity: fn(usize) -> usize) -> &mut Self {
+    fn run_load(&mut self, ticks: u64, partitions: u32, capacity: fn(usize) -> usize) -> &mut Self {
         for _ in 0..ticks {
             self.take_reports();
 
             // Bit `n` is set if partition `n` has an event in flight.
             let mut busy_mask = 0_u64;
             for busy_lane in &self.in_flight {
-                let (_, partition) = partition::parts(*busy_lane);
+                let (_, partition) = partition::topic_and_partition(*busy_lane);
                 busy_mask |= 1 << partition;
             }
             for partition in 0..partitions {
@@ -227,7 +230,7 @@ impl Model {
             }
             _ => {
                 let ticks = u64::from(value) * 4;
-                self.load(ticks, 60, linear_capacity);
+                self.run_load(ticks, 60, linear_capacity);
             }
         }
     }
@@ -241,7 +244,7 @@ proptest! {
         max_size in 1..10_usize,
         history in prop::collection::vec((0..20_u8, 0..60_u8), 0..80),
     ) {
-        let mut model = Model::new(max_size);
+        let mut model = Model::with_max_size(max_size);
         for (kind, value) in history {
             model.apply_random_input(kind, value);
             prop_assert!((1..=max_size).contains(&model.pool.size()));
@@ -253,7 +256,7 @@ proptest! {
             model.observed.accepts_events = true;
             model.step(100, 0);
             model.take_reports();
-            if !model.is_waiting && model.pool.admit(lane(0, 0), LEADER, model.taken).is_some() {
+            if !model.is_relay_waiting && model.pool.admit(lane(0, 0), LEADER, model.reports_taken).is_some() {
                 has_resumed = true;
                 break;
             }
@@ -277,7 +280,7 @@ proptest! {
         // This is indexed by leader, and then by producer.
         let mut partition_counts = vec![vec![0_usize; size]; 3];
         for (partition, (topic, leader)) in (0..).zip(partitions) {
-            let producer = assignment.producer(lane(topic, partition), leader.into());
+            let producer = assignment.producer_for(lane(topic, partition), leader.into());
             partition_counts[usize::from(leader)][producer] += 1;
         }
 
@@ -290,22 +293,22 @@ proptest! {
 }
 
 #[test]
-fn many_topics_are_not_copied_to_every_producer() {
+fn only_a_limited_number_of_topics_get_extra_producers() {
     let mut assignment = Assignment::new(8);
     let mut topic_producer_pairs = BTreeSet::new();
     for topic in 0..1000 {
         for partition in 0..6 {
-            let producer = assignment.producer(lane(topic, partition), LEADER);
+            let producer = assignment.producer_for(lane(topic, partition), LEADER);
             topic_producer_pairs.insert((topic, producer));
         }
     }
-    assert_eq!(topic_producer_pairs.len(), 1000 + MAX_TOPIC_COPIES);
+    assert_eq!(topic_producer_pairs.len(), 1000 + MAX_EXTRA_TOPIC_PRODUCERS);
 }
 
 #[test]
-fn it_doubles_while_requests_queue_and_halves_when_idle() {
+fn the_pool_doubles_while_requests_queue_and_halves_when_idle() {
     let sizes = |max_size, partitions| {
-        Model::new(max_size).load(2000, partitions, linear_capacity).sizes.clone()
+        Model::with_max_size(max_size).run_load(2000, partitions, linear_capacity).sizes.clone()
     };
     // Growth ends at the maximum size, or once no producer has more partitions than its five requests in flight.
     assert_eq!(sizes(6, 60), [2, 4, 6]);
@@ -313,66 +316,69 @@ fn it_doubles_while_requests_queue_and_halves_when_idle() {
     assert!(sizes(8, 5).is_empty());
     assert!(sizes(1, 60).is_empty());
 
-    let mut model = Model::new(8);
-    model.load(2000, 60, linear_capacity);
-    model.load(TICKS_TO_HALVE_THREE_TIMES, 0, linear_capacity);
+    let mut model = Model::with_max_size(8);
+    model.run_load(2000, 60, linear_capacity);
+    model.run_load(TICKS_TO_HALVE_THREE_TIMES, 0, linear_capacity);
     assert_eq!(model.sizes, [2, 4, 8, 4, 2, 1]);
 }
 
 #[test]
-fn one_producer_stays_while_its_latency_is_low() {
-    let grows = |capacity| !Model::new(8).load(2000, 60, capacity).sizes.is_empty();
+fn a_pool_of_one_producer_does_not_grow_while_its_latency_is_low() {
+    let grows = |capacity| !Model::with_max_size(8).run_load(2000, 60, capacity).sizes.is_empty();
     // The pool grows from a latency of 40 ms. It measures 30 ms at 15 requests per tick, and 50 ms at 10.
     assert!(!grows(|size| size * 15));
     assert!(grows(|size| size * 10));
 }
 
 #[test]
-fn many_topics_return_it_to_one_producer() {
-    let mut model = Model::new(4);
-    model.load(2000, 60, linear_capacity);
-    model.observed.topics = MAX_TOPICS + 1;
-    model.load(2000, 60, linear_capacity);
+fn many_topics_shrink_the_pool_to_one_producer() {
+    let mut model = Model::with_max_size(4);
+    model.run_load(2000, 60, linear_capacity);
+    model.observed.active_topics = MAX_TOPICS_TO_GROW + 1;
+    model.run_load(2000, 60, linear_capacity);
     assert_eq!(model.sizes, [2, 4, 1]);
 }
 
 #[test]
 fn growth_that_does_not_help_is_undone_and_retried_with_backoff() {
     // The broker gains nothing from more than two producers. In 100 s, the backoff allows three attempts to use four.
-    assert_eq!(Model::new(8).load(10_000, 60, |size| size.min(2) * 3).sizes, [2, 4, 2, 4, 2, 4, 2]);
+    assert_eq!(
+        Model::with_max_size(8).run_load(10_000, 60, |size| size.min(2) * 3).sizes,
+        [2, 4, 2, 4, 2, 4, 2]
+    );
 }
 
 #[test]
-fn it_does_not_grow_under_a_quota_or_in_an_outage() {
-    let mut model = Model::new(8);
-    model.load(1000, 60, |_| 0);
+fn the_pool_does_not_grow_under_a_quota_or_in_an_outage() {
+    let mut model = Model::with_max_size(8);
+    model.run_load(1000, 60, |_| 0);
     for cluster in [ClusterState::Throttled, ClusterState::Degraded] {
         model.observed.cluster = cluster;
-        model.load(2000, 60, linear_capacity);
+        model.run_load(2000, 60, linear_capacity);
     }
-    assert_eq!((model.sizes.len(), model.abandoned), (0, 0));
+    assert_eq!((model.sizes.len(), model.abandoned_resizes), (0, 0));
 }
 
 #[test]
 fn a_stalled_drain_is_abandoned() {
-    let mut model = Model::new(8);
+    let mut model = Model::with_max_size(8);
     // Run until a resize begins to drain, which makes the relay wait.
-    while !model.is_waiting {
-        model.load(1, 60, linear_capacity);
+    while !model.is_relay_waiting {
+        model.run_load(1, 60, linear_capacity);
     }
 
     // The broker acknowledges nothing for 1.1 s, and a drain tolerates only 1 s of silence.
-    model.load(110, 60, |_| 0);
+    model.run_load(110, 60, |_| 0);
     assert!(model.sizes.is_empty());
-    assert_eq!(model.abandoned, 1);
-    assert!(!model.is_waiting);
+    assert_eq!(model.abandoned_resizes, 1);
+    assert!(!model.is_relay_waiting);
 }
 
 #[test]
 fn a_drain_that_progresses_is_abandoned_only_after_a_minute() {
-    let mut model = Model::new(8);
+    let mut model = Model::with_max_size(8);
     while model.connecting.is_none() {
-        model.load(1, 60, linear_capacity);
+        model.run_load(1, 60, linear_capacity);
     }
     for partition in 0..200 {
         model.send(partition, LEADER);
@@ -382,57 +388,57 @@ fn a_drain_that_progresses_is_abandoned_only_after_a_minute() {
     for _ in 0..120 {
         model.step(500, 1);
     }
-    assert_eq!(model.abandoned, 0);
+    assert_eq!(model.abandoned_resizes, 0);
     model.step(1000, 1);
-    assert_eq!(model.abandoned, 1);
+    assert_eq!(model.abandoned_resizes, 1);
 }
 
 fn model_with_min_size(min_size: usize) -> Model {
-    let mut model = Model::new(8);
+    let mut model = Model::with_max_size(8);
     model.pool = Pool::new(8, model.now).with_min_size(min_size);
     model
 }
 
 #[test]
-fn neither_idleness_nor_many_topics_shrink_it_below_its_minimum() {
+fn neither_idleness_nor_many_topics_shrink_the_pool_below_its_minimum() {
     let mut model = model_with_min_size(3);
-    model.load(2000, 60, linear_capacity);
-    model.load(TICKS_TO_HALVE_THREE_TIMES, 0, linear_capacity);
+    model.run_load(2000, 60, linear_capacity);
+    model.run_load(TICKS_TO_HALVE_THREE_TIMES, 0, linear_capacity);
     assert_eq!(model.sizes, [6, 8, 4, 3]);
 
     let mut model = model_with_min_size(3);
-    model.load(2000, 60, linear_capacity);
-    model.observed.topics = MAX_TOPICS + 1;
-    model.load(2000, 60, linear_capacity);
+    model.run_load(2000, 60, linear_capacity);
+    model.observed.active_topics = MAX_TOPICS_TO_GROW + 1;
+    model.run_load(2000, 60, linear_capacity);
     assert_eq!(model.sizes, [6, 8, 3]);
 }
 
 #[test]
-fn it_restarts_at_its_minimum_after_an_outage() {
+fn the_pool_restarts_at_its_minimum_after_an_outage() {
     let mut model = model_with_min_size(3);
     // During an outage, the relay withdraws its events in flight in order to park them.
     model.observed.replacement = Some(Replacement::Withdrawn);
-    model.load(100, 0, linear_capacity);
+    model.run_load(100, 0, linear_capacity);
     assert_eq!(model.sizes, [3]);
 }
 
 #[test]
-fn after_a_timeout_it_returns_to_its_minimum_once_the_producers_can_connect() {
+fn after_a_timeout_the_pool_returns_to_its_minimum_once_the_producers_can_connect() {
     let mut model = model_with_min_size(3);
     model.can_connect = false;
     model.observed.replacement = Some(Replacement::TimedOut);
-    model.load(1000, 0, linear_capacity);
+    model.run_load(1000, 0, linear_capacity);
     assert_eq!(model.sizes, [1]);
-    assert_eq!(model.abandoned, 1);
+    assert_eq!(model.abandoned_resizes, 1);
 
     model.can_connect = true;
-    model.load(1000, 0, linear_capacity);
+    model.run_load(1000, 0, linear_capacity);
     assert_eq!(model.sizes, [1, 3]);
 }
 
 #[test]
 fn a_renewal_waits_for_the_events_in_flight() {
-    let mut model = Model::new(8);
+    let mut model = Model::with_max_size(8);
     model.send(0, LEADER);
     model.observed.needs_renewal = true;
     for _ in 0..5 {

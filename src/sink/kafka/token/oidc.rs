@@ -17,7 +17,7 @@ struct EndpointRefusal {
     error: String,
 }
 
-pub(super) async fn token(client: &OidcClient) -> Result<Token, Failure> {
+pub(super) async fn fetch_token(client: &OidcClient) -> Result<Token, Failure> {
     let OidcClient { url, id, secret, scope, tls } = client;
     let credentials = Credentials::Password { username: id.clone(), password: secret.clone() };
     let endpoint = Peer { url, name: "the token endpoint", credentials: Some(&credentials), tls };
@@ -26,21 +26,21 @@ pub(super) async fn token(client: &OidcClient) -> Result<Token, Failure> {
         form.push(("scope", scope));
     }
 
-    let url = shown(url);
-    let response = endpoint.post_form(&form).await.map_err(|error| no_answer(&url, error))?;
+    let url = redact_url(url);
+    let response = endpoint.post_form(&form).await.map_err(|error| request_failure(&url, error))?;
     let status = response.status();
     let body = String::from_utf8_lossy(response.body());
     if !status.is_success() {
-        return Err(refusal(&url, id, status, &body));
+        return Err(error_response_failure(&url, id, status, &body));
     }
-    Token::read(&body).map_err(|problem| {
+    Token::parse(&body).map_err(|problem| {
         Failure::fixable(format!("the response from `{url}` {problem}"))
             .fix("check `sasl.oauthbearer.token.endpoint.url`")
     })
 }
 
 /// Describes a request that got no usable HTTP response.
-fn no_answer(url: &str, error: HttpError) -> Failure {
+fn request_failure(url: &str, error: HttpError) -> Failure {
     let message = format!("cannot get a token from `{url}`");
     match error {
         HttpError::Redirect(_) => Failure::fixable(message),
@@ -52,7 +52,7 @@ fn no_answer(url: &str, error: HttpError) -> Failure {
 }
 
 /// Describes a response with an error status. `id` is the OAuth client ID.
-fn refusal(url: &str, id: &str, status: StatusCode, body: &str) -> Failure {
+fn error_response_failure(url: &str, id: &str, status: StatusCode, body: &str) -> Failure {
     let reason = serde_json::from_str::<EndpointRefusal>(body);
     let reason = reason.map_or_else(|_| status.to_string(), |it| it.error);
     let message = format!("`{url}` did not issue a token to client `{id}`: {reason}");
@@ -68,7 +68,7 @@ fn refusal(url: &str, id: &str, status: StatusCode, body: &str) -> Failure {
 }
 
 /// Returns `url` without its user name, password and query, which may be secret.
-fn shown(url: &str) -> String {
+fn redact_url(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let rest = rest.split('?').next().unwrap_or_default();
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
@@ -78,14 +78,17 @@ fn shown(url: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::primitives::failure::Class;
+    use crate::primitives::failure::FailureClass;
 
     #[test]
-    fn a_busy_endpoint_is_asked_again_and_the_secret_is_not_blamed() {
-        for (status, class) in
-            [(429, Class::Transient), (503, Class::Transient), (401, Class::Fixable)]
-        {
-            let failure = refusal("u", "relay", StatusCode::from_u16(status).unwrap(), "{}");
+    fn a_busy_endpoint_is_a_transient_failure_that_does_not_blame_the_credentials() {
+        for (status, class) in [
+            (429, FailureClass::Transient),
+            (503, FailureClass::Transient),
+            (401, FailureClass::Fixable),
+        ] {
+            let failure =
+                error_response_failure("u", "relay", StatusCode::from_u16(status).unwrap(), "{}");
             assert_eq!(failure.class(), class);
             let is_unauthorized = status == 401;
             assert_eq!(failure.known_fix().is_some(), is_unauthorized);
@@ -94,6 +97,9 @@ mod tests {
 
     #[test]
     fn a_url_is_shown_without_its_secrets() {
-        assert_eq!(shown("https://a:hush@login:443/token?key=hush"), "https://login:443/token");
+        assert_eq!(
+            redact_url("https://a:hush@login:443/token?key=hush"),
+            "https://login:443/token"
+        );
     }
 }

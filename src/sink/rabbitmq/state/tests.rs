@@ -10,10 +10,10 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use crate::sink::rabbitmq::probe::Probed;
+use crate::sink::rabbitmq::probe::PublishProbeResult;
 
-const LIMITS: MessageLimits = MessageLimits { frame: 4096, body: 100 };
-const SMALL_WINDOW: usize = 5;
+const LIMITS: MessageLimits = MessageLimits { max_frame_bytes: 4096, max_body_bytes: 100 };
+const MAX_IN_FLIGHT: usize = 5;
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The value of [`Step::EndProbe`] with which the broker stores and acknowledges the message.
@@ -75,13 +75,13 @@ struct Model {
     /// The deliveries that the broker has stored in a queue.
     stored: BTreeSet<DeliveryId>,
     mailbox: Vec<Report>,
-    taken: u64,
+    reports_taken: u64,
     batch: Vec<AmqpMessage>,
     next_id: u64,
     /// The deliveries that the relay has enqueued, and for which it has seen neither an outcome nor a reset.
     unsettled: BTreeSet<DeliveryId>,
     /// Whether the sink has refused a message, and has not reported `Room` since.
-    is_refused: bool,
+    awaits_room: bool,
     acknowledged: usize,
 }
 
@@ -89,7 +89,7 @@ impl Model {
     fn new(is_pipelined: bool) -> Self {
         let now = Instant::now();
         let settings = PublishSettings {
-            window: SMALL_WINDOW,
+            max_in_flight: MAX_IN_FLIGHT,
             confirm_timeout: CONFIRM_TIMEOUT,
             is_pipelined,
         };
@@ -102,11 +102,11 @@ impl Model {
             probe: None,
             stored: BTreeSet::new(),
             mailbox: Vec::new(),
-            taken: 0,
+            reports_taken: 0,
             batch: Vec::new(),
             next_id: 0,
             unsettled: BTreeSet::new(),
-            is_refused: false,
+            awaits_room: false,
             acknowledged: 0,
         }
     }
@@ -119,8 +119,8 @@ impl Model {
     /// Applies each step, and then carries out the reports and actions that it causes.
     fn run(&mut self, steps: impl IntoIterator<Item = Step>) {
         for step in steps {
-            if let Some(broker_step) = self.relay(step)
-                && let Some(event) = self.broker(broker_step)
+            if let Some(broker_step) = self.apply_relay_step(step)
+                && let Some(event) = self.apply_broker_step(broker_step)
             {
                 self.state.on_event(event, self.now);
             }
@@ -128,19 +128,21 @@ impl Model {
             self.state.next_actions(self.now, &mut actions);
             self.state.flush(|reports| {
                 self.mailbox.append(reports);
-                self.taken + self.mailbox.len() as u64
+                self.reports_taken + self.mailbox.len() as u64
             });
             for action in actions {
-                self.driver(action);
+                self.carry_out_action(action);
             }
         }
     }
 
     /// Applies `step` if it is one of the relay's. Otherwise returns it, so that the broker can apply it.
-    fn relay(&mut self, step: Step) -> Option<Step> {
+    fn apply_relay_step(&mut self, step: Step) -> Option<Step> {
         match step {
-            Step::Enqueue(_) if self.state.admit(self.batch.len(), self.taken).is_none() => {
-                self.is_refused = true;
+            Step::Enqueue(_)
+                if self.state.admit(self.batch.len(), self.reports_taken).is_none() =>
+            {
+                self.awaits_room = true;
             }
             Step::Enqueue(message_number) => {
                 self.next_id += 1;
@@ -156,11 +158,11 @@ impl Model {
                 self.batch.push(AmqpMessage { id, envelope, properties, body: Bytes::new() });
                 self.unsettled.insert(id);
             }
-            Step::Seal => self.state.accept(&mut self.batch, self.taken),
+            Step::Seal => self.state.accept(&mut self.batch, self.reports_taken),
             Step::TakeReports => {
-                self.state.accept(&mut self.batch, self.taken);
+                self.state.accept(&mut self.batch, self.reports_taken);
                 for report in mem::take(&mut self.mailbox) {
-                    self.taken += 1;
+                    self.reports_taken += 1;
                     self.on_report(report);
                 }
             }
@@ -184,13 +186,13 @@ impl Model {
                 }
             }
             Report::Reset(_) => self.unsettled.clear(),
-            Report::Room => self.is_refused = false,
+            Report::Room => self.awaits_room = false,
             _ => {}
         }
     }
 
     /// Applies `step` to the broker. Returns the event that the sink sees, or `None` if the step is impossible now.
-    fn broker(&mut self, step: Step) -> Option<BrokerEvent> {
+    fn apply_broker_step(&mut self, step: Step) -> Option<BrokerEvent> {
         let failure = || Failure::transient("injected");
         let count = self.published.len();
         Some(match (step, self.link) {
@@ -228,10 +230,12 @@ impl Model {
                     self.stored.insert(id);
                 }
                 BrokerEvent::Probed(match result {
-                    PROBE_ACKNOWLEDGED => Probed::Takes(Outcome::Acknowledged),
-                    1 => Probed::Takes(Outcome::Rejected(failure())),
-                    2 => Probed::Silent(failure()),
-                    _ => Probed::Refuses(failure()),
+                    PROBE_ACKNOWLEDGED => {
+                        PublishProbeResult::ExchangeAccepts(Outcome::Acknowledged)
+                    }
+                    1 => PublishProbeResult::ExchangeAccepts(Outcome::Rejected(failure())),
+                    2 => PublishProbeResult::TimedOut(failure()),
+                    _ => PublishProbeResult::ExchangeRejects(failure()),
                 })
             }
             (Step::CloseChannel(is_about_message), _) => {
@@ -253,14 +257,14 @@ impl Model {
         })
     }
 
-    fn driver(&mut self, action: Action) {
+    fn carry_out_action(&mut self, action: Action) {
         match action {
             Action::Publish(tag, AmqpMessage { id, envelope, .. }) => {
-                self.check_publish(id);
+                self.assert_may_publish(id);
                 self.published.push(Published { tag, id, envelope, is_returned: false });
             }
             Action::Probe(message, _) => {
-                self.check_publish(message.id);
+                self.assert_may_publish(message.id);
                 assert_eq!(self.probe.replace(message.id), None, "two probes");
             }
             Action::OpenChannel(_) => self.close(Link::NeedsChannel),
@@ -270,12 +274,12 @@ impl Model {
     }
 
     /// Asserts that publishing `id` now neither exceeds the in-flight limit nor risks reordering.
-    fn check_publish(&self, id: DeliveryId) {
+    fn assert_may_publish(&self, id: DeliveryId) {
         assert_eq!(self.link, Link::Up);
         assert!(self.unsettled.contains(&id), "{id:?} is published after its reset");
         assert!(!self.mailbox.iter().any(|it| matches!(it, Report::Reset(_))), "before a reset");
         let in_flight = Vec::from_iter(self.published.iter().map(|it| it.id).chain(self.probe));
-        assert!(in_flight.len() < SMALL_WINDOW);
+        assert!(in_flight.len() < MAX_IN_FLIGHT);
         assert!(in_flight.iter().all(|it| self.unsettled.contains(it)), "beside a withdrawn one");
         if self.state.settings.is_pipelined {
             assert!(in_flight.iter().all(|it| *it < id), "{id:?} is overtaken");
@@ -289,9 +293,9 @@ impl Model {
     }
 
     /// Restores the connection, and acknowledges every message that can still be in flight.
-    fn heal(&mut self) {
+    fn recover_and_drain(&mut self) {
         self.run([Step::Seal, Step::Recover(true), Step::Unblock, Step::RetryNow]);
-        for _ in 0..=SMALL_WINDOW {
+        for _ in 0..=MAX_IN_FLIGHT {
             self.run([Step::Ack(0), Step::EndProbe(PROBE_ACKNOWLEDGED), Step::TakeReports]);
         }
     }
@@ -328,14 +332,14 @@ proptest! {
     ) {
         let mut model = Model::new(is_pipelined);
         model.run(steps);
-        model.heal();
+        model.recover_and_drain();
         prop_assert!(model.unsettled.is_empty(), "{:?} are stuck", model.unsettled);
-        prop_assert!(!model.is_refused, "the relay waits for room");
+        prop_assert!(!model.awaits_room, "the relay waits for room");
 
         // Whatever happened before, the sink must still deliver a new message.
         let acknowledged = model.acknowledged;
         model.run([Step::Enqueue(0)]);
-        model.heal();
+        model.recover_and_drain();
         prop_assert_eq!(model.acknowledged, acknowledged + 1);
     }
 }

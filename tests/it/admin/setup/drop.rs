@@ -5,35 +5,35 @@
 use super::*;
 
 quick!(drop_refuses_while_something_would_be_lost);
-on_each_postgres!(drop_removes_what_init_made_and_a_second_one_finds_nothing);
+on_each_postgres!(drop_removes_what_init_created_and_is_idempotent);
 on_postgres!(
-    a_message_that_was_not_delivered_is_found_behind_others,
+    drop_finds_undelivered_logical_messages_behind_unrelated_ones,
     drop_keeps_what_others_made_or_need,
     an_owner_without_replication_creates_and_drops_the_relay,
-    a_slot_that_was_left_behind_is_named_and_dropped_as_printed,
-    a_lost_slot_is_dropped_once_its_rows_are_given_up,
-    a_standby_has_nothing_to_drop
+    check_reports_an_abandoned_slot_and_its_fix_drops_it,
+    a_lost_slot_with_unprocessed_rows_is_dropped_only_with_force,
+    drop_refuses_to_run_on_a_standby
 );
 
 /// Runs `pgoutbox drop` as the administrator, whether or not it succeeds.
-async fn drop(database: &Database, settings: &Settings, arguments: &[&str]) -> Ended {
+async fn run_drop(database: &Database, settings: &Settings, arguments: &[&str]) -> CommandOutput {
     let url = database.admin_url();
-    command(settings, "drop", &[&["--url", &*url], arguments].concat()).await
+    run_command(settings, "drop", &[&["--url", &*url], arguments].concat()).await
 }
 
 /// Runs `pgoutbox drop` as the administrator, asserts that it succeeds, and returns its standard output.
-pub(super) async fn dropped(
+pub(super) async fn run_drop_ok(
     database: &Database,
     settings: &Settings,
     arguments: &[&str],
 ) -> String {
-    let output = drop(database, settings, arguments).await;
+    let output = run_drop(database, settings, arguments).await;
     assert!(output.success, "{output:?}");
     output.stdout
 }
 
 /// Lists the database's slots, its publications and the schema `pgoutbox`. One relay has three such objects.
-async fn there(database: &Database) -> Vec<String> {
+async fn relay_objects(database: &Database) -> Vec<String> {
     let query = "SELECT 'slot ' || slot_name FROM pg_replication_slots
                  WHERE database = current_database()
                  UNION ALL SELECT 'publication ' || pubname FROM pg_publication
@@ -42,26 +42,26 @@ async fn there(database: &Database) -> Vec<String> {
     database.sql().rows(query).await.into_iter().map(|row| row[0].clone().unwrap()).collect()
 }
 
-async fn drop_removes_what_init_made_and_a_second_one_finds_nothing(server: Server) {
+async fn drop_removes_what_init_created_and_is_idempotent(server: Server) {
     let database = Database::create(server, "drop").await;
     let name = database.name();
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
     init(&database, &settings, &["--create-table"]).await;
-    let created_objects = there(&database).await;
+    let created_objects = relay_objects(&database).await;
     assert_eq!(created_objects.len(), 3, "{created_objects:?}");
     let mut relay = Relay::streaming(&settings).await;
-    insert(&database).await;
+    insert_event(&database).await;
     relay.wait_printed(1).await;
     assert!(relay.terminate().await.success());
 
     // The relay's own role lacks some of the privileges, so it drops nothing. A dry run drops nothing either.
-    let denied = command(&settings, "drop", &[]).await;
+    let denied = run_command(&settings, "drop", &[]).await;
     assert!(!denied.success && denied.stdout.is_empty(), "{denied:?}");
     assert!(denied.stderr.contains(" --url ADMIN`"), "{denied:?}");
-    let planned = dropped(&database, &settings, &["--dry-run"]).await;
-    assert_eq!(there(&database).await, created_objects);
+    let planned = run_drop_ok(&database, &settings, &["--dry-run"]).await;
+    assert_eq!(relay_objects(&database).await, created_objects);
 
-    let stdout = dropped(&database, &settings, &[]).await;
+    let stdout = run_drop_ok(&database, &settings, &[]).await;
     let (removed, kept) = stdout.split_at(stdout.find("kept ").unwrap());
     assert_eq!(
         removed,
@@ -71,19 +71,19 @@ async fn drop_removes_what_init_made_and_a_second_one_finds_nothing(server: Serv
         )
     );
     assert_eq!(planned, stdout.replace("dropped ", "drop    ").replace("kept ", "keep "));
-    assert_eq!(there(&database).await, [""; 0]);
+    assert_eq!(relay_objects(&database).await, [""; 0]);
     assert_eq!(database.sql().value("SELECT count(*) FROM outbox").await.as_deref(), Some("1"));
 
-    assert_eq!(dropped(&database, &settings, &[]).await, format!("nothing to drop\n{kept}"));
+    assert_eq!(run_drop_ok(&database, &settings, &[]).await, format!("nothing to drop\n{kept}"));
     init(&database, &settings, &[]).await;
-    assert_eq!(check(&settings).await.of("error"), [""; 0]);
+    assert_eq!(check(&settings).await.findings("error"), [""; 0]);
 }
 
 async fn drop_refuses_while_something_would_be_lost(server: Server) {
     let database = Database::create(server, "refuse").await;
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
     init(&database, &settings, &["--create-table"]).await;
-    let created_objects = there(&database).await;
+    let created_objects = relay_objects(&database).await;
 
     // `drop` refuses while a relay is connected to the slot.
     let mut relay = Relay::streaming(&settings).await;
@@ -91,12 +91,12 @@ async fn drop_refuses_while_something_would_be_lost(server: Server) {
     // Killing the backend would restart PostgreSQL, so the fix must be about the client.
     let client =
         format!("client `pgoutbox:orders` at 127.0.0.1 (PostgreSQL backend pid {walsender_pid})");
-    refuses(&database, &settings, &[&client, "stop that client first"]).await;
+    assert_drop_refuses(&database, &settings, &[&client, "stop that client first"]).await;
     assert!(relay.terminate().await.success());
 
     // It refuses while the slot has an undelivered event.
-    insert(&database).await;
-    refuses(&database, &settings, &["at least 1 event"]).await;
+    insert_event(&database).await;
+    assert_drop_refuses(&database, &settings, &["at least 1 event"]).await;
     let mut relay = Relay::streaming(&settings).await;
     relay.wait_printed(1).await;
     assert!(relay.terminate().await.success());
@@ -109,23 +109,23 @@ async fn drop_refuses_while_something_would_be_lost(server: Server) {
                        '{}', false, 1, id_hash, 1
                 FROM (VALUES ('dead', 1), ('skipped', 2)) AS parked (fate, id_hash)";
     database.sql().run(park).await;
-    refuses(&database, &settings, &["1 event in `pgoutbox.parked`"]).await;
-    assert_eq!(there(&database).await, created_objects);
+    assert_drop_refuses(&database, &settings, &["1 event in `pgoutbox.parked`"]).await;
+    assert_eq!(relay_objects(&database).await, created_objects);
 
     // The advised `--force` discards both rows, and also disconnects a running relay.
     let _relay = Relay::streaming(&settings).await;
-    let stdout = dropped(&database, &settings, &["--force"]).await;
+    let stdout = run_drop_ok(&database, &settings, &["--force"]).await;
     assert!(
         stdout.contains("stopped  the connection of client") && stdout.contains("2 parked events"),
         "{stdout}"
     );
-    assert_eq!(there(&database).await, [""; 0]);
+    assert_eq!(relay_objects(&database).await, [""; 0]);
 }
 
-async fn a_message_that_was_not_delivered_is_found_behind_others(server: Server) {
+async fn drop_finds_undelivered_logical_messages_behind_unrelated_ones(server: Server) {
     let database = Database::create(server, "message").await;
     let settings =
-        settings(&database).with("source.postgres.messages", json!([{"prefix": "outbox"}]));
+        stdout_settings(&database).with("source.postgres.messages", json!([{"prefix": "outbox"}]));
     init(&database, &settings, &["--create-table"]).await;
     let emit = async |prefix: &str, count: u32| {
         let emit = format!(
@@ -136,15 +136,15 @@ async fn a_message_that_was_not_delivered_is_found_behind_others(server: Server)
 
     // Messages with another prefix are not events, and many of them must not hide the two events that follow.
     emit("outbox2", 1100).await;
-    let stdout = dropped(&database, &settings, &["--dry-run"]).await;
+    let stdout = run_drop_ok(&database, &settings, &["--dry-run"]).await;
     assert!(stdout.contains("drop     slot "), "{stdout}");
     emit("outbox", 2).await;
-    refuses(&database, &settings, &["at least 2 events"]).await;
+    assert_drop_refuses(&database, &settings, &["at least 2 events"]).await;
 }
 
 /// Asserts that `drop` fails with an error that contains all of `words` and advises `--force`.
-async fn refuses(database: &Database, settings: &Settings, words: &[&str]) {
-    let output = drop(database, settings, &[]).await;
+async fn assert_drop_refuses(database: &Database, settings: &Settings, words: &[&str]) {
+    let output = run_drop(database, settings, &[]).await;
     assert!(!output.success && output.stdout.is_empty(), "{output:?}");
     for word in words.iter().chain(&["`pgoutbox drop -c ", " --url ADMIN --force`"]) {
         assert!(output.stderr.contains(word), "{word} in {output:?}");
@@ -158,16 +158,16 @@ async fn drop_keeps_what_others_made_or_need(server: Server) {
     // The first relay adopts an existing publication and slot. The other two share a publication that `init` creates.
     database.create_outbox().await;
     sql.value(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
-    let first = settings(&database);
+    let first = stdout_settings(&database);
     init(&database, &first, &[]).await;
-    let second = settings(&database)
+    let second = stdout_settings(&database)
         .with("source.postgres.slot", format!("{name}_2"))
         .with("source.postgres.publication", "shared");
     init(&database, &second, &[]).await;
     let third = second.clone().with("source.postgres.slot", format!("{name}_3"));
     init(&database, &third, &["--share-publication"]).await;
 
-    let stdout = dropped(&database, &first, &[]).await;
+    let stdout = run_drop_ok(&database, &first, &[]).await;
     for part in [
         &format!("kept     publication {name}: slot "),
         &format!("kept     slot {name}: another client created it"),
@@ -177,26 +177,26 @@ async fn drop_keeps_what_others_made_or_need(server: Server) {
     }
 
     // The adopted slot no longer belongs to a relay, so `--slot` does not drop it either.
-    let output = drop(&database, &second, &["--slot", name]).await;
+    let output = run_drop(&database, &second, &["--slot", name]).await;
     assert!(!output.success && output.stderr.contains("has no relay state"), "{output:?}");
     sql.value(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
 
     // The shared publication and the schema are dropped only with the last relay. The adopted publication stays.
-    let stdout = dropped(&database, &second, &[]).await;
+    let stdout = run_drop_ok(&database, &second, &[]).await;
     let shared = format!("kept     publication shared: slot {name}_3 may use it\n");
     assert!(stdout.contains(&shared) && !stdout.contains("schema"), "{stdout}");
-    assert_eq!(check(&third).await.of("error"), [""; 0]);
-    let stdout = dropped(&database, &third, &[]).await;
-    assert_eq!(there(&database).await, [format!("publication {name}")], "{stdout}");
-    let stdout = dropped(&database, &first, &[]).await;
+    assert_eq!(check(&third).await.findings("error"), [""; 0]);
+    let stdout = run_drop_ok(&database, &third, &[]).await;
+    assert_eq!(relay_objects(&database).await, [format!("publication {name}")], "{stdout}");
+    let stdout = run_drop_ok(&database, &first, &[]).await;
     assert!(stdout.contains("not marked as created by `init`"), "{stdout}");
 }
 
 /// An abandoned slot fills the disk. Its relay's configuration may be gone, so another relay's must suffice to drop it.
-async fn a_slot_that_was_left_behind_is_named_and_dropped_as_printed(server: Server) {
+async fn check_reports_an_abandoned_slot_and_its_fix_drops_it(server: Server) {
     let database = Database::create(server, "left").await;
     let name = database.name();
-    let first = settings(&database);
+    let first = stdout_settings(&database);
     init(&database, &first, &["--create-table"]).await;
     let old = format!("{name}_old");
     let second = first
@@ -205,23 +205,25 @@ async fn a_slot_that_was_left_behind_is_named_and_dropped_as_printed(server: Ser
         .with("source.postgres.publication", &*old);
     init(&database, &second, &[]).await;
 
-    let fix = check(&first).await.fix("warning", &[&old, "inactive since", "of WAL"]);
-    let [command] = typed(&fix)[..] else { panic!("{fix}") };
+    let fix = check(&first)
+        .await
+        .expect_finding_and_get_fix("warning", &[&old, "inactive since", "of WAL"]);
+    let [command] = code_spans(&fix)[..] else { panic!("{fix}") };
     assert!(command.starts_with("pgoutbox drop -c "), "{command}");
     assert!(command.ends_with(&format!(" --slot {old} --url ADMIN")), "{command}");
-    let stdout = dropped(&database, &first, &["--slot", &old]).await;
+    let stdout = run_drop_ok(&database, &first, &["--slot", &old]).await;
     assert!(stdout.contains(&format!("dropped  publication {old}\n")), "{stdout}");
-    assert!(!check(&first).await.of("warning").iter().any(|line| line.contains(&old)));
-    assert_eq!(there(&database).await.len(), 3);
+    assert!(!check(&first).await.findings("warning").iter().any(|line| line.contains(&old)));
+    assert_eq!(relay_objects(&database).await.len(), 3);
 }
 
-async fn a_lost_slot_is_dropped_once_its_rows_are_given_up(server: Server) {
+async fn a_lost_slot_with_unprocessed_rows_is_dropped_only_with_force(server: Server) {
     let settings_of_server = [("max_slot_wal_keep_size", "1MB"), ("max_wal_size", "32MB")];
     let postgres = PrivatePostgres::start(server, &settings_of_server).await;
     let database = Database::create_on(&postgres.cluster(), "lost").await;
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
     init(&database, &settings, &["--create-table"]).await;
-    insert(&database).await;
+    insert_event(&database).await;
 
     // 40 MB of WAL exceeds the slot's limit, so the checkpoint invalidates the slot.
     let write_wal = "SELECT pg_logical_emit_message(false, 'x', repeat('x', 1000000))
@@ -229,13 +231,13 @@ async fn a_lost_slot_is_dropped_once_its_rows_are_given_up(server: Server) {
     database.sql().value(write_wal).await;
     database.sql().run("CHECKPOINT").await;
 
-    check(&settings).await.fix("error", &["is lost"]);
-    refuses(&database, &settings, &["1 row is not known to be published"]).await;
-    dropped(&database, &settings, &["--force"]).await;
-    assert_eq!(there(&database).await, [""; 0]);
+    check(&settings).await.expect_finding_and_get_fix("error", &["is lost"]);
+    assert_drop_refuses(&database, &settings, &["1 row is not known to be published"]).await;
+    run_drop_ok(&database, &settings, &["--force"]).await;
+    assert_eq!(relay_objects(&database).await, [""; 0]);
 }
 
-async fn a_standby_has_nothing_to_drop(server: Server) {
+async fn drop_refuses_to_run_on_a_standby(server: Server) {
     let primary = PrivatePostgres::start(server, &[]).await;
     let standby = primary.start_standby(&[]).await;
     let database = Database::create_on(&primary.cluster(), "standby").await;
@@ -245,11 +247,11 @@ async fn a_standby_has_nothing_to_drop(server: Server) {
     })
     .await;
     let url = standby_cluster.url(database.name());
-    let output = command(&settings(&database), "drop", &["--url", &url]).await;
+    let output = run_command(&stdout_settings(&database), "drop", &["--url", &url]).await;
     assert!(!output.success && output.stderr.contains("connect to the primary"), "{output:?}");
 }
 
-async fn insert(database: &Database) {
+async fn insert_event(database: &Database) {
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
                   VALUES ('order', 'a', 'placed', '{}')";
     database.sql().run(insert).await;
@@ -260,15 +262,15 @@ async fn an_owner_without_replication_creates_and_drops_the_relay(server: Server
     let database = Database::create_on(&postgres.cluster(), "owner").await;
     let name = database.name();
     let sql = database.sql();
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
     sql.run(&format!("CREATE ROLE owner LOGIN PASSWORD 'x'; ALTER DATABASE {name} OWNER TO owner"))
         .await;
-    let url = database.cluster().url_of("owner", "x", name);
-    let created = command(&settings, "init", &["--url", &url, "--create-table"]).await;
+    let url = database.cluster().url_for_role("owner", "x", name);
+    let created = run_command(&settings, "init", &["--url", &url, "--create-table"]).await;
     assert!(created.success, "{created:?}");
 
-    let drop_as_owner = async || command(&settings, "drop", &["--url", &url]).await;
-    insert(&database).await;
+    let drop_as_owner = async || run_command(&settings, "drop", &["--url", &url]).await;
+    insert_event(&database).await;
     assert!(drop_as_owner().await.stderr.contains("has at least 1 event to deliver"));
     let mut relay = Relay::streaming(&settings).await;
     relay.wait_printed(1).await;
@@ -285,9 +287,9 @@ async fn an_owner_without_replication_creates_and_drops_the_relay(server: Server
         sql.run(&change).await;
         let denied = drop_as_owner().await;
         assert!(!denied.success && !denied.stderr.contains("--force"), "{denied:?}");
-        assert_eq!(there(&database).await.len(), 3);
+        assert_eq!(relay_objects(&database).await.len(), 3);
         sql.run(&undo).await;
     }
     let output = drop_as_owner().await;
-    assert!(output.success && there(&database).await.is_empty(), "{output:?}");
+    assert!(output.success && relay_objects(&database).await.is_empty(), "{output:?}");
 }

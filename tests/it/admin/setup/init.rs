@@ -7,12 +7,12 @@ use crate::support::{postgres_client, run_to_end};
 
 quick!(a_second_init_changes_nothing, the_printed_sql_does_what_init_does);
 on_postgres!(
-    a_role_that_owns_nothing_is_told_of_the_two_ways,
-    a_slot_made_by_somebody_else_is_adopted,
-    a28_init_names_the_transaction_it_waits_for_and_leaves_no_slot,
-    a28_init_names_a_prepared_transaction_of_another_database
+    an_unprivileged_role_is_advised_to_use_an_admin_url_or_print,
+    an_existing_slot_is_adopted,
+    init_names_the_transaction_it_waits_for_and_leaves_no_slot,
+    init_names_a_prepared_transaction_of_another_database
 );
-on_each_postgres!(init_makes_all_that_check_asks_for);
+on_each_postgres!(init_creates_everything_that_check_requires);
 
 /// `init` looks up the blocking transaction every 5 s, so this timeout deliberately coincides with its second lookup. The
 /// error must name the transaction even if that lookup finds nothing.
@@ -21,7 +21,7 @@ const SLOT_TIMEOUT: &str = "10s";
 /// Describes what `init` creates, as sorted rows that can be compared between databases because they omit the names that
 /// differ. The parts of the query cover the tables' columns, the publication, the relay's state row (`marker`), the slot
 /// and the role's privileges.
-async fn made(database: &Database) -> Vec<Vec<Option<String>>> {
+async fn describe_setup(database: &Database) -> Vec<Vec<Option<String>>> {
     let name = database.name();
     let query = format!(
         "SELECT attrelid::regclass::text, attname, format_type(atttypid, NULL), attnotnull,
@@ -53,13 +53,17 @@ async fn made(database: &Database) -> Vec<Vec<Option<String>>> {
     rows
 }
 
-async fn init_makes_all_that_check_asks_for(server: Server) {
+async fn init_creates_everything_that_check_requires(server: Server) {
     let database = Database::create(server, "init").await;
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
     let before = check(&settings).await;
-    before.fix("error", &["table `public.outbox`", "does not exist"]);
-    before.fix("error", &["publication `", "does not exist"]);
-    assert!(before.fix("error", &["pgoutbox.relay"]).contains("`pgoutbox init -c "));
+    before.expect_finding_and_get_fix("error", &["table `public.outbox`", "does not exist"]);
+    before.expect_finding_and_get_fix("error", &["publication `", "does not exist"]);
+    assert!(
+        before
+            .expect_finding_and_get_fix("error", &["pgoutbox.relay"])
+            .contains("`pgoutbox init -c ")
+    );
 
     let stdout = init(&database, &settings, &["--create-table"]).await;
     for part in
@@ -67,7 +71,7 @@ async fn init_makes_all_that_check_asks_for(server: Server) {
     {
         assert!(stdout.contains(part), "{stdout}");
     }
-    assert_eq!(check(&settings).await.of("error"), [""; 0]);
+    assert_eq!(check(&settings).await.findings("error"), [""; 0]);
 
     let failover = "SELECT to_jsonb(s) ->> 'failover' FROM pg_replication_slots AS s
                     WHERE slot_name = current_database()";
@@ -82,26 +86,27 @@ async fn init_makes_all_that_check_asks_for(server: Server) {
 
 async fn a_second_init_changes_nothing(server: Server) {
     let database = Database::create(server, "twice").await;
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
     init(&database, &settings, &["--create-table"]).await;
     let state_query = "SELECT to_jsonb(r), s.confirmed_flush_lsn FROM pgoutbox.relay AS r
                       JOIN pg_replication_slots AS s ON s.slot_name = slot";
-    let first = (made(&database).await, database.sql().rows(state_query).await);
+    let first = (describe_setup(&database).await, database.sql().rows(state_query).await);
     let stdout = init(&database, &settings, &["--create-table"]).await;
     assert!(stdout.lines().all(|line| line.starts_with("exists")), "{stdout}");
-    assert_eq!((made(&database).await, database.sql().rows(state_query).await), first);
+    assert_eq!((describe_setup(&database).await, database.sql().rows(state_query).await), first);
 
     // And the relay's own role finds nothing to do either.
-    let output = command(&settings, "init", &[]).await;
+    let output = run_command(&settings, "init", &[]).await;
     assert!(output.success, "{output:?}");
 }
 
 /// The script must also work while another transaction is open, for which the slot's creation has to wait.
 async fn the_printed_sql_does_what_init_does(server: Server) {
     let by_init = Database::create(server, "byinit").await;
-    init(&by_init, &settings(&by_init), &["--create-table"]).await;
+    init(&by_init, &stdout_settings(&by_init), &["--create-table"]).await;
     let by_hand = Database::create(server, "byhand").await;
-    let printed = command(&settings(&by_hand), "init", &["--print", "--create-table"]).await;
+    let printed =
+        run_command(&stdout_settings(&by_hand), "init", &["--print", "--create-table"]).await;
     assert!(printed.success, "{printed:?}");
     let script = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(script.path(), &printed.stdout).unwrap();
@@ -126,17 +131,17 @@ async fn the_printed_sql_does_what_init_does(server: Server) {
     .await;
     writer.run("COMMIT").await;
     running_script.await.unwrap();
-    assert_eq!(made(&by_hand).await, made(&by_init).await);
-    assert_eq!(check(&settings(&by_hand)).await.of("error"), [""; 0]);
+    assert_eq!(describe_setup(&by_hand).await, describe_setup(&by_init).await);
+    assert_eq!(check(&stdout_settings(&by_hand)).await.findings("error"), [""; 0]);
 
     // Running the script again changes nothing.
     run_to_end(&mut psql());
-    assert_eq!(made(&by_hand).await, made(&by_init).await);
+    assert_eq!(describe_setup(&by_hand).await, describe_setup(&by_init).await);
 }
 
-async fn a_role_that_owns_nothing_is_told_of_the_two_ways(server: Server) {
+async fn an_unprivileged_role_is_advised_to_use_an_admin_url_or_print(server: Server) {
     let database = Database::create(server, "denied").await;
-    let output = command(&settings(&database), "init", &["--create-table"]).await;
+    let output = run_command(&stdout_settings(&database), "init", &["--create-table"]).await;
     assert!(!output.success);
     // SQLSTATE 42501 is `insufficient_privilege`.
     for part in
@@ -144,34 +149,34 @@ async fn a_role_that_owns_nothing_is_told_of_the_two_ways(server: Server) {
     {
         assert!(output.stderr.contains(part), "{output:?}");
     }
-    assert_eq!(slots(&database).await.as_deref(), Some("0"));
+    assert_eq!(relay_slot_count(&database).await.as_deref(), Some("0"));
 }
 
-async fn a_slot_made_by_somebody_else_is_adopted(server: Server) {
+async fn an_existing_slot_is_adopted(server: Server) {
     let database = Database::create(server, "adopt").await;
     database.create_outbox().await;
     let name = database.name();
     let create = format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')");
     database.sql().value(&create).await;
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
     let stdout = init(&database, &settings, &[]).await;
     assert!(stdout.contains(&format!("adopted  slot {name}")), "{stdout}");
 
     // The state row of an adopted slot has no creation time.
     let created_at_query = "SELECT created_at FROM pgoutbox.relay WHERE slot = current_database()";
     assert_eq!(database.sql().rows(created_at_query).await, [[None]]);
-    assert_eq!(check(&settings).await.of("error"), [""; 0]);
+    assert_eq!(check(&settings).await.findings("error"), [""; 0]);
 
     database.sql().run("DELETE FROM pgoutbox.relay").await;
-    check(&settings).await.fix("warning", &["adopts it"]);
+    check(&settings).await.expect_finding_and_get_fix("warning", &["adopts it"]);
 }
 
-async fn a28_init_names_the_transaction_it_waits_for_and_leaves_no_slot(server: Server) {
+async fn init_names_the_transaction_it_waits_for_and_leaves_no_slot(server: Server) {
     // This needs a private server. On the shared one, `init` might wait for another test's transaction first.
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "a28").await;
     database.create_outbox().await;
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
     let writer = database.connect().await;
     writer.run("BEGIN").await;
     let xid = writer.value("SELECT pg_current_xact_id()").await.unwrap();
@@ -179,7 +184,7 @@ async fn a28_init_names_the_transaction_it_waits_for_and_leaves_no_slot(server: 
 
     // Both the progress message and the timeout error name the open transaction.
     let url = database.admin_url();
-    let output = command(&settings, "init", &["--url", &url, "--timeout", SLOT_TIMEOUT]).await;
+    let output = run_command(&settings, "init", &["--url", &url, "--timeout", SLOT_TIMEOUT]).await;
     assert!(!output.success);
     let (waiting, timeout_error) = output.stderr.split_once("timed out").expect(&output.stderr);
     for message in [waiting, timeout_error] {
@@ -187,12 +192,12 @@ async fn a28_init_names_the_transaction_it_waits_for_and_leaves_no_slot(server: 
             assert!(message.contains(part), "{part} in {message}");
         }
     }
-    assert_eq!(slots(&database).await.as_deref(), Some("0"));
+    assert_eq!(relay_slot_count(&database).await.as_deref(), Some("0"));
 
     // A second `init` succeeds once the transaction commits.
     let second_init = tokio::spawn({
         let settings = settings.clone();
-        async move { command(&settings, "init", &["--url", &url]).await }
+        async move { run_command(&settings, "init", &["--url", &url]).await }
     });
     wait_until("the slot's creation to wait", async || {
         let waits = "SELECT count(*) FROM pg_locks WHERE locktype = 'transactionid' AND NOT granted
@@ -204,10 +209,10 @@ async fn a28_init_names_the_transaction_it_waits_for_and_leaves_no_slot(server: 
     writer.run("COMMIT").await;
     let output = second_init.await.unwrap();
     assert!(output.success, "{output:?}");
-    assert_eq!(slots(&database).await.as_deref(), Some("1"));
+    assert_eq!(relay_slot_count(&database).await.as_deref(), Some("1"));
 }
 
-async fn a28_init_names_a_prepared_transaction_of_another_database(server: Server) {
+async fn init_names_a_prepared_transaction_of_another_database(server: Server) {
     let postgres = PrivatePostgres::start(server, &[("max_prepared_transactions", "2")]).await;
     let cluster = postgres.cluster();
     let database = Database::create_on(&cluster, "a28").await;
@@ -215,14 +220,14 @@ async fn a28_init_names_a_prepared_transaction_of_another_database(server: Serve
     let other_database = cluster.connect("postgres").await;
     other_database.run("BEGIN; CREATE TABLE t (x int); PREPARE TRANSACTION 'orphan'").await;
 
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
     let url = database.admin_url();
-    let output = command(&settings, "init", &["--url", &url, "--timeout", SLOT_TIMEOUT]).await;
+    let output = run_command(&settings, "init", &["--url", &url, "--timeout", SLOT_TIMEOUT]).await;
     assert!(!output.success);
     for part in ["gid `orphan`", "database `postgres`", "ROLLBACK PREPARED 'orphan'"] {
         assert!(output.stderr.contains(part), "{part} in {output:?}");
     }
-    assert_eq!(slots(&database).await.as_deref(), Some("0"));
+    assert_eq!(relay_slot_count(&database).await.as_deref(), Some("0"));
 
     other_database.run("ROLLBACK PREPARED 'orphan'").await;
     init(&database, &settings, &[]).await;

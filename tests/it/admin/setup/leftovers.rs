@@ -2,7 +2,7 @@
 //!
 //! The relay's role has the name of the test's database.
 
-use super::drop::dropped;
+use super::drop::run_drop_ok;
 use super::*;
 
 on_each_postgres!(the_printed_statements_let_the_role_be_dropped);
@@ -18,7 +18,7 @@ fn statements(output: &str) -> Vec<&str> {
 }
 
 /// Runs the printed statements, and fails unless `DROP ROLE` then works.
-async fn follow_and_drop_role(database: &Database, output: &str) {
+async fn apply_statements_and_drop_role(database: &Database, output: &str) {
     for statement in statements(output) {
         database.sql().run(statement).await;
     }
@@ -45,10 +45,10 @@ async fn the_printed_statements_let_the_role_be_dropped(server: Server) {
         {"table": "\"My App\".outbox", "retention": {"keep": "7d"}},
         {"table": "public.timers", "schedule": true},
     ]);
-    let settings = settings(&database).with("source.postgres.tables", tables);
+    let settings = stdout_settings(&database).with("source.postgres.tables", tables);
     init(&database, &settings, &["--create-table", "--partitioned"]).await;
 
-    let output = dropped(&database, &settings, &[]).await;
+    let output = run_drop_ok(&database, &settings, &[]).await;
     for expected in [
         "if nothing else connects as this role",
         "kept     daily partitions of table My App.outbox",
@@ -63,7 +63,7 @@ async fn the_printed_statements_let_the_role_be_dropped(server: Server) {
         assert!(output.contains(expected), "{expected} in {output}");
     }
     assert!(!output.contains("does not grant"), "{output}");
-    follow_and_drop_role(&database, &output).await;
+    apply_statements_and_drop_role(&database, &output).await;
 }
 
 async fn a_polling_relay_leaves_an_index_and_a_column_privilege(server: Server) {
@@ -71,12 +71,12 @@ async fn a_polling_relay_leaves_an_index_and_a_column_privilege(server: Server) 
     database.create_outbox().await;
     let sql = database.sql();
     sql.run("ALTER TABLE outbox ADD processed_at timestamptz; CREATE INDEX ON outbox (type)").await;
-    let settings = settings(&database).with("source.postgres.mode", "table");
+    let settings = stdout_settings(&database).with("source.postgres.mode", "table");
     init(&database, &settings, &[]).await;
 
-    let output = dropped(&database, &settings, &[]).await;
+    let output = run_drop_ok(&database, &settings, &[]).await;
     assert!(output.contains("REVOKE UPDATE (processed_at) ON TABLE public.outbox"), "{output}");
-    follow_and_drop_role(&database, &output).await;
+    apply_statements_and_drop_role(&database, &output).await;
     // The statements have dropped the relay's polling index, and kept the application's indexes.
     let indexes = "SELECT string_agg(indexname, ' ' ORDER BY indexname) FROM pg_indexes WHERE tablename = 'outbox'";
     assert_eq!(sql.value(indexes).await.as_deref(), Some("outbox_pkey outbox_type_idx"));
@@ -84,11 +84,11 @@ async fn a_polling_relay_leaves_an_index_and_a_column_privilege(server: Server) 
 
 async fn a_forced_drop_names_the_polling_relay_that_it_halts(server: Server) {
     let database = Database::create(server, "forced").await;
-    let settings = settings(&database).with("source.postgres.mode", "table");
+    let settings = stdout_settings(&database).with("source.postgres.mode", "table");
     init(&database, &settings, &["--create-table"]).await;
     let mut relay = Relay::streaming(&settings).await;
 
-    let output = command(&settings, "drop", &["--force", "--url", &database.admin_url()]).await;
+    let output = run_command(&settings, "drop", &["--force", "--url", &database.admin_url()]).await;
     let warning = format!("the relay is still running as pid {} on ", relay.pid());
     assert!(output.success && output.stderr.contains(&warning), "{output:?}");
     relay.wait_state("halted").await;
@@ -97,7 +97,7 @@ async fn a_forced_drop_names_the_polling_relay_that_it_halts(server: Server) {
 async fn privileges_that_others_may_need_come_with_a_caveat_or_no_statement(server: Server) {
     let database = Database::create(server, "caveat").await;
     let role = database.name();
-    let first = settings(&database);
+    let first = stdout_settings(&database);
     init(&database, &first, &["--create-table"]).await;
     let other = format!("{role}_2");
     let second = first
@@ -107,24 +107,24 @@ async fn privileges_that_others_may_need_come_with_a_caveat_or_no_statement(serv
     init(&database, &second, &[]).await;
 
     // The second relay may use the same role, so the statements come with a caveat.
-    let output = dropped(&database, &first, &["--dry-run"]).await;
+    let output = run_drop_ok(&database, &first, &["--dry-run"]).await;
     assert!(output.contains(&format!("only if no remaining relay ({other})")), "{output}");
     assert!(output.contains("ON TABLE pgoutbox.relay FROM"), "{output}");
 
     // The configured relay stays, and needs its role.
-    let output = dropped(&database, &first, &["--slot", &other]).await;
+    let output = run_drop_ok(&database, &first, &["--slot", &other]).await;
     assert!(!output.contains("REVOKE"), "{output}");
 
     // A privilege that `init` did not grant is mentioned, but not revoked.
     database.sql().run(&format!("CREATE TABLE users (); GRANT SELECT ON users TO {role}")).await;
-    let output = dropped(&database, &first, &["--dry-run"]).await;
+    let output = run_drop_ok(&database, &first, &["--dry-run"]).await;
     assert!(output.contains("users, which `init` does not grant"), "{output}");
     assert!(!statements(&output).concat().contains("users"), "{output}");
 
     // A role that writes to the outbox or owns it may be the application's, so nothing is revoked.
     for change in ["GRANT INSERT ON outbox TO", "ALTER TABLE outbox OWNER TO"] {
         database.sql().run(&format!("{change} {role}; GRANT pg_monitor TO {role}")).await;
-        let output = dropped(&database, &first, &["--dry-run"]).await;
+        let output = run_drop_ok(&database, &first, &["--dry-run"]).await;
         assert!(output.contains("the application may need them"), "{output}");
         assert!(!output.contains("REVOKE"), "{output}");
     }

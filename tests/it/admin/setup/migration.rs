@@ -2,7 +2,7 @@
 //!
 //! The SQL creates the outbox table, and ends with a comment that names the `init` command that completes the setup.
 
-use super::{check, init, typed};
+use super::{check, code_spans, init};
 use crate::support::{Database, Relay, Server, Settings};
 
 on_postgres!(
@@ -53,7 +53,10 @@ async fn a_partitioned_table_without_daily_partitions_is_reported(server: Server
     assert!(init(&database, &settings, &[]).await.contains(WARNING));
 
     sql.run("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('order', 'a', 'early')").await;
-    let fix = check(&settings).await.fix("warning", &[WARNING]);
-    Relay::follow(&settings, &typed(&fix)[0].replace("ADMIN", &database.admin_url()));
-    check(&settings).await.fix("ok", &["partitions of", "exist for"]);
+    let fix = check(&settings).await.expect_finding_and_get_fix("warning", &[WARNING]);
+    Relay::run_command_line(
+        &settings,
+        &code_spans(&fix)[0].replace("ADMIN", &database.admin_url()),
+    );
+    check(&settings).await.expect_finding_and_get_fix("ok", &["partitions of", "exist for"]);
 }

@@ -14,14 +14,14 @@ on_postgres!(
 );
 
 /// Creates a database with an outbox that can be polled, and runs `init` for a relay in `mode` (`table` means polling).
-async fn prepared(server: Server, mode: &str) -> (Database, Settings) {
+async fn initialized_outbox(server: Server, mode: &str) -> (Database, Settings) {
     let database = Database::create(server, "mistake").await;
     database.create_outbox().await;
     database
         .sql()
         .run("ALTER TABLE outbox ADD seq bigserial, ADD xid xid8 DEFAULT pg_current_xact_id()")
         .await;
-    let settings = settings(&database).with("source.postgres.mode", mode);
+    let settings = stdout_settings(&database).with("source.postgres.mode", mode);
     init(&database, &settings, &[]).await;
     (database, settings)
 }
@@ -32,7 +32,7 @@ fn stderr(output: &Output) -> String {
 
 async fn commands_do_not_act_on_another_relay_at_the_configured_address(server: Server) {
     // This relay polls, so commands must identify it even though it has no replication slot.
-    let (database, running) = prepared(server, "table").await;
+    let (database, running) = initialized_outbox(server, "table").await;
     let routes = json!([{"sink": "out", "match": {"aggregate_type": "order"}}]);
     let running = running.with("routes", routes).with_short_waits();
     let _relay = Relay::streaming(&running).await;
@@ -48,8 +48,8 @@ async fn commands_do_not_act_on_another_relay_at_the_configured_address(server: 
         assert!(!output.status.success(), "{output:?}");
         assert!(stderr(&output).contains("another relay answers at"), "{output:?}");
     }
-    assert_eq!(database.parked("parked").await, [1]);
-    let status = command(&stopped, "status", &["--json"]).await;
+    assert_eq!(database.parked_numbers("parked").await, [1]);
+    let status = run_command(&stopped, "status", &["--json"]).await;
     assert!(!status.success && status.stderr.contains("has slot `billing`"), "{status:?}");
 
     // Another address may lead to the same database, so that is only a warning.
@@ -66,11 +66,11 @@ async fn commands_do_not_act_on_another_relay_at_the_configured_address(server: 
     let output = run_parked(&stopped, &[&skip[..], &["--url", &url]].concat());
     assert!(output.status.success(), "{output:?}");
     assert!(stderr(&output).contains("warning: the relay at"), "{output:?}");
-    assert_eq!(database.parked("skipped").await, [1]);
+    assert_eq!(database.parked_numbers("skipped").await, [1]);
 }
 
 async fn an_administrator_url_of_another_server_gets_a_warning(server: Server) {
-    let (staging, settings) = prepared(server, "table").await;
+    let (staging, settings) = initialized_outbox(server, "table").await;
     let name = staging.name();
     let production = PrivatePostgres::start(server, &[]).await;
     production.cluster().connect("postgres").await.run(&format!("CREATE DATABASE {name}")).await;
@@ -84,19 +84,19 @@ async fn an_administrator_url_of_another_server_gets_a_warning(server: Server) {
         // A command omits the warning if the two servers take more than 3 s to answer.
         let to_other_server = [arguments, &["--url", other_server.as_str()]].concat();
         wait_until(&format!("`{name}` to warn about the other server"), async || {
-            let output = command(&settings, name, &to_other_server).await;
+            let output = run_command(&settings, name, &to_other_server).await;
             output.stderr.contains(warning).then_some(())
         })
         .await;
 
         let to_same_server = [arguments, &["--url", same_server.as_str()]].concat();
-        let output = command(&settings, name, &to_same_server).await;
+        let output = run_command(&settings, name, &to_same_server).await;
         assert!(!output.stderr.contains(warning), "{name}: {output:?}");
     }
 }
 
 async fn irreversible_options_warn_first_and_count_down_at_a_terminal(server: Server) {
-    let (database, settings) = prepared(server, "table").await;
+    let (database, settings) = initialized_outbox(server, "table").await;
     let retired = "CREATE TABLE retired (LIKE outbox INCLUDING ALL)";
     database.sql().run(retired).await;
     let table = json!({"table": "public.outbox", "retention": {"keep": "7d"}});
@@ -110,7 +110,7 @@ async fn irreversible_options_warn_first_and_count_down_at_a_terminal(server: Se
     let harmless: [(&'static str, &[&str]); 2] = [("recover", &[]), ("clean", &["--keep", "8d"])];
     let outbox_only = settings.with("source.postgres.tables", json!([table]));
     for (name, arguments) in harmless {
-        let output = command(&outbox_only, name, arguments).await;
+        let output = run_command(&outbox_only, name, arguments).await;
         assert!(output.success && !output.stderr.contains("warning"), "{name}: {output:?}");
     }
 
@@ -129,13 +129,13 @@ async fn irreversible_options_warn_first_and_count_down_at_a_terminal(server: Se
         let line = format!("{} {line} -c {}", settings.program.display(), file.display());
 
         // The command warns and counts down, and Ctrl-C cancels it. Nothing else is typed at the terminal.
-        let mut waiting = Relay::typed_on_a_terminal(&line, "");
+        let mut waiting = Relay::start_on_terminal(&line, "");
         waiting.wait_for_log(&["warning: ", warning]).await;
         waiting.interrupt();
         assert!(!waiting.wait_exit().await.success(), "{}", waiting.whole_log());
 
         // The same warning shows that the canceled command has changed nothing.
-        let mut confirmed = Relay::typed_on_a_terminal(&format!("{line} --yes"), "");
+        let mut confirmed = Relay::start_on_terminal(&format!("{line} --yes"), "");
         assert!(confirmed.wait_exit().await.success(), "{}", confirmed.whole_log());
         let output = confirmed.whole_log();
         assert!(output.contains(warning) && !output.contains("Continuing in"), "{output}");
@@ -143,7 +143,7 @@ async fn irreversible_options_warn_first_and_count_down_at_a_terminal(server: Se
 }
 
 async fn init_names_the_options_that_it_ignores(server: Server) {
-    let (database, settings) = prepared(server, "table").await;
+    let (database, settings) = initialized_outbox(server, "table").await;
     let url = database.admin_url();
     let cases: [(&[&str], &str); 3] = [
         (&["--schedule-only"], "ignoring `--schedule-only`: this command sets up the whole relay"),
@@ -154,13 +154,13 @@ async fn init_names_the_options_that_it_ignores(server: Server) {
         ),
     ];
     for (arguments, warning) in cases {
-        let output = command(&settings, "init", &[arguments, &["--url", &url]].concat()).await;
+        let output = run_command(&settings, "init", &[arguments, &["--url", &url]].concat()).await;
         assert!(output.success && output.stderr.contains(warning), "{output:?}");
     }
 
     let program = settings.program.display();
     let mut example =
-        Relay::typed(&format!("{program} init --example --existing send --url {url}"));
+        Relay::start_in_shell(&format!("{program} init --example --existing send --url {url}"));
     assert!(example.wait_exit().await.success());
     let output = example.whole_log();
     assert!(output.contains("ignoring `--existing`: this command only prints"), "{output}");

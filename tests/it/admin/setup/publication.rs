@@ -5,23 +5,23 @@
 use super::*;
 
 on_postgres!(
-    a11_the_publication_lets_the_application_update_and_delete,
-    a11_a_publication_that_endangers_the_application_is_a_warning,
-    a19_a_publication_without_the_root_option_is_refused,
-    a_publication_is_shared_only_where_somebody_says_so
+    the_publication_lets_the_application_update_and_delete,
+    a_publication_that_breaks_updates_and_deletes_is_a_warning,
+    a_publication_without_publish_via_partition_root_is_refused,
+    sharing_a_publication_requires_an_explicit_option
 );
-on_each_postgres!(what_a_publication_leaves_out_has_a_statement_that_mends_it);
+on_each_postgres!(omitted_columns_and_inserts_are_reported_with_a_working_fix);
 
 /// Creates an outbox with one row and no primary key. PostgreSQL rejects updates and deletes on such a table if a
 /// publication publishes them.
-const KEYLESS: &str = "
+const CREATE_KEYLESS_OUTBOX: &str = "
     CREATE TABLE outbox (id uuid, aggregate_type text, aggregate_id text, type text, payload jsonb);
     INSERT INTO outbox (id) VALUES (gen_random_uuid())";
 
-async fn a11_the_publication_lets_the_application_update_and_delete(server: Server) {
+async fn the_publication_lets_the_application_update_and_delete(server: Server) {
     let database = Database::create(server, "a11").await;
-    database.sql().run(KEYLESS).await;
-    let settings = settings(&database);
+    database.sql().run(CREATE_KEYLESS_OUTBOX).await;
+    let settings = stdout_settings(&database);
     init(&database, &settings, &[]).await;
 
     database.sql().run("UPDATE outbox SET type = 'x'; DELETE FROM outbox").await;
@@ -32,29 +32,36 @@ async fn a11_the_publication_lets_the_application_update_and_delete(server: Serv
         .await;
 
     let report = check(&settings).await;
-    assert_eq!(report.of("error"), [""; 0]);
-    assert!(!report.of("warning").iter().any(|line| line.contains("replica identity")));
+    assert_eq!(report.findings("error"), [""; 0]);
+    assert!(!report.findings("warning").iter().any(|line| line.contains("replica identity")));
 }
 
-async fn a11_a_publication_that_endangers_the_application_is_a_warning(server: Server) {
+async fn a_publication_that_breaks_updates_and_deletes_is_a_warning(server: Server) {
     let database = Database::create(server, "a11").await;
-    database.sql().run(KEYLESS).await;
+    database.sql().run(CREATE_KEYLESS_OUTBOX).await;
     database.sql().run(&format!("CREATE PUBLICATION {} FOR TABLE outbox", database.name())).await;
     assert!(database.sql().try_run("DELETE FROM outbox").await.is_err());
 
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
     init(&database, &settings, &[]).await;
     let report = check(&settings).await;
-    assert_eq!(report.of("error"), [""; 0]);
-    let fix = report.fix("warning", &["`public.outbox`", "no primary key or replica identity"]);
-    database.sql().run(typed(&fix)[0]).await;
+    assert_eq!(report.findings("error"), [""; 0]);
+    let fix = report.expect_finding_and_get_fix(
+        "warning",
+        &["`public.outbox`", "no primary key or replica identity"],
+    );
+    database.sql().run(code_spans(&fix)[0]).await;
     database.sql().run("DELETE FROM outbox").await;
     assert!(
-        !check(&settings).await.of("warning").iter().any(|line| line.contains("replica identity"))
+        !check(&settings)
+            .await
+            .findings("warning")
+            .iter()
+            .any(|line| line.contains("replica identity"))
     );
 }
 
-async fn a19_a_publication_without_the_root_option_is_refused(server: Server) {
+async fn a_publication_without_publish_via_partition_root_is_refused(server: Server) {
     let database = Database::create(server, "a19").await;
     database
         .sql()
@@ -71,24 +78,25 @@ async fn a19_a_publication_without_the_root_option_is_refused(server: Server) {
     );
     database.sql().run(&publication).await;
 
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
     let url = database.admin_url();
-    let output = command(&settings, "init", &["--url", &url]).await;
+    let output = run_command(&settings, "init", &["--url", &url]).await;
     assert!(!output.success && output.stderr.contains("publish_via_partition_root"), "{output:?}");
 
     let report = check(&settings).await;
-    let fix = report.fix("error", &["`public.outbox`", "under the partition names"]);
-    database.sql().run(typed(&fix)[0]).await;
+    let fix = report
+        .expect_finding_and_get_fix("error", &["`public.outbox`", "under the partition names"]);
+    database.sql().run(code_spans(&fix)[0]).await;
     init(&database, &settings, &[]).await;
-    assert_eq!(check(&settings).await.of("error"), [""; 0]);
+    assert_eq!(check(&settings).await.findings("error"), [""; 0]);
 }
 
-async fn a_publication_is_shared_only_where_somebody_says_so(server: Server) {
+async fn sharing_a_publication_requires_an_explicit_option(server: Server) {
     let database = Database::create(server, "shared").await;
     let sql = database.sql();
     database.create_outbox().await;
     sql.run("CREATE TABLE other (LIKE outbox INCLUDING ALL)").await;
-    let first = settings(&database);
+    let first = stdout_settings(&database);
     init(&database, &first, &[]).await;
 
     let slot = format!("{}_2", database.name());
@@ -97,7 +105,7 @@ async fn a_publication_is_shared_only_where_somebody_says_so(server: Server) {
         .with("source.postgres.slot", slot)
         .with("source.postgres.tables", json!([{"table": "public.other"}]));
     let url = database.admin_url();
-    let output = command(&second, "init", &["--url", &url]).await;
+    let output = run_command(&second, "init", &["--url", &url]).await;
     let names_first_relay =
         output.stderr.contains(&format!("used by the relay with slot `{}`", database.name()));
     assert!(!output.success && names_first_relay, "{output:?}");
@@ -106,13 +114,13 @@ async fn a_publication_is_shared_only_where_somebody_says_so(server: Server) {
     // From now on, neither relay needs the option.
     init(&database, &second, &[]).await;
     init(&database, &first, &[]).await;
-    assert_eq!(check(&first).await.of("error"), [""; 0]);
+    assert_eq!(check(&first).await.findings("error"), [""; 0]);
     sql.value(&format!("SELECT pg_drop_replication_slot('{}_2')", database.name())).await;
 }
 
 /// This test needs the newest server, because `EXCEPT` for publications was added in PostgreSQL 19.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_table_that_a_publication_excludes_is_let_in_and_no_other() {
+async fn the_fix_for_an_excluded_outbox_keeps_other_tables_excluded() {
     let database = Database::create(Server::Newest, "exclude").await;
     database.create_outbox().await;
     let sql = database.sql();
@@ -122,22 +130,24 @@ async fn a_table_that_a_publication_excludes_is_let_in_and_no_other() {
     let create = format!("CREATE PUBLICATION {name} FOR ALL TABLES");
     sql.run(&format!("{create} EXCEPT (TABLE outbox, \"Other\")")).await;
 
-    let settings = settings(&database);
-    let output = command(&settings, "init", &["--url", &database.admin_url()]).await;
+    let settings = stdout_settings(&database);
+    let output = run_command(&settings, "init", &["--url", &database.admin_url()]).await;
     assert!(!output.success && output.stderr.contains("is excluded from"), "{output:?}");
-    let fix = check(&settings).await.fix("error", &["`public.outbox`", "is excluded from"]);
-    sql.run(typed(&fix)[0]).await;
+    let fix = check(&settings)
+        .await
+        .expect_finding_and_get_fix("error", &["`public.outbox`", "is excluded from"]);
+    sql.run(code_spans(&fix)[0]).await;
     init(&database, &settings, &[]).await;
     let published = "SELECT string_agg(tablename, ' ') FROM pg_publication_tables
                      WHERE schemaname = 'public'";
     assert_eq!(sql.value(published).await.as_deref(), Some("outbox"));
 }
 
-async fn what_a_publication_leaves_out_has_a_statement_that_mends_it(server: Server) {
+async fn omitted_columns_and_inserts_are_reported_with_a_working_fix(server: Server) {
     let database = Database::create(server, "gaps").await;
     database.create_outbox().await;
     let name = database.name();
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
     init(&database, &settings, &[]).await;
 
     let republish_with = |clauses: &str| {
@@ -156,9 +166,9 @@ async fn what_a_publication_leaves_out_has_a_statement_that_mends_it(server: Ser
         ),
     ] {
         database.sql().run(&breaking_change).await;
-        let fix = check(&settings).await.fix("error", &words);
-        database.sql().run(typed(&fix)[0]).await;
-        assert_eq!(check(&settings).await.of("error"), [""; 0], "{breaking_change}");
+        let fix = check(&settings).await.expect_finding_and_get_fix("error", &words);
+        database.sql().run(code_spans(&fix)[0]).await;
+        assert_eq!(check(&settings).await.findings("error"), [""; 0], "{breaking_change}");
     }
 
     // The fix for the column list has kept the row filter, which may be intentional.
@@ -172,10 +182,11 @@ async fn what_a_publication_leaves_out_has_a_statement_that_mends_it(server: Ser
                      ALTER TABLE outbox ADD COLUMN aggregate_type text
                        GENERATED ALWAYS AS ('order') STORED";
     database.sql().run(generated).await;
-    let fix =
-        check(&settings).await.fix("error", &["`public.outbox`", "generated", "`aggregate_type`"]);
+    let fix = check(&settings)
+        .await
+        .expect_finding_and_get_fix("error", &["`public.outbox`", "generated", "`aggregate_type`"]);
     if server.major() >= 18 {
-        database.sql().run(typed(&fix)[0]).await;
-        assert_eq!(check(&settings).await.of("error"), [""; 0]);
+        database.sql().run(code_spans(&fix)[0]).await;
+        assert_eq!(check(&settings).await.findings("error"), [""; 0]);
     }
 }

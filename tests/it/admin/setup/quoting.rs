@@ -15,7 +15,7 @@ use crate::support::{postgres_client, run_to_end};
 on_postgres!(quoted_text_is_read_back_unchanged, names_stay_text_in_the_printed_script);
 
 /// The fragments from which random texts are built. Most are special to SQL, a terminal or pgoutbox's dollar quotes.
-const PIECES: [&str; 18] = [
+const TEXT_FRAGMENTS: [&str; 18] = [
     "a",
     "1",
     "ü",
@@ -48,7 +48,8 @@ async fn quoted_text_is_read_back_unchanged(server: Server) {
         .await;
         for _ in 0..100 {
             let count = random.random_range(1..6);
-            let text: String = (0..count).map(|_| *PIECES.choose(&mut random).unwrap()).collect();
+            let text: String =
+                (0..count).map(|_| *TEXT_FRAGMENTS.choose(&mut random).unwrap()).collect();
             let delimiter = dollar_quote(&text);
             let name = escape_identifier(&text);
             // The text is used in a comment and a literal, between dollar quotes, and as an identifier.
@@ -69,11 +70,12 @@ async fn names_stay_text_in_the_printed_script(server: Server) {
     let publication = "p$pgoutbox$ '\nSELECT 1/0; $slot$ public.outbox `\\";
     let table = "t$pgoutbox$\n); PRIMARY KEY DEFAULT 'insert'";
     let table = TableName { schema: "public".to_owned(), table: table.to_owned() };
-    let settings = settings(&database)
+    let settings = stdout_settings(&database)
         .with("source.postgres.publication", json!(publication))
         .with("source.postgres.tables", json!([table.sql(), "public.tenant_*"]));
 
-    let printed = command(&settings, "init", &["--print", "--create-table", "--partitioned"]).await;
+    let printed =
+        run_command(&settings, "init", &["--print", "--create-table", "--partitioned"]).await;
     assert!(printed.success, "{printed:?}");
     let script = tempfile::NamedTempFile::new().unwrap();
     fs::write(&script, &printed.stdout).unwrap();

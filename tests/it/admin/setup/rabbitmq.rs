@@ -2,17 +2,17 @@
 
 use serde_json::json;
 
-use super::{Checked, check, init};
+use super::{CheckReport, check, init};
 use crate::support::{Database, EXCHANGE, QueueKind, Rabbit, RabbitVersion, Settings};
 
 on_rabbitmq!(
-    check_finds_what_is_not_bound_and_what_would_lose_events,
-    check_says_what_it_cannot_know,
+    check_reports_unbound_routing_keys_and_queues_that_drop_messages,
+    check_reports_what_it_cannot_verify_without_the_management_api,
     check_reads_every_page_and_follows_alternate_exchanges,
 );
 
-async fn check_finds_what_is_not_bound_and_what_would_lose_events(version: RabbitVersion) {
-    let fixture = Scene::new(version, "bound").await;
+async fn check_reports_unbound_routing_keys_and_queues_that_drop_messages(version: RabbitVersion) {
+    let fixture = Fixture::new(version, "bound").await;
     // `check` derives three routing keys from these rows. The fourth is the constant `work` of the first route.
     for event_type in ["made", "made", "lost", "stored"] {
         fixture.insert(event_type).await;
@@ -31,9 +31,9 @@ async fn check_finds_what_is_not_bound_and_what_would_lose_events(version: Rabbi
         "sink `tasks` no queue is bound to exchange `{EXCHANGE}` for the routing key `payment.lost`: \
          the broker would return these events as unroutable"
     );
-    assert_eq!(report.of("error"), [unroutable_error]);
+    assert_eq!(report.findings("error"), [unroutable_error]);
     assert_eq!(
-        of_queues(&report),
+        queue_warnings(&report),
         [
             "sink `tasks` queue `small` drops its oldest message when it is full (`x-overflow` is \
              `drop-head`, the default)",
@@ -42,37 +42,38 @@ async fn check_finds_what_is_not_bound_and_what_would_lose_events(version: Rabbi
         ]
     );
     let binding_finding = "sink `tasks` 3 of 4 routing keys are bound to queues: kept, small, work";
-    assert!(report.of("ok").contains(&binding_finding.to_owned()), "{report:?}");
+    assert!(report.findings("ok").contains(&binding_finding.to_owned()), "{report:?}");
 
     rabbit.bind(EXCHANGE, "kept", "payment.#");
     let report = check(&fixture.settings).await;
-    assert_eq!(report.of("error"), [] as [&str; 0]);
+    assert_eq!(report.findings("error"), [] as [&str; 0]);
 }
 
-async fn check_says_what_it_cannot_know(version: RabbitVersion) {
-    let fixture = Scene::new(version, "unknown").await;
+async fn check_reports_what_it_cannot_verify_without_the_management_api(version: RabbitVersion) {
+    let fixture = Fixture::new(version, "unknown").await;
     // The missing exchange is an error, because `run` would not start without it.
     let report = check(&fixture.settings).await;
-    let missing = report.of("error");
+    let missing = report.findings("error");
     assert!(missing.iter().any(|line| line.contains(EXCHANGE)), "{missing:?}");
 
     fixture.rabbit.create_exchange(EXCHANGE, "topic", json!({}));
     let report = check(&fixture.without_management).await;
-    assert_eq!(report.of("error"), [] as [&str; 0]);
+    assert_eq!(report.findings("error"), [] as [&str; 0]);
     let unchecked_note = "sink `tasks` alarms, bindings and queues are not checked: this requires the RabbitMQ \
                 management API (`management: {url: …}`)";
-    assert!(report.of("ok").contains(&unchecked_note.to_owned()), "{report:?}");
+    assert!(report.findings("ok").contains(&unchecked_note.to_owned()), "{report:?}");
 
     // Without credentials for the management API, `check` uses the relay's user, who has no access to it.
     let api = json!({"url": fixture.rabbit.node().management.url()});
     let as_relay_user = fixture.without_management.with("sinks.tasks.rabbitmq.management", api);
     let report = check(&as_relay_user).await;
-    let fix = report.fix("warning", &["is not authorized to read the management API"]);
+    let fix = report
+        .expect_finding_and_get_fix("warning", &["is not authorized to read the management API"]);
     assert!(fix.contains("rabbitmqctl set_user_tags"), "{fix}");
 }
 
 async fn check_reads_every_page_and_follows_alternate_exchanges(version: RabbitVersion) {
-    let fixture = Scene::new(version, "pages").await;
+    let fixture = Fixture::new(version, "pages").await;
     fixture.insert("made").await;
     let rabbit = &fixture.rabbit;
     // These 500 exchanges fill the first page of the management API's listing.
@@ -89,20 +90,20 @@ async fn check_reads_every_page_and_follows_alternate_exchanges(version: RabbitV
     rabbit.bind("the/rest", "rest", "");
 
     let report = check(&fixture.settings).await;
-    assert_eq!(report.of("error"), [] as [&str; 0]);
+    assert_eq!(report.findings("error"), [] as [&str; 0]);
     assert!(
-        report.of("ok").iter().any(|line| line.contains("bound to queues: rest")),
+        report.findings("ok").iter().any(|line| line.contains("bound to queues: rest")),
         "{report:?}"
     );
 }
 
-fn of_queues(report: &Checked) -> Vec<String> {
-    let warnings = report.of("warning").into_iter();
+fn queue_warnings(report: &CheckReport) -> Vec<String> {
+    let warnings = report.findings("warning").into_iter();
     warnings.filter(|line| line.starts_with("sink `tasks` queue")).collect()
 }
 
 /// An initialized outbox and an empty virtual host. No relay is running.
-struct Scene {
+struct Fixture {
     /// The configuration with the administrator's credentials for the management API.
     settings: Settings,
     without_management: Settings,
@@ -110,7 +111,7 @@ struct Scene {
     rabbit: Rabbit,
 }
 
-impl Scene {
+impl Fixture {
     /// Creates the fixture. `name_hint` becomes part of the names of the database and the virtual host.
     async fn new(version: RabbitVersion, name_hint: &str) -> Self {
         let database = Database::create(version.postgres(), name_hint).await;

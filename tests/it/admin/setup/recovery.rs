@@ -6,15 +6,18 @@ use super::*;
 use crate::support::{self, Refusal, Sql};
 
 quick!(a_lost_slot_is_named_with_its_recovery);
-on_each_postgres!(a08_a_slot_that_is_gone_is_mended_as_printed);
-on_postgres!(a_marker_of_another_system_stops, rows_that_are_deleted_at_once_are_warned_of);
+on_each_postgres!(the_printed_fix_recovers_from_a_dropped_slot);
+on_postgres!(
+    state_from_another_server_is_an_error_until_recovery,
+    check_warns_about_rows_that_are_deleted_immediately
+);
 
 /// The slot is dropped while the relay is stopped. After `recover`, the unprocessed rows are unchanged and are delivered.
 /// If a column records their insertion order, they arrive in that order, although their physical order differs.
-async fn a08_a_slot_that_is_gone_is_mended_as_printed(server: Server) {
+async fn the_printed_fix_recovers_from_a_dropped_slot(server: Server) {
     for table in TABLES {
         let database = Database::create(server, "a08").await;
-        let settings = settings(&database).with("monitor.interval", "100ms");
+        let settings = stdout_settings(&database).with("monitor.interval", "100ms");
         let sql = database.sql();
         sql.run(table.create).await;
         init(&database, &settings, &["--create-table"]).await;
@@ -45,18 +48,18 @@ async fn a08_a_slot_that_is_gone_is_mended_as_printed(server: Server) {
         sql.value(&format!("SELECT pg_drop_replication_slot('{}')", database.name())).await;
 
         // The relay exits with code 1 until `recover` has run. A dry run is not enough.
-        let refusal = Refusal::of(&settings, &[]).await;
+        let refusal = Refusal::from_run(&settings, &[]).await;
         let refusal =
-            refusal.says(1, &["no longer exists", "5 rows are not known to be published"]);
-        let [recover] = &support::typed(&refusal.fix)[..] else { panic!("{refusal:?}") };
+            refusal.assert_error(1, &["no longer exists", "5 rows are not known to be published"]);
+        let [recover] = &support::code_spans(&refusal.fix)[..] else { panic!("{refusal:?}") };
 
-        let dry_run_output = Relay::follow(&settings, &format!("{recover} --dry-run"));
+        let dry_run_output = Relay::run_command_line(&settings, &format!("{recover} --dry-run"));
         assert!(
             dry_run_output.contains("5 rows are not known to be published"),
             "{dry_run_output}"
         );
-        Refusal::of(&settings, &[]).await.says(1, &["no longer exists"]);
-        Relay::follow(&settings, recover);
+        Refusal::from_run(&settings, &[]).await.assert_error(1, &["no longer exists"]);
+        Relay::run_command_line(&settings, recover);
         assert_eq!(sql.rows(rows).await, before);
 
         let mut relay = Relay::streaming(&settings).await;
@@ -70,7 +73,7 @@ async fn a08_a_slot_that_is_gone_is_mended_as_printed(server: Server) {
 }
 
 /// One way in which an application may define its outbox table.
-struct Table {
+struct OutboxDefinition {
     /// The `CREATE TABLE` statement, or an empty string if `init` creates the table.
     create: &'static str,
     /// The names of the columns for the aggregate type, the aggregate ID and the event type.
@@ -80,20 +83,23 @@ struct Table {
 }
 
 /// The table that `init --create-table` creates.
-const DEFAULT_TABLE: Table =
-    Table { create: "", columns: "aggregate_type, aggregate_id, event_type", is_ordered: true };
+const DEFAULT_TABLE: OutboxDefinition = OutboxDefinition {
+    create: "",
+    columns: "aggregate_type, aggregate_id, event_type",
+    is_ordered: true,
+};
 
 /// The default table, one in Debezium's layout, and one with generated columns.
-const TABLES: [Table; 3] = [
+const TABLES: [OutboxDefinition; 3] = [
     DEFAULT_TABLE,
-    Table {
+    OutboxDefinition {
         create: "CREATE TABLE outbox (id uuid PRIMARY KEY DEFAULT gen_random_uuid(),
                    aggregatetype varchar(255) NOT NULL, aggregateid varchar(255) NOT NULL,
                    type varchar(255) NOT NULL, payload jsonb)",
         columns: "aggregatetype, aggregateid, type",
         is_ordered: false,
     },
-    Table {
+    OutboxDefinition {
         create: "CREATE TABLE outbox (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
                    aggregate_type text, aggregate_id text, event_type text, payload jsonb,
                    size int GENERATED ALWAYS AS (octet_length(payload::text)) STORED)",
@@ -102,7 +108,7 @@ const TABLES: [Table; 3] = [
     },
 ];
 
-impl Table {
+impl OutboxDefinition {
     /// Inserts one row per number, each in its own transaction and with the number as its payload.
     async fn insert(&self, sql: &Sql, numbers: std::ops::RangeInclusive<u32>) {
         for n in numbers {
@@ -115,9 +121,9 @@ impl Table {
 
 /// State from another server is an error, because the URL may point to the wrong server. If the operator runs the advised
 /// `recover`, every row in the table is sent.
-async fn a_marker_of_another_system_stops(server: Server) {
+async fn state_from_another_server_is_an_error_until_recovery(server: Server) {
     let database = Database::create(server, "system").await;
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
     init(&database, &settings, &["--create-table"]).await;
     // This simulates a restored dump: the stored system identifier and table OID (`home`) no longer match.
     database.sql().run("UPDATE pgoutbox.relay SET system_identifier = '42', home = 1").await;
@@ -125,12 +131,13 @@ async fn a_marker_of_another_system_stops(server: Server) {
     DEFAULT_TABLE.insert(database.sql(), 1..=2).await;
     database.sql().run("UPDATE outbox SET xid = '1000000'").await;
 
-    let fix =
-        check(&settings).await.fix("error", &["was created on system 42", "2 rows are not known"]);
-    let output = command(&settings, "init", &[]).await;
+    let fix = check(&settings)
+        .await
+        .expect_finding_and_get_fix("error", &["was created on system 42", "2 rows are not known"]);
+    let output = run_command(&settings, "init", &[]).await;
     assert!(!output.success && output.stderr.contains("system 42"), "{output:?}");
 
-    Relay::follow(&settings, &support::typed(&fix)[0]);
+    Relay::run_command_line(&settings, &support::code_spans(&fix)[0]);
     let mut relay = Relay::streaming(&settings).await;
     DEFAULT_TABLE.insert(database.sql(), 3..=3).await;
     let sent = relay.wait_printed(3).await;
@@ -143,7 +150,7 @@ async fn a_lost_slot_is_named_with_its_recovery(server: Server) {
     let postgres = PrivatePostgres::start(server, &settings_of_server).await;
     let database = Database::create_on(&postgres.cluster(), "lost").await;
     let name = database.name();
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
     init(&database, &settings, &["--create-table"]).await;
 
     // 40 MB of WAL exceeds the slot's limit, so the checkpoint invalidates the slot.
@@ -152,20 +159,22 @@ async fn a_lost_slot_is_named_with_its_recovery(server: Server) {
     database.sql().value(write_wal).await;
     database.sql().run("CHECKPOINT").await;
 
-    let fix = check(&settings).await.fix("error", &[&format!("slot `{name}`"), "is lost"]);
-    let [recover] = &support::typed(&fix)[..] else { panic!("{fix}") };
-    Relay::follow(&settings, recover);
-    assert_eq!(check(&settings).await.of("error"), [""; 0]);
+    let fix = check(&settings)
+        .await
+        .expect_finding_and_get_fix("error", &[&format!("slot `{name}`"), "is lost"]);
+    let [recover] = &support::code_spans(&fix)[..] else { panic!("{fix}") };
+    Relay::run_command_line(&settings, recover);
+    assert_eq!(check(&settings).await.findings("error"), [""; 0]);
 }
 
 /// Deleted rows cannot be backfilled after a slot is lost, so `check` must warn before that happens.
-async fn rows_that_are_deleted_at_once_are_warned_of(server: Server) {
+async fn check_warns_about_rows_that_are_deleted_immediately(server: Server) {
     let database = Database::create(server, "deleted").await;
-    let settings = settings(&database).with("monitor.interval", "100ms");
+    let settings = stdout_settings(&database).with("monitor.interval", "100ms");
     init(&database, &settings, &["--create-table"]).await;
     let words = "rows that are deleted immediately cannot be backfilled";
     let is_warned =
-        async || check(&settings).await.of("warning").iter().any(|it| it.contains(words));
+        async || check(&settings).await.findings("warning").iter().any(|it| it.contains(words));
     let mut relay = Relay::streaming(&settings).await;
     assert!(!is_warned().await, "nothing was sent yet");
 

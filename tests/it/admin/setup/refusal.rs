@@ -6,23 +6,23 @@
 use super::*;
 
 on_postgres!(
-    a34_each_cause_has_its_line_and_no_slot_is_made,
-    a34_used_up_slots_leave_none_behind,
-    a34_a_standby_is_one_refusal,
+    each_setup_problem_has_its_own_error_and_no_slot_is_created,
+    init_fails_without_creating_a_slot_when_all_are_in_use,
+    a_standby_is_refused_with_a_single_error,
     a_relay_that_would_be_a_synchronous_standby_is_refused,
     a_wrong_password_is_never_shown
 );
 on_each_postgres!(
-    a34_a_server_that_writes_too_little_wal_is_refused,
+    a_server_with_minimal_wal_level_is_refused,
     a_failover_slot_needs_the_standbys_that_it_waits_for
 );
 
-async fn a34_each_cause_has_its_line_and_no_slot_is_made(server: Server) {
+async fn each_setup_problem_has_its_own_error_and_no_slot_is_created(server: Server) {
     let database = Database::create(server, "a34").await;
     let other = Database::create(server, "a34other").await;
     database.create_outbox().await;
     let name = database.name();
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
     init(&database, &settings, &[]).await;
 
     let count_slots =
@@ -31,48 +31,57 @@ async fn a34_each_cause_has_its_line_and_no_slot_is_made(server: Server) {
 
     // Each of the next steps breaks one thing, expects its error, and runs the SQL of the printed fix.
     database.sql().run(&format!("ALTER PUBLICATION {name} DROP TABLE outbox")).await;
-    let fix =
-        check(&settings).await.fix("error", &["table `public.outbox`", "is not in publication"]);
-    database.sql().run(typed(&fix)[0]).await;
+    let fix = check(&settings)
+        .await
+        .expect_finding_and_get_fix("error", &["table `public.outbox`", "is not in publication"]);
+    database.sql().run(code_spans(&fix)[0]).await;
 
     database.sql().run(&format!("ALTER ROLE {name} NOREPLICATION")).await;
-    let fix = check(&settings).await.fix("error", &["replication connection", "42501"]);
-    database.sql().run(typed(&fix)[0]).await;
+    let fix = check(&settings)
+        .await
+        .expect_finding_and_get_fix("error", &["replication connection", "42501"]);
+    database.sql().run(code_spans(&fix)[0]).await;
 
     database.sql().run(&format!("REVOKE SELECT ON outbox FROM {name}")).await;
-    let fix = check(&settings).await.fix("error", &["table `public.outbox`", "42501"]);
-    for grant in typed(&fix) {
+    let fix = check(&settings)
+        .await
+        .expect_finding_and_get_fix("error", &["table `public.outbox`", "42501"]);
+    for grant in code_spans(&fix) {
         database.sql().run(grant).await;
     }
 
     database.sql().run(&format!("REVOKE INSERT ON pgoutbox.relay FROM {name}")).await;
-    let fix = check(&settings).await.fix("error", &["table `pgoutbox.relay`", "42501"]);
-    for grant in typed(&fix) {
+    let fix = check(&settings)
+        .await
+        .expect_finding_and_get_fix("error", &["table `pgoutbox.relay`", "42501"]);
+    for grant in code_spans(&fix) {
         database.sql().run(grant).await;
     }
-    assert_eq!(check(&settings).await.of("error"), [""; 0]);
+    assert_eq!(check(&settings).await.findings("error"), [""; 0]);
 
     // An inaccessible schema causes only one error, and the slot is still checked. `run` prints the same fix.
     database.sql().run(&format!("REVOKE USAGE ON SCHEMA pgoutbox FROM {name}")).await;
     let report = check(&settings).await;
-    assert_eq!(report.of("error").len(), 1, "{report:?}");
+    assert_eq!(report.findings("error").len(), 1, "{report:?}");
     let slot = format!("slot `{name}` confirmed up to");
-    assert!(report.of("ok").iter().any(|line| line.starts_with(&slot)), "{report:?}");
-    let grants = report.fix("error", &["table `pgoutbox.relay`", "42501"]);
-    let output = command(&settings, "run", &[]).await;
-    assert!(!output.success && output.stderr.contains(typed(&grants)[0]), "{output:?}");
-    for grant in typed(&grants) {
+    assert!(report.findings("ok").iter().any(|line| line.starts_with(&slot)), "{report:?}");
+    let grants = report.expect_finding_and_get_fix("error", &["table `pgoutbox.relay`", "42501"]);
+    let output = run_command(&settings, "run", &[]).await;
+    assert!(!output.success && output.stderr.contains(code_spans(&grants)[0]), "{output:?}");
+    for grant in code_spans(&grants) {
         database.sql().run(grant).await;
     }
-    assert_eq!(check(&settings).await.of("error"), [""; 0]);
+    assert_eq!(check(&settings).await.findings("error"), [""; 0]);
 
     // Neither a slot of another database nor a physical slot can be used.
     let create_foreign_slot =
         format!("SELECT pg_create_logical_replication_slot('{}', 'pgoutput')", other.name());
     other.sql().value(&create_foreign_slot).await;
     let settings = settings.with("source.postgres.slot", other.name());
-    check(&settings).await.fix("error", &["belongs to the database", other.name()]);
-    let output = command(&settings, "init", &["--share-publication"]).await;
+    check(&settings)
+        .await
+        .expect_finding_and_get_fix("error", &["belongs to the database", other.name()]);
+    let output = run_command(&settings, "init", &["--share-publication"]).await;
     assert!(!output.success && output.stderr.contains(other.name()), "{output:?}");
 
     let physical = format!("{name}_physical");
@@ -81,88 +90,93 @@ async fn a34_each_cause_has_its_line_and_no_slot_is_made(server: Server) {
         .value(&format!("SELECT pg_create_physical_replication_slot('{physical}')"))
         .await;
     let settings = settings.with("source.postgres.slot", physical.as_str());
-    check(&settings).await.fix("error", &["is a physical slot"]);
+    check(&settings).await.expect_finding_and_get_fix("error", &["is a physical slot"]);
     database.sql().value(&format!("SELECT pg_drop_replication_slot('{physical}')")).await;
 
     assert_eq!(database.sql().value(count_slots).await, slots_before);
 }
 
-async fn a34_a_server_that_writes_too_little_wal_is_refused(server: Server) {
+async fn a_server_with_minimal_wal_level_is_refused(server: Server) {
     let minimal_wal = [("wal_level", "minimal"), ("max_wal_senders", "0")];
     let mut postgres = PrivatePostgres::start(server, &minimal_wal).await;
     let mut database = Database::create_on(&postgres.cluster(), "a34").await;
     database.create_outbox().await;
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
 
-    let fix = check(&settings).await.fix("error", &["`wal_level` is `minimal`"]);
+    let fix =
+        check(&settings).await.expect_finding_and_get_fix("error", &["`wal_level` is `minimal`"]);
     for name in ["init", "run"] {
-        let output = command(&settings, name, &[]).await;
+        let output = run_command(&settings, name, &[]).await;
         assert!(!output.success && output.stderr.contains("`wal_level`"), "{output:?}");
     }
 
-    for statement in typed(&fix) {
+    for statement in code_spans(&fix) {
         database.sql().run(statement).await;
     }
-    assert!(postgres.stop("fast").done);
+    assert!(postgres.stop("fast").has_stopped);
     postgres.start_again().await;
     database.reconnect().await;
     init(&database, &settings, &[]).await;
-    assert_eq!(check(&settings).await.of("error"), [""; 0]);
+    assert_eq!(check(&settings).await.findings("error"), [""; 0]);
 }
 
-async fn a34_used_up_slots_leave_none_behind(server: Server) {
+async fn init_fails_without_creating_a_slot_when_all_are_in_use(server: Server) {
     let postgres = PrivatePostgres::start(server, &[("max_replication_slots", "1")]).await;
     let database = Database::create_on(&postgres.cluster(), "a34").await;
     database.create_outbox().await;
     database.sql().value("SELECT pg_create_physical_replication_slot('other')").await;
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
     let url = database.admin_url();
-    let output = command(&settings, "init", &["--url", &url]).await;
+    let output = run_command(&settings, "init", &["--url", &url]).await;
     assert!(!output.success && output.stderr.contains("53400"), "{output:?}");
-    check(&settings).await.fix("error", &["`max_replication_slots`", "all 1 are in use"]);
-    assert_eq!(slots(&database).await.as_deref(), Some("0"));
+    check(&settings)
+        .await
+        .expect_finding_and_get_fix("error", &["`max_replication_slots`", "all 1 are in use"]);
+    assert_eq!(relay_slot_count(&database).await.as_deref(), Some("0"));
 }
 
 async fn a_wrong_password_is_never_shown(server: Server) {
     let database = Database::create(server, "secret").await;
     let url = database.relay_url().replace(":relay@", ":hush%20hush@");
-    let settings = settings(&database).with("source.postgres.url", url);
-    let output = command(&settings, "check", &[]).await;
+    let settings = stdout_settings(&database).with("source.postgres.url", url);
+    let output = run_command(&settings, "check", &[]).await;
     assert!(!output.success && output.stdout.contains("28P01"), "{output:?}");
-    let init_output = command(&settings, "init", &[]).await;
+    let init_output = run_command(&settings, "init", &[]).await;
     assert!(!init_output.success && init_output.stderr.contains("28P01"), "{init_output:?}");
     for text in [output.stdout, output.stderr, init_output.stdout, init_output.stderr] {
         assert!(!text.contains("hush"), "{text}");
     }
 }
 
-async fn a34_a_standby_is_one_refusal(server: Server) {
+async fn a_standby_is_refused_with_a_single_error(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "a34").await;
-    init(&database, &settings(&database), &["--create-table"]).await;
+    init(&database, &stdout_settings(&database), &["--create-table"]).await;
     let standby = postgres.start_standby(&[]).await;
-    let url = standby.cluster().url_of(database.name(), "relay", database.name());
-    let settings = settings(&database).with("source.postgres.url", url);
+    let url = standby.cluster().url_for_role(database.name(), "relay", database.name());
+    let settings = stdout_settings(&database).with("source.postgres.url", url);
 
     let report = check(&settings).await;
-    report.fix("error", &["is a standby"]);
-    assert_eq!(report.of("error").len(), 1, "{report:?}");
-    let output = command(&settings, "init", &[]).await;
+    report.expect_finding_and_get_fix("error", &["is a standby"]);
+    assert_eq!(report.findings("error").len(), 1, "{report:?}");
+    let output = run_command(&settings, "init", &[]).await;
     assert!(!output.success && output.stderr.contains("is a standby"), "{output:?}");
 }
 
 async fn a_relay_that_would_be_a_synchronous_standby_is_refused(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "sync").await;
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
     init(&database, &settings, &["--create-table"]).await;
     let sql = database.sql();
     // The wildcard also matches the relay, whose application name is `pgoutbox:orders`.
-    sql.set("synchronous_standby_names", "FIRST 1 (s1, *)").await;
+    sql.alter_system("synchronous_standby_names", "FIRST 1 (s1, *)").await;
     let show_setting = "SHOW synchronous_standby_names";
     wait_until("the setting", async || (!sql.value(show_setting).await?.is_empty()).then_some(()))
         .await;
-    check(&settings).await.fix("error", &["`synchronous_standby_names`", "pgoutbox:orders"]);
+    check(&settings)
+        .await
+        .expect_finding_and_get_fix("error", &["`synchronous_standby_names`", "pgoutbox:orders"]);
 }
 
 /// Failover slots were added in PostgreSQL 17, so this test skips older servers.
@@ -172,15 +186,17 @@ async fn a_failover_slot_needs_the_standbys_that_it_waits_for(server: Server) {
     }
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "failover").await;
-    let settings = settings(&database);
+    let settings = stdout_settings(&database);
     init(&database, &settings, &["--create-table"]).await;
     database.sql().value("SELECT pg_create_physical_replication_slot('s1')").await;
     let sql = database.sql();
-    sql.set("synchronized_standby_slots", "s1").await;
+    sql.alter_system("synchronized_standby_slots", "s1").await;
     let show_setting = "SHOW synchronized_standby_slots";
     wait_until("the setting", async || (!sql.value(show_setting).await?.is_empty()).then_some(()))
         .await;
-    check(&settings).await.fix("error", &["slot `s1`", "no standby connected"]);
+    check(&settings)
+        .await
+        .expect_finding_and_get_fix("error", &["slot `s1`", "no standby connected"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -190,7 +206,7 @@ async fn piped_check_output_is_text_and_names_a_role_that_cannot_log_in() {
     // This consumer property makes librdkafka log a warning, which must be neither JSON nor colored.
     let settings = Settings::new(&database, &Topics::new(&kafka_brokers(), "piped"))
         .with_kafka_property("fetch.min.bytes", "2");
-    let output = command(&settings, "check", &[]).await;
+    let output = run_command(&settings, "check", &[]).await;
     assert!(
         output.stderr.contains(" WARN ") && !output.stderr.contains(['{', '\x1b']),
         "{output:?}"

@@ -16,12 +16,12 @@ on_postgres!(
 
 /// A CA's certificate, and a server certificate for 127.0.0.1 that the CA issued, with its key. All are in PEM format.
 struct Certificates {
-    authority: String,
+    ca_certificate: String,
     server: String,
     server_key: String,
 }
 
-fn certificates() -> Certificates {
+fn generate_certificates() -> Certificates {
     let mut params = CertificateParams::new([]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     // The CA needs its own name, because OpenSSL treats a certificate with its issuer's subject as self-signed.
@@ -32,25 +32,29 @@ fn certificates() -> Certificates {
     let params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     let server = params.signed_by(&server_key, &authority).unwrap();
     Certificates {
-        authority: authority.pem(),
+        ca_certificate: authority.pem(),
         server: server.pem(),
         server_key: server_key.serialize_pem(),
     }
 }
 
 /// Starts a server that accepts the relay's role only over TLS, and creates a database on it.
-async fn encrypted(server: Server, certificate: &str, key: &str) -> (PrivatePostgres, Database) {
+async fn start_tls_only_server(
+    server: Server,
+    certificate: &str,
+    key: &str,
+) -> (PrivatePostgres, Database) {
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "tls").await;
 
     let data = postgres.data_directory();
-    put(&data, "server.crt", certificate);
-    put(&data, "server.key", key);
+    write_server_file(&data, "server.crt", certificate);
+    write_server_file(&data, "server.key", key);
     let name = database.name();
     let rules = format!(
         "hostssl all {name} 127.0.0.1/32 scram-sha-256\nhost all postgres 127.0.0.1/32 scram-sha-256\n"
     );
-    put(&data, "pg_hba.conf", &rules);
+    write_server_file(&data, "pg_hba.conf", &rules);
 
     database.sql().run("ALTER SYSTEM SET ssl = on").await;
     database.sql().run("SELECT pg_reload_conf()").await;
@@ -60,7 +64,7 @@ async fn encrypted(server: Server, certificate: &str, key: &str) -> (PrivatePost
 }
 
 /// Writes a file into the data directory, with the owner and mode that PostgreSQL requires of a private key.
-fn put(data_directory: &Path, name: &str, text: &str) {
+fn write_server_file(data_directory: &Path, name: &str, text: &str) {
     let file = data_directory.join(name);
     fs::write(&file, text).unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
@@ -69,28 +73,28 @@ fn put(data_directory: &Path, name: &str, text: &str) {
 }
 
 /// Configures a relay whose database URL has this host and these query parameters.
-fn with(database: &Database, host: &str, parameters: &str) -> Settings {
+fn settings_with_url(database: &Database, host: &str, parameters: &str) -> Settings {
     let url = database.relay_url().replace("127.0.0.1", host);
-    settings(database).with("source.postgres.url", format!("{url}?{parameters}"))
+    stdout_settings(database).with("source.postgres.url", format!("{url}?{parameters}"))
 }
 
 /// Asserts that `check` has reported one connection error with all of `words`, whose fix contains `fix_part`.
 #[track_caller]
-fn refuses(report: &Checked, words: &[&str], fix_part: &str) {
+fn assert_connection_error(report: &CheckReport, words: &[&str], fix_part: &str) {
     let mut all_words = vec!["connection"];
     all_words.extend(words);
-    let fix = report.fix("error", &all_words);
+    let fix = report.expect_finding_and_get_fix("error", &all_words);
     assert!(fix.contains(fix_part), "{fix}");
 }
 
 async fn sslmode_encrypts_and_verifies_as_in_libpq(server: Server) {
-    let certificates = certificates();
+    let certificates = generate_certificates();
     let (_postgres, database) =
-        encrypted(server, &certificates.server, &certificates.server_key).await;
-    init(&database, &settings(&database), &["--create-table"]).await;
+        start_tls_only_server(server, &certificates.server, &certificates.server_key).await;
+    init(&database, &stdout_settings(&database), &["--create-table"]).await;
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("ca.pem");
-    fs::write(&file, &certificates.authority).unwrap();
+    fs::write(&file, &certificates.ca_certificate).unwrap();
     let root_cert = format!("sslrootcert={}", file.display());
 
     for (host, parameters) in [
@@ -99,27 +103,32 @@ async fn sslmode_encrypts_and_verifies_as_in_libpq(server: Server) {
         ("localhost", format!("sslmode=verify-ca&{root_cert}")),
         ("127.0.0.1", format!("sslmode=verify-full&{root_cert}")),
     ] {
-        let report = check(&with(&database, host, &parameters)).await;
-        assert_eq!(report.of("error"), [""; 0], "{host} {parameters}");
+        let report = check(&settings_with_url(&database, host, &parameters)).await;
+        assert_eq!(report.findings("error"), [""; 0], "{host} {parameters}");
     }
 
     // SQLSTATE 28000 means here that no line of `pg_hba.conf` allows the connection.
-    let plain = check(&with(&database, "127.0.0.1", "sslmode=disable")).await;
-    refuses(&plain, &["28000"], "pg_hba.conf");
-    let wrong_host =
-        check(&with(&database, "localhost", &format!("sslmode=verify-full&{root_cert}"))).await;
-    refuses(&wrong_host, &["localhost"], "host name that matches the certificate");
-    let unknown_ca = check(&with(&database, "127.0.0.1", "sslmode=verify-full")).await;
-    refuses(&unknown_ca, &["certificate verify failed"], "sslrootcert");
+    let plain = check(&settings_with_url(&database, "127.0.0.1", "sslmode=disable")).await;
+    assert_connection_error(&plain, &["28000"], "pg_hba.conf");
+    let wrong_host = check(&settings_with_url(
+        &database,
+        "localhost",
+        &format!("sslmode=verify-full&{root_cert}"),
+    ))
+    .await;
+    assert_connection_error(&wrong_host, &["localhost"], "host name that matches the certificate");
+    let unknown_ca = check(&settings_with_url(&database, "127.0.0.1", "sslmode=verify-full")).await;
+    assert_connection_error(&unknown_ca, &["certificate verify failed"], "sslrootcert");
 }
 
 async fn a_server_without_tls_is_refused_unless_tls_is_only_preferred(server: Server) {
     let database = Database::create(server, "plain").await;
-    init(&database, &settings(&database), &["--create-table"]).await;
-    let preferred = check(&with(&database, "127.0.0.1", "sslmode=prefer")).await;
-    assert_eq!(preferred.of("error"), [""; 0]);
+    init(&database, &stdout_settings(&database), &["--create-table"]).await;
+    let preferred = check(&settings_with_url(&database, "127.0.0.1", "sslmode=prefer")).await;
+    assert_eq!(preferred.findings("error"), [""; 0]);
     for mode in ["require", "verify-full"] {
-        let report = check(&with(&database, "127.0.0.1", &format!("sslmode={mode}"))).await;
-        refuses(&report, &["does not support TLS"], "");
+        let report =
+            check(&settings_with_url(&database, "127.0.0.1", &format!("sslmode={mode}"))).await;
+        assert_connection_error(&report, &["does not support TLS"], "");
     }
 }

@@ -14,27 +14,28 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use serde_json::{Value, json};
 
-use super::{count_as_published, counts, said, verify};
+use super::{nonzero_counts, record_all_rows_as_processed, verify, verify_as_text};
 use crate::support::{
-    Database, Reader, Relay, Server, Settings, Topics, kafka_brokers, listed, wait_while_moving,
+    Database, Reader, Relay, Server, Settings, Topics, kafka_brokers, list_parked,
+    wait_while_progressing,
 };
 
 quick!(each_deviation_is_named_with_its_events);
 on_postgres!(
-    lost_events_are_sent_by_the_command_that_is_named,
-    what_the_relay_still_has_is_not_missing,
-    what_the_topic_has_deleted_is_not_missing,
-    an_idle_topic_of_another_time_is_not_read
+    the_advised_resend_delivers_the_missing_events,
+    parked_dropped_and_unprocessed_events_are_not_missing,
+    records_that_kafka_has_deleted_are_not_missing,
+    only_rows_in_the_time_range_are_compared
 );
 
 /// An initialized, empty outbox, and the topic `order` with one partition and one replica. No relay is running.
-struct Scene {
+struct Fixture {
     database: Database,
     topics: Topics,
     settings: Settings,
 }
 
-impl Scene {
+impl Fixture {
     async fn new(server: Server, name_hint: &str) -> Self {
         let database = Database::create(server, name_hint).await;
         database.create_outbox().await;
@@ -49,12 +50,12 @@ impl Scene {
     }
 
     /// Simulates the loss of all existing events: the slot skips them, but their rows count as processed.
-    async fn lose_all(&self) {
+    async fn lose_all_events(&self) {
         let name = self.database.name();
         let wal_end = "pg_current_wal_insert_lsn()";
         let advance = format!("SELECT pg_replication_slot_advance('{name}', {wal_end})");
         self.database.sql().run(&advance).await;
-        count_as_published(&self.database).await;
+        record_all_rows_as_processed(&self.database).await;
     }
 
     /// Produces records without a relay. Each is given as its key, its event's number and the names of extra headers.
@@ -66,7 +67,7 @@ impl Scene {
         let now = i64::try_from(now.as_millis()).unwrap();
 
         for (key, n, extra_headers) in records {
-            let id = self.database.id(*n).await;
+            let id = self.database.event_id(*n).await;
             let mut headers = OwnedHeaders::new().insert(Header { key: "id", value: Some(&id) });
             for name in *extra_headers {
                 headers = headers.insert(Header { key: name, value: Some("x") });
@@ -81,7 +82,7 @@ impl Scene {
 }
 
 /// Returns the numbers of the events that the report lists as examples of one kind of deviation.
-async fn numbers(database: &Database, deviation: &Value) -> Vec<String> {
+async fn example_numbers(database: &Database, deviation: &Value) -> Vec<String> {
     let mut numbers = Vec::new();
     for example in deviation["examples"].as_array().unwrap() {
         let id = example["id"].as_str().unwrap();
@@ -92,15 +93,15 @@ async fn numbers(database: &Database, deviation: &Value) -> Vec<String> {
 }
 
 async fn each_deviation_is_named_with_its_events(server: Server) {
-    let fixture = Scene::new(server, "deviate").await;
-    let Scene { database, settings, .. } = &fixture;
+    let fixture = Fixture::new(server, "deviate").await;
+    let Fixture { database, settings, .. } = &fixture;
     for n in 1..=6 {
         database.insert("order", "a", n).await;
     }
     for n in 7..=9 {
         database.insert("order", "b", n).await;
     }
-    fixture.lose_all().await;
+    fixture.lose_all_events().await;
 
     // In key `a`, event 2 is out of order, 4 is duplicated, 5 is missing, and 1 and 6 are resent. Key `b` ends with a
     // duplicate of 7, which makes it stale, and the row of event 8 is deleted.
@@ -133,47 +134,47 @@ async fn each_deviation_is_named_with_its_events(server: Server) {
         ("copies", &["4", "7"]),
     ] {
         assert_eq!(report[kind]["count"], expected.len(), "{kind}: {report:#}");
-        assert_eq!(numbers(database, &report[kind]).await, expected, "{kind}: {report:#}");
+        assert_eq!(example_numbers(database, &report[kind]).await, expected, "{kind}: {report:#}");
     }
     assert_eq!(report["unknown"]["count"], 1, "{report:#}");
 
     let late = &report["out_of_order"]["examples"][0];
     let location = ["key", "topic", "partition", "offset"].map(|name| late[name].clone());
     assert_eq!(json!(location), json!(["a", fixture.topics.name("order"), 0, 2]));
-    let text = said(settings, &[]);
-    let id = database.id(5).await;
+    let text = verify_as_text(settings, &[]);
+    let id = database.event_id(5).await;
     assert!(text.contains("resend -c") && text.contains(&format!("--id {id}")), "{text}");
 }
 
 /// The slot skips two events, so the relay never reads them.
-async fn lost_events_are_sent_by_the_command_that_is_named(server: Server) {
-    let fixture = Scene::new(server, "lost").await;
-    let Scene { database, settings, topics } = &fixture;
+async fn the_advised_resend_delivers_the_missing_events(server: Server) {
+    let fixture = Fixture::new(server, "lost").await;
+    let Fixture { database, settings, topics } = &fixture;
     for n in 1..=2 {
         database.insert("order", "a", n).await;
     }
-    fixture.lose_all().await;
+    fixture.lose_all_events().await;
     let mut relay = Relay::streaming(settings).await;
     database.insert("order", "b", 3).await;
     Reader::new(topics).read_count(1);
     assert!(relay.terminate().await.success());
-    count_as_published(database).await;
+    record_all_rows_as_processed(database).await;
 
     let (passed, report) = verify(settings, &["--since", "1h"]);
-    assert!(!passed && counts(&report) == [("missing", 2)], "{report:#}");
-    let text = said(settings, &["--since", "1h"]);
+    assert!(!passed && nonzero_counts(&report) == [("missing", 2)], "{report:#}");
+    let text = verify_as_text(settings, &["--since", "1h"]);
     let fix = text.split('`').find(|it| it.starts_with("pgoutbox resend -c")).expect("a fix");
 
     let _relay = Relay::streaming(settings).await;
-    tokio::task::block_in_place(|| Relay::follow(settings, fix));
+    tokio::task::block_in_place(|| Relay::run_command_line(settings, fix));
     let (passed, report) = verify(settings, &["--topic", &topics.name("order")]);
-    assert!(passed && counts(&report).is_empty(), "{report:#}");
+    assert!(passed && nonzero_counts(&report).is_empty(), "{report:#}");
     assert_eq!(report["events"], 3);
 }
 
-async fn what_the_relay_still_has_is_not_missing(server: Server) {
-    let fixture = Scene::new(server, "has").await;
-    let Scene { database, topics, settings } = &fixture;
+async fn parked_dropped_and_unprocessed_events_are_not_missing(server: Server) {
+    let fixture = Fixture::new(server, "has").await;
+    let Fixture { database, topics, settings } = &fixture;
     topics.configure("order", &[("max.message.bytes", "2000")]).await;
     let routes = json!([
         {"match": {"aggregate_type": "noise"}, "drop": true},
@@ -188,25 +189,29 @@ async fn what_the_relay_still_has_is_not_missing(server: Server) {
     database.sql().run(big).await;
     database.insert("noise", "a", 2).await;
     database.insert("order", "b", 3).await;
-    wait_while_moving("an event to be parked", async || {
-        let parked = listed(&settings, &[]).len();
+    wait_while_progressing("an event to be parked", async || {
+        let parked = list_parked(&settings, &[]).len();
         if parked == 1 { Ok(()) } else { Err(parked) }
     })
     .await;
     Reader::new(topics).read_count(1);
     assert!(relay.terminate().await.success());
-    count_as_published(database).await;
+    record_all_rows_as_processed(database).await;
     database.insert("order", "b", 4).await;
 
     let (passed, report) = verify(&settings, &[]);
     assert!(passed, "{report:#}");
-    assert_eq!(counts(&report), [("dropped", 1), ("parked", 1), ("waiting", 1)], "{report:#}");
+    assert_eq!(
+        nonzero_counts(&report),
+        [("dropped", 1), ("parked", 1), ("waiting", 1)],
+        "{report:#}"
+    );
     assert_eq!(report["events"], 1);
 }
 
-async fn what_the_topic_has_deleted_is_not_missing(server: Server) {
-    let fixture = Scene::new(server, "deleted").await;
-    let Scene { database, topics, settings } = &fixture;
+async fn records_that_kafka_has_deleted_are_not_missing(server: Server) {
+    let fixture = Fixture::new(server, "deleted").await;
+    let Fixture { database, topics, settings } = &fixture;
     let mut relay = Relay::streaming(settings).await;
     for n in 1..=5 {
         database.insert("order", "a", n).await;
@@ -222,34 +227,34 @@ async fn what_the_topic_has_deleted_is_not_missing(server: Server) {
     before.add_partition_offset(&topics.name("order"), 0, Offset::Offset(2)).unwrap();
     admin.delete_records(&before, &AdminOptions::new()).await.unwrap();
     assert!(relay.terminate().await.success());
-    count_as_published(database).await;
+    record_all_rows_as_processed(database).await;
 
     let (passed, report) = verify(settings, &[]);
     assert!(passed, "{report:#}");
-    assert_eq!(counts(&report), [("unknown", 1), ("deleted", 2)], "{report:#}");
+    assert_eq!(nonzero_counts(&report), [("unknown", 1), ("deleted", 2)], "{report:#}");
 }
 
 /// All rows are dated a day ago. Events 1 to 3 are lost, and 4 to 6 are delivered now. A check of the last hour must report
 /// neither the old losses nor the new records of old rows, but a check of the time before must find the losses.
-async fn an_idle_topic_of_another_time_is_not_read(server: Server) {
-    let fixture = Scene::new(server, "time").await;
-    let Scene { database, topics, settings } = &fixture;
+async fn only_rows_in_the_time_range_are_compared(server: Server) {
+    let fixture = Fixture::new(server, "time").await;
+    let Fixture { database, topics, settings } = &fixture;
     let insert_old_rows =
         "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, created_at)
                SELECT 'order', 'a', 'happened', jsonb_build_object('n', n), now() - interval '1 day'
                FROM generate_series(1, 3) AS n";
     database.sql().run(insert_old_rows).await;
-    fixture.lose_all().await;
+    fixture.lose_all_events().await;
     let mut relay = Relay::streaming(settings).await;
     database.sql().run(&insert_old_rows.replace("(1, 3)", "(4, 6)")).await;
     Reader::new(topics).read_count(3);
     assert!(relay.terminate().await.success());
-    count_as_published(database).await;
+    record_all_rows_as_processed(database).await;
 
     let topic = topics.name("order");
     let (passed, report) = verify(settings, &["--since", "1h", "--topic", &topic]);
-    assert!(passed && counts(&report).is_empty(), "{report:#}");
+    assert!(passed && nonzero_counts(&report).is_empty(), "{report:#}");
     assert_eq!((&report["events"], &report["records"]), (&json!(0), &json!(3)));
     let (passed, report) = verify(settings, &["--until", "1h"]);
-    assert!(!passed && counts(&report) == [("missing", 3)], "{report:#}");
+    assert!(!passed && nonzero_counts(&report) == [("missing", 3)], "{report:#}");
 }

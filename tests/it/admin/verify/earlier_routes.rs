@@ -33,10 +33,10 @@ async fn events_are_found_in_the_topic_that_their_receipts_name(server: Server) 
     let old = history.route_to("old");
     let new = history.route_to("new");
     history.init(&old);
-    history.relay(&old, 1..=3).await;
-    history.relay(&new, 4..=5).await;
+    history.write_and_relay(&old, 1..=3).await;
+    history.write_and_relay(&new, 4..=5).await;
 
-    let (report, text) = history.passes(&new).await;
+    let (report, text) = history.assert_verify_passes(&new).await;
     let topic = history.topics.name("old");
     assert_eq!(destinations(&report), json!([["found", topic, 3]]));
     assert_eq!(report["events"], 2);
@@ -49,19 +49,19 @@ async fn an_earlier_topic_may_have_expired_or_be_gone(server: Server) {
     let old = history.route_to("old");
     let new = history.route_to("new");
     history.init(&old);
-    history.relay(&old, 1..=3).await;
-    history.relay(&new, 4..=4).await;
+    history.write_and_relay(&old, 1..=3).await;
+    history.write_and_relay(&new, 4..=4).await;
     let topic = history.topics.name("old");
 
     // Deleting the first two records simulates topic retention.
     let mut expired = TopicPartitionList::new();
     expired.add_partition_offset(&topic, 0, Offset::Offset(2)).unwrap();
     history.topics.admin().delete_records(&expired, &AdminOptions::new()).await.unwrap();
-    let (report, _) = history.passes(&new).await;
+    let (report, _) = history.assert_verify_passes(&new).await;
     assert_eq!(destinations(&report), json!([["removed", topic, 2], ["found", topic, 1]]));
 
     history.topics.delete("old").await;
-    let (report, text) = history.passes(&new).await;
+    let (report, text) = history.assert_verify_passes(&new).await;
     assert_eq!(destinations(&report), json!([["unreadable", topic, 3]]));
     assert!(text.contains("partly verified"), "{text}");
 }
@@ -72,9 +72,9 @@ async fn events_with_an_earlier_key_are_found(server: Server) {
     let by_aggregate = history.route_to("order");
     let by_id = by_aggregate.clone().with("routes.0.key", "${id}");
     history.init(&by_aggregate);
-    history.relay(&by_aggregate, 1..=3).await;
+    history.write_and_relay(&by_aggregate, 1..=3).await;
 
-    let (report, _) = history.passes(&by_id).await;
+    let (report, _) = history.assert_verify_passes(&by_id).await;
     assert_eq!(destinations(&report), json!([["found", history.topics.name("order"), 3]]));
 }
 
@@ -87,9 +87,9 @@ async fn events_that_a_route_dropped_are_not_missing(server: Server) {
     ]);
     let dropping = delivering.clone().with("routes", routes);
     history.init(&dropping);
-    history.relay(&dropping, 1..=3).await;
+    history.write_and_relay(&dropping, 1..=3).await;
 
-    let (report, text) = history.passes(&delivering).await;
+    let (report, text) = history.assert_verify_passes(&delivering).await;
     assert_eq!(destinations(&report), json!([["dropped", null, 3]]));
     assert!(text.contains("3 events dropped by routing"), "{text}");
 }
@@ -101,10 +101,10 @@ async fn events_that_rabbitmq_received_are_not_missing(server: Server) {
     let to_rabbit = Settings::rabbit(&history.database, &rabbit);
     let to_kafka = history.route_to("order");
     history.init(&to_rabbit);
-    history.relay(&to_rabbit, 1..=3).await;
-    history.relay(&to_kafka, 4..=4).await;
+    history.write_and_relay(&to_rabbit, 1..=3).await;
+    history.write_and_relay(&to_kafka, 4..=4).await;
 
-    let (report, text) = history.passes(&to_kafka).await;
+    let (report, text) = history.assert_verify_passes(&to_kafka).await;
     assert_eq!(report["elsewhere"]["unverified"], 3, "{text}");
     assert!(text.contains("through sink `tasks` (not checked)"), "{text}");
     assert!(text.contains("partly verified"), "{text}");
@@ -114,22 +114,22 @@ async fn events_that_rabbitmq_received_are_not_missing(server: Server) {
 async fn events_in_a_former_cluster_are_not_missing(server: Server) {
     let history = History::new(server, &["order"]).await;
     let topic = history.topics.name("order");
-    let former_cluster = PrivateKafka::lent().await;
+    let former_cluster = PrivateKafka::from_pool().await;
     let former_topic = Topics::named(&former_cluster.brokers(), &topic);
     // The empty suffix gives exactly the name `topic`. The topic has one partition and one replica.
     former_topic.create("", 1, 1, &[]).await;
     let former = Settings::new(&history.database, &former_topic).with("routes.0.topic", &*topic);
     let current = history.route_to("order");
     history.init(&former);
-    history.relay(&former, 1..=3).await;
-    history.relay(&current, 4..=5).await;
+    history.write_and_relay(&former, 1..=3).await;
+    history.write_and_relay(&current, 4..=5).await;
 
-    let (report, text) = history.passes(&current).await;
+    let (report, text) = history.assert_verify_passes(&current).await;
     assert_eq!(destinations(&report), json!([["other_cluster", topic, 3]]));
     assert!(text.contains("in another Kafka cluster"), "{text}");
 
     // Events 4 and 5 are still reported if the new cluster loses them.
     history.recreate_topic("order").await;
-    let (report, _) = history.misses(&current, 2).await;
+    let (report, _) = history.assert_missing_count(&current, 2).await;
     assert_eq!(report["elsewhere"]["count"], 3);
 }

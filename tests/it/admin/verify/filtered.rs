@@ -2,11 +2,11 @@
 //! streaming, `resend`, `verify`, `recover` and polling must all ignore them.
 
 use super::*;
-use crate::support::{Reader, Server, Topics, first_texts, kafka_brokers, wait_until};
+use crate::support::{Reader, Server, Topics, deduplicated_texts, kafka_brokers, wait_until};
 
-on_each_postgres!(rows_that_the_publication_leaves_out_are_no_events);
+on_each_postgres!(rows_that_the_publication_filters_out_are_not_events);
 
-async fn rows_that_the_publication_leaves_out_are_no_events(server: Server) {
+async fn rows_that_the_publication_filters_out_are_not_events(server: Server) {
     let database = Database::create(server, "filter").await;
     database.create_outbox().await;
     let sql = database.sql();
@@ -59,7 +59,7 @@ async fn rows_that_the_publication_leaves_out_are_no_events(server: Server) {
     assert_eq!(reader.read_to_end().len(), 6);
     assert!(relay.terminate().await.success());
 
-    count_as_published(&database).await;
+    record_all_rows_as_processed(&database).await;
     let (passed, report) = verify(&settings, &[]);
     assert!(passed && report["events"] == 3, "{report:#}");
 
@@ -83,6 +83,6 @@ async fn rows_that_the_publication_leaves_out_are_no_events(server: Server) {
     reader.read_until("the last event", |records| {
         records.last().is_some_and(|it| it.text() == "{\"n\": 11}")
     });
-    assert_eq!(first_texts(reader.read_to_end()), payloads(&[1, 3, 5, 7, 9, 11]));
+    assert_eq!(deduplicated_texts(reader.read_to_end()), payloads(&[1, 3, 5, 7, 9, 11]));
     relay.wait_status("no row to wait", |status| status["monitor"]["unsent_events"] == 0).await;
 }

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use serde_json::Value;
 use tokio::task::block_in_place;
 
-use super::{count_as_published, said, verify};
+use super::{record_all_rows_as_processed, verify, verify_as_text};
 use crate::support::{Database, Relay, Server, Settings, Topics, kafka_brokers};
 
 /// An outbox and its topics. A relay runs only for the duration of a method call.
@@ -50,7 +50,7 @@ impl History {
     }
 
     /// Writes these events, and runs a relay until it has stored their receipts.
-    pub(super) async fn relay(&self, settings: &Settings, numbers: RangeInclusive<u32>) {
+    pub(super) async fn write_and_relay(&self, settings: &Settings, numbers: RangeInclusive<u32>) {
         let mut relay = Relay::streaming(settings).await;
         self.write("order", numbers).await;
         self.database.wait_confirmed(self.database.wal_end().await).await;
@@ -63,7 +63,7 @@ impl History {
         let advance =
             format!("SELECT pg_replication_slot_advance('{slot}', pg_current_wal_insert_lsn())");
         self.database.sql().run(&advance).await;
-        count_as_published(&self.database).await;
+        record_all_rows_as_processed(&self.database).await;
     }
 
     /// Deletes a topic with its records, and creates it again with one partition and one replica.
@@ -76,26 +76,30 @@ impl History {
     pub(super) async fn resend(&self, settings: &Settings, commands: &[String]) {
         let mut relay = Relay::streaming(settings).await;
         for command in commands {
-            block_in_place(|| Relay::follow(settings, command));
+            block_in_place(|| Relay::run_command_line(settings, command));
         }
         assert!(relay.terminate().await.success());
     }
 
     /// Asserts that `verify` succeeds, with no fix and no record that lacks a row. Returns its JSON and its text.
-    pub(super) async fn passes(&self, settings: &Settings) -> (Value, String) {
-        count_as_published(&self.database).await;
+    pub(super) async fn assert_verify_passes(&self, settings: &Settings) -> (Value, String) {
+        record_all_rows_as_processed(&self.database).await;
         let (passed, report) = verify(settings, &[]);
-        let text = said(settings, &[]);
+        let text = verify_as_text(settings, &[]);
         assert!(passed && !text.contains("fix:"), "{text}");
         assert_eq!(report["unknown"]["count"], 0, "{text}");
         (report, text)
     }
 
     /// Expects `verify` to fail with this many missing events. Returns its JSON and its text.
-    pub(super) async fn misses(&self, settings: &Settings, count: u64) -> (Value, String) {
-        count_as_published(&self.database).await;
+    pub(super) async fn assert_missing_count(
+        &self,
+        settings: &Settings,
+        count: u64,
+    ) -> (Value, String) {
+        record_all_rows_as_processed(&self.database).await;
         let (passed, report) = verify(settings, &[]);
-        let text = said(settings, &[]);
+        let text = verify_as_text(settings, &[]);
         assert!(!passed && text.contains("fix:"), "{text}");
         assert_eq!(report["missing"]["count"], count, "{text}");
         (report, text)
@@ -103,7 +107,7 @@ impl History {
 }
 
 /// Returns the commands that the text of a report advises as fixes.
-pub(super) fn fixes(text: &str) -> Vec<String> {
+pub(super) fn advised_commands(text: &str) -> Vec<String> {
     let commands = text.lines().filter_map(|line| line.split_once("fix: `")?.1.strip_suffix('`'));
     commands.map(str::to_owned).collect()
 }

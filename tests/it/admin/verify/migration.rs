@@ -11,7 +11,7 @@ use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use serde_json::{Value, json};
 
-use super::{count_as_published, said, verify};
+use super::{record_all_rows_as_processed, verify, verify_as_text};
 use crate::support::{Database, Reader, Relay, Server, Settings, Topics, kafka_brokers};
 
 quick!(equal_records_pass_and_nothing_is_created);
@@ -28,10 +28,10 @@ on_postgres!(
 );
 
 /// 2026-01-02T00:00:00Z in milliseconds. The record of event `n` is `n` minutes later.
-const MIDNIGHT: i64 = 1_767_312_000_000;
+const MIDNIGHT_MS: i64 = 1_767_312_000_000;
 
 /// An outbox on which `init` has not run, and its topic `order`.
-struct Scene {
+struct Fixture {
     database: Database,
     topics: Topics,
     /// A configuration that matches the default [`DebeziumRecord`], which has no `eventType` header.
@@ -39,7 +39,7 @@ struct Scene {
 }
 
 /// A record to produce. By default, it is encoded as Kafka Connect's `StringConverter` would encode it.
-struct Written {
+struct DebeziumRecord {
     /// The event's number, from 1, which is also in its payload.
     n: u32,
     key: String,
@@ -47,9 +47,9 @@ struct Written {
     headers: Vec<(&'static str, String)>,
 }
 
-impl Scene {
+impl Fixture {
     /// Creates an outbox with `event_count` events of one key, and an empty topic with six partitions and one replica.
-    async fn new(server: Server, event_count: u32) -> Self {
+    async fn with_events(server: Server, event_count: u32) -> Self {
         let database = Database::create(server, "migration").await;
         database.create_outbox().await;
         database.sql().run("GRANT SELECT ON outbox TO PUBLIC").await;
@@ -64,7 +64,7 @@ impl Scene {
     }
 
     /// Produces a record for every row, after `change` has edited it. It chooses partitions as the Java client does.
-    async fn produce(&self, change: impl Fn(&mut Written)) {
+    async fn produce(&self, change: impl Fn(&mut DebeziumRecord)) {
         let mut config = ClientConfig::new();
         config.set("bootstrap.servers", self.topics.brokers()).set("partitioner", "murmur2");
         let producer: BaseProducer = config.create().unwrap();
@@ -76,7 +76,7 @@ impl Scene {
 
         for (n, id, value) in serde_json::from_str::<Vec<(u32, String, String)>>(&rows).unwrap() {
             let headers = vec![("__debezium.context.taskId", "0".to_owned()), ("id", id)];
-            let mut draft = Written { n, key: "private-key".to_owned(), value, headers };
+            let mut draft = DebeziumRecord { n, key: "private-key".to_owned(), value, headers };
             change(&mut draft);
 
             let mut headers = OwnedHeaders::new();
@@ -84,7 +84,7 @@ impl Scene {
                 headers = headers.insert(Header { key, value: Some(value) });
             }
             let record = BaseRecord::to(&topic).key(&draft.key).payload(&draft.value);
-            let record = record.headers(headers).timestamp(MIDNIGHT + i64::from(n) * 60_000);
+            let record = record.headers(headers).timestamp(MIDNIGHT_MS + i64::from(n) * 60_000);
             producer.send(record).map_err(|(error, _)| error).unwrap();
         }
         producer.flush(Duration::from_secs(60)).unwrap();
@@ -92,7 +92,7 @@ impl Scene {
 }
 
 /// Adds the event type as the header `kind`, and encodes the record as `JsonConverter` does without schemas.
-fn as_json(draft: &mut Written) {
+fn encode_as_json(draft: &mut DebeziumRecord) {
     draft.headers.push(("kind", "happened".to_owned()));
     let headers = draft.headers.iter_mut().map(|(_, value)| value);
     for text in headers.chain([&mut draft.key, &mut draft.value]) {
@@ -101,7 +101,7 @@ fn as_json(draft: &mut Written) {
 }
 
 /// Runs `verify --migration`, and returns whether it succeeded, and its report.
-fn migration(settings: &Settings, arguments: &[&str]) -> (bool, Value) {
+fn verify_migration(settings: &Settings, arguments: &[&str]) -> (bool, Value) {
     verify(settings, &[&["--migration"], arguments].concat())
 }
 
@@ -117,17 +117,17 @@ fn differences(report: &Value) -> Vec<String> {
 }
 
 async fn equal_records_pass_and_nothing_is_created(server: Server) {
-    let fixture = Scene::new(server, 3).await;
+    let fixture = Fixture::with_events(server, 3).await;
     let order = fixture.topics.name("order");
-    let (passed, report) = migration(&fixture.settings, &["--topic", &order]);
+    let (passed, report) = verify_migration(&fixture.settings, &["--topic", &order]);
     assert!(!passed && report["with_row"] == 0, "{report:#}");
-    let text = said(&fixture.settings, &["--migration", "--topic", &order]);
+    let text = verify_as_text(&fixture.settings, &["--migration", "--topic", &order]);
     assert!(text.contains("failed: nothing was compared"), "{text}");
 
     fixture.produce(|_| {}).await;
-    let (passed, report) = migration(&fixture.settings, &[]);
+    let (passed, report) = verify_migration(&fixture.settings, &[]);
     assert!(passed && report["with_row"] == 3, "{report:#}");
-    let text = said(&fixture.settings, &["--migration"]);
+    let text = verify_as_text(&fixture.settings, &["--migration"]);
     assert!(text.contains("ok: no differences in 3 records"), "{text}");
     assert!(text.contains("does not send the `__debezium.context.*` headers"), "{text}");
     // The command has created neither the schema `pgoutbox` nor a slot.
@@ -137,10 +137,10 @@ async fn equal_records_pass_and_nothing_is_created(server: Server) {
 }
 
 async fn each_difference_names_a_fix_that_removes_it(server: Server) {
-    let fixture = Scene::new(server, 7).await;
-    fixture.produce(as_json).await;
+    let fixture = Fixture::with_events(server, 7).await;
+    fixture.produce(encode_as_json).await;
     let settings = Settings::new(&fixture.database, &fixture.topics);
-    let (passed, report) = migration(&settings, &[]);
+    let (passed, report) = verify_migration(&settings, &[]);
     let expected = [
         "7 key routes[0].converters.key json",
         "7 header routes[0].headers.eventType null",
@@ -153,9 +153,12 @@ async fn each_difference_names_a_fix_that_removes_it(server: Server) {
     assert!(!passed && report["different"] == 7);
     // Only the first five events are listed as examples.
     let examples = report["differences"][0]["examples"].as_array().unwrap();
-    assert_eq!((examples.len(), &examples[0]["id"]), (5, &json!(fixture.database.id(1).await)));
+    assert_eq!(
+        (examples.len(), &examples[0]["id"]),
+        (5, &json!(fixture.database.event_id(1).await))
+    );
 
-    let text = said(&settings, &["--migration"]);
+    let text = verify_as_text(&settings, &["--migration"]);
     assert!(text.contains("fix: set `routes[0].converters.key` to `json`"), "{text}");
     // Neither form of the report reveals a key, a header value or a payload.
     for content in ["private-key", "happened", "n\\\"", "\"n\""] {
@@ -165,19 +168,19 @@ async fn each_difference_names_a_fix_that_removes_it(server: Server) {
     let fixed = settings
         .with("routes.0.converters", json!({"key": "json", "value": "json", "headers": "json"}))
         .with("routes.0.headers", json!({"eventType": null, "kind": "${type}"}));
-    let (passed, report) = migration(&fixed, &[]);
+    let (passed, report) = verify_migration(&fixed, &[]);
     assert!(passed && report["with_row"] == 7, "{report:#}");
 
     // If the key comes from the wrong column, the fix names the right one.
-    let (_, report) = migration(&fixed.with("routes.0.key", "${type}"), &[]);
+    let (_, report) = verify_migration(&fixed.with("routes.0.key", "${type}"), &[]);
     assert_eq!(differences(&report)[0], "7 key routes[0].key '${aggregate_id}'");
 }
 
 async fn encodings_and_header_names_are_compared_without_rows(server: Server) {
-    let fixture = Scene::new(server, 2).await;
-    fixture.produce(as_json).await;
+    let fixture = Fixture::with_events(server, 2).await;
+    fixture.produce(encode_as_json).await;
     fixture.database.sql().run("DELETE FROM outbox").await;
-    let (passed, report) = migration(&fixture.settings, &[]);
+    let (passed, report) = verify_migration(&fixture.settings, &[]);
     let expected = [
         "2 key routes[0].converters.key json",
         "2 header routes[0].converters.headers json",
@@ -190,34 +193,34 @@ async fn encodings_and_header_names_are_compared_without_rows(server: Server) {
     let fixed = (fixture.settings.clone())
         .with("routes.0.converters", json!({"key": "json", "value": "json", "headers": "json"}))
         .with("routes.0.headers.kind", "${type}");
-    let (passed, _) = migration(&fixed, &[]);
+    let (passed, _) = verify_migration(&fixed, &[]);
     assert!(passed);
-    let text = said(&fixed, &["--migration"]);
+    let text = verify_as_text(&fixed, &["--migration"]);
     assert!(text.contains("partly verified: no differences in 2 records"), "{text}");
 }
 
 async fn an_expanded_payload_needs_two_settings(server: Server) {
-    let fixture = Scene::new(server, 1).await;
+    let fixture = Fixture::with_events(server, 1).await;
     // When Debezium expands a JSON payload, it serializes it again without PostgreSQL's spaces.
     fixture.produce(|it| it.value = it.value.replace(' ', "")).await;
     let expected = [
         "1 value routes[0].converters.value json",
         "1 value routes[0].converters.expand_payload true",
     ];
-    let (_, report) = migration(&fixture.settings, &[]);
+    let (_, report) = verify_migration(&fixture.settings, &[]);
     assert_eq!(differences(&report), expected);
 
     fixture.database.sql().run("DELETE FROM outbox").await;
-    let (_, report) = migration(&fixture.settings, &[]);
+    let (_, report) = verify_migration(&fixture.settings, &[]);
     assert_eq!(differences(&report), expected);
 }
 
 async fn records_are_found_although_the_topic_is_wrong(server: Server) {
-    let fixture = Scene::new(server, 2).await;
+    let fixture = Fixture::with_events(server, 2).await;
     fixture.produce(|_| {}).await;
     let wrong =
         fixture.settings.clone().with("routes.0.topic", fixture.topics.name("x.${aggregate_type}"));
-    let (passed, report) = migration(&wrong, &[]);
+    let (passed, report) = verify_migration(&wrong, &[]);
     let right = fixture.topics.name("${aggregate_type}");
     assert_eq!(differences(&report), [format!("2 topic routes[0].topic '{right}'")]);
     assert!(!passed);
@@ -225,14 +228,14 @@ async fn records_are_found_although_the_topic_is_wrong(server: Server) {
     // Without rows, nothing proves that the topic belongs to this outbox.
     fixture.database.sql().run("DELETE FROM outbox").await;
     let order = fixture.topics.name("order");
-    let (passed, report) = migration(&wrong, &[]);
+    let (passed, report) = verify_migration(&wrong, &[]);
     assert!(!passed && report["possible_topics"][0] == order, "{report:#}");
-    let (_, report) = migration(&wrong, &["--topic", &order]);
+    let (_, report) = verify_migration(&wrong, &["--topic", &order]);
     assert_eq!(differences(&report), ["2 topic routes[0].topic -"]);
 }
 
 async fn the_sample_is_the_newest_records_of_the_time_range(server: Server) {
-    let fixture = Scene::new(server, 6).await;
+    let fixture = Fixture::with_events(server, 6).await;
     // Only the record of event 3, at 00:03, differs. A comparison fails if its sample includes that record.
     fixture
         .produce(|draft| {
@@ -243,7 +246,7 @@ async fn the_sample_is_the_newest_records_of_the_time_range(server: Server) {
         .await;
 
     let passed_and_sample_size = |arguments: &[&str]| {
-        let (passed, report) = migration(&fixture.settings, arguments);
+        let (passed, report) = verify_migration(&fixture.settings, arguments);
         (passed, report["with_row"].as_u64().unwrap())
     };
     assert_eq!(passed_and_sample_size(&[]), (false, 6));
@@ -257,39 +260,39 @@ async fn the_sample_is_the_newest_records_of_the_time_range(server: Server) {
 }
 
 async fn large_rows_are_all_compared(server: Server) {
-    let fixture = Scene::new(server, 12).await;
+    let fixture = Fixture::with_events(server, 12).await;
     let sql = fixture.database.sql();
     sql.run(
         "UPDATE outbox SET payload = payload || jsonb_build_object('text', repeat('x', 800000))",
     )
     .await;
     fixture.produce(|_| {}).await;
-    let (passed, report) = migration(&fixture.settings, &[]);
+    let (passed, report) = verify_migration(&fixture.settings, &[]);
     assert!(passed && report["with_row"] == 12, "{report:#}");
 }
 
 /// Serial IDs also occur in other applications' topics, so a matching ID does not prove that a record is from this outbox.
 async fn a_serial_id_alone_does_not_link_another_topic(server: Server) {
-    let fixture = Scene::new(server, 2).await;
+    let fixture = Fixture::with_events(server, 2).await;
     let sql = fixture.database.sql();
     sql.run("ALTER TABLE outbox ALTER id DROP DEFAULT, ALTER id TYPE bigint USING (payload->'n')::bigint").await;
     fixture.produce(|it| it.value = "of another application".to_owned()).await;
     let other = fixture.settings.clone().with("routes.0.topic", fixture.topics.name("other"));
-    let (_, report) = migration(&other, &[]);
+    let (_, report) = verify_migration(&other, &[]);
     assert!(report["with_row"] == 0 && report["different"] == 0, "{report:#}");
-    let (_, report) = migration(&fixture.settings, &[]);
+    let (_, report) = verify_migration(&fixture.settings, &[]);
     assert_eq!(differences(&report), ["2 value routes[0].value -"]);
 }
 
 async fn a_role_without_select_is_told_the_grant(server: Server) {
-    let fixture = Scene::new(server, 0).await;
+    let fixture = Fixture::with_events(server, 0).await;
     fixture.database.sql().run("REVOKE SELECT ON outbox FROM PUBLIC").await;
-    let text = said(&fixture.settings, &["--migration"]);
+    let text = verify_as_text(&fixture.settings, &["--migration"]);
     assert!(text.contains(r#"GRANT SELECT ON "public"."outbox""#), "{text}");
 }
 
 async fn plain_verify_matches_encoded_ids_and_keys(server: Server) {
-    let fixture = Scene::new(server, 0).await;
+    let fixture = Fixture::with_events(server, 0).await;
     let converters = json!({"key": "json_with_schema", "headers": "json_with_schema"});
     let settings = fixture.settings.clone().with("routes.0.converters", converters);
     Relay::init(&settings, &fixture.database.admin_url());
@@ -300,8 +303,8 @@ async fn plain_verify_matches_encoded_ids_and_keys(server: Server) {
     assert!(relay.terminate().await.success());
     // Event 2 counts as processed but is never sent. Event 1 must be recognized despite its encoding.
     fixture.database.insert("order", "a", 2).await;
-    count_as_published(&fixture.database).await;
+    record_all_rows_as_processed(&fixture.database).await;
     let (_, report) = verify(&settings, &[]);
-    assert_eq!(super::counts(&report), [("missing", 1)], "{report:#}");
-    assert_eq!(report["missing"]["examples"][0]["id"], fixture.database.id(2).await);
+    assert_eq!(super::nonzero_counts(&report), [("missing", 1)], "{report:#}");
+    assert_eq!(report["missing"]["examples"][0]["id"], fixture.database.event_id(2).await);
 }

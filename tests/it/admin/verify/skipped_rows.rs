@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::task::block_in_place;
 
 use super::history::History;
-use super::losses::causes;
+use super::missing_events::missing_causes;
 use crate::support::{Relay, Server, Settings};
 
 on_each_postgres!(skipped_rows_stay_excluded_after_a_rewrite);
@@ -31,10 +31,10 @@ async fn skipped_rows_stay_excluded_after_a_rewrite(server: Server) {
     let settings = history.route_to("order");
     history.write("order", 1..=3).await;
     init_and_skip(&history, &settings);
-    history.relay(&settings, 4..=5).await;
+    history.write_and_relay(&settings, 4..=5).await;
     history.database.sql().run(REWRITE).await;
 
-    let (report, _) = history.passes(&settings).await;
+    let (report, _) = history.assert_verify_passes(&settings).await;
     assert_eq!(report["absent"]["earlier"], 3);
 
     // A row that was written after the setup and lost is still reported after a rewrite.
@@ -42,8 +42,8 @@ async fn skipped_rows_stay_excluded_after_a_rewrite(server: Server) {
     history.lose_pending().await;
     // Shortening the column forces a second rewrite.
     history.database.sql().run(&REWRITE.replace("100", "50")).await;
-    let (report, _) = history.misses(&settings, 1).await;
-    assert_eq!(causes(&report), json!({"no_receipt": 1}));
+    let (report, _) = history.assert_missing_count(&settings, 1).await;
+    assert_eq!(missing_causes(&report), json!({"no_receipt": 1}));
 }
 
 async fn skipped_rows_of_an_added_table_are_excluded(server: Server) {
@@ -57,15 +57,15 @@ async fn skipped_rows_of_an_added_table_are_excluded(server: Server) {
     let tables = json!(["public.outbox", "public.added"]);
     let settings = history.route_to("order").with("source.postgres.tables", tables);
     init_and_skip(&history, &settings);
-    history.relay(&settings, 1..=1).await;
+    history.write_and_relay(&settings, 1..=1).await;
 
-    let (report, _) = history.passes(&settings).await;
+    let (report, _) = history.assert_verify_passes(&settings).await;
     assert_eq!(report["absent"]["earlier"], 1);
 
     // A row that is written to the added table afterwards and lost is still reported.
     sql.run(add_row).await;
     history.lose_pending().await;
-    let (_, text) = history.misses(&settings, 1).await;
+    let (_, text) = history.assert_missing_count(&settings, 1).await;
     assert!(text.contains("--table public.added --id "), "{text}");
 }
 
@@ -77,7 +77,7 @@ async fn rewritten_rows_without_a_creation_time_are_reported_as_uncertain(server
     init_and_skip(&history, &settings);
     history.database.sql().run(REWRITE).await;
 
-    let (report, text) = history.misses(&settings, 3).await;
-    assert_eq!(causes(&report), json!({"maybe_before_setup": 3}));
+    let (report, text) = history.assert_missing_count(&settings, 3).await;
+    assert_eq!(missing_causes(&report), json!({"maybe_before_setup": 3}));
     assert!(text.contains("possibly skipped by `init`"), "{text}");
 }

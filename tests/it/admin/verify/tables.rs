@@ -2,22 +2,18 @@
 
 use serde_json::json;
 
-use super::{count_as_published, counts, verify};
+use super::{nonzero_counts, record_all_rows_as_processed, verify};
 use crate::postgres::polling::PolledOutbox;
 use crate::support::{
     Database, Reader, Relay, Server, Settings, Topics, kafka_brokers, wait_until,
 };
 
-on_postgres!(
-    a21_quoted_tables_are_compared,
-    polled_tables_are_compared,
-    a_queue_cannot_be_read_back,
-);
+on_postgres!(quoted_tables_are_compared, polled_tables_are_compared, verify_requires_a_kafka_sink,);
 
-on_each_postgres!(a_clean_topic_has_nothing_to_tell);
+on_each_postgres!(a_complete_topic_passes_despite_relay_crashes);
 
 /// The table has no `xid` column, so `verify` must rely on PostgreSQL's system columns.
-async fn a_clean_topic_has_nothing_to_tell(server: Server) {
+async fn a_complete_topic_passes_despite_relay_crashes(server: Server) {
     let database = Database::create(server, "clean").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "clean");
@@ -44,18 +40,18 @@ async fn a_clean_topic_has_nothing_to_tell(server: Server) {
     }
     database.wait_confirmed(database.wal_end().await).await;
     assert!(relay.terminate().await.success());
-    count_as_published(&database).await;
+    record_all_rows_as_processed(&database).await;
 
     let (passed, report) = verify(&settings, &[]);
     assert!(passed, "{report:#}");
-    let mut reported = counts(&report);
+    let mut reported = nonzero_counts(&report);
     reported.retain(|(kind, _)| *kind != "copies");
     assert_eq!(reported, [("earlier", 1)], "{report:#}");
     let records = reader.read_to_end().len();
     assert_eq!((&report["events"], &report["records"]), (&json!(3000), &json!(records)));
 }
 
-async fn a21_quoted_tables_are_compared(server: Server) {
+async fn quoted_tables_are_compared(server: Server) {
     let database = Database::create(server, "a21v").await;
     let sql = database.sql();
     sql.run(
@@ -102,10 +98,10 @@ async fn a21_quoted_tables_are_compared(server: Server) {
     .await;
     Reader::new(&topics).read_count(7);
     assert!(relay.terminate().await.success());
-    count_as_published(&database).await;
+    record_all_rows_as_processed(&database).await;
 
     let (passed, report) = verify(&settings, &[]);
-    assert!(passed && counts(&report).is_empty(), "{report:#}");
+    assert!(passed && nonzero_counts(&report).is_empty(), "{report:#}");
     assert_eq!(report["events"], 7);
     // `public.outbox` has no column that records the insertion order, which the report notes.
     assert!(report["notes"][0].as_str().unwrap().contains("public.outbox"), "{report:#}");
@@ -115,7 +111,7 @@ async fn a21_quoted_tables_are_compared(server: Server) {
     sql.run(&format!(r#"DELETE FROM "Sales Ops"."OutBox" WHERE "Id" = 7; DELETE FROM billing.outbox WHERE id = '{}'"#, id(2)))
         .await;
     let (_, report) = verify(&settings, &[]);
-    assert_eq!(counts(&report), [("unknown", 2)], "{report:#}");
+    assert_eq!(nonzero_counts(&report), [("unknown", 2)], "{report:#}");
 }
 
 async fn polled_tables_are_compared(server: Server) {
@@ -151,7 +147,7 @@ async fn polled_tables_are_compared(server: Server) {
     let (passed, report) = verify(&settings, &[]);
     assert!(passed, "{report:#}");
     assert_eq!(
-        (counts(&report), &report["events"]),
+        (nonzero_counts(&report), &report["events"]),
         (vec![("waiting", 5)], &json!(8)),
         "{report:#}"
     );
@@ -162,7 +158,7 @@ async fn polled_tables_are_compared(server: Server) {
     assert!(!passed && report["missing"]["examples"][0]["id"] == "7", "{report:#}");
 }
 
-async fn a_queue_cannot_be_read_back(server: Server) {
+async fn verify_requires_a_kafka_sink(server: Server) {
     let database = Database::create(server, "queue").await;
     let output = Relay::command(&Settings::stdout(&database), "verify", &[]);
     let errors = String::from_utf8(output.stderr).unwrap();

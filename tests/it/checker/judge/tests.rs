@@ -2,25 +2,25 @@
 
 use uuid::Uuid;
 
-use super::{Content, Delivery, Expected, Report, judge};
+use super::{Content, Delivery, ExpectedMessage, Report, judge};
 use crate::checker::{Event, History};
 
 /// The aggregates `a` and `b` with three events each, one rolled-back row, and the deliveries of a correct relay.
-struct Story {
+struct Fixture {
     history: History,
     /// Indexes 0 to 5 initially hold a1, b1, a2, b2, a3 and b3. A delivery's `lane` is its topic and partition.
     deliveries: Vec<Delivery>,
 }
 
-const ROLLED_BACK: Uuid = Uuid::from_u128(99);
+const ROLLED_BACK_ID: Uuid = Uuid::from_u128(99);
 
-impl Story {
+impl Fixture {
     fn new() -> Self {
         let events: Vec<Event> = (1..=3).flat_map(|n| [event("a", n), event("b", n)]).collect();
         let deliveries = events.iter().map(delivery).collect();
         let mut history = History::default();
         history.commit(events);
-        history.roll_back([Event { id: ROLLED_BACK, ..event("a", 4) }]);
+        history.roll_back([Event { id: ROLLED_BACK_ID, ..event("a", 4) }]);
         Self { history, deliveries }
     }
 
@@ -29,7 +29,7 @@ impl Story {
     }
 
     /// Appends a duplicate of the delivery at `index`, and returns the duplicate.
-    fn resend(&mut self, index: usize) -> &mut Delivery {
+    fn redeliver(&mut self, index: usize) -> &mut Delivery {
         self.deliveries.push(self.deliveries[index].clone());
         self.deliveries.last_mut().unwrap()
     }
@@ -61,8 +61,8 @@ fn delivery(event: &Event) -> Delivery {
     }
 }
 
-fn expected(event: &Event) -> Expected {
-    Expected {
+fn expected(event: &Event) -> ExpectedMessage {
+    ExpectedMessage {
         destination: "orders".to_owned(),
         key: Some(event.aggregate_id.clone().into_bytes()),
         headers: vec![("id".to_owned(), event.id.to_string().into_bytes())],
@@ -70,17 +70,17 @@ fn expected(event: &Event) -> Expected {
 }
 
 #[test]
-fn a_good_relay_is_found_good() {
-    let report = Story::new().judge();
+fn correct_deliveries_give_a_clean_report() {
+    let report = Fixture::new().judge();
     assert!(report.is_clean(), "{report}");
     assert_eq!((report.written, report.delivered, report.duplicates), (6, 6, 0));
 }
 
 #[test]
-fn equal_copies_are_counted_and_legal_even_after_later_events() {
-    let mut fixture = Story::new();
-    fixture.resend(0);
-    fixture.resend(0);
+fn identical_duplicates_are_counted_and_allowed_even_after_later_events() {
+    let mut fixture = Fixture::new();
+    fixture.redeliver(0);
+    fixture.redeliver(0);
     let report = fixture.judge();
     assert!(report.is_clean(), "{report}");
     assert_eq!(report.duplicates, 2);
@@ -88,17 +88,17 @@ fn equal_copies_are_counted_and_legal_even_after_later_events() {
 
 #[test]
 fn a_key_whose_last_record_is_an_older_event_ends_stale() {
-    let mut fixture = Story::new();
-    fixture.resend(2);
+    let mut fixture = Fixture::new();
+    fixture.redeliver(2);
     assert_eq!(fixture.judge().stale, [event("a", 2).id]);
     // Once a3 is redelivered too, as after a restart, the key ends on its newest event again.
-    fixture.resend(4);
+    fixture.redeliver(4);
     assert!(fixture.judge().stale.is_empty());
 }
 
 #[test]
 fn a_committed_row_that_did_not_arrive_is_missing() {
-    let mut fixture = Story::new();
+    let mut fixture = Fixture::new();
     let lost = fixture.deliveries.remove(5);
     let report = fixture.judge();
     assert_eq!(report, Report { missing: vec![lost.id.unwrap()], ..report.clone() });
@@ -108,44 +108,45 @@ fn a_committed_row_that_did_not_arrive_is_missing() {
 
 #[test]
 fn a_rolled_back_row_is_unexpected() {
-    let mut fixture = Story::new();
-    fixture.resend(0).id = Some(ROLLED_BACK);
+    let mut fixture = Fixture::new();
+    fixture.redeliver(0).id = Some(ROLLED_BACK_ID);
     let report = fixture.judge();
-    assert_eq!(report.unexpected, [format!("{ROLLED_BACK}, rolled back")]);
+    assert_eq!(report.unexpected, [format!("{ROLLED_BACK_ID}, rolled back")]);
     assert!(!report.is_clean());
 }
 
 #[test]
 fn a_row_that_nobody_wrote_is_unexpected() {
-    let mut fixture = Story::new();
-    fixture.resend(0).id = Some(Uuid::nil());
+    let mut fixture = Fixture::new();
+    fixture.redeliver(0).id = Some(Uuid::nil());
     let report = fixture.judge();
     assert_eq!(report.unexpected, [format!("{}, never written", Uuid::nil())]);
 }
 
 #[test]
 fn a_message_without_an_id_is_unexpected() {
-    let mut fixture = Story::new();
-    fixture.resend(0).id = None;
+    let mut fixture = Fixture::new();
+    fixture.redeliver(0).id = None;
     assert_eq!(fixture.judge().unexpected.len(), 1);
 }
 
 #[test]
-fn an_event_at_the_wrong_destination_is_unexpected_there_and_missing_here() {
-    let mut fixture = Story::new();
+fn an_event_at_the_wrong_destination_is_both_unexpected_and_missing() {
+    let mut fixture = Fixture::new();
     fixture.deliveries[5].lane.0 = "payments".to_owned();
     let report = fixture.judge();
     assert_eq!((report.unexpected.len(), report.missing.len()), (1, 1));
 }
 
 #[test]
-fn an_event_with_two_destinations_must_come_to_both_and_is_a_duplicate_in_neither() {
-    let mut fixture = Story::new();
+fn an_event_with_two_destinations_must_reach_both_and_is_a_duplicate_in_neither() {
+    let mut fixture = Fixture::new();
     let mut audit_deliveries = fixture.deliveries.clone();
     for delivery in &mut audit_deliveries {
         delivery.lane.0 = "audit".to_owned();
     }
-    let audit = |event: &Event| Expected { destination: "audit".to_owned(), ..expected(event) };
+    let audit =
+        |event: &Event| ExpectedMessage { destination: "audit".to_owned(), ..expected(event) };
     let both = |event: &Event| vec![expected(event), audit(event)];
     let without_audit = judge(&fixture.history, &fixture.deliveries, both);
     assert_eq!((without_audit.delivered, without_audit.missing.len()), (0, 6));
@@ -159,19 +160,19 @@ fn an_event_with_two_destinations_must_come_to_both_and_is_a_duplicate_in_neithe
 }
 
 #[test]
-fn an_earlier_event_that_comes_first_after_a_later_one_is_reordered() {
-    let mut fixture = Story::new();
+fn an_event_first_delivered_after_a_later_one_is_reordered() {
+    let mut fixture = Fixture::new();
     // Deliver a2 before a1. A further duplicate of a2 does not repair the order.
     fixture.deliveries.swap(0, 2);
-    fixture.resend(0);
+    fixture.redeliver(0);
     let report = fixture.judge();
     assert_eq!(report.reordered, [event("a", 1).id]);
     assert!(!report.is_clean());
 }
 
 #[test]
-fn order_between_two_keys_is_nobodys_promise() {
-    let mut fixture = Story::new();
+fn events_of_different_keys_may_arrive_in_any_order() {
+    let mut fixture = Fixture::new();
     fixture.deliveries.swap(0, 1);
     let report = fixture.judge();
     assert!(report.is_clean(), "{report}");
@@ -179,13 +180,13 @@ fn order_between_two_keys_is_nobodys_promise() {
 
 #[test]
 fn a_key_that_changes_its_partition_is_reordered() {
-    let mut fixture = Story::new();
+    let mut fixture = Fixture::new();
     fixture.deliveries[4].lane.1 = 1;
     assert_eq!(fixture.judge().reordered, [event("a", 3).id]);
 }
 
 #[test]
-fn another_key_value_or_header_than_the_rows_is_altered() {
+fn a_key_value_or_header_that_differs_from_the_row_is_altered() {
     let changes: [fn(&mut Content); 4] = [
         |content| content.key = Some(b"c".to_vec()),
         |content| content.value = None,
@@ -193,7 +194,7 @@ fn another_key_value_or_header_than_the_rows_is_altered() {
         |content| content.headers.clear(),
     ];
     for change in changes {
-        let mut fixture = Story::new();
+        let mut fixture = Fixture::new();
         change(&mut fixture.deliveries[0].content);
         let report = fixture.judge();
         assert_eq!(report.altered, [event("a", 1).id]);
@@ -202,7 +203,7 @@ fn another_key_value_or_header_than_the_rows_is_altered() {
 }
 
 #[test]
-fn a_copy_that_differs_is_a_changed_duplicate() {
+fn a_duplicate_that_differs_from_the_first_delivery_is_reported() {
     let changes: [fn(&mut Content); 5] = [
         |content| content.key = None,
         |content| content.value = Some(b"{}".to_vec()),
@@ -211,8 +212,8 @@ fn a_copy_that_differs_is_a_changed_duplicate() {
         |content| content.timestamp = Some(2),
     ];
     for change in changes {
-        let mut fixture = Story::new();
-        change(&mut fixture.resend(0).content);
+        let mut fixture = Fixture::new();
+        change(&mut fixture.redeliver(0).content);
         let report = fixture.judge();
         assert_eq!(report.changed_duplicates, [event("a", 1).id]);
         assert!(!report.is_clean());

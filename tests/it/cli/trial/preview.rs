@@ -6,29 +6,29 @@ use std::fs;
 use tokio::time::Instant;
 
 use super::{
-    OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, count, database_with, number_in, printed_until_event,
-    start_trial_at, stop,
+    OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, count_rows, database_with, event_number_in,
+    printed_until_event, start_trial_at, stop_and_get_output,
 };
 use crate::support::{
     Database, PrivatePooler, PrivatePostgres, Reader, Relay, Server, Settings, Topics,
-    kafka_brokers, sized,
+    kafka_brokers, small_unless_soak,
 };
 
-quick!(a_role_with_only_select_sees_the_unsent_rows_and_then_the_new_ones);
+quick!(a_role_with_only_select_sees_the_unprocessed_rows_and_then_the_new_ones);
 on_postgres!(
     a_broker_gets_only_new_rows,
     the_preview_works_through_a_pooler_and_follows_a_migration,
     the_preview_reads_every_partition_in_order,
-    a_role_that_may_not_create_a_publication_gets_the_preview_and_the_statement,
+    a_role_that_cannot_create_a_publication_gets_the_preview_and_a_working_fix,
     tail_previews_the_rows_that_a_polling_relay_has_not_delivered,
-    the_first_rows_of_a_new_tenant_are_shown,
+    the_first_rows_of_a_new_table_that_matches_the_pattern_are_shown,
     the_preview_works_on_a_standby,
     scanning_a_large_table_takes_less_than_a_tenth_of_a_server_core,
 );
 on_each_postgres!(late_commits_and_savepoints_are_shown_and_updates_are_not);
 
 /// The ends of three column lists, which make the preview order rows by a serial column, by `created_at`, or by no column.
-const RANK_COLUMNS: [&str; 3] =
+const ORDER_COLUMN_VARIANTS: [&str; 3] =
     [", seq bigserial", ", created_at timestamptz NOT NULL DEFAULT now()", ""];
 
 async fn grant_only_select(database: &Database) {
@@ -54,7 +54,7 @@ fn insert_sql(n: u32) -> String {
     )
 }
 
-async fn a_role_with_only_select_sees_the_unsent_rows_and_then_the_new_ones(server: Server) {
+async fn a_role_with_only_select_sees_the_unprocessed_rows_and_then_the_new_ones(server: Server) {
     let database = database_with(server, OUTBOX_WITH_STATUS).await;
     for n in 1..=3 {
         database.insert("order", "a", n).await;
@@ -65,19 +65,19 @@ async fn a_role_with_only_select_sees_the_unsent_rows_and_then_the_new_ones(serv
     database.insert("order", "a", 4).await;
     assert_eq!(printed_until_event(&mut trial, 4).await, [2, 3, 4]);
 
-    let output = stop(trial).await;
+    let output = stop_and_get_output(trial).await;
     assert!(
         output.contains(&format!(r#"ALTER ROLE "{}" REPLICATION"#, database.name())),
         "{output}"
     );
-    assert_eq!(count(&database, "outbox WHERE processed_at IS NULL").await, 3);
-    assert_eq!(count(&database, "pg_publication").await, 0);
+    assert_eq!(count_rows(&database, "outbox WHERE processed_at IS NULL").await, 3);
+    assert_eq!(count_rows(&database, "pg_publication").await, 0);
 }
 
 /// This test starts its own server, because its open transactions would delay the slot creation of other tests.
 async fn late_commits_and_savepoints_are_shown_and_updates_are_not(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
-    for order_column in RANK_COLUMNS {
+    for order_column in ORDER_COLUMN_VARIANTS {
         let database = Database::create_on(&postgres.cluster(), "trial").await;
         let outbox = format!(
             "CREATE TABLE outbox (id uuid DEFAULT gen_random_uuid(), aggregate_type text,
@@ -126,7 +126,7 @@ async fn a_broker_gets_only_new_rows(server: Server) {
     let mut reader = Reader::new(&Topics::named(&kafka_brokers(), &format!("outbox.event.{name}")));
     reader.read_count(1);
     let sent: Vec<u32> =
-        reader.read_to_end().iter().map(|record| number_in(record.text())).collect();
+        reader.read_to_end().iter().map(|record| event_number_in(record.text())).collect();
     assert_eq!(sent, [1]);
 }
 
@@ -161,18 +161,18 @@ async fn the_preview_reads_every_partition_in_order(server: Server) {
     assert_eq!(printed_until_event(&mut trial, 2500).await, Vec::from_iter(1..=2500));
 }
 
-async fn a_role_that_may_not_create_a_publication_gets_the_preview_and_the_statement(
+async fn a_role_that_cannot_create_a_publication_gets_the_preview_and_a_working_fix(
     server: Server,
 ) {
     let database = database_with(server, OUTBOX_WITH_XID).await;
     database.sql().run(&format!("GRANT SELECT ON outbox TO {}", database.name())).await;
-    let output = stop(start_trial_at(&database.relay_url(), "").await).await;
+    let output = stop_and_get_output(start_trial_at(&database.relay_url(), "").await).await;
     assert!(output.contains("read-only preview"), "{output}");
 
     let (_, fix) = output.split_once("as an administrator: `").expect(&output);
     let (statement, _) = fix.split_once('`').unwrap();
     database.sql().run(statement).await;
-    let output = stop(start_trial_at(&database.relay_url(), "").await).await;
+    let output = stop_and_get_output(start_trial_at(&database.relay_url(), "").await).await;
     assert!(output.contains("public.outbox through a temporary slot"), "{output}");
 }
 
@@ -186,7 +186,7 @@ async fn tail_previews_the_rows_that_a_polling_relay_has_not_delivered(server: S
     // `init` recorded event 1 as processed, so the first unconfirmed event is 2.
     let output = Relay::command(&settings, "tail", &["--unconfirmed", "-n", "1", "--json"]);
     let event: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(number_in(event["payload"].as_str().unwrap()), 2);
+    assert_eq!(event_number_in(event["payload"].as_str().unwrap()), 2);
 
     let mut tail = Relay::start_command(&settings, "tail", &["--json"]);
     tail.wait_for_log(&["read-only preview"]).await;
@@ -198,7 +198,7 @@ async fn tail_previews_the_rows_that_a_polling_relay_has_not_delivered(server: S
     assert_eq!(printed_until_event(&mut relay, 3).await, [2, 3]);
 }
 
-async fn the_first_rows_of_a_new_tenant_are_shown(server: Server) {
+async fn the_first_rows_of_a_new_table_that_matches_the_pattern_are_shown(server: Server) {
     let database = database_with(server, OUTBOX_WITH_STATUS).await;
     grant_only_select(&database).await;
     let mut trial = start_trial_at(&database.relay_url(), "--table 'public.outbox*'").await;
@@ -236,7 +236,7 @@ async fn scanning_a_large_table_takes_less_than_a_tenth_of_a_server_core(server:
         "CREATE TABLE outbox (id uuid DEFAULT gen_random_uuid(), aggregate_type text,
                               aggregate_id text, type text, payload jsonb, seq bigserial);
          INSERT INTO outbox (type) SELECT 'old' FROM generate_series(1, {})",
-        sized(200_000, 5_000_000)
+        small_unless_soak(200_000, 5_000_000)
     );
     database.sql().run(&table_without_index).await;
 

@@ -1,10 +1,12 @@
 //! Runs every `pgoutbox run --url` variant in the README, on a terminal and in a pipe, under each `wal_level`.
 //! None of these trials may change a row, or take an event from the outbox's existing reader.
 
-use super::{OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, READING, count, number_in};
+use super::{
+    OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, READING_STARTED_LINE, count_rows, event_number_in,
+};
 use crate::support::{
     Database, PrivatePostgres, Rabbit, RabbitVersion, Reader, Relay, Server, Settings, Topics,
-    first_texts, kafka_brokers,
+    deduplicated_texts, kafka_brokers,
 };
 
 /// The options of the trials that these tests run. The first is the bare command.
@@ -27,31 +29,32 @@ fn these_tests_cover_every_trial_in_the_readme() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn trials_are_harmless_under_wal_level_logical() {
-    try_beside_other_readers(&[("wal_level", "logical")], "wal").await;
+    assert_trials_are_harmless(&[("wal_level", "logical")], "wal").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn trials_are_harmless_under_wal_level_replica() {
-    try_beside_other_readers(&[("wal_level", "replica")], "table").await;
+    assert_trials_are_harmless(&[("wal_level", "replica")], "table").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn trials_are_harmless_under_wal_level_minimal() {
-    try_beside_other_readers(&[("wal_level", "minimal"), ("max_wal_senders", "0")], "table").await;
+    assert_trials_are_harmless(&[("wal_level", "minimal"), ("max_wal_senders", "0")], "table")
+        .await;
 }
 
 /// Runs all trials beside both kinds of existing reader. `relay_mode` is `wal` if the relay streams, or `table` if it polls.
-async fn try_beside_other_readers(server_settings: &[(&str, &str)], relay_mode: &str) {
+async fn assert_trials_are_harmless(server_settings: &[(&str, &str)], relay_mode: &str) {
     let postgres = PrivatePostgres::start(Server::Oldest, server_settings).await;
     let rabbit = Rabbit::create(RabbitVersion::Newest, "trial");
     rabbit.allow_everything();
     let trials = Trial::all(&rabbit);
-    beside_another_poller(&postgres, &trials).await;
-    beside_a_configured_relay(&postgres, &trials, relay_mode).await;
+    run_beside_another_poller(&postgres, &trials).await;
+    run_beside_a_configured_relay(&postgres, &trials, relay_mode).await;
 }
 
 /// Runs the trials on an outbox whose own poller has not sent any row yet. Every row must stay pending and unchanged.
-async fn beside_another_poller(postgres: &PrivatePostgres, trials: &[Trial]) {
+async fn run_beside_another_poller(postgres: &PrivatePostgres, trials: &[Trial]) {
     let database = Database::create_on(&postgres.cluster(), "trial").await;
     database.sql().run(OUTBOX_WITH_STATUS).await;
     // With the database's name as the aggregate type, the default topic or queue is unique to this test.
@@ -66,16 +69,16 @@ async fn beside_another_poller(postgres: &PrivatePostgres, trials: &[Trial]) {
 
     // The initial row and each trial's row are pending, and the primary key is still the only index.
     assert_eq!(
-        count(&database, "outbox WHERE processed_at IS NULL").await as usize,
+        count_rows(&database, "outbox WHERE processed_at IS NULL").await as usize,
         trials.len() + 1
     );
-    assert_eq!(count(&database, "pg_indexes WHERE tablename = 'outbox'").await, 1);
-    assert_eq!(count(&database, "pg_namespace WHERE nspname = 'pgoutbox'").await, 0);
+    assert_eq!(count_rows(&database, "pg_indexes WHERE tablename = 'outbox'").await, 1);
+    assert_eq!(count_rows(&database, "pg_namespace WHERE nspname = 'pgoutbox'").await, 0);
 }
 
 /// Runs the trials beside a relay with the default slot name. The relay is stopped during each trial, which gives the trial
 /// a chance to take over its position. The relay must still deliver every event.
-async fn beside_a_configured_relay(postgres: &PrivatePostgres, trials: &[Trial], mode: &str) {
+async fn run_beside_a_configured_relay(postgres: &PrivatePostgres, trials: &[Trial], mode: &str) {
     let database = Database::create_on(&postgres.cluster(), "trial").await;
     database.sql().run(OUTBOX_WITH_XID).await;
     fail_on_updates_and_deletes(&database).await;
@@ -100,7 +103,7 @@ async fn beside_a_configured_relay(postgres: &PrivatePostgres, trials: &[Trial],
     let mut reader = Reader::new(&topics);
     reader.read_count(written.len());
     let delivered: Vec<u32> =
-        first_texts(reader.read_to_end()).into_iter().map(number_in).collect();
+        deduplicated_texts(reader.read_to_end()).into_iter().map(event_number_in).collect();
     assert_eq!(delivered, written);
 }
 
@@ -115,7 +118,7 @@ async fn fail_on_updates_and_deletes(database: &Database) {
 struct Trial {
     options: String,
     /// Whether the events go to stdout instead of a broker.
-    prints: bool,
+    prints_events: bool,
     is_on_terminal: bool,
 }
 
@@ -130,7 +133,7 @@ impl Trial {
             };
             for is_on_terminal in [true, false] {
                 let options = format!("{option} {broker}");
-                trials.push(Self { options, prints: broker.is_empty(), is_on_terminal });
+                trials.push(Self { options, prints_events: broker.is_empty(), is_on_terminal });
             }
         }
         trials
@@ -140,17 +143,17 @@ impl Trial {
     async fn start(&self, database: &Database) -> Relay {
         let line = format!("pgoutbox run --url {} {}", database.admin_url(), self.options);
         let mut running = if self.is_on_terminal {
-            Relay::typed_on_a_terminal(&format!("exec {line}"), "\n")
+            Relay::start_on_terminal(&format!("exec {line}"), "\n")
         } else {
-            Relay::typed(&line)
+            Relay::start_in_shell(&line)
         };
-        running.wait_for_log(&[READING]).await;
+        running.wait_for_log(&[READING_STARTED_LINE]).await;
         running
     }
 
     /// Waits until the trial has printed or sent the event `n`, and stops it as a user would.
     async fn stop_after_event(&self, mut running: Relay, n: u32) {
-        if self.prints {
+        if self.prints_events {
             // Match the event type and the end of the payload `{"n": …}`, whether or not its quotes are escaped.
             running.wait_for_log(&["happened", &format!(r#"": {n}}}"#)]).await;
         } else {

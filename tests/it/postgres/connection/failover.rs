@@ -8,37 +8,37 @@ use pgoutbox::internals::postgres::{self, Settings as ConnectionSettings};
 use pgoutbox::internals::replication::Connection;
 
 use crate::support::{
-    Database, PrivatePostgres, Proxy, Reader, Relay, Server, Settings, Topics, first_texts,
+    Database, PrivatePostgres, Proxy, Reader, Relay, Server, Settings, Topics, deduplicated_texts,
     kafka_brokers, wait_until,
 };
 
 on_postgres!(
-    both_connections_find_the_server_that_is_wanted,
+    both_connections_choose_their_server_by_target_session_attrs,
     a_wrong_password_is_not_tried_on_the_next_server,
     a_planned_switchover_does_not_wait_for_the_relay,
 );
 
-const PORT: &str = "SELECT current_setting('port')";
+const PORT_QUERY: &str = "SELECT current_setting('port')";
 
 /// Opens an SQL connection and a replication connection. Returns the port of the server that each reached, or its error.
-async fn ports(url: &str) -> [Result<u16, String>; 2] {
+async fn connected_ports(url: &str) -> [Result<u16, String>; 2] {
     let settings = ConnectionSettings::parse(url, None).unwrap();
     let sql_port = async {
         let session = postgres::connect(&settings, "pgoutbox tests").await?;
-        let row = session.query_one("asking for the port", PORT, &[]).await?;
+        let row = session.query_one("asking for the port", PORT_QUERY, &[]).await?;
         Ok::<u16, Failure>(row.get::<_, String>(0).parse().unwrap())
     };
     let sql_port = sql_port.await;
     let replication_port = tokio::task::spawn_blocking(move || {
         let mut connection = Connection::connect(&settings, "pgoutbox tests", None)?;
-        let rows = connection.query("ask for the port", PORT)?;
+        let rows = connection.query("ask for the port", PORT_QUERY)?;
         Ok::<u16, Failure>(rows[0][0].as_deref().unwrap().parse().unwrap())
     });
     let text = |failure: Failure| failure.to_string();
     [sql_port.map_err(text), replication_port.await.unwrap().map_err(text)]
 }
 
-async fn both_connections_find_the_server_that_is_wanted(server: Server) {
+async fn both_connections_choose_their_server_by_target_session_attrs(server: Server) {
     let mut postgres = PrivatePostgres::start(server, &[]).await;
     let standby = postgres.start_standby(&[]).await;
     let database = Database::create_on(&postgres.cluster(), "hosts").await;
@@ -66,12 +66,12 @@ async fn both_connections_find_the_server_that_is_wanted(server: Server) {
         ("?target_session_attrs=standby", standby_port),
         ("?target_session_attrs=prefer-standby", standby_port),
     ] {
-        assert_eq!(ports(&url(target)).await, [Ok(port), Ok(port)], "{target}");
+        assert_eq!(connected_ports(&url(target)).await, [Ok(port), Ok(port)], "{target}");
     }
 
     // Without a primary, the error names both servers. After the promotion, the former standby is chosen.
     postgres.kill();
-    for result in ports(&url("")).await {
+    for result in connected_ports(&url("")).await {
         let error = result.unwrap_err();
         let standby = format!("`127.0.0.1:{standby_port}/{name}` is a standby");
         assert!(
@@ -80,9 +80,9 @@ async fn both_connections_find_the_server_that_is_wanted(server: Server) {
         );
     }
     standby.promote().await;
-    assert_eq!(ports(&url("")).await, [Ok(standby_port), Ok(standby_port)]);
+    assert_eq!(connected_ports(&url("")).await, [Ok(standby_port), Ok(standby_port)]);
     assert_eq!(
-        ports(&url("?target_session_attrs=prefer-standby")).await,
+        connected_ports(&url("?target_session_attrs=prefer-standby")).await,
         [Ok(standby_port), Ok(standby_port)]
     );
 }
@@ -92,7 +92,7 @@ async fn a_wrong_password_is_not_tried_on_the_next_server(server: Server) {
     let name = database.name();
     let port = database.cluster().port();
     let url = format!("postgres://{name}:hush-hush@127.0.0.1:{port},127.0.0.1:1/{name}");
-    for result in ports(&url).await {
+    for result in connected_ports(&url).await {
         let error = result.unwrap_err();
         // 28P01 is `invalid_password`. The error must not reveal the password.
         assert!(error.contains("28P01") && !error.contains("hush"), "{error}");
@@ -102,11 +102,11 @@ async fn a_wrong_password_is_not_tried_on_the_next_server(server: Server) {
 /// Failover slots need PostgreSQL 17. With an empty `synchronized_standby_slots`, the relay can deliver an event that the
 /// standby never receives.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_relay_goes_on_at_the_new_primary_and_tells_what_that_lacks() {
+async fn a_relay_continues_on_the_new_primary_and_reports_lost_transactions() {
     let mut primary = PrivatePostgres::start(Server::Newest, &[]).await;
-    let standby = primary.start_successor().await;
+    let standby = primary.start_failover_standby().await;
     let database = Database::create_on(&primary.cluster(), "follows").await;
-    database.sql().set("synchronized_standby_slots", "").await;
+    database.sql().alter_system("synchronized_standby_slots", "").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "follows");
     topics.create("order", 1, 1, &[]).await;
@@ -128,7 +128,7 @@ async fn a_relay_goes_on_at_the_new_primary_and_tells_what_that_lacks() {
     wait_until("the standby to have it all", async || standby_sql.value(&ready).await).await;
 
     // Disconnect the standby, and deliver an event that only the primary has.
-    standby_sql.set("primary_conninfo", "").await;
+    standby_sql.alter_system("primary_conninfo", "").await;
     let receiver_has_stopped = "SELECT 1 WHERE NOT EXISTS (SELECT FROM pg_stat_wal_receiver)";
     wait_until("a standby that hears nothing", async || {
         standby_sql.value(receiver_has_stopped).await
@@ -145,9 +145,9 @@ async fn a_relay_goes_on_at_the_new_primary_and_tells_what_that_lacks() {
                   VALUES ('order', 'a', 'happened', '{\"new\": 2}')";
     standby.cluster().connect(name).await.run(insert).await;
     reader.read_until("what the new primary has", |all| {
-        first_texts(all).iter().any(|text| text.contains("new"))
+        deduplicated_texts(all).iter().any(|text| text.contains("new"))
     });
-    assert_eq!(relay.ended(), None);
+    assert_eq!(relay.exit_status(), None);
 }
 
 /// A server's shutdown waits for its walsender. The relay must notice the shutdown, although the next server in its
@@ -169,7 +169,7 @@ async fn a_planned_switchover_does_not_wait_for_the_relay(server: Server) {
     // Write WAL without an event just before the shutdown.
     database.sql().run("CREATE TABLE busy (x int)").await;
     let stop = tokio::task::block_in_place(|| primary.stop("fast"));
-    assert!(stop.done, "no end after {:?}", stop.took);
+    assert!(stop.has_stopped, "no end after {:?}", stop.took);
 }
 
 /// A primary and a standby that synchronizes its slots. The relay's URL lists both, and reaches the primary through a proxy.
@@ -184,9 +184,9 @@ struct FailoverPair {
 impl FailoverPair {
     async fn start() -> Self {
         let primary = PrivatePostgres::start(Server::Newest, &[]).await;
-        let standby = primary.start_successor().await;
+        let standby = primary.start_failover_standby().await;
         let database = Database::create_on(&primary.cluster(), "pair").await;
-        database.sql().set("synchronized_standby_slots", "").await;
+        database.sql().alter_system("synchronized_standby_slots", "").await;
         database.create_outbox().await;
         let proxy = Proxy::start(primary.cluster().port()).await;
         let name = database.name();
@@ -204,7 +204,7 @@ impl FailoverPair {
 
     /// Waits until the relay reports `state` for the standby's copy of the slot. It keeps writing WAL on the primary, because
     /// the copy would otherwise stay temporary.
-    async fn wait_copy(&self, relay: &Relay, state: &str) {
+    async fn wait_for_slot_copy(&self, relay: &Relay, state: &str) {
         wait_until(&format!("a {state} copy"), async || {
             self.database.sql().run("SELECT pg_current_xact_id(), pg_log_standby_snapshot()").await;
             (relay.status().await?["monitor"]["standbys"][0]["copy"] == state).then_some(())
@@ -214,14 +214,14 @@ impl FailoverPair {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn both_relays_leave_a_frozen_primary() {
+async fn the_active_and_the_standby_instance_both_leave_a_frozen_primary() {
     let pair = FailoverPair::start().await;
     // With this timeout, only the search for a new primary can end the sessions before the test times out.
     let settings = pair.settings.clone().with("source.postgres.wal_sender_timeout", "10m");
     let mut first = Relay::streaming(&settings).await;
     let mut second = Relay::start(&settings.with_free_http_port());
     second.wait_state("standby").await;
-    pair.wait_copy(&first, "synchronized").await;
+    pair.wait_for_slot_copy(&first, "synchronized").await;
 
     pair.proxy.freeze();
     pair.standby.promote().await;
@@ -237,8 +237,8 @@ async fn both_relays_leave_a_frozen_primary() {
 async fn the_former_primarys_slot_is_reported_and_dropped() {
     let mut pair = FailoverPair::start().await;
     let mut relay = Relay::streaming(&pair.settings).await;
-    pair.wait_copy(&relay, "synchronized").await;
-    assert!(tokio::task::block_in_place(|| pair.primary.stop("fast")).done);
+    pair.wait_for_slot_copy(&relay, "synchronized").await;
+    assert!(tokio::task::block_in_place(|| pair.primary.stop("fast")).has_stopped);
     pair.standby.promote().await;
     let new_primary = pair.standby.cluster();
     new_primary
@@ -265,16 +265,21 @@ async fn the_former_primarys_slot_is_reported_and_dropped() {
         "{checked:?}"
     );
 
-    pair.primary.cluster().connect("postgres").await.set("sync_replication_slots", "on").await;
+    pair.primary
+        .cluster()
+        .connect("postgres")
+        .await
+        .alter_system("sync_replication_slots", "on")
+        .await;
     relay.wait_for_log(&["dropped the former primary's slot"]).await;
     relay.wait_status("no stale slot", |status| !is_stale(status)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_primary_is_reported_in_both_modes() {
+async fn a_second_primary_is_reported_when_streaming_and_when_polling() {
     let pair = FailoverPair::start().await;
     let mut relay = Relay::streaming(&pair.settings).await;
-    pair.wait_copy(&relay, "synchronized").await;
+    pair.wait_for_slot_copy(&relay, "synchronized").await;
     assert_eq!(relay.metric("pgoutbox_other_primaries", &[]).await, Some(0.0));
     pair.standby.promote().await;
 

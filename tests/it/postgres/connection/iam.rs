@@ -16,33 +16,34 @@ use tokio::process::Command;
 use crate::support::{
     Certificates, Database, HttpMock, Process, Relay, Server, Settings, free_port, wait_until,
 };
-use rds::Rds;
+use rds::MockRds;
 
-const ROLE: &str = "arn:aws:iam::123456789012:role/relay";
-const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "ENV"), ("AWS_SECRET_ACCESS_KEY", "hush")];
+const ROLE_ARN: &str = "arn:aws:iam::123456789012:role/relay";
+const ENV_CREDENTIALS: [(&str, &str); 2] =
+    [("AWS_ACCESS_KEY_ID", "ENV"), ("AWS_SECRET_ACCESS_KEY", "hush")];
 
-struct Scene {
+struct Fixture {
     /// The mock of STS, the container credentials endpoint and the instance metadata service.
     aws: HttpMock,
     /// The relay's HTTP proxy, which rejects every request.
     proxy: HttpMock,
     /// A mock RDS endpoint without a database behind it, which records each login token and then refuses the connection.
-    rds: Rds,
+    rds: MockRds,
     home: TempDir,
 }
 
-impl Scene {
+impl Fixture {
     async fn new() -> Self {
         Self {
-            aws: HttpMock::start(aws::answer).await,
+            aws: HttpMock::start(aws::respond).await,
             proxy: HttpMock::start(|_| (403, String::new())).await,
-            rds: Rds::start(None).await,
+            rds: MockRds::start(None).await,
             home: TempDir::new().unwrap(),
         }
     }
 
     /// Writes a file to the home directory, and returns its path.
-    fn write(&self, name: &str, text: &str) -> String {
+    fn write_file(&self, name: &str, text: &str) -> String {
         let path = self.home.path().join(name);
         fs::write(&path, text).unwrap();
         path.to_str().unwrap().to_owned()
@@ -51,7 +52,9 @@ impl Scene {
     /// Builds a `pgoutbox` command that uses the mocks, and inherits no environment variable from the test process.
     fn command(&self, subcommand: &str, config: &str, environment: &[(&str, &str)]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
-        command.args([subcommand, "-c", &self.write("relay.yaml", config)]).stdin(Stdio::null());
+        command
+            .args([subcommand, "-c", &self.write_file("relay.yaml", config)])
+            .stdin(Stdio::null());
         command.env_clear().env("HOME", self.home.path()).envs([
             ("PATH", "/usr/bin:/bin"),
             ("PGOUTBOX_LOG", "trace"),
@@ -74,7 +77,11 @@ impl Scene {
 
     /// Runs `check` with `iam` as its `aws_iam` setting. Returns the ID of the access key that signed the login token, or the
     /// command's output as the error if it never tried to log in.
-    async fn signer(&self, iam: Value, environment: &[(&str, &str)]) -> Result<String, String> {
+    async fn signing_key_id(
+        &self,
+        iam: Value,
+        environment: &[(&str, &str)],
+    ) -> Result<String, String> {
         let output = self.command("check", &self.config(&iam), environment).output().await.unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(!text.contains("hush"), "{text}");
@@ -85,66 +92,72 @@ impl Scene {
     }
 
     /// Asserts that `check` prints `expected` and never tries to log in.
-    async fn refuses(&self, iam: Value, environment: &[(&str, &str)], expected: &str) {
-        let text = self.signer(iam, environment).await.unwrap_err();
+    async fn assert_check_fails(&self, iam: Value, environment: &[(&str, &str)], expected: &str) {
+        let text = self.signing_key_id(iam, environment).await.unwrap_err();
         assert!(text.contains(expected), "{text}");
     }
 }
 
 #[tokio::test]
 async fn a_profile_may_have_keys_a_role_or_a_process() {
-    let fixture = Scene::new().await;
-    let keys =
-        fixture.write("keys", r#"{"Version":1,"AccessKeyId":"PROCESS","SecretAccessKey":"hush"}"#);
+    let fixture = Fixture::new().await;
+    let keys = fixture
+        .write_file("keys", r#"{"Version":1,"AccessKeyId":"PROCESS","SecretAccessKey":"hush"}"#);
     let profiles = format!(
         "[default]\naws_access_key_id = FILE\naws_secret_access_key = hush\n\
-         [profile role]\nrole_arn = {ROLE}\nsource_profile = default\n\
+         [profile role]\nrole_arn = {ROLE_ARN}\nsource_profile = default\n\
          [profile process]\ncredential_process = cat {keys}\n\
          [profile broken]\ncredential_process = echo hush >&2 && false\n"
     );
-    let file = fixture.write("config", &profiles);
+    let file = fixture.write_file("config", &profiles);
     let profile_env = |profile| [("AWS_CONFIG_FILE", &*file), ("AWS_PROFILE", profile)];
     for (profile, key) in [("default", "FILE"), ("role", "ASSUMED"), ("process", "PROCESS")] {
-        assert_eq!(fixture.signer(json!({}), &profile_env(profile)).await.unwrap(), key);
+        assert_eq!(fixture.signing_key_id(json!({}), &profile_env(profile)).await.unwrap(), key);
     }
     assert!(fixture.aws.take_requests()[0].contains("Credential=FILE/"));
-    fixture.refuses(json!({}), &profile_env("broken"), "external process exited").await;
+    fixture.assert_check_fails(json!({}), &profile_env("broken"), "external process exited").await;
 }
 
 #[tokio::test]
 async fn role_arn_is_assumed_with_the_relays_own_credentials() {
-    let fixture = Scene::new().await;
-    let iam = json!({"role_arn": ROLE, "external_id": "hush-id", "region": "us-east-2"});
-    assert_eq!(fixture.signer(iam, &KEYS).await.unwrap(), "ASSUMED");
+    let fixture = Fixture::new().await;
+    let iam = json!({"role_arn": ROLE_ARN, "external_id": "hush-id", "region": "us-east-2"});
+    assert_eq!(fixture.signing_key_id(iam, &ENV_CREDENTIALS).await.unwrap(), "ASSUMED");
     let request = fixture.aws.take_requests().remove(0);
     for part in
         ["Credential=ENV/", "/us-east-2/sts/", "ExternalId=hush-id", "RoleSessionName=pgoutbox"]
     {
         assert!(request.contains(part), "{request}");
     }
-    let denied = json!({"role_arn": ROLE.replace("relay", "denied")});
-    fixture.refuses(denied, &KEYS, "role/denied`: AccessDenied: not authorized to assume it").await;
+    let denied = json!({"role_arn": ROLE_ARN.replace("relay", "denied")});
+    fixture
+        .assert_check_fails(
+            denied,
+            &ENV_CREDENTIALS,
+            "role/denied`: AccessDenied: not authorized to assume it",
+        )
+        .await;
 }
 
 #[tokio::test]
 async fn a_web_identity_token_goes_to_sts_in_the_body() {
-    let fixture = Scene::new().await;
-    let token = fixture.write("token", "hush-token");
+    let fixture = Fixture::new().await;
+    let token = fixture.write_file("token", "hush-token");
     let web_identity_env = |file| {
         [
             ("AWS_WEB_IDENTITY_TOKEN_FILE", file),
-            ("AWS_ROLE_ARN", ROLE),
+            ("AWS_ROLE_ARN", ROLE_ARN),
             ("AWS_ROLE_SESSION_NAME", "pod-1"),
         ]
     };
-    assert_eq!(fixture.signer(json!({}), &web_identity_env(&*token)).await.unwrap(), "WEB");
+    assert_eq!(fixture.signing_key_id(json!({}), &web_identity_env(&*token)).await.unwrap(), "WEB");
     let request = fixture.aws.take_requests().remove(0);
     assert!(
         request.starts_with("POST / ") && request.contains("RoleSessionName=pod-1"),
         "{request}"
     );
     fixture
-        .refuses(
+        .assert_check_fails(
             json!({}),
             &web_identity_env("/no/such"),
             "cannot read the web identity or container token",
@@ -155,17 +168,17 @@ async fn a_web_identity_token_goes_to_sts_in_the_body() {
 /// Amazon MSK shares this credential code, and refuses to re-authenticate a connection under another role session name.
 #[tokio::test]
 async fn a_role_session_has_a_constant_name_unless_one_is_set() {
-    let fixture = Scene::new().await;
-    let token = fixture.write("token", "hush-token");
+    let fixture = Fixture::new().await;
+    let token = fixture.write_file("token", "hush-token");
     let profiles = format!(
         "[default]\nregion = eu-west-1\n\
          [profile keys]\naws_access_key_id = FILE\naws_secret_access_key = hush\n\
-         [profile role]\nrole_arn = {ROLE}\nsource_profile = keys\n\
-         [profile web]\nrole_arn = {ROLE}\nweb_identity_token_file = {token}\n\
-         [profile named]\nrole_arn = {ROLE}\nsource_profile = keys\nrole_session_name = own\n"
+         [profile role]\nrole_arn = {ROLE_ARN}\nsource_profile = keys\n\
+         [profile web]\nrole_arn = {ROLE_ARN}\nweb_identity_token_file = {token}\n\
+         [profile named]\nrole_arn = {ROLE_ARN}\nsource_profile = keys\nrole_session_name = own\n"
     );
-    let file = fixture.write("config", &profiles);
-    let web = [("AWS_WEB_IDENTITY_TOKEN_FILE", &*token), ("AWS_ROLE_ARN", ROLE)];
+    let file = fixture.write_file("config", &profiles);
+    let web = [("AWS_WEB_IDENTITY_TOKEN_FILE", &*token), ("AWS_ROLE_ARN", ROLE_ARN)];
     let profile_env = |profile| vec![("AWS_CONFIG_FILE", &*file), ("AWS_PROFILE", profile)];
     for (variables, key, session_name) in [
         (Vec::new(), "WEB", Some("pgoutbox")),
@@ -177,7 +190,7 @@ async fn a_role_session_has_a_constant_name_unless_one_is_set() {
         (profile_env("keys"), "FILE", None),
     ] {
         let environment = [&web[..], &variables].concat();
-        assert_eq!(fixture.signer(json!({}), &environment).await.unwrap(), key);
+        assert_eq!(fixture.signing_key_id(json!({}), &environment).await.unwrap(), key);
         let requests = fixture.aws.take_requests();
         let sent = requests.first().and_then(|request| {
             let (_, rest) = request.split_once("RoleSessionName=")?;
@@ -188,53 +201,58 @@ async fn a_role_session_has_a_constant_name_unless_one_is_set() {
 
     let [(token_file_variable, _), role] = web;
     let missing = [(token_file_variable, "/no/such"), role];
-    fixture.refuses(json!({}), &missing, "cannot read the web identity or container token").await;
+    fixture
+        .assert_check_fails(json!({}), &missing, "cannot read the web identity or container token")
+        .await;
 }
 
 #[tokio::test]
-async fn the_pods_and_the_instances_endpoints_are_asked_without_the_proxy() {
-    let fixture = Scene::new().await;
+async fn container_and_instance_credential_requests_bypass_the_proxy() {
+    let fixture = Fixture::new().await;
     let url = format!("{}/pod", fixture.aws.url);
-    let token = fixture.write("token", "hush-token");
-    let inner_newline = fixture.write("other", "hush\nhush");
-    let trailing_newline = fixture.write("echoed", "hush-token\n");
+    let token = fixture.write_file("token", "hush-token");
+    let inner_newline = fixture.write_file("other", "hush\nhush");
+    let trailing_newline = fixture.write_file("echoed", "hush-token\n");
     let container_env = |file| {
         [
             ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*url),
             ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", file),
         ]
     };
-    assert_eq!(fixture.signer(json!({}), &container_env(&*token)).await.unwrap(), "POD");
-    assert_eq!(fixture.signer(json!({}), &container_env(&*trailing_newline)).await.unwrap(), "POD");
+    assert_eq!(fixture.signing_key_id(json!({}), &container_env(&*token)).await.unwrap(), "POD");
+    assert_eq!(
+        fixture.signing_key_id(json!({}), &container_env(&*trailing_newline)).await.unwrap(),
+        "POD"
+    );
     fixture
-        .refuses(
+        .assert_check_fails(
             json!({}),
             &container_env(&*inner_newline),
             "authorization token contains a line break",
         )
         .await;
     let instance = [("AWS_EC2_METADATA_DISABLED", "false")];
-    assert_eq!(fixture.signer(json!({}), &instance).await.unwrap(), "INSTANCE");
+    assert_eq!(fixture.signing_key_id(json!({}), &instance).await.unwrap(), "INSTANCE");
     assert!(fixture.proxy.take_requests().is_empty());
 }
 
 #[tokio::test]
-async fn the_instances_role_never_replaces_an_identity_that_is_unavailable() {
-    let fixture = Scene::new().await;
+async fn a_broken_profile_or_container_identity_does_not_fall_back_to_the_instance_role() {
+    let fixture = Fixture::new().await;
     let enable_instance_metadata = ("AWS_EC2_METADATA_DISABLED", "false");
     let url = format!("{}/pod", fixture.aws.url);
     let pod = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*url);
     let missing_token_file = ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "/no/such");
-    fixture.refuses(json!({}), &[], "no AWS credentials found").await;
+    fixture.assert_check_fails(json!({}), &[], "no AWS credentials found").await;
     fixture
-        .refuses(
+        .assert_check_fails(
             json!({}),
             &[enable_instance_metadata, ("AWS_PROFILE", "shop")],
             "profile `shop` does not exist",
         )
         .await;
     fixture
-        .refuses(
+        .assert_check_fails(
             json!({}),
             &[enable_instance_metadata, pod, missing_token_file],
             "container token file",
@@ -243,39 +261,47 @@ async fn the_instances_role_never_replaces_an_identity_that_is_unavailable() {
     assert!(fixture.aws.take_requests().is_empty());
     let url = format!("{}/expired", fixture.aws.url);
     fixture
-        .refuses(json!({}), &[enable_instance_metadata, (pod.0, &url)], "credentials have expired")
+        .assert_check_fails(
+            json!({}),
+            &[enable_instance_metadata, (pod.0, &url)],
+            "credentials have expired",
+        )
         .await;
 }
 
 #[tokio::test]
 async fn sts_over_https_uses_the_proxy() {
-    let fixture = Scene::new().await;
+    let fixture = Fixture::new().await;
     let certificates = Certificates::new("aws", "localhost");
-    let authority = certificates.authority();
+    let authority = certificates.ca_certificate();
     let sts = format!("https://127.0.0.1:{}", free_port());
     let https_sts_env =
         [("AWS_ENDPOINT_URL_STS", &*sts), ("AWS_CA_BUNDLE", authority.to_str().unwrap())];
-    let environment = [&KEYS[..], &https_sts_env, &[("AWS_MAX_ATTEMPTS", "1")]].concat();
+    let environment = [&ENV_CREDENTIALS[..], &https_sts_env, &[("AWS_MAX_ATTEMPTS", "1")]].concat();
     fixture
-        .refuses(json!({"role_arn": ROLE}), &environment, "cannot connect through the proxy")
+        .assert_check_fails(
+            json!({"role_arn": ROLE_ARN}),
+            &environment,
+            "cannot connect through the proxy",
+        )
         .await;
     assert!(fixture.proxy.take_requests()[0].starts_with("CONNECT 127.0.0.1:"));
 }
 
 #[tokio::test]
-async fn throttling_does_not_end_the_start() {
-    let fixture = Scene::new().await;
+async fn throttled_credential_requests_are_retried_at_startup() {
+    let fixture = Fixture::new().await;
     // The mock throttles the path `/busy` and the role `throttled`.
     let busy = format!("{}/busy", fixture.aws.url);
-    let throttled = json!({"role_arn": ROLE.replace("relay", "throttled")});
+    let throttled = json!({"role_arn": ROLE_ARN.replace("relay", "throttled")});
     for (iam, environment) in [
-        (throttled, &[KEYS[0], KEYS[1], ("AWS_MAX_ATTEMPTS", "1")][..]),
+        (throttled, &[ENV_CREDENTIALS[0], ENV_CREDENTIALS[1], ("AWS_MAX_ATTEMPTS", "1")][..]),
         (json!({}), &[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*busy)]),
     ] {
         let mut relay = spawn(fixture.command("run", &fixture.config(&iam), environment));
         let mut requests = 0;
         wait_until("further attempts", async || {
-            assert_eq!(relay.ended(), None);
+            assert_eq!(relay.exit_status(), None);
             requests += fixture.aws.take_requests().len();
             (requests >= 3).then_some(())
         })
@@ -284,22 +310,22 @@ async fn throttling_does_not_end_the_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn both_kinds_of_connection_log_in_with_a_token_for_their_server() {
-    let fixture = Scene::new().await;
+async fn sql_and_replication_connections_log_in_with_a_token_for_each_host() {
+    let fixture = Fixture::new().await;
     let database = Database::create(Server::Newest, "iam").await;
     database.create_outbox().await;
     let settings = Settings::stdout(&database);
     Relay::init(&settings, &database.admin_url());
-    let primary = Rds::start(Some(database.cluster().port())).await;
+    let primary = MockRds::start(Some(database.cluster().port())).await;
     let servers = [&fixture.rds, &primary];
     let hosts = servers.map(|server| format!("127.0.0.1:{}", server.port));
     let name = database.name();
     let url = format!("postgres://{name}@{}/{name}?sslmode=require", hosts.join(","));
     let settings =
         settings.with("source.postgres.url", url).with("source.postgres.aws_iam", json!({}));
-    let mut relay = spawn(fixture.command("run", &settings.text(), &KEYS));
+    let mut relay = spawn(fixture.command("run", &settings.text(), &ENV_CREDENTIALS));
     wait_until("the stream", async || {
-        assert_eq!(relay.ended(), None);
+        assert_eq!(relay.exit_status(), None);
         database.walsender().await
     })
     .await;

@@ -15,29 +15,32 @@
 //! | `exposed` | `password`, only without TLS |
 
 mod files;
-mod stage;
+mod fixture;
 
-use files::{Files, Leaf};
-use stage::Stage;
-use stage::Verdict::{Encrypted, Plain, Refused};
+use files::{Leaf, TlsFiles};
+use fixture::Fixture;
+use fixture::Verdict::{Encrypted, Plain, Refused};
 
-use super::settings;
+use super::settings_for_url;
 use crate::support::{Database, Relay};
 
-const FULL: &str = "sslmode=verify-full&sslrootcert=$/ca.pem";
-const CHAIN: &str = "sslmode=verify-ca&sslrootcert=$/ca.pem";
+const VERIFY_FULL: &str = "sslmode=verify-full&sslrootcert=$/ca.pem";
+const VERIFY_CA: &str = "sslmode=verify-ca&sslrootcert=$/ca.pem";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn server_certificates_are_judged_as_by_psql() {
-    let mut fixture = Stage::start().await;
-    let with_names =
-        |common_name, alternatives| Leaf { common_name, alternatives, ..Leaf::usual() };
+async fn server_certificates_are_verified_as_in_psql() {
+    let mut fixture = Fixture::start().await;
+    let with_names = |common_name, alternatives| Leaf {
+        common_name,
+        alternatives,
+        ..Leaf::valid_for_localhost()
+    };
     // Each certificate has a common name and subject alternative names. The verdicts are those of `verify-full` for the host
     // `localhost` and for `127.0.0.1`.
     for (leaf, by_name, by_address) in [
-        (Leaf::usual(), Encrypted, Refused),
+        (Leaf::valid_for_localhost(), Encrypted, Refused),
         (Leaf { is_version_1: true, ..with_names("localhost", &[]) }, Encrypted, Refused),
-        (Leaf { is_p521: true, ..Leaf::usual() }, Encrypted, Refused),
+        (Leaf { is_p521: true, ..Leaf::valid_for_localhost() }, Encrypted, Refused),
         (with_names("LOCALHOST", &[]), Encrypted, Refused),
         (with_names("localhost", &["DNS:other.example"]), Refused, Refused),
         (with_names("localhost", &["IP:127.0.0.1"]), Encrypted, Encrypted),
@@ -45,39 +48,56 @@ async fn server_certificates_are_judged_as_by_psql() {
         (with_names("127.0.0.1", &["IP:127.0.0.2"]), Refused, Refused),
         (with_names("other", &["DNS:*", "DNS:local*", "DNS:127.0.0.1"]), Refused, Encrypted),
     ] {
-        fixture.present(&leaf).await;
-        fixture.agree("", Encrypted).await;
-        fixture.agree(CHAIN, Encrypted).await;
-        fixture.agree(FULL, by_name).await;
-        fixture.agree(&format!("{FULL}&host=127.0.0.1"), by_address).await;
+        fixture.install_server_certificate(&leaf).await;
+        fixture.expect_verdict("", Encrypted).await;
+        fixture.expect_verdict(VERIFY_CA, Encrypted).await;
+        fixture.expect_verdict(VERIFY_FULL, by_name).await;
+        fixture.expect_verdict(&format!("{VERIFY_FULL}&host=127.0.0.1"), by_address).await;
     }
 
-    fixture.present(&Leaf { is_expired: true, ..Leaf::usual() }).await;
-    fixture.agree("sslmode=require", Encrypted).await;
-    fixture.agree(CHAIN, Refused).await;
+    fixture
+        .install_server_certificate(&Leaf { is_expired: true, ..Leaf::valid_for_localhost() })
+        .await;
+    fixture.expect_verdict("sslmode=require", Encrypted).await;
+    fixture.expect_verdict(VERIFY_CA, Refused).await;
 
-    fixture.present(&Leaf { is_self_signed: true, ..Leaf::usual() }).await;
-    fixture.agree("sslmode=verify-full&sslrootcert=$/server.pem", Encrypted).await;
-    fixture.agree(CHAIN, Refused).await;
-    fixture.agree("sslmode=require&sslrootcert=$/ca.pem", Refused).await;
-    fixture.compare(&[], "sslmode=prefer&sslrootcert=$/ca.pem", Plain, Encrypted).await;
+    fixture
+        .install_server_certificate(&Leaf { is_self_signed: true, ..Leaf::valid_for_localhost() })
+        .await;
+    fixture.expect_verdict("sslmode=verify-full&sslrootcert=$/server.pem", Encrypted).await;
+    fixture.expect_verdict(VERIFY_CA, Refused).await;
+    fixture.expect_verdict("sslmode=require&sslrootcert=$/ca.pem", Refused).await;
+    fixture
+        .expect_psql_and_relay(&[], "sslmode=prefer&sslrootcert=$/ca.pem", Plain, Encrypted)
+        .await;
 
     // OpenSSL mistakes a certificate with its issuer's subject for a self-signed one. The relay verifies it normally.
-    fixture.present(&Leaf { has_issuers_subject: true, ..Leaf::usual() }).await;
-    fixture.compare(&[], FULL, Refused, Encrypted).await;
-    fixture.agree(&format!("{FULL}&host=127.0.0.1"), Refused).await;
-    fixture.agree(&format!("{FULL}&sslcrl=$/revoked.crl"), Refused).await;
-    let other_ca_files = Files::new();
-    fixture.agree(&other_ca_files.expand(FULL), Refused).await;
-    fixture.present(&Leaf { has_issuers_subject: true, is_expired: true, ..Leaf::usual() }).await;
-    fixture.agree(FULL, Refused).await;
-    fixture.finish();
+    fixture
+        .install_server_certificate(&Leaf {
+            has_issuers_subject: true,
+            ..Leaf::valid_for_localhost()
+        })
+        .await;
+    fixture.expect_psql_and_relay(&[], VERIFY_FULL, Refused, Encrypted).await;
+    fixture.expect_verdict(&format!("{VERIFY_FULL}&host=127.0.0.1"), Refused).await;
+    fixture.expect_verdict(&format!("{VERIFY_FULL}&sslcrl=$/revoked.crl"), Refused).await;
+    let other_ca_files = TlsFiles::new();
+    fixture.expect_verdict(&other_ca_files.expand_home(VERIFY_FULL), Refused).await;
+    fixture
+        .install_server_certificate(&Leaf {
+            has_issuers_subject: true,
+            is_expired: true,
+            ..Leaf::valid_for_localhost()
+        })
+        .await;
+    fixture.expect_verdict(VERIFY_FULL, Refused).await;
+    fixture.assert_no_mismatches();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revocation_lists_and_usual_files_count_as_for_psql() {
-    let mut fixture = Stage::start().await;
-    fixture.agree("sslmode=verify-ca", Refused).await;
+async fn revocation_lists_and_default_files_are_used_as_in_psql() {
+    let mut fixture = Fixture::start().await;
+    fixture.expect_verdict("sslmode=verify-ca", Refused).await;
     for (parameters, verdict) in [
         ("sslcrl=$/empty.crl", Encrypted),
         ("sslcrl=$/revoked.crl", Refused),
@@ -86,33 +106,35 @@ async fn revocation_lists_and_usual_files_count_as_for_psql() {
         ("sslcrldir=$/revoked", Refused),
         ("sslcrldir=$/.postgresql", Refused),
     ] {
-        fixture.agree(&format!("{FULL}&{parameters}"), verdict).await;
+        fixture.expect_verdict(&format!("{VERIFY_FULL}&{parameters}"), verdict).await;
     }
-    fixture.agree_with(&[("PGSSLCRL", "$/revoked.crl")], FULL, Refused).await;
-    fixture.agree_with(&[("PGSSLCRLDIR", "$/revoked")], FULL, Refused).await;
+    fixture.expect_verdict_with_env(&[("PGSSLCRL", "$/revoked.crl")], VERIFY_FULL, Refused).await;
+    fixture.expect_verdict_with_env(&[("PGSSLCRLDIR", "$/revoked")], VERIFY_FULL, Refused).await;
 
     // A CRL at the default path applies once there is a root certificate, unless another CRL is named.
     fixture.files.copy("revoked.crl", ".postgresql/root.crl");
-    fixture.agree("sslmode=require", Encrypted).await;
-    fixture.agree(FULL, Refused).await;
-    fixture.agree(&format!("{FULL}&sslcrldir=$/empty"), Encrypted).await;
+    fixture.expect_verdict("sslmode=require", Encrypted).await;
+    fixture.expect_verdict(VERIFY_FULL, Refused).await;
+    fixture.expect_verdict(&format!("{VERIFY_FULL}&sslcrldir=$/empty"), Encrypted).await;
     fixture.files.copy("ca.pem", ".postgresql/root.crt");
-    fixture.agree("sslmode=require", Refused).await;
-    fixture.agree("sslmode=verify-full&sslcrl=$/empty.crl", Encrypted).await;
+    fixture.expect_verdict("sslmode=require", Refused).await;
+    fixture.expect_verdict("sslmode=verify-full&sslcrl=$/empty.crl", Encrypted).await;
 
     // The client's key and certificate are found at their default paths.
     fixture.files.copy("empty.crl", ".postgresql/root.crl");
     fixture.files.copy("client.key", ".postgresql/postgresql.key");
-    fixture.agree("user=certified&sslcert=$/client.pem", Encrypted).await;
+    fixture.expect_verdict("user=certified&sslcert=$/client.pem", Encrypted).await;
     fixture.files.copy("client.pem", ".postgresql/postgresql.crt");
-    fixture.agree("user=certified", Encrypted).await;
-    fixture.agree_with(&[("PGSSLCERTMODE", "disable")], "user=certified", Refused).await;
-    fixture.finish();
+    fixture.expect_verdict("user=certified", Encrypted).await;
+    fixture
+        .expect_verdict_with_env(&[("PGSSLCERTMODE", "disable")], "user=certified", Refused)
+        .await;
+    fixture.assert_no_mismatches();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn encryption_is_negotiated_as_by_psql() {
-    let mut fixture = Stage::start().await;
+async fn encryption_is_negotiated_as_in_psql() {
+    let mut fixture = Fixture::start().await;
     for (mode, verdicts) in [
         ("disable", [Plain, Plain, Refused]),
         ("allow", [Plain, Plain, Encrypted]),
@@ -120,7 +142,7 @@ async fn encryption_is_negotiated_as_by_psql() {
         ("require", [Encrypted, Refused, Encrypted]),
     ] {
         for (user, verdict) in ["anyhow", "plain", "encrypted"].into_iter().zip(verdicts) {
-            fixture.agree(&format!("sslmode={mode}&user={user}"), verdict).await;
+            fixture.expect_verdict(&format!("sslmode={mode}&user={user}"), verdict).await;
         }
     }
 
@@ -136,33 +158,35 @@ async fn encryption_is_negotiated_as_by_psql() {
         ("sslmode=require&ssl_min_protocol_version=tlsv1.3", Encrypted),
         ("ssl_min_protocol_version=TLSv1.3&ssl_max_protocol_version=TLSv1.2", Refused),
     ] {
-        fixture.agree(parameters, verdict).await;
+        fixture.expect_verdict(parameters, verdict).await;
     }
-    fixture.agree_with(&[("PGREQUIRESSL", "1")], "user=plain", Refused).await;
-    fixture.compare(&[("PGGSSENCMODE", "require")], "", Refused, Encrypted).await;
-    fixture.agree_with(&[("PGHOSTADDR", "127.0.0.1")], "", Encrypted).await;
-    fixture.agree_with(&[("PGSSLCRL", "$/revoked.crl")], "sslmode=require", Encrypted).await;
-    fixture.agree("sslrootcert=$/missing", Encrypted).await;
+    fixture.expect_verdict_with_env(&[("PGREQUIRESSL", "1")], "user=plain", Refused).await;
+    fixture.expect_psql_and_relay(&[("PGGSSENCMODE", "require")], "", Refused, Encrypted).await;
+    fixture.expect_verdict_with_env(&[("PGHOSTADDR", "127.0.0.1")], "", Encrypted).await;
+    fixture
+        .expect_verdict_with_env(&[("PGSSLCRL", "$/revoked.crl")], "sslmode=require", Encrypted)
+        .await;
+    fixture.expect_verdict("sslrootcert=$/missing", Encrypted).await;
 
-    fixture.set("ssl_min_protocol_version", "TLSv1.3").await;
+    fixture.set_server_parameter("ssl_min_protocol_version", "TLSv1.3").await;
     let max_tls_1_2 = [("PGSSLMAXPROTOCOLVERSION", "TLSv1.2")];
-    fixture.agree_with(&max_tls_1_2, "sslmode=require", Refused).await;
-    fixture.compare(&max_tls_1_2, "sslmode=prefer", Plain, Encrypted).await;
-    fixture.agree("sslmode=prefer&ssl_max_protocol_version=TLSv1.2", Plain).await;
-    fixture.set("ssl_min_protocol_version", "TLSv1.2").await;
-    fixture.set("ssl_max_protocol_version", "TLSv1.2").await;
-    fixture.agree("sslmode=require&ssl_min_protocol_version=TLSv1.3", Refused).await;
+    fixture.expect_verdict_with_env(&max_tls_1_2, "sslmode=require", Refused).await;
+    fixture.expect_psql_and_relay(&max_tls_1_2, "sslmode=prefer", Plain, Encrypted).await;
+    fixture.expect_verdict("sslmode=prefer&ssl_max_protocol_version=TLSv1.2", Plain).await;
+    fixture.set_server_parameter("ssl_min_protocol_version", "TLSv1.2").await;
+    fixture.set_server_parameter("ssl_max_protocol_version", "TLSv1.2").await;
+    fixture.expect_verdict("sslmode=require&ssl_min_protocol_version=TLSv1.3", Refused).await;
 
-    fixture.set("ssl", "off").await;
-    fixture.agree("sslmode=prefer", Plain).await;
-    fixture.agree("sslmode=allow&user=encrypted", Refused).await;
-    fixture.agree("sslmode=require", Refused).await;
-    fixture.finish();
+    fixture.set_server_parameter("ssl", "off").await;
+    fixture.expect_verdict("sslmode=prefer", Plain).await;
+    fixture.expect_verdict("sslmode=allow&user=encrypted", Refused).await;
+    fixture.expect_verdict("sslmode=require", Refused).await;
+    fixture.assert_no_mismatches();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn logins_are_restricted_as_by_psql() {
-    let mut fixture = Stage::start().await;
+async fn authentication_options_work_as_in_psql() {
+    let mut fixture = Fixture::start().await;
     for (parameter, allowed) in [
         ("require_auth=none", &["anyhow"][..]),
         ("require_auth=scram-sha-256", &["scram"]),
@@ -173,7 +197,7 @@ async fn logins_are_restricted_as_by_psql() {
     ] {
         for user in ["anyhow", "scram", "hashed", "clear"] {
             let verdict = if allowed.contains(&user) { Encrypted } else { Refused };
-            fixture.agree(&format!("user={user}&{parameter}"), verdict).await;
+            fixture.expect_verdict(&format!("user={user}&{parameter}"), verdict).await;
         }
     }
 
@@ -191,47 +215,48 @@ async fn logins_are_restricted_as_by_psql() {
         (&format!("{certified}/encrypted.key&sslpassword=hush"), Encrypted),
         (&format!("{certified}/encrypted.key&sslpassword=wrong"), Refused),
     ] {
-        fixture.agree(parameters, verdict).await;
+        fixture.expect_verdict(parameters, verdict).await;
     }
-    fixture.agree_with(&[("PGREQUIREAUTH", "scram-sha-256")], "", Refused).await;
-    fixture.finish();
+    fixture.expect_verdict_with_env(&[("PGREQUIREAUTH", "scram-sha-256")], "", Refused).await;
+    fixture.assert_no_mismatches();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_documented_differences_from_psql_exist() {
-    let mut fixture = Stage::start().await;
+    let mut fixture = Fixture::start().await;
     // This key file is world-readable.
     let readable = "user=certified&sslcert=$/client.pem&sslkey=$/readable.pem";
     for (parameters, psql_verdict, relay_verdict) in [
         ("sslmode=require&sslrootcert=$/missing", Encrypted, Refused),
         ("sslcert=$/missing&sslkey=$/missing", Encrypted, Refused),
-        (&format!("{FULL}&sslcrl=$/missing"), Encrypted, Refused),
+        (&format!("{VERIFY_FULL}&sslcrl=$/missing"), Encrypted, Refused),
         ("sslmode=require&sslcrl=$/revoked.crl", Encrypted, Refused),
         ("user=twofold&password=wrong", Plain, Refused),
         ("user=exposed", Plain, Refused),
-        (&format!("{FULL}&host=127.0.0.1&ssl=true"), Encrypted, Refused),
+        (&format!("{VERIFY_FULL}&host=127.0.0.1&ssl=true"), Encrypted, Refused),
         ("sslmode=verify-full&sslrootcert=$/server.pem", Refused, Encrypted),
         (readable, Refused, Encrypted),
     ] {
-        fixture.compare(&[], parameters, psql_verdict, relay_verdict).await;
+        fixture.expect_psql_and_relay(&[], parameters, psql_verdict, relay_verdict).await;
     }
-    fixture.finish();
+    fixture.assert_no_mismatches();
 }
 
 /// The relay runs as a separate process here, because `SSL_CERT_FILE` in its environment selects the system's CAs.
 #[tokio::test(flavor = "multi_thread")]
 async fn verification_without_a_root_file_trusts_the_system() {
-    let fixture = Stage::start().await;
+    let fixture = Fixture::start().await;
     let database = Database::create_on(&fixture.postgres.cluster(), "system").await;
     database.create_outbox().await;
-    Relay::init(&settings(&database, &database.relay_url()), &database.admin_url());
+    Relay::init(&settings_for_url(&database, &database.relay_url()), &database.admin_url());
     let url = database.relay_url().replace("127.0.0.1", "localhost");
-    let settings_with_sslmode = |mode: &str| settings(&database, &format!("{url}?sslmode={mode}"));
-    let start = |mode: &str, files: &Files| {
-        let roots = files.expand("$/ca.pem");
+    let settings_with_sslmode =
+        |mode: &str| settings_for_url(&database, &format!("{url}?sslmode={mode}"));
+    let start = |mode: &str, files: &TlsFiles| {
+        let roots = files.expand_home("$/ca.pem");
         Relay::start_with(&settings_with_sslmode(mode), &[], &[("SSL_CERT_FILE", &roots)])
     };
-    let other_ca_files = Files::new();
+    let other_ca_files = TlsFiles::new();
     for mode in ["verify-ca", "verify-full"] {
         let mut relay = start(mode, &other_ca_files);
         assert_eq!(relay.wait_exit().await.code(), Some(1));

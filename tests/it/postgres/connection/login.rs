@@ -6,31 +6,31 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use pgoutbox::internals::failure::Class;
+use pgoutbox::internals::failure::FailureClass;
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-use super::{connect_both, refusals, settings};
+use super::{connect_both, connection_failures, settings_for_url};
 use crate::support::{Database, PrivatePostgres, Relay, Server};
 
 on_postgres!(
-    every_form_of_a_connection_string_leads_to_the_server,
-    a_wrong_password_ends_the_start_and_is_never_shown,
-    what_the_string_leaves_out_is_found_where_libpq_looks,
-    a25_a_session_has_the_name_and_the_options_of_the_string,
-    a25_an_abstract_socket_leads_to_the_server,
+    url_and_keyword_connection_strings_work_over_tcp_and_unix_sockets,
+    a_wrong_password_fails_the_start_and_is_never_shown,
+    omitted_parameters_come_from_the_same_sources_as_in_libpq,
+    application_name_and_options_of_the_connection_string_apply,
+    an_abstract_unix_socket_is_supported,
 );
 
 /// A password with the characters that must be escaped in a URL, a quoted value or a shell.
 const PASSWORD: &str = r"p@ss:w/rd?#%25 $é'\";
 
-async fn every_form_of_a_connection_string_leads_to_the_server(server: Server) {
+async fn url_and_keyword_connection_strings_work_over_tcp_and_unix_sockets(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "forms").await;
     database.create_outbox().await;
-    Relay::init(&settings(&database, &database.relay_url()), &database.admin_url());
+    Relay::init(&settings_for_url(&database, &database.relay_url()), &database.admin_url());
     let name = database.name();
     let password = PASSWORD.replace('\'', "''");
     database.sql().run(&format!("ALTER ROLE {name} PASSWORD '{password}'")).await;
@@ -47,52 +47,53 @@ async fn every_form_of_a_connection_string_leads_to_the_server(server: Server) {
     ] {
         // Even the most verbose log must not contain the password.
         let environment = [("PGOUTBOX_LOG", "trace")];
-        let mut relay = Relay::start_with(&settings(&database, &url), &[], &environment);
+        let mut relay = Relay::start_with(&settings_for_url(&database, &url), &[], &environment);
         relay.wait_state("streaming").await;
         for path in ["/status", "/metrics", "/readyz"] {
             let (_status, body) = relay.get(path).await.unwrap();
-            is_not_shown(&body, &[PASSWORD, &escaped]);
+            assert_no_secrets(&body, &[PASSWORD, &escaped]);
         }
         assert!(relay.terminate().await.success());
-        is_not_shown(&relay.log(), &[PASSWORD, &escaped, &quoted]);
+        assert_no_secrets(&relay.log(), &[PASSWORD, &escaped, &quoted]);
     }
 }
 
-async fn a_wrong_password_ends_the_start_and_is_never_shown(server: Server) {
+async fn a_wrong_password_fails_the_start_and_is_never_shown(server: Server) {
     let database = Database::create(server, "login").await;
     database.create_outbox().await;
-    let right = settings(&database, &database.relay_url());
+    let right = settings_for_url(&database, &database.relay_url());
     Relay::init(&right, &database.admin_url());
     let url = database.relay_url().replace(":relay@", ":hush-hush@");
-    for failure in refusals(&url).await {
-        assert_eq!(failure.class(), Class::Fixable, "{failure}");
-        assert_eq!(failure.peer_code(), Some("28P01"), "{failure}");
-        is_not_shown(&format!("{failure} {failure:?}"), &["hush-hush"]);
+    for failure in connection_failures(&url).await {
+        assert_eq!(failure.class(), FailureClass::Fixable, "{failure}");
+        assert_eq!(failure.error_code(), Some("28P01"), "{failure}");
+        assert_no_secrets(&format!("{failure} {failure:?}"), &["hush-hush"]);
     }
 
     let environment = [("PGOUTBOX_LOG", "trace")];
-    let wrong = settings(&database, &url);
+    let wrong = settings_for_url(&database, &url);
     let mut relay = Relay::start_with(&wrong, &[], &environment);
     assert_eq!(relay.wait_exit().await.code(), Some(1));
-    is_not_shown(&relay.log(), &["hush-hush"]);
+    assert_no_secrets(&relay.log(), &["hush-hush"]);
     for command in ["run", "check"] {
-        let (code, text) = end_of(&wrong, command);
+        let (code, text) = exit_code_and_output(&wrong, command);
         assert_eq!(code, Some(1), "{text}");
         assert!(text.contains("28P01"), "{text}");
-        is_not_shown(&text, &["hush-hush"]);
+        assert_no_secrets(&text, &["hush-hush"]);
     }
 
     // A password with an unescaped `/` spills into the rest of the URL. That is a configuration error, with exit code 2.
-    let (code, text) = end_of(&settings(&database, &url.replace("hush", "hu/sh")), "run");
+    let (code, text) =
+        exit_code_and_output(&settings_for_url(&database, &url.replace("hush", "hu/sh")), "run");
     assert_eq!(code, Some(2), "{text}");
-    is_not_shown(&text, &["hu/sh", "sh-hu"]);
+    assert_no_secrets(&text, &["hu/sh", "sh-hu"]);
 }
 
 /// The connection string names only a service. The service file, the environment and the password file supply the rest.
-async fn what_the_string_leaves_out_is_found_where_libpq_looks(server: Server) {
+async fn omitted_parameters_come_from_the_same_sources_as_in_libpq(server: Server) {
     let database = Database::create(server, "libpq").await;
     database.create_outbox().await;
-    Relay::init(&settings(&database, &database.relay_url()), &database.admin_url());
+    Relay::init(&settings_for_url(&database, &database.relay_url()), &database.admin_url());
     let name = database.name();
     let port = database.cluster().port();
     let dir = TempDir::new().unwrap();
@@ -114,7 +115,7 @@ async fn what_the_string_leaves_out_is_found_where_libpq_looks(server: Server) {
         ("PGSERVICEFILE", &*services),
         ("PGPASSFILE", &*passwords),
     ];
-    let settings = settings(&database, "service=shop");
+    let settings = settings_for_url(&database, "service=shop");
     let mut relay = Relay::start_with(&settings, &[], &environment);
     relay.wait_state("streaming").await;
     assert!(relay.terminate().await.success());
@@ -126,12 +127,12 @@ async fn what_the_string_leaves_out_is_found_where_libpq_looks(server: Server) {
     assert_eq!(relay.wait_exit().await.code(), Some(1));
     let log = relay.whole_log();
     assert!(log.contains("28P01"), "{log}");
-    is_not_shown(&log, &["hush-hush"]);
+    assert_no_secrets(&log, &["hush-hush"]);
 }
 
 /// There are two exceptions. The replication connection keeps its own application name, which identifies the relay, and
 /// both connections override `datestyle`.
-async fn a25_a_session_has_the_name_and_the_options_of_the_string(server: Server) {
+async fn application_name_and_options_of_the_connection_string_apply(server: Server) {
     let database = Database::create(server, "options").await;
     let url = format!(
         "{}?application_name=shop%20events&options=-c%20work_mem%3D7MB%20-c%20datestyle%3DGerman",
@@ -150,7 +151,7 @@ async fn a25_a_session_has_the_name_and_the_options_of_the_string(server: Server
 }
 
 /// In libpq, a host that begins with `@` is a Unix socket in the abstract namespace.
-async fn a25_an_abstract_socket_leads_to_the_server(server: Server) {
+async fn an_abstract_unix_socket_is_supported(server: Server) {
     let name = format!("@pgoutbox-{}", uuid::Uuid::new_v4());
     let postgres = PrivatePostgres::start(server, &[("unix_socket_directories", &name)]).await;
     let database = Database::create_on(&postgres.cluster(), "abstract").await;
@@ -161,7 +162,7 @@ async fn a25_an_abstract_socket_leads_to_the_server(server: Server) {
 
 /// If the peer is not a working PostgreSQL server, each attempt must end promptly with an error that names the address.
 #[tokio::test(flavor = "multi_thread")]
-async fn a26_what_hangs_or_talks_nonsense_is_given_up_in_time() {
+async fn connecting_to_a_hanging_or_foreign_server_fails_promptly() {
     // The peer stays silent, accepts TLS (`S`), declines TLS (`N`) or speaks HTTP, and then hangs.
     for answer in ["", "S", "N", "HTTP/1.1 400 Bad Request\r\n\r\n"] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -177,11 +178,11 @@ async fn a26_what_hangs_or_talks_nonsense_is_given_up_in_time() {
             let url = format!(
                 "postgres://relay:hush-hush@127.0.0.1:{port}/shop?connect_timeout=1&sslmode={mode}"
             );
-            let refused = timeout(Duration::from_secs(30), refusals(&url)).await;
+            let refused = timeout(Duration::from_secs(30), connection_failures(&url)).await;
             for failure in refused.expect("an end in time") {
                 let text = failure.to_string();
                 assert!(text.contains("127.0.0.1"), "{answer:?} {mode}: {text}");
-                is_not_shown(&format!("{text} {failure:?}"), &["hush-hush"]);
+                assert_no_secrets(&format!("{text} {failure:?}"), &["hush-hush"]);
             }
         }
         server.abort();
@@ -189,14 +190,17 @@ async fn a26_what_hangs_or_talks_nonsense_is_given_up_in_time() {
 }
 
 /// Runs a command until it exits. Returns its exit code, and stdout followed by stderr.
-fn end_of(settings: &crate::support::Settings, command: &str) -> (Option<i32>, String) {
+fn exit_code_and_output(
+    settings: &crate::support::Settings,
+    command: &str,
+) -> (Option<i32>, String) {
     let output = tokio::task::block_in_place(|| Relay::command(settings, command, &[]));
     let text = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
     (output.status.code(), text.concat())
 }
 
 #[track_caller]
-fn is_not_shown(text: &str, secrets: &[&str]) {
+fn assert_no_secrets(text: &str, secrets: &[&str]) {
     for secret in secrets {
         assert!(!text.contains(secret), "{secret} in: {text}");
     }

@@ -3,19 +3,19 @@
 use std::fs;
 use std::path::Path;
 
-use pgoutbox::internals::failure::Class;
+use pgoutbox::internals::failure::FailureClass;
 use rcgen::{CertificateParams, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
 
-use super::{connect_both, encrypted, refusals, settings};
+use super::{connect_both, connection_failures, settings_for_url, tls_use_per_connection};
 use crate::support::{Certificates, Database, PrivatePostgres, Relay, Server, wait_until};
 
 quick!(certificates_are_verified_on_both_connections);
 on_postgres!(
     every_sslmode_encrypts_both_connections_or_neither,
-    a_server_without_tls_is_refused_where_tls_is_wanted,
-    a26_what_is_wrong_with_a_certificate_is_named,
-    a_client_certificate_is_a_login,
-    a26_a_login_is_bound_to_the_servers_certificate
+    a_server_without_tls_is_refused_if_tls_is_required,
+    an_expired_or_not_yet_valid_certificate_is_reported_with_a_fix,
+    a_client_certificate_authenticates_without_a_password,
+    channel_binding_depends_on_the_certificates_signature_algorithm
 );
 
 /// The only name in the server's certificate. Connecting to `127.0.0.1` instead causes a host name mismatch.
@@ -23,32 +23,36 @@ const HOST: &str = "localhost";
 
 async fn every_sslmode_encrypts_both_connections_or_neither(server: Server) {
     let certificates = Certificates::new("ours", HOST);
-    let postgres = encrypting(server, &certificates).await;
+    let postgres = start_postgres_with_tls(server, &certificates).await;
     let database = Database::create_on(&postgres.cluster(), "tls").await;
     database.create_outbox().await;
-    Relay::init(&settings(&database, &database.relay_url()), &database.admin_url());
+    Relay::init(&settings_for_url(&database, &database.relay_url()), &database.admin_url());
     for (mode, is_encrypted) in [
         ("sslmode=disable", false),
         ("", true),
         ("sslmode=prefer", true),
         ("sslmode=require", true),
-        (&*verify_full(&certificates.authority()), true),
+        (&*verify_full_parameters(&certificates.ca_certificate()), true),
     ] {
-        let url = format!("{}?{mode}", named(&database));
-        let mut relay = Relay::streaming(&settings(&database, &url)).await;
-        assert_eq!(encrypted(database.sql()).await, [is_encrypted; 3], "{mode}");
+        let url = format!("{}?{mode}", url_with_host_name(&database));
+        let mut relay = Relay::streaming(&settings_for_url(&database, &url)).await;
+        assert_eq!(tls_use_per_connection(database.sql()).await, [is_encrypted; 3], "{mode}");
         assert!(relay.terminate().await.success());
     }
 }
 
 async fn certificates_are_verified_on_both_connections(server: Server) {
     let certificates = Certificates::new("ours", HOST);
-    let postgres = encrypting(server, &certificates).await;
+    let postgres = start_postgres_with_tls(server, &certificates).await;
     let database = Database::create_on(&postgres.cluster(), "verify").await;
 
-    let url = format!("{}?{}", database.relay_url(), verify_full(&certificates.authority()));
-    for failure in refusals(&url).await {
-        assert_eq!(failure.class(), Class::Fixable, "{failure}");
+    let url = format!(
+        "{}?{}",
+        database.relay_url(),
+        verify_full_parameters(&certificates.ca_certificate())
+    );
+    for failure in connection_failures(&url).await {
+        assert_eq!(failure.class(), FailureClass::Fixable, "{failure}");
         assert!(failure.to_string().contains("127.0.0.1"), "{failure}");
         assert!(
             failure.known_fix().unwrap().contains("a host name that matches the certificate"),
@@ -59,34 +63,41 @@ async fn certificates_are_verified_on_both_connections(server: Server) {
     // Trust the wrong CA: first one with another name, and then one with the right name but another key.
     for authority in ["theirs", "ours"] {
         let wrong_ca = Certificates::new(authority, HOST);
-        let url = format!("{}?{}", named(&database), verify_full(&wrong_ca.authority()));
-        for failure in refusals(&url).await {
-            assert_eq!(failure.class(), Class::Fixable, "{failure}");
+        let url = format!(
+            "{}?{}",
+            url_with_host_name(&database),
+            verify_full_parameters(&wrong_ca.ca_certificate())
+        );
+        for failure in connection_failures(&url).await {
+            assert_eq!(failure.class(), FailureClass::Fixable, "{failure}");
             assert!(failure.to_string().contains("certificate verify failed"), "{failure}");
             assert!(failure.known_fix().unwrap().contains("sslrootcert"), "{failure:?}");
         }
     }
 }
 
-async fn a_server_without_tls_is_refused_where_tls_is_wanted(server: Server) {
+async fn a_server_without_tls_is_refused_if_tls_is_required(server: Server) {
     let postgres = PrivatePostgres::start(server, &[("ssl", "off")]).await;
     let database = Database::create_on(&postgres.cluster(), "plain").await;
     database.create_outbox().await;
     let certificates = Certificates::new("ours", HOST);
-    for mode in ["sslmode=require", &verify_full(&certificates.authority())] {
-        for failure in refusals(&format!("{}?{mode}", named(&database))).await {
-            assert_eq!(failure.class(), Class::Fixable, "{failure}");
+    for mode in ["sslmode=require", &verify_full_parameters(&certificates.ca_certificate())] {
+        for failure in
+            connection_failures(&format!("{}?{mode}", url_with_host_name(&database))).await
+        {
+            assert_eq!(failure.class(), FailureClass::Fixable, "{failure}");
             assert!(failure.to_string().contains("support TLS"), "{failure}");
         }
     }
 
-    let prefer = settings(&database, &format!("{}?sslmode=prefer", named(&database)));
+    let prefer =
+        settings_for_url(&database, &format!("{}?sslmode=prefer", url_with_host_name(&database)));
     Relay::init(&prefer, &database.admin_url());
     let _relay = Relay::streaming(&prefer).await;
-    assert_eq!(encrypted(database.sql()).await, [false; 3]);
+    assert_eq!(tls_use_per_connection(database.sql()).await, [false; 3]);
 }
 
-async fn a26_what_is_wrong_with_a_certificate_is_named(server: Server) {
+async fn an_expired_or_not_yet_valid_certificate_is_reported_with_a_fix(server: Server) {
     let expired = |params: &mut CertificateParams| {
         params.not_before = rcgen::date_time_ymd(2019, 1, 1);
         params.not_after = rcgen::date_time_ymd(2020, 1, 1);
@@ -99,12 +110,16 @@ async fn a26_what_is_wrong_with_a_certificate_is_named(server: Server) {
         [(expired, "xpired", "renew"), (premature, "not yet valid", "clocks")];
     for (change, reason, fix) in cases {
         let certificates = Certificates::new("ours", HOST);
-        certificates.spoil(HOST, change);
-        let postgres = encrypting(server, &certificates).await;
+        certificates.reissue_server_certificate(HOST, change);
+        let postgres = start_postgres_with_tls(server, &certificates).await;
         let database = Database::create_on(&postgres.cluster(), "spoilt").await;
-        let url = format!("{}?{}", named(&database), verify_full(&certificates.authority()));
-        for failure in refusals(&url).await {
-            assert_eq!(failure.class(), Class::Fixable, "{failure}");
+        let url = format!(
+            "{}?{}",
+            url_with_host_name(&database),
+            verify_full_parameters(&certificates.ca_certificate())
+        );
+        for failure in connection_failures(&url).await {
+            assert_eq!(failure.class(), FailureClass::Fixable, "{failure}");
             let text = failure.to_string();
             assert!(text.contains(HOST) && text.contains(reason), "{text}");
             assert!(failure.known_fix().unwrap().contains(fix), "{failure:?}");
@@ -113,40 +128,40 @@ async fn a26_what_is_wrong_with_a_certificate_is_named(server: Server) {
 }
 
 /// From PostgreSQL 17 on, this also covers `sslnegotiation=direct`, which starts TLS without an `SSLRequest`.
-async fn a_client_certificate_is_a_login(server: Server) {
+async fn a_client_certificate_authenticates_without_a_password(server: Server) {
     let certificates = Certificates::new("ours", HOST);
-    let postgres = encrypting(server, &certificates).await;
+    let postgres = start_postgres_with_tls(server, &certificates).await;
     let database = Database::create_on(&postgres.cluster(), "certified").await;
     database.create_outbox().await;
-    Relay::init(&settings(&database, &database.relay_url()), &database.admin_url());
+    Relay::init(&settings_for_url(&database, &database.relay_url()), &database.admin_url());
     let name = database.name();
     let port = database.cluster().port();
-    let authority = certificates.authority();
-    database.sql().set("ssl_ca_file", authority.to_str().unwrap()).await;
+    let authority = certificates.ca_certificate();
+    database.sql().alter_system("ssl_ca_file", authority.to_str().unwrap()).await;
     let rules = format!("hostssl all {name} all cert\nhost all postgres all scram-sha-256\n");
     fs::write(postgres.data_directory().join("pg_hba.conf"), rules).unwrap();
     database.sql().run("SELECT pg_reload_conf()").await;
 
-    let (certificate, key) = certificates.client(name);
+    let (certificate, key) = certificates.issue_client_certificate(name);
     let certificate = certificate.display();
     let key = key.display();
     let negotiation = if server.major() >= 17 { "direct" } else { "postgres" };
     let url = format!(
         "postgres://{name}@{HOST}:{port}/{name}?{}&sslnegotiation={negotiation}\
          &ssl_min_protocol_version=TLSv1.3",
-        verify_full(&authority)
+        verify_full_parameters(&authority)
     );
 
     // Once the rules apply, a login without a certificate fails with 28000 (`invalid_authorization_specification`).
     wait_until("the new rules", async || {
-        let refused = refusals(&url).await;
-        refused.iter().all(|failure| failure.peer_code() == Some("28000")).then_some(())
+        let refused = connection_failures(&url).await;
+        refused.iter().all(|failure| failure.error_code() == Some("28000")).then_some(())
     })
     .await;
 
     let url_with_unencrypted_key = format!("{url}&sslcert={certificate}&sslkey={key}");
-    let relay = Relay::streaming(&settings(&database, &url_with_unencrypted_key)).await;
-    assert_eq!(encrypted(database.sql()).await, [true; 3]);
+    let relay = Relay::streaming(&settings_for_url(&database, &url_with_unencrypted_key)).await;
+    assert_eq!(tls_use_per_connection(database.sql()).await, [true; 3]);
     drop(relay);
 
     let encrypted_key = certificates.encrypted_client_key("hush-hush");
@@ -159,7 +174,7 @@ async fn a_client_certificate_is_a_login(server: Server) {
             connect_both(&url).await;
             continue;
         }
-        for failure in refusals(&url).await {
+        for failure in connection_failures(&url).await {
             assert!(failure.to_string().contains("`sslkey`"), "{failure}");
             assert!(failure.known_fix().unwrap().contains("sslpassword"), "{failure:?}");
             assert!(!format!("{failure:?}").contains("hush"), "{failure:?}");
@@ -168,14 +183,18 @@ async fn a_client_certificate_is_a_login(server: Server) {
 }
 
 /// Channel binding uses the hash function of the certificate's signature. Ed25519 names none, so it cannot be used.
-async fn a26_a_login_is_bound_to_the_servers_certificate(server: Server) {
+async fn channel_binding_depends_on_the_certificates_signature_algorithm(server: Server) {
     for (algorithm, supports_binding) in
         [(&PKCS_ECDSA_P256_SHA256, true), (&PKCS_ECDSA_P384_SHA384, true), (&PKCS_ED25519, false)]
     {
-        let certificates = Certificates::signed("ours", HOST, algorithm);
-        let postgres = encrypting(server, &certificates).await;
+        let certificates = Certificates::with_algorithm("ours", HOST, algorithm);
+        let postgres = start_postgres_with_tls(server, &certificates).await;
         let database = Database::create_on(&postgres.cluster(), "bound").await;
-        let url = format!("{}?{}", named(&database), verify_full(&certificates.authority()));
+        let url = format!(
+            "{}?{}",
+            url_with_host_name(&database),
+            verify_full_parameters(&certificates.ca_certificate())
+        );
         for binding in ["disable", "prefer"] {
             connect_both(&format!("{url}&channel_binding={binding}")).await;
         }
@@ -183,15 +202,15 @@ async fn a26_a_login_is_bound_to_the_servers_certificate(server: Server) {
         if supports_binding {
             connect_both(&url).await;
         } else {
-            for failure in refusals(&url).await {
-                assert_eq!(failure.class(), Class::Fixable, "{failure}");
+            for failure in connection_failures(&url).await {
+                assert_eq!(failure.class(), FailureClass::Fixable, "{failure}");
                 assert!(failure.to_string().contains("channel binding"), "{failure}");
             }
         }
     }
 }
 
-async fn encrypting(server: Server, certificates: &Certificates) -> PrivatePostgres {
+async fn start_postgres_with_tls(server: Server, certificates: &Certificates) -> PrivatePostgres {
     let certificate = certificates.certificate();
     let key = certificates.key();
     let certificate = certificate.to_str().unwrap();
@@ -201,10 +220,10 @@ async fn encrypting(server: Server, certificates: &Certificates) -> PrivatePostg
 }
 
 /// Returns the relay's URL with the host name that the certificate contains.
-fn named(database: &Database) -> String {
+fn url_with_host_name(database: &Database) -> String {
     database.relay_url().replace("127.0.0.1", HOST)
 }
 
-fn verify_full(authority: &Path) -> String {
+fn verify_full_parameters(authority: &Path) -> String {
     format!("sslmode=verify-full&sslrootcert={}", authority.display())
 }

@@ -17,9 +17,9 @@ use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::{Value, json};
 
-use super::{BULK, FALLBACK, start, streaming};
+use super::{BULK_INSERT, FALLBACK_LOG_MESSAGE, start_server, with_streamed_transactions};
 use crate::common::process::run;
-use crate::support::{Database, Relay, Server, Settings, Sql, sized, wait_until};
+use crate::support::{Database, Relay, Server, Settings, Sql, small_unless_soak, wait_until};
 
 on_each_postgres!(both_protocols_give_the_same_records);
 
@@ -40,8 +40,8 @@ const SEQUENCES: [&str; 9] = [
 ];
 
 /// The abbreviations that a sequence may use, and their SQL.
-const WORDS: [(&str, &str); 10] = [
-    ("BULK", BULK),
+const ABBREVIATIONS: [(&str, &str); 10] = [
+    ("BULK", BULK_INSERT),
     ("WRITE", "INSERT INTO other VALUES (1)"),
     ("TOAST", "INSERT INTO other VALUES (1, repeat('x', 150000))"),
     ("EVENT", "INSERT INTO outbox (part) VALUES (-1)"),
@@ -68,7 +68,7 @@ const SCHEMA: &str = "
     SELECT pg_replication_origin_create('peer')";
 
 /// One of the compared relays, with the results of its killed processes.
-struct Subject {
+struct ComparedRelay {
     settings: Settings,
     relay: Relay,
     /// The records that the killed processes printed.
@@ -77,11 +77,11 @@ struct Subject {
     fallbacks: usize,
 }
 
-impl Subject {
+impl ComparedRelay {
     /// Kills the process, saves its results, and starts a new one, which begins with protocol 2 again if it streams.
     fn kill_and_restart(&mut self) {
         self.relay.kill();
-        self.fallbacks += self.relay.whole_log().matches(FALLBACK).count();
+        self.fallbacks += self.relay.whole_log().matches(FALLBACK_LOG_MESSAGE).count();
         self.sent.extend(self.relay.printed());
         self.relay = Relay::start(&self.settings);
     }
@@ -99,7 +99,7 @@ impl Subject {
 }
 
 async fn both_protocols_give_the_same_records(server: Server) {
-    let (_postgres, database, settings) = start(server).await;
+    let (_postgres, database, settings) = start_server(server).await;
     database.sql().run(SCHEMA).await;
     let has_origins = server.major() >= 16;
     let settings = settings
@@ -109,19 +109,20 @@ async fn both_protocols_give_the_same_records(server: Server) {
         .with("source.postgres.messages", json!([{"prefix": "outbox"}]))
         .with("source.postgres.origin", if has_origins { "none" } else { "any" });
     let mut relays = ["spill", "live", "behind", "killed"].map(|name| {
-        let settings = if name == "spill" { settings.clone() } else { streaming(&settings) };
+        let settings =
+            if name == "spill" { settings.clone() } else { with_streamed_transactions(&settings) };
         let settings = settings
             .with("name", name)
             .with("source.postgres.publication", name)
             .with("source.postgres.slot", name)
             .with_free_http_port();
         Relay::init(&settings, &database.admin_url());
-        Subject { relay: Relay::start(&settings), settings, sent: Vec::new(), fallbacks: 0 }
+        ComparedRelay { relay: Relay::start(&settings), settings, sent: Vec::new(), fallbacks: 0 }
     });
 
-    let seeded = (0..sized(4, 100)).map(random_sequence);
+    let seeded = (0..small_unless_soak(4, 100)).map(random_sequence);
     for (round, sequence) in SEQUENCES.map(str::to_owned).into_iter().chain(seeded).enumerate() {
-        play(&database, &mut relays, round, &sequence).await;
+        run_round(&database, &mut relays, round, &sequence).await;
     }
     // The comparison is meaningful only if each streaming relay has fallen back several times.
     let [_reference, streaming_relays @ ..] = &relays;
@@ -129,14 +130,19 @@ async fn both_protocols_give_the_same_records(server: Server) {
 }
 
 /// Runs one sequence, and asserts that all relays deliver the same records.
-async fn play(database: &Database, relays: &mut [Subject; 4], round: usize, sequence: &str) {
+async fn run_round(
+    database: &Database,
+    relays: &mut [ComparedRelay; 4],
+    round: usize,
+    sequence: &str,
+) {
     let sql = database.sql();
     let second = database.connect().await;
     sql.run(&format!(
         "CREATE TABLE new{round} (n int); CREATE TABLE part{round} (LIKE outbox INCLUDING DEFAULTS)"
     ))
     .await;
-    compare(sql, relays, "a restart").await;
+    assert_same_records(sql, relays, "a restart").await;
 
     // Freeze the walsender of `behind`, because the server decodes a change differently once it has been rolled back.
     let walsender = sql
@@ -151,7 +157,7 @@ async fn play(database: &Database, relays: &mut [Subject; 4], round: usize, sequ
             Some(rest) => (&second, rest),
             None => (sql, *statement),
         };
-        let abbreviation = WORDS.iter().find(|(name, _)| *name == word);
+        let abbreviation = ABBREVIATIONS.iter().find(|(name, _)| *name == word);
         let text = abbreviation.map_or(word, |(_, expansion)| *expansion);
         connection.run(&text.replace('#', &round.to_string())).await;
         if index == round % statements.len() {
@@ -161,7 +167,7 @@ async fn play(database: &Database, relays: &mut [Subject; 4], round: usize, sequ
     }
     signal("-CONT");
 
-    compare(sql, relays, sequence).await;
+    assert_same_records(sql, relays, sequence).await;
 
     // Wait until every slot is within one byte of the end of the WAL. Then restart the relays that have fallen back, so
     // that they begin the next round with protocol 2.
@@ -171,7 +177,7 @@ async fn play(database: &Database, relays: &mut [Subject; 4], round: usize, sequ
     );
     wait_until("the confirmations", async || sql.value(&confirmed).await).await;
     for compared in relays {
-        if compared.relay.log().contains(FALLBACK) {
+        if compared.relay.log().contains(FALLBACK_LOG_MESSAGE) {
             compared.kill_and_restart();
         }
     }
@@ -179,7 +185,7 @@ async fn play(database: &Database, relays: &mut [Subject; 4], round: usize, sequ
 
 /// Inserts an end marker, and asserts that up to it every relay has the records of the first, which is the reference.
 /// `after` describes the preceding step, for the failure message.
-async fn compare(sql: &Sql, relays: &[Subject], after: &str) {
+async fn assert_same_records(sql: &Sql, relays: &[ComparedRelay], after: &str) {
     let last_id = sql.value("INSERT INTO outbox (part) VALUES (-1) RETURNING id").await.unwrap();
     let expected = relays[0].records(&last_id).await;
     for (index, relay) in relays.iter().enumerate() {

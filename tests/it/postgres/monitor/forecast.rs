@@ -4,55 +4,58 @@ use serde_json::Value;
 use tokio::task::JoinHandle;
 use tokio::time::interval;
 
-use super::{MIB, PACE, Stuck};
+use super::{MIB, StalledSlot, WRITE_INTERVAL};
 use crate::support::Server;
 
 on_postgres!(
-    the_end_comes_when_it_was_foretold,
-    the_forecast_is_sane_when_growth_stops_and_the_slot_catches_up,
+    the_forecast_matches_the_measured_wal_growth,
+    the_forecast_grows_while_nothing_is_written_and_disappears_when_the_slot_catches_up,
 );
 
-const INTERVAL: &str = "500ms";
+const SAMPLE_INTERVAL: &str = "500ms";
 
 /// One sample of the slot monitor.
 #[derive(Clone, Copy, Debug)]
-struct Look {
+struct Sample {
     /// When the relay took the sample, in seconds since noon UTC.
-    at: f64,
+    time_seconds: f64,
     /// The predicted time until the limit is reached, or `None` if the monitor has no forecast.
-    foretold: Option<f64>,
+    forecast_seconds: Option<f64>,
     /// How much more WAL can be written before the limit is reached.
-    room: f64,
+    safe_wal_bytes: f64,
     /// The slot's lag, if the monitor knows it.
-    lag: Option<f64>,
+    lag_seconds: Option<f64>,
 }
 
 /// The limit lasts about 20 s if the writer keeps its pace. A busy machine may slow it down, so each forecast is compared
 /// with an extrapolation of the growth that was actually measured up to then.
-async fn the_end_comes_when_it_was_foretold(server: Server) {
-    let fixture = Stuck::start(server, &[("max_slot_wal_keep_size", "192MB")], INTERVAL).await;
-    let first = fixture.next_look().await;
+async fn the_forecast_matches_the_measured_wal_growth(server: Server) {
+    let fixture =
+        StalledSlot::start(server, &[("max_slot_wal_keep_size", "192MB")], SAMPLE_INTERVAL).await;
+    let first = fixture.next_sample().await;
     let writer = fixture.write_steadily().await;
     let mut samples = vec![first];
-    while samples.last().unwrap().room > 0.0 {
-        samples.push(fixture.next_look().await);
+    while samples.last().unwrap().safe_wal_bytes > 0.0 {
+        samples.push(fixture.next_sample().await);
     }
     writer.abort();
 
-    assert_eq!(samples.last().unwrap().foretold, Some(0.0));
+    assert_eq!(samples.last().unwrap().forecast_seconds, Some(0.0));
     // The relay averages the growth from its own first sample, which may precede the writer's start. That idle time
     // lengthens the forecast, and is at most the slot's lag. The tolerance is 20%, or 10% plus the idle time's share.
-    let max_idle_seconds = first.lag.unwrap();
+    let max_idle_seconds = first.lag_seconds.unwrap();
     // The first 5 s are skipped, because they are too short to measure a rate.
     let comparisons: Vec<_> = samples
         .iter()
-        .filter(|sample| sample.at - first.at > 5.0 && sample.room > 0.0)
+        .filter(|sample| {
+            sample.time_seconds - first.time_seconds > 5.0 && sample.safe_wal_bytes > 0.0
+        })
         .map(|sample| {
-            let elapsed = sample.at - first.at;
-            let bytes_per_second = (first.room - sample.room) / elapsed;
+            let elapsed = sample.time_seconds - first.time_seconds;
+            let bytes_per_second = (first.safe_wal_bytes - sample.safe_wal_bytes) / elapsed;
             let max_ratio = f64::max(1.2, 1.1 + max_idle_seconds / elapsed);
-            let measured = sample.room / bytes_per_second;
-            (sample.foretold.unwrap(), measured, max_ratio)
+            let measured = sample.safe_wal_bytes / bytes_per_second;
+            (sample.forecast_seconds.unwrap(), measured, max_ratio)
         })
         .collect();
     eprintln!("foretold and measured seconds, and their highest allowed ratio: {comparisons:.1?}");
@@ -64,23 +67,26 @@ async fn the_end_comes_when_it_was_foretold(server: Server) {
 }
 
 /// A checkpoint must not disturb the forecast.
-async fn the_forecast_is_sane_when_growth_stops_and_the_slot_catches_up(server: Server) {
-    let fixture = Stuck::start(server, &[("max_slot_wal_keep_size", "1GB")], INTERVAL).await;
+async fn the_forecast_grows_while_nothing_is_written_and_disappears_when_the_slot_catches_up(
+    server: Server,
+) {
+    let fixture =
+        StalledSlot::start(server, &[("max_slot_wal_keep_size", "1GB")], SAMPLE_INTERVAL).await;
     let writer = fixture.write_steadily().await;
     let mut forecast = None;
     while forecast.is_none() {
-        forecast = fixture.next_look().await.foretold;
+        forecast = fixture.next_sample().await.forecast_seconds;
     }
     writer.abort();
     // Skip one sample, because a commit may still have been in flight.
-    fixture.next_look().await;
+    fixture.next_sample().await;
 
-    let mut last = fixture.next_look().await.foretold.unwrap();
+    let mut last = fixture.next_sample().await.forecast_seconds.unwrap();
     for round in 0..6 {
         if round == 3 {
             fixture.database.sql().run("CHECKPOINT").await;
         }
-        let forecast = fixture.next_look().await.foretold.unwrap();
+        let forecast = fixture.next_sample().await.forecast_seconds.unwrap();
         assert!(forecast > last, "{forecast} after {last} though nothing is written");
         last = forecast;
     }
@@ -91,15 +97,17 @@ async fn the_forecast_is_sane_when_growth_stops_and_the_slot_catches_up(server: 
     // `restart_lsn` advances only at a running-transactions WAL record, which a checkpoint writes.
     fixture.database.sql().run("CHECKPOINT").await;
     fixture.database.sql().run(&advance).await;
-    fixture.report("no forecast", |report| report["seconds_to_exhaustion"].is_null()).await;
+    fixture
+        .wait_for_report("no forecast", |report| report["seconds_to_exhaustion"].is_null())
+        .await;
 }
 
-impl Stuck {
+impl StalledSlot {
     /// Starts a task that commits 1 MiB of WAL ten times per second, until it is aborted.
     async fn write_steadily(&self) -> JoinHandle<()> {
         let sql = self.database.connect().await;
         tokio::spawn(async move {
-            let mut ticks = interval(PACE);
+            let mut ticks = interval(WRITE_INTERVAL);
             loop {
                 ticks.tick().await;
                 sql.run(&format!("SELECT pg_logical_emit_message(true, 'it', repeat('x', {MIB}))"))
@@ -109,22 +117,23 @@ impl Stuck {
     }
 
     /// Waits for the sample after the current one.
-    async fn next_look(&self) -> Look {
+    async fn next_sample(&self) -> Sample {
         let sampled_at = |report: &Value| report["looked_at"].clone();
-        let last = self.report("a look", |_| true).await;
-        let next =
-            self.report("the next look", |report| sampled_at(report) != sampled_at(&last)).await;
-        Look {
-            at: seconds(next["looked_at"].as_str().unwrap()),
-            foretold: next["seconds_to_exhaustion"].as_f64(),
-            room: next["slot"]["safe_wal_size"].as_f64().unwrap(),
-            lag: next["lag_seconds"].as_f64(),
+        let last = self.wait_for_report("a look", |_| true).await;
+        let next = self
+            .wait_for_report("the next look", |report| sampled_at(report) != sampled_at(&last))
+            .await;
+        Sample {
+            time_seconds: seconds_since_noon(next["looked_at"].as_str().unwrap()),
+            forecast_seconds: next["seconds_to_exhaustion"].as_f64(),
+            safe_wal_bytes: next["slot"]["safe_wal_size"].as_f64().unwrap(),
+            lag_seconds: next["lag_seconds"].as_f64(),
         }
     }
 }
 
 /// Converts a time such as `2026-12-17T10:08:08.331309Z` to the seconds since the previous noon, ignoring the date.
-fn seconds(time: &str) -> f64 {
+fn seconds_since_noon(time: &str) -> f64 {
     const SECONDS_PER_DAY: f64 = 86_400.0;
     let clock = time.split_once('T').unwrap().1.trim_end_matches('Z');
     let since_midnight =

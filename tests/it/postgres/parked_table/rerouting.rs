@@ -3,15 +3,15 @@
 
 use pgoutbox::internals::config::Config;
 use pgoutbox::internals::outbox::Value;
-use pgoutbox::internals::parked::{self, Catalog, Fate, ParkedEvent, TableName};
+use pgoutbox::internals::parked::{self, Catalog, ParkedEvent, ParkedState, TableName};
 
-use super::{SLOT, Scene, at, parked_event};
+use super::{Fixture, SLOT, parked_event, place_at};
 use crate::support::Server;
 
 on_postgres!(
     rerouting_covers_every_page_and_writes_only_changed_rows,
     tables_can_swap_names,
-    a_halted_copy_takes_its_new_sink,
+    parking_a_halted_event_updates_its_sink,
     a_row_is_needed_after_its_id_column_is_renamed,
 );
 
@@ -20,15 +20,15 @@ fn table(name: &str) -> TableName {
 }
 
 /// Returns the table and length of each queue, as in `outbox 2`.
-async fn queues(fixture: &Scene) -> Vec<String> {
-    let units = parked::units(&fixture.session, SLOT).await.unwrap();
+async fn queues(fixture: &Fixture) -> Vec<String> {
+    let units = parked::queues(&fixture.session, SLOT).await.unwrap();
     units.iter().map(|unit| format!("{} {}", unit.table, unit.events)).collect()
 }
 
 async fn rerouting_covers_every_page_and_writes_only_changed_rows(server: Server) {
-    let fixture = Scene::new(server).await;
+    let fixture = Fixture::new(server).await;
     // Rerouting takes several pages for this many events. Their key has a backslash, which tests its escaping.
-    let events: Vec<_> = (0..2100).map(|n| fixture.event(at(1, n), Some("a\\b"))).collect();
+    let events: Vec<_> = (0..2100).map(|n| fixture.event(place_at(1, n), Some("a\\b"))).collect();
     fixture.park(&events).await;
     // This closure returns the rows' `xmin`s, which stay the same if the second run rewrites nothing.
     let reroute = async || {
@@ -42,33 +42,35 @@ async fn rerouting_covers_every_page_and_writes_only_changed_rows(server: Server
     // The events now have the configured sink, so a new event for that sink joins their queue.
     let sink = fixture.config.sinks.iter().map(|(name, _)| name.clone()).next();
     assert_ne!(sink, events[0].sink);
-    fixture.park(&[ParkedEvent { sink, ..fixture.event(at(2, 0), Some("a\\b")) }]).await;
+    fixture.park(&[ParkedEvent { sink, ..fixture.event(place_at(2, 0), Some("a\\b")) }]).await;
     assert_eq!(queues(&fixture).await, ["outbox 2101"]);
 }
 
 async fn tables_can_swap_names(server: Server) {
-    let fixture = Scene::new(server).await;
+    let fixture = Fixture::new(server).await;
     let swap = [(table("outbox"), table("other")), (table("other"), table("outbox"))];
     for commit in 1..=3 {
         parked::rename_tables(&fixture.session, &fixture.holder, &swap).await.unwrap();
-        fixture.park(&[fixture.event(at(commit, 0), Some("a"))]).await;
+        fixture.park(&[fixture.event(place_at(commit, 0), Some("a"))]).await;
     }
     // The first event was renamed twice, the second once, and the third not at all.
     assert_eq!(queues(&fixture).await, ["outbox 2", "other 1"]);
 }
 
 /// When the relay halts at an event, it stores a copy, which has no sink here. Parking the event must update that copy.
-async fn a_halted_copy_takes_its_new_sink(server: Server) {
-    let fixture = Scene::new(server).await;
-    let events = [0, 1].map(|n| fixture.event(at(1, n), Some("a")));
-    fixture.park(&[ParkedEvent { fate: Fate::Halted, sink: None, ..events[0].clone() }]).await;
+async fn parking_a_halted_event_updates_its_sink(server: Server) {
+    let fixture = Fixture::new(server).await;
+    let events = [0, 1].map(|n| fixture.event(place_at(1, n), Some("a")));
+    fixture
+        .park(&[ParkedEvent { state: ParkedState::Halted, sink: None, ..events[0].clone() }])
+        .await;
     fixture.park(&events).await;
     assert_eq!(queues(&fixture).await, ["outbox 2"]);
 }
 
 /// The event is stored without its oversized payload, so retention must keep its outbox row.
 async fn a_row_is_needed_after_its_id_column_is_renamed(server: Server) {
-    let fixture = Scene::new(server).await;
+    let fixture = Fixture::new(server).await;
     fixture
         .sql()
         .run("CREATE TABLE renamed AS SELECT unnest(ARRAY['a  ', 'b  ']) AS event_id")
@@ -81,16 +83,19 @@ async fn a_row_is_needed_after_its_id_column_is_renamed(server: Server) {
         [Value::Text(b"a  "), Value::Omitted(5000)],
     );
     fixture
-        .park(&[ParkedEvent { fate: Fate::Dead, ..parked_event(at(1, 0), row, "a", None) }])
+        .park(&[ParkedEvent {
+            state: ParkedState::Dead,
+            ..parked_event(place_at(1, 0), row, "a", None)
+        }])
         .await;
     let yaml =
         "source: {postgres: {url: x, tables: [{table: public.renamed, columns: {id: event_id}}]}}";
     let source = Config::parse(yaml, None, &|_| None).unwrap().postgres().unwrap().source;
     let renamed_table =
-        Catalog::table(&fixture.session, &source, &source.tables[0]).await.unwrap().unwrap();
+        Catalog::read_table(&fixture.session, &source, &source.tables[0]).await.unwrap().unwrap();
     let sql = format!(
         "SELECT * FROM renamed WHERE event_id IN ({})",
-        parked::needed_rows(&renamed_table)
+        parked::referenced_ids_sql(&renamed_table)
     );
     assert_eq!(fixture.sql().rows(&sql).await, [[Some("a  ".to_owned())]]);
 }

@@ -5,12 +5,12 @@
 
 use pgoutbox::internals::parked::{self, ParkedEvent};
 
-use super::{SLOT, Scene, at};
+use super::{Fixture, SLOT, place_at};
 use crate::support::Server;
 
 on_each_postgres!(no_query_scans_the_table_for_each_event_or_page);
 
-const EVENTS: u32 = 6000;
+const EVENT_COUNT: u32 = 6000;
 /// The limit on block accesses per event. An index lookup or insertion touches a few blocks, and an update does several of
 /// each. A full scan of an index touches about 50, which must exceed the limit.
 const MAX_BLOCKS_PER_EVENT: i64 = 25;
@@ -36,21 +36,21 @@ async fn no_query_scans_the_table_for_each_event_or_page(server: Server) {
 
 /// Runs the queries of an outage, a restart and a catch-up. Returns a description of each step that read too much.
 async fn park_and_drain(server: Server, statistics: Statistics) -> Vec<String> {
-    let fixture = Scene::new(server).await;
-    let Scene { session, holder, config, .. } = &fixture;
+    let fixture = Fixture::new(server).await;
+    let Fixture { session, holder, config, .. } = &fixture;
     let analyze = async || session.batch("analyzing", "ANALYZE pgoutbox.parked").await.unwrap();
     fixture.sql().run("ALTER TABLE pgoutbox.parked SET (autovacuum_enabled = off)").await;
-    let events: Vec<_> = (0..EVENTS).map(|number| backlog_event(&fixture, number)).collect();
+    let events: Vec<_> = (0..EVENT_COUNT).map(|number| backlog_event(&fixture, number)).collect();
     if statistics == Statistics::FromOneRow {
         fixture.park(&events[..1]).await;
         analyze().await;
     }
-    let mut meter = ReadMeter { scene: &fixture, blocks: 0, rows: 0, excesses: Vec::new() };
+    let mut meter = ReadMeter { fixture: &fixture, blocks: 0, rows: 0, excesses: Vec::new() };
 
     for batch in events.chunks(1000) {
         fixture.park(batch).await;
     }
-    meter.end_step("parking", EVENTS).await;
+    meter.end_step("parking", EVENT_COUNT).await;
 
     // The events were parked for a sink that the configuration does not have, so rerouting changes them all.
     parked::reroute(session, holder, &config.postgres().unwrap()).await.unwrap();
@@ -58,23 +58,23 @@ async fn park_and_drain(server: Server, statistics: Statistics) -> Vec<String> {
         analyze().await;
     }
     // Each row is read and then updated.
-    meter.end_step("changing the sink", 2 * EVENTS).await;
+    meter.end_step("changing the sink", 2 * EVENT_COUNT).await;
 
     parked::reroute(session, holder, &config.postgres().unwrap()).await.unwrap();
-    meter.end_step("rerouting without a change", EVENTS).await;
+    meter.end_step("rerouting without a change", EVENT_COUNT).await;
 
-    let queues = parked::units(session, SLOT).await.unwrap();
-    meter.end_step("listing the keys", EVENTS).await;
+    let queues = parked::queues(session, SLOT).await.unwrap();
+    meter.end_step("listing the keys", EVENT_COUNT).await;
 
     // The first queue is that of the busy key. Load 300 of its events, without a limit on bytes.
-    let pages = fixture.load(&[queues[0].first], 300, usize::MAX).await;
+    let pages = fixture.load_pages(&[queues[0].first], 300, usize::MAX).await;
     let (loaded_events, _next_place) = &pages[0];
     assert_eq!(loaded_events.len(), 300);
     meter.end_step("loading the busy key", 300).await;
 
     // The next 100 keys have two events each.
     let first_places: Vec<_> = queues[1..=100].iter().map(|queue| queue.first).collect();
-    assert_eq!(fixture.load(&first_places, 10, usize::MAX).await.len(), 100);
+    assert_eq!(fixture.load_pages(&first_places, 10, usize::MAX).await.len(), 100);
     meter.end_step("loading 100 keys", 200).await;
 
     parked::remove(session, holder, &first_places).await.unwrap();
@@ -83,14 +83,14 @@ async fn park_and_drain(server: Server, statistics: Statistics) -> Vec<String> {
 }
 
 /// Builds one event of the backlog. Every second event belongs to one busy key, and each other key has two events.
-fn backlog_event(fixture: &Scene, number: u32) -> ParkedEvent {
+fn backlog_event(fixture: &Fixture, number: u32) -> ParkedEvent {
     let key = if number.is_multiple_of(2) { "busy".to_owned() } else { (number / 4).to_string() };
-    fixture.event(at(u64::from(number) + 1, 0), Some(&key))
+    fixture.event(place_at(u64::from(number) + 1, 0), Some(&key))
 }
 
 /// Follows PostgreSQL's counts of the blocks and rows that were read from the table and its indexes.
 struct ReadMeter<'a> {
-    scene: &'a Scene,
+    fixture: &'a Fixture,
     /// The total number of blocks that had been read at the end of the previous step.
     blocks: i64,
     /// The total number of rows that had been read at the end of the previous step.
@@ -102,7 +102,7 @@ struct ReadMeter<'a> {
 impl ReadMeter<'_> {
     /// Records the step if it has read more blocks or rows than the limits allow for this number of `events`.
     async fn end_step(&mut self, step: &str, events: u32) {
-        let session = &self.scene.session;
+        let session = &self.fixture.session;
         session.batch(step, "SELECT pg_stat_force_next_flush()").await.unwrap();
         let counts = "SELECT heap_blks_hit + heap_blks_read + idx_blks_hit + idx_blks_read, seq_tup_read + idx_tup_fetch
                       FROM pg_statio_user_tables JOIN pg_stat_user_tables USING (relid)

@@ -9,19 +9,20 @@ use pgoutbox::internals::outbox::{RoleSource, Value};
 use super::*;
 
 on_postgres!(
-    values_are_the_same_to_the_byte,
-    a_large_value_stays_in_its_own_row,
-    a_large_logical_message_is_nowhere_else,
+    values_round_trip_byte_for_byte,
+    an_omitted_value_is_loaded_from_its_outbox_row,
+    an_oversized_logical_message_cannot_be_parked_because_it_has_no_row,
     a_table_that_is_no_longer_configured_has_no_roles
 );
 
 /// A page size that exceeds the number of events in any of these tests.
 const MAX_PAGE_ROWS: usize = 9;
 
-async fn values_are_the_same_to_the_byte(server: Server) {
+async fn values_round_trip_byte_for_byte(server: Server) {
     for encoding in ["UTF8", "LATIN1", "SQL_ASCII"] {
         let options = format!("ENCODING '{encoding}' LOCALE 'C'");
-        let fixture = Scene::on(Database::create_with(server, "bytes", &options).await).await;
+        let fixture =
+            Fixture::in_database(Database::create_with(server, "bytes", &options).await).await;
         // The values include invalid UTF-8, NUL, a character that LATIN1 lacks, and the delimiters of array literals.
         let values = [
             Value::Text(b"\xff\0"),
@@ -31,29 +32,33 @@ async fn values_are_the_same_to_the_byte(server: Server) {
         ];
         let event = fixture.row("", "note", &["payload", "\u{20ac}", "n", "id"], values);
         let key = vec![None, Some("\u{20ac}\\".into()), Some(b"\xff\0"[..].into())];
-        let mut given = parked_event(at(7, 0), event, "\u{20ac}", Some(key));
-        given.refusal = Some(refusal("29"));
+        let mut given = parked_event(place_at(7, 0), event, "\u{20ac}", Some(key));
+        given.refusal = Some(rejection_with_code("29"));
         fixture.park(std::slice::from_ref(&given)).await;
 
-        let queues = parked::units(&fixture.session, SLOT).await.unwrap();
+        let queues = parked::queues(&fixture.session, SLOT).await.unwrap();
         assert_eq!((&queues[0].key, &queues[0].id), (&given.key, &given.id), "{encoding}");
-        let (events, _) = fixture.load(&[at(7, 0)], MAX_PAGE_ROWS, usize::MAX).await.remove(0);
+        let (events, _) =
+            fixture.load_pages(&[place_at(7, 0)], MAX_PAGE_ROWS, usize::MAX).await.remove(0);
         assert_eq!(format!("{:?}", events[0]), format!("{given:?}"), "{encoding}");
     }
 }
 
-async fn a_large_value_stays_in_its_own_row(server: Server) {
-    let fixture = Scene::new(server).await;
+async fn an_omitted_value_is_loaded_from_its_outbox_row(server: Server) {
+    let fixture = Fixture::new(server).await;
     let id = "5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21";
     let columns = ["id", "type", "payload"];
     let event = |length| {
         let values = [Value::Text(id.as_bytes()), Value::Text(b"Big"), Value::Omitted(length)];
         let event = fixture.row("public", "outbox", &columns, values);
-        parked_event(at(7, 0), event, id, None)
+        parked_event(place_at(7, 0), event, id, None)
     };
 
     // The event cannot be parked while its outbox row is missing. Its payload is 100 characters and two quotes.
-    assert_eq!(fixture.park(&[event(102), fixture.event(at(7, 1), None)]).await, [at(7, 0)]);
+    assert_eq!(
+        fixture.park(&[event(102), fixture.event(place_at(7, 1), None)]).await,
+        [place_at(7, 0)]
+    );
 
     let insert = format!(
         "INSERT INTO outbox (id, aggregate_type, aggregate_id, type, payload)
@@ -62,7 +67,8 @@ async fn a_large_value_stays_in_its_own_row(server: Server) {
     fixture.sql().run(&insert).await;
     assert_eq!(fixture.park(&[event(102)]).await, []);
     let payload = async || {
-        let (events, _) = fixture.load(&[at(7, 0)], MAX_PAGE_ROWS, usize::MAX).await.remove(0);
+        let (events, _) =
+            fixture.load_pages(&[place_at(7, 0)], MAX_PAGE_ROWS, usize::MAX).await.remove(0);
         match events[0].event.tuple.value(2).unwrap() {
             Value::Text(text) => String::from_utf8(text.to_vec()).unwrap(),
             other => format!("{other:?}"),
@@ -77,19 +83,20 @@ async fn a_large_value_stays_in_its_own_row(server: Server) {
     assert_eq!(payload().await, "Omitted(102)");
 }
 
-async fn a_large_logical_message_is_nowhere_else(server: Server) {
-    let fixture = Scene::new(server).await;
+async fn an_oversized_logical_message_cannot_be_parked_because_it_has_no_row(server: Server) {
+    let fixture = Fixture::new(server).await;
     let values = [Value::Omitted(1 << 20), Value::Text(b"1")];
     let event = fixture.row("", "note", &["(content)", "id"], values);
-    let event = parked_event(at(7, 0), event, "1", Some(Vec::new()));
-    assert_eq!(fixture.park(&[event]).await, [at(7, 0)]);
+    let event = parked_event(place_at(7, 0), event, "1", Some(Vec::new()));
+    assert_eq!(fixture.park(&[event]).await, [place_at(7, 0)]);
 }
 
 async fn a_table_that_is_no_longer_configured_has_no_roles(server: Server) {
-    let fixture = Scene::new(server).await;
-    fixture.park(&[fixture.event(at(7, 0), Some("1"))]).await;
+    let fixture = Fixture::new(server).await;
+    fixture.park(&[fixture.event(place_at(7, 0), Some("1"))]).await;
     fixture.sql().run("UPDATE pgoutbox.parked SET table_name = 'former'").await;
-    let (events, _) = fixture.load(&[at(7, 0)], MAX_PAGE_ROWS, usize::MAX).await.remove(0);
+    let (events, _) =
+        fixture.load_pages(&[place_at(7, 0)], MAX_PAGE_ROWS, usize::MAX).await.remove(0);
     let shape = &events[0].event.shape;
     assert_eq!((&*shape.table, shape.columns.len()), ("former", 5));
     assert!(shape.roles.iter().all(|role| *role == RoleSource::Missing));

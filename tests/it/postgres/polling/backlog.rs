@@ -1,8 +1,8 @@
 //! Tests polling with a lot of data: one large transaction, a backlog of many transactions, and an oversized event.
 
 use super::PolledOutbox;
-use crate::checker::{Workload, judge_topics, read_all};
-use crate::support::{Reader, Relay, Server, sized};
+use crate::checker::{Workload, judge_topics, read_all_committed};
+use crate::support::{Reader, Relay, Server, small_unless_soak};
 
 on_postgres!(
     a_large_transaction_is_read_in_pages,
@@ -16,7 +16,7 @@ const MIB: u64 = 1 << 20;
 async fn a_large_transaction_is_read_in_pages(server: Server) {
     let outbox = PolledOutbox::create(server, "polllarge").await;
     outbox.topics.create("order", 1, 1, &[]).await;
-    let rows = sized(120_000, 1_000_000);
+    let rows = small_unless_soak(120_000, 1_000_000);
     let sql = outbox.database.sql();
     sql.run(&format!(
         "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
@@ -47,7 +47,7 @@ async fn a_backlog_is_read_in_order_and_resumed(server: Server) {
         relay.kill();
     }
     let _relay = Relay::streaming(&outbox.settings).await;
-    let records = read_all(&history, &mut reader);
+    let records = read_all_committed(&history, &mut reader);
     judge_topics(&history, records, &outbox.topics).assert_clean();
     // The restarts may cause duplicates, but only a bounded number.
     assert!(records.len() < history.len() * 3, "{} of {}", records.len(), history.len());

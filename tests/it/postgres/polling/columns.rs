@@ -3,9 +3,9 @@
 use super::PolledOutbox;
 use crate::support::{Reader, Relay, Server};
 
-on_postgres!(columns_that_are_altered_are_read_as_they_are_now);
+on_postgres!(rows_are_read_with_the_tables_current_columns);
 
-async fn columns_that_are_altered_are_read_as_they_are_now(server: Server) {
+async fn rows_are_read_with_the_tables_current_columns(server: Server) {
     let PolledOutbox { database, topics, settings } = PolledOutbox::create(server, "altered").await;
     let mut relay = Relay::streaming(&settings).await;
     let mut reader = Reader::new(&topics);

@@ -3,18 +3,22 @@
 use rand::Rng;
 
 use super::PolledOutbox;
-use crate::checker::{Workload, judge_topics, read_all};
-use crate::support::{Reader, Relay, Server, sized, wait_until};
+use crate::checker::{Workload, judge_topics, read_all_committed};
+use crate::support::{Reader, Relay, Server, small_unless_soak, wait_until};
 
-on_postgres!(killed_at_any_moment, killed_while_events_are_parked, the_connection_is_cut);
+on_postgres!(
+    random_kills_lose_and_reorder_no_event,
+    each_key_ends_on_its_newest_event_after_kills_with_parked_events,
+    a_terminated_connection_causes_no_duplicates
+);
 
 /// The small window limits the events in flight, which a kill turns into duplicates.
-async fn killed_at_any_moment(server: Server) {
+async fn random_kills_lose_and_reorder_no_event(server: Server) {
     let mut outbox = PolledOutbox::create(server, "pollkill").await;
     outbox.settings = outbox.settings.with("source.postgres.window.events", 500);
     let load = Workload::endless().start(&outbox.database).await;
     let mut reader = Reader::new(&outbox.topics);
-    for _ in 0..sized(8, 30) {
+    for _ in 0..small_unless_soak(8, 30) {
         let mut relay = Relay::start(&outbox.settings);
         let events_before_kill = rand::rng().random_range(0..200);
         reader.read_count(reader.records().len() + events_before_kill);
@@ -22,10 +26,11 @@ async fn killed_at_any_moment(server: Server) {
     }
     let history = load.stop().await;
     let _relay = Relay::streaming(&outbox.settings).await;
-    judge_topics(&history, read_all(&history, &mut reader), &outbox.topics).assert_clean();
+    judge_topics(&history, read_all_committed(&history, &mut reader), &outbox.topics)
+        .assert_clean();
 }
 
-async fn killed_while_events_are_parked(server: Server) {
+async fn each_key_ends_on_its_newest_event_after_kills_with_parked_events(server: Server) {
     let mut outbox = PolledOutbox::create(server, "pollpark").await;
     outbox.settings =
         outbox.settings.with("source.postgres.window", serde_json::json!({"events": 100}));
@@ -36,7 +41,7 @@ async fn killed_while_events_are_parked(server: Server) {
     let load = workload.start(&outbox.database).await;
     let mut reader = Reader::new(&outbox.topics);
 
-    for round in 0..sized(6, 30) {
+    for round in 0..small_unless_soak(6, 30) {
         // In every second round, the topic rejects the larger events, so that the relay parks them.
         let limit: &[_] = if round % 2 == 0 { &[("max.message.bytes", "650")] } else { &[] };
         outbox.topics.configure("order", limit).await;
@@ -50,13 +55,13 @@ async fn killed_while_events_are_parked(server: Server) {
     outbox.topics.configure("order", &[]).await;
     let mut relay = Relay::streaming(&outbox.settings).await;
     let history = load.stop().await;
-    read_all(&history, &mut reader);
+    read_all_committed(&history, &mut reader);
     relay.wait_status("nothing to be parked", |status| status["parked"]["events"] == 0).await;
     outbox.wait_settled().await;
     judge_topics(&history, reader.read_to_end(), &outbox.topics).assert_newest_last();
 }
 
-async fn the_connection_is_cut(server: Server) {
+async fn a_terminated_connection_causes_no_duplicates(server: Server) {
     let outbox = PolledOutbox::create(server, "pollcut").await;
     let mut relay = Relay::streaming(&outbox.settings).await;
     let load = Workload::endless().start(&outbox.database).await;
@@ -75,7 +80,7 @@ async fn the_connection_is_cut(server: Server) {
         .await;
     }
     let history = load.stop().await;
-    let records = read_all(&history, &mut reader);
+    let records = read_all_committed(&history, &mut reader);
     judge_topics(&history, records, &outbox.topics).assert_clean();
     assert_eq!(records.len(), history.len(), "nothing is sent twice");
     relay.wait_state("streaming").await;

@@ -2,15 +2,15 @@
 
 use super::PolledOutbox;
 use crate::support::{
-    Reader, Relay, Server, Settings, Topics, first_texts, kafka_brokers, wait_until,
+    Reader, Relay, Server, Settings, Topics, deduplicated_texts, kafka_brokers, wait_until,
 };
 
-quick!(order_is_exact_where_writers_lock);
+quick!(both_modes_agree_on_the_order_if_writers_lock_the_aggregate);
 
 /// Polling delivers events in insert order, and streaming in commit order. The two agree if the writers lock the aggregate.
 ///
 /// Three pairs of writers insert the events 1 to 6. The first pair takes no lock, so event 2 commits before event 1.
-async fn order_is_exact_where_writers_lock(server: Server) {
+async fn both_modes_agree_on_the_order_if_writers_lock_the_aggregate(server: Server) {
     let outbox = PolledOutbox::create(server, "pollorder").await;
     let database = &outbox.database;
     let name = outbox.database.name();
@@ -29,8 +29,8 @@ async fn order_is_exact_where_writers_lock(server: Server) {
     for (lock, n) in locks.into_iter().zip((1..).step_by(2)) {
         let first = database.connect().await;
         let second = database.connect().await;
-        first.run(&format!("BEGIN; {lock}; {}", insert(n))).await;
-        let second_sql = format!("BEGIN; {lock}; {}; COMMIT", insert(n + 1));
+        first.run(&format!("BEGIN; {lock}; {}", insert_event_sql(n))).await;
+        let second_sql = format!("BEGIN; {lock}; {}; COMMIT", insert_event_sql(n + 1));
         let second_writer = tokio::spawn(async move { second.run(&second_sql).await });
         let lock_waiters = "SELECT FROM pg_stat_activity
                      WHERE datname = current_database() AND wait_event_type = 'Lock'";
@@ -49,11 +49,11 @@ async fn order_is_exact_where_writers_lock(server: Server) {
         let mut reader = Reader::new(topics);
         reader.read_count(6);
         let order = order.map(|n| format!("{{\"n\": {n}}}"));
-        assert_eq!(first_texts(reader.read_to_end()), order);
+        assert_eq!(deduplicated_texts(reader.read_to_end()), order);
     }
 }
 
-fn insert(n: u32) -> String {
+fn insert_event_sql(n: u32) -> String {
     format!(
         "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
          VALUES ('order', 'a', 'happened', '{{\"n\": {n}}}')"

@@ -9,10 +9,10 @@ use crate::support::{
 
 on_postgres!(
     the_printed_sql_is_all_that_polling_needs,
-    init_asks_on_a_terminal_what_becomes_of_rows_that_are_there,
+    init_asks_on_a_terminal_whether_to_send_existing_rows,
 );
 
-fn settings(database: &Database, topics: &Topics) -> Settings {
+fn polling_settings(database: &Database, topics: &Topics) -> Settings {
     Settings::new(database, topics).with("source.postgres.mode", "table")
 }
 
@@ -20,7 +20,7 @@ fn settings(database: &Database, topics: &Topics) -> Settings {
 async fn the_printed_sql_is_all_that_polling_needs(server: Server) {
     let database = Database::create(server, "pollprint").await;
     let topics = Topics::new(&kafka_brokers(), "pollprint");
-    let settings = settings(&database, &topics).with("source.postgres.poll_interval", "1h");
+    let settings = polling_settings(&database, &topics).with("source.postgres.poll_interval", "1h");
     let printed = Relay::command(&settings, "init", &["--print", "--create-table", "--notify"]);
     assert!(printed.status.success(), "{printed:?}");
     let script = tempfile::NamedTempFile::new().unwrap();
@@ -50,7 +50,7 @@ async fn the_printed_sql_is_all_that_polling_needs(server: Server) {
 
 /// The two existing rows are sent only if the operator answers yes. An invalid answer repeats the question.
 /// A third row, inserted after `init`, is always sent.
-async fn init_asks_on_a_terminal_what_becomes_of_rows_that_are_there(server: Server) {
+async fn init_asks_on_a_terminal_whether_to_send_existing_rows(server: Server) {
     for (answer, expected_records) in [("n", 1), ("perhaps\nYes", 3)] {
         let database = Database::create(server, "pollask").await;
         let topics = Topics::new(&kafka_brokers(), "pollask");
@@ -66,7 +66,7 @@ async fn init_asks_on_a_terminal_what_becomes_of_rows_that_are_there(server: Ser
             database.insert("order", "a", n).await;
         }
 
-        let settings = settings(&database, &topics);
+        let settings = polling_settings(&database, &topics);
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), settings.text()).unwrap();
         let command = format!(

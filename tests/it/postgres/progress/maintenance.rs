@@ -11,55 +11,61 @@ use std::process::Command;
 
 use serde_json::json;
 
-use super::scene::{Scene, Verdict, advance_xid, delivers, equal, event, numbers};
-use crate::support::{Refusal, Relay, Server, run_to_end, typed, wait_until};
+use super::fixture::{
+    Fixture, ScenarioResult, advance_xid_sql, delivered_numbers, expect_equal,
+    expect_first_deliveries, insert_event_sql,
+};
+use crate::support::{Refusal, Relay, Server, code_spans, run_to_end, wait_until};
 
-on_each_postgres!(a_repack_changes_nothing, a_locked_tenant_delays_no_other_shard_or_start);
+on_each_postgres!(
+    a_repack_changes_nothing,
+    a_locked_tenant_delays_neither_the_start_of_shards_nor_other_tenants
+);
 on_postgres!(a_restore_into_the_same_tables_is_detected);
 scenarios!(
     a_scratch_copy_is_ignored,
-    a_vanished_child_halts_with_a_fix_that_works,
+    a_dropped_child_table_halts_with_a_fix_that_works,
     skipped_rows_stay_skipped_when_they_change,
     skipped_rows_of_another_server_stay_skipped_after_a_rewrite,
-    an_update_of_restored_rows_is_told_from_an_insert,
+    an_update_of_restored_rows_is_distinguished_from_an_insert,
     a_restarted_sequence_hides_no_row_without_an_xid,
 );
 
-const ALL_TABLES: &str = "DROP PUBLICATION $name; CREATE PUBLICATION $name FOR ALL TABLES";
+const PUBLISH_ALL_TABLES: &str = "DROP PUBLICATION $name; CREATE PUBLICATION $name FOR ALL TABLES";
 /// Forces a table rewrite without changing any value.
-const REWRITE: &str = "ALTER TABLE outbox ALTER type TYPE varchar(20) USING type || ''";
+const REWRITE_OUTBOX: &str = "ALTER TABLE outbox ALTER type TYPE varchar(20) USING type || ''";
 
 async fn a_repack_changes_nothing(server: Server) {
-    let fixture = Scene::new(server).await;
+    let fixture = Fixture::new(server).await;
     // Only inserts are published. pg_repack's working table has no replica identity, so if updates were published, it
     // could not apply the relay's concurrent updates of `pgoutbox.relay`.
-    fixture.run(&format!("{ALL_TABLES} WITH (publish = 'insert')")).await;
-    fixture.admin(&["init"]);
-    let mut relay = fixture.start().await;
-    fixture.insert(1).await;
-    fixture.wait_published().await;
+    fixture.run_sql(&format!("{PUBLISH_ALL_TABLES} WITH (publish = 'insert')")).await;
+    fixture.admin_command(&["init"]);
+    let mut relay = fixture.start_relay().await;
+    fixture.insert_event(1).await;
+    fixture.wait_processed().await;
 
     repack(&fixture, server).await;
-    fixture.insert(2).await;
-    fixture.wait_published().await;
+    fixture.insert_event(2).await;
+    fixture.wait_processed().await;
     assert_eq!(relay.status().await.unwrap()["reconnects"], 0, "{}", relay.log());
     relay.terminate().await;
-    assert_eq!(numbers(&relay), [1, 2]);
+    assert_eq!(delivered_numbers(&relay), [1, 2]);
 
     // A repack while the relay is stopped leaves the slot with the rows of a working table that no longer exists.
     repack(&fixture, server).await;
-    fixture.insert(3).await;
-    delivers(&fixture.start().await, &[3]).await.unwrap();
+    fixture.insert_event(3).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[3]).await.unwrap();
 }
 
 /// Repacks the outbox and the relay's state table online: with REPACK from PostgreSQL 19 on, and otherwise with pg_repack.
-async fn repack(fixture: &Scene, server: Server) {
+async fn repack(fixture: &Fixture, server: Server) {
     for table in ["public.outbox", "pgoutbox.relay"] {
         if server.major() >= 19 {
-            fixture.run(&format!("REPACK (CONCURRENTLY) {table}")).await;
+            fixture.run_sql(&format!("REPACK (CONCURRENTLY) {table}")).await;
             continue;
         }
-        fixture.run("CREATE EXTENSION IF NOT EXISTS pg_repack").await;
+        fixture.run_sql("CREATE EXTENSION IF NOT EXISTS pg_repack").await;
         let mut command = Command::new(server.programs().join("pg_repack"));
         // pg_repack does not accept a connection URL.
         let port = fixture.postgres.cluster().port().to_string();
@@ -71,9 +77,9 @@ async fn repack(fixture: &Scene, server: Server) {
 }
 
 async fn a_restore_into_the_same_tables_is_detected(server: Server) {
-    let fixture = Scene::new(server).await;
+    let fixture = Fixture::new(server).await;
     let postgres_client = |program| Command::new(server.programs().join(program));
-    fixture.admin(&["init"]);
+    fixture.admin_command(&["init"]);
 
     // Dump only the data of the schema `pgoutbox`.
     let url = fixture.database.admin_url();
@@ -83,141 +89,153 @@ async fn a_restore_into_the_same_tables_is_detected(server: Server) {
     );
 
     // The relay trusts state that a table rewrite has copied, but an earlier rewrite must not hide the restore.
-    fixture.run("ALTER TABLE pgoutbox.relay ALTER timeline TYPE bigint USING timeline + 0").await;
+    fixture
+        .run_sql("ALTER TABLE pgoutbox.relay ALTER timeline TYPE bigint USING timeline + 0")
+        .await;
     // psql truncates and restores in one transaction (`-1`), which resembles how an online repack copies rows.
     let truncate = ["-Xq1vON_ERROR_STOP=1", "-d", &url, "-c", "TRUNCATE pgoutbox.relay", "-f"];
     run_to_end(postgres_client("psql").args(truncate).arg(dump.path()));
-    Refusal::of(&fixture.settings, &[]).await.says(1, &["a copy of the database"]);
+    Refusal::from_run(&fixture.settings, &[]).await.assert_error(1, &["a copy of the database"]);
 }
 
-async fn a_scratch_copy_is_ignored(fixture: Scene) -> Verdict {
-    fixture.run(ALL_TABLES).await;
-    fixture.admin(&["init"]);
-    fixture.insert(1).await;
-    fixture.run("CREATE TABLE scratch AS TABLE outbox; DROP TABLE scratch").await;
-    fixture.insert(2).await;
-    let relay = fixture.start().await;
-    delivers(&relay, &[1, 2]).await?;
-    equal(&numbers(&relay), &[1, 2])
+async fn a_scratch_copy_is_ignored(fixture: Fixture) -> ScenarioResult {
+    fixture.run_sql(PUBLISH_ALL_TABLES).await;
+    fixture.admin_command(&["init"]);
+    fixture.insert_event(1).await;
+    fixture.run_sql("CREATE TABLE scratch AS TABLE outbox; DROP TABLE scratch").await;
+    fixture.insert_event(2).await;
+    let relay = fixture.start_relay().await;
+    expect_first_deliveries(&relay, &[1, 2]).await?;
+    expect_equal(&delivered_numbers(&relay), &[1, 2])
 }
 
-async fn a_vanished_child_halts_with_a_fix_that_works(mut fixture: Scene) -> Verdict {
-    fixture.run(ALL_TABLES).await;
-    fixture.admin(&["init"]);
+async fn a_dropped_child_table_halts_with_a_fix_that_works(mut fixture: Fixture) -> ScenarioResult {
+    fixture.run_sql(PUBLISH_ALL_TABLES).await;
+    fixture.admin_command(&["init"]);
     fixture
-        .run(&format!(
+        .run_sql(&format!(
             "CREATE TABLE child () INHERITS (outbox); {}; DROP TABLE child",
-            event("child", 1)
+            insert_event_sql("child", 1)
         ))
         .await;
-    fixture.insert(2).await;
+    fixture.insert_event(2).await;
 
     let mut relay = Relay::start(&fixture.settings);
     relay.wait_state("halted").await;
     let status = relay.status().await.unwrap();
     relay.terminate().await;
-    equal(&status["fix"].as_str().unwrap().starts_with("to publish its 1 row in the slot"), &true)?;
+    expect_equal(
+        &status["fix"].as_str().unwrap().starts_with("to publish its 1 row in the slot"),
+        &true,
+    )?;
 
     // Follow the fix: run its SQL statement, and add the child table to the configuration.
-    fixture.run(typed(status["fix"].as_str().unwrap()).last().unwrap()).await;
-    fixture.set("tables", json!(["public.outbox", "public.child"]));
-    fixture.admin(&["init"]);
-    delivers(&fixture.start().await, &[1, 2]).await
+    fixture.run_sql(code_spans(status["fix"].as_str().unwrap()).last().unwrap()).await;
+    fixture.set_source_option("tables", json!(["public.outbox", "public.child"]));
+    fixture.admin_command(&["init"]);
+    expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
 }
 
 /// Inserts events 1 and 2, sets their `xid` to the given SQL expression, and initializes polling so that it skips them.
-async fn skip_rows(fixture: &mut Scene, xid_expression: &str) {
-    fixture.insert(1).await;
-    fixture.insert(2).await;
-    fixture.run(&format!("UPDATE outbox SET xid = {xid_expression}")).await;
-    fixture.set("mode", "table");
-    fixture.admin(&["init", "--existing", "skip"]);
+async fn init_skipping_two_rows(fixture: &mut Fixture, xid_expression: &str) {
+    fixture.insert_event(1).await;
+    fixture.insert_event(2).await;
+    fixture.run_sql(&format!("UPDATE outbox SET xid = {xid_expression}")).await;
+    fixture.set_source_option("mode", "table");
+    fixture.admin_command(&["init", "--existing", "skip"]);
 }
 
 /// Inserts event `n` with a NULL `xid`. Only a backfill finds such a row, and that backfill would first send the skipped
 /// rows if they wrongly counted as unprocessed.
-async fn insert_without_xid(fixture: &Scene, n: u32) {
+async fn insert_without_xid(fixture: &Fixture, n: u32) {
     fixture
-        .run(&format!("{}; UPDATE outbox SET xid = NULL WHERE payload = '{n}'", event("outbox", n)))
+        .run_sql(&format!(
+            "{}; UPDATE outbox SET xid = NULL WHERE payload = '{n}'",
+            insert_event_sql("outbox", n)
+        ))
         .await;
 }
 
-async fn skipped_rows_stay_skipped_when_they_change(mut fixture: Scene) -> Verdict {
-    skip_rows(&mut fixture, "NULL").await;
-    fixture.run(REWRITE).await;
-    fixture.run("UPDATE outbox SET type = 'changed' WHERE payload = '2'").await;
+async fn skipped_rows_stay_skipped_when_they_change(mut fixture: Fixture) -> ScenarioResult {
+    init_skipping_two_rows(&mut fixture, "NULL").await;
+    fixture.run_sql(REWRITE_OUTBOX).await;
+    fixture.run_sql("UPDATE outbox SET type = 'changed' WHERE payload = '2'").await;
     insert_without_xid(&fixture, 3).await;
-    let mut relay = fixture.start().await;
-    delivers(&relay, &[3]).await?;
+    let mut relay = fixture.start_relay().await;
+    expect_first_deliveries(&relay, &[3]).await?;
 
     // A backfilled row also stays processed after a rewrite, once the table's stored baseline has advanced to it.
     fixture
-        .wait_for_state(
+        .wait_for_stored_state(
             "jsonb_path_exists(registry, '$.tables.*.progress.baseline ? (@.last == 3)')",
         )
         .await;
     relay.terminate().await;
-    fixture.run(REWRITE).await;
+    fixture.run_sql(REWRITE_OUTBOX).await;
     insert_without_xid(&fixture, 4).await;
-    let relay = fixture.start().await;
-    delivers(&relay, &[4]).await?;
-    fixture.wait_cleaned("outbox").await;
+    let relay = fixture.start_relay().await;
+    expect_first_deliveries(&relay, &[4]).await?;
+    fixture.clean_until_empty("outbox").await;
     Ok(())
 }
 
 async fn skipped_rows_of_another_server_stay_skipped_after_a_rewrite(
-    mut fixture: Scene,
-) -> Verdict {
+    mut fixture: Fixture,
+) -> ScenarioResult {
     // The new server has not reached transaction ID 2000 yet, so the rows look as if they were restored from a dump.
-    skip_rows(&mut fixture, "'2000'").await;
-    fixture.run(REWRITE).await;
-    fixture.run(&advance_xid(2001)).await;
-    fixture.insert(3).await;
-    delivers(&fixture.start().await, &[3]).await
+    init_skipping_two_rows(&mut fixture, "'2000'").await;
+    fixture.run_sql(REWRITE_OUTBOX).await;
+    fixture.run_sql(&advance_xid_sql(2001)).await;
+    fixture.insert_event(3).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[3]).await
 }
 
 /// The skipped rows have the foreign transaction IDs 2000 and 2100. Event 3 is within their bounds by `xid`, order value
 /// and creation time, but must be sent, because this server has assigned its `xid`.
-async fn an_update_of_restored_rows_is_told_from_an_insert(mut fixture: Scene) -> Verdict {
-    fixture.run("ALTER TABLE outbox ALTER created_at SET DEFAULT '2020-01-01'").await;
-    skip_rows(&mut fixture, "(1900 + 100 * seq)::text::xid8").await;
-    fixture.run("UPDATE outbox SET type = 'changed'; ALTER SEQUENCE outbox_seq_seq RESTART").await;
-    fixture.run(&advance_xid(2001)).await;
-    fixture.insert(3).await;
-    fixture.run(&advance_xid(2101)).await;
-    fixture.run("ALTER SEQUENCE outbox_seq_seq RESTART 10").await;
-    fixture.insert(4).await;
-    delivers(&fixture.start().await, &[3, 4]).await
+async fn an_update_of_restored_rows_is_distinguished_from_an_insert(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.run_sql("ALTER TABLE outbox ALTER created_at SET DEFAULT '2020-01-01'").await;
+    init_skipping_two_rows(&mut fixture, "(1900 + 100 * seq)::text::xid8").await;
+    fixture
+        .run_sql("UPDATE outbox SET type = 'changed'; ALTER SEQUENCE outbox_seq_seq RESTART")
+        .await;
+    fixture.run_sql(&advance_xid_sql(2001)).await;
+    fixture.insert_event(3).await;
+    fixture.run_sql(&advance_xid_sql(2101)).await;
+    fixture.run_sql("ALTER SEQUENCE outbox_seq_seq RESTART 10").await;
+    fixture.insert_event(4).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[3, 4]).await
 }
 
-async fn a_restarted_sequence_hides_no_row_without_an_xid(mut fixture: Scene) -> Verdict {
-    skip_rows(&mut fixture, "NULL").await;
-    fixture.run("TRUNCATE outbox RESTART IDENTITY").await;
+async fn a_restarted_sequence_hides_no_row_without_an_xid(mut fixture: Fixture) -> ScenarioResult {
+    init_skipping_two_rows(&mut fixture, "NULL").await;
+    fixture.run_sql("TRUNCATE outbox RESTART IDENTITY").await;
     insert_without_xid(&fixture, 3).await;
-    fixture.run(REWRITE).await;
-    delivers(&fixture.start().await, &[3]).await
+    fixture.run_sql(REWRITE_OUTBOX).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[3]).await
 }
 
-async fn a_locked_tenant_delays_no_other_shard_or_start(server: Server) {
-    let mut fixture = Scene::new(server).await;
+async fn a_locked_tenant_delays_neither_the_start_of_shards_nor_other_tenants(server: Server) {
+    let mut fixture = Fixture::new(server).await;
     for tenant in ["tenant_1", "tenant_2"] {
         let table = format!("CREATE TABLE {tenant}.outbox (LIKE outbox INCLUDING DEFAULTS)");
-        fixture.run(&format!("CREATE SCHEMA {tenant}; {table} PARTITION BY LIST (type)")).await;
+        fixture.run_sql(&format!("CREATE SCHEMA {tenant}; {table} PARTITION BY LIST (type)")).await;
         fixture
-            .run(&format!("CREATE TABLE {tenant}.rest PARTITION OF {tenant}.outbox DEFAULT"))
+            .run_sql(&format!("CREATE TABLE {tenant}.rest PARTITION OF {tenant}.outbox DEFAULT"))
             .await;
     }
-    fixture.set("tables", json!(["tenant_*.outbox"]));
+    fixture.set_source_option("tables", json!(["tenant_*.outbox"]));
     fixture.settings = fixture.settings.clone().with_shards(2);
-    fixture.admin(&["init"]);
+    fixture.admin_command(&["init"]);
 
     // This open transaction keeps the first tenant's table locked until the test ends.
-    let _migration = fixture.begin("ALTER TABLE tenant_1.outbox ADD note text").await;
+    let _migration = fixture.open_transaction("ALTER TABLE tenant_1.outbox ADD note text").await;
     let relays = [0, 1].map(|index| Relay::start_shard(&fixture.settings, index));
     for n in 1..=2 {
-        fixture.run(&event("tenant_2.outbox", n)).await;
-        let is_sent = || relays.iter().any(|relay| numbers(relay).contains(&n));
+        fixture.run_sql(&insert_event_sql("tenant_2.outbox", n)).await;
+        let is_sent = || relays.iter().any(|relay| delivered_numbers(relay).contains(&n));
         wait_until("the other tenant's event", async || is_sent().then_some(())).await;
-        fixture.run(&format!("ALTER TABLE tenant_2.outbox ADD note_{n} text")).await;
+        fixture.run_sql(&format!("ALTER TABLE tenant_2.outbox ADD note_{n} text")).await;
     }
 }

@@ -7,8 +7,11 @@
 
 use serde_json::json;
 
-use super::scene::{PUBLISH, Scene, UNPUBLISH, Verdict, delivers, equal, event};
-use crate::support::{Relay, listed, parked, wait_until};
+use super::fixture::{
+    Fixture, PUBLISH_OUTBOX, ScenarioResult, UNPUBLISH_OUTBOX, expect_equal,
+    expect_first_deliveries, insert_event_sql,
+};
+use crate::support::{Relay, list_parked, run_parked_ok, wait_until};
 
 // `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail.
 scenarios!(
@@ -26,43 +29,45 @@ scenarios!(
 /// A snapshot at the first normal transaction ID. It sees no row, so `recover --from` backfills the whole table.
 const EARLIEST_SNAPSHOT: &str = "3:3:";
 
-impl Scene {
+impl Fixture {
     /// Starts a relay that parks every event, because none has a route. Waits until it streams and no table is pinned.
     async fn start_unrouted(&self) -> Relay {
         let routes = json!([{"match": {"aggregate_type": "other"}, "sink": "out"}]);
         let mut relay = Relay::streaming(&self.settings.clone().with("routes", routes)).await;
         relay.wait_for_log(&["replication started"]).await;
-        self.wait_for_state("NOT registry @? '$.tables.*.pin'").await;
+        self.wait_for_stored_state("NOT registry @? '$.tables.*.pin'").await;
         relay
     }
 
     /// Inserts event `n`, and waits until `n` events are parked in total and the insert is confirmed.
     async fn park(&self, n: u32) {
-        self.insert(n).await;
+        self.insert_event(n).await;
         // The relay may confirm one byte short of a position.
         let end = self.sql.lsn("SELECT pg_current_wal_lsn() - 1").await;
         wait_until("the event to be parked", async || {
-            (listed(&self.settings, &[]).len() == n as usize).then_some(())
+            (list_parked(&self.settings, &[]).len() == n as usize).then_some(())
         })
         .await;
-        self.wait_for(&format!("SELECT confirmed_flush_lsn >= '{end}' FROM pg_replication_slots"))
-            .await;
+        self.wait_for_sql(&format!(
+            "SELECT confirmed_flush_lsn >= '{end}' FROM pg_replication_slots"
+        ))
+        .await;
     }
 }
 
-async fn parked_events_keep_their_order_after_a_restore(mut fixture: Scene) -> Verdict {
+async fn parked_events_keep_their_order_after_a_restore(mut fixture: Fixture) -> ScenarioResult {
     // Advance the WAL, so that event 1 is parked at a higher LSN than event 2 will have on the new server.
     for _ in 0..3 {
-        fixture.run("SELECT pg_current_xact_id(), pg_switch_wal()").await;
+        fixture.run_sql("SELECT pg_current_xact_id(), pg_switch_wal()").await;
     }
-    fixture.admin(&["init"]);
+    fixture.admin_command(&["init"]);
     let mut relay = fixture.start_unrouted().await;
     fixture.park(1).await;
-    fixture.wait_cleaned("outbox").await;
+    fixture.clean_until_empty("outbox").await;
     relay.terminate().await;
 
-    fixture.restore().await;
-    fixture.admin(&["recover"]);
+    fixture.restore_on_new_server().await;
+    fixture.admin_command(&["recover"]);
     let mut relay = fixture.start_unrouted().await;
     fixture.park(2).await;
     // The outbox's fifth column is the payload.
@@ -70,147 +75,172 @@ async fn parked_events_keep_their_order_after_a_restore(mut fixture: Scene) -> V
         .sql
         .value("SELECT column_values[5] FROM pgoutbox.parked ORDER BY commit_lsn, ordinal")
         .await;
-    equal(&first_parked_payload.unwrap(), "1")?;
+    expect_equal(&first_parked_payload.unwrap(), "1")?;
 
     relay.terminate().await;
-    fixture.insert(3).await;
-    delivers(&fixture.start().await, &[1, 2, 3]).await
+    fixture.insert_event(3).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[1, 2, 3]).await
 }
 
-async fn a_backfill_omits_skipped_events(fixture: Scene) -> Verdict {
-    fixture.admin(&["init"]);
+async fn a_backfill_omits_skipped_events(fixture: Fixture) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
     let snapshot = fixture.sql.value("SELECT pg_current_snapshot()").await.unwrap();
     let mut relay = fixture.start_unrouted().await;
     fixture.park(1).await;
-    parked(&fixture.settings, &["skip", "--all", "--reason", "a test"]);
+    run_parked_ok(&fixture.settings, &["skip", "--all", "--reason", "a test"]);
     relay.terminate().await;
-    fixture.admin(&["recover", "--from", &snapshot]);
-    fixture.insert(2).await;
-    delivers(&fixture.start().await, &[2]).await
+    fixture.admin_command(&["recover", "--from", &snapshot]);
+    fixture.insert_event(2).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[2]).await
 }
 
 async fn a_skipped_event_stays_skipped_in_a_restored_and_renamed_table(
-    mut fixture: Scene,
-) -> Verdict {
-    fixture.admin(&["init"]);
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
     let mut relay = fixture.start_unrouted().await;
     fixture.park(1).await;
-    parked(&fixture.settings, &["skip", "--all", "--reason", "a test"]);
+    run_parked_ok(&fixture.settings, &["skip", "--all", "--reason", "a test"]);
     relay.terminate().await;
 
-    fixture.restore().await;
-    fixture.run(&["ALTER TABLE outbox RENAME TO events", &event("events", 2)].join(";")).await;
-    fixture.set("tables", json!(["public.events"]));
-    fixture.admin(&["recover"]);
-    delivers(&fixture.start().await, &[2]).await
+    fixture.restore_on_new_server().await;
+    fixture
+        .run_sql(&["ALTER TABLE outbox RENAME TO events", &insert_event_sql("events", 2)].join(";"))
+        .await;
+    fixture.set_source_option("tables", json!(["public.events"]));
+    fixture.admin_command(&["recover"]);
+    expect_first_deliveries(&fixture.start_relay().await, &[2]).await
 }
 
-async fn a_gap_is_backfilled_between_parked_and_live_events(fixture: Scene) -> Verdict {
-    fixture.admin(&["init"]);
+async fn a_gap_is_backfilled_between_parked_and_live_events(fixture: Fixture) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
     let mut relay = fixture.start_unrouted().await;
     fixture.park(1).await;
-    fixture.run(&[UNPUBLISH, &event("outbox", 2), PUBLISH].join(";")).await;
+    fixture
+        .run_sql(&[UNPUBLISH_OUTBOX, &insert_event_sql("outbox", 2), PUBLISH_OUTBOX].join(";"))
+        .await;
     fixture.park(3).await;
     relay.kill();
-    fixture.insert(4).await;
-    delivers(&fixture.start().await, &[1, 2, 3, 4]).await
+    fixture.insert_event(4).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[1, 2, 3, 4]).await
 }
 
 /// Event 9 precedes the parked event 1 in the table, so the backfill must send it first. That also holds if a table lock
 /// makes the relay's first comparison of parked events and rows time out (55P03).
-async fn a_lock_at_the_start_lets_no_parked_event_overtake(mut fixture: Scene) -> Verdict {
-    fixture.insert(9).await;
-    fixture.admin(&["init"]);
+async fn a_lock_at_the_start_lets_no_parked_event_overtake(mut fixture: Fixture) -> ScenarioResult {
+    fixture.insert_event(9).await;
+    fixture.admin_command(&["init"]);
     let mut relay = fixture.start_unrouted().await;
     fixture.park(1).await;
     relay.terminate().await;
 
-    fixture.set("mode", "table");
-    fixture.admin(&["init"]);
-    fixture.admin(&["recover", "--from", EARLIEST_SNAPSHOT]);
-    let lock = fixture.begin("LOCK outbox").await;
+    fixture.set_source_option("mode", "table");
+    fixture.admin_command(&["init"]);
+    fixture.admin_command(&["recover", "--from", EARLIEST_SNAPSHOT]);
+    let lock = fixture.open_transaction("LOCK outbox").await;
     let mut relay = Relay::start(&fixture.settings);
     relay.wait_for_log(&["comparing `pgoutbox.parked`", "55P03"]).await;
     lock.run("COMMIT").await;
-    delivers(&relay, &[9, 1]).await
+    expect_first_deliveries(&relay, &[9, 1]).await
 }
 
-async fn parked_events_follow_a_renamed_table_and_domain_column(mut fixture: Scene) -> Verdict {
+async fn parked_events_follow_a_renamed_table_and_domain_column(
+    mut fixture: Fixture,
+) -> ScenarioResult {
     fixture
-        .run("CREATE DOMAIN document AS jsonb; ALTER TABLE outbox ALTER payload TYPE document")
+        .run_sql("CREATE DOMAIN document AS jsonb; ALTER TABLE outbox ALTER payload TYPE document")
         .await;
-    fixture.admin(&["init"]);
+    fixture.admin_command(&["init"]);
     let mut relay = fixture.start_unrouted().await;
     fixture.park(1).await;
     relay.terminate().await;
 
     fixture
-        .run("ALTER TABLE outbox RENAME payload TO body; ALTER TABLE outbox RENAME TO events")
+        .run_sql("ALTER TABLE outbox RENAME payload TO body; ALTER TABLE outbox RENAME TO events")
         .await;
-    fixture.run(&event("events", 2).replace("payload", "body")).await;
-    fixture.set("tables", json!([{"table": "public.events", "columns": {"payload": "body"}}]));
-    delivers(&fixture.start().await, &[1, 2]).await
+    fixture.run_sql(&insert_event_sql("events", 2).replace("payload", "body")).await;
+    fixture.set_source_option(
+        "tables",
+        json!([{"table": "public.events", "columns": {"payload": "body"}}]),
+    );
+    expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
 }
 
 /// A table keeps streaming while the range of its backfill is measured, unless it gets a Relation message. An event can
 /// therefore be parked beyond that range. This test writes the outcome of that race directly into the stored state.
-async fn a_parked_event_beyond_a_backfill_is_kept(fixture: Scene) -> Verdict {
-    fixture.fill(1).await;
-    fixture.admin(&["init"]);
+async fn a_parked_event_beyond_a_backfill_is_kept(fixture: Fixture) -> ScenarioResult {
+    fixture.insert_filler_rows(1).await;
+    fixture.admin_command(&["init"]);
     let mut relay = fixture.start_unrouted().await;
     fixture.park(1).await;
     relay.terminate().await;
-    fixture.admin(&["recover", "--from", EARLIEST_SNAPSHOT]);
+    fixture.admin_command(&["recover", "--from", EARLIEST_SNAPSHOT]);
 
     // The backfill's target covers only the filler row, whose order value is 1.
     let target = json!({
         "progress": {"snapshot": "3:3:", "horizon": 0}, "range": [1, 1], "has_unordered": false, "writers_before": 3,
     });
     // The column `resend` holds the registry. The relay trusts the row only if `epoch` is the transaction that wrote it.
-    fixture.run(&format!(
+    fixture.run_sql(&format!(
         "UPDATE pgoutbox.relay SET epoch = pg_current_xact_id()::text::bigint,
              resend = jsonb_set(resend, ARRAY['tables', 'outbox'::regclass::oid::text, 'pin', 'target'], '{target}')
          WHERE slot LIKE '%/state'"
     )).await;
 
-    fixture.insert(2).await;
-    delivers(&fixture.start().await, &[1, 2]).await
+    fixture.insert_event(2).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
 }
 
 /// Event 1 and a later event of its key are parked but not confirmed. The later event's row is deleted, so a backfill
 /// cannot read it again. Event 2 then falls into a gap, and must not be delivered before event 1.
-async fn a_backfill_does_not_overtake_unconfirmed_parked_events(mut fixture: Scene) -> Verdict {
-    fixture.run("CREATE TABLE other (LIKE outbox INCLUDING ALL)").await;
-    fixture.set("tables", json!(["public.outbox", "public.other"]));
-    fixture.admin(&["init"]);
+async fn a_backfill_does_not_overtake_unconfirmed_parked_events(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.run_sql("CREATE TABLE other (LIKE outbox INCLUDING ALL)").await;
+    fixture.set_source_option("tables", json!(["public.outbox", "public.other"]));
+    fixture.admin_command(&["init"]);
     let mut relay = fixture.start_unrouted().await;
 
     // Removing the other table from the publication halts the relay, which stops its confirmations.
-    fixture.run("ALTER PUBLICATION $name DROP TABLE other").await;
+    fixture.run_sql("ALTER PUBLICATION $name DROP TABLE other").await;
     relay.wait_state("halted").await;
-    fixture.insert(1).await;
-    let insert_unnumbered = event("outbox", 0).replace("'0'", "'{}'");
-    fixture.run(&[&insert_unnumbered, "DELETE FROM outbox WHERE seq = 2"].join(";")).await;
-    wait_until("two parked events", async || listed(&fixture.settings, &[]).get(1).cloned()).await;
+    fixture.insert_event(1).await;
+    let insert_unnumbered = insert_event_sql("outbox", 0).replace("'0'", "'{}'");
+    fixture.run_sql(&[&insert_unnumbered, "DELETE FROM outbox WHERE seq = 2"].join(";")).await;
+    wait_until("two parked events", async || list_parked(&fixture.settings, &[]).get(1).cloned())
+        .await;
     relay.kill();
 
     fixture
-        .run(
-            &["ALTER PUBLICATION $name ADD TABLE other", UNPUBLISH, &event("outbox", 2), PUBLISH]
-                .join(";"),
+        .run_sql(
+            &[
+                "ALTER PUBLICATION $name ADD TABLE other",
+                UNPUBLISH_OUTBOX,
+                &insert_event_sql("outbox", 2),
+                PUBLISH_OUTBOX,
+            ]
+            .join(";"),
         )
         .await;
-    delivers(&fixture.start().await, &[1, 2]).await
+    expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
 }
 
-async fn a_renamed_tenants_backlog_keeps_its_ordering_key(mut fixture: Scene) -> Verdict {
-    fixture.set("tables", json!(["public.outbox*"]));
-    fixture.admin(&["init"]);
-    fixture.insert(1).await;
-    fixture.run(&["ALTER TABLE outbox RENAME TO outbox_2", &event("outbox_2", 2)].join(";")).await;
+async fn a_renamed_tenants_backlog_keeps_its_ordering_key(mut fixture: Fixture) -> ScenarioResult {
+    fixture.set_source_option("tables", json!(["public.outbox*"]));
+    fixture.admin_command(&["init"]);
+    fixture.insert_event(1).await;
+    fixture
+        .run_sql(
+            &["ALTER TABLE outbox RENAME TO outbox_2", &insert_event_sql("outbox_2", 2)].join(";"),
+        )
+        .await;
     let _relay = fixture.start_unrouted().await;
-    wait_until("two parked events", async || listed(&fixture.settings, &[]).get(1).cloned()).await;
+    wait_until("two parked events", async || list_parked(&fixture.settings, &[]).get(1).cloned())
+        .await;
 
     // `unit_hash` is the hash of a parked event's ordering key.
-    equal(&fixture.sql.rows("SELECT DISTINCT unit_hash FROM pgoutbox.parked").await.len(), &1)
+    expect_equal(
+        &fixture.sql.rows("SELECT DISTINCT unit_hash FROM pgoutbox.parked").await.len(),
+        &1,
+    )
 }

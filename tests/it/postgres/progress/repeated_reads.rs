@@ -6,8 +6,11 @@
 
 use serde_json::json;
 
-use super::scene::{Scene, Verdict, delivers, equal, event, numbers};
-use crate::support::{Relay, listed, parked, wait_until};
+use super::fixture::{
+    Fixture, ScenarioResult, delivered_numbers, expect_equal, expect_first_deliveries,
+    insert_event_sql,
+};
+use crate::support::{Relay, list_parked, run_parked_ok, wait_until};
 
 scenarios!(
     a_skipped_event_stays_skipped_when_the_xid_column_is_replaced,
@@ -18,55 +21,56 @@ const REPLACE_XID: &str = "ALTER TABLE outbox DROP xid, ADD xid xid8;
                            ALTER TABLE outbox ALTER xid SET DEFAULT pg_current_xact_id()";
 
 /// Starts a polling relay that delivers event 1 and parks event 2, whose type has no route.
-async fn park_second_event(fixture: &mut Scene) -> Relay {
-    fixture.set("mode", "table");
-    fixture.admin(&["init"]);
+async fn park_second_event(fixture: &mut Fixture) -> Relay {
+    fixture.set_source_option("mode", "table");
+    fixture.admin_command(&["init"]);
     let routes = json!([{"match": {"event_type": "happened"}, "sink": "out"}]);
     let relay = Relay::streaming(&fixture.settings.clone().with("routes", routes)).await;
 
-    fixture.insert(1).await;
-    fixture.run(&event("outbox", 2).replace("happened", "unrouted")).await;
-    wait_until("event 2 to be parked", async || listed(&fixture.settings, &[]).pop()).await;
-    fixture.wait_published().await;
+    fixture.insert_event(1).await;
+    fixture.run_sql(&insert_event_sql("outbox", 2).replace("happened", "unrouted")).await;
+    wait_until("event 2 to be parked", async || list_parked(&fixture.settings, &[]).pop()).await;
+    fixture.wait_processed().await;
     relay
 }
 
 async fn a_skipped_event_stays_skipped_when_the_xid_column_is_replaced(
-    mut fixture: Scene,
-) -> Verdict {
+    mut fixture: Fixture,
+) -> ScenarioResult {
     let relay = park_second_event(&mut fixture).await;
-    parked(&fixture.settings, &["skip", "--all", "--reason", "a test"]);
+    run_parked_ok(&fixture.settings, &["skip", "--all", "--reason", "a test"]);
 
     // Event 3 follows the backfill. It has another key, so that it arrives even if event 2 is parked again.
-    let other_key = event("outbox", 3).replace("'a'", "'b'");
-    fixture.run(&[REPLACE_XID, &other_key].join(";")).await;
-    delivers(&relay, &[1, 3]).await?;
+    let other_key = insert_event_sql("outbox", 3).replace("'a'", "'b'");
+    fixture.run_sql(&[REPLACE_XID, &other_key].join(";")).await;
+    expect_first_deliveries(&relay, &[1, 3]).await?;
 
-    equal(&listed(&fixture.settings, &[]).len(), &0)
+    expect_equal(&list_parked(&fixture.settings, &[]).len(), &0)
 }
 
 /// The backfill repeats event 1, which must not queue behind the parked event 2.
 async fn a_key_ends_on_its_parked_event_when_its_rows_lose_their_xid(
-    mut fixture: Scene,
-) -> Verdict {
+    mut fixture: Fixture,
+) -> ScenarioResult {
     let mut relay = park_second_event(&mut fixture).await;
 
-    fixture.run("UPDATE outbox SET xid = NULL").await;
+    fixture.run_sql("UPDATE outbox SET xid = NULL").await;
     wait_until("the backfill to repeat event 1", async || {
-        let delivered_or_parked = numbers(&relay).len() + listed(&fixture.settings, &[]).len();
+        let delivered_or_parked =
+            delivered_numbers(&relay).len() + list_parked(&fixture.settings, &[]).len();
         (delivered_or_parked >= 3).then_some(())
     })
     .await;
     relay.terminate().await;
 
     // This relay has a route for event 2, which must be the last delivery apart from event 3.
-    fixture.insert(3).await;
-    let relay = fixture.start().await;
+    fixture.insert_event(3).await;
+    let relay = fixture.start_relay().await;
     let mut delivered = wait_until("event 3", async || {
-        let delivered = numbers(&relay);
+        let delivered = delivered_numbers(&relay);
         delivered.contains(&3).then_some(delivered)
     })
     .await;
     delivered.retain(|number| *number != 3);
-    equal(&delivered.last(), &Some(&2))
+    expect_equal(&delivered.last(), &Some(&2))
 }

@@ -4,86 +4,98 @@
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
 //! and all numbered events belong to one aggregate.
 
-use super::scene::{Scene, Verdict, advance_xid, delivers, equal, event};
+use super::fixture::{
+    Fixture, ScenarioResult, advance_xid_sql, expect_equal, expect_first_deliveries,
+    insert_event_sql,
+};
 use crate::support::{Proxy, Refusal, free_port};
 
 // `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail.
 scenarios!(
-    a_lagging_standby_gets_no_progress_from_memory unless "ignore_incarnation",
-    restored_state_has_published_nothing unless "trust_copies",
+    a_failover_to_a_lagging_standby_discards_the_progress_in_memory unless "ignore_incarnation",
+    restored_state_counts_no_row_as_processed unless "trust_copies",
     a_skipped_row_with_a_foreign_xid_stays_skipped unless "ignore_horizon",
     edited_state_halts_until_it_is_accepted,
 );
 
-async fn a_lagging_standby_gets_no_progress_from_memory(mut fixture: Scene) -> Verdict {
+async fn a_failover_to_a_lagging_standby_discards_the_progress_in_memory(
+    mut fixture: Fixture,
+) -> ScenarioResult {
     let failover_port = free_port();
     let name = fixture.database.name().to_owned();
-    fixture.set("mode", "table");
-    fixture.admin(&["init"]);
+    fixture.set_source_option("mode", "table");
+    fixture.admin_command(&["init"]);
 
     // The relay's URL gets a second host, on which nothing listens until the failover.
     let second_host = format!(",127.0.0.1:{failover_port}/{name}");
     let first_host =
         fixture.database.relay_url().strip_suffix(&format!("/{name}")).unwrap().to_owned();
-    fixture.set("url", first_host + &second_host);
-    let relay = fixture.start().await;
+    fixture.set_source_option("url", first_host + &second_host);
+    let relay = fixture.start_relay().await;
 
     // The servers diverge. On the promoted standby, event 2 has a transaction ID below 2000, and event 3 one above 4000.
     let standby = fixture.postgres.start_standby(&[]).await;
     standby.promote().await;
     let promoted = standby.cluster().connect(&name).await;
-    for statement in [event("outbox", 2), advance_xid(4000), event("outbox", 3)] {
+    for statement in
+        [insert_event_sql("outbox", 2), advance_xid_sql(4000), insert_event_sql("outbox", 3)]
+    {
         promoted.run(&statement).await;
     }
 
     // On the old primary, the relay's progress passes 2000, which would wrongly cover event 2 after the failover.
-    fixture.run(&advance_xid(2000)).await;
-    fixture.insert(1).await;
-    delivers(&relay, &[1]).await?;
+    fixture.run_sql(&advance_xid_sql(2000)).await;
+    fixture.insert_event(1).await;
+    expect_first_deliveries(&relay, &[1]).await?;
 
     let _proxy = Proxy::start_at(failover_port, standby.cluster().port()).await;
     fixture.postgres.kill();
-    delivers(&relay, &[1, 2, 3]).await
+    expect_first_deliveries(&relay, &[1, 2, 3]).await
 }
 
 /// The database is restored twice, because the second restore repeats every OID of the first. The relay must detect
 /// the copy even then.
-async fn restored_state_has_published_nothing(mut fixture: Scene) -> Verdict {
-    fixture.admin(&["init"]);
-    fixture.restore().await;
+async fn restored_state_counts_no_row_as_processed(mut fixture: Fixture) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    fixture.restore_on_new_server().await;
     // Store progress that is ahead of the next server's transaction IDs.
-    fixture.run(&advance_xid(2000)).await;
-    fixture.admin(&["recover", "--skip"]);
-    fixture.insert(1).await;
+    fixture.run_sql(&advance_xid_sql(2000)).await;
+    fixture.admin_command(&["recover", "--skip"]);
+    fixture.insert_event(1).await;
 
-    fixture.restore().await;
-    equal(&fixture.clean("outbox").await, &[1])?;
-    Refusal::of(&fixture.settings, &[]).await.says(1, &["a copy of the database", "1 row"]);
-    fixture.admin(&["recover"]);
-    fixture.insert(2).await;
-    delivers(&fixture.start().await, &[1, 2]).await
+    fixture.restore_on_new_server().await;
+    expect_equal(&fixture.rows_left_after_clean("outbox").await, &[1])?;
+    Refusal::from_run(&fixture.settings, &[])
+        .await
+        .assert_error(1, &["a copy of the database", "1 row"]);
+    fixture.admin_command(&["recover"]);
+    fixture.insert_event(2).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
 }
 
 /// The skipped row has the `xid` 2000, as if from another server. It must not be sent when this server passes that ID.
-async fn a_skipped_row_with_a_foreign_xid_stays_skipped(mut fixture: Scene) -> Verdict {
-    fixture.run(&[&event("outbox", 1), "UPDATE outbox SET xid = '2000'"].join(";")).await;
-    fixture.set("mode", "table");
-    fixture.admin(&["init", "--existing", "skip"]);
-    fixture.run(&advance_xid(2001)).await;
-    fixture.insert(2).await;
-    delivers(&fixture.start().await, &[2]).await
+async fn a_skipped_row_with_a_foreign_xid_stays_skipped(mut fixture: Fixture) -> ScenarioResult {
+    fixture
+        .run_sql(&[&insert_event_sql("outbox", 1), "UPDATE outbox SET xid = '2000'"].join(";"))
+        .await;
+    fixture.set_source_option("mode", "table");
+    fixture.admin_command(&["init", "--existing", "skip"]);
+    fixture.run_sql(&advance_xid_sql(2001)).await;
+    fixture.insert_event(2).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[2]).await
 }
 
-async fn edited_state_halts_until_it_is_accepted(fixture: Scene) -> Verdict {
-    fixture.insert(1).await;
-    fixture.admin(&["init"]);
-    fixture.insert(2).await;
+async fn edited_state_halts_until_it_is_accepted(fixture: Fixture) -> ScenarioResult {
+    fixture.insert_event(1).await;
+    fixture.admin_command(&["init"]);
+    fixture.insert_event(2).await;
 
     // VACUUM FULL is not an edit, so `init` still succeeds. An UPDATE is one, even if it changes no value.
-    fixture.run("VACUUM (FULL, FREEZE) pgoutbox.relay").await;
-    fixture.admin(&["init"]);
-    fixture.run("UPDATE pgoutbox.relay SET timeline = timeline").await;
-    let refusal = Refusal::of(&fixture.settings, &[]).await.says(1, &["or a manual edit"]);
+    fixture.run_sql("VACUUM (FULL, FREEZE) pgoutbox.relay").await;
+    fixture.admin_command(&["init"]);
+    fixture.run_sql("UPDATE pgoutbox.relay SET timeline = timeline").await;
+    let refusal =
+        Refusal::from_run(&fixture.settings, &[]).await.assert_error(1, &["or a manual edit"]);
 
     // The fix offers to send both rows, or to trust the state with `--accept` and send only event 2.
     assert!(
@@ -91,6 +103,6 @@ async fn edited_state_halts_until_it_is_accepted(fixture: Scene) -> Verdict {
         "{refusal:?}"
     );
     assert!(refusal.fix.contains("`--accept`"), "{refusal:?}");
-    fixture.admin(&["recover", "--accept"]);
-    delivers(&fixture.start().await, &[2]).await
+    fixture.admin_command(&["recover", "--accept"]);
+    expect_first_deliveries(&fixture.start_relay().await, &[2]).await
 }

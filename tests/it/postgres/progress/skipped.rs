@@ -10,8 +10,11 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::scene::{Scene, UNPUBLISH, Verdict, delivers, equal, event, numbers};
-use crate::support::{Relay, postgres_client, run_to_end, typed};
+use super::fixture::{
+    Fixture, ScenarioResult, UNPUBLISH_OUTBOX, delivered_numbers, expect_equal,
+    expect_first_deliveries, insert_event_sql,
+};
+use crate::support::{Relay, code_spans, postgres_client, run_to_end};
 
 scenarios!(
     init_reports_what_an_adopted_slot_lacks,
@@ -22,19 +25,19 @@ scenarios!(
     recover_reports_what_it_marks,
 );
 
-async fn init_reports_what_an_adopted_slot_lacks(fixture: Scene) -> Verdict {
-    fixture.run(UNPUBLISH).await;
-    fixture.run("SELECT pg_create_logical_replication_slot('$name', 'pgoutput')").await;
-    fixture.insert(1).await;
-    fixture.insert(2).await;
-    let (_, output) = fixture.try_as(&fixture.settings, &["init"]);
-    follow(&fixture, &output, "2 rows of public.outbox");
-    fixture.insert(3).await;
-    delivers(&fixture.start().await, &[1, 2, 3]).await
+async fn init_reports_what_an_adopted_slot_lacks(fixture: Fixture) -> ScenarioResult {
+    fixture.run_sql(UNPUBLISH_OUTBOX).await;
+    fixture.run_sql("SELECT pg_create_logical_replication_slot('$name', 'pgoutput')").await;
+    fixture.insert_event(1).await;
+    fixture.insert_event(2).await;
+    let (_, output) = fixture.try_admin_command(&fixture.settings, &["init"]);
+    run_suggested_command(&fixture, &output, "2 rows of public.outbox");
+    fixture.insert_event(3).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[1, 2, 3]).await
 }
 
-async fn run_reports_what_a_script_or_an_adoption_skips(fixture: Scene) -> Verdict {
-    fixture.insert(1).await;
+async fn run_reports_what_a_script_or_an_adoption_skips(fixture: Fixture) -> ScenarioResult {
+    fixture.insert_event(1).await;
     let script = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&script, Relay::command(&fixture.settings, "init", &["--print"]).stdout)
         .unwrap();
@@ -46,92 +49,105 @@ async fn run_reports_what_a_script_or_an_adoption_skips(fixture: Scene) -> Verdi
 
     // The first run follows the script of `init --print`. The second finds its state deleted, and adopts the slot.
     for _ in 0..2 {
-        let mut relay = fixture.start().await;
-        follow(&fixture, &warning(&mut relay).await, "1 row of public.outbox");
-        delivers(&relay, &[1]).await?;
+        let mut relay = fixture.start_relay().await;
+        run_suggested_command(
+            &fixture,
+            &wait_for_skip_warning(&mut relay).await,
+            "1 row of public.outbox",
+        );
+        expect_first_deliveries(&relay, &[1]).await?;
         relay.terminate().await;
-        fixture.run("DELETE FROM pgoutbox.relay").await;
+        fixture.run_sql("DELETE FROM pgoutbox.relay").await;
     }
     Ok(())
 }
 
-async fn run_with_init_skips_or_sends_the_first_rows(mut fixture: Scene) -> Verdict {
-    fixture.insert(1).await;
-    fixture.set("url", fixture.database.admin_url());
+async fn run_with_init_skips_or_sends_the_first_rows(mut fixture: Fixture) -> ScenarioResult {
+    fixture.insert_event(1).await;
+    fixture.set_source_option("url", fixture.database.admin_url());
 
     // With `--existing send`, a relay delivers the existing row.
     let mut relay =
-        Relay::start_with(&fixture.second_relay(), &["--init", "--existing", "send"], &[]);
+        Relay::start_with(&fixture.second_relay_settings(), &["--init", "--existing", "send"], &[]);
     relay.wait_printed(1).await;
 
     // Without that option, a relay skips the row. The printed command sends event 1, and then repeats event 2.
-    fixture.set("mode", "table");
+    fixture.set_source_option("mode", "table");
     let mut relay = Relay::start_with(&fixture.settings, &["--init"], &[]);
-    let warning = warning(&mut relay).await;
-    fixture.insert(2).await;
-    fixture.wait_published().await;
-    follow(&fixture, &warning, "1 row of public.outbox");
+    let warning = wait_for_skip_warning(&mut relay).await;
+    fixture.insert_event(2).await;
+    fixture.wait_processed().await;
+    run_suggested_command(&fixture, &warning, "1 row of public.outbox");
     relay.wait_printed(3).await;
-    equal(&numbers(&relay), &[2, 1, 2])
+    expect_equal(&delivered_numbers(&relay), &[2, 1, 2])
 }
 
-async fn the_printed_command_omits_other_tables_and_processed_rows(mut fixture: Scene) -> Verdict {
-    fixture.insert(1).await;
-    fixture.admin(&["init"]);
+async fn the_printed_command_omits_other_tables_and_processed_rows(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.insert_event(1).await;
+    fixture.admin_command(&["init"]);
     let create = "CREATE TABLE added (LIKE outbox INCLUDING ALL, processed_at timestamptz)";
     let mark_rows = "UPDATE added SET processed_at = now()";
-    fixture.run(&[create, &event("added", 2), mark_rows, &event("added", 3)].join(";")).await;
     fixture
-        .set("tables", json!(["public.outbox", {"table": "public.added", "mark": "processed_at"}]));
-    let (_, output) = fixture.try_as(&fixture.settings, &["init"]);
-    let relay = fixture.start().await;
-    fixture.wait_for("SELECT bool_and(processed_at IS NOT NULL) FROM added").await;
+        .run_sql(
+            &[create, &insert_event_sql("added", 2), mark_rows, &insert_event_sql("added", 3)]
+                .join(";"),
+        )
+        .await;
+    fixture.set_source_option(
+        "tables",
+        json!(["public.outbox", {"table": "public.added", "mark": "processed_at"}]),
+    );
+    let (_, output) = fixture.try_admin_command(&fixture.settings, &["init"]);
+    let relay = fixture.start_relay().await;
+    fixture.wait_for_sql("SELECT bool_and(processed_at IS NOT NULL) FROM added").await;
 
     // `recover` rejects a table that is not configured, and a condition with a misspelled column.
     for wrong in [["--table", "public.other"], ["--where", "sqe > 1"]] {
         let (succeeded, _) =
-            fixture.try_as(&fixture.settings, &[["recover", "--all"], wrong].concat());
+            fixture.try_admin_command(&fixture.settings, &[["recover", "--all"], wrong].concat());
         assert!(!succeeded);
     }
 
-    follow(&fixture, &output, "1 row of public.added");
-    delivers(&relay, &[3]).await
+    run_suggested_command(&fixture, &output, "1 row of public.added");
+    expect_first_deliveries(&relay, &[3]).await
 }
 
-async fn recover_reports_what_it_skips(fixture: Scene) -> Verdict {
-    fixture.insert(1).await;
-    fixture.admin(&["init"]);
-    fixture.insert(2).await;
-    let (_, output) = fixture.try_as(&fixture.settings, &["recover", "--skip"]);
-    follow(&fixture, &output, "1 row of public.outbox");
-    delivers(&fixture.start().await, &[2]).await
+async fn recover_reports_what_it_skips(fixture: Fixture) -> ScenarioResult {
+    fixture.insert_event(1).await;
+    fixture.admin_command(&["init"]);
+    fixture.insert_event(2).await;
+    let (_, output) = fixture.try_admin_command(&fixture.settings, &["recover", "--skip"]);
+    run_suggested_command(&fixture, &output, "1 row of public.outbox");
+    expect_first_deliveries(&fixture.start_relay().await, &[2]).await
 }
 
-async fn recover_reports_what_it_marks(mut fixture: Scene) -> Verdict {
-    fixture.use_status_column().await;
-    fixture.admin(&["init"]);
-    fixture.insert(1).await;
-    let (_, output) = fixture.try_as(&fixture.settings, &["recover", "--skip"]);
-    let relay = fixture.start().await;
-    fixture.wait_for("SELECT processed_at IS NOT NULL FROM outbox").await;
-    follow(&fixture, &output, "1 row of public.outbox");
-    delivers(&relay, &[1]).await
+async fn recover_reports_what_it_marks(mut fixture: Fixture) -> ScenarioResult {
+    fixture.poll_by_status_column().await;
+    fixture.admin_command(&["init"]);
+    fixture.insert_event(1).await;
+    let (_, output) = fixture.try_admin_command(&fixture.settings, &["recover", "--skip"]);
+    let relay = fixture.start_relay().await;
+    fixture.wait_for_sql("SELECT processed_at IS NOT NULL FROM outbox").await;
+    run_suggested_command(&fixture, &output, "1 row of public.outbox");
+    expect_first_deliveries(&relay, &[1]).await
 }
 
 /// Waits for the relay's warning about skipped rows, and returns its message and its fix as one line.
-async fn warning(relay: &mut Relay) -> String {
+async fn wait_for_skip_warning(relay: &mut Relay) -> String {
     let line: Value =
         serde_json::from_str(&relay.wait_for_log(&["WARN", "skipped"]).await).unwrap();
     ["message", "fix"].map(|field| line[field].as_str().unwrap()).join("; ")
 }
 
 /// Finds the line of `output` that contains `row_count_text`, and runs the last command that this line suggests.
-fn follow(fixture: &Scene, output: &str, row_count_text: &str) {
+fn run_suggested_command(fixture: &Fixture, output: &str, row_count_text: &str) {
     let line =
         output.lines().find(|it| it.contains(row_count_text)).unwrap_or_else(|| panic!("{output}"));
 
     // A real shell splits the command into one word per line, which also tests its quoting.
-    let split = format!("printf '%s\\n' {}", typed(line).pop().unwrap());
+    let split = format!("printf '%s\\n' {}", code_spans(line).pop().unwrap());
     let words = Command::new("sh").args(["-c", &split]).output().unwrap().stdout;
     let words: Vec<_> = str::from_utf8(&words).unwrap().lines().collect();
 

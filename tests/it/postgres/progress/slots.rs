@@ -9,7 +9,10 @@
 
 use serde_json::json;
 
-use super::scene::{Scene, Verdict, delivers, equal, event, message};
+use super::fixture::{
+    Fixture, ScenarioResult, emit_message_sql, expect_equal, expect_first_deliveries,
+    insert_event_sql,
+};
 use crate::support::{Refusal, Relay};
 
 // `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail.
@@ -25,21 +28,21 @@ scenarios!(
 
 const CREATE_SLOT: &str = "SELECT pg_create_logical_replication_slot('$name', 'pgoutput')";
 
-async fn a_slot_recreated_after_a_crash_is_backfilled(fixture: Scene) -> Verdict {
-    fixture.admin(&["init"]);
-    let mut relay = fixture.start().await;
-    fixture.fill(1).await;
+async fn a_slot_recreated_after_a_crash_is_backfilled(fixture: Fixture) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    let mut relay = fixture.start_relay().await;
+    fixture.insert_filler_rows(1).await;
     relay.wait_printed(1).await;
     relay.kill();
 
     // The new slot starts after event 1. `drop` must refuse to remove the relay while that row is unprocessed.
-    fixture.insert(1).await;
+    fixture.insert_event(1).await;
     fixture.database.drop_slots().await;
-    fixture.run(CREATE_SLOT).await;
-    let (is_droppable, _) = fixture.try_as(&fixture.settings, &["drop", "--dry-run"]);
-    fixture.insert(2).await;
-    let mut relay = fixture.start().await;
-    delivers(&relay, &[1, 2]).await?;
+    fixture.run_sql(CREATE_SLOT).await;
+    let (is_droppable, _) = fixture.try_admin_command(&fixture.settings, &["drop", "--dry-run"]);
+    fixture.insert_event(2).await;
+    let mut relay = fixture.start_relay().await;
+    expect_first_deliveries(&relay, &[1, 2]).await?;
     assert!(!is_droppable);
 
     // The status keeps reporting the replaced slot until an operator acknowledges it with `recover`.
@@ -48,84 +51,98 @@ async fn a_slot_recreated_after_a_crash_is_backfilled(fixture: Scene) -> Verdict
             status["monitor"]["gaps"].to_string().contains("acknowledge")
         })
         .await;
-    fixture.admin(&["recover"]);
+    fixture.admin_command(&["recover"]);
     relay.wait_status("no gap", |status| status["monitor"]["gaps"] == json!([])).await;
     Ok(())
 }
 
 /// The row of event 1 is deleted, so only the slot can deliver that event.
-async fn a_switch_to_polling_drains_the_slot(mut fixture: Scene) -> Verdict {
-    fixture.run("ALTER TABLE outbox DROP xid").await;
-    fixture.admin(&["init"]);
-    fixture.run(&[&event("outbox", 1), "DELETE FROM outbox", &event("outbox", 2)].join(";")).await;
+async fn a_switch_to_polling_drains_the_slot(mut fixture: Fixture) -> ScenarioResult {
+    fixture.run_sql("ALTER TABLE outbox DROP xid").await;
+    fixture.admin_command(&["init"]);
     fixture
-        .run("ALTER TABLE outbox ADD xid xid8, ALTER xid SET DEFAULT pg_current_xact_id()")
+        .run_sql(
+            &[&insert_event_sql("outbox", 1), "DELETE FROM outbox", &insert_event_sql("outbox", 2)]
+                .join(";"),
+        )
         .await;
-    fixture.set("mode", "table");
-    fixture.admin(&["init"]);
-    let relay = fixture.start().await;
-    fixture.wait_for("NOT EXISTS (TABLE pg_replication_slots)").await;
-    fixture.insert(3).await;
-    delivers(&relay, &[1, 2, 3]).await
+    fixture
+        .run_sql("ALTER TABLE outbox ADD xid xid8, ALTER xid SET DEFAULT pg_current_xact_id()")
+        .await;
+    fixture.set_source_option("mode", "table");
+    fixture.admin_command(&["init"]);
+    let relay = fixture.start_relay().await;
+    fixture.wait_for_sql("NOT EXISTS (TABLE pg_replication_slots)").await;
+    fixture.insert_event(3).await;
+    expect_first_deliveries(&relay, &[1, 2, 3]).await
 }
 
 /// Logical messages exist only in the slot. `recover` must keep the slot, and a polling relay that is not configured for
 /// the messages must refuse to start.
-async fn undelivered_messages_survive_recover_and_a_refused_switch(mut fixture: Scene) -> Verdict {
+async fn undelivered_messages_survive_recover_and_a_refused_switch(
+    mut fixture: Fixture,
+) -> ScenarioResult {
     let polling = fixture.settings.clone().with("source.postgres.mode", "table");
-    fixture.set("messages", json!([{"prefix": "outbox"}]));
-    fixture.admin(&["init"]);
-    fixture.run(&[&message(1), "ALTER PUBLICATION $name OWNER TO $name"].join(";")).await;
-    fixture.admin(&["recover"]);
-    Refusal::of(&polling, &[]).await.says(1, &["must be drained"]);
-    let relay = fixture.start().await;
-    fixture.run(&message(2)).await;
-    delivers(&relay, &[1, 2]).await
+    fixture.set_source_option("messages", json!([{"prefix": "outbox"}]));
+    fixture.admin_command(&["init"]);
+    fixture
+        .run_sql(&[&emit_message_sql(1), "ALTER PUBLICATION $name OWNER TO $name"].join(";"))
+        .await;
+    fixture.admin_command(&["recover"]);
+    Refusal::from_run(&polling, &[]).await.assert_error(1, &["must be drained"]);
+    let relay = fixture.start_relay().await;
+    fixture.run_sql(&emit_message_sql(2)).await;
+    expect_first_deliveries(&relay, &[1, 2]).await
 }
 
-async fn an_adopted_slot_is_drained_before_polling(mut fixture: Scene) -> Verdict {
-    fixture.run(CREATE_SLOT).await;
-    fixture.insert(1).await;
-    fixture.admin(&["init"]);
-    fixture.set("mode", "table");
-    fixture.admin(&["init"]);
-    equal(&fixture.clean("outbox").await, &[1])?;
-    fixture.insert(2).await;
-    delivers(&fixture.start().await, &[1, 2]).await
+async fn an_adopted_slot_is_drained_before_polling(mut fixture: Fixture) -> ScenarioResult {
+    fixture.run_sql(CREATE_SLOT).await;
+    fixture.insert_event(1).await;
+    fixture.admin_command(&["init"]);
+    fixture.set_source_option("mode", "table");
+    fixture.admin_command(&["init"]);
+    expect_equal(&fixture.rows_left_after_clean("outbox").await, &[1])?;
+    fixture.insert_event(2).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
 }
 
-async fn recover_replaces_an_earlier_request(fixture: Scene) -> Verdict {
-    fixture.admin(&["init"]);
-    fixture.insert(1).await;
+async fn recover_replaces_an_earlier_request(fixture: Fixture) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    fixture.insert_event(1).await;
     let snapshot = fixture.sql.value("SELECT pg_current_snapshot()").await.unwrap();
-    fixture.insert(2).await;
+    fixture.insert_event(2).await;
     let id = fixture.sql.value("SELECT id FROM outbox WHERE seq = 2").await.unwrap();
 
     // The first two requests omit event 2. The last one includes it, and must prevail.
-    fixture.admin(&["recover", "--without", &id]);
-    fixture.admin(&["recover", "--skip"]);
-    fixture.admin(&["recover", "--from", &snapshot]);
-    fixture.insert(3).await;
-    delivers(&Relay::start(&fixture.settings), &[2, 3]).await
+    fixture.admin_command(&["recover", "--without", &id]);
+    fixture.admin_command(&["recover", "--skip"]);
+    fixture.admin_command(&["recover", "--from", &snapshot]);
+    fixture.insert_event(3).await;
+    expect_first_deliveries(&Relay::start(&fixture.settings), &[2, 3]).await
 }
 
-async fn recover_refuses_to_exclude_an_ambiguous_id(mut fixture: Scene) -> Verdict {
-    fixture.run("CREATE TABLE outbox_2 (LIKE outbox INCLUDING ALL)").await;
-    fixture.set("tables", json!(["public.outbox*"]));
-    fixture.admin(&["init"]);
-    fixture.run(&[&event("outbox", 1), "INSERT INTO outbox_2 TABLE outbox"].join(";")).await;
+async fn recover_refuses_to_exclude_an_ambiguous_id(mut fixture: Fixture) -> ScenarioResult {
+    fixture.run_sql("CREATE TABLE outbox_2 (LIKE outbox INCLUDING ALL)").await;
+    fixture.set_source_option("tables", json!(["public.outbox*"]));
+    fixture.admin_command(&["init"]);
+    fixture
+        .run_sql(&[&insert_event_sql("outbox", 1), "INSERT INTO outbox_2 TABLE outbox"].join(";"))
+        .await;
     let id = fixture.sql.value("SELECT id FROM outbox").await.unwrap();
-    let (is_ok, output) = fixture.try_as(&fixture.settings, &["recover", "--without", &id]);
+    let (is_ok, output) =
+        fixture.try_admin_command(&fixture.settings, &["recover", "--without", &id]);
     let names_second_table = output.contains("`public.outbox_2`");
-    equal(&(is_ok, names_second_table), &(false, true))
+    expect_equal(&(is_ok, names_second_table), &(false, true))
 }
 
 /// The snapshot selects only event 2 for the backfill, but event 1 is still in the slot and must come first.
-async fn recover_from_a_later_snapshot_does_not_overtake_the_slot(fixture: Scene) -> Verdict {
-    fixture.admin(&["init"]);
-    fixture.insert(1).await;
+async fn recover_from_a_later_snapshot_does_not_overtake_the_slot(
+    fixture: Fixture,
+) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    fixture.insert_event(1).await;
     let snapshot = fixture.sql.value("SELECT pg_current_snapshot()").await.unwrap();
-    fixture.insert(2).await;
-    fixture.admin(&["recover", "--from", &snapshot]);
-    delivers(&fixture.start().await, &[1, 2]).await
+    fixture.insert_event(2).await;
+    fixture.admin_command(&["recover", "--from", &snapshot]);
+    expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
 }

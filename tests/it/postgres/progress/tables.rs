@@ -11,16 +11,19 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::scene::{PUBLISH, Scene, UNPUBLISH, Verdict, delivers, equal, event};
-use crate::support::{Relay, typed};
+use super::fixture::{
+    Fixture, PUBLISH_OUTBOX, ScenarioResult, UNPUBLISH_OUTBOX, expect_equal,
+    expect_first_deliveries, insert_event_sql,
+};
+use crate::support::{Relay, code_spans};
 
 // `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail.
 scenarios!(
     a_publication_gap_is_backfilled unless "never_pin",
     no_row_overtakes_a_brief_gap unless "skip_gate",
     a_tenant_is_sent_from_its_first_row unless "trust_new_tables",
-    an_unordered_gap_is_reported_until_recover unless "backfill_unordered",
-    a_table_added_during_a_rollout_is_owed_from_init,
+    a_gap_without_an_order_column_is_reported_until_recover unless "backfill_unordered",
+    a_table_added_during_a_rollout_is_sent_from_the_time_of_init,
     run_with_init_sends_an_added_table_from_its_first_row,
     an_unlogged_partition_is_a_gap,
     no_row_overtakes_a_gap_while_a_column_is_missing,
@@ -35,53 +38,75 @@ scenarios!(
     a_relay_without_events_does_not_block_cleaning,
 );
 
-const CREATE: &str =
+const CREATE_SECOND_OUTBOX: &str =
     "CREATE TABLE outbox_2 (LIKE outbox INCLUDING ALL); GRANT SELECT ON outbox_2 TO $name";
 
-async fn a_publication_gap_is_backfilled(fixture: Scene) -> Verdict {
-    fixture.admin(&["init"]);
-    for statement in
-        [&event("outbox", 1), UNPUBLISH, &event("outbox", 2), PUBLISH, &event("outbox", 3)]
-    {
-        fixture.run(statement).await;
+async fn a_publication_gap_is_backfilled(fixture: Fixture) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    for statement in [
+        &insert_event_sql("outbox", 1),
+        UNPUBLISH_OUTBOX,
+        &insert_event_sql("outbox", 2),
+        PUBLISH_OUTBOX,
+        &insert_event_sql("outbox", 3),
+    ] {
+        fixture.run_sql(statement).await;
     }
-    let relay = fixture.start().await;
-    delivers(&relay, &[1, 2, 3]).await?;
-    fixture.wait_cleaned("outbox").await;
+    let relay = fixture.start_relay().await;
+    expect_first_deliveries(&relay, &[1, 2, 3]).await?;
+    fixture.clean_until_empty("outbox").await;
     Ok(())
 }
 
-async fn no_row_overtakes_a_brief_gap(fixture: Scene) -> Verdict {
-    fixture.admin(&["init"]);
-    let relay = fixture.start().await;
-    fixture.insert(1).await;
-    delivers(&relay, &[1]).await?;
-    fixture.run(&[UNPUBLISH, &event("outbox", 2), PUBLISH, &event("outbox", 3)].join(";")).await;
-    delivers(&relay, &[1, 2, 3]).await
-}
-
-async fn a_tenant_is_sent_from_its_first_row(mut fixture: Scene) -> Verdict {
-    fixture.set("tables", json!(["public.outbox*"]));
-    fixture.admin(&["init"]);
-    let relay = fixture.start().await;
+async fn no_row_overtakes_a_brief_gap(fixture: Fixture) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    let relay = fixture.start_relay().await;
+    fixture.insert_event(1).await;
+    expect_first_deliveries(&relay, &[1]).await?;
     fixture
-        .run(
-            &[CREATE, &event("outbox_2", 1), "ALTER PUBLICATION $name ADD TABLE outbox_2"]
-                .join(";"),
+        .run_sql(
+            &[
+                UNPUBLISH_OUTBOX,
+                &insert_event_sql("outbox", 2),
+                PUBLISH_OUTBOX,
+                &insert_event_sql("outbox", 3),
+            ]
+            .join(";"),
         )
         .await;
-    fixture.run(&event("outbox_2", 2)).await;
-    delivers(&relay, &[1, 2]).await
+    expect_first_deliveries(&relay, &[1, 2, 3]).await
+}
+
+async fn a_tenant_is_sent_from_its_first_row(mut fixture: Fixture) -> ScenarioResult {
+    fixture.set_source_option("tables", json!(["public.outbox*"]));
+    fixture.admin_command(&["init"]);
+    let relay = fixture.start_relay().await;
+    fixture
+        .run_sql(
+            &[
+                CREATE_SECOND_OUTBOX,
+                &insert_event_sql("outbox_2", 1),
+                "ALTER PUBLICATION $name ADD TABLE outbox_2",
+            ]
+            .join(";"),
+        )
+        .await;
+    fixture.run_sql(&insert_event_sql("outbox_2", 2)).await;
+    expect_first_deliveries(&relay, &[1, 2]).await
 }
 
 /// Without an order column, the relay cannot backfill automatically, so it keeps streaming and reports the gap.
-async fn an_unordered_gap_is_reported_until_recover(fixture: Scene) -> Verdict {
-    fixture.run("ALTER TABLE outbox DROP seq").await;
-    fixture.admin(&["init"]);
-    fixture.run(&[UNPUBLISH, &event("outbox", 1), PUBLISH].join(";")).await;
-    fixture.insert(2).await;
-    let mut relay = fixture.start().await;
-    delivers(&relay, &[2]).await?;
+async fn a_gap_without_an_order_column_is_reported_until_recover(
+    fixture: Fixture,
+) -> ScenarioResult {
+    fixture.run_sql("ALTER TABLE outbox DROP seq").await;
+    fixture.admin_command(&["init"]);
+    fixture
+        .run_sql(&[UNPUBLISH_OUTBOX, &insert_event_sql("outbox", 1), PUBLISH_OUTBOX].join(";"))
+        .await;
+    fixture.insert_event(2).await;
+    let mut relay = fixture.start_relay().await;
+    expect_first_deliveries(&relay, &[2]).await?;
 
     // Both rows count as unprocessed, although event 2 was streamed.
     let status = relay
@@ -100,104 +125,110 @@ async fn an_unordered_gap_is_reported_until_recover(fixture: Scene) -> Verdict {
         );
         assert!(output.contains("pgoutbox recover"), "{output}");
     }
-    equal(&fixture.clean("outbox").await, &[1, 2])?;
+    expect_equal(&fixture.rows_left_after_clean("outbox").await, &[1, 2])?;
 
-    Relay::follow(&fixture.settings, &typed(gap["fix"].as_str().unwrap())[0]);
+    Relay::run_command_line(&fixture.settings, &code_spans(gap["fix"].as_str().unwrap())[0]);
     relay.wait_status("the gap to close", |status| status["monitor"]["gaps"] == json!([])).await;
-    delivers(&relay, &[2, 1]).await
+    expect_first_deliveries(&relay, &[2, 1]).await
 }
 
 /// `init` skips event 1. The old relay does not know the new table and confirms past event 2, which retention must keep
 /// and the next relay must send.
-async fn a_table_added_during_a_rollout_is_owed_from_init(mut fixture: Scene) -> Verdict {
-    fixture.admin(&["init"]);
-    let mut old_relay = fixture.start().await;
-    fixture.run(&[CREATE, &event("outbox_2", 1)].join(";")).await;
-    fixture.set("tables", json!(["public.outbox", "public.outbox_2"]));
-    fixture.admin(&["init"]);
-    fixture.run(&event("outbox_2", 2)).await;
-    fixture.fill(1).await;
+async fn a_table_added_during_a_rollout_is_sent_from_the_time_of_init(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    let mut old_relay = fixture.start_relay().await;
+    fixture.run_sql(&[CREATE_SECOND_OUTBOX, &insert_event_sql("outbox_2", 1)].join(";")).await;
+    fixture.set_source_option("tables", json!(["public.outbox", "public.outbox_2"]));
+    fixture.admin_command(&["init"]);
+    fixture.run_sql(&insert_event_sql("outbox_2", 2)).await;
+    fixture.insert_filler_rows(1).await;
     fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
     assert!(old_relay.terminate().await.success());
 
-    equal(&fixture.clean("outbox_2").await, &[2])?;
-    fixture.run(&event("outbox_2", 3)).await;
-    delivers(&fixture.start().await, &[2, 3]).await
+    expect_equal(&fixture.rows_left_after_clean("outbox_2").await, &[2])?;
+    fixture.run_sql(&insert_event_sql("outbox_2", 3)).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[2, 3]).await
 }
 
 /// Retention keeps a row that a second relay has not processed. Removing the table from that relay's configuration is
 /// not enough to release the row; that takes `init --prune`.
-async fn another_relays_tenant_is_kept_until_it_is_pruned(mut fixture: Scene) -> Verdict {
-    let second_without_pattern = fixture.second_relay();
-    fixture.set("tables", json!(["public.outbox*"]));
-    let (succeeded, _) = fixture.try_as(&fixture.second_relay(), &["init"]);
+async fn another_relays_tenant_is_kept_until_it_is_pruned(mut fixture: Fixture) -> ScenarioResult {
+    let second_without_pattern = fixture.second_relay_settings();
+    fixture.set_source_option("tables", json!(["public.outbox*"]));
+    let (succeeded, _) = fixture.try_admin_command(&fixture.second_relay_settings(), &["init"]);
     assert!(succeeded);
-    fixture.run(&[CREATE, &event("outbox_2", 1)].join(";")).await;
-    fixture.admin(&["init"]);
-    equal(&fixture.clean("outbox_2").await, &[1])?;
+    fixture.run_sql(&[CREATE_SECOND_OUTBOX, &insert_event_sql("outbox_2", 1)].join(";")).await;
+    fixture.admin_command(&["init"]);
+    expect_equal(&fixture.rows_left_after_clean("outbox_2").await, &[1])?;
 
-    let (succeeded, _) = fixture.try_as(&second_without_pattern, &["init"]);
+    let (succeeded, _) = fixture.try_admin_command(&second_without_pattern, &["init"]);
     assert!(succeeded);
-    equal(&fixture.clean("outbox_2").await, &[1])?;
+    expect_equal(&fixture.rows_left_after_clean("outbox_2").await, &[1])?;
 
-    let (succeeded, _) = fixture.try_as(&second_without_pattern, &["init", "--prune"]);
+    let (succeeded, _) = fixture.try_admin_command(&second_without_pattern, &["init", "--prune"]);
     assert!(succeeded);
-    equal(&fixture.clean("outbox_2").await.len(), &0)
+    expect_equal(&fixture.rows_left_after_clean("outbox_2").await.len(), &0)
 }
 
 /// The second relay's row filter matches no row, but its stored progress, the snapshot `published_to`, must still advance.
-async fn a_relay_without_events_does_not_block_cleaning(fixture: Scene) -> Verdict {
-    fixture.run("CREATE PUBLICATION second FOR TABLE outbox WHERE (type = 'other') WITH (publish = 'insert')").await;
-    let second = fixture.second_relay();
-    fixture.admin(&["init"]);
-    let (succeeded, _) = fixture.try_as(&second, &["init"]);
+async fn a_relay_without_events_does_not_block_cleaning(fixture: Fixture) -> ScenarioResult {
+    fixture.run_sql("CREATE PUBLICATION second FOR TABLE outbox WHERE (type = 'other') WITH (publish = 'insert')").await;
+    let second = fixture.second_relay_settings();
+    fixture.admin_command(&["init"]);
+    let (succeeded, _) = fixture.try_admin_command(&second, &["init"]);
     assert!(succeeded);
-    let relay = fixture.start().await;
+    let relay = fixture.start_relay().await;
     let quiet = Relay::streaming(&second).await;
 
-    fixture.insert(1).await;
-    delivers(&relay, &[1]).await?;
-    fixture.wait_for("SELECT bool_and(pg_visible_in_snapshot(xid, published_to)) FROM outbox, pgoutbox.relay").await;
-    fixture.wait_cleaned("outbox").await;
+    fixture.insert_event(1).await;
+    expect_first_deliveries(&relay, &[1]).await?;
+    fixture.wait_for_sql("SELECT bool_and(pg_visible_in_snapshot(xid, published_to)) FROM outbox, pgoutbox.relay").await;
+    fixture.clean_until_empty("outbox").await;
 
     // Both relays must then become idle: one relay's writes of its state must not cause writes by the other.
-    fixture.wait_for("SELECT max(updated_at) < now() - interval '6 s' FROM pgoutbox.relay").await;
-    equal(&quiet.printed().len(), &0)
+    fixture
+        .wait_for_sql("SELECT max(updated_at) < now() - interval '6 s' FROM pgoutbox.relay")
+        .await;
+    expect_equal(&quiet.printed().len(), &0)
 }
 
-async fn run_with_init_sends_an_added_table_from_its_first_row(mut fixture: Scene) -> Verdict {
-    fixture.admin(&["init"]);
-    fixture.run(&[CREATE, &event("outbox_2", 1)].join(";")).await;
-    fixture.set("tables", json!(["public.outbox", "public.outbox_2"]));
-    fixture.set("url", fixture.database.admin_url());
+async fn run_with_init_sends_an_added_table_from_its_first_row(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    fixture.run_sql(&[CREATE_SECOND_OUTBOX, &insert_event_sql("outbox_2", 1)].join(";")).await;
+    fixture.set_source_option("tables", json!(["public.outbox", "public.outbox_2"]));
+    fixture.set_source_option("url", fixture.database.admin_url());
     let mut relay = Relay::start_with(&fixture.settings, &["--init"], &[]);
     relay.wait_state("streaming").await;
-    fixture.run(&event("outbox_2", 2)).await;
-    delivers(&relay, &[1, 2]).await
+    fixture.run_sql(&insert_event_sql("outbox_2", 2)).await;
+    expect_first_deliveries(&relay, &[1, 2]).await
 }
 
 /// Event 1 goes to an unlogged partition, so it never reaches the slot.
-async fn an_unlogged_partition_is_a_gap(fixture: Scene) -> Verdict {
+async fn an_unlogged_partition_is_a_gap(fixture: Fixture) -> ScenarioResult {
     // The published table first becomes a partition, so `init` must publish its new parent.
-    fixture.run(
+    fixture.run_sql(
         "ALTER PUBLICATION $name SET (publish_via_partition_root = true); ALTER TABLE outbox RENAME TO old;
          CREATE TABLE outbox (LIKE old INCLUDING DEFAULTS) PARTITION BY LIST (seq); ALTER TABLE outbox ATTACH PARTITION old DEFAULT",
     ).await;
-    fixture.admin(&["init"]);
-    let mut relay = fixture.start().await;
+    fixture.admin_command(&["init"]);
+    let mut relay = fixture.start_relay().await;
 
-    fixture.run("CREATE UNLOGGED TABLE fast PARTITION OF outbox FOR VALUES IN (1)").await;
-    fixture.insert(1).await;
+    fixture.run_sql("CREATE UNLOGGED TABLE fast PARTITION OF outbox FOR VALUES IN (1)").await;
+    fixture.insert_event(1).await;
     let status = relay.wait_status("a halt", |status| status["state"] == "halted").await;
-    fixture.insert(2).await;
-    equal(&fixture.clean("outbox").await, &[1, 2])?;
-    fixture.run(&typed(status["fix"].as_str().unwrap())[0]).await;
-    delivers(&relay, &[1, 2]).await
+    fixture.insert_event(2).await;
+    expect_equal(&fixture.rows_left_after_clean("outbox").await, &[1, 2])?;
+    fixture.run_sql(&code_spans(status["fix"].as_str().unwrap())[0]).await;
+    expect_first_deliveries(&relay, &[1, 2]).await
 }
 
-async fn no_row_overtakes_a_gap_while_a_column_is_missing(fixture: Scene) -> Verdict {
-    fixture.admin(&["init"]);
-    obstruct_backfill(
+async fn no_row_overtakes_a_gap_while_a_column_is_missing(fixture: Fixture) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    expect_order_despite_blocked_backfill(
         fixture,
         "ALTER TABLE outbox RENAME payload TO body",
         "ALTER TABLE outbox RENAME body TO payload",
@@ -206,18 +237,19 @@ async fn no_row_overtakes_a_gap_while_a_column_is_missing(fixture: Scene) -> Ver
 }
 
 /// A relay that switches to polling first drains its slot, which means that it delivers the events that are left in it.
-async fn no_row_overtakes_a_gap_during_a_drain(mut fixture: Scene) -> Verdict {
-    fixture.admin(&["init"]);
-    fixture.set("mode", "table");
-    obstruct_backfill(fixture, UNPUBLISH, PUBLISH).await
+async fn no_row_overtakes_a_gap_during_a_drain(mut fixture: Fixture) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    fixture.set_source_option("mode", "table");
+    expect_order_despite_blocked_backfill(fixture, UNPUBLISH_OUTBOX, PUBLISH_OUTBOX).await
 }
 
-async fn no_row_overtakes_a_gap_while_its_table_is_renamed(mut fixture: Scene) -> Verdict {
-    fixture.admin(&["init"]);
-    let mut relay = start_obstructed(&fixture, "ALTER TABLE outbox RENAME payload TO body").await;
-    fixture.wait_for_state("registry @? '$.tables.*.pin'").await;
+async fn no_row_overtakes_a_gap_while_its_table_is_renamed(mut fixture: Fixture) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    let mut relay =
+        start_with_blocked_backfill(&fixture, "ALTER TABLE outbox RENAME payload TO body").await;
+    fixture.wait_for_stored_state("registry @? '$.tables.*.pin'").await;
     fixture
-        .run("ALTER TABLE outbox RENAME body TO payload; ALTER TABLE outbox RENAME TO events")
+        .run_sql("ALTER TABLE outbox RENAME body TO payload; ALTER TABLE outbox RENAME TO events")
         .await;
     relay
         .wait_status("the new name or an event", |status| {
@@ -225,63 +257,94 @@ async fn no_row_overtakes_a_gap_while_its_table_is_renamed(mut fixture: Scene) -
         })
         .await;
 
-    fixture.set("tables", json!(["public.events"]));
+    fixture.set_source_option("tables", json!(["public.events"]));
     relay.reload(&fixture.settings);
-    delivers(&relay, &[1, 2]).await
+    expect_first_deliveries(&relay, &[1, 2]).await
 }
 
-async fn no_row_overtakes_a_gap_that_is_detected_after_a_rename(mut fixture: Scene) -> Verdict {
-    fixture.admin(&["init"]);
-    let mut relay = fixture.start().await;
+async fn no_row_overtakes_a_gap_that_is_detected_after_a_rename(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    let mut relay = fixture.start_relay().await;
     let rename = "ALTER TABLE outbox RENAME TO events";
     fixture
-        .run(&[UNPUBLISH, &event("outbox", 1), PUBLISH, &event("outbox", 2), rename].join(";"))
+        .run_sql(
+            &[
+                UNPUBLISH_OUTBOX,
+                &insert_event_sql("outbox", 1),
+                PUBLISH_OUTBOX,
+                &insert_event_sql("outbox", 2),
+                rename,
+            ]
+            .join(";"),
+        )
         .await;
-    fixture.wait_for_state("registry @? '$.tables.*.pin'").await;
+    fixture.wait_for_stored_state("registry @? '$.tables.*.pin'").await;
     relay
         .wait_status("the new name", |status| status["reason"].to_string().contains("was renamed"))
         .await;
 
-    fixture.set("tables", json!(["public.events"]));
+    fixture.set_source_option("tables", json!(["public.events"]));
     relay.reload(&fixture.settings);
-    delivers(&relay, &[1, 2]).await
+    expect_first_deliveries(&relay, &[1, 2]).await
 }
 
-async fn a_replaced_table_delivers_its_backlog(fixture: Scene) -> Verdict {
-    fixture.admin(&["init"]);
-    fixture.insert(1).await;
+async fn a_replaced_table_delivers_its_backlog(fixture: Fixture) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    fixture.insert_event(1).await;
     fixture
-        .run(
+        .run_sql(
             "ALTER TABLE outbox RENAME TO replaced; CREATE TABLE outbox (LIKE replaced INCLUDING ALL);
              GRANT SELECT ON outbox TO $name; ALTER PUBLICATION $name SET TABLE outbox",
         )
         .await;
-    delivers(&fixture.start().await, &[1]).await
+    expect_first_deliveries(&fixture.start_relay().await, &[1]).await
 }
 
-async fn a_new_tenant_is_read_under_its_current_name(mut fixture: Scene) -> Verdict {
-    fixture.set("tables", json!(["public.outbox*"]));
-    fixture.admin(&["init"]);
-    let relay = fixture.start().await;
-    fixture.run(&format!("{CREATE}; ALTER PUBLICATION $name ADD TABLE outbox_2")).await;
+async fn a_new_tenant_is_read_under_its_current_name(mut fixture: Fixture) -> ScenarioResult {
+    fixture.set_source_option("tables", json!(["public.outbox*"]));
+    fixture.admin_command(&["init"]);
+    let relay = fixture.start_relay().await;
     fixture
-        .wait_for_state("registry::text ~ 'outbox_2' AND NOT registry @? '$.tables.*.pin'")
+        .run_sql(&format!("{CREATE_SECOND_OUTBOX}; ALTER PUBLICATION $name ADD TABLE outbox_2"))
+        .await;
+    fixture
+        .wait_for_stored_state("registry::text ~ 'outbox_2' AND NOT registry @? '$.tables.*.pin'")
         .await;
 
     let rename = "ALTER TABLE outbox_2 RENAME TO outbox_3";
     let rename_back = "ALTER TABLE outbox_3 RENAME TO outbox_2";
     fixture
-        .run(&[rename, &event("outbox_3", 1), rename_back, &event("outbox_2", 2)].join(";"))
+        .run_sql(
+            &[
+                rename,
+                &insert_event_sql("outbox_3", 1),
+                rename_back,
+                &insert_event_sql("outbox_2", 2),
+            ]
+            .join(";"),
+        )
         .await;
-    delivers(&relay, &[1, 2]).await?;
-    equal(&relay.log().contains("created and renamed"), &true)
+    expect_first_deliveries(&relay, &[1, 2]).await?;
+    expect_equal(&relay.log().contains("created and renamed"), &true)
 }
 
-async fn a_gap_that_cannot_be_stored_is_reported_as_blocking(fixture: Scene) -> Verdict {
-    fixture.admin(&["init"]);
-    let mut relay = fixture.start().await;
-    fixture.run("REVOKE UPDATE ON pgoutbox.relay FROM $name").await;
-    fixture.run(&[UNPUBLISH, &event("outbox", 1), PUBLISH, &event("outbox", 2)].join(";")).await;
+async fn a_gap_that_cannot_be_stored_is_reported_as_blocking(fixture: Fixture) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    let mut relay = fixture.start_relay().await;
+    fixture.run_sql("REVOKE UPDATE ON pgoutbox.relay FROM $name").await;
+    fixture
+        .run_sql(
+            &[
+                UNPUBLISH_OUTBOX,
+                &insert_event_sql("outbox", 1),
+                PUBLISH_OUTBOX,
+                &insert_event_sql("outbox", 2),
+            ]
+            .join(";"),
+        )
+        .await;
     let is_blocked = |status: &Value| {
         status["state"] == "blocked" && status["reason"].to_string().contains("pgoutbox.relay")
     };
@@ -290,27 +353,27 @@ async fn a_gap_that_cannot_be_stored_is_reported_as_blocking(fixture: Scene) -> 
     // The relay retries every 500 ms, and must report `blocked` throughout several retries.
     for _ in 0..10 {
         tokio::time::sleep(Duration::from_millis(150)).await;
-        equal(&relay.status().await.is_some_and(|status| is_blocked(&status)), &true)?;
+        expect_equal(&relay.status().await.is_some_and(|status| is_blocked(&status)), &true)?;
     }
 
-    fixture.run("GRANT UPDATE ON pgoutbox.relay TO $name").await;
-    delivers(&relay, &[1, 2]).await
+    fixture.run_sql("GRANT UPDATE ON pgoutbox.relay TO $name").await;
+    expect_first_deliveries(&relay, &[1, 2]).await
 }
 
 async fn a_backlog_survives_the_rename_of_its_table_and_payload_column(
-    mut fixture: Scene,
-) -> Verdict {
-    fixture.admin(&["init"]);
-    fixture.insert(1).await;
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    fixture.insert_event(1).await;
     fixture
-        .run("ALTER TABLE outbox RENAME payload TO body; ALTER TABLE outbox RENAME TO events")
+        .run_sql("ALTER TABLE outbox RENAME payload TO body; ALTER TABLE outbox RENAME TO events")
         .await;
-    fixture.run(&event("events", 2).replace("payload", "body")).await;
+    fixture.run_sql(&insert_event_sql("events", 2).replace("payload", "body")).await;
 
     // In the WAL, event 1 has the column `payload`, and event 2 has `body`. With the new name, the relay halts at event 1.
     let tables_with_payload_column =
         |payload| json!([{"table": "public.events", "columns": {"payload": payload}}]);
-    fixture.set("tables", tables_with_payload_column("body"));
+    fixture.set_source_option("tables", tables_with_payload_column("body"));
     let mut relay = Relay::start(&fixture.settings);
     let is_halted = |status: &serde_json::Value| status["state"] == "halted";
     let status = relay
@@ -318,32 +381,42 @@ async fn a_backlog_survives_the_rename_of_its_table_and_payload_column(
             is_halted(status) || status["events_received"].as_u64().is_some_and(|count| count > 0)
         })
         .await;
-    equal(&status["state"], "halted")?;
+    expect_equal(&status["state"], "halted")?;
     relay.terminate().await;
 
     // With the old name, it delivers event 1 and halts at event 2.
-    fixture.set("tables", tables_with_payload_column("payload"));
+    fixture.set_source_option("tables", tables_with_payload_column("payload"));
     let mut relay = Relay::start(&fixture.settings);
-    delivers(&relay, &[1]).await?;
+    expect_first_deliveries(&relay, &[1]).await?;
     relay.wait_status("the newer row", is_halted).await;
     relay.terminate().await;
 
-    fixture.set("tables", tables_with_payload_column("body"));
-    delivers(&Relay::start(&fixture.settings), &[2]).await
+    fixture.set_source_option("tables", tables_with_payload_column("body"));
+    expect_first_deliveries(&Relay::start(&fixture.settings), &[2]).await
 }
 
 /// Checks that a streamed event waits for an earlier one whose backfill `obstacle_sql` blocks, until `repair_sql` has run.
-async fn obstruct_backfill(fixture: Scene, obstacle_sql: &str, repair_sql: &str) -> Verdict {
-    let relay = start_obstructed(&fixture, obstacle_sql).await;
-    fixture.run(repair_sql).await;
-    delivers(&relay, &[1, 2]).await
+async fn expect_order_despite_blocked_backfill(
+    fixture: Fixture,
+    obstacle_sql: &str,
+    repair_sql: &str,
+) -> ScenarioResult {
+    let relay = start_with_blocked_backfill(&fixture, obstacle_sql).await;
+    fixture.run_sql(repair_sql).await;
+    expect_first_deliveries(&relay, &[1, 2]).await
 }
 
 /// Leaves event 1 in a gap and event 2 in the slot, and runs `obstacle_sql`, which prevents the backfill.
 /// Then starts a relay, and waits until it is blocked or has received an event.
-async fn start_obstructed(fixture: &Scene, obstacle_sql: &str) -> Relay {
-    for statement in [UNPUBLISH, &event("outbox", 1), PUBLISH, &event("outbox", 2), obstacle_sql] {
-        fixture.run(statement).await;
+async fn start_with_blocked_backfill(fixture: &Fixture, obstacle_sql: &str) -> Relay {
+    for statement in [
+        UNPUBLISH_OUTBOX,
+        &insert_event_sql("outbox", 1),
+        PUBLISH_OUTBOX,
+        &insert_event_sql("outbox", 2),
+        obstacle_sql,
+    ] {
+        fixture.run_sql(statement).await;
     }
     let mut relay = Relay::start(&fixture.settings);
     relay

@@ -2,52 +2,55 @@
 
 use serde_json::json;
 
-use super::scene::{PUBLISH, Scene, UNPUBLISH, Verdict, equal};
+use super::fixture::{Fixture, PUBLISH_OUTBOX, ScenarioResult, UNPUBLISH_OUTBOX, expect_equal};
 use crate::support::{Relay, Settings, free_port, wait_until};
 
-scenarios!(an_update_or_a_rename_delivers_nothing, a_timeout_names_its_cause);
+scenarios!(an_update_or_a_rename_does_not_count_as_a_delivery, a_timeout_names_its_cause);
 
 /// No relay runs, so `wait` must time out, although updates keep giving the row a new `xmin`.
-async fn an_update_or_a_rename_delivers_nothing(mut fixture: Scene) -> Verdict {
-    fixture.use_status_column().await;
-    fixture.admin(&["init"]);
-    fixture.insert(1).await;
+async fn an_update_or_a_rename_does_not_count_as_a_delivery(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.poll_by_status_column().await;
+    fixture.admin_command(&["init"]);
+    fixture.insert_event(1).await;
 
     // The first pass keeps the order column `seq`, since a bare SELECT does nothing. The second runs without that column.
     for change in ["SELECT", "ALTER TABLE outbox DROP seq"] {
-        fixture.run(change).await;
+        fixture.run_sql(change).await;
         let mut wait = Relay::start_command(&fixture.settings, "wait", &["--timeout", "1s"]);
-        while wait.ended().is_none() {
-            fixture.run("UPDATE outbox SET type = type; SELECT pg_sleep(0.02)").await;
+        while wait.exit_status().is_none() {
+            fixture.run_sql("UPDATE outbox SET type = type; SELECT pg_sleep(0.02)").await;
         }
-        equal(&wait.whole_log().contains("timed out"), &true)?;
+        expect_equal(&wait.whole_log().contains("timed out"), &true)?;
     }
 
-    fixture.run("ALTER TABLE outbox RENAME TO renamed").await;
-    times_out(&fixture.settings, "was renamed").await
+    fixture.run_sql("ALTER TABLE outbox RENAME TO renamed").await;
+    expect_timeout_with_cause(&fixture.settings, "was renamed").await
 }
 
-async fn a_timeout_names_its_cause(fixture: Scene) -> Verdict {
-    fixture.admin(&["init"]);
-    fixture.run(UNPUBLISH).await;
-    fixture.insert(1).await;
-    times_out(&fixture.settings, "ALTER PUBLICATION").await?;
-    fixture.run(PUBLISH).await;
-    times_out(&fixture.settings, "no relay is active").await?;
+async fn a_timeout_names_its_cause(fixture: Fixture) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    fixture.run_sql(UNPUBLISH_OUTBOX).await;
+    fixture.insert_event(1).await;
+    expect_timeout_with_cause(&fixture.settings, "ALTER PUBLICATION").await?;
+    fixture.run_sql(PUBLISH_OUTBOX).await;
+    expect_timeout_with_cause(&fixture.settings, "no relay is active").await?;
 
     // Nothing listens on the sink's port. `wait` first finds that out itself, and then from a running relay's status.
     let sink = json!({"http": {"url": format!("http://127.0.0.1:{}", free_port())}});
     let settings = fixture.settings.clone().with("sinks.out", sink);
-    times_out(&settings.clone().with("http", "off"), "sink `out` is unavailable").await?;
+    expect_timeout_with_cause(&settings.clone().with("http", "off"), "sink `out` is unavailable")
+        .await?;
     let mut relay = Relay::start(&settings);
     relay.wait_status("the outage", |status| status["problems"][0]["kind"] == "sink_down").await;
-    times_out(&settings, "sink `out` cannot connect").await
+    expect_timeout_with_cause(&settings, "sink `out` cannot connect").await
 }
 
 /// Repeats `pgoutbox wait` until its error names `cause`. Every attempt must exit with code 1.
 ///
 /// One attempt may miss the cause, because the command allows only 1 s for the relay's answer and 3 s for its own diagnosis.
-async fn times_out(settings: &Settings, cause: &str) -> Verdict {
+async fn expect_timeout_with_cause(settings: &Settings, cause: &str) -> ScenarioResult {
     wait_until(cause, async || {
         let output = Relay::command(settings, "wait", &["--timeout", "0s"]);
         if output.status.code() != Some(1) {

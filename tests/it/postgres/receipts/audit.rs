@@ -7,34 +7,34 @@
 
 use serde_json::json;
 
-use super::{COLUMNS, Outbox, payloads, row};
-use crate::support::{Relay, Server, skip, wait_until};
+use super::{COLUMNS_WITHOUT_ID, Outbox, delivered_payloads, insert_row_sql};
+use crate::support::{Relay, Server, skip_parked, wait_until};
 
 quick!(an_attached_partition_is_kept_reported_and_resent);
 on_postgres!(
     a_polled_row_with_an_old_xid_is_kept_until_it_is_accepted,
     a_receipt_of_another_tenant_proves_nothing,
-    a_daily_partition_is_dropped_only_with_its_receipts,
+    a_partition_is_dropped_only_if_its_rows_have_receipts,
     a_listed_row_survives_revoked_grants_and_a_new_id_type,
-    column_conversions_keep_the_audit_or_move_its_horizon,
-    a_full_list_stops_retention,
+    column_conversions_keep_the_audit_or_move_the_receipt_horizon,
+    a_full_list_of_unaccounted_rows_stops_retention,
     renames_updates_and_excluded_rows_raise_no_alarm,
 );
 
 async fn an_attached_partition_is_kept_reported_and_resent(server: Server) {
-    let outbox = Outbox::create(server, "", "PARTITION BY RANGE (id)").await;
-    outbox.run("CREATE TABLE low PARTITION OF outbox FOR VALUES FROM (0) TO (100)").await;
+    let outbox = Outbox::create_with_ddl(server, "", "PARTITION BY RANGE (id)").await;
+    outbox.run_sql("CREATE TABLE low PARTITION OF outbox FOR VALUES FROM (0) TO (100)").await;
     outbox.init().await;
     let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
 
     // Row 100 is inserted before its table is attached, so the slot never delivers it.
     outbox
-        .run(&format!(
+        .run_sql(&format!(
             "CREATE TABLE high (LIKE outbox INCLUDING ALL); {}",
-            row("high", 100, "order", "b")
+            insert_row_sql("high", 100, "order", "b")
         ))
         .await;
-    outbox.run("ALTER TABLE outbox ATTACH PARTITION high FOR VALUES FROM (100) TO (200)").await;
+    outbox.run_sql("ALTER TABLE outbox ATTACH PARTITION high FOR VALUES FROM (100) TO (200)").await;
     outbox.insert(1, "order", "a").await;
 
     let has_alert =
@@ -45,15 +45,19 @@ async fn an_attached_partition_is_kept_reported_and_resent(server: Server) {
         "{status}"
     );
     assert_eq!(relay.metric("pgoutbox_unaccounted_rows", &[]).await, Some(1.0));
-    outbox.wait_cleaned("100").await;
-    outbox.says("check", 0, &["1 published row without a receipt"]);
-    outbox.says("wait", 1, &["`100` in `public.outbox`", "audit"]);
-    assert_eq!(outbox.state(100), "unaccounted");
+    outbox.clean_until_remaining_ids("100").await;
+    outbox.assert_exit_and_output("check", 0, &["1 published row without a receipt"]);
+    outbox.assert_exit_and_output("wait", 1, &["`100` in `public.outbox`", "audit"]);
+    assert_eq!(outbox.traced_state(100), "unaccounted");
 
     // `--accept` takes a reason, and gives the rows up as undelivered. A reason must not turn `--resend` into that.
-    outbox.says("audit --resend --reason repair", 0, &["1 event", "`--reason` has no effect"]);
-    assert_eq!(payloads(&relay), ["1", "100"]);
-    outbox.wait_cleaned("").await;
+    outbox.assert_exit_and_output(
+        "audit --resend --reason repair",
+        0,
+        &["1 event", "`--reason` has no effect"],
+    );
+    assert_eq!(delivered_payloads(&relay), ["1", "100"]);
+    outbox.clean_until_remaining_ids("").await;
     relay
         .wait_status("no unaccounted row", |status| {
             status["monitor"]["receipts"]["unaccounted_rows"] == 0
@@ -62,54 +66,65 @@ async fn an_attached_partition_is_kept_reported_and_resent(server: Server) {
 }
 
 async fn a_polled_row_with_an_old_xid_is_kept_until_it_is_accepted(server: Server) {
-    let mut outbox = Outbox::create(server, ", PRIMARY KEY (id)", "").await;
-    outbox.set("mode", "table");
+    let mut outbox = Outbox::create_with_ddl(server, ", PRIMARY KEY (id)", "").await;
+    outbox.set_source_option("mode", "table");
     outbox.init().await;
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.insert(1, "order", "a").await;
-    outbox.says("wait", 0, &[]);
+    outbox.assert_exit_and_output("wait", 0, &[]);
 
-    outbox.run("INSERT INTO outbox (id, aggregate_type, payload, xid) SELECT 2, 'order', '2', xid FROM outbox").await;
-    outbox.wait_cleaned("2").await;
-    outbox.says("clean --keep 1ms", 0, &["without a receipt", "pgoutbox audit"]);
-    outbox.says("audit", 1, &["2 in public.outbox"]);
+    outbox.run_sql("INSERT INTO outbox (id, aggregate_type, payload, xid) SELECT 2, 'order', '2', xid FROM outbox").await;
+    outbox.clean_until_remaining_ids("2").await;
+    outbox.assert_exit_and_output("clean --keep 1ms", 0, &["without a receipt", "pgoutbox audit"]);
+    outbox.assert_exit_and_output("audit", 1, &["2 in public.outbox"]);
 
-    outbox.says("audit --accept --reason WHY", 2, &["a reason is required"]);
-    outbox.says("audit --accept --reason copied --id 3", 1, &["no unaccounted row has the ID `3`"]);
-    outbox.says("audit --json --reason copied", 1, &["`--reason` has no effect", "unaccounted"]);
-    outbox.says("audit --accept --reason copied", 0, &["1 row"]);
-    outbox.says("audit", 0, &[]);
-    outbox.wait_cleaned("").await;
-    outbox.says("trace 2", 0, &["accepted as undelivered", "copied"]);
+    outbox.assert_exit_and_output("audit --accept --reason WHY", 2, &["a reason is required"]);
+    outbox.assert_exit_and_output(
+        "audit --accept --reason copied --id 3",
+        1,
+        &["no unaccounted row has the ID `3`"],
+    );
+    outbox.assert_exit_and_output(
+        "audit --json --reason copied",
+        1,
+        &["`--reason` has no effect", "unaccounted"],
+    );
+    outbox.assert_exit_and_output("audit --accept --reason copied", 0, &["1 row"]);
+    outbox.assert_exit_and_output("audit", 0, &[]);
+    outbox.clean_until_remaining_ids("").await;
+    outbox.assert_exit_and_output("trace 2", 0, &["accepted as undelivered", "copied"]);
 }
 
 async fn a_receipt_of_another_tenant_proves_nothing(server: Server) {
     let mut outbox = Outbox::uninitialized(server).await;
-    outbox.run(&format!("CREATE TABLE other (id bigserial, {COLUMNS})")).await;
-    outbox.set("tables", json!(["public.outbox", "public.other"]));
-    outbox.set("mode", "table");
+    outbox.run_sql(&format!("CREATE TABLE other (id bigserial, {COLUMNS_WITHOUT_ID})")).await;
+    outbox.set_source_option("tables", json!(["public.outbox", "public.other"]));
+    outbox.set_source_option("mode", "table");
     outbox.init().await;
     let _relay = Relay::streaming(&outbox.settings).await;
-    outbox.run(&row("other", 1, "order", "a")).await;
-    outbox.says("wait", 0, &[]);
+    outbox.run_sql(&insert_row_sql("other", 1, "order", "a")).await;
+    outbox.assert_exit_and_output("wait", 0, &[]);
 
     // The copied row has the same ID and `xid` as the delivered one, but is in another table.
-    outbox.run("INSERT INTO outbox SELECT * FROM other").await;
-    let events = &outbox.json("trace 1")["events"];
+    outbox.run_sql("INSERT INTO outbox SELECT * FROM other").await;
+    let events = &outbox.command_json("trace 1")["events"];
     let states: Vec<_> =
         events.as_array().unwrap().iter().map(|it| json!([it["table"], it["state"]])).collect();
     assert_eq!(
         states,
         [json!(["public.outbox", "unaccounted"]), json!(["public.other", "delivered"])]
     );
-    assert_eq!(outbox.json("audit")["unaccounted"][0]["table"], "public.outbox");
+    assert_eq!(outbox.command_json("audit")["unaccounted"][0]["table"], "public.outbox");
 }
 
-async fn a_daily_partition_is_dropped_only_with_its_receipts(server: Server) {
+async fn a_partition_is_dropped_only_if_its_rows_have_receipts(server: Server) {
     let mut outbox = Outbox::uninitialized(server).await;
-    outbox.run("DROP TABLE outbox").await;
-    outbox.set("tables", json!([{"table": "public.outbox", "retention": {"keep": "1d"}}]));
-    outbox.says(
+    outbox.run_sql("DROP TABLE outbox").await;
+    outbox.set_source_option(
+        "tables",
+        json!([{"table": "public.outbox", "retention": {"keep": "1d"}}]),
+    );
+    outbox.assert_exit_and_output(
         &format!("init --create-table --partitioned --url {}", outbox.database.admin_url()),
         0,
         &[],
@@ -118,7 +133,7 @@ async fn a_daily_partition_is_dropped_only_with_its_receipts(server: Server) {
     // Move the receipt horizon into the past, so that the backdated rows need receipts. The state row keeps it in the
     // column `resend`, and is trusted only if `epoch` is the transaction that wrote it.
     outbox
-        .run(r#"UPDATE pgoutbox.relay SET epoch = pg_current_xact_id()::text::bigint, resend = regexp_replace(resend::text, '"time": "[^"]+"', '"time": "2020-01-01T00:00:00Z"', 'g')::jsonb WHERE slot LIKE '%/state'"#)
+        .run_sql(r#"UPDATE pgoutbox.relay SET epoch = pg_current_xact_id()::text::bigint, resend = regexp_replace(resend::text, '"time": "[^"]+"', '"time": "2020-01-01T00:00:00Z"', 'g')::jsonb WHERE slot LIKE '%/state'"#)
         .await;
     let _relay = Relay::streaming(&outbox.settings).await;
 
@@ -138,48 +153,60 @@ async fn a_daily_partition_is_dropped_only_with_its_receipts(server: Server) {
     // `unread` gets its row before it is attached, so only the row of `sent` is streamed and has a receipt.
     let like = "(LIKE outbox INCLUDING ALL EXCLUDING IDENTITY)";
     outbox
-        .run(&format!(
+        .run_sql(&format!(
             "CREATE TABLE unread {like}; {}; {}",
             insert("unread", 5),
             attach("unread", 5)
         ))
         .await;
     outbox
-        .run(&format!("CREATE TABLE sent {like}; {}; {}", attach("sent", 4), insert("outbox", 4)))
+        .run_sql(&format!(
+            "CREATE TABLE sent {like}; {}; {}",
+            attach("sent", 4),
+            insert("outbox", 4)
+        ))
         .await;
 
     wait_until("the delivered partition to be dropped", async || {
-        outbox.says("clean", 0, &[]);
-        (outbox.value("SELECT to_regclass('sent') IS NULL").await == "t").then_some(())
+        outbox.assert_exit_and_output("clean", 0, &[]);
+        (outbox.query_value("SELECT to_regclass('sent') IS NULL").await == "t").then_some(())
     })
     .await;
-    outbox.says("clean", 0, &["without a receipt"]);
-    assert_eq!(outbox.value("SELECT count(*) FROM unread").await, "1");
+    outbox.assert_exit_and_output("clean", 0, &["without a receipt"]);
+    assert_eq!(outbox.query_value("SELECT count(*) FROM unread").await, "1");
 }
 
 /// The audit lists at most 10,000 unaccounted rows. With five more, retention must delete nothing, not even the delivered
 /// row 0, until the listed rows are accepted.
-async fn a_full_list_stops_retention(server: Server) {
+async fn a_full_list_of_unaccounted_rows_stops_retention(server: Server) {
     let mut outbox = Outbox::uninitialized(server).await;
-    outbox.set("mode", "table");
+    outbox.set_source_option("mode", "table");
     outbox.init().await;
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.insert(0, "order", "a").await;
-    outbox.says("wait", 0, &[]);
+    outbox.assert_exit_and_output("wait", 0, &[]);
 
-    outbox.run("INSERT INTO outbox (payload, xid) SELECT n, xid FROM outbox, generate_series(1, 10005) AS n").await;
-    outbox.says("clean --keep 1ms", 0, &["without a receipt"]);
-    assert_eq!(outbox.value("SELECT count(*) FROM outbox").await, "10006");
-    outbox.says("audit --accept --reason test", 0, &["10000 rows", "the list is full"]);
-    outbox.wait_cleaned("10001 10002 10003 10004 10005").await;
+    outbox.run_sql("INSERT INTO outbox (payload, xid) SELECT n, xid FROM outbox, generate_series(1, 10005) AS n").await;
+    outbox.assert_exit_and_output("clean --keep 1ms", 0, &["without a receipt"]);
+    assert_eq!(outbox.query_value("SELECT count(*) FROM outbox").await, "10006");
+    outbox.assert_exit_and_output(
+        "audit --accept --reason test",
+        0,
+        &["10000 rows", "the list is full"],
+    );
+    outbox.clean_until_remaining_ids("10001 10002 10003 10004 10005").await;
 }
 
 async fn renames_updates_and_excluded_rows_raise_no_alarm(server: Server) {
-    let mut outbox = Outbox::create(server, ", note text, PRIMARY KEY (id)", "").await;
+    let mut outbox = Outbox::create_with_ddl(server, ", note text, PRIMARY KEY (id)", "").await;
     outbox.insert(1, "order", "skipped by init").await;
     outbox.settings = outbox.settings.clone().with_short_waits();
-    outbox.run("CREATE PUBLICATION $name FOR TABLE outbox WHERE (aggregate_id <> 'filtered') WITH (publish = 'insert')").await;
-    outbox.says(&format!("init --existing skip --url {}", outbox.database.admin_url()), 0, &[]);
+    outbox.run_sql("CREATE PUBLICATION $name FOR TABLE outbox WHERE (aggregate_id <> 'filtered') WITH (publish = 'insert')").await;
+    outbox.assert_exit_and_output(
+        &format!("init --existing skip --url {}", outbox.database.admin_url()),
+        0,
+        &[],
+    );
 
     let mut relay = Relay::streaming(&outbox.settings).await;
     for (id, event_type, key) in
@@ -187,74 +214,77 @@ async fn renames_updates_and_excluded_rows_raise_no_alarm(server: Server) {
     {
         outbox.insert(id, event_type, key).await;
     }
-    outbox.says("wait", 1, &["parked", "`5`"]);
-    skip(&outbox.settings, &["5"]);
-    outbox.wait_published().await;
+    outbox.assert_exit_and_output("wait", 1, &["parked", "`5`"]);
+    skip_parked(&outbox.settings, &["5"]);
+    outbox.wait_processed().await;
     relay.terminate().await;
 
-    outbox.run("DELETE FROM pgoutbox.parked; UPDATE outbox SET note = 'x'; ALTER TABLE outbox RENAME TO events").await;
-    outbox.set("tables", json!(["public.events"]));
+    outbox.run_sql("DELETE FROM pgoutbox.parked; UPDATE outbox SET note = 'x'; ALTER TABLE outbox RENAME TO events").await;
+    outbox.set_source_option("tables", json!(["public.events"]));
     let mut relay = Relay::streaming(&outbox.settings).await;
-    outbox.run(&row("events", 6, "order", "a")).await;
-    outbox.says("wait", 0, &[]);
+    outbox.run_sql(&insert_row_sql("events", 6, "order", "a")).await;
+    outbox.assert_exit_and_output("wait", 0, &[]);
     relay.terminate().await;
     // Rows 2, 4, 5 and 6 are compared. Row 1 precedes `init`, and the row filter excludes row 3.
-    assert_eq!(outbox.json("audit"), json!({"compared": 4, "omitted": [], "unaccounted": []}));
     assert_eq!(
-        [1, 2, 3, 4, 5].map(|id| outbox.state(id)),
+        outbox.command_json("audit"),
+        json!({"compared": 4, "omitted": [], "unaccounted": []})
+    );
+    assert_eq!(
+        [1, 2, 3, 4, 5].map(|id| outbox.traced_state(id)),
         ["unknown", "delivered", "excluded", "dropped", "skipped"]
     );
 
     // Removing the row filter must not make row 3 unaccounted.
-    outbox.run("ALTER PUBLICATION $name SET TABLE events").await;
+    outbox.run_sql("ALTER PUBLICATION $name SET TABLE events").await;
     let _relay = Relay::streaming(&outbox.settings).await;
-    outbox.says("wait", 0, &[]);
-    outbox.says("audit", 0, &[]);
+    outbox.assert_exit_and_output("wait", 0, &[]);
+    outbox.assert_exit_and_output("audit", 0, &[]);
 }
 
 /// Creates a polled outbox in which row 1 is delivered and row 2 is unaccounted. No relay is left running.
-async fn with_missed_row(server: Server) -> Outbox {
+async fn outbox_with_unaccounted_row(server: Server) -> Outbox {
     let mut outbox = Outbox::uninitialized(server).await;
-    outbox.set("mode", "table");
+    outbox.set_source_option("mode", "table");
     outbox.init().await;
     let mut relay = Relay::streaming(&outbox.settings).await;
     outbox.insert(1, "order", "a").await;
-    outbox.says("wait", 0, &[]);
+    outbox.assert_exit_and_output("wait", 0, &[]);
     relay.terminate().await;
-    outbox.run("INSERT INTO outbox (id, payload, xid) SELECT 2, '2', xid FROM outbox").await;
+    outbox.run_sql("INSERT INTO outbox (id, payload, xid) SELECT 2, '2', xid FROM outbox").await;
     outbox
 }
 
 async fn a_listed_row_survives_revoked_grants_and_a_new_id_type(server: Server) {
-    let outbox = with_missed_row(server).await;
-    outbox.says("audit", 1, &["pgoutbox audit -c "]);
-    outbox.run("REVOKE INSERT ON pgoutbox.receipts FROM $name").await;
-    outbox.wait_cleaned("2").await;
-    outbox.says("wait", 1, &["without a receipt"]);
+    let outbox = outbox_with_unaccounted_row(server).await;
+    outbox.assert_exit_and_output("audit", 1, &["pgoutbox audit -c "]);
+    outbox.run_sql("REVOKE INSERT ON pgoutbox.receipts FROM $name").await;
+    outbox.clean_until_remaining_ids("2").await;
+    outbox.assert_exit_and_output("wait", 1, &["without a receipt"]);
 
-    outbox.run("REVOKE ALL ON pgoutbox.receipts FROM $name").await;
-    let (code, text) = outbox.command("clean --keep 1ms");
+    outbox.run_sql("REVOKE ALL ON pgoutbox.receipts FROM $name").await;
+    let (code, text) = outbox.run_command("clean --keep 1ms");
     assert_eq!(code, 1, "{text}");
     let suggested_grant = text.split('`').find(|part| part.starts_with("GRANT")).unwrap();
-    outbox.run(suggested_grant).await;
+    outbox.run_sql(suggested_grant).await;
 
     // The new type changes the text of the listed ID from `2` to `2.0`.
-    outbox.run("ALTER TABLE outbox ALTER id TYPE numeric(9, 1)").await;
-    outbox.says("clean --keep 1ms", 0, &["without a receipt"]);
-    assert_eq!(outbox.value("SELECT id FROM outbox").await, "2.0");
+    outbox.run_sql("ALTER TABLE outbox ALTER id TYPE numeric(9, 1)").await;
+    outbox.assert_exit_and_output("clean --keep 1ms", 0, &["without a receipt"]);
+    assert_eq!(outbox.query_value("SELECT id FROM outbox").await, "2.0");
 }
 
-async fn column_conversions_keep_the_audit_or_move_its_horizon(server: Server) {
-    let outbox = with_missed_row(server).await;
+async fn column_conversions_keep_the_audit_or_move_the_receipt_horizon(server: Server) {
+    let outbox = outbox_with_unaccounted_row(server).await;
     // A receipt identifies its row by the ID's text and the creation time. This conversion changes neither.
-    outbox.run("ALTER TABLE outbox ALTER id TYPE integer").await;
-    outbox.says("audit", 1, &["1 published row without"]);
-    outbox.says("audit --accept --reason test", 0, &[]);
+    outbox.run_sql("ALTER TABLE outbox ALTER id TYPE integer").await;
+    outbox.assert_exit_and_output("audit", 1, &["1 published row without"]);
+    outbox.assert_exit_and_output("audit --accept --reason test", 0, &[]);
 
     // Rounding the creation times invalidates the existing receipts.
-    outbox.run("ALTER TABLE outbox ALTER created_at TYPE timestamptz(3)").await;
-    outbox.says("audit", 0, &["is not audited"]);
-    outbox.run("ALTER TABLE outbox ALTER created_at TYPE timestamp").await;
+    outbox.run_sql("ALTER TABLE outbox ALTER created_at TYPE timestamptz(3)").await;
+    outbox.assert_exit_and_output("audit", 0, &["is not audited"]);
+    outbox.run_sql("ALTER TABLE outbox ALTER created_at TYPE timestamp").await;
     let _relay = Relay::streaming(&outbox.settings).await;
-    outbox.says("audit", 0, &["has no time zone"]);
+    outbox.assert_exit_and_output("audit", 0, &["has no time zone"]);
 }

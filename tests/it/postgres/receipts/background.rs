@@ -12,7 +12,7 @@ use pgoutbox::internals::postgres::scan::{BlockScan, REWRITTEN, ScanLimits, Tabl
 use pgoutbox::internals::postgres::sql::Condition;
 use serde_json::json;
 
-use super::{COLUMNS, Outbox, row};
+use super::{COLUMNS_WITHOUT_ID, Outbox, insert_row_sql};
 use crate::support::{Relay, Server};
 
 on_postgres!(
@@ -22,47 +22,64 @@ on_postgres!(
     a_scan_notices_a_rewrite,
 );
 
-const LISTED: &str = "SELECT string_agg(id, ' ' ORDER BY id) FROM pgoutbox.unaccounted";
-const WITH_RECEIPTS: &str = "SELECT string_agg(DISTINCT table_name, ' ') FROM pgoutbox.receipts";
+const UNACCOUNTED_IDS_QUERY: &str =
+    "SELECT string_agg(id, ' ' ORDER BY id) FROM pgoutbox.unaccounted";
+const TABLES_WITH_RECEIPTS_QUERY: &str =
+    "SELECT string_agg(DISTINCT table_name, ' ') FROM pgoutbox.receipts";
 
 /// The audit skips a partition whose size and statistics are unchanged, but must scan it before its receipts expire.
 async fn an_unchanged_partition_is_skipped_until_its_receipts_expire(server: Server) {
-    let mut outbox = Outbox::create(server, "", "PARTITION BY RANGE (id)").await;
-    outbox.run("CREATE TABLE low PARTITION OF outbox FOR VALUES FROM (0) TO (100); CREATE TABLE high PARTITION OF outbox DEFAULT").await;
-    outbox.set("mode", "table");
+    let mut outbox = Outbox::create_with_ddl(server, "", "PARTITION BY RANGE (id)").await;
+    outbox.run_sql("CREATE TABLE low PARTITION OF outbox FOR VALUES FROM (0) TO (100); CREATE TABLE high PARTITION OF outbox DEFAULT").await;
+    outbox.set_source_option("mode", "table");
     outbox.init().await;
     // Hide the test's inserts from PostgreSQL's statistics.
-    outbox.run("SET track_counts = off").await;
+    outbox.run_sql("SET track_counts = off").await;
     outbox.insert(1, "order", "a").await;
     let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
     // Wait until the audit has covered row 1.
-    outbox.wait_value("SELECT accounted_until > created_at FROM pgoutbox.audit, outbox", "t").await;
+    outbox
+        .wait_for_query_value(
+            "SELECT accounted_until > created_at FROM pgoutbox.audit, outbox",
+            "t",
+        )
+        .await;
 
     // Row 2 fits into the existing block of `low`. Only `high` grows, so the audit finds only row 100.
-    outbox.insert_missed("outbox", 2).await;
-    outbox.insert_missed("outbox", 100).await;
-    outbox.wait_value(LISTED, "100").await;
+    outbox.insert_unaccounted_row("outbox", 2).await;
+    outbox.insert_unaccounted_row("outbox", 100).await;
+    outbox.wait_for_query_value(UNACCOUNTED_IDS_QUERY, "100").await;
     relay.terminate().await;
 
-    outbox.set("receipt_retention", "1s");
+    outbox.set_source_option("receipt_retention", "1s");
     let _relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
-    outbox.wait_value(WITH_RECEIPTS, "").await;
-    outbox.wait_cleaned("2 100").await;
+    outbox.wait_for_query_value(TABLES_WITH_RECEIPTS_QUERY, "").await;
+    outbox.clean_until_remaining_ids("2 100").await;
 }
 
 /// `audit_budget` limits how much the audit reads. The receipts of a table that is too large for it are kept, while
 /// those of the small tables expire.
 async fn a_scan_that_exceeds_the_budget_delays_only_its_own_expiry(server: Server) {
-    let mut outbox = Outbox::create(server, "", "WITH (fillfactor = 10)").await;
-    outbox.run(&format!("CREATE TABLE small (id bigserial, {COLUMNS}); CREATE TABLE timeless (LIKE small INCLUDING ALL); ALTER TABLE timeless DROP created_at")).await;
+    let mut outbox = Outbox::create_with_ddl(server, "", "WITH (fillfactor = 10)").await;
+    outbox.run_sql(&format!("CREATE TABLE small (id bigserial, {COLUMNS_WITHOUT_ID}); CREATE TABLE timeless (LIKE small INCLUDING ALL); ALTER TABLE timeless DROP created_at")).await;
     // With the low fill factor, each row takes a block, which makes about 64 MB.
-    outbox.run("INSERT INTO outbox (id, payload) SELECT -n, repeat('x', 500) FROM generate_series(1, 8000) AS n").await;
-    outbox.set("tables", json!(["public.outbox", "public.small", "public.timeless"]));
-    outbox.set("mode", "table");
-    outbox.set("receipt_retention", "1s");
-    outbox.says(&format!("init --existing skip --url {}", outbox.database.admin_url()), 0, &[]);
-    outbox.run(&["outbox", "small", "timeless"].map(|it| row(it, 1, "order", "a")).join(";")).await;
-    outbox.insert_missed("outbox", 2).await;
+    outbox.run_sql("INSERT INTO outbox (id, payload) SELECT -n, repeat('x', 500) FROM generate_series(1, 8000) AS n").await;
+    outbox.set_source_option("tables", json!(["public.outbox", "public.small", "public.timeless"]));
+    outbox.set_source_option("mode", "table");
+    outbox.set_source_option("receipt_retention", "1s");
+    outbox.assert_exit_and_output(
+        &format!("init --existing skip --url {}", outbox.database.admin_url()),
+        0,
+        &[],
+    );
+    outbox
+        .run_sql(
+            &["outbox", "small", "timeless"]
+                .map(|it| insert_row_sql(it, 1, "order", "a"))
+                .join(";"),
+        )
+        .await;
+    outbox.insert_unaccounted_row("outbox", 2).await;
 
     let settings = outbox.settings.clone().with_short_waits();
     let rules = json!([{"audit_lag_seconds": {"above": "1s", "for": "0s"}}]);
@@ -70,11 +87,11 @@ async fn a_scan_that_exceeds_the_budget_delays_only_its_own_expiry(server: Serve
         &settings.clone().with("source.postgres.audit_budget", "1MiB").with("alerts.rules", rules),
     )
     .await;
-    outbox.says("wait", 0, &[]);
+    outbox.assert_exit_and_output("wait", 0, &[]);
     // A receipt without a creation time is kept an hour longer, so backdate that of the table `timeless`.
-    outbox.run("UPDATE pgoutbox.receipts SET written_at = written_at - interval '1 h' WHERE oldest_created IS NULL").await;
-    outbox.wait_value(WITH_RECEIPTS, "public.outbox").await;
-    outbox.run(&row("small", 2, "order", "a")).await;
+    outbox.run_sql("UPDATE pgoutbox.receipts SET written_at = written_at - interval '1 h' WHERE oldest_created IS NULL").await;
+    outbox.wait_for_query_value(TABLES_WITH_RECEIPTS_QUERY, "public.outbox").await;
+    outbox.run_sql(&insert_row_sql("small", 2, "order", "a")).await;
     relay
         .wait_status("the alert", |status| status["alerts"][0]["metric"] == "audit_lag_seconds")
         .await;
@@ -82,30 +99,32 @@ async fn a_scan_that_exceeds_the_budget_delays_only_its_own_expiry(server: Serve
 
     // With this budget, two runs of the audit cover the large table.
     let _relay = Relay::streaming(&settings.with("source.postgres.audit_budget", "480MiB")).await;
-    outbox.wait_value(WITH_RECEIPTS, "").await;
-    assert_eq!(outbox.value(LISTED).await, "2");
+    outbox.wait_for_query_value(TABLES_WITH_RECEIPTS_QUERY, "").await;
+    assert_eq!(outbox.query_value(UNACCOUNTED_IDS_QUERY).await, "2");
 }
 
 /// The expiry of receipts must not exempt a parked row. If its parked event is deleted, the row becomes unaccounted.
 async fn a_parked_row_stays_protected_while_receipts_expire(server: Server) {
-    let mut outbox = Outbox::new(server).await;
+    let mut outbox = Outbox::initialized(server).await;
     let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
     outbox.insert(1, "order", "a").await;
-    outbox.says("wait", 0, &[]);
+    outbox.assert_exit_and_output("wait", 0, &[]);
     outbox.insert(2, "unrouted", "b").await;
-    outbox.wait_published().await;
+    outbox.wait_processed().await;
     relay.terminate().await;
 
     // Let both rows grow older than the retention of receipts.
-    outbox.wait_value("SELECT now() > max(created_at) + interval '2 s' FROM outbox", "t").await;
-    outbox.set("receipt_retention", "1s");
+    outbox
+        .wait_for_query_value("SELECT now() > max(created_at) + interval '2 s' FROM outbox", "t")
+        .await;
+    outbox.set_source_option("receipt_retention", "1s");
     let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
-    outbox.wait_value(WITH_RECEIPTS, "").await;
+    outbox.wait_for_query_value(TABLES_WITH_RECEIPTS_QUERY, "").await;
     relay.terminate().await;
 
-    outbox.run("DELETE FROM pgoutbox.parked").await;
-    assert_eq!(outbox.unaccounted(), ["2"]);
-    outbox.wait_cleaned("2").await;
+    outbox.run_sql("DELETE FROM pgoutbox.parked").await;
+    assert_eq!(outbox.unaccounted_ids(), ["2"]);
+    outbox.clean_until_remaining_ids("2").await;
 }
 
 /// A rewrite moves rows to other blocks, so a scan by block ranges must fail after VACUUM FULL, but not after VACUUM.
@@ -116,8 +135,9 @@ async fn a_scan_notices_a_rewrite(server: Server) {
     let text = json!({"source": {"postgres": {"url": outbox.database.admin_url(), "tables": ["public.outbox"]}}});
     let config = Config::parse(&text.to_string(), None, &|_| None).unwrap();
     let config = config.for_postgres(config.source.postgres().unwrap());
-    let session =
-        postgres::connect(&postgres::Settings::of(&config).unwrap(), "test").await.unwrap();
+    let session = postgres::connect(&postgres::Settings::from_config(&config).unwrap(), "test")
+        .await
+        .unwrap();
     let (oid, table) = Catalog::read(&session, &config.source, Vec::new())
         .await
         .unwrap()
@@ -136,10 +156,10 @@ async fn a_scan_notices_a_rewrite(server: Server) {
     {
         let files = TableFile::all(&session, &table, oid).await.unwrap();
         let mut scan = BlockScan::new(&table, files, Condition::all([]), limits);
-        outbox.run(statement).await;
+        outbox.run_sql(statement).await;
         let failure = scan.advance(&session).await.err();
         assert_eq!(
-            (failure.as_ref().and_then(|it| it.peer_code()), scan.is_done()),
+            (failure.as_ref().and_then(|it| it.error_code()), scan.is_done()),
             (expected_error_code, expected_error_code.is_none())
         );
     }

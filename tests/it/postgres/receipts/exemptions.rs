@@ -6,32 +6,36 @@
 
 use serde_json::json;
 
-use super::{Outbox, payloads};
+use super::{Outbox, delivered_payloads};
 use crate::support::{Relay, Server, wait_until};
 
 on_postgres!(
-    a_locked_receipt_table_exempts_only_its_span,
-    a_full_connection_pool_loses_no_receipt,
+    a_locked_receipt_table_exempts_only_the_rows_settled_meanwhile,
+    an_exhausted_connection_limit_loses_no_receipt,
     parked_and_backfilled_events_are_exempt_after_a_revoked_grant,
     a_relay_killed_with_unwritable_state_raises_no_alarm,
 );
 
-async fn a_locked_receipt_table_exempts_only_its_span(server: Server) {
-    let outbox = Outbox::new(server).await;
+async fn a_locked_receipt_table_exempts_only_the_rows_settled_meanwhile(server: Server) {
+    let outbox = Outbox::initialized(server).await;
     let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
     outbox.insert(1, "order", "a").await;
-    outbox.wait_published().await;
+    outbox.wait_processed().await;
 
     // Event 2 is delivered while its receipt cannot be written.
     let locker = outbox.database.connect().await;
     locker.run("BEGIN; LOCK TABLE pgoutbox.receipts IN SHARE MODE").await;
     outbox.insert(2, "order", "a").await;
-    outbox.says("wait", 0, &[]);
+    outbox.assert_exit_and_output("wait", 0, &[]);
     locker.run("COMMIT").await;
     relay
         .wait_status("the problem", |status| status["problems"][0]["kind"] == "receipts_discarded")
         .await;
-    outbox.says("status", 0, &["receipts could not be stored", "exempt from the audit"]);
+    outbox.assert_exit_and_output(
+        "status",
+        0,
+        &["receipts could not be stored", "exempt from the audit"],
+    );
     assert_eq!(
         relay.metric("pgoutbox_receipt_exemptions", &[r#"cause="write_failure""#]).await,
         Some(1.0)
@@ -42,93 +46,101 @@ async fn a_locked_receipt_table_exempts_only_its_span(server: Server) {
     wait_until("receipts to be stored again", async || {
         id += 1;
         outbox.insert(id, "order", "a").await;
-        outbox.says("wait", 0, &[]);
-        (outbox.state(id) == "delivered").then_some(())
+        outbox.assert_exit_and_output("wait", 0, &[]);
+        (outbox.traced_state(id) == "delivered").then_some(())
     })
     .await;
-    outbox.wait_published().await;
+    outbox.wait_processed().await;
 
     // The exemption survives an update of the rows.
-    outbox.run("UPDATE outbox SET payload = 'erased'").await;
-    outbox.says("audit", 0, &[]);
-    outbox.says("trace 2", 0, &["is exempt"]);
+    outbox.run_sql("UPDATE outbox SET payload = 'erased'").await;
+    outbox.assert_exit_and_output("audit", 0, &[]);
+    outbox.assert_exit_and_output("trace 2", 0, &["is exempt"]);
 
     // Without any receipts, the audit lists exactly the rows that are not exempt: the first and the last.
-    outbox.run("DELETE FROM pgoutbox.receipts").await;
-    assert_eq!(outbox.unaccounted(), ["1".to_owned(), id.to_string()]);
+    outbox.run_sql("DELETE FROM pgoutbox.receipts").await;
+    assert_eq!(outbox.unaccounted_ids(), ["1".to_owned(), id.to_string()]);
 }
 
-async fn a_full_connection_pool_loses_no_receipt(server: Server) {
-    let mut outbox = Outbox::new(server).await;
+async fn an_exhausted_connection_limit_loses_no_receipt(server: Server) {
+    let mut outbox = Outbox::initialized(server).await;
     // The relay renews its SQL sessions after this time. It must not be too short, because a stall of half of it ends
     // the relay's session, and the connection limit would prevent a new one.
-    outbox.set("wal_sender_timeout", "12s");
+    outbox.set_source_option("wal_sender_timeout", "12s");
     let _relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
     outbox.insert(1, "order", "a").await;
-    outbox.wait_published().await;
+    outbox.wait_processed().await;
 
     // Forbid new connections, and wait until a renewal has been due. The relay must keep its old connection.
-    outbox.run("ALTER ROLE $name CONNECTION LIMIT 0").await;
-    outbox.wait_value("SELECT now() > created_at + interval '14 s' FROM outbox", "t").await;
+    outbox.run_sql("ALTER ROLE $name CONNECTION LIMIT 0").await;
+    outbox
+        .wait_for_query_value("SELECT now() > created_at + interval '14 s' FROM outbox", "t")
+        .await;
     outbox.insert(2, "order", "a").await;
-    outbox.wait_published().await;
-    outbox.run("ALTER ROLE $name CONNECTION LIMIT -1").await;
-    assert_eq!(outbox.state(2), "delivered");
+    outbox.wait_processed().await;
+    outbox.run_sql("ALTER ROLE $name CONNECTION LIMIT -1").await;
+    assert_eq!(outbox.traced_state(2), "delivered");
 }
 
 async fn parked_and_backfilled_events_are_exempt_after_a_revoked_grant(server: Server) {
-    let outbox = Outbox::new(server).await;
+    let outbox = Outbox::initialized(server).await;
     let settings = outbox.settings.clone().with_short_waits();
     let mut relay = Relay::streaming(&settings).await;
     for (id, event_type, key) in [(1, "unrouted", "a"), (2, "order", "b"), (3, "unrouted", "a")] {
         outbox.insert(id, event_type, key).await;
     }
-    outbox.wait_published().await;
+    outbox.wait_processed().await;
     relay.terminate().await;
 
     // Events 1 and 3 are parked, and event 4 falls into a gap. All three are then delivered without a receipt.
-    outbox.run("REVOKE INSERT ON pgoutbox.receipts FROM $name; ALTER PUBLICATION $name DROP TABLE outbox").await;
+    outbox.run_sql("REVOKE INSERT ON pgoutbox.receipts FROM $name; ALTER PUBLICATION $name DROP TABLE outbox").await;
     outbox.insert(4, "order", "b").await;
-    outbox.run("ALTER PUBLICATION $name ADD TABLE outbox").await;
+    outbox.run_sql("ALTER PUBLICATION $name ADD TABLE outbox").await;
     let relay = Relay::streaming(&settings.with("routes", json!([{"sink": "out"}]))).await;
-    outbox.wait_value("SELECT count(*) FROM pgoutbox.parked", "0").await;
-    outbox.wait_published().await;
+    outbox.wait_for_query_value("SELECT count(*) FROM pgoutbox.parked", "0").await;
+    outbox.wait_processed().await;
     for id in ["1", "3", "4"] {
-        assert!(payloads(&relay).contains(&id.to_owned()));
+        assert!(delivered_payloads(&relay).contains(&id.to_owned()));
     }
 
     // After the fix that `check` suggests, the audit compares only row 2.
-    let (_, output) = outbox.command("check");
+    let (_, output) = outbox.run_command("check");
     let grant = output
         .split('`')
         .find(|part| part.starts_with("GRANT") && part.contains("pgoutbox.receipts"))
         .unwrap();
-    outbox.run(grant).await;
-    assert_eq!(outbox.json("audit"), json!({"compared": 1, "omitted": [], "unaccounted": []}));
+    outbox.run_sql(grant).await;
+    assert_eq!(
+        outbox.command_json("audit"),
+        json!({"compared": 1, "omitted": [], "unaccounted": []})
+    );
 }
 
 async fn a_relay_killed_with_unwritable_state_raises_no_alarm(server: Server) {
-    let outbox = Outbox::new(server).await;
+    let outbox = Outbox::initialized(server).await;
     let relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
     outbox.insert(1, "order", "a").await;
-    outbox.wait_published().await;
+    outbox.wait_processed().await;
 
-    outbox.run("REVOKE INSERT, UPDATE ON pgoutbox.receipts, pgoutbox.relay FROM $name").await;
+    outbox.run_sql("REVOKE INSERT, UPDATE ON pgoutbox.receipts, pgoutbox.relay FROM $name").await;
     outbox.insert(2, "order", "a").await;
     // A relay that can store neither receipts nor an exemption confirms two bytes short. That tells the next session to
     // exempt the rows.
-    let end = outbox.value("SELECT pg_current_wal_insert_lsn() - 2").await;
+    let end = outbox.query_value("SELECT pg_current_wal_insert_lsn() - 2").await;
     let is_confirmed = format!(
         "SELECT confirmed_flush_lsn >= '{end}' FROM pg_replication_slots WHERE database = current_database()"
     );
-    outbox.wait_value(&is_confirmed, "t").await;
+    outbox.wait_for_query_value(&is_confirmed, "t").await;
     drop(relay);
 
-    outbox.run("GRANT INSERT, UPDATE ON pgoutbox.receipts, pgoutbox.relay TO $name").await;
+    outbox.run_sql("GRANT INSERT, UPDATE ON pgoutbox.receipts, pgoutbox.relay TO $name").await;
     let relay = Relay::streaming(&outbox.settings).await;
     outbox.insert(3, "order", "a").await;
-    outbox.wait_published().await;
-    assert_eq!(payloads(&relay), ["3"]);
+    outbox.wait_processed().await;
+    assert_eq!(delivered_payloads(&relay), ["3"]);
     // Row 2 is exempt, so only rows 1 and 3 are compared.
-    assert_eq!(outbox.json("audit"), json!({"compared": 2, "omitted": [], "unaccounted": []}));
+    assert_eq!(
+        outbox.command_json("audit"),
+        json!({"compared": 2, "omitted": [], "unaccounted": []})
+    );
 }

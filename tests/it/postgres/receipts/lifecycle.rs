@@ -11,77 +11,77 @@ on_postgres!(
     a_period_without_receipts_raises_no_alarm,
     receipts_expire_after_their_audit,
     a_latin1_database_is_relayed_traced_and_cleaned,
-    init_spares_a_subscriber_of_all_tables,
+    init_creates_no_receipt_table_by_default_if_all_tables_are_published,
 );
 
-const RECEIPTS: &str = "SELECT count(*) FROM pgoutbox.receipts";
+const COUNT_RECEIPTS: &str = "SELECT count(*) FROM pgoutbox.receipts";
 
 async fn a_period_without_receipts_raises_no_alarm(server: Server) {
-    let outbox = Outbox::new(server).await;
+    let outbox = Outbox::initialized(server).await;
     for (id, receipts) in [(1, "auto"), (2, "off"), (3, "auto")] {
         let mut relay =
             Relay::streaming(&outbox.settings.clone().with("source.postgres.receipts", receipts))
                 .await;
         outbox.insert(id, "order", "a").await;
-        outbox.wait_published().await;
+        outbox.wait_processed().await;
         relay.terminate().await;
     }
 
     // Turning receipts on again has moved the receipt horizon, so only row 3 is compared.
-    assert_eq!(outbox.json("audit")["compared"], 1);
-    assert_eq!([1, 2, 3].map(|id| outbox.state(id)), ["delivered", "unknown", "delivered"]);
-    outbox.wait_cleaned("").await;
+    assert_eq!(outbox.command_json("audit")["compared"], 1);
+    assert_eq!([1, 2, 3].map(|id| outbox.traced_state(id)), ["delivered", "unknown", "delivered"]);
+    outbox.clean_until_remaining_ids("").await;
 
-    outbox.says(
+    outbox.assert_exit_and_output(
         &format!("drop --force --url {}", outbox.database.admin_url()),
         0,
         &["receipts of"],
     );
-    assert_eq!(outbox.value("SELECT to_regnamespace('pgoutbox')").await, "");
+    assert_eq!(outbox.query_value("SELECT to_regnamespace('pgoutbox')").await, "");
 }
 
 async fn receipts_expire_after_their_audit(server: Server) {
     let mut outbox = Outbox::uninitialized(server).await;
-    outbox.set("mode", "table");
-    outbox.set("receipt_retention", "1s");
+    outbox.set_source_option("mode", "table");
+    outbox.set_source_option("receipt_retention", "1s");
     outbox.init().await;
     let mut relay = Relay::streaming(&outbox.settings).await;
     outbox.insert(1, "order", "a").await;
-    outbox.says("wait", 0, &[]);
+    outbox.assert_exit_and_output("wait", 0, &[]);
     relay.terminate().await;
 
     // Row 2 copies a processed `xid`, so no poll reads it. The audit must list it before any receipt expires.
-    outbox.run("INSERT INTO outbox (id, payload, xid) SELECT 2, '2', xid FROM outbox").await;
-    assert_eq!(outbox.value(RECEIPTS).await, "1");
+    outbox.run_sql("INSERT INTO outbox (id, payload, xid) SELECT 2, '2', xid FROM outbox").await;
+    assert_eq!(outbox.query_value(COUNT_RECEIPTS).await, "1");
     let _relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
     wait_until("the receipt to expire", async || {
-        (outbox.value(RECEIPTS).await == "0").then_some(())
+        (outbox.query_value(COUNT_RECEIPTS).await == "0").then_some(())
     })
     .await;
-    outbox.wait_cleaned("2").await;
-    outbox.says("trace 1", 0, &["unknown, or expired before"]);
-    assert_eq!(outbox.state(2), "unaccounted");
+    outbox.clean_until_remaining_ids("2").await;
+    outbox.assert_exit_and_output("trace 1", 0, &["unknown, or expired before"]);
+    assert_eq!(outbox.traced_state(2), "unaccounted");
 }
 
 /// A new table would break a subscriber of all tables that lacks it, so `init` creates it only with `receipts: on`.
-async fn init_spares_a_subscriber_of_all_tables(server: Server) {
-    let mut outbox = Outbox::create(server, ", PRIMARY KEY (id)", "").await;
-    outbox.run("CREATE PUBLICATION everything FOR ALL TABLES").await;
+async fn init_creates_no_receipt_table_by_default_if_all_tables_are_published(server: Server) {
+    let mut outbox = Outbox::create_with_ddl(server, ", PRIMARY KEY (id)", "").await;
+    outbox.run_sql("CREATE PUBLICATION everything FOR ALL TABLES").await;
     let init = format!("init --url {}", outbox.database.admin_url());
     let exists = "SELECT to_regclass('pgoutbox.receipts') IS NOT NULL";
-    outbox.says(&init, 0, &["a subscriber of publication everything"]);
-    outbox.says("check", 0, &["`everything`"]);
-    assert_eq!(outbox.value(exists).await, "f");
+    outbox.assert_exit_and_output(&init, 0, &["a subscriber of publication everything"]);
+    outbox.assert_exit_and_output("check", 0, &["`everything`"]);
+    assert_eq!(outbox.query_value(exists).await, "f");
 
-    outbox.set("receipts", "on");
-    outbox.says(&init, 0, &["table pgoutbox.receipts"]);
+    outbox.set_source_option("receipts", "on");
+    outbox.assert_exit_and_output(&init, 0, &["table pgoutbox.receipts"]);
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.insert(1, "order", "a").await;
-    outbox.says("wait", 0, &[]);
-    assert_eq!(outbox.state(1), "delivered");
+    outbox.assert_exit_and_output("wait", 0, &[]);
+    assert_eq!(outbox.traced_state(1), "delivered");
 
     // The tables are published, so these statements would fail if one of them had no replica identity.
-    outbox.run("DELETE FROM pgoutbox.receipts; DELETE FROM pgoutbox.unaccounted; DELETE FROM pgoutbox.audit").await;
+    outbox.run_sql("DELETE FROM pgoutbox.receipts; DELETE FROM pgoutbox.unaccounted; DELETE FROM pgoutbox.audit").await;
 }
 
 async fn a_latin1_database_is_relayed_traced_and_cleaned(server: Server) {
@@ -91,8 +91,8 @@ async fn a_latin1_database_is_relayed_traced_and_cleaned(server: Server) {
     outbox.init().await;
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.insert(1, "order", "é").await;
-    outbox.says("wait", 0, &[]);
-    outbox.says("trace --key é", 0, &["delivered"]);
-    outbox.says("check", 0, &[]);
-    outbox.wait_cleaned("").await;
+    outbox.assert_exit_and_output("wait", 0, &[]);
+    outbox.assert_exit_and_output("trace --key é", 0, &["delivered"]);
+    outbox.assert_exit_and_output("check", 0, &[]);
+    outbox.clean_until_remaining_ids("").await;
 }

@@ -5,8 +5,10 @@
 
 use serde_json::{Value, json};
 
-use super::{Outbox, row};
-use crate::support::{PrivateKafka, Reader, Relay, Server, Settings, Topics, skip, wait_until};
+use super::{Outbox, insert_row_sql};
+use crate::support::{
+    PrivateKafka, Reader, Relay, Server, Settings, Topics, skip_parked, wait_until,
+};
 
 quick!(an_event_is_traced_from_its_insert_to_its_outcome);
 on_postgres!(
@@ -16,33 +18,39 @@ on_postgres!(
 );
 
 async fn an_event_is_traced_from_its_insert_to_its_outcome(server: Server) {
-    let outbox = Outbox::new(server).await;
+    let outbox = Outbox::initialized(server).await;
     outbox.insert(1, "order", "a").await;
     outbox
-        .run(&format!(
+        .run_sql(&format!(
             "BEGIN; {}; DELETE FROM outbox WHERE id = 2; COMMIT",
-            row("outbox", 2, "order", "a")
+            insert_row_sql("outbox", 2, "order", "a")
         ))
         .await;
     outbox.insert(3, "audit", "a").await;
-    outbox.says("trace 1", 0, &["not read yet", "no running relay"]);
-    outbox.says("wait --timeout 0s", 1, &["timed out", "no relay is reading it"]);
+    outbox.assert_exit_and_output("trace 1", 0, &["not read yet", "no running relay"]);
+    outbox.assert_exit_and_output("wait --timeout 0s", 1, &["timed out", "no relay is reading it"]);
 
     let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
-    outbox.says("wait", 0, &["delivered"]);
-    outbox.says("trace 2", 0, &["(no row)", "delivered to `outbox.event.order`"]);
-    outbox.says("trace 3", 0, &["dropped by route 2"]);
+    outbox.assert_exit_and_output("wait", 0, &["delivered"]);
+    outbox.assert_exit_and_output("trace 2", 0, &["(no row)", "delivered to `outbox.event.order`"]);
+    outbox.assert_exit_and_output("trace 3", 0, &["dropped by route 2"]);
 
     // Event 5 is parked behind event 4, until an operator skips that.
     outbox.insert(4, "unrouted", "b").await;
     outbox.insert(5, "order", "b").await;
-    outbox.says("wait", 1, &["parked", "`4`", "no route"]);
-    wait_until("both events to be parked", async || (outbox.state(5) == "parked").then_some(()))
-        .await;
-    outbox.says("trace 5", 0, &["parked behind event `4`", "no route", "parked show"]);
-    skip(&outbox.settings, &["4"]);
+    outbox.assert_exit_and_output("wait", 1, &["parked", "`4`", "no route"]);
+    wait_until("both events to be parked", async || {
+        (outbox.traced_state(5) == "parked").then_some(())
+    })
+    .await;
+    outbox.assert_exit_and_output(
+        "trace 5",
+        0,
+        &["parked behind event `4`", "no route", "parked show"],
+    );
+    skip_parked(&outbox.settings, &["4"]);
     wait_until("the rest of the key", async || {
-        let (exit_code, _) = outbox.command("wait");
+        let (exit_code, _) = outbox.run_command("wait");
         (exit_code == 0).then_some(())
     })
     .await;
@@ -57,39 +65,39 @@ async fn an_event_is_traced_from_its_insert_to_its_outcome(server: Server) {
     assert_eq!(code_without_query, 400);
 
     relay.terminate().await;
-    assert_eq!(outbox.state(1), "delivered");
+    assert_eq!(outbox.traced_state(1), "delivered");
     // An unused ID, SQL syntax, a terminal escape sequence and a number beyond `bigint` are all just unknown.
     for id in ["99", "';--", "\u{1b}[2J", "99999999999999999999"] {
-        outbox.says(&format!("trace {id}"), 0, &["unknown, or expired before"]);
+        outbox.assert_exit_and_output(&format!("trace {id}"), 0, &["unknown, or expired before"]);
     }
 }
 
 async fn a_kafka_event_is_traced_in_flight_and_read_back(server: Server) {
-    let kafka = PrivateKafka::lent().await;
-    let mut outbox = Outbox::new(server).await;
+    let kafka = PrivateKafka::from_pool().await;
+    let mut outbox = Outbox::initialized(server).await;
     let topics = Topics::new(&kafka.brokers(), "trace");
     // The topic has three partitions and one replica.
     topics.create("order", 3, 1, &[]).await;
     outbox.settings = Settings::new(&outbox.database, &topics);
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.insert(1, "order", "a").await;
-    outbox.says("wait", 0, &[]);
+    outbox.assert_exit_and_output("wait", 0, &[]);
 
     // Suspend the only broker, so that event 2 is not acknowledged.
     kafka.signal(0, "STOP");
     outbox.insert(2, "order", "a").await;
     wait_until("the event to be in flight", async || {
-        (outbox.state(2) == "in_flight").then_some(())
+        (outbox.traced_state(2) == "in_flight").then_some(())
     })
     .await;
-    outbox.says("wait --timeout 300ms", 1, &["timed out after 300ms"]);
+    outbox.assert_exit_and_output("wait --timeout 300ms", 1, &["timed out after 300ms"]);
     kafka.signal(0, "CONT");
-    outbox.says("wait", 0, &[]);
+    outbox.assert_exit_and_output("wait", 0, &[]);
 
     // `--record` reads the event back from Kafka. It is the second record of its partition, at offset 1.
     let mut reader = Reader::new(&topics);
     let record = &reader.read_count(2)[1];
-    let event = &outbox.json("trace 2 --record")["events"][0];
+    let event = &outbox.command_json("trace 2 --record")["events"][0];
     assert_eq!(
         json!([
             event["destination"],
@@ -107,28 +115,31 @@ async fn shards_are_awaited_and_audited_as_one_relay(server: Server) {
     outbox.settings = outbox.settings.clone().with_shards(2);
     outbox.init().await;
     let _first = Relay::start_shard(&outbox.settings, 0);
-    outbox.run("INSERT INTO outbox (aggregate_type, aggregate_id, payload) SELECT 'order', n, n FROM generate_series(1, 20) AS n").await;
-    outbox.says("wait --shard 0", 0, &[]);
+    outbox.run_sql("INSERT INTO outbox (aggregate_type, aggregate_id, payload) SELECT 'order', n, n FROM generate_series(1, 20) AS n").await;
+    outbox.assert_exit_and_output("wait --shard 0", 0, &[]);
     wait_until("only the stopped shard to be behind", async || {
         // The slot of shard 1 of 2 has the suffix `_1of2`.
-        let (_, output) = outbox.command("wait --timeout 1s");
+        let (_, output) = outbox.run_command("wait --timeout 1s");
         output.contains("_1of2` has not confirmed").then_some(())
     })
     .await;
 
     let _second = Relay::start_shard(&outbox.settings, 1);
-    outbox.says("wait", 0, &[]);
-    outbox.wait_published().await;
-    assert_eq!(outbox.json("audit"), json!({"compared": 20, "omitted": [], "unaccounted": []}));
-    assert_eq!([1, 2, 3, 4].map(|id| outbox.state(id)), ["delivered"; 4]);
+    outbox.assert_exit_and_output("wait", 0, &[]);
+    outbox.wait_processed().await;
+    assert_eq!(
+        outbox.command_json("audit"),
+        json!({"compared": 20, "omitted": [], "unaccounted": []})
+    );
+    assert_eq!([1, 2, 3, 4].map(|id| outbox.traced_state(id)), ["delivered"; 4]);
 }
 
 async fn wait_covers_a_polled_row_without_a_transaction_id(server: Server) {
     let mut outbox = Outbox::uninitialized(server).await;
-    outbox.set("mode", "table");
+    outbox.set_source_option("mode", "table");
     outbox.init().await;
     let _relay = Relay::streaming(&outbox.settings).await;
-    outbox.run("INSERT INTO outbox (id, aggregate_id, payload, xid) VALUES (1, 'a', '1', NULL), (2, 'b', '2', DEFAULT)").await;
-    outbox.says("wait --timeout 5m", 0, &[]);
-    assert_eq!(outbox.state(1), "delivered");
+    outbox.run_sql("INSERT INTO outbox (id, aggregate_id, payload, xid) VALUES (1, 'a', '1', NULL), (2, 'b', '2', DEFAULT)").await;
+    outbox.assert_exit_and_output("wait --timeout 5m", 0, &[]);
+    assert_eq!(outbox.traced_state(1), "delivered");
 }

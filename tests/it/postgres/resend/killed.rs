@@ -5,27 +5,31 @@
 use rand::Rng;
 
 use super::{
-    MARKER, Scene, is_done, load, ordered_outbox, resend, unmark, wait_done, with_row_times,
+    Fixture, RESENT_HEADER, create_outbox_with_order_column, is_resend_done, remove_resent_header,
+    resend, start_load, wait_resend_done, with_row_timestamps,
 };
 use crate::checker::{
-    Delivery, Event, Expected, History, Report, in_queue, in_topic, judge, message_deliveries,
-    read_all, read_queues, record_deliveries,
+    Delivery, Event, ExpectedMessage, History, Report, deliveries_from_messages,
+    deliveries_from_records, expected_in_queue, expected_in_topic, judge, read_all_committed,
+    read_queues,
 };
-use crate::support::{Rabbit, RabbitReader, RabbitVersion, Reader, Relay, Server, Settings, sized};
+use crate::support::{
+    Rabbit, RabbitReader, RabbitVersion, Reader, Relay, Server, Settings, small_unless_soak,
+};
 
-on_postgres!(a36_killed_relays_go_on_and_keep_the_newest_last);
-on_rabbitmq!(a36_a_killed_relay_goes_on_over_rabbitmq);
+on_postgres!(a_killed_resend_resumes_and_ends_each_key_on_its_newest_event);
+on_rabbitmq!(a_killed_resend_resumes_over_rabbitmq);
 
-async fn a36_killed_relays_go_on_and_keep_the_newest_last(server: Server) {
-    let fixture = Scene::new(server, "killed").await;
-    let load = fixture.load().await;
+async fn a_killed_resend_resumes_and_ends_each_key_on_its_newest_event(server: Server) {
+    let fixture = Fixture::new(server, "killed").await;
+    let load = fixture.start_load().await;
     let mut relay = Relay::streaming(&fixture.settings).await;
     let mut reader = Reader::new(&fixture.topics);
     reader.read_count(300);
 
     // Keep a resend running, and kill the relay after a random number of records.
-    for _ in 0..sized(4, 30) {
-        if is_done(&fixture.database).await {
+    for _ in 0..small_unless_soak(4, 30) {
+        if is_resend_done(&fixture.database).await {
             resend(&fixture.settings, &["--all", "--rate", "300", "--no-wait"]);
         }
         let seen = reader.read_to_end().len();
@@ -35,35 +39,39 @@ async fn a36_killed_relays_go_on_and_keep_the_newest_last(server: Server) {
         relay = Relay::streaming(&fixture.settings).await;
     }
 
-    wait_done(&fixture.database).await;
+    wait_resend_done(&fixture.database).await;
     let history = load.stop().await;
-    let deliveries = record_deliveries(read_all(&history, &mut reader));
-    let expected_destinations = |event: &Event| vec![in_topic(event, &fixture.topics)];
-    judge_copies(&history, deliveries, expected_destinations).assert_newest_last();
+    let deliveries = deliveries_from_records(read_all_committed(&history, &mut reader));
+    let expected_destinations = |event: &Event| vec![expected_in_topic(event, &fixture.topics)];
+    check_with_resent_deliveries(&history, deliveries, expected_destinations).assert_newest_last();
 
     // Without kills or live traffic, a resend sends every event exactly once and in order.
     let seen = reader.records().len();
     resend(&fixture.settings, &["--all"]);
     let resent: Vec<_> = reader.read_to_end()[seen..].to_vec();
-    assert!(resent.iter().all(|record| record.header(MARKER).is_some()));
-    let report = judge_copies(&history, record_deliveries(&resent), expected_destinations);
+    assert!(resent.iter().all(|record| record.header(RESENT_HEADER).is_some()));
+    let report = check_with_resent_deliveries(
+        &history,
+        deliveries_from_records(&resent),
+        expected_destinations,
+    );
     report.assert_newest_last();
     assert_eq!(report.duplicates, 0, "{report}");
 }
 
-async fn a36_a_killed_relay_goes_on_over_rabbitmq(version: RabbitVersion) {
-    let database = ordered_outbox(version.postgres(), "again").await;
+async fn a_killed_resend_resumes_over_rabbitmq(version: RabbitVersion) {
+    let database = create_outbox_with_order_column(version.postgres(), "again").await;
     let rabbit = Rabbit::create(version, "again");
     rabbit.create_mixed_layout();
-    let settings = with_row_times(Settings::rabbit(&database, &rabbit));
+    let settings = with_row_timestamps(Settings::rabbit(&database, &rabbit));
     Relay::init(&settings, &database.admin_url());
-    let load = load(&database).await;
+    let load = start_load(&database).await;
     let mut relay = Relay::streaming(&settings).await;
-    let mut reader = RabbitReader::new(&rabbit, Rabbit::layout()).await;
+    let mut reader = RabbitReader::new(&rabbit, Rabbit::layout_queues()).await;
     reader.read_count(200).await;
 
-    for _ in 0..sized(2, 20) {
-        if is_done(&database).await {
+    for _ in 0..small_unless_soak(2, 20) {
+        if is_resend_done(&database).await {
             resend(&settings, &["--all", "--rate", "300", "--no-wait"]);
         }
         let seen = reader.messages().len();
@@ -76,21 +84,22 @@ async fn a36_a_killed_relay_goes_on_over_rabbitmq(version: RabbitVersion) {
     // Stop the writers first. The resend also covers later events, and on a busy machine quorum queues are too slow for
     // it to catch up.
     let history = load.stop().await;
-    wait_done(&database).await;
-    let deliveries = message_deliveries(read_queues(&history, &mut reader).await);
-    judge_copies(&history, deliveries, |event| vec![in_queue(event)]).assert_newest_last();
+    wait_resend_done(&database).await;
+    let deliveries = deliveries_from_messages(read_queues(&history, &mut reader).await);
+    check_with_resent_deliveries(&history, deliveries, |event| vec![expected_in_queue(event)])
+        .assert_newest_last();
 }
 
 /// Checks `deliveries` against the committed events in `history`, and asserts that some were resent. Apart from its extra
 /// header, a resent record must equal its original. `destinations` says where each event is expected.
-fn judge_copies(
+fn check_with_resent_deliveries(
     history: &History,
     mut deliveries: Vec<Delivery>,
-    destinations: impl Fn(&Event) -> Vec<Expected>,
+    destinations: impl Fn(&Event) -> Vec<ExpectedMessage>,
 ) -> Report {
     let mut resent_count = 0;
     for delivery in &mut deliveries {
-        let was_resent = unmark(delivery);
+        let was_resent = remove_resent_header(delivery);
         if was_resent {
             resent_count += 1;
         }

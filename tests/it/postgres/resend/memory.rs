@@ -9,27 +9,29 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::Value;
 
-use super::{MARKER, is_done, ordered_outbox, resend};
-use crate::support::{Reader, Record, Relay, Server, Settings, Sql, Topics, kafka_brokers, sized};
+use super::{RESENT_HEADER, create_outbox_with_order_column, is_resend_done, resend};
+use crate::support::{
+    Reader, Record, Relay, Server, Settings, Sql, Topics, kafka_brokers, small_unless_soak,
+};
 
-on_postgres!(a36_a_large_replay_fits_into_the_usual_memory);
+on_postgres!(a_large_resend_runs_in_bounded_memory);
 
 /// The peak memory that a relay with default settings may use during the resend.
-const MEMORY: u64 = 96 * 1024 * 1024;
+const MAX_MEMORY_BYTES: u64 = 96 * 1024 * 1024;
 
-const KEYS: u64 = 300;
+const KEY_COUNT: u64 = 300;
 
-async fn a36_a_large_replay_fits_into_the_usual_memory(server: Server) {
-    let database = ordered_outbox(server, "replay").await;
+async fn a_large_resend_runs_in_bounded_memory(server: Server) {
+    let database = create_outbox_with_order_column(server, "replay").await;
     let sql = database.sql();
-    let events: u64 = sized(3_000, 150_000);
+    let events: u64 = small_unless_soak(3_000, 150_000);
     // Store the payloads uncompressed, because their repeated character would compress to almost nothing.
     sql.run("ALTER TABLE outbox ALTER COLUMN payload SET STORAGE EXTERNAL").await;
     for first in (1..=events).step_by(1000) {
         let last = (first + 999).min(events);
         sql.run(&format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
-             SELECT 'order', n % {KEYS}, 'happened', jsonb_build_object('n', n, 'p', repeat('x', 18000))
+             SELECT 'order', n % {KEY_COUNT}, 'happened', jsonb_build_object('n', n, 'p', repeat('x', 18000))
              FROM generate_series({first}, {last}) AS n"
         ))
         .await;
@@ -43,28 +45,29 @@ async fn a36_a_large_replay_fits_into_the_usual_memory(server: Server) {
     Relay::init(&settings, &database.admin_url());
     let relay = Relay::streaming(&settings).await;
     let writing = Arc::new(AtomicBool::new(true));
-    let writer = tokio::spawn(write(database.connect().await, events, Arc::clone(&writing)));
+    let writer =
+        tokio::spawn(write_live_events(database.connect().await, events, Arc::clone(&writing)));
 
     // Measure the latency of live events without a resend, for comparison.
     let mut reader = Reader::new(&topics);
-    let mut summary = Seen::default();
+    let mut summary = RecordSummary::default();
     reader.read_count(300);
-    summary.take(reader.take());
-    let latency_before_ms = std::mem::take(&mut summary.longest_millis);
+    summary.add_records(reader.take());
+    let latency_before_ms = std::mem::take(&mut summary.max_live_latency_ms);
 
     resend(&settings, &["--all", "--no-wait"]);
-    while !is_done(&database).await {
+    while !is_resend_done(&database).await {
         reader.read_until("more records", |records| records.len() > 100);
-        summary.take(reader.take());
+        summary.add_records(reader.take());
     }
 
     writing.store(false, Ordering::Relaxed);
     let last_live_event = writer.await.unwrap();
     reader.read_to_end();
-    summary.take(reader.take());
-    while summary.newest < last_live_event {
+    summary.add_records(reader.take());
+    while summary.newest_event < last_live_event {
         reader.read_until("the last live event", |records| !records.is_empty());
-        summary.take(reader.take());
+        summary.add_records(reader.take());
     }
 
     let peak = relay.peak_memory();
@@ -75,24 +78,24 @@ async fn a36_a_large_replay_fits_into_the_usual_memory(server: Server) {
         "{events} events again in {}, {} live ones, the longest took {} ms ({latency_before_ms} before); memory {} KiB",
         sql.value(duration_query).await.unwrap(),
         last_live_event - events,
-        summary.longest_millis,
+        summary.max_live_latency_ms,
         peak / 1024
     );
-    assert!(peak < MEMORY, "{peak} bytes");
-    assert!(summary.again >= events, "{} of {events}", summary.again);
-    for (key, (newest, last)) in summary.keys {
+    assert!(peak < MAX_MEMORY_BYTES, "{peak} bytes");
+    assert!(summary.resent_count >= events, "{} of {events}", summary.resent_count);
+    for (key, (newest, last)) in summary.newest_and_last_by_key {
         assert_eq!(newest, last, "the last record of key {key} is not its newest event");
     }
 }
 
 /// Commits live events, numbered from `n + 1`, until `writing` is cleared. Returns the number of the last one.
 /// The payload's member `at` is the time of the insert, in milliseconds since the Unix epoch.
-async fn write(sql: Sql, mut n: u64, writing: Arc<AtomicBool>) -> u64 {
+async fn write_live_events(sql: Sql, mut n: u64, writing: Arc<AtomicBool>) -> u64 {
     while writing.load(Ordering::Relaxed) {
         n += 1;
         sql.run(&format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
-             VALUES ('order', {n} % {KEYS}, 'happened',
+             VALUES ('order', {n} % {KEY_COUNT}, 'happened',
                      jsonb_build_object('n', {n}, 'at', (extract(epoch FROM clock_timestamp()) * 1000)::bigint))"
         ))
         .await;
@@ -102,31 +105,31 @@ async fn write(sql: Sql, mut n: u64, writing: Arc<AtomicBool>) -> u64 {
 
 /// A summary of the records that the test has read, which are too large to keep in memory.
 #[derive(Default)]
-struct Seen {
+struct RecordSummary {
     /// For each record key, the highest event number, and the event number of the record that was read last.
-    keys: HashMap<String, (u64, u64)>,
+    newest_and_last_by_key: HashMap<String, (u64, u64)>,
     /// The highest event number of any key.
-    newest: u64,
-    again: u64,
+    newest_event: u64,
+    resent_count: u64,
     /// The longest time from the insert of a live event to its arrival at the broker.
-    longest_millis: i64,
+    max_live_latency_ms: i64,
 }
 
-impl Seen {
-    fn take(&mut self, records: Vec<Record>) {
+impl RecordSummary {
+    fn add_records(&mut self, records: Vec<Record>) {
         for record in records {
             let payload: Value = serde_json::from_str(record.text()).unwrap();
             let n = payload["n"].as_u64().unwrap();
             let key = String::from_utf8(record.key.clone().unwrap()).unwrap();
-            let (newest, last) = self.keys.entry(key).or_default();
+            let (newest, last) = self.newest_and_last_by_key.entry(key).or_default();
             *newest = n.max(*newest);
             *last = n;
-            self.newest = n.max(self.newest);
-            if record.header(MARKER).is_some() {
-                self.again += 1;
+            self.newest_event = n.max(self.newest_event);
+            if record.header(RESENT_HEADER).is_some() {
+                self.resent_count += 1;
             } else if let Some(inserted_at_ms) = payload["at"].as_i64() {
-                self.longest_millis =
-                    self.longest_millis.max(record.timestamp.unwrap() - inserted_at_ms);
+                self.max_live_latency_ms =
+                    self.max_live_latency_ms.max(record.timestamp.unwrap() - inserted_at_ms);
             }
         }
     }

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use serde_json::json;
 use tempfile::NamedTempFile;
 
-use super::{MARKER, Scene, assert_resend};
+use super::{Fixture, RESENT_HEADER, assert_resend_exits};
 use crate::support::{Rabbit, RabbitVersion, Reader, Relay, Server, Settings};
 
 on_postgres!(
@@ -35,10 +35,12 @@ async fn an_old_name_warns_and_still_redirects_without_a_terminal(server: Server
     let plan = format!("2 events to `{orders}` instead of `{payments}`");
     let warning = format!("redirects 2 events from `{payments}` into `{orders}`");
     let expected = [plan.as_str(), &warning, "--aggregate-type", "`--to-topic`", "3 of 3 events"];
-    let output = assert_resend(&fixture.settings, &format!("--all --topic {orders}"), 0, &expected);
+    let output =
+        assert_resend_exits(&fixture.settings, &format!("--all --topic {orders}"), 0, &expected);
     assert!(!output.contains(COUNTDOWN), "{output}");
 
-    let resent = reader.read_to_end().iter().filter(|record| record.header(MARKER).is_some());
+    let resent =
+        reader.read_to_end().iter().filter(|record| record.header(RESENT_HEADER).is_some());
     assert_eq!(Vec::from_iter(resent.map(|record| &record.topic)), [&orders; 3]);
 }
 
@@ -46,7 +48,7 @@ async fn only_an_old_name_that_mixes_destinations_warns(server: Server) {
     let fixture = orders_and_payments(server, "names").await;
     let orders = fixture.topics.name("order");
     let warns = |arguments: &str| {
-        assert_resend(&fixture.settings, &format!("{arguments} --dry-run"), 0, &[])
+        assert_resend_exits(&fixture.settings, &format!("{arguments} --dry-run"), 0, &[])
             .contains(WARNING)
     };
     for name in ["topic", "subject", "path"] {
@@ -67,10 +69,11 @@ async fn the_old_name_for_an_exchange_warns(server: Server) {
     let settings = Settings::rabbit(&fixture.database, &rabbit).with("routes", routes);
 
     let expected = [WARNING, "2 events from `exchange payments", "`--to-exchange`"];
-    assert_resend(&settings, "--all --exchange orders --dry-run", 0, &expected);
+    assert_resend_exits(&settings, "--all --exchange orders --dry-run", 0, &expected);
     for redirect in ["--to-exchange orders", "--exchange rebuild"] {
         let arguments = format!("--all {redirect} --routing-key old --dry-run");
-        let output = assert_resend(&settings, &arguments, 0, &["routing key old` instead of"]);
+        let output =
+            assert_resend_exits(&settings, &arguments, 0, &["routing key old` instead of"]);
         assert!(!output.contains(WARNING), "{output}");
     }
 }
@@ -108,15 +111,15 @@ async fn the_resend_is_requested_when_the_countdown_ends(server: Server) {
 }
 
 /// Creates a fixture with one order and two payments, which are routed to separate topics.
-async fn orders_and_payments(server: Server, name_hint: &str) -> Scene {
-    let fixture = Scene::new(server, name_hint).await;
-    fixture.write("order", "a", 1..=1).await;
-    fixture.write("payment", "a", 2..=3).await;
+async fn orders_and_payments(server: Server, name_hint: &str) -> Fixture {
+    let fixture = Fixture::new(server, name_hint).await;
+    fixture.insert_events("order", "a", 1..=1).await;
+    fixture.insert_events("payment", "a", 2..=3).await;
     fixture
 }
 
 /// Returns whether a resend request is stored in the database.
-async fn has_request(fixture: &Scene) -> bool {
+async fn has_request(fixture: &Fixture) -> bool {
     let request = "SELECT 1 FROM pgoutbox.relay WHERE resend -> 'asked_at' IS NOT NULL";
     fixture.database.sql().value(request).await.is_some()
 }

@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 
-use super::{resend, wait_done};
+use super::{resend, wait_resend_done};
 use crate::support::{Database, PrivatePostgres, Relay, Server, Settings, wait_until};
 
 on_postgres!(
@@ -35,7 +35,7 @@ async fn a_resend_completes_after_a_row_with_a_future_xid(server: Server) {
 
     resend(&settings, &["--all", "--no-wait"]);
 
-    wait_done(&database).await;
+    wait_resend_done(&database).await;
     let printed = relay.wait_printed(2).await;
     assert_eq!(ids(&printed[1..]), ids(&printed[..1]));
 }
@@ -55,12 +55,12 @@ async fn a_resend_reports_a_missing_standby_and_can_be_canceled(server: Server) 
     let live = relay.wait_printed(visible_rows + 1).await;
 
     resend(&settings, &["--all", "--no-wait"]);
-    wait_until_the_standby_is_blamed(&database).await;
+    wait_until_resend_reports_the_standby(&database).await;
     resend(&settings, &["--cancel", "--no-wait"]);
-    wait_done(&database).await;
+    wait_resend_done(&database).await;
     assert_eq!(relay.printed().len(), live.len(), "rows were resent without the newest one");
 
-    sql.set("synchronous_standby_names", "").await;
+    sql.alter_system("synchronous_standby_names", "").await;
     resend(&settings, &["--all"]);
     let printed = relay.wait_printed(2 * live.len()).await;
     assert_eq!(ids(&printed[live.len()..]), ids(&live));
@@ -86,16 +86,16 @@ async fn a_resend_after_a_restart_waits_for_a_commit_that_was_delivered_before(s
     other_writer.run("BEGIN; INSERT INTO unrelated VALUES (1)").await;
     let mut second = Relay::streaming(&settings).await;
     resend(&settings, &["--all", "--no-wait"]);
-    wait_until_the_standby_is_blamed(&database).await;
+    wait_until_resend_reports_the_standby(&database).await;
     assert!(second.printed().is_empty(), "rows were resent without the newest one");
 
-    sql.set("synchronous_standby_names", "").await;
-    wait_done(&database).await;
+    sql.alter_system("synchronous_standby_names", "").await;
+    wait_resend_done(&database).await;
     assert_eq!(ids(&second.wait_printed(live.len()).await), ids(&live));
 }
 
 /// Waits until the resend's stored progress gives the synchronous standby as its reason for waiting.
-async fn wait_until_the_standby_is_blamed(database: &Database) {
+async fn wait_until_resend_reports_the_standby(database: &Database) {
     let query = "SELECT max(resend->>'waits') FROM pgoutbox.relay";
     wait_until("the resend to report its wait", async || {
         let reason = database.sql().value(query).await?;
@@ -109,7 +109,7 @@ async fn wait_until_the_standby_is_blamed(database: &Database) {
 async fn write_until_a_commit_waits(database: &Database) -> usize {
     let sql = database.sql();
     let writer = database.connect().await;
-    sql.set("synchronous_standby_names", "nobody").await;
+    sql.alter_system("synchronous_standby_names", "nobody").await;
     let writing = tokio::spawn(async move {
         loop {
             writer.run(INSERT).await;

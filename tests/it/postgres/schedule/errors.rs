@@ -5,7 +5,7 @@
 
 use serde_json::json;
 
-use super::{Schedule, TABLE, types};
+use super::{Fixture, SCHEDULE_TABLE, wait_for_event_types};
 use crate::admin::setup::check;
 use crate::support::{Browser, Relay, Server, wait_until};
 
@@ -20,7 +20,7 @@ on_postgres!(
 
 /// Makes the outbox reject three event types: `checked` by a check constraint, `unknown` by a deferred foreign key, and
 /// `discarded` by a trigger that returns NULL. The trigger works only with the default `search_path`.
-const REJECTING: &str = "
+const REJECT_THREE_TYPES_SQL: &str = "
     CREATE TABLE kinds (name text PRIMARY KEY);
     INSERT INTO kinds VALUES ('a'), ('b'), ('checked'), ('discarded');
     GRANT SELECT ON kinds TO PUBLIC;
@@ -32,11 +32,11 @@ const REJECTING: &str = "
 async fn a_rejected_row_is_kept_and_reported_and_stops_no_other(server: Server) {
     let rules = json!([{"schedule_errors": {"above": 0, "for": "0s"}}]);
     let fixture =
-        Schedule::with_settings(server, |settings| settings.with("alerts.rules", rules)).await;
-    fixture.run(REJECTING).await;
-    fixture.add("a,checked,unknown,discarded,b", "0").await;
+        Fixture::with_settings(server, |settings| settings.with("alerts.rules", rules)).await;
+    fixture.run_sql(REJECT_THREE_TYPES_SQL).await;
+    fixture.add_events("a,checked,unknown,discarded,b", "0").await;
     let mut relay = Relay::start(&fixture.settings);
-    assert_eq!(types(&mut relay, 2).await, ["a", "b"]);
+    assert_eq!(wait_for_event_types(&mut relay, 2).await, ["a", "b"]);
     // A slot can deliver a commit before other sessions see it.
     wait_until("the move to be visible", async || {
         fixture.database.sql().value("SELECT 1 FROM outbox WHERE event_type = 'b'").await
@@ -46,11 +46,13 @@ async fn a_rejected_row_is_kept_and_reported_and_stops_no_other(server: Server) 
     // The stored errors start with the SQLSTATEs check_violation, foreign_key_violation and raise_exception.
     assert_eq!(
         fixture
-            .value(&format!("SELECT array_agg(left(error, 5) ORDER BY schedule_id) FROM {TABLE}"))
+            .query_value(&format!(
+                "SELECT array_agg(left(error, 5) ORDER BY schedule_id) FROM {SCHEDULE_TABLE}"
+            ))
             .await,
         "{23514,23503,P0001}"
     );
-    let error = fixture.command("wait", &[]).unwrap_err();
+    let error = fixture.run_command("wait", &[]).unwrap_err();
     assert!(error.contains("rejected 3 scheduled events"), "{error}");
     relay
         .wait_status("the alert", |status| {
@@ -61,9 +63,9 @@ async fn a_rejected_row_is_kept_and_reported_and_stops_no_other(server: Server) 
     assert_eq!(relay.metric("pgoutbox_schedule_failed_rows", &[]).await, Some(3.0));
 
     // Correct the rows, and retry them with the statement that `wait` has suggested.
-    fixture.run(&format!("UPDATE {TABLE} SET event_type = 'a'")).await;
+    fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET event_type = 'a'")).await;
     let retry_sql = error.split('`').find(|part| part.starts_with("UPDATE")).unwrap();
-    fixture.run(retry_sql).await;
+    fixture.run_sql(retry_sql).await;
     relay.wait_printed(5).await;
 }
 
@@ -71,68 +73,73 @@ async fn a_missing_partition_is_retried(server: Server) {
     let table = "CREATE TABLE outbox (id uuid DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text, event_type text, payload jsonb)
                      PARTITION BY LIST (event_type);
                  CREATE TABLE b PARTITION OF outbox FOR VALUES IN ('b')";
-    let fixture = Schedule::new(server, table, |settings| settings).await;
+    let fixture = Fixture::with_setup_sql(server, table, |settings| settings).await;
     // These 120 rows have no partition. They are more than the relay can record as failed, or retry, in one pass.
-    fixture.run(&format!("INSERT INTO {TABLE} (aggregate_type, aggregate_id, event_type, deliver_at) SELECT 'order', n, 'a', now() FROM generate_series(1, 120) AS n")).await;
-    fixture.add("b", "0").await;
+    fixture.run_sql(&format!("INSERT INTO {SCHEDULE_TABLE} (aggregate_type, aggregate_id, event_type, deliver_at) SELECT 'order', n, 'a', now() FROM generate_series(1, 120) AS n")).await;
+    fixture.add_events("b", "0").await;
     let mut relay = Relay::start(&fixture.settings);
-    fixture.wait_for_row("schedule_retry_at IS NOT NULL").await;
-    assert_eq!(types(&mut relay, 1).await, ["b"]);
+    fixture.wait_for_scheduled_row("schedule_retry_at IS NOT NULL").await;
+    assert_eq!(wait_for_event_types(&mut relay, 1).await, ["b"]);
 
-    fixture.run("CREATE TABLE a PARTITION OF outbox FOR VALUES IN ('a')").await;
-    assert_eq!(types(&mut relay, 121).await[120], "a");
+    fixture.run_sql("CREATE TABLE a PARTITION OF outbox FOR VALUES IN ('a')").await;
+    assert_eq!(wait_for_event_types(&mut relay, 121).await[120], "a");
 }
 
 async fn a_row_that_cannot_be_deleted_does_not_enter_the_outbox(server: Server) {
-    let fixture = Schedule::initialized(server).await;
+    let fixture = Fixture::initialized(server).await;
     // `keep` suppresses the deletion of the row `kept`, because NEW is NULL in a DELETE trigger. `cancel` deletes the
     // scheduled row of each event that enters the outbox, which must not count as an error.
-    fixture.run(&format!(
+    fixture.run_sql(&format!(
         "CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
-         CREATE TRIGGER keep BEFORE DELETE ON {TABLE} FOR EACH ROW WHEN (OLD.event_type = 'kept') EXECUTE FUNCTION keep();
-         CREATE FUNCTION cancel() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN DELETE FROM {TABLE} WHERE id = NEW.id; RETURN NEW; END';
+         CREATE TRIGGER keep BEFORE DELETE ON {SCHEDULE_TABLE} FOR EACH ROW WHEN (OLD.event_type = 'kept') EXECUTE FUNCTION keep();
+         CREATE FUNCTION cancel() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN DELETE FROM {SCHEDULE_TABLE} WHERE id = NEW.id; RETURN NEW; END';
          CREATE TRIGGER cancel AFTER INSERT ON outbox FOR EACH ROW EXECUTE FUNCTION cancel()"
     ))
     .await;
-    fixture.add("kept,other", "0").await;
+    fixture.add_events("kept,other", "0").await;
     let mut relay = Relay::start(&fixture.settings);
-    assert_eq!(types(&mut relay, 1).await[0], "other");
-    fixture.wait_for_row("event_type = 'kept' AND error LIKE '%prevented the deletion%'").await;
+    assert_eq!(wait_for_event_types(&mut relay, 1).await[0], "other");
+    fixture
+        .wait_for_scheduled_row("event_type = 'kept' AND error LIKE '%prevented the deletion%'")
+        .await;
 }
 
 async fn an_unreadable_schedule_fails_wait_but_not_trace(server: Server) {
-    let fixture = Schedule::initialized(server).await;
+    let fixture = Fixture::initialized(server).await;
     let _relay = Relay::streaming(&fixture.settings).await;
-    fixture.add("sent", "0").await;
-    fixture.command("wait", &[]).unwrap();
+    fixture.add_events("sent", "0").await;
+    fixture.run_command("wait", &[]).unwrap();
 
-    fixture.run(&format!("ALTER TABLE {TABLE} ENABLE ROW LEVEL SECURITY")).await;
-    fixture.add("hidden", "0").await;
-    assert!(fixture.command("wait", &[]).unwrap_err().contains("row-level security"));
-    assert!(fixture.command("trace", &["--key", "k"]).unwrap().contains("delivered"));
+    fixture.run_sql(&format!("ALTER TABLE {SCHEDULE_TABLE} ENABLE ROW LEVEL SECURITY")).await;
+    fixture.add_events("hidden", "0").await;
+    assert!(fixture.run_command("wait", &[]).unwrap_err().contains("row-level security"));
+    assert!(fixture.run_command("trace", &["--key", "k"]).unwrap().contains("delivered"));
     // For a key without any other event, `trace` has no answer without the schedule table.
-    assert!(fixture.command("trace", &["--key", "other"]).unwrap_err().contains(TABLE));
+    assert!(
+        fixture.run_command("trace", &["--key", "other"]).unwrap_err().contains(SCHEDULE_TABLE)
+    );
 }
 
 async fn the_fix_for_a_replaced_enum_works(server: Server) {
     let table = "CREATE TYPE kind AS ENUM ('a');
                  CREATE TABLE outbox (id serial PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text, payload jsonb,
                      kind kind DEFAULT 'a', schedule_id text)";
-    let fixture = Schedule::new(server, table, |settings| settings).await;
-    fixture.add("a", "0").await;
+    let fixture = Fixture::with_setup_sql(server, table, |settings| settings).await;
+    fixture.add_events("a", "0").await;
 
     // Only the outbox gets the new enum, so the schedule table's column keeps the old type.
-    fixture.run("ALTER TYPE kind RENAME TO old; CREATE TYPE kind AS ENUM ('a', 'b'); ALTER TABLE outbox ALTER kind DROP DEFAULT, ALTER kind TYPE kind USING kind::text::kind").await;
-    let fix = check(&fixture.settings).await.fix("warning", &["column `kind`"]);
-    fixture.run(fix.trim_matches('`')).await;
+    fixture.run_sql("ALTER TYPE kind RENAME TO old; CREATE TYPE kind AS ENUM ('a', 'b'); ALTER TABLE outbox ALTER kind DROP DEFAULT, ALTER kind TYPE kind USING kind::text::kind").await;
+    let fix =
+        check(&fixture.settings).await.expect_finding_and_get_fix("warning", &["column `kind`"]);
+    fixture.run_sql(fix.trim_matches('`')).await;
     Relay::start(&fixture.settings).wait_printed(1).await;
 }
 
 async fn moving_stops_while_the_columns_differ(server: Server) {
-    let fixture = Schedule::initialized(server).await;
-    fixture.add("a", "-1 hour").await;
+    let fixture = Fixture::initialized(server).await;
+    fixture.add_events("a", "-1 hour").await;
     // Backdate the row's creation, so that it counts as an hour overdue, and give `payload` another type than in the outbox.
-    fixture.run(&format!("UPDATE {TABLE} SET schedule_created_at = deliver_at; ALTER TABLE {TABLE} ALTER payload TYPE text, ALTER payload SET DEFAULT 'x'; ALTER TABLE outbox ADD harmless int")).await;
+    fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET schedule_created_at = deliver_at; ALTER TABLE {SCHEDULE_TABLE} ALTER payload TYPE text, ALTER payload SET DEFAULT 'x'; ALTER TABLE outbox ADD harmless int")).await;
 
     let mut relay = Relay::streaming(&fixture.settings).await;
     let mut browser = Browser::start().await;
@@ -144,8 +151,8 @@ async fn moving_stops_while_the_columns_differ(server: Server) {
 
     let fix = check(&fixture.settings.clone().with_free_http_port())
         .await
-        .fix("warning", &["column `payload`"]);
-    fixture.run(fix.trim_matches('`')).await;
+        .expect_finding_and_get_fix("warning", &["column `payload`"]);
+    fixture.run_sql(fix.trim_matches('`')).await;
     relay.wait_printed(1).await;
     wait_until("no overdue row", async || {
         relay.metric("pgoutbox_schedule_overdue_rows", &[]).await.filter(|rows| *rows == 0.0)

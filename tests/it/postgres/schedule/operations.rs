@@ -6,7 +6,7 @@
 
 use serde_json::json;
 
-use super::{Schedule, TABLE, types};
+use super::{Fixture, SCHEDULE_TABLE, wait_for_event_types};
 use crate::admin::setup::check;
 use crate::support::{PrivatePostgres, Relay, Server, Settings, wait_until};
 
@@ -16,19 +16,19 @@ on_postgres!(a_subscriber_takes_over_once_its_subscription_is_dropped);
 /// While a subscription fills the schedule table, the subscriber's relay must leave the due rows to the publisher's relay.
 async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server) {
     let cluster = PrivatePostgres::start(server, &[]).await;
-    let old = Schedule::on(&cluster).await;
-    let new = Schedule::on(&cluster).await;
+    let old = Fixture::uninitialized_on(&cluster).await;
+    let new = Fixture::uninitialized_on(&cluster).await;
     old.init().unwrap();
     new.init().unwrap();
-    old.add("cancelled,due", "0").await;
-    old.run(&format!("CREATE PUBLICATION move FOR TABLE {TABLE}")).await;
-    old.value("SELECT pg_create_logical_replication_slot('move', 'pgoutput')").await;
+    old.add_events("cancelled,due", "0").await;
+    old.run_sql(&format!("CREATE PUBLICATION move FOR TABLE {SCHEDULE_TABLE}")).await;
+    old.query_value("SELECT pg_create_logical_replication_slot('move', 'pgoutput')").await;
     let url = old.database.admin_url();
-    new.run(&format!(
+    new.run_sql(&format!(
         "CREATE SUBSCRIPTION move CONNECTION '{url}' PUBLICATION move WITH (create_slot = false)"
     ))
     .await;
-    new.wait_for_row("event_type = 'due'").await;
+    new.wait_for_scheduled_row("event_type = 'due'").await;
 
     let mut relay = Relay::start(&new.settings);
     relay.wait_for_log(&["subscription `move`", "only the publisher's relay"]).await;
@@ -36,32 +36,32 @@ async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server
         .wait_status("it", |status| status["monitor"]["schedules"][0]["subscription"] == "move")
         .await;
 
-    old.run(&format!("DELETE FROM {TABLE} WHERE event_type = 'cancelled'")).await;
-    old.add("pending", "1 day").await;
-    new.wait_for_row("event_type = 'pending'").await;
-    new.run("DROP SUBSCRIPTION move").await;
-    assert_eq!(types(&mut relay, 1).await, ["due"]);
+    old.run_sql(&format!("DELETE FROM {SCHEDULE_TABLE} WHERE event_type = 'cancelled'")).await;
+    old.add_events("pending", "1 day").await;
+    new.wait_for_scheduled_row("event_type = 'pending'").await;
+    new.run_sql("DROP SUBSCRIPTION move").await;
+    assert_eq!(wait_for_event_types(&mut relay, 1).await, ["due"]);
 
     // Logical replication does not copy sequences, so `check` warns and `init` advances the sequence of `schedule_id`.
     let findings = check(&new.settings.clone().with_free_http_port()).await;
-    assert!(findings.fix("warning", &["`schedule_id`"]).contains("setval"));
+    assert!(findings.expect_finding_and_get_fix("warning", &["`schedule_id`"]).contains("setval"));
     assert!(new.init().unwrap().contains("advanced"));
-    new.add("a,b,c", "0").await;
-    assert_eq!(types(&mut relay, 4).await, ["due", "a", "b", "c"]);
+    new.add_events("a,b,c", "0").await;
+    assert_eq!(wait_for_event_types(&mut relay, 4).await, ["due", "a", "b", "c"]);
 }
 
 /// Runs `init`, schema migrations, `recover`, `reshard` and `drop`. The role `app` owns the outbox, and `admin` has the
 /// privileges that a managed service grants.
 async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
     let cluster = PrivatePostgres::start(server, &[]).await;
-    let mut fixture = Schedule::on(&cluster).await;
+    let mut fixture = Fixture::uninitialized_on(&cluster).await;
     let name = fixture.database.name().to_owned();
-    fixture.run(&format!(
+    fixture.run_sql(&format!(
         "CREATE ROLE app; CREATE ROLE admin LOGIN REPLICATION CREATEROLE PASSWORD 'admin' IN ROLE app, pg_monitor, pg_signal_backend;
          ALTER DATABASE {name} OWNER TO admin; GRANT CREATE ON SCHEMA public TO app"
     ))
     .await;
-    let url = cluster.cluster().url_of("admin", "admin", &name);
+    let url = cluster.cluster().url_for_role("admin", "admin", &name);
     let as_admin = |settings: &Settings, command: &str, arguments: &[&str]| {
         let output = Relay::command(settings, command, &[arguments, &["--url", &url]].concat());
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -75,7 +75,7 @@ async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
         &["--print", "--migration", "--create-table", "--partitioned"],
     );
     fixture
-        .run(&format!(
+        .run_sql(&format!(
             "SET ROLE app; {}; RESET ROLE",
             String::from_utf8(printed_migration.stdout).unwrap()
         ))
@@ -84,42 +84,42 @@ async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
         fixture.settings.with("source.postgres.tables.0.retention", json!({"keep": "1h"}));
     as_admin(&fixture.settings, "init", &["--create-table", "--partitioned"]);
     assert_eq!(
-        fixture.value("SELECT count(*) > 0 FROM pg_tables WHERE tablename ~ 'receipt'").await,
+        fixture.query_value("SELECT count(*) > 0 FROM pg_tables WHERE tablename ~ 'receipt'").await,
         "t"
     );
 
     // The application can alter both tables, although it may not create objects in the relay's schema.
     let migration = |column: &str| {
         format!(
-            "SET ROLE app; ALTER TABLE outbox ADD {column} text; ALTER TABLE {TABLE} ADD {column} text; RESET ROLE"
+            "SET ROLE app; ALTER TABLE outbox ADD {column} text; ALTER TABLE {SCHEDULE_TABLE} ADD {column} text; RESET ROLE"
         )
     };
-    fixture.run(&migration("tenant")).await;
+    fixture.run_sql(&migration("tenant")).await;
     assert_eq!(
-        fixture.value("SELECT has_schema_privilege('app', 'pgoutbox', 'CREATE')").await,
+        fixture.query_value("SELECT has_schema_privilege('app', 'pgoutbox', 'CREATE')").await,
         "f"
     );
 
     // An earlier release left the administrator as the schedule table's owner. `check` reports that, and `init` repairs it.
-    fixture.run(&format!("ALTER TABLE {TABLE} OWNER TO admin")).await;
+    fixture.run_sql(&format!("ALTER TABLE {SCHEDULE_TABLE} OWNER TO admin")).await;
     assert!(
         check(&fixture.settings)
             .await
-            .fix("warning", &["belongs to admin"])
+            .expect_finding_and_get_fix("warning", &["belongs to admin"])
             .contains("OWNER TO app")
     );
     assert!(as_admin(&fixture.settings, "init", &[]).contains("changed"));
-    fixture.run(&migration("region")).await;
+    fixture.run_sql(&migration("region")).await;
 
     let mut relay = Relay::streaming(&fixture.settings).await;
-    fixture.add("first", "0").await;
-    assert_eq!(types(&mut relay, 1).await, ["first"]);
+    fixture.add_events("first", "0").await;
+    assert_eq!(wait_for_event_types(&mut relay, 1).await, ["first"]);
     relay.terminate().await;
 
     // Lose the slot, and recover the row that it has missed.
     fixture.database.drop_slots().await;
-    fixture.run("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('order', 'k', 'missed')").await;
-    fixture.command("recover", &[]).unwrap();
+    fixture.run_sql("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('order', 'k', 'missed')").await;
+    fixture.run_command("recover", &[]).unwrap();
     let mut relay = Relay::start(&fixture.settings);
     wait_until("the backfill", async || {
         relay.printed().into_iter().find(|event| event["event_type"] == "missed")
@@ -127,22 +127,23 @@ async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
     .await;
     // `reshard` is refused until the backfill has ended.
     let dry_run = ["--to", "2", "--dry-run", "--url", &url];
-    wait_until("the end of the backfill", async || fixture.command("reshard", &dry_run).ok()).await;
+    wait_until("the end of the backfill", async || fixture.run_command("reshard", &dry_run).ok())
+        .await;
 
     fixture.settings = fixture.settings.with_shards(2);
     as_admin(&fixture.settings, "reshard", &["--to", "2"]);
     relay.kill();
     let mut shards = [0, 1].map(|shard| Relay::start_shard(&fixture.settings, shard));
-    fixture.add("sharded", "0").await;
+    fixture.add_events("sharded", "0").await;
     wait_until("the event", async || {
         shards.iter().flat_map(Relay::printed).find(|event| event["event_type"] == "sharded")
     })
     .await;
-    fixture.command("wait", &[]).unwrap();
+    fixture.run_command("wait", &[]).unwrap();
 
     for shard in &mut shards {
         shard.terminate().await;
     }
     as_admin(&fixture.settings, "drop", &[]);
-    assert_eq!(fixture.value("SELECT count(*) FROM pg_replication_slots").await, "0");
+    assert_eq!(fixture.query_value("SELECT count(*) FROM pg_replication_slots").await, "0");
 }

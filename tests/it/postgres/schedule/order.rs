@@ -6,8 +6,8 @@
 
 use serde_json::json;
 
-use super::{Schedule, TABLE, types};
-use crate::support::{HttpMock, PrivatePostgres, Relay, Server, sized, wait_until};
+use super::{Fixture, SCHEDULE_TABLE, wait_for_event_types};
+use crate::support::{HttpMock, PrivatePostgres, Relay, Server, small_unless_soak, wait_until};
 
 on_postgres!(
     a_locked_aggregate_keeps_its_order,
@@ -21,48 +21,51 @@ on_each_postgres!(a_mass_cancellation_delays_only_its_keys);
 /// The outbox has a foreign key to the aggregate's row, so the application's lock on that row blocks the move.
 async fn a_locked_aggregate_keeps_its_order(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
-    let fixture = Schedule::on(&postgres).await;
+    let fixture = Fixture::uninitialized_on(&postgres).await;
     fixture.init().unwrap();
-    fixture.run("CREATE TABLE orders (id text PRIMARY KEY); INSERT INTO orders VALUES ('k'), ('free'); ALTER TABLE outbox ADD FOREIGN KEY (aggregate_id) REFERENCES orders").await;
+    fixture.run_sql("CREATE TABLE orders (id text PRIMARY KEY); INSERT INTO orders VALUES ('k'), ('free'); ALTER TABLE outbox ADD FOREIGN KEY (aggregate_id) REFERENCES orders").await;
     // The events 1 to 40 became due 100 ms apart. Older rows are retried less often, so newer ones could overtake them.
-    fixture.run(&format!(
-        "INSERT INTO {TABLE} (aggregate_type, aggregate_id, event_type, deliver_at, schedule_created_at)
+    fixture.run_sql(&format!(
+        "INSERT INTO {SCHEDULE_TABLE} (aggregate_type, aggregate_id, event_type, deliver_at, schedule_created_at)
          SELECT 'order', 'k', n, at, at FROM generate_series(1, 40) AS n, LATERAL (SELECT now() - (40 - n) * interval '100 ms' AS at) AS due"
     ))
     .await;
-    fixture.add_for("free", "free", "0").await;
+    fixture.add_events_for_key("free", "free", "0").await;
 
     let application = fixture.database.connect().await;
     application.run("BEGIN; SELECT FROM orders WHERE id = 'k' FOR UPDATE").await;
     let mut relay = Relay::start(&fixture.settings);
-    assert_eq!(types(&mut relay, 1).await, ["free"]);
+    assert_eq!(wait_for_event_types(&mut relay, 1).await, ["free"]);
     application.run("COMMIT").await;
-    fixture.add("41", "0").await;
-    assert_eq!(types(&mut relay, 42).await[1..], Vec::from_iter((1..=41).map(|n| n.to_string())));
+    fixture.add_events("41", "0").await;
+    assert_eq!(
+        wait_for_event_types(&mut relay, 42).await[1..],
+        Vec::from_iter((1..=41).map(|n| n.to_string()))
+    );
 }
 
 async fn a_row_in_an_open_transaction_delays_only_its_key(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
-    let fixture = Schedule::on(&postgres).await;
+    let fixture = Fixture::uninitialized_on(&postgres).await;
     fixture.init().unwrap();
-    fixture.add("earlier,held", "-1 min").await;
+    fixture.add_events("earlier,held", "-1 min").await;
     // The followers are more than the relay moves in one batch.
-    fixture.add(&["follower"; 3000].join(","), "-1 min").await;
-    fixture.add_for("conflicting", &["conflicting"; 100].join(","), "0").await;
-    fixture.add_for("free", "free", "0").await;
+    fixture.add_events(&["follower"; 3000].join(","), "-1 min").await;
+    fixture.add_events_for_key("conflicting", &["conflicting"; 100].join(","), "0").await;
+    fixture.add_events_for_key("free", "free", "0").await;
 
     // The open transaction locks the row `held`, and occupies the outbox IDs of the `conflicting` rows.
     let application = fixture.database.connect().await;
     application.run(&format!(
-        "BEGIN; DELETE FROM {TABLE} WHERE event_type = 'held';
-         INSERT INTO outbox SELECT id, aggregate_type, aggregate_id, event_type FROM {TABLE} WHERE event_type = 'conflicting'"
+        "BEGIN; DELETE FROM {SCHEDULE_TABLE} WHERE event_type = 'held';
+         INSERT INTO outbox SELECT id, aggregate_type, aggregate_id, event_type FROM {SCHEDULE_TABLE} WHERE event_type = 'conflicting'"
     )).await;
     let mut relay = Relay::start(&fixture.settings);
-    assert_eq!(types(&mut relay, 2).await, ["earlier", "free"]);
+    assert_eq!(wait_for_event_types(&mut relay, 2).await, ["earlier", "free"]);
 
     application.run("ROLLBACK").await;
     // Wait for all events: 3,000 followers, 100 conflicting ones, and the three others.
-    let mut sent = types(&mut relay, 3103).await;
+    let mut sent = wait_for_event_types(&mut relay, 3103).await;
     sent.retain(|event_type| event_type != "conflicting");
     sent.dedup();
     assert_eq!(sent, ["earlier", "free", "held", "follower"]);
@@ -71,51 +74,55 @@ async fn a_row_in_an_open_transaction_delays_only_its_key(server: Server) {
 /// The first row of key `k` is waiting for a retry. Five rows of other keys then fail, which makes the relay's next scan
 /// resume between that row and its follower. The follower must still wait.
 async fn a_retried_row_is_not_overtaken_while_another_key_fails(server: Server) {
-    let fixture = Schedule::initialized(server).await;
-    fixture.run(
+    let fixture = Fixture::initialized(server).await;
+    fixture.run_sql(
         "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE lock_not_available; END $$;
          CREATE TRIGGER refuse BEFORE INSERT ON outbox FOR EACH ROW WHEN (NEW.event_type = 'locked') EXECUTE FUNCTION refuse()",
     )
     .await;
-    fixture.add("locked", "-1 min").await;
+    fixture.add_events("locked", "-1 min").await;
     for key in 0..5 {
-        fixture.add_for(&key.to_string(), "locked", "-50 s").await;
+        fixture.add_events_for_key(&key.to_string(), "locked", "-50 s").await;
     }
     // Make the row of key `k` look as if it had failed with lock_not_available, and is never due for its retry.
-    fixture.run(&format!("UPDATE {TABLE} SET error = '55P03', schedule_retry_at = 'infinity' WHERE aggregate_id = 'k'")).await;
-    fixture.add("follower", "-40 s").await;
+    fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET error = '55P03', schedule_retry_at = 'infinity' WHERE aggregate_id = 'k'")).await;
+    fixture.add_events("follower", "-40 s").await;
 
     let mut relay = Relay::start(&fixture.settings);
-    fixture.wait_for_row("aggregate_id = '4' AND error IS NOT NULL").await;
-    fixture.add_for("free", "free", "0").await;
-    assert_eq!(types(&mut relay, 1).await, ["free"]);
+    fixture.wait_for_scheduled_row("aggregate_id = '4' AND error IS NOT NULL").await;
+    fixture.add_events_for_key("free", "free", "0").await;
+    assert_eq!(wait_for_event_types(&mut relay, 1).await, ["free"]);
 }
 
 /// An uncommitted deletion locks more rows than one scan of the schedule visits, and more keys than the relay remembers
 /// as delayed. The relay must still reach `free`, and keep `follower` behind `held`.
 async fn a_mass_cancellation_delays_only_its_keys(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
-    let fixture = Schedule::on(&postgres).await;
+    let fixture = Fixture::uninitialized_on(&postgres).await;
     fixture.init().unwrap();
-    let rows: u64 = sized(45_000, 5_000_000);
-    fixture.add("held", "-1 hour").await;
-    fixture.run(&format!(
-        "INSERT INTO {TABLE} (aggregate_type, aggregate_id, event_type, deliver_at)
+    let rows: u64 = small_unless_soak(45_000, 5_000_000);
+    fixture.add_events("held", "-1 hour").await;
+    fixture.run_sql(&format!(
+        "INSERT INTO {SCHEDULE_TABLE} (aggregate_type, aggregate_id, event_type, deliver_at)
          SELECT 'order', n, 'cancelled', now() - interval '1 min' FROM generate_series(1, {rows}) AS n"
     ))
     .await;
-    fixture.add("follower", "-30 s").await;
-    fixture.add_for("free", "free", "-20 s").await;
+    fixture.add_events("follower", "-30 s").await;
+    fixture.add_events_for_key("free", "free", "-20 s").await;
 
     let holder = fixture.database.connect().await;
     let canceller = fixture.database.connect().await;
-    holder.run(&format!("BEGIN; SELECT FROM {TABLE} WHERE event_type = 'held' FOR UPDATE")).await;
-    canceller.run(&format!("BEGIN; DELETE FROM {TABLE} WHERE event_type = 'cancelled'")).await;
+    holder
+        .run(&format!("BEGIN; SELECT FROM {SCHEDULE_TABLE} WHERE event_type = 'held' FOR UPDATE"))
+        .await;
+    canceller
+        .run(&format!("BEGIN; DELETE FROM {SCHEDULE_TABLE} WHERE event_type = 'cancelled'"))
+        .await;
     let mut relay = Relay::start(&fixture.settings);
-    assert_eq!(types(&mut relay, 1).await, ["free"]);
+    assert_eq!(wait_for_event_types(&mut relay, 1).await, ["free"]);
     canceller.run("COMMIT").await;
     holder.run("COMMIT").await;
-    assert_eq!(types(&mut relay, 3).await, ["free", "held", "follower"]);
+    assert_eq!(wait_for_event_types(&mut relay, 3).await, ["free", "held", "follower"]);
 }
 
 async fn a_failing_event_does_not_stop_the_schedule(server: Server) {
@@ -124,11 +131,11 @@ async fn a_failing_event_does_not_stop_the_schedule(server: Server) {
     })
     .await;
     let sinks = json!({"out": {"http": {"url": webhook.url}}});
-    let fixture = Schedule::with_settings(server, |settings| settings.with("sinks", sinks)).await;
-    fixture.add("failing", "0").await;
+    let fixture = Fixture::with_settings(server, |settings| settings.with("sinks", sinks)).await;
+    fixture.add_events("failing", "0").await;
     let mut relay = Relay::start(&fixture.settings);
     relay.wait_state("blocked").await;
-    fixture.add_for("other", "healthy", "0").await;
+    fixture.add_events_for_key("other", "healthy", "0").await;
     wait_until("the event of another key", async || {
         webhook.take_requests().into_iter().find(|request| request.contains("healthy"))
     })
@@ -138,11 +145,13 @@ async fn a_failing_event_does_not_stop_the_schedule(server: Server) {
 async fn an_unpublished_table_does_not_stop_the_schedule(server: Server) {
     let tables = json!([{"table": "public.outbox", "schedule": true}, {"table": "public.other"}]);
     let fixture =
-        Schedule::with_settings(server, |settings| settings.with("source.postgres.tables", tables))
+        Fixture::with_settings(server, |settings| settings.with("source.postgres.tables", tables))
             .await;
     let mut relay = Relay::streaming(&fixture.settings).await;
-    fixture.run(&format!("ALTER PUBLICATION {} DROP TABLE other", fixture.database.name())).await;
+    fixture
+        .run_sql(&format!("ALTER PUBLICATION {} DROP TABLE other", fixture.database.name()))
+        .await;
     relay.wait_state("halted").await;
-    fixture.add("a", "0").await;
-    assert_eq!(types(&mut relay, 1).await, ["a"]);
+    fixture.add_events("a", "0").await;
+    assert_eq!(wait_for_event_types(&mut relay, 1).await, ["a"]);
 }

@@ -3,14 +3,17 @@
 //! Each event is identified by its event type, and is scheduled with a delay, which is negative if it is already
 //! overdue. `add_events` takes comma-separated types and uses the key `k`.
 
-use super::{Schedule, types};
+use super::{Fixture, wait_for_event_types};
 use crate::support::{Relay, Server};
 
 on_each_postgres!(the_printed_migrations_create_a_usable_schedule_under_any_name);
-on_postgres!(init_refuses_a_subscriber_and_row_level_security, a_schedule_belongs_to_one_outbox);
+on_postgres!(
+    init_refuses_a_publication_of_all_tables_and_row_level_security,
+    a_schedule_belongs_to_one_outbox
+);
 
 async fn the_printed_migrations_create_a_usable_schedule_under_any_name(server: Server) {
-    let mut fixture = Schedule::without_init(server, "").await;
+    let mut fixture = Fixture::uninitialized_with_setup_sql(server, "").await;
     // The outbox's name has a quote, a format specifier and dollar-quote tags, each of which could break generated SQL.
     fixture.settings = fixture
         .settings
@@ -19,43 +22,48 @@ async fn the_printed_migrations_create_a_usable_schedule_under_any_name(server: 
             "source.postgres.tables.0.schedule",
             serde_json::json!({"table": "scheduled_outbox"}),
         );
-    fixture.run(&fixture.command("init", &["--print", "--migration"]).unwrap()).await;
-    fixture.run("DROP SCHEMA pgoutbox CASCADE").await;
+    fixture.run_sql(&fixture.run_command("init", &["--print", "--migration"]).unwrap()).await;
+    fixture.run_sql("DROP SCHEMA pgoutbox CASCADE").await;
     fixture
-        .run(&fixture.command("init", &["--print", "--migration", "--schedule-only"]).unwrap())
+        .run_sql(
+            &fixture.run_command("init", &["--print", "--migration", "--schedule-only"]).unwrap(),
+        )
         .await;
-    fixture.add("a", "0").await;
+    fixture.add_events("a", "0").await;
     fixture.init().unwrap();
-    assert_eq!(types(&mut Relay::start(&fixture.settings), 1).await, ["a"]);
+    assert_eq!(wait_for_event_types(&mut Relay::start(&fixture.settings), 1).await, ["a"]);
 }
 
 /// A publication of all tables would include the new schedule table, which could break a subscriber that lacks it.
-async fn init_refuses_a_subscriber_and_row_level_security(server: Server) {
-    let mut fixture =
-        Schedule::without_init(server, "CREATE PUBLICATION everything FOR ALL TABLES").await;
+async fn init_refuses_a_publication_of_all_tables_and_row_level_security(server: Server) {
+    let mut fixture = Fixture::uninitialized_with_setup_sql(
+        server,
+        "CREATE PUBLICATION everything FOR ALL TABLES",
+    )
+    .await;
     assert!(fixture.init().unwrap_err().contains("publication everything"));
     fixture.settings = fixture
         .settings
         .with("source.postgres.tables.0.schedule", serde_json::json!({"allow_published": true}));
-    fixture.run("ALTER TABLE outbox ENABLE ROW LEVEL SECURITY").await;
+    fixture.run_sql("ALTER TABLE outbox ENABLE ROW LEVEL SECURITY").await;
     assert!(fixture.init().unwrap_err().contains("row-level security"));
-    fixture.run("ALTER TABLE outbox DISABLE ROW LEVEL SECURITY").await;
+    fixture.run_sql("ALTER TABLE outbox DISABLE ROW LEVEL SECURITY").await;
     fixture.init().unwrap();
 }
 
 async fn a_schedule_belongs_to_one_outbox(server: Server) {
-    let mut fixture = Schedule::initialized(server).await;
-    fixture.add("a", "0").await;
+    let mut fixture = Fixture::initialized(server).await;
+    fixture.add_events("a", "0").await;
 
     // Another outbox, `events`, cannot use the schedule table of `outbox`.
     let tables =
         serde_json::json!([{"table": "public.events", "schedule": {"table": "scheduled_outbox"}}]);
     fixture.settings = fixture.settings.with("source.postgres.tables", tables);
     assert!(fixture.init().unwrap().contains("belongs to the outbox `public.outbox`"));
-    assert!(fixture.command("wait", &[]).unwrap_err().contains("belongs to"));
+    assert!(fixture.run_command("wait", &[]).unwrap_err().contains("belongs to"));
 
     // Once `outbox` is renamed, `init` reports the orphaned schedule table. `events` takes it over if it names it explicitly.
-    fixture.run("ALTER TABLE outbox RENAME TO retired").await;
+    fixture.run_sql("ALTER TABLE outbox RENAME TO retired").await;
     let with_explicit_schedule_table = fixture.settings.clone();
     fixture.settings = fixture.settings.with("source.postgres.tables.0.schedule", true);
     assert!(
@@ -63,5 +71,5 @@ async fn a_schedule_belongs_to_one_outbox(server: Server) {
     );
     fixture.settings = with_explicit_schedule_table;
     fixture.init().unwrap();
-    assert_eq!(types(&mut Relay::start(&fixture.settings), 1).await, ["a"]);
+    assert_eq!(wait_for_event_types(&mut Relay::start(&fixture.settings), 1).await, ["a"]);
 }

@@ -5,8 +5,8 @@
 
 use serde_json::{Value, json};
 
-use super::{MODES, Scene, Set, command};
-use crate::support::{Reader, Server, wait_until, wait_while_moving};
+use super::{Fixture, SOURCE_MODES, ShardSet, run_command};
+use crate::support::{Reader, Server, wait_until, wait_while_progressing};
 
 on_postgres!(
     clean_waits_for_a_stopped_shard,
@@ -15,51 +15,56 @@ on_postgres!(
 );
 
 async fn clean_waits_for_a_stopped_shard(server: Server) {
-    let fixture = cleanable(server, "wal").await;
-    let set = fixture.init(2);
-    let _first = set.start(0);
-    insert_expired(&fixture, 0).await;
-    insert_expired(&fixture, 1).await;
-    wait_published(&fixture, 0).await;
+    let fixture = fixture_with_delete_grant(server, "wal").await;
+    let set = fixture.init_set(2);
+    let _first = set.start_shard(0);
+    insert_expired_in_shard(&fixture, 0).await;
+    insert_expired_in_shard(&fixture, 1).await;
+    wait_shard_processed(&fixture, 0).await;
 
     // The report names the stopped shard as the reason for keeping rows.
     let report: Value = serde_json::from_str(&clean(&set).unwrap()).unwrap();
-    assert!(report["tables"][0]["held_back"].to_string().contains(&fixture.slot(1, 2)), "{report}");
-    let kept = format!("SELECT 1 FROM outbox WHERE aggregate_id = '{}'", fixture.key(1, 2).await);
+    assert!(
+        report["tables"][0]["held_back"].to_string().contains(&fixture.slot_name(1, 2)),
+        "{report}"
+    );
+    let kept =
+        format!("SELECT 1 FROM outbox WHERE aggregate_id = '{}'", fixture.key_in_shard(1, 2).await);
     assert!(fixture.database.sql().value(&kept).await.is_some());
 
-    let _second = set.start(1);
+    let _second = set.start_shard(1);
     clean_until_empty(&fixture, &set).await;
     Reader::new(&fixture.topics).read_count(2);
 }
 
 async fn a_quiet_shard_does_not_block_clean(server: Server) {
-    for mode in MODES {
-        let fixture = cleanable(server, mode).await;
-        let set = fixture.init(2);
-        let _relays = set.streaming().await;
-        insert_expired(&fixture, 1).await;
+    for mode in SOURCE_MODES {
+        let fixture = fixture_with_delete_grant(server, mode).await;
+        let set = fixture.init_set(2);
+        let _relays = set.start_all_and_wait().await;
+        insert_expired_in_shard(&fixture, 1).await;
         clean_until_empty(&fixture, &set).await;
     }
 }
 
 async fn clean_deletes_nothing_until_init_restores_a_missing_state(server: Server) {
-    let fixture = cleanable(server, "table").await;
-    let set = fixture.init(2);
-    let _first = set.start(0);
-    insert_expired(&fixture, 0).await;
-    insert_expired(&fixture, 1).await;
-    wait_published(&fixture, 0).await;
-    let delete = format!("DELETE FROM pgoutbox.relay WHERE slot LIKE '{}%'", fixture.slot(1, 2));
+    let fixture = fixture_with_delete_grant(server, "table").await;
+    let set = fixture.init_set(2);
+    let _first = set.start_shard(0);
+    insert_expired_in_shard(&fixture, 0).await;
+    insert_expired_in_shard(&fixture, 1).await;
+    wait_shard_processed(&fixture, 0).await;
+    let delete =
+        format!("DELETE FROM pgoutbox.relay WHERE slot LIKE '{}%'", fixture.slot_name(1, 2));
     fixture.database.sql().run(&delete).await;
 
     // Whether or not `clean` fails, it must mention the missing shard and keep both rows.
     let (Ok(output) | Err(output)) = clean(&set);
-    assert!(output.contains("shard") || output.contains(&fixture.slot(1, 2)), "{output}");
-    assert_eq!(count(&fixture).await, "2");
+    assert!(output.contains("shard") || output.contains(&fixture.slot_name(1, 2)), "{output}");
+    assert_eq!(count_rows(&fixture).await, "2");
 
-    fixture.admin(&set.settings, "init", &[]).unwrap();
-    let _second = set.start(1);
+    fixture.admin_command(&set.settings, "init", &[]).unwrap();
+    let _second = set.start_shard(1);
     let mut reader = Reader::new(&fixture.topics);
     reader.read_until("the row of the restored shard", |records| {
         records.iter().any(|record| record.text() == "{\"n\": 1}")
@@ -67,8 +72,8 @@ async fn clean_deletes_nothing_until_init_restores_a_missing_state(server: Serve
     clean_until_empty(&fixture, &set).await;
 }
 
-async fn cleanable(server: Server, mode: &str) -> Scene {
-    let fixture = Scene::new(server, mode).await;
+async fn fixture_with_delete_grant(server: Server, mode: &str) -> Fixture {
+    let fixture = Fixture::new(server, mode).await;
     let role = fixture.database.name();
     fixture.database.sql().run(&format!("GRANT DELETE ON outbox TO {role}")).await;
     fixture
@@ -76,42 +81,42 @@ async fn cleanable(server: Server, mode: &str) -> Scene {
 
 /// Runs `pgoutbox clean --json` with a retention of one minute, and returns its output, as an `Err` if it failed.
 /// The relays have no retention, so only this command deletes rows.
-fn clean(set: &Set) -> Result<String, String> {
+fn clean(set: &ShardSet) -> Result<String, String> {
     let retention = json!({"keep": "1m"});
     let settings = set.settings.clone().with("source.postgres.tables.0.retention", retention);
-    command(&settings, "clean", &["--json"])
+    run_command(&settings, "clean", &["--json"])
 }
 
-async fn clean_until_empty(fixture: &Scene, set: &Set) {
-    wait_while_moving("`clean` to delete every row", async || {
+async fn clean_until_empty(fixture: &Fixture, set: &ShardSet) {
+    wait_while_progressing("`clean` to delete every row", async || {
         clean(set).unwrap();
-        let rows = count(fixture).await;
+        let rows = count_rows(fixture).await;
         if rows == "0" { Ok(()) } else { Err(rows) }
     })
     .await;
 }
 
 /// Commits a two-day-old event for shard `index` of 2. The payload's member `n` is that index.
-async fn insert_expired(fixture: &Scene, index: u16) {
+async fn insert_expired_in_shard(fixture: &Fixture, index: u16) {
     let insert = format!(
         "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, created_at)
          VALUES ('order', '{}', 'old', '{{\"n\": {index}}}', now() - interval '2 days')",
-        fixture.key(index, 2).await
+        fixture.key_in_shard(index, 2).await
     );
     fixture.database.sql().run(&insert).await;
 }
 
 /// Waits until the stored progress of shard `index` of 2, a snapshot in the column `polled`, covers that shard's row.
-async fn wait_published(fixture: &Scene, index: u16) {
+async fn wait_shard_processed(fixture: &Fixture, index: u16) {
     let query = format!(
         "SELECT 1 FROM outbox, pgoutbox.relay
          WHERE slot = '{}/state' AND payload->>'n' = '{index}'
            AND pg_visible_in_snapshot(xid, (polled::jsonb #>> '{{progress,snapshot}}')::pg_snapshot)",
-        fixture.slot(index, 2)
+        fixture.slot_name(index, 2)
     );
     wait_until("the shard's progress", async || fixture.database.sql().value(&query).await).await;
 }
 
-async fn count(fixture: &Scene) -> String {
+async fn count_rows(fixture: &Fixture) -> String {
     fixture.database.sql().value("SELECT count(*) FROM outbox").await.unwrap()
 }

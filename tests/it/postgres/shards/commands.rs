@@ -5,8 +5,8 @@
 
 use serde_json::Value;
 
-use super::{Scene, command};
-use crate::support::{Reader, Server, listed, skip, wait_until};
+use super::{Fixture, run_command};
+use crate::support::{Reader, Server, list_parked, skip_parked, wait_until};
 
 quick!(resend_reaches_every_shard);
 on_postgres!(
@@ -18,69 +18,73 @@ on_postgres!(
 );
 
 async fn status_succeeds_only_if_every_shard_runs(server: Server) {
-    let fixture = Scene::new(server, "wal").await;
-    let set = fixture.init(2);
-    let mut first = set.start(0);
+    let fixture = Fixture::new(server, "wal").await;
+    let set = fixture.init_set(2);
+    let mut first = set.start_shard(0);
     first.wait_state("streaming").await;
-    let output = command(&set.settings, "status", &["--json"]).unwrap_err();
+    let output = run_command(&set.settings, "status", &["--json"]).unwrap_err();
     // Parse only the leading JSON value, because an error message may follow it.
     let status: Value =
         serde_json::Deserializer::from_str(&output).into_iter().next().unwrap().unwrap();
     let shards = &status["shards"];
     assert_eq!([&shards[0]["running"], &shards[1]["running"]], [true, false], "{status}");
     assert_eq!(shards[0]["status"]["state"], "streaming");
-    assert_eq!(shards[1]["slot"], fixture.slot(1, 2));
-    command(&set.settings, "status", &["--shard", "0"]).unwrap();
+    assert_eq!(shards[1]["slot"], fixture.slot_name(1, 2));
+    run_command(&set.settings, "status", &["--shard", "0"]).unwrap();
 
-    let mut second = set.start(1);
+    let mut second = set.start_shard(1);
     second.wait_state("streaming").await;
-    command(&set.settings, "status", &[]).unwrap();
+    run_command(&set.settings, "status", &[]).unwrap();
 }
 
 async fn check_finds_a_fault_in_any_shard(server: Server) {
-    let fixture = Scene::new(server, "wal").await;
+    let fixture = Fixture::new(server, "wal").await;
     // The topic has one partition and one replica.
     fixture.topics.create("order", 1, 1, &[]).await;
-    let set = fixture.init(2);
-    command(&set.settings, "check", &[]).unwrap();
+    let set = fixture.init_set(2);
+    run_command(&set.settings, "check", &[]).unwrap();
 
-    let publication = fixture.slot(1, 2);
+    let publication = fixture.slot_name(1, 2);
     fixture.database.sql().run(&format!("DROP PUBLICATION {publication}")).await;
-    let output = command(&set.settings, "check", &[]).unwrap_err();
+    let output = run_command(&set.settings, "check", &[]).unwrap_err();
     assert!(output.contains(&publication), "{output}");
-    command(&set.settings, "check", &["--shard", "0"]).unwrap();
+    run_command(&set.settings, "check", &["--shard", "0"]).unwrap();
 }
 
 async fn parked_lists_and_skips_the_events_of_every_shard(server: Server) {
-    let fixture = Scene::new(server, "wal").await;
-    let set = fixture.init(2);
-    fixture.insert_oversized(0, 2, 1).await;
-    fixture.insert_oversized(1, 2, 2).await;
-    let _relays = set.streaming().await;
+    let fixture = Fixture::new(server, "wal").await;
+    let set = fixture.init_set(2);
+    fixture.insert_oversized_in_shard(0, 2, 1).await;
+    fixture.insert_oversized_in_shard(1, 2, 2).await;
+    let _relays = set.start_all_and_wait().await;
     fixture.database.wait_parked([1, 2]).await;
-    assert_eq!(listed(&set.settings, &[]).len(), 2);
-    assert_eq!(listed(&set.settings, &["--shard", "1"]).len(), 1);
+    assert_eq!(list_parked(&set.settings, &[]).len(), 2);
+    assert_eq!(list_parked(&set.settings, &["--shard", "1"]).len(), 1);
 
-    let plan = command(&set.settings, "resend", &["--all"]).unwrap_err();
+    let plan = run_command(&set.settings, "resend", &["--all"]).unwrap_err();
     assert!(plan.contains("2 events whose key has parked events"), "{plan}");
 
-    skip(&set.settings, &[&fixture.database.id(1).await, &fixture.database.id(2).await]);
+    skip_parked(
+        &set.settings,
+        &[&fixture.database.event_id(1).await, &fixture.database.event_id(2).await],
+    );
     fixture.database.wait_parked([]).await;
-    assert_eq!(fixture.database.parked("skipped").await, [1, 2]);
+    assert_eq!(fixture.database.parked_numbers("skipped").await, [1, 2]);
 }
 
 async fn resend_reaches_every_shard(server: Server) {
-    let fixture = Scene::new(server, "wal").await;
-    let set = fixture.init(2);
-    fixture.insert(0, 2, 1).await;
-    fixture.insert(1, 2, 2).await;
-    let _relays = set.streaming().await;
+    let fixture = Fixture::new(server, "wal").await;
+    let set = fixture.init_set(2);
+    fixture.insert_in_shard(0, 2, 1).await;
+    fixture.insert_in_shard(1, 2, 2).await;
+    let _relays = set.start_all_and_wait().await;
     let mut reader = Reader::new(&fixture.topics);
     reader.read_count(2);
 
-    let plan = command(&set.settings, "resend", &["--all", "--shard", "1", "--dry-run"]).unwrap();
+    let plan =
+        run_command(&set.settings, "resend", &["--all", "--shard", "1", "--dry-run"]).unwrap();
     assert!(plan.contains("1 event to") && plan.contains("only 1 of its 2 shards"), "{plan}");
-    let plan = command(&set.settings, "resend", &["--all", "--strict"]).unwrap();
+    let plan = run_command(&set.settings, "resend", &["--all", "--strict"]).unwrap();
     assert!(plan.contains(&format!("2 events to `{}`", fixture.topics.name("order"))), "{plan}");
     let resent = reader.read_to_end().iter().filter(|it| it.header("pgoutbox-resent").is_some());
     let mut resent: Vec<_> = resent.map(crate::support::Record::text).collect();
@@ -89,15 +93,15 @@ async fn resend_reaches_every_shard(server: Server) {
 }
 
 async fn verify_compares_the_events_of_every_shard(server: Server) {
-    let fixture = Scene::new(server, "wal").await;
-    let set = fixture.init(2);
-    fixture.insert(0, 2, 1).await;
-    fixture.insert(1, 2, 2).await;
-    let _relays = set.streaming().await;
+    let fixture = Fixture::new(server, "wal").await;
+    let set = fixture.init_set(2);
+    fixture.insert_in_shard(0, 2, 1).await;
+    fixture.insert_in_shard(1, 2, 2).await;
+    let _relays = set.start_all_and_wait().await;
     Reader::new(&fixture.topics).read_count(2);
 
     let verify = |arguments: &[&str]| -> Value {
-        let output = command(&set.settings, "verify", &[arguments, &["--json"]].concat());
+        let output = run_command(&set.settings, "verify", &[arguments, &["--json"]].concat());
         serde_json::from_str(&output.unwrap()).unwrap()
     };
     wait_until("both events to be compared", async || (verify(&[])["events"] == 2).then_some(()))
@@ -108,11 +112,13 @@ async fn verify_compares_the_events_of_every_shard(server: Server) {
 }
 
 async fn drop_removes_the_whole_set_and_no_single_member(server: Server) {
-    let fixture = Scene::new(server, "wal").await;
-    let set = fixture.init(2);
-    let before = fixture.objects().await;
-    fixture.admin(&set.settings, "drop", &["--slot", &fixture.slot(1, 2)]).unwrap_err();
-    assert_eq!(fixture.objects().await, before);
-    fixture.admin(&set.settings, "drop", &[]).unwrap();
-    assert_eq!(fixture.objects().await, [""; 0]);
+    let fixture = Fixture::new(server, "wal").await;
+    let set = fixture.init_set(2);
+    let before = fixture.slots_publications_and_states().await;
+    fixture
+        .admin_command(&set.settings, "drop", &["--slot", &fixture.slot_name(1, 2)])
+        .unwrap_err();
+    assert_eq!(fixture.slots_publications_and_states().await, before);
+    fixture.admin_command(&set.settings, "drop", &[]).unwrap();
+    assert_eq!(fixture.slots_publications_and_states().await, [""; 0]);
 }

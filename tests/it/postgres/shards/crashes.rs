@@ -4,8 +4,8 @@
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::{Scene, Set, orders, wait_all};
-use crate::support::{Reader, Relay, Server, sized, wait_until};
+use super::{Fixture, ShardSet, order_workload, wait_all_in_state};
+use crate::support::{Reader, Relay, Server, small_unless_soak, wait_until};
 
 on_postgres!(
     killed_resharding_loses_and_reorders_nothing_in_wal_mode,
@@ -13,53 +13,53 @@ on_postgres!(
 );
 
 async fn killed_resharding_loses_and_reorders_nothing_in_wal_mode(server: Server) {
-    reshard_with_kills(Scene::new(server, "wal").await).await;
+    reshard_with_kills(Fixture::new(server, "wal").await).await;
 }
 
 async fn killed_resharding_loses_and_reorders_nothing_when_polling(server: Server) {
-    reshard_with_kills(Scene::new(server, "table").await).await;
+    reshard_with_kills(Fixture::new(server, "table").await).await;
 }
 
 /// Reshards from 1 shard to 4, then to 3, and back to 1. The seed of the workload also selects the kills.
-async fn reshard_with_kills(fixture: Scene) {
+async fn reshard_with_kills(fixture: Fixture) {
     // The topic has three partitions and one replica.
     fixture.topics.create("order", 3, 1, &[]).await;
-    let workload = orders();
+    let workload = order_workload();
     let mut random = StdRng::seed_from_u64(workload.seed);
-    let mut old = fixture.init(1);
-    let mut old_relays = old.streaming().await;
+    let mut old = fixture.init_set(1);
+    let mut old_relays = old.start_all_and_wait().await;
     let load = workload.start(&fixture.database).await;
     let mut reader = Reader::new(&fixture.topics);
 
     for count in [4, 3, 1] {
-        let new = fixture.set(count);
+        let new = fixture.configure_set(count);
         let mut new_relays = Vec::new();
 
         // Interrupt the reshard several times. The new relays start as soon as their stored state exists.
-        let new_state = format!("state {}", fixture.slot(0, count));
-        for _ in 0..sized(3, 8) {
+        let new_state = format!("state {}", fixture.slot_name(0, count));
+        for _ in 0..small_unless_soak(3, 8) {
             kill_reshard(&fixture, &new, &mut random).await;
-            restart_one(&old, &mut old_relays, &mut random);
+            kill_and_restart_random_shard(&old, &mut old_relays, &mut random);
             if !new_relays.is_empty() {
-                restart_one(&new, &mut new_relays, &mut random);
-            } else if fixture.objects().await.contains(&new_state) {
+                kill_and_restart_random_shard(&new, &mut new_relays, &mut random);
+            } else if fixture.slots_publications_and_states().await.contains(&new_state) {
                 new_relays = new.start_all();
             }
         }
 
         fixture.reshard(&new).await;
-        fixture.assert_only(&new).await;
+        fixture.assert_no_other_set_remains(&new).await;
         if new_relays.is_empty() {
             new_relays = new.start_all();
         }
 
         // The old relays still run, and must not deliver.
-        for _ in 0..sized(2, 5) {
+        for _ in 0..small_unless_soak(2, 5) {
             let seen = reader.read_to_end().len();
             reader.read_count(seen + random.random_range(1..60));
-            restart_one(&new, &mut new_relays, &mut random);
+            kill_and_restart_random_shard(&new, &mut new_relays, &mut random);
         }
-        wait_all(&mut new_relays, "streaming").await;
+        wait_all_in_state(&mut new_relays, "streaming").await;
         old = new;
         old_relays = new_relays;
     }
@@ -69,12 +69,12 @@ async fn reshard_with_kills(fixture: Scene) {
 
 /// Starts `reshard` and kills it at a random moment, unless it finishes first. The kill comes a random number of polls
 /// after the command has printed a random number of lines.
-async fn kill_reshard(fixture: &Scene, to: &Set, random: &mut StdRng) {
+async fn kill_reshard(fixture: &Fixture, to: &ShardSet, random: &mut StdRng) {
     let min_lines = random.random_range(0..4);
     let mut polls_left: i32 = random.random_range(0..20);
     let mut reshard = fixture.start_reshard(to);
     wait_until("the moment to kill `reshard`", async || {
-        if let Some(status) = reshard.ended() {
+        if let Some(status) = reshard.exit_status() {
             assert!(status.success(), "{}", reshard.whole_log());
             return Some(());
         }
@@ -87,9 +87,9 @@ async fn kill_reshard(fixture: &Scene, to: &Set, random: &mut StdRng) {
     reshard.kill();
 }
 
-fn restart_one(set: &Set, relays: &mut [Relay], random: &mut StdRng) {
+fn kill_and_restart_random_shard(set: &ShardSet, relays: &mut [Relay], random: &mut StdRng) {
     let index = random.random_range(0..set.count);
     let relay = &mut relays[usize::from(index)];
     relay.kill();
-    *relay = set.start(index);
+    *relay = set.start_shard(index);
 }

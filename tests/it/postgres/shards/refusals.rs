@@ -4,7 +4,7 @@
 
 use serde_json::json;
 
-use super::{MODES, Scene};
+use super::{Fixture, SOURCE_MODES};
 use crate::support::{Server, Settings};
 
 on_postgres!(
@@ -13,82 +13,95 @@ on_postgres!(
     a_column_outside_the_ordering_key_is_refused,
     an_unsupported_key_type_is_refused,
     logical_messages_are_refused,
-    reshard_refuses_a_hand_made_row_filter,
+    reshard_refuses_a_custom_row_filter,
     reshard_refuses_a_relay_that_still_streams_messages,
     a_replaced_shard_column_halts_a_poller,
 );
 
 async fn another_count_than_the_stored_one_is_refused(server: Server) {
-    let fixture = Scene::new(server, "wal").await;
-    fixture.init(2);
+    let fixture = Fixture::new(server, "wal").await;
+    fixture.init_set(2);
     for count in [1, 3] {
-        let set = fixture.set(count);
+        let set = fixture.configure_set(count);
         assert_refused(&fixture, &set.settings, "init", &[], &["2 shards", "reshard"]).await;
-        let mut relay = set.start(0);
+        let mut relay = set.start_shard(0);
         assert_eq!(relay.wait_exit().await.code(), Some(1));
         assert!(relay.whole_log().contains("2 shards"));
     }
 }
 
 async fn another_column_than_the_stored_one_is_refused(server: Server) {
-    let fixture = Scene::new(server, "wal").await;
-    let mut set = fixture.init(2);
+    let fixture = Fixture::new(server, "wal").await;
+    let mut set = fixture.init_set(2);
     set.settings = set.settings.with("source.postgres.shard.column", "aggregate_type");
     assert_refused(&fixture, &set.settings, "init", &[], &["aggregate_id", "aggregate_type"]).await;
-    let mut relay = set.start(0);
+    let mut relay = set.start_shard(0);
     assert_eq!(relay.wait_exit().await.code(), Some(1));
     assert!(relay.whole_log().contains("aggregate_id"));
 }
 
 async fn a_column_outside_the_ordering_key_is_refused(server: Server) {
-    let fixture = Scene::new(server, "wal").await;
-    let settings = fixture.set(2).settings.with("source.postgres.shard.column", "seq");
+    let fixture = Fixture::new(server, "wal").await;
+    let settings = fixture.configure_set(2).settings.with("source.postgres.shard.column", "seq");
     assert_refused(&fixture, &settings, "init", &[], &["seq", "ordering key"]).await;
 }
 
 async fn an_unsupported_key_type_is_refused(server: Server) {
-    let fixture = Scene::new(server, "wal").await;
+    let fixture = Fixture::new(server, "wal").await;
     fixture
         .database
         .sql()
         .run("ALTER TABLE outbox ALTER aggregate_id TYPE numeric USING NULL")
         .await;
-    assert_refused(&fixture, &fixture.set(2).settings, "init", &[], &["aggregate_id", "type"])
-        .await;
+    assert_refused(
+        &fixture,
+        &fixture.configure_set(2).settings,
+        "init",
+        &[],
+        &["aggregate_id", "type"],
+    )
+    .await;
 }
 
 async fn logical_messages_are_refused(server: Server) {
-    let mut fixture = Scene::new(server, "wal").await;
+    let mut fixture = Fixture::new(server, "wal").await;
     fixture.settings = fixture
         .settings
         .with("source.postgres.messages", json!([{"prefix": "outbox"}]))
         .with("routes", json!([{"sink": "events", "topic": "unused"}]));
-    assert_refused(&fixture, &fixture.set(2).settings, "init", &[], &["messages", "shard"]).await;
-    let set = fixture.init(1);
+    assert_refused(
+        &fixture,
+        &fixture.configure_set(2).settings,
+        "init",
+        &[],
+        &["messages", "shard"],
+    )
+    .await;
+    let set = fixture.init_set(1);
     assert_refused(&fixture, &set.settings, "reshard", &["--to", "2"], &["messages"]).await;
 }
 
-async fn reshard_refuses_a_hand_made_row_filter(server: Server) {
-    for mode in MODES {
-        let fixture = Scene::new(server, mode).await;
+async fn reshard_refuses_a_custom_row_filter(server: Server) {
+    for mode in SOURCE_MODES {
+        let fixture = Fixture::new(server, mode).await;
         let create = format!(
             "CREATE PUBLICATION {} FOR TABLE outbox WHERE (type <> 'audit') WITH (publish = 'insert')",
             fixture.database.name()
         );
         fixture.database.sql().run(&create).await;
-        let set = fixture.init(1);
+        let set = fixture.init_set(1);
         assert_refused(&fixture, &set.settings, "reshard", &["--to", "2"], &["row filter"]).await;
     }
 }
 
 /// The configuration no longer has `messages`, but the stored state still says that the relay streams logical messages.
 async fn reshard_refuses_a_relay_that_still_streams_messages(server: Server) {
-    let fixture = Scene::new(server, "wal").await;
+    let fixture = Fixture::new(server, "wal").await;
     let without_messages =
         fixture.settings.clone().with("routes", json!([{"sink": "events", "topic": "unused"}]));
     let with_messages =
         without_messages.clone().with("source.postgres.messages", json!([{"prefix": "outbox"}]));
-    fixture.admin(&with_messages, "init", &[]).unwrap();
+    fixture.admin_command(&with_messages, "init", &[]).unwrap();
     assert_refused(
         &fixture,
         &without_messages,
@@ -100,8 +113,8 @@ async fn reshard_refuses_a_relay_that_still_streams_messages(server: Server) {
 }
 
 async fn a_replaced_shard_column_halts_a_poller(server: Server) {
-    let fixture = Scene::new(server, "table").await;
-    let mut relay = fixture.init(2).start(0);
+    let fixture = Fixture::new(server, "table").await;
+    let mut relay = fixture.init_set(2).start_shard(0);
     relay.wait_state("streaming").await;
 
     let swap = "ALTER TABLE outbox RENAME aggregate_id TO old_id; ALTER TABLE outbox ADD aggregate_id text";
@@ -110,21 +123,21 @@ async fn a_replaced_shard_column_halts_a_poller(server: Server) {
     relay.wait_for_log(&["was replaced or converted"]).await;
 
     // Resharding to a single relay, which needs no shard column, still works.
-    let merged = fixture.set(1);
+    let merged = fixture.configure_set(1);
     fixture.reshard(&merged).await;
-    fixture.assert_only(&merged).await;
+    fixture.assert_no_other_set_remains(&merged).await;
 }
 
 /// Asserts that the command fails with an error that contains all of `words`, and creates no slot, publication or state.
 async fn assert_refused(
-    fixture: &Scene,
+    fixture: &Fixture,
     settings: &Settings,
     command: &str,
     arguments: &[&str],
     words: &[&str],
 ) {
-    let before = fixture.objects().await;
-    let error = fixture.admin(settings, command, arguments).unwrap_err();
+    let before = fixture.slots_publications_and_states().await;
+    let error = fixture.admin_command(settings, command, arguments).unwrap_err();
     assert!(words.iter().all(|word| error.contains(word)), "{words:?} in {error}");
-    assert_eq!(fixture.objects().await, before);
+    assert_eq!(fixture.slots_publications_and_states().await, before);
 }

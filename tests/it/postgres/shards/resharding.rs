@@ -6,8 +6,10 @@
 //! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its number of shards.
 //! They identify a shard by its index and that number, so `(1, 2)` is shard 1 of 2. An event number may follow.
 
-use super::{Scene, Set, orders, succeeds, wait_all};
-use crate::support::{Database, PrivatePostgres, Reader, Server, first_texts, skip, wait_until};
+use super::{Fixture, ShardSet, order_workload, wait_all_in_state, wait_for_success};
+use crate::support::{
+    Database, PrivatePostgres, Reader, Server, deduplicated_texts, skip_parked, wait_until,
+};
 
 on_postgres!(
     a_dry_run_changes_nothing,
@@ -20,110 +22,112 @@ on_postgres!(
 );
 
 async fn a_dry_run_changes_nothing(server: Server) {
-    let fixture = Scene::new(server, "wal").await;
-    let set = fixture.init(1);
-    let before = fixture.objects().await;
-    let plan = fixture.admin(&set.settings, "reshard", &["--to", "2", "--dry-run"]).unwrap();
+    let fixture = Fixture::new(server, "wal").await;
+    let set = fixture.init_set(1);
+    let before = fixture.slots_publications_and_states().await;
+    let plan =
+        fixture.admin_command(&set.settings, "reshard", &["--to", "2", "--dry-run"]).unwrap();
     assert!(plan.contains('2'), "{plan}");
-    assert_eq!(fixture.objects().await, before);
+    assert_eq!(fixture.slots_publications_and_states().await, before);
 }
 
 async fn reshard_waits_for_a_parked_event(server: Server) {
-    let fixture = Scene::new(server, "wal").await;
-    let old = fixture.init(1);
-    let new = fixture.set(2);
-    fixture.insert_oversized(1, 2, 1).await;
-    fixture.insert(1, 2, 2).await;
-    let _old_relays = old.streaming().await;
+    let fixture = Fixture::new(server, "wal").await;
+    let old = fixture.init_set(1);
+    let new = fixture.configure_set(2);
+    fixture.insert_oversized_in_shard(1, 2, 1).await;
+    fixture.insert_in_shard(1, 2, 2).await;
+    let _old_relays = old.start_all_and_wait().await;
     fixture.database.wait_parked([1, 2]).await;
 
     let mut reshard = fixture.start_reshard(&new);
     reshard.wait_for_log(&["waiting", "parked"]).await;
-    skip(&old.settings, &[&fixture.database.id(1).await]);
-    succeeds(reshard).await;
-    assert_eq!(first_texts(Reader::new(&fixture.topics).read_count(1)), ["{\"n\": 2}"]);
+    skip_parked(&old.settings, &[&fixture.database.event_id(1).await]);
+    wait_for_success(reshard).await;
+    assert_eq!(deduplicated_texts(Reader::new(&fixture.topics).read_count(1)), ["{\"n\": 2}"]);
 }
 
 async fn a_skipped_event_stays_skipped_in_its_new_shard(server: Server) {
-    let fixture = Scene::new(server, "wal").await;
-    let old = fixture.init(1);
-    let new = fixture.set(2);
+    let fixture = Fixture::new(server, "wal").await;
+    let old = fixture.init_set(1);
+    let new = fixture.configure_set(2);
     // The event is written after the new slots, so the new set reads it again.
-    leave_pending(&fixture, &new).await;
-    fixture.insert_oversized(1, 2, 1).await;
-    let _old_relays = old.streaming().await;
+    leave_reshard_pending(&fixture, &new).await;
+    fixture.insert_oversized_in_shard(1, 2, 1).await;
+    let _old_relays = old.start_all_and_wait().await;
     fixture.database.wait_parked([1]).await;
-    skip(&old.settings, &[&fixture.database.id(1).await]);
+    skip_parked(&old.settings, &[&fixture.database.event_id(1).await]);
     // Lift the topic's size limit, so that event 1 would be delivered if the new shard sent it.
     fixture.topics.configure("order", &[]).await;
     fixture.reshard(&new).await;
 
-    let _new_relays = new.streaming().await;
-    fixture.insert(1, 2, 2).await;
-    assert_eq!(first_texts(Reader::new(&fixture.topics).read_count(1)), ["{\"n\": 2}"]);
+    let _new_relays = new.start_all_and_wait().await;
+    fixture.insert_in_shard(1, 2, 2).await;
+    assert_eq!(deduplicated_texts(Reader::new(&fixture.topics).read_count(1)), ["{\"n\": 2}"]);
     // The record of the skipped event now belongs to the new shard.
     let slot = "SELECT string_agg(slot, ' ') FROM pgoutbox.parked WHERE fate = 'skipped'";
-    assert_eq!(fixture.database.sql().value(slot).await, Some(fixture.slot(1, 2)));
+    assert_eq!(fixture.database.sql().value(slot).await, Some(fixture.slot_name(1, 2)));
 }
 
 async fn a_pending_reshard_can_be_cancelled(server: Server) {
-    let fixture = Scene::new(server, "wal").await;
-    let old = fixture.init(2);
-    let before = fixture.objects().await;
-    fixture.insert(1, 2, 1).await;
-    leave_pending(&fixture, &fixture.set(3)).await;
-    assert_ne!(fixture.objects().await, before);
+    let fixture = Fixture::new(server, "wal").await;
+    let old = fixture.init_set(2);
+    let before = fixture.slots_publications_and_states().await;
+    fixture.insert_in_shard(1, 2, 1).await;
+    leave_reshard_pending(&fixture, &fixture.configure_set(3)).await;
+    assert_ne!(fixture.slots_publications_and_states().await, before);
 
     // Resharding to the current count cancels the pending reshard.
     fixture.reshard(&old).await;
-    assert_eq!(fixture.objects().await, before);
-    let _relays = old.streaming().await;
+    assert_eq!(fixture.slots_publications_and_states().await, before);
+    let _relays = old.start_all_and_wait().await;
     Reader::new(&fixture.topics).read_count(1);
 }
 
 async fn the_new_set_stands_by_until_the_old_one_has_caught_up(server: Server) {
-    let mut fixture = Scene::new(server, "wal").await;
+    let mut fixture = Fixture::new(server, "wal").await;
     fixture.settings = fixture.settings.with("monitor.interval", "300ms");
     // The topic has one partition and one replica.
     fixture.topics.create("order", 1, 1, &[]).await;
-    let old = fixture.init(1);
-    let new = fixture.set(2);
-    fixture.insert(1, 2, 1).await;
-    leave_pending(&fixture, &new).await;
-    fixture.insert(1, 2, 2).await;
+    let old = fixture.init_set(1);
+    let new = fixture.configure_set(2);
+    fixture.insert_in_shard(1, 2, 1).await;
+    leave_reshard_pending(&fixture, &new).await;
+    fixture.insert_in_shard(1, 2, 2).await;
     let mut new_relays = new.start_all();
-    wait_all(&mut new_relays, "standby").await;
+    wait_all_in_state(&mut new_relays, "standby").await;
     let mut reader = Reader::new(&fixture.topics);
     assert!(reader.read_to_end().is_empty());
 
-    let mut old_relay = old.streaming().await.remove(0);
+    let mut old_relay = old.start_all_and_wait().await.remove(0);
     wait_until("the gauge of a pending reshard", async || {
         (old_relay.metric("pgoutbox_resharding", &[]).await == Some(1.0)).then_some(())
     })
     .await;
     fixture.reshard(&new).await;
-    wait_all(&mut new_relays, "streaming").await;
+    wait_all_in_state(&mut new_relays, "streaming").await;
     old_relay.wait_state("halted").await;
     old_relay.wait_for_log(&["2 shards"]).await;
-    fixture.insert(1, 2, 3).await;
-    let records = reader.read_until("three events", |records| first_texts(records).len() == 3);
-    assert_eq!(first_texts(records), ["{\"n\": 1}", "{\"n\": 2}", "{\"n\": 3}"]);
+    fixture.insert_in_shard(1, 2, 3).await;
+    let records =
+        reader.read_until("three events", |records| deduplicated_texts(records).len() == 3);
+    assert_eq!(deduplicated_texts(records), ["{\"n\": 1}", "{\"n\": 2}", "{\"n\": 3}"]);
 }
 
 async fn a_table_polled_by_status_column_is_resharded(server: Server) {
-    let fixture = Scene::new(server, "table").await;
+    let fixture = Fixture::new(server, "table").await;
     let sql = fixture.database.sql();
     sql.run("ALTER TABLE outbox DROP xid, ADD processed_at timestamptz").await;
     fixture.topics.create("order", 3, 1, &[]).await;
-    let old = fixture.init(2);
-    let new = fixture.set(3);
-    let _old_relays = old.streaming().await;
-    let load = orders().start(&fixture.database).await;
+    let old = fixture.init_set(2);
+    let new = fixture.configure_set(3);
+    let _old_relays = old.start_all_and_wait().await;
+    let load = order_workload().start(&fixture.database).await;
     let mut reader = Reader::new(&fixture.topics);
     reader.read_count(30);
 
     fixture.reshard(&new).await;
-    let _new_relays = new.streaming().await;
+    let _new_relays = new.start_all_and_wait().await;
     let seen = reader.read_to_end().len();
     reader.read_count(seen + 30);
     fixture.assert_delivered(&load.stop().await);
@@ -137,12 +141,12 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
     // On the shared server, the open transaction would delay the slots of other tests.
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "shards").await;
-    let fixture = Scene::in_database(database, "wal").await;
-    let old = fixture.init(1);
-    let name = fixture.slot(0, 1);
-    fixture.insert(1, 2, 1).await;
-    leave_pending(&fixture, &fixture.set(2)).await;
-    let mut relay = old.streaming().await.remove(0);
+    let fixture = Fixture::in_database(database, "wal").await;
+    let old = fixture.init_set(1);
+    let name = fixture.slot_name(0, 1);
+    fixture.insert_in_shard(1, 2, 1).await;
+    leave_reshard_pending(&fixture, &fixture.configure_set(2)).await;
+    let mut relay = old.start_all_and_wait().await.remove(0);
 
     // Force a reconnect while `pg_publication_rel` is locked. The lock stops the relay in its preflight, after it has
     // checked the shard count and before it reads its state.
@@ -186,12 +190,16 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
     handover.run(&handover_sql).await;
 
     relay.wait_for_log(&["is relayed by 2 shards"]).await;
-    assert!(!fixture.objects().await.contains(&format!("state {name}")), "{}", relay.whole_log());
+    assert!(
+        !fixture.slots_publications_and_states().await.contains(&format!("state {name}")),
+        "{}",
+        relay.whole_log()
+    );
 }
 
 /// Leaves the set `to` pending, by killing `reshard` while it waits for the old set. The old set must be stopped and in
 /// WAL mode.
-async fn leave_pending(fixture: &Scene, to: &Set) {
+async fn leave_reshard_pending(fixture: &Fixture, to: &ShardSet) {
     let mut reshard = fixture.start_reshard(to);
     // This is the padded label of the progress line, and the start of a slot's quoted name. The word alone also appears
     // if a transaction of another test delays the creation of a slot.

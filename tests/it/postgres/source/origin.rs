@@ -15,9 +15,9 @@ async fn a_moved_database_sends_nothing_again(server: Server) {
     let settings = Settings::stdout(&new).with("source.postgres.origin", "none");
     Relay::init(&settings, &new.admin_url());
     if server.major() < 16 {
-        Refusal::of(&settings, &[])
+        Refusal::from_run(&settings, &[])
             .await
-            .says(1, &["`source.postgres.origin: none`", "PostgreSQL 16"]);
+            .assert_error(1, &["`source.postgres.origin: none`", "PostgreSQL 16"]);
         return;
     }
     let mut relay = Relay::streaming(&settings).await;

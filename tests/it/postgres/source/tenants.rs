@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 
 use crate::admin::setup::check;
-use crate::support::{Database, Relay, Server, Settings, typed};
+use crate::support::{Database, Relay, Server, Settings, code_spans};
 
-on_postgres!(a_new_tenant_is_taken_up_while_the_relay_runs);
+on_postgres!(a_new_tenant_is_discovered_while_the_relay_runs);
 
-async fn a_new_tenant_is_taken_up_while_the_relay_runs(server: Server) {
+async fn a_new_tenant_is_discovered_while_the_relay_runs(server: Server) {
     let database = Database::create(server, "tenants").await;
     database.create_outbox().await;
     let sql = database.sql();
@@ -33,8 +33,10 @@ async fn a_new_tenant_is_taken_up_while_the_relay_runs(server: Server) {
         .with("monitor.interval", "100ms");
     Relay::init(&settings, &database.admin_url());
     let checked = check(&settings).await;
-    assert_eq!(checked.of("error"), [""; 0]);
-    assert!(checked.of("ok").iter().any(|line| line.contains("`tenant_*.outbox` (currently 1)")));
+    assert_eq!(checked.findings("error"), [""; 0]);
+    assert!(
+        checked.findings("ok").iter().any(|line| line.contains("`tenant_*.outbox` (currently 1)"))
+    );
     let mut relay = Relay::streaming(&settings).await;
     sql.run(&insert_sql(1)).await;
     relay.wait_printed(1).await;
@@ -55,12 +57,12 @@ async fn a_new_tenant_is_taken_up_while_the_relay_runs(server: Server) {
     relay.wait_state("halted").await;
     let status = relay.status().await.unwrap();
     assert!(status["reason"].as_str().unwrap().contains("`tenant_3.outbox`"), "{status}");
-    sql.run(&typed(status["fix"].as_str().unwrap())[0]).await;
+    sql.run(&code_spans(status["fix"].as_str().unwrap())[0]).await;
 
     // The slot has missed the tenant's first row. A second fix backfills it, and the relay prints the event.
     let line = relay.wait_for_log(&["WARN", "cannot be backfilled automatically"]).await;
     let line: Value = serde_json::from_str(&line).unwrap();
-    Relay::follow(&settings, &typed(line["fix"].as_str().unwrap())[0]);
+    Relay::run_command_line(&settings, &code_spans(line["fix"].as_str().unwrap())[0]);
     relay.wait_for_log(&["{\"id\":", "tenant_3.outbox"]).await;
     relay.wait_state("streaming").await;
 }

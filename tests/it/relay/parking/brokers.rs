@@ -3,31 +3,35 @@
 
 use serde_json::{Value, json};
 
-use super::destinations::{drains, parks};
-use super::number;
-use crate::checker::{Workload, judge_queues, judge_topics, read_all, read_queues};
+use super::destinations::{wait_parked_at_least, wait_until_nothing_is_parked};
+use super::event_number;
+use crate::checker::{Workload, judge_queues, judge_topics, read_all_committed, read_queues};
 use crate::support::{
     Database, EXCHANGE, PrivateKafka, PrivateRabbit, QueueKind, Rabbit, RabbitReader,
     RabbitVersion, Reader, Relay, Server, Settings, Topics, kafka_brokers, run_parked,
 };
 
-on_rabbitmq!(kafka_may_be_away_while_rabbitmq_flows, rabbitmq_may_be_away_while_kafka_flows);
+on_rabbitmq!(
+    rabbitmq_delivery_continues_during_a_kafka_outage,
+    kafka_delivery_continues_during_a_rabbitmq_outage
+);
 on_postgres!(
     while_no_broker_answers_the_wal_is_the_buffer,
     events_parked_during_an_outage_arrive_once_unless_skipped,
 );
 
-async fn kafka_may_be_away_while_rabbitmq_flows(version: RabbitVersion) {
-    let mut kafka = PrivateKafka::lent().await;
-    let fixture = Scene::new(version, &kafka.brokers(), Rabbit::create(version, "kafka")).await;
+async fn rabbitmq_delivery_continues_during_a_kafka_outage(version: RabbitVersion) {
+    let mut kafka = PrivateKafka::from_pool().await;
+    let fixture =
+        TwoBrokerFixture::new(version, &kafka.brokers(), Rabbit::create(version, "kafka")).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
     let load = fixture.workload().start(&fixture.database).await;
-    let mut rabbit_reader = fixture.messages().await;
+    let mut rabbit_reader = fixture.rabbit_reader().await;
     rabbit_reader.read_count(50).await;
 
     // Kill the only Kafka broker. The orders are parked, and the payments keep arriving.
     kafka.kill(0);
-    parks(&mut relay, &fixture.database, 50).await;
+    wait_parked_at_least(&mut relay, &fixture.database, 50).await;
     let seen = rabbit_reader.read_to_end().await.len();
     rabbit_reader.read_count(seen + 100).await;
     assert_eq!(relay.state().await.as_deref(), Some("streaming"));
@@ -39,14 +43,14 @@ async fn kafka_may_be_away_while_rabbitmq_flows(version: RabbitVersion) {
     rabbit_reader.read_count(seen + 100).await;
 
     kafka.start_again(0).await;
-    drains(&mut relay).await;
-    fixture.judge(&load.stop().await, &mut rabbit_reader).await;
+    wait_until_nothing_is_parked(&mut relay).await;
+    fixture.assert_all_delivered(&load.stop().await, &mut rabbit_reader).await;
 }
 
-async fn rabbitmq_may_be_away_while_kafka_flows(version: RabbitVersion) {
-    let mut broker = PrivateRabbit::lent(version).await;
+async fn kafka_delivery_continues_during_a_rabbitmq_outage(version: RabbitVersion) {
+    let mut broker = PrivateRabbit::from_pool(version).await;
     let rabbit = Rabbit::create_on(broker.node(), "rabbit");
-    let fixture = Scene::new(version, &kafka_brokers(), rabbit).await;
+    let fixture = TwoBrokerFixture::new(version, &kafka_brokers(), rabbit).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
     let load = fixture.workload().start(&fixture.database).await;
     let mut reader = Reader::new(&fixture.topics);
@@ -54,7 +58,7 @@ async fn rabbitmq_may_be_away_while_kafka_flows(version: RabbitVersion) {
 
     // Without RabbitMQ, the payments are parked, and the orders keep arriving.
     broker.kill();
-    parks(&mut relay, &fixture.database, 50).await;
+    wait_parked_at_least(&mut relay, &fixture.database, 50).await;
     let seen = reader.read_to_end().len();
     reader.read_count(seen + 100);
     assert_eq!(relay.state().await.as_deref(), Some("streaming"));
@@ -66,14 +70,14 @@ async fn rabbitmq_may_be_away_while_kafka_flows(version: RabbitVersion) {
     reader.read_count(seen + 100);
 
     broker.start_again().await;
-    drains(&mut relay).await;
-    let mut rabbit_reader = fixture.messages().await;
-    fixture.judge(&load.stop().await, &mut rabbit_reader).await;
+    wait_until_nothing_is_parked(&mut relay).await;
+    let mut rabbit_reader = fixture.rabbit_reader().await;
+    fixture.assert_all_delivered(&load.stop().await, &mut rabbit_reader).await;
 }
 
 /// With its only sink unavailable, the relay parks nothing even when the window is full, because that would unblock no event.
 async fn while_no_broker_answers_the_wal_is_the_buffer(server: Server) {
-    let mut kafka = PrivateKafka::lent().await;
+    let mut kafka = PrivateKafka::from_pool().await;
     let database = Database::create(server, "alone").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka.brokers(), "alone");
@@ -93,16 +97,16 @@ async fn while_no_broker_answers_the_wal_is_the_buffer(server: Server) {
         |status: &Value| status["window_events"].as_u64().is_some_and(|count| count >= 20);
     relay.wait_status("a full window", is_full).await;
     // Three status updates take longer than the relay would hold an event before parking it.
-    database.over_replies(3, async |_| {}).await;
-    assert!(database.parked("parked").await.is_empty());
+    database.check_during_status_updates(3, async |_| {}).await;
+    assert!(database.parked_numbers("parked").await.is_empty());
 
     kafka.start_again(0).await;
     assert_eq!(Reader::new(&topics).read_count(50).len(), 50);
 }
 
 async fn events_parked_during_an_outage_arrive_once_unless_skipped(server: Server) {
-    let mut kafka = PrivateKafka::lent().await;
-    let fixture = super::Scene::with_topics(server, "once", &kafka.brokers(), &["order"]).await;
+    let mut kafka = PrivateKafka::from_pool().await;
+    let fixture = super::Fixture::with_topics(server, "once", &kafka.brokers(), &["order"]).await;
     let orders = json!({
         "match": {"aggregate_type": "order"}, "sink": "events", "topic": fixture.topics.name("order"),
     });
@@ -114,15 +118,15 @@ async fn events_parked_during_an_outage_arrive_once_unless_skipped(server: Serve
         .with("routes", json!([orders, {"sink": "other"}]))
         .with("source.postgres.window", json!({"events": 40}));
     let mut relay = Relay::streaming(&settings).await;
-    fixture.write("order", "a", 0..=0).await;
-    fixture.all_is_confirmed().await;
+    fixture.write_events("order", "a", 0..=0).await;
+    fixture.wait_all_confirmed().await;
 
     kafka.kill(0);
     relay.wait_status("a lost connection", |it| it["sinks"][0]["connected"] == false).await;
-    fixture.write("order", "a", 1..=30).await;
+    fixture.write_events("order", "a", 1..=30).await;
     fixture.database.wait_parked(1..=30).await;
 
-    let id = fixture.database.id(7).await;
+    let id = fixture.database.event_id(7).await;
     let skipped = run_parked(&settings, &["skip", "--id", &id, "--reason", "a test"]);
     assert!(skipped.status.success() && skipped.stderr.is_empty(), "{skipped:?}");
     kafka.start_again(0).await;
@@ -131,19 +135,19 @@ async fn events_parked_during_an_outage_arrive_once_unless_skipped(server: Serve
     // A consumer that was idle during the outage may not reconnect.
     let mut reader = Reader::new(&fixture.topics);
     let records = reader.read_to_end();
-    let numbers: Vec<u32> = records.iter().map(|record| number(record.text())).collect();
+    let numbers: Vec<u32> = records.iter().map(|record| event_number(record.text())).collect();
     assert_eq!(numbers, Vec::from_iter((0..=30).filter(|n| *n != 7)));
 }
 
 /// An outbox whose orders go to Kafka, and whose payments go to RabbitMQ.
-struct Scene {
+struct TwoBrokerFixture {
     settings: Settings,
     database: Database,
     topics: Topics,
     rabbit: Rabbit,
 }
 
-impl Scene {
+impl TwoBrokerFixture {
     async fn new(version: RabbitVersion, brokers: &str, rabbit: Rabbit) -> Self {
         let database = Database::create(version.postgres(), "two").await;
         database.create_outbox().await;
@@ -167,16 +171,21 @@ impl Scene {
         Workload { types: &["order", "payment"], aggregates: 20, ..Workload::endless() }
     }
 
-    async fn messages(&self) -> RabbitReader {
+    async fn rabbit_reader(&self) -> RabbitReader {
         RabbitReader::new(&self.rabbit, &["payment"]).await
     }
 
     /// Waits for all committed events in `history`, and asserts that both brokers have theirs in order.
-    async fn judge(&self, history: &crate::checker::History, rabbit_reader: &mut RabbitReader) {
+    async fn assert_all_delivered(
+        &self,
+        history: &crate::checker::History,
+        rabbit_reader: &mut RabbitReader,
+    ) {
         let orders = history.of_type("order");
         let payments = history.of_type("payment");
         let mut reader = Reader::new(&self.topics);
-        judge_topics(&orders, read_all(&orders, &mut reader), &self.topics).assert_clean();
+        judge_topics(&orders, read_all_committed(&orders, &mut reader), &self.topics)
+            .assert_clean();
         judge_queues(&payments, read_queues(&payments, rabbit_reader).await).assert_clean();
     }
 }

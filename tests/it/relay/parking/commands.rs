@@ -3,39 +3,39 @@
 
 use serde_json::Value;
 
-use super::{REFUSES, Scene, TAKES_SMALL};
-use crate::support::{Relay, Server, Settings, listed, parked, run_parked, wait_until};
+use super::{Fixture, REJECT_ALL_EVENTS, REJECT_LARGE_EVENTS};
+use crate::support::{Relay, Server, Settings, list_parked, run_parked, run_parked_ok, wait_until};
 
 on_postgres!(
-    what_only_waits_in_memory_is_listed_and_sent_by_retry,
+    held_events_are_listed_and_delivered_by_retry,
     a_skipped_event_frees_its_key_and_is_kept_with_the_reason,
-    events_are_chosen_by_key_target_and_cause,
-    without_a_relay_the_table_is_shown_and_nothing_changed,
-    a_relay_with_a_token_obeys_nobody_without_it,
+    events_are_filtered_by_key_destination_and_cause,
+    without_a_running_relay_list_works_and_skip_fails,
+    skip_requires_the_configured_http_token,
 );
 
-async fn what_only_waits_in_memory_is_listed_and_sent_by_retry(server: Server) {
-    let mut fixture = Scene::new(server, "retry").await;
-    fixture.topics.configure("refund", &REFUSES).await;
+async fn held_events_are_listed_and_delivered_by_retry(server: Server) {
+    let mut fixture = Fixture::new(server, "retry").await;
+    fixture.topics.configure("refund", &REJECT_ALL_EVENTS).await;
     let relay = Relay::streaming(&fixture.settings).await;
-    fixture.write("refund", "a", 1..=3).await;
-    fixture.write("refund", "b", 4..=5).await;
+    fixture.write_events("refund", "a", 1..=3).await;
+    fixture.write_events("refund", "b", 4..=5).await;
 
-    let events = list_of(&fixture.settings, 5).await;
+    let events = wait_listed(&fixture.settings, 5).await;
     let first = &events[0];
-    assert_eq!(first["id"], *fixture.database.id(1).await, "{first}");
+    assert_eq!(first["id"], *fixture.database.event_id(1).await, "{first}");
     assert_eq!(first["key"], "refund/a", "{first}");
     assert!(first["destination"].as_str().unwrap().contains(&fixture.topics.name("refund")));
     assert!(first["reason"].is_string() && first["code"].is_string(), "{first}");
-    let text = parked(&fixture.settings, &["show", first["id"].as_str().unwrap()]);
+    let text = run_parked_ok(&fixture.settings, &["show", first["id"].as_str().unwrap()]);
     assert!(text.contains(first["reason"].as_str().unwrap()), "{text}");
 
     // An empty list restores the topic's default settings, so that it accepts every event.
     fixture.topics.configure("refund", &[]).await;
     let relay_pid = relay.pid();
-    parked(&fixture.settings, &["retry", "--cause", first["code"].as_str().unwrap()]);
+    run_parked_ok(&fixture.settings, &["retry", "--cause", first["code"].as_str().unwrap()]);
     fixture.reader.read_until("all refunds", |all| all.len() >= 5);
-    let sent = fixture.has("refund");
+    let sent = fixture.delivered_numbers("refund");
     // Order is guaranteed only within a key: `a` has events 1 to 3, and `b` has 4 and 5.
     let sent_among = |numbers: std::ops::RangeInclusive<u32>| -> Vec<u32> {
         sent.iter().copied().filter(|n| numbers.contains(n)).collect()
@@ -43,30 +43,30 @@ async fn what_only_waits_in_memory_is_listed_and_sent_by_retry(server: Server) {
     assert!(sent_among(1..=3) == [1, 2, 3] && sent_among(4..=5) == [4, 5], "{sent:?}");
     // Wait until no event is parked.
     fixture.database.wait_parked([]).await;
-    assert!(listed(&fixture.settings, &[]).is_empty());
+    assert!(list_parked(&fixture.settings, &[]).is_empty());
     assert_eq!(relay.pid(), relay_pid);
 }
 
 async fn a_skipped_event_frees_its_key_and_is_kept_with_the_reason(server: Server) {
-    let mut fixture = Scene::new(server, "skip").await;
-    fixture.topics.configure("order", &TAKES_SMALL).await;
+    let mut fixture = Fixture::new(server, "skip").await;
+    fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
-    fixture.write_big("order", "a", 1).await;
-    fixture.write("order", "a", 2..=3).await;
-    list_of(&fixture.settings, 3).await;
+    fixture.write_large_event("order", "a", 1).await;
+    fixture.write_events("order", "a", 2..=3).await;
+    wait_listed(&fixture.settings, 3).await;
 
     // `skip` requires a reason, and changes nothing with `--dry-run`.
-    let id = fixture.database.id(1).await;
+    let id = fixture.database.event_id(1).await;
     assert!(!run_parked(&fixture.settings, &["skip", "--id", &id]).status.success(), "no reason");
     let skip = ["skip", "--id", &id, "--reason", "sent by hand"];
-    let shown = parked(&fixture.settings, &[&skip[..], &["--dry-run"]].concat());
+    let shown = run_parked_ok(&fixture.settings, &[&skip[..], &["--dry-run"]].concat());
     assert!(shown.contains(&id), "{shown}");
-    assert!(fixture.has("order").is_empty());
+    assert!(fixture.delivered_numbers("order").is_empty());
 
-    parked(&fixture.settings, &skip);
-    fixture.reads("order", [2, 3]);
-    fixture.all_is_confirmed().await;
-    let skipped = listed(&fixture.settings, &["--skipped"]);
+    run_parked_ok(&fixture.settings, &skip);
+    fixture.assert_delivered("order", [2, 3]);
+    fixture.wait_all_confirmed().await;
+    let skipped = list_parked(&fixture.settings, &["--skipped"]);
     let [event] = &skipped[..] else { panic!("one event, not {skipped:?}") };
     assert_eq!((&event["id"], &event["skip_reason"]), (&Value::from(id), &"sent by hand".into()));
     assert!(event["skipped_by"].is_string() && event["skipped_at"].is_string(), "{event}");
@@ -75,25 +75,25 @@ async fn a_skipped_event_frees_its_key_and_is_kept_with_the_reason(server: Serve
     relay.kill();
     fixture.topics.configure("order", &[]).await;
     let _relay = Relay::streaming(&fixture.settings).await;
-    fixture.write("order", "a", 4..=4).await;
-    fixture.reads("order", [2, 3, 4]);
+    fixture.write_events("order", "a", 4..=4).await;
+    fixture.assert_delivered("order", [2, 3, 4]);
 
     // An explicit retry still delivers it, after the later events.
-    parked(&fixture.settings, &["retry", "--id", event["id"].as_str().unwrap()]);
-    fixture.reads("order", [2, 3, 4, 1]);
+    run_parked_ok(&fixture.settings, &["retry", "--id", event["id"].as_str().unwrap()]);
+    fixture.assert_delivered("order", [2, 3, 4, 1]);
 }
 
 /// An event must match all given filters. Without a filter, `retry` and `skip` fail and suggest `--all`.
-async fn events_are_chosen_by_key_target_and_cause(server: Server) {
-    let fixture = Scene::new(server, "choose").await;
-    fixture.topics.configure("order", &TAKES_SMALL).await;
-    fixture.topics.configure("refund", &REFUSES).await;
+async fn events_are_filtered_by_key_destination_and_cause(server: Server) {
+    let fixture = Fixture::new(server, "choose").await;
+    fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
+    fixture.topics.configure("refund", &REJECT_ALL_EVENTS).await;
     let _relay = Relay::streaming(&fixture.settings).await;
     for (n, aggregate_type, key) in [(1, "order", "a"), (2, "order", "b"), (3, "refund", "a")] {
-        fixture.write_big(aggregate_type, key, n).await;
+        fixture.write_large_event(aggregate_type, key, n).await;
     }
 
-    let events = list_of(&fixture.settings, 3).await;
+    let events = wait_listed(&fixture.settings, 3).await;
     let causes: Vec<&str> = events.iter().map(|event| event["code"].as_str().unwrap()).collect();
     assert_eq!(causes[0], causes[1]);
     assert_ne!(causes[0], causes[2]);
@@ -111,51 +111,51 @@ async fn events_are_chosen_by_key_target_and_cause(server: Server) {
     ] {
         let mut ids = Vec::new();
         for n in expected {
-            ids.push(fixture.database.id(*n).await);
+            ids.push(fixture.database.event_id(*n).await);
         }
-        let found = listed(&fixture.settings, options);
+        let found = list_parked(&fixture.settings, options);
         let found: Vec<&str> = found.iter().map(|event| event["id"].as_str().unwrap()).collect();
         assert_eq!(found, ids, "{options:?}");
     }
 
     let ids = |events: &[Value]| events.iter().map(|it| it["id"].clone()).collect::<Vec<_>>();
-    assert_eq!(ids(&listed(&fixture.settings, &["-n", "2"])), ids(&events[..2]));
+    assert_eq!(ids(&list_parked(&fixture.settings, &["-n", "2"])), ids(&events[..2]));
 
     for arguments in [&["retry"][..], &["skip", "--reason", "none"]] {
         let output = run_parked(&fixture.settings, arguments);
         assert!(!output.status.success(), "{arguments:?} chose something");
         assert!(String::from_utf8_lossy(&output.stderr).contains("--all"), "{output:?}");
     }
-    parked(&fixture.settings, &["skip", "--key", "a", "--to", &order, "--reason", "a test"]);
-    assert_eq!(ids(&listed(&fixture.settings, &[])), ids(&events[1..]));
+    run_parked_ok(&fixture.settings, &["skip", "--key", "a", "--to", &order, "--reason", "a test"]);
+    assert_eq!(ids(&list_parked(&fixture.settings, &[])), ids(&events[1..]));
 }
 
-async fn without_a_relay_the_table_is_shown_and_nothing_changed(server: Server) {
-    let fixture = Scene::new(server, "alone").await;
-    fixture.topics.configure("refund", &REFUSES).await;
+async fn without_a_running_relay_list_works_and_skip_fails(server: Server) {
+    let fixture = Fixture::new(server, "alone").await;
+    fixture.topics.configure("refund", &REJECT_ALL_EVENTS).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
-    fixture.write("refund", "a", 1..=2).await;
-    list_of(&fixture.settings, 2).await;
+    fixture.write_events("refund", "a", 1..=2).await;
+    wait_listed(&fixture.settings, 2).await;
     assert!(relay.terminate().await.success());
 
     let output = run_parked(&fixture.settings, &["list"]);
     assert!(output.status.success(), "{output:?}");
-    assert!(String::from_utf8_lossy(&output.stdout).contains(&fixture.database.id(1).await));
+    assert!(String::from_utf8_lossy(&output.stdout).contains(&fixture.database.event_id(1).await));
     assert!(!output.stderr.is_empty(), "it does not say that no relay answers");
 
     let output = run_parked(&fixture.settings, &["skip", "--all", "--reason", "a test"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
-    assert_eq!(fixture.database.parked("parked").await, [1, 2]);
+    assert_eq!(fixture.database.parked_numbers("parked").await, [1, 2]);
 }
 
-async fn a_relay_with_a_token_obeys_nobody_without_it(server: Server) {
-    let mut fixture = Scene::new(server, "token").await;
-    fixture.topics.configure("order", &TAKES_SMALL).await;
+async fn skip_requires_the_configured_http_token(server: Server) {
+    let mut fixture = Fixture::new(server, "token").await;
+    fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
     let right_token = fixture.settings.clone().with("http.token", "open-sesame");
     let _relay = Relay::streaming(&right_token).await;
-    fixture.write_big("order", "a", 1).await;
-    fixture.write("order", "a", 2..=2).await;
-    list_of(&right_token, 2).await;
+    fixture.write_large_event("order", "a", 1).await;
+    fixture.write_events("order", "a", 2..=2).await;
+    wait_listed(&right_token, 2).await;
 
     let skip = ["skip", "--all", "--reason", "a test"];
     let wrong_token = fixture.settings.clone().with("http.token", "open-barley");
@@ -163,16 +163,19 @@ async fn a_relay_with_a_token_obeys_nobody_without_it(server: Server) {
         let output = run_parked(settings, &skip);
         assert_eq!(output.status.code(), Some(1), "{output:?}");
     }
-    assert_eq!(fixture.database.parked("parked").await, [1, 2]);
+    assert_eq!(fixture.database.parked_numbers("parked").await, [1, 2]);
 
-    parked(&right_token, &["skip", "--id", &fixture.database.id(1).await, "--reason", "a test"]);
-    fixture.reads("order", [2]);
+    run_parked_ok(
+        &right_token,
+        &["skip", "--id", &fixture.database.event_id(1).await, "--reason", "a test"],
+    );
+    fixture.assert_delivered("order", [2]);
 }
 
 /// Waits until `parked list` shows at least `count` events, and returns them. The relay may still be reading them.
-async fn list_of(settings: &Settings, count: usize) -> Vec<Value> {
+async fn wait_listed(settings: &Settings, count: usize) -> Vec<Value> {
     wait_until(&format!("{count} events in the list"), async || {
-        let events = listed(settings, &[]);
+        let events = list_parked(settings, &[]);
         (events.len() >= count).then_some(events)
     })
     .await

@@ -3,28 +3,28 @@
 
 use serde_json::json;
 
-use super::{Scene, TAKES_SMALL};
+use super::{Fixture, REJECT_LARGE_EVENTS};
 use crate::support::{Relay, Server, Settings};
 
 on_postgres!(
     a_parked_event_keeps_the_schema_of_its_key,
-    a_dropped_tenant_keeps_the_schema_of_its_key,
+    an_event_of_a_dropped_table_keeps_the_schema_of_its_key,
     a_member_of_a_json_column_orders_parked_events,
 );
 
 /// The key's Connect schema depends on the column's NOT NULL and default, which `pgoutbox.parked` does not store.
 async fn a_parked_event_keeps_the_schema_of_its_key(server: Server) {
-    let mut fixture = Scene::with_short_waits(server, "schema").await;
+    let mut fixture = Fixture::with_short_waits(server, "schema").await;
     let alter_key_column =
         "ALTER TABLE outbox ALTER aggregate_id SET NOT NULL, ALTER aggregate_id SET DEFAULT 'x'";
     fixture.database.sql().run(alter_key_column).await;
-    fixture.topics.configure("order", &TAKES_SMALL).await;
+    fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
     let settings = fixture.settings.clone().with("routes.0.converters.key", "json_with_schema");
 
     let mut relay = Relay::streaming(&settings).await;
-    fixture.write("order", "a", 1..=1).await;
-    fixture.write_big("order", "a", 2).await;
-    fixture.write("order", "a", 3..=3).await;
+    fixture.write_events("order", "a", 1..=1).await;
+    fixture.write_large_event("order", "a", 2).await;
+    fixture.write_events("order", "a", 3..=3).await;
     fixture.database.wait_parked(2..=3).await;
     relay.terminate().await;
 
@@ -32,7 +32,7 @@ async fn a_parked_event_keeps_the_schema_of_its_key(server: Server) {
     fixture.topics.configure("order", &[]).await;
     let _relay = Relay::streaming(&settings).await;
     retry_now(&settings);
-    fixture.reads("order", 1..=3);
+    fixture.assert_delivered("order", 1..=3);
     let key = br#"{"schema":{"type":"string","optional":false,"default":"x"},"payload":"a"}"#;
     for record in fixture.reader.read_to_end() {
         assert_eq!(record.key.as_deref(), Some(&key[..]), "{record:?}");
@@ -40,8 +40,8 @@ async fn a_parked_event_keeps_the_schema_of_its_key(server: Server) {
 }
 
 /// The table is dropped before the relay reads its event from the WAL, so the catalog no longer describes its columns.
-async fn a_dropped_tenant_keeps_the_schema_of_its_key(server: Server) {
-    let mut fixture = Scene::with_short_waits(server, "dropped").await;
+async fn an_event_of_a_dropped_table_keeps_the_schema_of_its_key(server: Server) {
+    let mut fixture = Fixture::with_short_waits(server, "dropped").await;
     let sql = fixture.database.sql();
     let name = fixture.database.name();
     sql.run(&format!(
@@ -57,14 +57,14 @@ async fn a_dropped_tenant_keeps_the_schema_of_its_key(server: Server) {
     sql.run(r#"INSERT INTO outbox_b (aggregate_type, aggregate_id, type, payload) VALUES ('order', 'a', 'happened', '{"n": 1}')"#).await;
     sql.run("DROP TABLE outbox_b").await;
     let _relay = Relay::start(&settings);
-    fixture.reads("order", [1]);
+    fixture.assert_delivered("order", [1]);
     let key = br#"{"schema":{"type":"string","optional":false},"payload":"a"}"#;
     assert_eq!(fixture.reader.read_to_end()[0].key.as_deref(), Some(&key[..]));
 }
 
 async fn a_member_of_a_json_column_orders_parked_events(server: Server) {
-    let mut fixture = Scene::with_short_waits(server, "member").await;
-    fixture.topics.configure("order", &TAKES_SMALL).await;
+    let mut fixture = Fixture::with_short_waits(server, "member").await;
+    fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
     let table = json!({"table": "public.outbox", "order_by": ["payload.meta.key"]});
     let settings = fixture.settings.clone().with("source.postgres.tables", json!([table]));
     let settings = settings.with("routes.0.key", "${payload.meta.key}");
@@ -76,11 +76,11 @@ async fn a_member_of_a_json_column_orders_parked_events(server: Server) {
         FROM (VALUES (1, 'a', 3000), (2, 'a', 0), (3, 'b', 0)) AS given (n, key, size)";
     fixture.database.sql().run(insert).await;
     fixture.database.wait_parked(1..=2).await;
-    fixture.reads("order", [3]);
+    fixture.assert_delivered("order", [3]);
 
     fixture.topics.configure("order", &[]).await;
     retry_now(&settings);
-    fixture.reads("order", [3, 1, 2]);
+    fixture.assert_delivered("order", [3, 1, 2]);
     let keys: Vec<_> =
         fixture.reader.read_to_end().iter().map(|it| it.key.clone().unwrap()).collect();
     assert_eq!(keys, [b"b", b"a", b"a"]);

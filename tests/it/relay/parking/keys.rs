@@ -3,47 +3,47 @@
 
 use serde_json::json;
 
-use super::{Scene, TAKES_SMALL};
-use crate::support::{Relay, Server, sized};
+use super::{Fixture, REJECT_LARGE_EVENTS};
+use crate::support::{Relay, Server, small_unless_soak};
 
 /// The peak memory that a relay with default settings must stay below.
-const MEMORY: u64 = 64 * 1024 * 1024;
+const MAX_MEMORY_BYTES: u64 = 64 * 1024 * 1024;
 
 on_postgres!(
-    a_refused_event_holds_back_its_key_and_nothing_else,
-    a_waiting_event_takes_its_own_place_in_the_window_and_no_other,
-    events_of_a_parked_key_go_on_in_order_while_new_ones_come,
+    a_rejected_event_holds_back_only_its_key,
+    a_held_event_occupies_only_its_own_window_space,
+    a_parked_key_stays_in_order_while_new_events_arrive,
 );
 
 /// The key resumes without any command once the topic's size limit is raised.
-async fn a_refused_event_holds_back_its_key_and_nothing_else(server: Server) {
-    let mut fixture = Scene::with_short_waits(server, "key").await;
-    fixture.topics.configure("order", &TAKES_SMALL).await;
+async fn a_rejected_event_holds_back_only_its_key(server: Server) {
+    let mut fixture = Fixture::with_short_waits(server, "key").await;
+    fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
-    fixture.write("order", "a", 1..=1).await;
-    fixture.write_big("order", "a", 2).await;
-    fixture.write("order", "a", 3..=3).await;
-    fixture.write("order", "b", 4..=6).await;
-    fixture.reads("order", [1, 4, 5, 6]);
+    fixture.write_events("order", "a", 1..=1).await;
+    fixture.write_large_event("order", "a", 2).await;
+    fixture.write_events("order", "a", 3..=3).await;
+    fixture.write_events("order", "b", 4..=6).await;
+    fixture.assert_delivered("order", [1, 4, 5, 6]);
 
     // The confirmed position advances, because the events are stored in `pgoutbox.parked`.
-    fixture.all_is_confirmed().await;
-    assert_eq!(fixture.database.parked("parked").await, [2, 3]);
+    fixture.wait_all_confirmed().await;
+    assert_eq!(fixture.database.parked_numbers("parked").await, [2, 3]);
     assert_eq!(relay.get("/readyz").await.unwrap().0, 200);
     let status = relay.wait_status("what is parked", |it| it["parked"]["events"] == 2).await;
     assert_eq!(status["state"], "streaming");
     // An obstacle is a group of events that wait for the same cause.
     let obstacle = &status["parked"]["obstacles"][0];
-    assert_eq!(obstacle["event"], *fixture.database.id(2).await, "{status}");
+    assert_eq!(obstacle["event"], *fixture.database.event_id(2).await, "{status}");
     assert_eq!((&obstacle["events"], &obstacle["keys"]), (&json!(2), &json!(1)), "{status}");
 
-    fixture.write("order", "a", 7..=7).await;
-    fixture.write("order", "b", 8..=8).await;
-    fixture.reads("order", [1, 4, 5, 6, 8]);
+    fixture.write_events("order", "a", 7..=7).await;
+    fixture.write_events("order", "b", 8..=8).await;
+    fixture.assert_delivered("order", [1, 4, 5, 6, 8]);
     // An empty list restores the topic's default settings, so that it accepts every event.
     fixture.topics.configure("order", &[]).await;
-    fixture.reads("order", [1, 4, 5, 6, 8, 2, 3, 7]);
-    fixture.all_is_confirmed().await;
+    fixture.assert_delivered("order", [1, 4, 5, 6, 8, 2, 3, 7]);
+    fixture.wait_all_confirmed().await;
     // Wait until no event is parked.
     fixture.database.wait_parked([]).await;
     let has_no_obstacles = |status: &serde_json::Value| status["parked"]["obstacles"] == json!([]);
@@ -52,9 +52,9 @@ async fn a_refused_event_holds_back_its_key_and_nothing_else(server: Server) {
 
 /// The route halts, so the rejected event stays in memory. It shares its read buffer with other events, but must not keep
 /// their window space reserved: the events after it are several times the window, in number and in bytes.
-async fn a_waiting_event_takes_its_own_place_in_the_window_and_no_other(server: Server) {
-    let mut fixture = Scene::new(server, "window").await;
-    fixture.topics.configure("order", &TAKES_SMALL).await;
+async fn a_held_event_occupies_only_its_own_window_space(server: Server) {
+    let mut fixture = Fixture::new(server, "window").await;
+    fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
     let settings = fixture
         .settings
         .clone()
@@ -62,21 +62,21 @@ async fn a_waiting_event_takes_its_own_place_in_the_window_and_no_other(server: 
         .with("routes.0.refused", "halt");
     let mut relay = Relay::streaming(&settings).await;
 
-    fixture.write_big("order", "a", 1).await;
+    fixture.write_large_event("order", "a", 1).await;
     // Write 20 transactions of 200 events of 1 kB each, numbered from 200 to 4,199.
     for n in 1..=20 {
-        fixture.write_sized("order", "b", n * 200..=n * 200 + 199, 1000).await;
+        fixture.write_padded_events("order", "b", n * 200..=n * 200 + 199, 1000).await;
     }
-    fixture.reads("order", 200..=4199);
+    fixture.assert_delivered("order", 200..=4199);
     relay.wait_status("one event in the window", |it| it["window_events"] == 1).await;
-    assert!(fixture.database.parked("parked").await.is_empty());
+    assert!(fixture.database.parked_numbers("parked").await.is_empty());
 }
 
 /// Events that are written while the key's parked events are being delivered must not overtake them.
-async fn events_of_a_parked_key_go_on_in_order_while_new_ones_come(server: Server) {
-    let last_parked: u32 = sized(3000, 150_000);
-    let mut fixture = Scene::with_short_waits(server, "drain").await;
-    fixture.topics.configure("order", &TAKES_SMALL).await;
+async fn a_parked_key_stays_in_order_while_new_events_arrive(server: Server) {
+    let last_parked: u32 = small_unless_soak(3000, 150_000);
+    let mut fixture = Fixture::with_short_waits(server, "drain").await;
+    fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
     // More events are parked than fit into the window.
     let settings = fixture
         .settings
@@ -85,11 +85,11 @@ async fn events_of_a_parked_key_go_on_in_order_while_new_ones_come(server: Serve
     let relay = Relay::streaming(&settings).await;
 
     // The topic rejects event 0, and the others are parked behind it.
-    fixture.write_big("order", "a", 0).await;
+    fixture.write_large_event("order", "a", 0).await;
     for first in (1..last_parked).step_by(100) {
-        fixture.write("order", "a", first..=first + 99).await;
+        fixture.write_events("order", "a", first..=first + 99).await;
     }
-    fixture.all_is_confirmed().await;
+    fixture.wait_all_confirmed().await;
     fixture.database.wait_parked(0..=last_parked).await;
 
     fixture.topics.configure("order", &[]).await;
@@ -98,12 +98,12 @@ async fn events_of_a_parked_key_go_on_in_order_while_new_ones_come(server: Serve
     let mut last = last_parked;
     while last < last_parked + 300 && fixture.reader.read_to_end().len() < last_parked as usize {
         last += 1;
-        fixture.write("order", "a", last..=last).await;
+        fixture.write_events("order", "a", last..=last).await;
     }
 
-    fixture.reads("order", 0..=last);
+    fixture.assert_delivered("order", 0..=last);
     let peak = relay.peak_memory();
-    assert!(peak < MEMORY, "{} MiB at the most", peak / 1024 / 1024);
-    fixture.all_is_confirmed().await;
+    assert!(peak < MAX_MEMORY_BYTES, "{} MiB at the most", peak / 1024 / 1024);
+    fixture.wait_all_confirmed().await;
     fixture.database.wait_parked([]).await;
 }

@@ -9,15 +9,17 @@ on_postgres!(a_crash_before_a_removal_leaves_the_newest_event_last);
 
 /// The sabotage `return_early` sends new events without waiting for the deletion, which proves that the test can fail.
 async fn a_crash_before_a_removal_leaves_the_newest_event_last(server: Server) {
-    let (correct, broken) =
-        tokio::join!(deliveries(server, None), deliveries(server, Some("return_early")));
+    let (correct, broken) = tokio::join!(
+        deliveries_around_crash(server, None),
+        deliveries_around_crash(server, Some("return_early"))
+    );
     assert_eq!(correct, ["1", "1", "2"]);
     assert_eq!(broken, ["1", "2", "1"], "the test cannot see the fault");
 }
 
 /// Parks event 1, delivers it while its parked row cannot be deleted, writes event 2, and kills and restarts the relay.
 /// Returns the numbers of the delivered events in order. `fault` is the sabotage of the relay that is killed, if any.
-async fn deliveries(server: Server, fault: Option<&'static str>) -> Vec<String> {
+async fn deliveries_around_crash(server: Server, fault: Option<&'static str>) -> Vec<String> {
     let database = Database::create(server, "removal").await;
     database.create_outbox().await;
     let settings = Settings::stdout(&database).with_short_waits();

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Database, Relay, Server, Settings, listed, parked, run_parked};
+use crate::support::{Database, Relay, Server, Settings, list_parked, run_parked, run_parked_ok};
 
 on_postgres!(
     new_events_wait_after_a_route_moves,
@@ -12,13 +12,13 @@ on_postgres!(
     a_key_with_unrouted_and_oversized_events_stays_in_order,
     an_oversized_event_is_delivered_after_its_columns_are_renamed,
     a_missing_outbox_row_is_reported,
-    an_id_in_several_tables_needs_a_table,
+    an_id_that_exists_in_several_tables_requires_the_table_option,
 );
 
-const LIMIT: &str = "source.postgres.max_event_size";
-const TABLES: &str = "source.postgres.tables";
+const MAX_EVENT_SIZE_SETTING: &str = "source.postgres.max_event_size";
+const TABLES_SETTING: &str = "source.postgres.tables";
 /// A payload size above the fixture's initial `max_event_size` of 4 KiB, and below the raised one of 1 MiB.
-const OVERSIZED: usize = 200_000;
+const OVERSIZED_BYTES: usize = 200_000;
 
 /// An outbox and the settings of its relay. The sinks `old` and `new` both write to standard output.
 struct Outbox {
@@ -33,7 +33,7 @@ impl Outbox {
         let settings = Settings::stdout(&database)
             .with("sinks", json!({"old": {"stdout": {}}, "new": {"stdout": {}}}))
             .with("routes", json!([{"sink": "old"}]))
-            .with(LIMIT, "4KiB");
+            .with(MAX_EVENT_SIZE_SETTING, "4KiB");
         Relay::init(&settings, &database.admin_url());
         Self { database, settings }
     }
@@ -41,9 +41,9 @@ impl Outbox {
     /// Parks the oversized event 1, and event 2 behind it.
     async fn with_parked(server: Server) -> Self {
         let outbox = Self::new(server).await;
-        outbox.write("a", 1, OVERSIZED).await;
+        outbox.write("a", 1, OVERSIZED_BYTES).await;
         outbox.write("a", 2, 0).await;
-        outbox.parks(2).await;
+        outbox.assert_parks_through(2).await;
         outbox
     }
 
@@ -61,21 +61,21 @@ impl Outbox {
     }
 
     /// Runs the relay until it has delivered event 0 of another key. Events 1 to `last` must then be parked.
-    async fn parks(&self, last: u32) {
+    async fn assert_parks_through(&self, last: u32) {
         self.write("other", 0, 0).await;
         let mut relay = Relay::streaming(&self.settings).await;
         relay.wait_printed(1).await;
         let end = self.database.wal_end().await;
         // Listing makes the relay store its held events without the usual delay.
-        listed(&self.settings, &[]);
+        list_parked(&self.settings, &[]);
         self.database.wait_confirmed(end).await;
         assert!(relay.terminate().await.success());
-        assert_eq!(self.database.parked("parked").await, Vec::from_iter(1..=last));
+        assert_eq!(self.database.parked_numbers("parked").await, Vec::from_iter(1..=last));
     }
 
     /// Raises the size limit, asserts that a new relay delivers events 1 to `last` in order, and returns their payloads.
-    async fn delivers(&mut self, last: usize) -> Vec<Value> {
-        self.set(LIMIT, "1MiB");
+    async fn assert_delivers_through(&mut self, last: usize) -> Vec<Value> {
+        self.set(MAX_EVENT_SIZE_SETTING, "1MiB");
         let printed = Relay::streaming(&self.settings).await.wait_printed(last).await;
         let payloads: Vec<Value> = printed
             .iter()
@@ -87,23 +87,23 @@ impl Outbox {
     }
 
     /// Asserts that a new event 3 is parked behind events 1 and 2, and is delivered after them.
-    async fn keeps_order(&mut self) {
+    async fn assert_new_event_keeps_order(&mut self) {
         self.write("a", 3, 0).await;
-        self.parks(3).await;
-        self.delivers(3).await;
+        self.assert_parks_through(3).await;
+        self.assert_delivers_through(3).await;
     }
 }
 
 async fn new_events_wait_after_a_route_moves(server: Server) {
     let mut outbox = Outbox::with_parked(server).await;
     outbox.set("routes.0.sink", "new");
-    outbox.keeps_order().await;
+    outbox.assert_new_event_keeps_order().await;
 }
 
 async fn new_events_wait_after_the_ordering_key_changes(server: Server) {
     let mut outbox = Outbox::with_parked(server).await;
-    outbox.set(TABLES, json!([{"table": "public.outbox", "order_by": ["aggregate_id"]}]));
-    outbox.keeps_order().await;
+    outbox.set(TABLES_SETTING, json!([{"table": "public.outbox", "order_by": ["aggregate_id"]}]));
+    outbox.assert_new_event_keeps_order().await;
 }
 
 async fn a_key_stays_in_order_after_its_sink_is_renamed(server: Server) {
@@ -111,26 +111,26 @@ async fn a_key_stays_in_order_after_its_sink_is_renamed(server: Server) {
     outbox.set("sinks", json!({"new": {"stdout": {}}}));
     outbox.set("routes.0.sink", "new");
     outbox.write("a", 3, 0).await;
-    outbox.parks(3).await;
-    assert_eq!(listed(&outbox.settings, &["--to", "new"]).len(), 3);
-    outbox.delivers(3).await;
+    outbox.assert_parks_through(3).await;
+    assert_eq!(list_parked(&outbox.settings, &["--to", "new"]).len(), 3);
+    outbox.assert_delivers_through(3).await;
 }
 
 async fn a_key_with_unrouted_and_oversized_events_stays_in_order(server: Server) {
     let mut outbox = Outbox::new(server).await;
     // Event 1 matches no route, and event 2 is oversized.
     outbox.set("routes.0.match", json!({"event_type": ["e0", "e2", "e3"]}));
-    for (n, size) in [(1, 0), (2, OVERSIZED), (3, 0)] {
+    for (n, size) in [(1, 0), (2, OVERSIZED_BYTES), (3, 0)] {
         outbox.write("a", n, size).await;
     }
-    outbox.parks(3).await;
+    outbox.assert_parks_through(3).await;
 
     // Raising the size limit releases nothing, because event 1 still has no route.
-    outbox.set(LIMIT, "1MiB");
-    outbox.parks(3).await;
+    outbox.set(MAX_EVENT_SIZE_SETTING, "1MiB");
+    outbox.assert_parks_through(3).await;
 
     outbox.set("routes", json!([{"sink": "old"}]));
-    outbox.delivers(3).await;
+    outbox.assert_delivers_through(3).await;
 }
 
 async fn an_oversized_event_is_delivered_after_its_columns_are_renamed(server: Server) {
@@ -139,14 +139,14 @@ async fn an_oversized_event_is_delivered_after_its_columns_are_renamed(server: S
     for (old, new) in columns.as_object().unwrap() {
         outbox.database.sql().run(&format!("ALTER TABLE outbox RENAME {old} TO {new}")).await;
     }
-    outbox.set(TABLES, json!([{"table": "public.outbox", "columns": columns}]));
-    assert_eq!(outbox.delivers(2).await[0]["p"], "p".repeat(OVERSIZED));
+    outbox.set(TABLES_SETTING, json!([{"table": "public.outbox", "columns": columns}]));
+    assert_eq!(outbox.assert_delivers_through(2).await[0]["p"], "p".repeat(OVERSIZED_BYTES));
 }
 
 async fn a_missing_outbox_row_is_reported(server: Server) {
     let mut outbox = Outbox::with_parked(server).await;
     outbox.database.sql().run("DELETE FROM outbox").await;
-    outbox.set(LIMIT, "1MiB");
+    outbox.set(MAX_EVENT_SIZE_SETTING, "1MiB");
     let mut relay = Relay::streaming(&outbox.settings).await;
     let is_reported = |it: &Value| it["parked"]["obstacles"].to_string().contains("row is missing");
     relay.wait_status("the missing row", is_reported).await;
@@ -154,10 +154,10 @@ async fn a_missing_outbox_row_is_reported(server: Server) {
 }
 
 /// Two tables have an unrouted event with the same ID. The store has room for one, so the other is only held in memory.
-async fn an_id_in_several_tables_needs_a_table(server: Server) {
+async fn an_id_that_exists_in_several_tables_requires_the_table_option(server: Server) {
     let mut outbox = Outbox::new(server).await;
     outbox.database.sql().run("CREATE TABLE second (LIKE outbox)").await;
-    outbox.set(TABLES, json!(["public.outbox", "public.second"]));
+    outbox.set(TABLES_SETTING, json!(["public.outbox", "public.second"]));
     outbox.set("routes.0.match", json!({"event_type": "e0"}));
     outbox.set("parking", json!({"max_events": 1}));
     let Outbox { database, settings } = &outbox;
@@ -168,7 +168,7 @@ async fn an_id_in_several_tables_needs_a_table(server: Server) {
     outbox.write("other", 0, 0).await;
     relay.wait_printed(1).await;
 
-    let id = database.id(1).await;
+    let id = database.event_id(1).await;
     let skip = ["skip", "--id", &id, "--reason", "a test"];
     let demands_table_option = |arguments: &[&str]| {
         let output = run_parked(settings, arguments);
@@ -177,12 +177,14 @@ async fn an_id_in_several_tables_needs_a_table(server: Server) {
     };
     assert!(demands_table_option(&skip));
     let skip_in_outbox = [&skip[..], &["--table", "public.outbox"]].concat();
-    assert!(parked(settings, &skip_in_outbox).contains("1 event"));
-    assert_eq!(listed(settings, &["--table", "second"]).len(), 1);
-    assert!(listed(settings, &["--table", "outbox"]).is_empty());
+    assert!(run_parked_ok(settings, &skip_in_outbox).contains("1 event"));
+    assert_eq!(list_parked(settings, &["--table", "second"]).len(), 1);
+    assert!(list_parked(settings, &["--table", "outbox"]).is_empty());
 
     // The ID is still ambiguous, because a skipped event can be retried.
     assert!(demands_table_option(&["retry", "--id", &id]));
     assert!(demands_table_option(&["retry", "--id", &id, "--dry-run"]));
-    assert!(!parked(settings, &["show", &id, "--table", "second"]).contains("public.outbox"));
+    assert!(
+        !run_parked_ok(settings, &["show", &id, "--table", "second"]).contains("public.outbox")
+    );
 }

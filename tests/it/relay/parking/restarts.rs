@@ -2,31 +2,31 @@
 
 use serde_json::{Value, json};
 
-use super::{REFUSES, Scene, TAKES_SMALL};
-use crate::support::{PrivateKafka, Relay, Server, parked};
+use super::{Fixture, REJECT_ALL_EVENTS, REJECT_LARGE_EVENTS};
+use crate::support::{PrivateKafka, Relay, Server, run_parked_ok};
 
 on_postgres!(
     parked_events_of_a_killed_relay_go_before_new_ones_of_their_key,
     a_relay_that_has_lost_its_slot_writes_nothing,
-    a_topic_that_is_missing_keeps_no_relay_from_starting,
+    a_missing_topic_prevents_neither_a_start_nor_a_reload,
 );
 
 async fn parked_events_of_a_killed_relay_go_before_new_ones_of_their_key(server: Server) {
-    let mut fixture = Scene::with_short_waits(server, "killed").await;
-    fixture.topics.configure("order", &TAKES_SMALL).await;
+    let mut fixture = Fixture::with_short_waits(server, "killed").await;
+    fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
-    fixture.write_big("order", "a", 1).await;
-    fixture.write("order", "a", 2..=10).await;
-    fixture.all_is_confirmed().await;
+    fixture.write_large_event("order", "a", 1).await;
+    fixture.write_events("order", "a", 2..=10).await;
+    fixture.wait_all_confirmed().await;
     fixture.database.wait_parked(1..=10).await;
     relay.kill();
 
-    fixture.write("order", "a", 11..=12).await;
+    fixture.write_events("order", "a", 11..=12).await;
     // An empty list restores the topic's default settings, so that it accepts every event.
     fixture.topics.configure("order", &[]).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
-    fixture.write("order", "a", 13..=13).await;
-    fixture.reads("order", 1..=13);
+    fixture.write_events("order", "a", 13..=13).await;
+    fixture.assert_delivered("order", 1..=13);
     // Wait until no event is parked.
     fixture.database.wait_parked([]).await;
     relay.wait_state("streaming").await;
@@ -35,11 +35,11 @@ async fn parked_events_of_a_killed_relay_go_before_new_ones_of_their_key(server:
 /// The first relay is suspended with three held events, which a second relay takes over and delivers. When the first one
 /// resumes, it must not park those stale events.
 async fn a_relay_that_has_lost_its_slot_writes_nothing(server: Server) {
-    let mut fixture = Scene::new(server, "epoch").await;
-    fixture.topics.configure("refund", &REFUSES).await;
+    let mut fixture = Fixture::new(server, "epoch").await;
+    fixture.topics.configure("refund", &REJECT_ALL_EVENTS).await;
     let settings = fixture.settings.clone().with("source.postgres.wal_sender_timeout", "4s");
     let mut first = Relay::streaming(&settings).await;
-    fixture.write("refund", "a", 1..=3).await;
+    fixture.write_events("refund", "a", 1..=3).await;
     // An obstacle is a group of events that wait for the same cause.
     let are_all_waiting = |status: &Value| status["parked"]["obstacles"][0]["events"] == 3;
     first.wait_status("events that wait", are_all_waiting).await;
@@ -49,34 +49,34 @@ async fn a_relay_that_has_lost_its_slot_writes_nothing(server: Server) {
     let mut successor = Relay::start(&second_settings);
     successor.wait_status("events that wait again", are_all_waiting).await;
     fixture.topics.configure("refund", &[]).await;
-    parked(&second_settings, &["retry", "--all"]);
-    fixture.reads("refund", 1..=3);
-    fixture.all_is_confirmed().await;
+    run_parked_ok(&second_settings, &["retry", "--all"]);
+    fixture.assert_delivered("refund", 1..=3);
+    fixture.wait_all_confirmed().await;
     fixture.database.wait_parked([]).await;
 
     first.signal("CONT");
     first.wait_state("standby").await;
-    assert!(fixture.database.parked("parked").await.is_empty());
+    assert!(fixture.database.parked_numbers("parked").await.is_empty());
     assert_eq!(successor.state().await.as_deref(), Some("streaming"));
 }
 
 /// A running relay tolerates a missing topic, so a start or a reload must tolerate it too and deliver to the other topics.
-async fn a_topic_that_is_missing_keeps_no_relay_from_starting(server: Server) {
-    let kafka = PrivateKafka::lent().await;
-    let mut fixture = Scene::with_topics(server, "missing", &kafka.brokers(), &["order"]).await;
+async fn a_missing_topic_prevents_neither_a_start_nor_a_reload(server: Server) {
+    let kafka = PrivateKafka::from_pool().await;
+    let mut fixture = Fixture::with_topics(server, "missing", &kafka.brokers(), &["order"]).await;
     let route = |aggregate_type| json!({"match": {"aggregate_type": aggregate_type}, "topic": fixture.topics.name(aggregate_type)});
     let settings =
         fixture.settings.clone().with("routes", json!([route("refund"), route("order")]));
     let relay = Relay::streaming(&settings).await;
-    fixture.write("refund", "a", 1..=2).await;
-    fixture.write("order", "a", 3..=3).await;
-    fixture.reads("order", [3]);
+    fixture.write_events("refund", "a", 1..=2).await;
+    fixture.write_events("order", "a", 3..=3).await;
+    fixture.assert_delivered("order", [3]);
     fixture.database.wait_parked([1, 2]).await;
 
     relay.reload(&settings.clone().with("max_rate", 1000));
-    fixture.write("order", "a", 4..=4).await;
-    fixture.reads("order", [3, 4]);
+    fixture.write_events("order", "a", 4..=4).await;
+    fixture.assert_delivered("order", [3, 4]);
     // The topic has 1 partition and a replication factor of 1.
     fixture.topics.create("refund", 1, 1, &[]).await;
-    fixture.reads("refund", [1, 2]);
+    fixture.assert_delivered("refund", [1, 2]);
 }

@@ -3,69 +3,69 @@
 
 use serde_json::{Value, json};
 
-use super::{REFUSES, Scene, TAKES_SMALL, number};
-use crate::support::{Relay, Server, listed, parked};
+use super::{Fixture, REJECT_ALL_EVENTS, REJECT_LARGE_EVENTS, event_number};
+use crate::support::{Relay, Server, list_parked, run_parked_ok};
 
 quick!(a_dead_letter_says_why_and_where_it_should_have_gone);
 on_postgres!(
-    a_route_that_halts_keeps_the_position_until_somebody_decides,
-    a_route_that_drops_goes_on_without_what_is_refused_for_good,
-    a_mistake_at_a_topic_drops_and_buries_nothing,
-    what_waited_is_dropped_or_buried_once_it_is_refused_for_good,
-    what_waited_is_buried_in_the_table_without_a_target,
-    without_a_target_dead_letters_stay_in_the_table,
+    a_halting_route_confirms_nothing_until_the_event_is_skipped,
+    a_dropping_route_continues_past_a_poison_event,
+    a_misconfigured_topic_causes_no_drops_or_dead_letters,
+    the_policy_of_a_route_also_applies_to_parked_poison_events,
+    a_parked_poison_event_becomes_a_stored_dead_letter_without_a_dead_letter_topic,
+    dead_letters_are_stored_if_they_have_no_topic,
     an_event_without_a_route_waits_for_one
 );
 
 /// With `refused: halt`, nothing is parked. Skipping the event ends the halt without a restart.
-async fn a_route_that_halts_keeps_the_position_until_somebody_decides(server: Server) {
-    let mut fixture = Scene::new(server, "halt").await;
-    fixture.topics.configure("order", &TAKES_SMALL).await;
+async fn a_halting_route_confirms_nothing_until_the_event_is_skipped(server: Server) {
+    let mut fixture = Fixture::new(server, "halt").await;
+    fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
     // The witness slot is a second slot, from which the test reads the end LSN of each transaction.
-    fixture.database.create_witness().await;
+    fixture.database.create_witness_slot().await;
     let settings = fixture.settings.clone().with("routes.0.refused", "halt");
     let mut relay = Relay::streaming(&settings).await;
 
-    fixture.write_big("order", "a", 1).await;
-    fixture.write("order", "a", 2..=2).await;
-    fixture.write("order", "b", 3..=3).await;
+    fixture.write_large_event("order", "a", 1).await;
+    fixture.write_events("order", "a", 2..=2).await;
+    fixture.write_events("order", "b", 3..=3).await;
     relay.wait_state("halted").await;
-    fixture.reads("order", [3]);
-    let id = fixture.database.id(1).await;
+    fixture.assert_delivered("order", [3]);
+    let id = fixture.database.event_id(1).await;
     let status = relay.status().await.unwrap();
     assert!(status["reason"].as_str().unwrap().contains(&id), "{status}");
 
-    let end = fixture.database.commit_ends().await[0];
+    let end = fixture.database.commit_end_lsns().await[0];
     let assert_unconfirmed = async || {
         let confirmed = fixture.database.confirmed().await;
         assert!(confirmed.is_none_or(|lsn| lsn < end));
     };
-    fixture.database.over_replies(2, async |_| assert_unconfirmed().await).await;
-    assert!(fixture.database.parked("parked").await.is_empty());
+    fixture.database.check_during_status_updates(2, async |_| assert_unconfirmed().await).await;
+    assert!(fixture.database.parked_numbers("parked").await.is_empty());
 
-    parked(&settings, &["skip", "--id", &id, "--reason", "a test"]);
-    fixture.reads("order", [3, 2]);
+    run_parked_ok(&settings, &["skip", "--id", &id, "--reason", "a test"]);
+    fixture.assert_delivered("order", [3, 2]);
     relay.wait_state("streaming").await;
-    fixture.all_is_confirmed().await;
+    fixture.wait_all_confirmed().await;
 }
 
-async fn a_route_that_drops_goes_on_without_what_is_refused_for_good(server: Server) {
-    let mut fixture = Scene::new(server, "drop").await;
-    fixture.topics.configure("order", &TAKES_SMALL).await;
+async fn a_dropping_route_continues_past_a_poison_event(server: Server) {
+    let mut fixture = Fixture::new(server, "drop").await;
+    fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
     let settings = fixture.settings.clone().with("routes.0.refused", "drop");
     let mut relay = Relay::streaming(&settings).await;
-    fixture.write("order", "a", 1..=1).await;
-    fixture.write_big("order", "a", 2).await;
-    fixture.write("order", "a", 3..=3).await;
-    fixture.reads("order", [1, 3]);
-    fixture.all_is_confirmed().await;
-    relay.wait_for_log(&["WARN", &fixture.database.id(2).await]).await;
-    assert!(listed(&settings, &[]).is_empty());
+    fixture.write_events("order", "a", 1..=1).await;
+    fixture.write_large_event("order", "a", 2).await;
+    fixture.write_events("order", "a", 3..=3).await;
+    fixture.assert_delivered("order", [1, 3]);
+    fixture.wait_all_confirmed().await;
+    relay.wait_for_log(&["WARN", &fixture.database.event_id(2).await]).await;
+    assert!(list_parked(&settings, &[]).is_empty());
 }
 
 /// A topic that rejects everything can be fixed, so its events are not poison events and are parked under either policy.
-async fn a_mistake_at_a_topic_drops_and_buries_nothing(server: Server) {
-    let mut fixture = Scene::new(server, "mistake").await;
+async fn a_misconfigured_topic_causes_no_drops_or_dead_letters(server: Server) {
+    let mut fixture = Fixture::new(server, "mistake").await;
     let topic = |topic_suffix| json!(fixture.topics.name(topic_suffix));
     let dead_letter = json!({"topic": topic("dead")});
     let routes = json!([
@@ -76,27 +76,27 @@ async fn a_mistake_at_a_topic_drops_and_buries_nothing(server: Server) {
     // The topic has 1 partition and a replication factor of 1.
     fixture.topics.create("dead", 1, 1, &[]).await;
     for topic_suffix in ["order", "refund"] {
-        fixture.topics.configure(topic_suffix, &REFUSES).await;
+        fixture.topics.configure(topic_suffix, &REJECT_ALL_EVENTS).await;
     }
 
     let _relay = Relay::streaming(&settings).await;
-    fixture.write("order", "a", 1..=3).await;
-    fixture.write("refund", "a", 4..=6).await;
+    fixture.write_events("order", "a", 1..=3).await;
+    fixture.write_events("refund", "a", 4..=6).await;
     fixture.database.wait_parked(1..=6).await;
 
     for topic_suffix in ["order", "refund"] {
         // An empty list restores the topic's default settings, so that it accepts every event.
         fixture.topics.configure(topic_suffix, &[]).await;
     }
-    parked(&settings, &["retry", "--all"]);
-    fixture.reads("order", 1..=3);
-    fixture.reads("refund", 4..=6);
-    assert!(fixture.has("dead").is_empty());
+    run_parked_ok(&settings, &["retry", "--all"]);
+    fixture.assert_delivered("order", 1..=3);
+    fixture.assert_delivered("refund", 4..=6);
+    assert!(fixture.delivered_numbers("dead").is_empty());
 }
 
 /// The events are parked while their topics reject everything. Events 1 and 3 then turn out to be too large.
-async fn what_waited_is_dropped_or_buried_once_it_is_refused_for_good(server: Server) {
-    let mut fixture = Scene::with_short_waits(server, "late").await;
+async fn the_policy_of_a_route_also_applies_to_parked_poison_events(server: Server) {
+    let mut fixture = Fixture::with_short_waits(server, "late").await;
     let topic = |topic_suffix| json!(fixture.topics.name(topic_suffix));
     let dead_letter = json!({"topic": topic("dead")});
     let routes = json!([
@@ -106,57 +106,59 @@ async fn what_waited_is_dropped_or_buried_once_it_is_refused_for_good(server: Se
     let settings = fixture.settings.clone().with("routes", routes);
     fixture.topics.create("dead", 1, 1, &[]).await;
     for topic_suffix in ["order", "refund"] {
-        fixture.topics.configure(topic_suffix, &REFUSES).await;
+        fixture.topics.configure(topic_suffix, &REJECT_ALL_EVENTS).await;
     }
 
     let _relay = Relay::streaming(&settings).await;
-    fixture.write_big("order", "a", 1).await;
-    fixture.write("order", "a", 2..=2).await;
-    fixture.write_big("refund", "a", 3).await;
-    fixture.write("refund", "a", 4..=4).await;
+    fixture.write_large_event("order", "a", 1).await;
+    fixture.write_events("order", "a", 2..=2).await;
+    fixture.write_large_event("refund", "a", 3).await;
+    fixture.write_events("refund", "a", 4..=4).await;
     fixture.database.wait_parked(1..=4).await;
 
     for topic_suffix in ["order", "refund"] {
-        fixture.topics.configure(topic_suffix, &TAKES_SMALL).await;
+        fixture.topics.configure(topic_suffix, &REJECT_LARGE_EVENTS).await;
     }
-    fixture.reads("order", [2]);
-    fixture.reads("refund", [4]);
-    fixture.reads("dead", [3]);
+    fixture.assert_delivered("order", [2]);
+    fixture.assert_delivered("refund", [4]);
+    fixture.assert_delivered("dead", [3]);
     // Wait until no event is parked.
     fixture.database.wait_parked([]).await;
 }
 
 /// The key's next event must then be delivered, even though no other activity wakes the relay.
-async fn what_waited_is_buried_in_the_table_without_a_target(server: Server) {
-    let mut fixture = Scene::with_short_waits(server, "grave").await;
-    fixture.topics.configure("order", &REFUSES).await;
+async fn a_parked_poison_event_becomes_a_stored_dead_letter_without_a_dead_letter_topic(
+    server: Server,
+) {
+    let mut fixture = Fixture::with_short_waits(server, "grave").await;
+    fixture.topics.configure("order", &REJECT_ALL_EVENTS).await;
     let settings = fixture.settings.clone().with("routes.0.refused", "dead_letter");
     let _relay = Relay::streaming(&settings).await;
-    fixture.write_big("order", "a", 1).await;
-    fixture.write("order", "a", 2..=2).await;
+    fixture.write_large_event("order", "a", 1).await;
+    fixture.write_events("order", "a", 2..=2).await;
     fixture.database.wait_parked(1..=2).await;
 
-    fixture.topics.configure("order", &TAKES_SMALL).await;
-    fixture.reads("order", [2]);
+    fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
+    fixture.assert_delivered("order", [2]);
     fixture.database.wait_parked([]).await;
-    assert_eq!(fixture.database.parked("dead").await, [1]);
+    assert_eq!(fixture.database.parked_numbers("dead").await, [1]);
 }
 
 async fn a_dead_letter_says_why_and_where_it_should_have_gone(server: Server) {
-    let mut fixture = Scene::new(server, "letter").await;
-    fixture.topics.configure("order", &TAKES_SMALL).await;
+    let mut fixture = Fixture::new(server, "letter").await;
+    fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
     fixture.topics.create("dead", 1, 1, &[]).await;
     let dead_letter_topic = fixture.topics.name("dead");
     let settings =
         fixture.settings.clone().with("routes.0.dead_letter", json!({"topic": dead_letter_topic}));
     let _relay = Relay::streaming(&settings).await;
-    fixture.write_big("order", "a", 1).await;
-    fixture.write("order", "a", 2..=2).await;
-    fixture.reads("order", [2]);
-    fixture.reads("dead", [1]);
-    fixture.all_is_confirmed().await;
+    fixture.write_large_event("order", "a", 1).await;
+    fixture.write_events("order", "a", 2..=2).await;
+    fixture.assert_delivered("order", [2]);
+    fixture.assert_delivered("dead", [1]);
+    fixture.wait_all_confirmed().await;
 
-    let id = fixture.database.id(1).await;
+    let id = fixture.database.event_id(1).await;
     let records = fixture.reader.records();
     let letter = records.iter().find(|record| record.topic == dead_letter_topic).unwrap();
     assert_eq!(letter.key.as_deref(), Some(b"a".as_slice()));
@@ -171,46 +173,46 @@ async fn a_dead_letter_says_why_and_where_it_should_have_gone(server: Server) {
 }
 
 /// The dead letter stays in `pgoutbox.parked` until an operator retries it.
-async fn without_a_target_dead_letters_stay_in_the_table(server: Server) {
-    let mut fixture = Scene::new(server, "dead").await;
-    fixture.topics.configure("order", &TAKES_SMALL).await;
+async fn dead_letters_are_stored_if_they_have_no_topic(server: Server) {
+    let mut fixture = Fixture::new(server, "dead").await;
+    fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
     let settings = fixture.settings.clone().with("routes.0.refused", "dead_letter");
     let _relay = Relay::streaming(&settings).await;
-    fixture.write_big("order", "a", 1).await;
-    fixture.write("order", "a", 2..=2).await;
-    fixture.reads("order", [2]);
-    fixture.all_is_confirmed().await;
-    assert_eq!(fixture.database.parked("dead").await, [1]);
+    fixture.write_large_event("order", "a", 1).await;
+    fixture.write_events("order", "a", 2..=2).await;
+    fixture.assert_delivered("order", [2]);
+    fixture.wait_all_confirmed().await;
+    assert_eq!(fixture.database.parked_numbers("dead").await, [1]);
 
     fixture.topics.configure("order", &[]).await;
-    parked(&settings, &["retry", "--id", &fixture.database.id(1).await]);
-    fixture.reads("order", [2, 1]);
+    run_parked_ok(&settings, &["retry", "--id", &fixture.database.event_id(1).await]);
+    fixture.assert_delivered("order", [2, 1]);
     crate::support::wait_until("an empty table", async || {
-        fixture.database.parked("dead").await.is_empty().then_some(())
+        fixture.database.parked_numbers("dead").await.is_empty().then_some(())
     })
     .await;
 }
 
 /// The relay parks the row rather than a routed message, so a route that is added later applies to it.
 async fn an_event_without_a_route_waits_for_one(server: Server) {
-    let mut fixture = Scene::with_short_waits(server, "route").await;
+    let mut fixture = Fixture::with_short_waits(server, "route").await;
     let route = |topic_suffix| json!({"match": {"aggregate_type": topic_suffix}, "topic": fixture.topics.name(topic_suffix)});
     let settings = fixture.settings.clone().with("routes", json!([route("order")]));
     let with_both_routes =
         fixture.settings.clone().with("routes", json!([route("order"), route("refund")]));
 
     let mut relay = Relay::streaming(&settings).await;
-    fixture.write("refund", "a", 1..=2).await;
-    fixture.write("order", "a", 3..=3).await;
-    fixture.reads("order", [3]);
+    fixture.write_events("refund", "a", 1..=2).await;
+    fixture.write_events("order", "a", 3..=3).await;
+    fixture.assert_delivered("order", [3]);
     fixture.database.wait_parked([1, 2]).await;
-    fixture.all_is_confirmed().await;
+    fixture.wait_all_confirmed().await;
     assert_eq!(relay.state().await.as_deref(), Some("streaming"));
     let is_unrouted = |status: &Value| status["parked"]["obstacles"][0]["code"] == "unmatched";
     relay.wait_status("the missing route", is_unrouted).await;
 
     relay.reload(&with_both_routes);
-    fixture.write("refund", "a", 4..=4).await;
-    fixture.reads("refund", [1, 2, 4]);
-    assert_eq!(number(fixture.reader.records()[0].text()), 3);
+    fixture.write_events("refund", "a", 4..=4).await;
+    fixture.assert_delivered("refund", [1, 2, 4]);
+    assert_eq!(event_number(fixture.reader.records()[0].text()), 3);
 }

@@ -7,40 +7,47 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{Scene, TAKES_SMALL};
-use crate::support::{Browser, Relay, Server, Settings, listed, wait_until};
+use super::{Fixture, REJECT_LARGE_EVENTS};
+use crate::support::{Browser, Relay, Server, Settings, list_parked, wait_until};
 
 /// A JavaScript expression that returns the commands that the web UI offers for copying.
-const COMMANDS: &str =
+const COPYABLE_COMMANDS_JS: &str =
     "[...document.querySelectorAll('.command code')].map((it) => it.textContent)";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
-    let fixture = Scene::new(Server::Newest, "summary").await;
+    let fixture = Fixture::new(Server::Newest, "summary").await;
     let settings = &fixture.settings;
-    fixture.topics.configure("order", &TAKES_SMALL).await;
+    fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
     let _relay = Relay::streaming(settings).await;
 
     // Event 1 has an illegal topic name that looks like a shell command substitution. Event 2 is too large, and 25 more
     // events of its key wait behind it.
-    fixture.write("gift `touch ran` card", "g", 1..=1).await;
-    fixture.write_big("order", "a", 2).await;
-    fixture.write("order", "a", 3..=27).await;
+    fixture.write_events("gift `touch ran` card", "g", 1..=1).await;
+    fixture.write_large_event("order", "a", 2).await;
+    fixture.write_events("order", "a", 3..=27).await;
     wait_listed(settings, 27).await;
-    let large_event_id = fixture.database.id(2).await;
+    let large_event_id = fixture.database.event_id(2).await;
 
     // On a terminal, `parked list` groups the events instead of printing each.
-    let table = on_terminal(settings, "pgoutbox parked list -c orders.yaml");
+    let table = run_on_terminal(settings, "pgoutbox parked list -c orders.yaml");
     assert!(table.starts_with("27 parked events, 2 ordering keys\n"), "{table}");
     assert!(table.lines().count() < 20, "{table}");
-    assert_line(&table, &["order/a", "MSG_SIZE_TOO_LARGE", " 26 ", &large_event_id]);
-    assert_line(&table, &["card/g", "illegal_topic", " 1 ", &fixture.database.id(1).await]);
-    assert_line(&table, &["fix", "`kafka-configs.sh "]);
-    let list =
-        |options| on_terminal(settings, &format!("pgoutbox parked list -c orders.yaml {options}"));
-    assert_line(&list("--cause msg_size_too_large"), &["26 parked events, 1 ordering key"]);
-    assert_line(&list("| cat"), &["fix", "`kafka-configs.sh "]);
-    assert_line(&list("-n 1"), &["and 1 more"]);
+    assert_has_line_with(&table, &["order/a", "MSG_SIZE_TOO_LARGE", " 26 ", &large_event_id]);
+    assert_has_line_with(
+        &table,
+        &["card/g", "illegal_topic", " 1 ", &fixture.database.event_id(1).await],
+    );
+    assert_has_line_with(&table, &["fix", "`kafka-configs.sh "]);
+    let list = |options| {
+        run_on_terminal(settings, &format!("pgoutbox parked list -c orders.yaml {options}"))
+    };
+    assert_has_line_with(
+        &list("--cause msg_size_too_large"),
+        &["26 parked events, 1 ordering key"],
+    );
+    assert_has_line_with(&list("| cat"), &["fix", "`kafka-configs.sh "]);
+    assert_has_line_with(&list("-n 1"), &["and 1 more"]);
     // These variants print one line per event.
     for (options, line_prefix) in
         [("--events", "event "), ("| cat", "event "), ("--json", "{\"id\":")]
@@ -51,42 +58,42 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
     }
 
     // The web UI shows the same totals, and does not offer the text from event 1 as a command.
-    let mut browser = open(settings).await;
+    let mut browser = open_web_ui(settings).await;
     let headline = "27 events are parked, 1 of them for other causes";
     browser.wait_for("#sentence", &[headline]).await;
     browser.wait_for("#now + #parked", &[&large_event_id, "touch ran"]).await;
     browser.wait_for("#sinks .destination [data-label=Waiting]", &["26"]).await;
-    let commands = browser.evaluate(COMMANDS).await;
+    let commands = browser.evaluate(COPYABLE_COMMANDS_JS).await;
     let first = &commands[0];
     let Value::String(command) = first else { panic!("{commands}") };
     assert!(command.starts_with("kafka-configs.sh "), "{command}");
     assert_eq!(copy_without_clipboard_api(&mut browser).await, *first);
     assert!(!commands.to_string().contains("touch"), "{commands}");
 
-    let status = on_terminal(settings, "pgoutbox status -c orders.yaml");
-    assert_line(&status, &["27 events are parked"]);
-    assert_line(&status, &["last error", "topic"]);
-    assert_line(&status, &["26 events", &large_event_id, "exceeds"]);
+    let status = run_on_terminal(settings, "pgoutbox status -c orders.yaml");
+    assert_has_line_with(&status, &["27 events are parked"]);
+    assert_has_line_with(&status, &["last error", "topic"]);
+    assert_has_line_with(&status, &["26 events", &large_event_id, "exceeds"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_does_not_attribute_an_error_to_an_event_that_only_waits() {
-    let fixture = Scene::new(Server::Newest, "blame").await;
-    fixture.topics.configure("order", &TAKES_SMALL).await;
+    let fixture = Fixture::new(Server::Newest, "blame").await;
+    fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
     // Only one event may be parked, so the second stays in memory and holds back the confirmed position.
     let settings = fixture.settings.clone().with("parking", json!({"max_events": 1}));
     let mut relay = Relay::streaming(&settings).await;
-    fixture.write_big("order", "a", 1).await;
+    fixture.write_large_event("order", "a", 1).await;
     wait_listed(&settings, 1).await;
-    fixture.write("order", "a", 2..=2).await;
+    fixture.write_events("order", "a", 2..=2).await;
 
-    let large_event_id = fixture.database.id(1).await;
-    let small_event_id = fixture.database.id(2).await;
+    let large_event_id = fixture.database.event_id(1).await;
+    let small_event_id = fixture.database.event_id(2).await;
     relay
         .wait_status("the small event to wait", |it| it["blocked_by"]["event"] == *small_event_id)
         .await;
-    let status = on_terminal(&settings, "pgoutbox status -c orders.yaml");
-    assert_line(
+    let status = run_on_terminal(&settings, "pgoutbox status -c orders.yaml");
+    assert_has_line_with(
         &status,
         &["held by", &small_event_id, "waiting", &format!("`{large_event_id}`: an event of")],
     );
@@ -94,7 +101,7 @@ async fn status_does_not_attribute_an_error_to_an_event_that_only_waits() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_id_with_backticks_stays_one_argument() {
-    let fixture = Scene::new(Server::Newest, "backticks").await;
+    let fixture = Fixture::new(Server::Newest, "backticks").await;
     let settings = fixture.settings.clone().halting();
     let sql = fixture.database.sql();
     sql.run("ALTER TABLE outbox ALTER id TYPE text").await;
@@ -105,9 +112,9 @@ async fn an_id_with_backticks_stays_one_argument() {
     sql.run(insert).await;
     wait_listed(&settings, 2).await;
 
-    let mut browser = open(&settings).await;
+    let mut browser = open_web_ui(&settings).await;
     browser.wait_for("#fix", &["pgoutbox parked skip", "Copy"]).await;
-    for command in browser.evaluate(COMMANDS).await.as_array().unwrap() {
+    for command in browser.evaluate(COPYABLE_COMMANDS_JS).await.as_array().unwrap() {
         assert!(command.as_str().unwrap().starts_with("pgoutbox parked "), "{command}");
     }
 
@@ -119,18 +126,18 @@ async fn an_id_with_backticks_stays_one_argument() {
     }
 
     // The suggested command, with its placeholder for the reason filled in, skips only the intended event.
-    let shown = on_terminal(&settings, "pgoutbox parked show -c orders.yaml 'a`echo b`'");
+    let shown = run_on_terminal(&settings, "pgoutbox parked show -c orders.yaml 'a`echo b`'");
     let skip = shown.lines().find(|line| line.starts_with("  pgoutbox parked skip")).unwrap();
-    on_terminal(&settings, &skip.replace("WHY", "a test"));
-    assert_eq!(fixture.database.parked("skipped").await, [1]);
+    run_on_terminal(&settings, &skip.replace("WHY", "a test"));
+    assert_eq!(fixture.database.parked_numbers("skipped").await, [1]);
 }
 
 async fn wait_listed(settings: &Settings, count: usize) {
-    wait_until("parked events", async || (listed(settings, &[]).len() == count).then_some(()))
+    wait_until("parked events", async || (list_parked(settings, &[]).len() == count).then_some(()))
         .await;
 }
 
-async fn open(settings: &Settings) -> Browser {
+async fn open_web_ui(settings: &Settings) -> Browser {
     let mut browser = Browser::start().await;
     browser.open(&format!("http://127.0.0.1:{}/", settings.http_port())).await;
     browser
@@ -149,7 +156,7 @@ async fn copy_without_clipboard_api(browser: &mut Browser) -> Value {
 
 /// Runs a shell command line on a pseudo-terminal, using `script(1)`, and returns its output. The working directory has the
 /// configuration as `orders.yaml`.
-fn on_terminal(settings: &Settings, line: &str) -> String {
+fn run_on_terminal(settings: &Settings, line: &str) -> String {
     let dir = TempDir::new().unwrap();
     fs::write(dir.path().join("orders.yaml"), settings.text()).unwrap();
 
@@ -164,7 +171,7 @@ fn on_terminal(settings: &Settings, line: &str) -> String {
 }
 
 #[track_caller]
-fn assert_line(text: &str, words: &[&str]) {
+fn assert_has_line_with(text: &str, words: &[&str]) {
     let has_all = |line: &str| words.iter().all(|word| line.contains(word));
     assert!(text.lines().any(has_all), "no line with {words:?} in:\n{text}");
 }

@@ -4,8 +4,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use super::{aggregate_of, assert_payment_is_delivered, delivered_to_kafka};
-use crate::release::deploy::read;
+use super::{assert_payment_is_delivered, insert_and_read_from_kafka, insert_event_sql};
+use crate::release::deploy::read_repo_file;
 use crate::support::{
     Database, PrivatePostgres, Rabbit, RabbitVersion, Relay, Server, Settings, kafka_brokers,
     run_to_end,
@@ -13,12 +13,13 @@ use crate::support::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_relay_becomes_healthy_and_delivers_to_both_brokers() {
-    let file: Value = serde_saphyr::from_str(&read("docker-compose.yml")).unwrap();
+    let file: Value = serde_saphyr::from_str(&read_repo_file("docker-compose.yml")).unwrap();
     let services = &file["services"];
     let relay_service = &services["pgoutbox"];
 
     // Take the server's settings from the `NAME=VALUE` arguments of its command.
-    let options = words(&services["postgres"]["command"]).filter_map(|word| word.split_once('='));
+    let options =
+        array_strings(&services["postgres"]["command"]).filter_map(|word| word.split_once('='));
     // Start from the default `wal_level`, which does not allow logical replication before PostgreSQL 19.
     let options: Vec<_> = [("wal_level", "replica")].into_iter().chain(options).collect();
     let postgres = PrivatePostgres::start(Server::Oldest, &options).await;
@@ -26,28 +27,31 @@ async fn the_relay_becomes_healthy_and_delivers_to_both_brokers() {
     let rabbit = Rabbit::create(RabbitVersion::Newest, "compose");
     // These settings only supply a free port for the relay's HTTP endpoint.
     let http_settings = Settings::bare(&database);
-    let substitutions = Local::new(services, &database, &rabbit, http_settings.http_port());
+    let substitutions = Substitutions::new(services, &database, &rabbit, http_settings.http_port());
 
     // The service `queues` sets up RabbitMQ through its management API.
     let mut queues_command =
-        words(&services["queues"]["command"]).map(|word| substitutions.translate(word));
+        array_strings(&services["queues"]["command"]).map(|word| substitutions.translate(word));
     let program = queues_command.next().unwrap();
     run_to_end(Command::new(program).args(queues_command).env("no_proxy", "*"));
 
     // The health check fails while no relay is running.
-    let check = words(&relay_service["healthcheck"]["test"]).skip_while(|&word| word == "CMD");
+    let check =
+        array_strings(&relay_service["healthcheck"]["test"]).skip_while(|&word| word == "CMD");
     let check = substitutions.command_line(relay_service, check);
-    let healthcheck_exit_code = async || Relay::typed(&check).wait_exit().await.code();
+    let healthcheck_exit_code = async || Relay::start_in_shell(&check).wait_exit().await.code();
     assert_eq!(healthcheck_exit_code().await, Some(1));
 
-    let dockerfile = read("Dockerfile");
+    let dockerfile = read_repo_file("Dockerfile");
     let entrypoint = dockerfile.lines().find_map(|line| line.strip_prefix("ENTRYPOINT ")).unwrap();
     let entrypoint: Value = serde_json::from_str(entrypoint).unwrap();
-    let run = substitutions
-        .command_line(relay_service, words(&entrypoint).chain(words(&relay_service["command"])));
+    let run = substitutions.command_line(
+        relay_service,
+        array_strings(&entrypoint).chain(array_strings(&relay_service["command"])),
+    );
     let start = async || {
-        let mut relay = Relay::typed(&run);
-        relay.asks(&http_settings);
+        let mut relay = Relay::start_in_shell(&run);
+        relay.use_http_port_of(&http_settings);
         relay.wait_state("streaming").await;
         relay
     };
@@ -55,7 +59,7 @@ async fn the_relay_becomes_healthy_and_delivers_to_both_brokers() {
     let mut relay = start().await;
     assert_eq!(healthcheck_exit_code().await, Some(0));
     assert_check_button_works(http_settings.http_port());
-    delivered_to_kafka(&database, aggregate_of).await;
+    insert_and_read_from_kafka(&database, insert_event_sql).await;
     assert_eq!(relay.terminate().await.code(), Some(0));
 
     // A restarted container runs the same command on a database that is already initialized.
@@ -66,7 +70,7 @@ async fn the_relay_becomes_healthy_and_delivers_to_both_brokers() {
 /// Sends the request of the web UI's check button, with the token that the opening comment of `docker-compose.yml` gives.
 /// The `Host` header makes the relay treat the request as remote, like one through a published container port.
 fn assert_check_button_works(port: u16) {
-    let file = read("docker-compose.yml");
+    let file = read_repo_file("docker-compose.yml");
     let after_opening_backtick = file.split("the token `").nth(1).unwrap();
     let token = after_opening_backtick.split('`').next().unwrap();
     let mut curl = Command::new("curl");
@@ -75,9 +79,9 @@ fn assert_check_button_works(port: u16) {
 }
 
 /// Pairs of an address, credential or path inside the containers and its local equivalent. They are applied in order.
-struct Local(Vec<(String, String)>);
+struct Substitutions(Vec<(String, String)>);
 
-impl Local {
+impl Substitutions {
     /// Takes the credentials from the servers' definitions, so the test fails if a client uses different ones.
     fn new(services: &Value, database: &Database, rabbit: &Rabbit, http_port: u16) -> Self {
         let variable =
@@ -93,7 +97,7 @@ impl Local {
 
         // The service must set every variable that the configuration references. Otherwise the relay would inherit it from
         // the test's environment, and the omission would go unnoticed.
-        for reference in read(host_config_path).split("${env:").skip(1) {
+        for reference in read_repo_file(host_config_path).split("${env:").skip(1) {
             let name = reference.split([':', '}']).next().unwrap();
             assert!(services["pgoutbox"]["environment"][name].is_string(), "{name} is not set");
         }
@@ -131,6 +135,6 @@ impl Local {
     }
 }
 
-fn words(list: &Value) -> impl Iterator<Item = &str> {
+fn array_strings(list: &Value) -> impl Iterator<Item = &str> {
     list.as_array().unwrap().iter().map(|word| word.as_str().unwrap())
 }

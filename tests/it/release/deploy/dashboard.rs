@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::promtool::promtool;
-use super::{families, promql, read};
+use super::{metric_families, promql, read_repo_file};
 
 /// A PromQL query of a panel.
 struct Query {
@@ -22,7 +22,7 @@ struct Query {
 }
 
 fn dashboard() -> Value {
-    serde_json::from_str(&read("deploy/grafana/pgoutbox.json")).unwrap()
+    serde_json::from_str(&read_repo_file("deploy/grafana/pgoutbox.json")).unwrap()
 }
 
 fn panels(dashboard: &Value) -> &[Value] {
@@ -46,7 +46,7 @@ fn queries() -> Vec<Query> {
 }
 
 #[test]
-fn panels_have_ids_and_places_of_their_own() {
+fn panels_have_unique_ids_and_do_not_overlap() {
     let dashboard = dashboard();
     let panels = panels(&dashboard);
     let ids: BTreeSet<u64> = panels.iter().map(|panel| panel["id"].as_u64().unwrap()).collect();
@@ -66,7 +66,7 @@ fn panels_have_ids_and_places_of_their_own() {
 }
 
 #[test]
-fn it_can_be_used_with_any_data_source_and_relay() {
+fn every_panel_uses_the_data_source_relay_and_shard_variables() {
     let dashboard = dashboard();
     let variables = dashboard["templating"]["list"].as_array().unwrap();
     let names: Vec<_> = variables.iter().map(|variable| &variable["name"]).collect();
@@ -87,13 +87,13 @@ fn it_can_be_used_with_any_data_source_and_relay() {
 }
 
 #[test]
-fn it_asks_for_what_there_is() {
-    let families = families();
+fn queries_and_legends_use_only_existing_metrics_and_labels() {
+    let families = metric_families();
     let legend_placeholder = Regex::new(r"\{\{\s*(\w+)\s*\}\}").unwrap();
     for Query { panel, expression, legend } in queries() {
-        let unknown_names = promql::offences(&expression, &families);
+        let unknown_names = promql::find_problems(&expression, &families);
         assert!(unknown_names.is_empty(), "{panel}: {unknown_names:#?}");
-        let result_labels = promql::labels(&expression, &families);
+        let result_labels = promql::possible_labels(&expression, &families);
         for label in legend_placeholder.captures_iter(&legend) {
             assert!(result_labels.contains(&label[1]), "{panel}: no label `{}`", &label[1]);
         }
@@ -101,10 +101,11 @@ fn it_asks_for_what_there_is() {
 }
 
 #[test]
-fn it_shows_every_metric() {
-    let families = families();
+fn the_dashboard_shows_every_metric() {
+    let families = metric_families();
     let queries = queries();
-    let queried = queries.iter().flat_map(|query| promql::named(&query.expression, &families));
+    let queried =
+        queries.iter().flat_map(|query| promql::referenced_families(&query.expression, &families));
     let queried: BTreeSet<&str> = queried.map(|family| family.name.as_str()).collect();
     let all: BTreeSet<&str> = families.iter().map(|family: &Family| family.name.as_str()).collect();
     assert_eq!(all.difference(&queried).collect::<Vec<_>>(), Vec::<&&str>::new());
@@ -112,7 +113,7 @@ fn it_shows_every_metric() {
 
 /// The queries are wrapped in recording rules, because promtool can parse those without a server.
 #[test]
-fn promtool_takes_its_queries() {
+fn promtool_accepts_every_query() {
     let rules: Vec<Value> = queries()
         .iter()
         .enumerate()

@@ -14,12 +14,12 @@ mod testing;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::path;
+use super::repo_path;
 
 /// Returns all files below `directory`, except hidden files, build output and symbolic links.
 ///
 /// This does not ask git, because the tests also run in a source archive.
-fn files(directory: &Path) -> Vec<PathBuf> {
+fn files_below(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
         let name = entry.file_name();
@@ -28,7 +28,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
             continue;
         }
         if kind.is_dir() {
-            found.extend(files(&entry.path()));
+            found.extend(files_below(&entry.path()));
         } else if kind.is_file() {
             found.push(entry.path());
         }
@@ -38,8 +38,8 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns the path and text of every Markdown file in the repository.
-fn pages() -> Vec<(PathBuf, String)> {
-    let pages = files(&path("")).into_iter().filter(|file| is_markdown(file));
+fn markdown_pages() -> Vec<(PathBuf, String)> {
+    let pages = files_below(&repo_path("")).into_iter().filter(|file| is_markdown(file));
     pages.map(|page| (page.clone(), fs::read_to_string(page).unwrap())).collect()
 }
 

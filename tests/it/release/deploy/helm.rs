@@ -18,27 +18,30 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{path, read};
+use super::{read_repo_file, repo_path};
 
 const CHART: &str = "deploy/helm/pgoutbox";
 /// The releases whose configurations are passed to the binary.
-const RENDERED: [&str; 4] = ["small", "full", "shards", "older"];
+const RELEASES_TO_LOAD: [&str; 4] = ["small", "full", "shards", "older"];
 
 /// Returns the Kubernetes objects of a rendered release.
-fn objects(release: &str) -> Vec<Value> {
-    let text = read(&format!("tests/helm/{release}.yaml"));
+fn rendered_objects(release: &str) -> Vec<Value> {
+    let text = read_repo_file(&format!("tests/helm/{release}.yaml"));
     let documents = text.split("---\n").filter(|document| !document.trim().is_empty());
     documents.map(|document| serde_saphyr::from_str(document).unwrap()).collect()
 }
 
 fn deployment(release: &str) -> Value {
-    objects(release).into_iter().find(|object| object["kind"] == "Deployment").unwrap()
+    rendered_objects(release).into_iter().find(|object| object["kind"] == "Deployment").unwrap()
 }
 
 /// Returns the object of this kind and name in the release `shards`.
-fn sharded(kind: &str, name: &str) -> Value {
+fn sharded_object(kind: &str, name: &str) -> Value {
     let is_wanted = |object: &Value| object["kind"] == kind && object["metadata"]["name"] == name;
-    objects("shards").into_iter().find(is_wanted).unwrap_or_else(|| panic!("no {kind} `{name}`"))
+    rendered_objects("shards")
+        .into_iter()
+        .find(is_wanted)
+        .unwrap_or_else(|| panic!("no {kind} `{name}`"))
 }
 
 /// Returns the first container of a Deployment or Job.
@@ -46,7 +49,7 @@ fn container(workload: &Value) -> &Value {
     &workload["spec"]["template"]["spec"]["containers"][0]
 }
 
-fn variable<'a>(workload: &'a Value, name: &str) -> Option<&'a str> {
+fn env_var<'a>(workload: &'a Value, name: &str) -> Option<&'a str> {
     let variables = container(workload)["env"].as_array().unwrap();
     variables.iter().find(|it| it["name"] == name).map(|it| it["value"].as_str().unwrap())
 }
@@ -60,7 +63,7 @@ pub(crate) struct Probe {
 
 impl Probe {
     /// Reads the probe `name` from the chart: `startupProbe`, `readinessProbe` or `livenessProbe`.
-    pub(crate) fn of_chart(name: &str) -> Self {
+    pub(crate) fn from_chart(name: &str) -> Self {
         let deployment = deployment("small");
         let probe = &deployment["spec"]["template"]["spec"]["containers"][0][name];
         let path = probe["httpGet"]["path"].as_str().unwrap().to_owned();
@@ -69,14 +72,14 @@ impl Probe {
 }
 
 #[test]
-fn what_is_rendered_was_made_from_the_chart_as_it_is() {
+fn the_rendered_files_are_up_to_date() {
     // The checksum file must list every input and output of `make helm`. Each line has a hash, two spaces and a path.
-    let sums = read("tests/helm/SHA256SUMS");
+    let sums = read_repo_file("tests/helm/SHA256SUMS");
     let listed_files: BTreeSet<_> =
         sums.lines().map(|line| line.split_once("  ").unwrap().1).collect();
     let mut files = BTreeSet::new();
     for folder in [CHART, &format!("{CHART}/templates"), "tests/helm"] {
-        let entries = fs::read_dir(path(folder)).unwrap().map(|entry| entry.unwrap());
+        let entries = fs::read_dir(repo_path(folder)).unwrap().map(|entry| entry.unwrap());
         let entries = entries.filter(|entry| entry.file_type().unwrap().is_file());
         let names = entries.map(|entry| entry.file_name().into_string().unwrap());
         let names = names.filter(|name| name != "SHA256SUMS" && !name.ends_with(".md"));
@@ -85,37 +88,40 @@ fn what_is_rendered_was_made_from_the_chart_as_it_is() {
     assert_eq!(listed_files, files.iter().map(String::as_str).collect(), "run `make helm`");
 
     let check = ["--check", "--quiet", "tests/helm/SHA256SUMS"];
-    let output = Command::new("sha256sum").args(check).current_dir(path(".")).output().unwrap();
+    let output =
+        Command::new("sha256sum").args(check).current_dir(repo_path(".")).output().unwrap();
     let changed = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "run `make helm`, since these have changed:\n{changed}");
 }
 
 #[test]
-fn the_chart_has_prometheus_rules_as_they_are() {
-    let linked = fs::read_link(path(CHART).join("pgoutbox.rules.yml")).unwrap();
+fn the_chart_links_to_the_shipped_prometheus_rules() {
+    let linked = fs::read_link(repo_path(CHART).join("pgoutbox.rules.yml")).unwrap();
     assert_eq!(linked, Path::new("../../prometheus/pgoutbox.rules.yml"));
 }
 
 #[test]
-fn the_chart_is_of_this_version() {
-    let chart: Value = serde_saphyr::from_str(&read(&format!("{CHART}/Chart.yaml"))).unwrap();
+fn the_app_version_of_the_chart_is_the_crate_version() {
+    let chart: Value =
+        serde_saphyr::from_str(&read_repo_file(&format!("{CHART}/Chart.yaml"))).unwrap();
     assert_eq!(chart["appVersion"], env!("CARGO_PKG_VERSION"));
 }
 
 #[test]
-fn the_readme_begins_with_values_that_work() {
-    let readme = read(&format!("{CHART}/README.md"));
+fn the_first_example_in_the_readme_equals_the_tested_values() {
+    let readme = read_repo_file(&format!("{CHART}/README.md"));
     let after_opening_fence = readme.split("```yaml\n").nth(1).unwrap();
     let example = after_opening_fence.split("```").next().unwrap();
-    let values: Value = serde_saphyr::from_str(&read("tests/helm/small.values.yaml")).unwrap();
+    let values: Value =
+        serde_saphyr::from_str(&read_repo_file("tests/helm/small.values.yaml")).unwrap();
     assert_eq!(serde_saphyr::from_str::<Value>(example).unwrap(), values);
 }
 
 /// The test imitates a pod, which has its secrets in environment variables and in files beside the configuration.
 #[test]
-fn the_relay_takes_the_configuration_of_each_config_map() {
-    for name in RENDERED {
-        let objects = objects(name);
+fn the_relay_accepts_the_configuration_of_each_config_map() {
+    for name in RELEASES_TO_LOAD {
+        let objects = rendered_objects(name);
         let maps: Vec<_> = objects.iter().filter(|it| it["kind"] == "ConfigMap").collect();
         assert!(!maps.is_empty());
         for config_map in maps {
@@ -145,7 +151,8 @@ fn the_relay_takes_the_configuration_of_each_config_map() {
 #[test]
 fn only_an_image_that_may_be_older_gets_a_listen_address() {
     for (name, listen) in [("older", json!("0.0.0.0:7432")), ("full", Value::Null)] {
-        let config_map = objects(name).into_iter().find(|it| it["kind"] == "ConfigMap").unwrap();
+        let config_map =
+            rendered_objects(name).into_iter().find(|it| it["kind"] == "ConfigMap").unwrap();
         let config: Value =
             serde_saphyr::from_str(config_map["data"]["pgoutbox.yaml"].as_str().unwrap()).unwrap();
         assert_eq!(config["http"]["listen"], listen, "{name}");
@@ -155,7 +162,7 @@ fn only_an_image_that_may_be_older_gets_a_listen_address() {
 
 /// The pod gets 10 s more than the relay's `grace_period`, after which the relay still confirms and closes its connections.
 #[test]
-fn a_pod_has_the_time_that_its_relay_takes_to_stop() {
+fn the_termination_grace_period_exceeds_that_of_the_relay() {
     for (name, relay_grace_seconds) in [("small", 25), ("full", 60), ("shards", 5)] {
         let seconds =
             &deployment(name)["spec"]["template"]["spec"]["terminationGracePeriodSeconds"];
@@ -165,17 +172,20 @@ fn a_pod_has_the_time_that_its_relay_takes_to_stop() {
 
 #[test]
 fn each_shard_has_its_own_pods_port_and_disruption_budget() {
-    assert_eq!(objects("shards").iter().filter(|it| it["kind"] == "Deployment").count(), 3);
+    assert_eq!(
+        rendered_objects("shards").iter().filter(|it| it["kind"] == "Deployment").count(),
+        3
+    );
     for index in 0..3 {
         let name = format!("shop-pgoutbox-{index}");
-        let deployment = sharded("Deployment", &name);
+        let deployment = sharded_object("Deployment", &name);
         let selector = &deployment["spec"]["selector"];
         assert_eq!(selector["matchLabels"]["pgoutbox/shard"], index.to_string());
         assert_eq!(selector["matchLabels"], deployment["spec"]["template"]["metadata"]["labels"]);
-        assert_eq!(*selector, sharded("PodDisruptionBudget", &name)["spec"]["selector"]);
+        assert_eq!(*selector, sharded_object("PodDisruptionBudget", &name)["spec"]["selector"]);
         assert_eq!(deployment["spec"]["replicas"], 2);
-        assert_eq!(variable(&deployment, "PGOUTBOX_SHARD"), Some(index.to_string().as_str()));
-        assert_eq!(variable(&deployment, "PGOUTBOX_SHARDS"), Some("3"));
+        assert_eq!(env_var(&deployment, "PGOUTBOX_SHARD"), Some(index.to_string().as_str()));
+        assert_eq!(env_var(&deployment, "PGOUTBOX_SHARDS"), Some("3"));
         // Each shard adds its index to the default HTTP port.
         assert_eq!(container(&deployment)["ports"][0]["containerPort"], 7432 + index);
     }
@@ -184,22 +194,22 @@ fn each_shard_has_its_own_pods_port_and_disruption_budget() {
 #[test]
 fn hooks_cover_all_shards() {
     for command in ["init", "reshard", "drop"] {
-        let job = sharded("Job", &format!("shop-pgoutbox-{command}"));
-        assert_eq!(variable(&job, "PGOUTBOX_SHARDS"), Some("3"), "{command}");
-        assert_eq!(variable(&job, "PGOUTBOX_SHARD"), None, "{command}");
+        let job = sharded_object("Job", &format!("shop-pgoutbox-{command}"));
+        assert_eq!(env_var(&job, "PGOUTBOX_SHARDS"), Some("3"), "{command}");
+        assert_eq!(env_var(&job, "PGOUTBOX_SHARD"), None, "{command}");
     }
 }
 
 /// `reshard` must run first, because `init` refuses a shard count that differs from the stored one.
 #[test]
 fn an_upgrade_reshards_before_init() {
-    let job = sharded("Job", "shop-pgoutbox-reshard");
+    let job = sharded_object("Job", "shop-pgoutbox-reshard");
     assert_eq!(job["metadata"]["annotations"]["helm.sh/hook"], "pre-upgrade");
     assert_eq!(container(&job)["args"], json!(["reshard", "--to", "3", "--url", "$(ADMIN_URL)"]));
 
     // Helm runs hooks in ascending order of weight, which is 0 by default.
     let weight = |kind, command| -> i32 {
-        let hook = sharded(kind, &format!("shop-pgoutbox-{command}"));
+        let hook = sharded_object(kind, &format!("shop-pgoutbox-{command}"));
         let weight = &hook["metadata"]["annotations"]["helm.sh/hook-weight"];
         weight.as_str().map_or(0, |it| it.parse().unwrap())
     };
@@ -209,16 +219,17 @@ fn an_upgrade_reshards_before_init() {
 
 #[test]
 fn a_configuration_given_as_text_is_unchanged() {
-    let values: Value = serde_saphyr::from_str(&read("tests/helm/shards.values.yaml")).unwrap();
+    let values: Value =
+        serde_saphyr::from_str(&read_repo_file("tests/helm/shards.values.yaml")).unwrap();
     for name in ["shop-pgoutbox", "shop-pgoutbox-init"] {
-        assert_eq!(sharded("ConfigMap", name)["data"]["pgoutbox.yaml"], values["config"]);
+        assert_eq!(sharded_object("ConfigMap", name)["data"]["pgoutbox.yaml"], values["config"]);
     }
 }
 
 /// The expected values combine the chart's own with those of `tests/helm/full.values.yaml`.
 #[test]
-fn pod_values_are_added_to_those_of_relays_and_hooks() {
-    let objects = objects("full");
+fn custom_pod_values_are_merged_into_relay_and_hook_pods() {
+    let objects = rendered_objects("full");
     let workloads: Vec<_> =
         objects.iter().filter(|it| it["spec"]["template"].is_object()).collect();
     // They are the relay's Deployment and two hook Jobs.
@@ -275,18 +286,19 @@ fn pod_values_are_added_to_those_of_relays_and_hooks() {
 
 #[test]
 fn an_existing_service_account_serves_relays_and_hooks() {
-    for workload in [deployment("shards"), sharded("Job", "shop-pgoutbox-init")] {
+    for workload in [deployment("shards"), sharded_object("Job", "shop-pgoutbox-init")] {
         assert_eq!(workload["spec"]["template"]["spec"]["serviceAccountName"], "existing");
     }
-    assert!(objects("shards").iter().all(|it| it["kind"] != "ServiceAccount"));
+    assert!(rendered_objects("shards").iter().all(|it| it["kind"] != "ServiceAccount"));
 }
 
 #[test]
-fn probes_and_scrapes_follow_the_endpoints_tls() {
+fn probes_and_scrapes_use_https_if_the_endpoint_has_tls() {
     for probe in ["startupProbe", "readinessProbe", "livenessProbe"] {
         assert_eq!(container(&deployment("tls"))[probe]["httpGet"]["scheme"], "HTTPS");
         assert!(container(&deployment("small"))[probe]["httpGet"]["scheme"].is_null());
     }
-    let monitor = objects("tls").into_iter().find(|it| it["kind"] == "ServiceMonitor").unwrap();
+    let monitor =
+        rendered_objects("tls").into_iter().find(|it| it["kind"] == "ServiceMonitor").unwrap();
     assert_eq!(monitor["spec"]["endpoints"][0]["scheme"], "https");
 }

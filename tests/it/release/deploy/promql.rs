@@ -11,7 +11,7 @@ use regex::Regex;
 
 /// The labels that any series can have. The relay adds `relay`, and `shard` in a set of shards. Prometheus adds the
 /// others when it scrapes.
-const OF_ALL: [&str; 4] = ["relay", "shard", "instance", "job"];
+const COMMON_LABELS: [&str; 4] = ["relay", "shard", "instance", "job"];
 
 /// Declares a static regular expression that is compiled at its first use.
 macro_rules! pattern {
@@ -32,7 +32,7 @@ pattern!(GROUPING, r"\b(?:by|without|on|ignoring|group_left|group_right)\s*\(([^
 pattern!(RATE_CALL, r"\b(?:rate|irate|increase)\((pgoutbox_\w+)");
 
 /// Returns a message for each metric or label in `expression` that `families` lacks, and for each wrong or missing rate.
-pub(super) fn offences(expression: &str, families: &[Family]) -> Vec<String> {
+pub(super) fn find_problems(expression: &str, families: &[Family]) -> Vec<String> {
     let mut problems = Vec::new();
     for selector in SELECTOR.captures_iter(expression) {
         let Some(family) = family_of(&selector[1], families) else {
@@ -49,19 +49,19 @@ pub(super) fn offences(expression: &str, families: &[Family]) -> Vec<String> {
         }
     }
 
-    problems.extend(grouped_in_vain(expression, families));
-    problems.extend(counted_in_vain(expression, families));
+    problems.extend(grouping_problems(expression, families));
+    problems.extend(rate_problems(expression, families));
     problems
 }
 
 /// Returns the labels that a result of `expression` can have.
-pub(super) fn labels(expression: &str, families: &[Family]) -> BTreeSet<String> {
+pub(super) fn possible_labels(expression: &str, families: &[Family]) -> BTreeSet<String> {
     let referenced = METRIC.find_iter(expression).filter_map(|it| family_of(it.as_str(), families));
     referenced.flat_map(labels_of).collect()
 }
 
 /// Returns the family of each known metric that `expression` refers to.
-pub(super) fn named<'a>(expression: &str, families: &'a [Family]) -> Vec<&'a Family> {
+pub(super) fn referenced_families<'a>(expression: &str, families: &'a [Family]) -> Vec<&'a Family> {
     METRIC.find_iter(expression).filter_map(|it| family_of(it.as_str(), families)).collect()
 }
 
@@ -80,13 +80,13 @@ fn family_of<'a>(sample: &str, families: &'a [Family]) -> Option<&'a Family> {
 
 fn labels_of(family: &Family) -> BTreeSet<String> {
     let bucket_label = (family.kind == "histogram").then_some("le");
-    let implicit_labels = OF_ALL.into_iter().chain(bucket_label).map(str::to_owned);
+    let implicit_labels = COMMON_LABELS.into_iter().chain(bucket_label).map(str::to_owned);
     family.labels.iter().cloned().chain(implicit_labels).collect()
 }
 
 /// Returns a message for each label that `expression` groups or joins by, but that none of its metrics has.
-fn grouped_in_vain(expression: &str, families: &[Family]) -> Vec<String> {
-    let known = labels(expression, families);
+fn grouping_problems(expression: &str, families: &[Family]) -> Vec<String> {
+    let known = possible_labels(expression, families);
     let mut problems = Vec::new();
     for group in GROUPING.captures_iter(expression) {
         let names = group[1].split(',').map(str::trim).filter(|name| !name.is_empty());
@@ -99,7 +99,7 @@ fn grouped_in_vain(expression: &str, families: &[Family]) -> Vec<String> {
 /// Returns a message for each gauge that is passed to `rate`, `irate` or `increase`, and for each counter or histogram
 /// that is not. Those functions mistake a falling gauge for a counter reset, and a raw counter shows little more than
 /// how long the process has run.
-fn counted_in_vain(expression: &str, families: &[Family]) -> Vec<String> {
+fn rate_problems(expression: &str, families: &[Family]) -> Vec<String> {
     let rate_arguments: BTreeSet<String> =
         RATE_CALL.captures_iter(expression).map(|it| it[1].to_owned()).collect();
     let mut problems = Vec::new();
@@ -115,7 +115,7 @@ fn counted_in_vain(expression: &str, families: &[Family]) -> Vec<String> {
 }
 
 #[test]
-fn what_cannot_be_found_is_told() {
+fn unknown_metrics_unknown_labels_and_wrong_rates_are_reported() {
     let family = |name: &str, kind: &str, labels: &[&str]| Family {
         name: name.to_owned(),
         kind: kind.to_owned(),
@@ -126,7 +126,7 @@ fn what_cannot_be_found_is_told() {
         family("pgoutbox_sent_total", "counter", &["sink"]),
         family("pgoutbox_seconds", "histogram", &["sink"]),
     ];
-    let problems_in = |expression| offences(expression, &families);
+    let problems_in = |expression| find_problems(expression, &families);
 
     for valid in [
         r#"pgoutbox_state{state=~"halted|a=b", relay="orders"} == 1"#,

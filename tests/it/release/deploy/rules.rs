@@ -10,18 +10,18 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::promtool::promtool;
-use super::{families, path, promql, read};
+use super::{metric_families, promql, read_repo_file, repo_path};
 
-const RULES: &str = "deploy/prometheus/pgoutbox.rules.yml";
-const TESTS: &str = "deploy/prometheus/pgoutbox.rules.test.yml";
+const RULES_FILE: &str = "deploy/prometheus/pgoutbox.rules.yml";
+const RULE_TESTS_FILE: &str = "deploy/prometheus/pgoutbox.rules.test.yml";
 
-fn yaml(name: &str) -> Value {
-    serde_saphyr::from_str(&read(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+fn read_yaml(name: &str) -> Value {
+    serde_saphyr::from_str(&read_repo_file(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
 /// Returns the Prometheus rules by alert name.
-pub(super) fn rules() -> BTreeMap<String, Value> {
-    let file = yaml(RULES);
+pub(super) fn prometheus_rules() -> BTreeMap<String, Value> {
+    let file = read_yaml(RULES_FILE);
     let groups = file["groups"].as_array().unwrap().iter();
     let rules = groups.flat_map(|group| group["rules"].as_array().unwrap().clone());
     let named = rules.map(|rule| (rule["alert"].as_str().unwrap().to_owned(), rule));
@@ -29,14 +29,14 @@ pub(super) fn rules() -> BTreeMap<String, Value> {
 }
 
 #[test]
-fn promtool_takes_the_rules_and_their_tests_pass() {
-    let directory = path("deploy/prometheus");
+fn promtool_accepts_the_rules_and_their_tests_pass() {
+    let directory = repo_path("deploy/prometheus");
     promtool(&["check", "rules", "pgoutbox.rules.yml"], &directory);
 
     // promtool evaluates every rule at every step, so each case gets only the rules that it asserts on.
     let scratch = TempDir::new().unwrap();
-    let all_rules = yaml(RULES);
-    let tests = yaml(TESTS);
+    let all_rules = read_yaml(RULES_FILE);
+    let tests = read_yaml(RULE_TESTS_FILE);
     let mut arguments = vec!["test".to_owned(), "rules".to_owned()];
     for (index, case) in tests["tests"].as_array().unwrap().iter().enumerate() {
         let mut rules = all_rules.clone();
@@ -63,8 +63,8 @@ fn promtool_takes_the_rules_and_their_tests_pass() {
 fn every_rule_has_a_test_in_which_it_fires_and_one_in_which_it_does_not() {
     // For each alert name, this records whether a test expects it to be silent, and whether one expects it to fire.
     let mut coverage: BTreeMap<String, [bool; 2]> =
-        rules().into_keys().map(|name| (name, [false; 2])).collect();
-    for case in yaml(TESTS)["tests"].as_array().unwrap() {
+        prometheus_rules().into_keys().map(|name| (name, [false; 2])).collect();
+    for case in read_yaml(RULE_TESTS_FILE)["tests"].as_array().unwrap() {
         for assertion in case["alert_rule_test"].as_array().unwrap() {
             let name = assertion["alertname"].as_str().unwrap();
             let alerts = assertion["exp_alerts"].as_array().unwrap();
@@ -83,15 +83,15 @@ fn every_rule_has_a_test_in_which_it_fires_and_one_in_which_it_does_not() {
 }
 
 #[test]
-fn rules_ask_for_what_there_is() {
-    let families = families();
+fn rules_refer_only_to_existing_metrics_and_labels() {
+    let families = metric_families();
     let label_reference = Regex::new(r"\$labels\.(\w+)").unwrap();
-    for (name, rule) in rules() {
+    for (name, rule) in prometheus_rules() {
         let expression = rule["expr"].as_str().unwrap();
-        let problems = promql::offences(expression, &families);
+        let problems = promql::find_problems(expression, &families);
         assert!(problems.is_empty(), "{name}: {problems:#?}");
 
-        let known = promql::labels(expression, &families);
+        let known = promql::possible_labels(expression, &families);
         for part in ["summary", "description"] {
             let text = rule["annotations"][part].as_str().unwrap();
             assert!(!text.is_empty(), "{name} has no {part}");
@@ -103,8 +103,8 @@ fn rules_ask_for_what_there_is() {
 }
 
 #[test]
-fn prometheus_has_the_relays_own_rules() {
-    let rules = rules();
+fn the_prometheus_rules_match_the_built_in_rules() {
+    let rules = prometheus_rules();
     let defaults = AlertRule::defaults("docs/runbooks");
     for name in rules.keys() {
         let is_known = defaults.iter().any(|rule| rule.name == *name);
@@ -115,18 +115,18 @@ fn prometheus_has_the_relays_own_rules() {
         let name = &default.name;
         let rule = rules.get(name).unwrap_or_else(|| panic!("Prometheus has no `{name}`"));
         assert_eq!(rule["labels"]["severity"], default.severity.name(), "{name}");
-        assert_eq!(rule["for"], wait(default), "{name}");
+        assert_eq!(rule["for"], expected_for_duration(default), "{name}");
         let expression = rule["expr"].as_str().unwrap();
-        assert!(expression.contains(&threshold(default)), "{name}: {expression}");
+        assert!(expression.contains(&expected_condition(default)), "{name}: {expression}");
     }
 }
 
 /// Returns the `for` duration that the Prometheus counterpart of the built-in `rule` must have.
-fn wait(rule: &AlertRule) -> String {
+fn expected_for_duration(rule: &AlertRule) -> String {
     let seconds = match rule.metric {
         // The expression's `increase(…[2m])` already spans 120 s of the threshold, so `for` covers only the rest.
         AlertMetric::SecondsSinceDelivery => rule.threshold - 120.0,
-        _ => rule.wait.as_secs_f64(),
+        _ => rule.fire_after.as_secs_f64(),
     };
     let minutes = seconds / 60.0;
     if seconds > 0.0 && minutes.fract() == 0.0 {
@@ -137,7 +137,7 @@ fn wait(rule: &AlertRule) -> String {
 }
 
 /// Returns text that the expression must contain in the Prometheus counterpart of the built-in `rule`.
-fn threshold(rule: &AlertRule) -> String {
+fn expected_condition(rule: &AlertRule) -> String {
     let AlertRule { threshold, .. } = rule;
     let sign = if rule.bound.name() == "above" { '>' } else { '<' };
     match rule.metric {

@@ -7,11 +7,11 @@ use std::fs;
 use pgoutbox::internals::config::AlertRule;
 use regex::Regex;
 
-use super::rules::rules;
-use super::{path, read};
+use super::rules::prometheus_rules;
+use super::{read_repo_file, repo_path};
 use crate::support::{Database, Server};
 
-on_postgres!(what_a_page_asks_postgresql_has_an_answer);
+on_postgres!(the_read_only_queries_in_runbooks_succeed);
 
 const FOLDER: &str = "docs/runbooks";
 
@@ -25,8 +25,8 @@ const COMMANDS: [&str; 13] = [
 ];
 
 /// Returns the names of the files in [`FOLDER`], without the `.md` extension.
-fn pages() -> BTreeSet<String> {
-    let entries = fs::read_dir(path(FOLDER)).unwrap();
+fn page_names() -> BTreeSet<String> {
+    let entries = fs::read_dir(repo_path(FOLDER)).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     names.map(|name| name.strip_suffix(".md").expect("a page").to_owned()).collect()
 }
@@ -40,7 +40,7 @@ fn page_of(rule: &AlertRule) -> String {
 
 #[test]
 fn each_alert_has_a_page_and_each_page_an_alert() {
-    let mut pages = pages();
+    let mut pages = page_names();
     // The README is the index, and belongs to no alert.
     assert!(pages.remove("README"), "the page about them");
     let rules = AlertRule::defaults("docs/runbooks");
@@ -50,14 +50,14 @@ fn each_alert_has_a_page_and_each_page_an_alert() {
     for rule in &rules {
         let name = &rule.name;
         let page = page_of(rule);
-        let text = read(&format!("{FOLDER}/{page}.md"));
+        let text = read_repo_file(&format!("{FOLDER}/{page}.md"));
         assert!(text.contains(&format!("`{name}`")), "{page} does not name `{name}`");
     }
 }
 
 #[test]
-fn both_the_relays_and_prometheus_alerts_point_there() {
-    let prometheus = rules();
+fn built_in_and_prometheus_alerts_link_to_the_same_runbooks() {
+    let prometheus = prometheus_rules();
     for rule in AlertRule::defaults("docs/runbooks") {
         let annotations = &prometheus[&rule.name]["annotations"];
         let page = format!("{FOLDER}/{}.md", page_of(&rule));
@@ -66,10 +66,10 @@ fn both_the_relays_and_prometheus_alerts_point_there() {
 }
 
 #[test]
-fn pages_have_their_parts_and_name_commands_that_there_are() {
+fn runbooks_have_the_standard_sections_and_mention_only_existing_commands() {
     let command = Regex::new(r"pgoutbox ([a-z]+)").unwrap();
-    for page in pages().into_iter().filter(|page| page != "README") {
-        let text = read(&format!("{FOLDER}/{page}.md"));
+    for page in page_names().into_iter().filter(|page| page != "README") {
+        let text = read_repo_file(&format!("{FOLDER}/{page}.md"));
         let headings: Vec<&str> = text.lines().filter(|line| line.starts_with("## ")).collect();
         assert_eq!(headings, SECTIONS, "{page}");
         // Check only the text between backticks, because in prose any word can follow "pgoutbox".
@@ -82,13 +82,13 @@ fn pages_have_their_parts_and_name_commands_that_there_are() {
 }
 
 /// Runs the queries in the runbooks' SQL blocks. Statements with side effects are skipped.
-async fn what_a_page_asks_postgresql_has_an_answer(server: Server) {
+async fn the_read_only_queries_in_runbooks_succeed(server: Server) {
     let database = Database::create(server, "runbooks").await;
     database.create_outbox().await;
 
     let mut queries_run = 0;
-    for page in pages() {
-        let text = read(&format!("{FOLDER}/{page}.md"));
+    for page in page_names() {
+        let text = read_repo_file(&format!("{FOLDER}/{page}.md"));
         let blocks = text.split("```sql\n").skip(1).filter_map(|rest| rest.split("```").next());
         for statement in blocks.flat_map(|block| block.split_inclusive(";\n")) {
             let is_query = ["SELECT", "SHOW"].iter().any(|word| statement.starts_with(word));

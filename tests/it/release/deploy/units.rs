@@ -6,12 +6,12 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use super::read;
+use super::read_repo_file;
 use crate::support::{Database, Relay, Server, Settings};
 
 /// Returns whether systemd restarts the service after exit code `code`. It also asserts that restarts are unlimited.
-fn is_started_again(code: i32) -> bool {
-    let unit = read("deploy/systemd/pgoutbox.service");
+fn systemd_restarts_after(code: i32) -> bool {
+    let unit = read_repo_file("deploy/systemd/pgoutbox.service");
     let values = |directive: &str| -> Vec<String> {
         let lines = unit.lines().filter_map(|line| line.strip_prefix(directive)?.strip_prefix('='));
         lines.flat_map(|values| values.split(' ')).map(str::to_owned).collect()
@@ -22,7 +22,7 @@ fn is_started_again(code: i32) -> bool {
 }
 
 /// Runs `pgoutbox run` until it fails, and returns its exit code and its last error message.
-fn end(settings: &Settings) -> (i32, String) {
+fn run_until_failure(settings: &Settings) -> (i32, String) {
     let output = Relay::command(settings, "run", &[]);
     let log = String::from_utf8(output.stderr).unwrap();
     let (_, last_error) = log.rsplit_once("error: ").expect(&log);
@@ -36,13 +36,13 @@ async fn a_wrong_configuration_stops_the_service_and_a_wrong_password_does_not()
     let settings = Settings::bare(&database);
 
     // `sorce` is a deliberately misspelled key.
-    let (code, last_error) = end(&settings.clone().with("sorce", "x"));
-    assert!(!is_started_again(code), "{code}");
+    let (code, last_error) = run_until_failure(&settings.clone().with("sorce", "x"));
+    assert!(!systemd_restarts_after(code), "{code}");
     assert!(last_error.contains("`sorce`"), "{last_error}");
 
     let url = database.relay_url().replace(":relay@", ":wrong@");
-    let (code, last_error) = end(&settings.with("source.postgres.url", url));
-    assert!(is_started_again(code), "{code}");
+    let (code, last_error) = run_until_failure(&settings.with("source.postgres.url", url));
+    assert!(systemd_restarts_after(code), "{code}");
     assert!(last_error.contains("password"), "{last_error}");
 }
 
@@ -61,14 +61,14 @@ fn uncomment_setting(line: &str) -> String {
 }
 
 #[test]
-fn the_packages_configuration_is_right_with_and_without_its_suggestions() {
+fn the_packaged_configuration_is_valid_with_and_without_its_commented_out_settings() {
     let dir = TempDir::new().unwrap();
     fs::create_dir(dir.path().join("secrets")).unwrap();
     for name in ["postgres", "kafka", "rabbitmq"] {
         fs::write(dir.path().join("secrets").join(name), "x").unwrap();
     }
 
-    let text = read("deploy/pgoutbox.yaml");
+    let text = read_repo_file("deploy/pgoutbox.yaml");
     let uncommented = text.lines().map(uncomment_setting).collect::<String>();
     assert!(uncommented.lines().any(|line| line == "routes:"), "{uncommented}");
 

@@ -8,8 +8,8 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::machine::made;
-use super::{outbox, prints_an_event};
+use super::machine::dist_artifact;
+use super::{assert_prints_an_event, set_up_outbox};
 use crate::support::{
     Certificates, Database, KafkaListener, KafkaOptions, PrivateKafka, Relay, Server, Settings,
     Topics, run_to_end,
@@ -17,29 +17,31 @@ use crate::support::{
 
 /// A shell script that imitates a container engine. It mounts the directory `$0` read-only, checks that writing there
 /// fails, and runs the `pgoutbox` subcommand `$2` inside it as the user and group `$1`.
-const RUN: &str = r#"
+const CHROOT_SCRIPT: &str = r#"
     mount --make-rprivate / && mount --bind "$0" "$0" && mount -o remount,bind,ro "$0" && ! touch "$0/x" 2>/dev/null &&
     exec chroot --userspec="$1" "$0" /usr/bin/pgoutbox "$2" -c /etc/pgoutbox/pgoutbox.yaml"#;
 
 /// The paths of the CA certificate bundle on Debian, Red Hat and Alpine.
-const BUNDLES: [&str; 3] =
+const CA_BUNDLE_PATHS: [&str; 3] =
     ["etc/ssl/certs/ca-certificates.crt", "etc/pki/tls/certs/ca-bundle.crt", "etc/ssl/cert.pem"];
 
 /// The image's file system, extracted into a temporary directory.
-struct Unpacked {
+struct UnpackedImage {
     dir: TempDir,
     /// The numeric ID of the user that the image runs as.
     user: String,
 }
 
-impl Unpacked {
+impl UnpackedImage {
     /// Extracts the image. It reads the file as a Docker archive, as `docker load` would.
     fn new() -> Self {
         let dir = TempDir::new().unwrap();
-        let image = made("-image.tar");
+        let image = dist_artifact("-image.tar");
         let copy = dir.path().join("copy");
         let archive = format!("docker-archive:{}", image.display());
-        run_to_end(Command::new("skopeo").args(["copy", &archive]).arg(as_directory(&copy)));
+        run_to_end(
+            Command::new("skopeo").args(["copy", &archive]).arg(skopeo_directory_reference(&copy)),
+        );
 
         let read_json = |path: PathBuf| -> Value {
             serde_json::from_str(&fs::read_to_string(path).unwrap()).unwrap()
@@ -74,24 +76,26 @@ impl Unpacked {
         let mut program = Command::new("unshare");
         // The host's environment variables could change which certificates are trusted.
         program.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
-        program.args(["--mount", "sh", "-c", RUN]).arg(self.root());
+        program.args(["--mount", "sh", "-c", CHROOT_SCRIPT]).arg(self.root());
         program.arg(format!("{0}:{0}", self.user)).arg(subcommand).stdin(Stdio::null());
         program
     }
 }
 
-fn as_directory(path: &Path) -> String {
+fn skopeo_directory_reference(path: &Path) -> String {
     format!("dir:{}", path.display())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make test-dist"]
-async fn the_image_is_one_for_podman_and_docker_and_prints_an_event() {
-    let oci = format!("oci-archive:{}", made("-image.tar").display());
+async fn the_image_loads_as_oci_and_docker_archive_and_prints_an_event() {
+    let oci = format!("oci-archive:{}", dist_artifact("-image.tar").display());
     let copy = TempDir::new().unwrap();
-    run_to_end(Command::new("skopeo").args(["copy", &oci]).arg(as_directory(copy.path())));
+    run_to_end(
+        Command::new("skopeo").args(["copy", &oci]).arg(skopeo_directory_reference(copy.path())),
+    );
 
-    let image = Unpacked::new();
+    let image = UnpackedImage::new();
     // The image must not run as root.
     assert_ne!(image.user.parse::<u32>().unwrap(), 0);
     for name in ["LICENSE-APACHE", "LICENSE-MIT", "LICENSES-THIRD-PARTY"] {
@@ -99,13 +103,13 @@ async fn the_image_is_one_for_podman_and_docker_and_prints_an_event() {
         assert!(!text.is_empty(), "{name}");
     }
 
-    let (database, settings) = outbox().await;
-    prints_an_event(image.command(&settings, "run"), &database).await;
+    let (database, settings) = set_up_outbox().await;
+    assert_prints_an_event(image.command(&settings, "run"), &database).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make test-dist"]
-async fn kafka_is_trusted_by_the_root_certificates_of_every_distribution() {
+async fn kafka_tls_uses_the_ca_bundle_of_each_distribution() {
     let certificates = Certificates::new("the company's", "127.0.0.1");
     let tls = Some((&certificates).into());
     let kafka = PrivateKafka::start(&KafkaOptions { tls, ..KafkaOptions::default() }).await;
@@ -119,7 +123,7 @@ async fn kafka_is_trusted_by_the_root_certificates_of_every_distribution() {
         .with("sinks.events.kafka.brokers.0", kafka.brokers_of(KafkaListener::Tls))
         .with_kafka_property("security.protocol", "ssl");
 
-    let image = Unpacked::new();
+    let image = UnpackedImage::new();
     let check = || {
         let output = image.command(&settings, "check").output().unwrap();
         (output.status.code(), String::from_utf8(output.stdout).unwrap())
@@ -128,9 +132,9 @@ async fn kafka_is_trusted_by_the_root_certificates_of_every_distribution() {
     let (code_without_ca, _) = check();
     assert_eq!(code_without_ca, Some(1), "a stranger is trusted");
 
-    for bundle in BUNDLES {
+    for bundle in CA_BUNDLE_PATHS {
         fs::remove_dir_all(image.root().join("etc")).unwrap();
-        image.write(bundle, &fs::read_to_string(certificates.authority()).unwrap());
+        image.write(bundle, &fs::read_to_string(certificates.ca_certificate()).unwrap());
         let (code, lines) = check();
         assert_eq!(code, Some(0), "{bundle}: {lines}");
     }

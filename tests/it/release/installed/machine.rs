@@ -11,14 +11,14 @@ use tempfile::TempDir;
 use crate::support::{Process, Settings, children_of, wait_until};
 
 /// The Debian releases that the package is tested on.
-pub(super) const RELEASES: [&str; 2] = ["bookworm", "trixie"];
+pub(super) const DEBIAN_RELEASES: [&str; 2] = ["bookworm", "trixie"];
 
 /// A Debian system whose systemd runs as PID 1 in its own namespaces. Dropping it kills all of its processes.
 pub(super) struct Machine {
-    _processes: Process,
+    _unshare: Process,
     /// The process ID of the machine's systemd, as the host sees it.
-    init: u32,
-    _dir: TempDir,
+    systemd_pid: u32,
+    _log_dir: TempDir,
 }
 
 impl Machine {
@@ -29,7 +29,7 @@ impl Machine {
         command.args(["--pid", "--mount", "--cgroup", "--uts", "--fork", "--kill-child"]);
         command.arg("tests/it/release/installed/boot.sh");
         command.arg(Path::new(&env::var("DEBIAN_MACHINES").expect("make test-dist")).join(release));
-        command.arg(made(".deb"));
+        command.arg(dist_artifact(".deb"));
         let mut unshare = Process::start(command, &dir.path().join("log"));
 
         let mut systemd_pid = None;
@@ -38,16 +38,19 @@ impl Machine {
             .wait_ready(async |_| {
                 systemd_pid = children_of(unshare_pid).first().copied();
                 let Some(pid) = systemd_pid else { return false };
-                let state = enter(pid, "systemctl").arg("is-system-running").output().unwrap();
+                let state = command_in_namespaces(pid, "systemctl")
+                    .arg("is-system-running")
+                    .output()
+                    .unwrap();
                 state.stdout == b"running\n" || state.stdout == b"degraded\n"
             })
             .await;
-        Self { _processes: unshare, init: systemd_pid.unwrap(), _dir: dir }
+        Self { _unshare: unshare, systemd_pid: systemd_pid.unwrap(), _log_dir: dir }
     }
 
     /// Returns a command that runs `program` inside the machine.
     pub(super) fn command(&self, program: &str) -> Command {
-        enter(self.init, program)
+        command_in_namespaces(self.systemd_pid, program)
     }
 
     /// Runs a command line inside the machine. The line is split at spaces, without a shell.
@@ -65,11 +68,11 @@ impl Machine {
 
     /// Writes a file below `/etc/pgoutbox`.
     pub(super) fn write(&self, name: &str, text: &str) {
-        let folder = format!("/proc/{}/root/etc/pgoutbox", self.init);
+        let folder = format!("/proc/{}/root/etc/pgoutbox", self.systemd_pid);
         fs::write(Path::new(&folder).join(name), text).unwrap();
     }
 
-    pub(super) fn configure(&self, settings: &Settings) {
+    pub(super) fn write_config(&self, settings: &Settings) {
         self.write("pgoutbox.yaml", &settings.text());
     }
 
@@ -86,16 +89,16 @@ impl Machine {
     }
 
     /// Returns the final error line of each relay process that has exited with a failure.
-    pub(super) fn ends(&self) -> Vec<String> {
+    pub(super) fn exit_errors(&self) -> Vec<String> {
         let log = self.log();
         let errors = log.lines().filter(|line| line.starts_with("error: "));
         errors.map(str::to_owned).collect()
     }
 
     /// Waits until the relay has failed more than `previous_count` times, and its latest error contains `reason`.
-    pub(super) async fn wait_for_end(&self, previous_count: usize, reason: &str) {
+    pub(super) async fn wait_for_exit_error(&self, previous_count: usize, reason: &str) {
         wait_until(&format!("an end by `{reason}`"), async || {
-            let errors = self.ends();
+            let errors = self.exit_errors();
             let last = errors.last()?;
             (errors.len() > previous_count && last.contains(reason)).then_some(())
         })
@@ -103,7 +106,7 @@ impl Machine {
     }
 
     /// Waits until a systemd unit is in `state`, such as `inactive` or `failed`.
-    pub(super) async fn wait_state(&self, unit: &str, state: &str) {
+    pub(super) async fn wait_for_unit_state(&self, unit: &str, state: &str) {
         wait_until(&format!("{unit} to be {state}"), async || {
             let output = self.run(&format!("systemctl is-active {unit}"));
             (String::from_utf8(output.stdout).unwrap().trim() == state).then_some(())
@@ -113,7 +116,7 @@ impl Machine {
 }
 
 /// Returns a command that runs `program` in the namespaces of the process `pid`.
-fn enter(pid: u32, program: &str) -> Command {
+fn command_in_namespaces(pid: u32, program: &str) -> Command {
     let mut command = Command::new("nsenter");
     command.args(["--target", &pid.to_string(), "--mount", "--pid", "--cgroup", "--uts"]);
     command.args(["--root", "--wd", "--", program]).env_clear().env("PATH", "/usr/sbin:/usr/bin");
@@ -121,7 +124,7 @@ fn enter(pid: u32, program: &str) -> Command {
 }
 
 /// Returns the path of the file built by `make dist` whose name ends with `suffix`.
-pub(super) fn made(suffix: &str) -> PathBuf {
+pub(super) fn dist_artifact(suffix: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/dist");
     let files = fs::read_dir(folder).expect("make dist").map(|entry| entry.unwrap().path());
     let mut matching = files.filter(|path| path.to_str().unwrap().ends_with(suffix));

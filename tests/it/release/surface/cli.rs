@@ -3,43 +3,46 @@
 
 use std::process::{Command, Output};
 
-use super::list::{Entries, assert_listed, captured, listed};
+use super::list::{Entries, assert_matches_list, read_list, regex_captures};
 
 #[test]
 fn commands_and_flags_match_the_list() {
-    let mut observed = documented("pgoutbox");
+    let mut observed = entries_in_help("pgoutbox");
     // A deprecated alias may be hidden from the help, but the parser must accept it, with or without a value.
-    let missing_from_help = &listed("cli.txt") - &observed;
+    let missing_from_help = &read_list("cli.txt") - &observed;
     for entry in missing_from_help {
         let is_variable = entry.contains('$');
-        let is_accepted_with = |value| help(&format!("{entry} {value}")).status.success();
+        let is_accepted_with = |value| run_help(&format!("{entry} {value}")).status.success();
         if !is_variable && (is_accepted_with("") || is_accepted_with("1")) {
             observed.insert(entry);
         }
     }
-    assert_listed("cli.txt", &observed);
+    assert_matches_list("cli.txt", &observed);
 }
 
 /// Returns the entries that `--help` shows for `command` and, recursively, for its subcommands.
-fn documented(command: &str) -> Entries {
-    let text = String::from_utf8(help(command).stdout).unwrap();
-    let long_flags = captured(r"(?m)^  (?:-\w, |    )(--[\w-]+)", &text);
-    let short_flags = captured(r"(?m)^  (-\w)\b", &text);
-    let variables = captured(r"\[env:\s+(\w+)", &text).into_iter().map(|name| format!("${name}"));
+fn entries_in_help(command: &str) -> Entries {
+    let text = String::from_utf8(run_help(command).stdout).unwrap();
+    let long_flags = regex_captures(r"(?m)^  (?:-\w, |    )(--[\w-]+)", &text);
+    let short_flags = regex_captures(r"(?m)^  (-\w)\b", &text);
+    let variables =
+        regex_captures(r"\[env:\s+(\w+)", &text).into_iter().map(|name| format!("${name}"));
     let options = long_flags.into_iter().chain(short_flags).chain(variables);
     let mut entries: Entries = options.map(|option| format!("{command} {option}")).collect();
     entries.insert(command.to_owned());
 
-    for section in captured(r"(?s)\nCommands:\n(.*?)\n\n", &text) {
-        for name in captured(r"(?m)^  ([\w-]+)", &section).iter().filter(|name| *name != "help") {
-            entries.extend(documented(&format!("{command} {name}")));
+    for section in regex_captures(r"(?s)\nCommands:\n(.*?)\n\n", &text) {
+        for name in
+            regex_captures(r"(?m)^  ([\w-]+)", &section).iter().filter(|name| *name != "help")
+        {
+            entries.extend(entries_in_help(&format!("{command} {name}")));
         }
     }
     entries
 }
 
 /// Runs a command line with `--help` appended. Its first word, `pgoutbox`, is replaced by the built binary.
-fn help(line: &str) -> Output {
+fn run_help(line: &str) -> Output {
     let words = line.split_whitespace().skip(1);
     Command::new(env!("CARGO_BIN_EXE_pgoutbox")).args(words).arg("--help").output().unwrap()
 }

@@ -4,7 +4,7 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::list::{Entries, assert_listed, captured, listed, source};
+use super::list::{Entries, assert_matches_list, read_list, read_source_code, regex_captures};
 use crate::support::{Database, Relay, Server, Settings};
 
 on_postgres!(routes_match_the_list);
@@ -17,9 +17,11 @@ async fn routes_match_the_list(server: Server) {
     let _relay = Relay::streaming(&settings).await;
 
     // The server cannot list its routes, so try every path that its source code or the list contains.
-    let mut paths =
-        captured(r#""(/[\w./-]*)""#, &source(&["src/service/http.rs", "src/service/http"]));
-    for route in listed("http.txt") {
+    let mut paths = regex_captures(
+        r#""(/[\w./-]*)""#,
+        &read_source_code(&["src/service/http.rs", "src/service/http"]),
+    );
+    for route in read_list("http.txt") {
         let (_method, path) = route.split_once(' ').unwrap();
         paths.insert(path.to_owned());
     }
@@ -29,15 +31,15 @@ async fn routes_match_the_list(server: Server) {
         // `"refresh"` is a valid and harmless body for the POST routes.
         for (method, body) in [("GET", ""), ("HEAD", ""), ("POST", "\"refresh\"")] {
             let route = format!("{method} {path}");
-            if succeeds(settings.http_port(), &route, body).await {
+            if responds_with_200(settings.http_port(), &route, body).await {
                 observed.insert(route);
             }
         }
     }
-    assert_listed("http.txt", &observed);
+    assert_matches_list("http.txt", &observed);
 }
 
-async fn succeeds(port: u16, route: &str, body: &str) -> bool {
+async fn responds_with_200(port: u16, route: &str, body: &str) -> bool {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     let request = format!(
         "{route} HTTP/1.0\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",

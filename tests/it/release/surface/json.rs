@@ -4,48 +4,52 @@
 use serde_json::{Deserializer, Value, json};
 use tokio::task::block_in_place;
 
-use super::list::{Entries, assert_listed, captured, listed, paths, source};
+use super::list::{
+    Entries, assert_matches_list, member_paths, read_list, read_source_code, regex_captures,
+};
 use crate::support::{
     Database, Rabbit, RabbitVersion, Reader, Relay, Server, Settings, Topics, Webhook,
     kafka_brokers, wait_until,
 };
 
 /// The objects whose members are ignored, because their keys are data or depend on the server's other slots.
-const MAPS: [&str; 4] = [".other_slots[].decoding.", ".annotations.", ".labels.", ".not_read."];
+const IGNORED_OBJECT_PATHS: [&str; 4] =
+    [".other_slots[].decoding.", ".annotations.", ".labels.", ".not_read."];
 
 /// The file that lists the fields which the scenarios below do not produce in every run.
-const CONDITIONAL: &str = "json-conditional.txt";
+const CONDITIONAL_FIELDS_FILE: &str = "json-conditional.txt";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn json_fields_match_the_list() {
-    let mut fields = Fields::default();
+    let mut fields = ObservedFields::default();
     observe_kafka_relay(&mut fields).await;
     observe_stdout_relay(&mut fields).await;
-    let unconditional = &fields.0 - &listed(CONDITIONAL);
-    assert_listed("json.txt", &unconditional);
+    let unconditional = &fields.0 - &read_list(CONDITIONAL_FIELDS_FILE);
+    assert_matches_list("json.txt", &unconditional);
 }
 
 /// A conditional field cannot be observed reliably, so this searches the source code for a serialized field of its name.
 #[test]
 fn conditional_fields_are_still_declared() {
-    let serialized_types = captured(r"(?s)Serialize[^\n]*\)\]\n(.*?)\n\}", &source(&["src"]));
+    let serialized_types =
+        regex_captures(r"(?s)Serialize[^\n]*\)\]\n(.*?)\n\}", &read_source_code(&["src"]));
     // An enum variant that holds a string is also serialized as a field.
-    let declared = captured(r"(\w+)(?:: |\(String\))", &String::from_iter(serialized_types));
+    let declared = regex_captures(r"(\w+)(?:: |\(String\))", &String::from_iter(serialized_types));
     // Ignore case and underscores, because serde converts the names of variants.
     let normalize = |name: &str| name.replace('_', "").to_lowercase();
     let declared = Entries::from_iter(declared.iter().map(|it| normalize(it)));
 
-    let mut observed = listed(CONDITIONAL);
+    let mut observed = read_list(CONDITIONAL_FIELDS_FILE);
     observed.retain(|path| {
         let field_name = path.rsplit('.').next().unwrap();
         declared.contains(&normalize(field_name))
     });
-    assert_listed(CONDITIONAL, &observed);
+    assert_matches_list(CONDITIONAL_FIELDS_FILE, &observed);
 }
 
 /// Takes a relay through parking, a reconnect, a standby, a halt and a publication gap.
-async fn observe_kafka_relay(fields: &mut Fields) {
-    let database = outbox().await;
+async fn observe_kafka_relay(fields: &mut ObservedFields) {
+    let database = create_outbox_database().await;
     let sql = database.sql();
     let name = database.name();
     let topics = Topics::new(&kafka_brokers(), "surface");
@@ -60,15 +64,19 @@ async fn observe_kafka_relay(fields: &mut Fields) {
     Relay::init(&settings, &database.admin_url());
     sql.run(&format!("GRANT pg_monitor TO {name}; GRANT DELETE ON outbox TO {name}")).await;
     // A second slot gives `/monitor/other_slots` an entry.
-    database.create_witness().await;
-    fields.command(&settings, "check", &[]);
+    database.create_witness_slot().await;
+    fields.add_command_output(&settings, "check", &[]);
 
     // Event 1 will be delivered. Event 2 matches no route, and will be parked.
     database.insert("order", "a", 1).await;
     database.insert("unmatched", "b", 2).await;
-    fields.command(&settings, "tail", &["--unconfirmed", "-n", "2"]);
+    fields.add_command_output(&settings, "tail", &["--unconfirmed", "-n", "2"]);
     let rabbit = Rabbit::create(RabbitVersion::Newest, "surface");
-    fields.command(&Settings::rabbit(&database, &rabbit), "tail", &["--unconfirmed", "-n", "1"]);
+    fields.add_command_output(
+        &Settings::rabbit(&database, &rabbit),
+        "tail",
+        &["--unconfirmed", "-n", "1"],
+    );
     let mut relay = Relay::streaming(&settings).await;
     database.wait_parked([2]).await;
     Reader::new(&topics).read_count(1);
@@ -79,41 +87,41 @@ async fn observe_kafka_relay(fields: &mut Fields) {
         "/monitor/slot/decoding",
         "/monitor/other_slots/0",
     ] {
-        fields.status(&mut relay, pointer).await;
+        fields.add_status(&mut relay, pointer).await;
     }
 
     let (_, alerts_body) = relay.get("/alerts").await.unwrap();
     fields.add("/alerts", &serde_json::from_str(&alerts_body).unwrap());
     let alert_request = wait_until("an alert", async || webhook.requests().pop()).await;
     fields.add("webhook", &alert_request.body);
-    fields.command(&settings, "alerts list", &[]);
-    fields.command(&settings, "parked list", &[]);
-    fields.command(&settings, "parked show", &[&database.id(2).await]);
-    fields.command(&settings, "verify", &[]);
-    fields.command(&settings, "trace", &[&database.id(1).await, "--record"]);
-    fields.command(&settings, "audit", &[]);
+    fields.add_command_output(&settings, "alerts list", &[]);
+    fields.add_command_output(&settings, "parked list", &[]);
+    fields.add_command_output(&settings, "parked show", &[&database.event_id(2).await]);
+    fields.add_command_output(&settings, "verify", &[]);
+    fields.add_command_output(&settings, "trace", &[&database.event_id(1).await, "--record"]);
+    fields.add_command_output(&settings, "audit", &[]);
     sql.run("UPDATE outbox SET created_at = now() - interval '1 day'").await;
-    fields.command(&settings, "clean", &["--keep", "1h", "--dry-run"]);
+    fields.add_command_output(&settings, "clean", &["--keep", "1h", "--dry-run"]);
 
     let walsender = database.walsender().await.unwrap().pid;
     sql.run(&format!("SELECT pg_terminate_backend({walsender})")).await;
     relay.wait_status("the reconnect", |it| it["reconnects"] == 1).await;
-    fields.status(&mut relay, "/last_error").await;
+    fields.add_status(&mut relay, "/last_error").await;
     relay.wait_state("streaming").await;
     // A second instance becomes a standby, and reports who holds the slot.
-    fields.status(&mut Relay::start(&settings.clone().with_free_http_port()), "/holder").await;
+    fields.add_status(&mut Relay::start(&settings.clone().with_free_http_port()), "/holder").await;
 
     // This event halts the relay, because a topic name cannot contain a space.
     database.insert("invalid topic", "c", 3).await;
     relay.wait_state("halted").await;
-    fields.status(&mut relay, "/halted_events/0").await;
-    let status = fields.status(&mut relay, "/blocked_by").await;
+    fields.add_status(&mut relay, "/halted_events/0").await;
+    let status = fields.add_status(&mut relay, "/blocked_by").await;
     // `status --json` prints the document of `/status`, so the list has its fields only once.
     let keys = |it: &Value| Vec::from_iter(it.as_object().unwrap().keys().cloned());
-    assert_eq!(keys(&run(&settings, "status", &[])[0]), keys(&status));
+    assert_eq!(keys(&run_with_json(&settings, "status", &[])[0]), keys(&status));
 
     sql.run(&format!("ALTER PUBLICATION {name} DROP TABLE outbox")).await;
-    fields.status(&mut relay, "/publication_gap").await;
+    fields.add_status(&mut relay, "/publication_gap").await;
 
     // `hint` is the deprecated name of the log field `fix`.
     let line: Value = serde_json::from_str(&relay.wait_for_log(&[r#""fix":""#]).await).unwrap();
@@ -121,8 +129,8 @@ async fn observe_kafka_relay(fields: &mut Fields) {
 }
 
 /// Polls a table, and prints a record with the default fields and one with the optional ones.
-async fn observe_stdout_relay(fields: &mut Fields) {
-    let database = outbox().await;
+async fn observe_stdout_relay(fields: &mut ObservedFields) {
+    let database = create_outbox_database().await;
     let sql = database.sql();
     sql.run(r"ALTER TABLE outbox ADD bytes bytea DEFAULT '\xff', ADD part int DEFAULT 0").await;
     let routes = json!([
@@ -144,22 +152,24 @@ async fn observe_stdout_relay(fields: &mut Fields) {
     for record in relay.wait_printed(2).await {
         fields.add("stdout", &record);
     }
-    fields.status(&mut relay, "/monitor/unsent_events").await;
+    fields.add_status(&mut relay, "/monitor/unsent_events").await;
 }
 
 /// The JSON fields seen so far. Each entry is an origin and a path, such as `/status .sinks[].name`.
 #[derive(Default)]
-struct Fields(Entries);
+struct ObservedFields(Entries);
 
-impl Fields {
+impl ObservedFields {
     /// Adds the fields of `document`. Its `origin` is the command, HTTP path or output that produced it.
     fn add(&mut self, origin: &str, document: &Value) {
-        let paths = paths(&format!("{origin} "), document).into_iter();
-        self.0.extend(paths.filter(|path| !MAPS.iter().any(|ignored| path.contains(ignored))));
+        let paths = member_paths(&format!("{origin} "), document).into_iter();
+        self.0.extend(
+            paths.filter(|path| !IGNORED_OBJECT_PATHS.iter().any(|ignored| path.contains(ignored))),
+        );
     }
 
     /// Waits until `/status` has a value at the JSON `pointer`, then adds the fields of that document and returns it.
-    async fn status(&mut self, relay: &mut Relay, pointer: &str) -> Value {
+    async fn add_status(&mut self, relay: &mut Relay, pointer: &str) -> Value {
         let has_value = |status: &Value| status.pointer(pointer).is_some_and(|it| !it.is_null());
         let status = relay.wait_status(&format!("{pointer} in /status"), has_value).await;
         self.add("/status", &status);
@@ -167,15 +177,15 @@ impl Fields {
     }
 
     /// Runs a command with `--json`, and adds the fields of its output.
-    fn command(&mut self, settings: &Settings, command: &str, arguments: &[&str]) {
-        for document in run(settings, command, arguments) {
+    fn add_command_output(&mut self, settings: &Settings, command: &str, arguments: &[&str]) {
+        for document in run_with_json(settings, command, arguments) {
             self.add(command, &document);
         }
     }
 }
 
 /// Runs a command with `--json`, and returns the documents that it prints.
-fn run(settings: &Settings, command: &str, arguments: &[&str]) -> Vec<Value> {
+fn run_with_json(settings: &Settings, command: &str, arguments: &[&str]) -> Vec<Value> {
     let words: Vec<_> =
         command.split(' ').chain(arguments.iter().copied()).chain(["--json"]).collect();
     let output = block_in_place(|| Relay::subcommand(settings, words[0], &words[1..]));
@@ -184,7 +194,7 @@ fn run(settings: &Settings, command: &str, arguments: &[&str]) -> Vec<Value> {
 }
 
 /// Creates a database whose outbox table can be both streamed and polled.
-async fn outbox() -> Database {
+async fn create_outbox_database() -> Database {
     let database = Database::create(Server::Newest, "surface").await;
     database.create_outbox().await;
     let columns = "ALTER TABLE outbox ADD seq bigint GENERATED BY DEFAULT AS IDENTITY,

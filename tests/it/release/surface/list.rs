@@ -13,7 +13,7 @@ pub(super) type Entries = BTreeSet<String>;
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// Returns the entries of `file` in `tests/surface`.
-pub(super) fn listed(file: &str) -> Entries {
+pub(super) fn read_list(file: &str) -> Entries {
     let text = fs::read_to_string(format!("{ROOT}/tests/surface/{file}")).unwrap();
     let entries = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     entries.map(str::to_owned).collect()
@@ -21,8 +21,8 @@ pub(super) fn listed(file: &str) -> Entries {
 
 /// Asserts that `file` lists exactly the `observed` entries.
 #[track_caller]
-pub(super) fn assert_listed(file: &str, observed: &Entries) {
-    let listed = listed(file);
+pub(super) fn assert_matches_list(file: &str, observed: &Entries) {
+    let listed = read_list(file);
     let mut problems = String::new();
     for (advice, entries) in [
         ("Gone. Restore these, as deprecated aliases if necessary", &listed - observed),
@@ -37,16 +37,16 @@ pub(super) fn assert_listed(file: &str, observed: &Entries) {
 }
 
 /// Returns the path of every object member in `value`, such as `.sinks[].name`. Each path starts with `prefix`.
-pub(super) fn paths(prefix: &str, value: &Value) -> Entries {
+pub(super) fn member_paths(prefix: &str, value: &Value) -> Entries {
     match value {
         Value::Array(items) => {
-            items.iter().flat_map(|it| paths(&format!("{prefix}[]"), it)).collect()
+            items.iter().flat_map(|it| member_paths(&format!("{prefix}[]"), it)).collect()
         }
         Value::Object(members) => members
             .iter()
             .flat_map(|(key, member)| {
                 let path = format!("{prefix}.{key}");
-                paths(&path, member).into_iter().chain([path])
+                member_paths(&path, member).into_iter().chain([path])
             })
             .collect(),
         _ => Entries::new(),
@@ -54,19 +54,22 @@ pub(super) fn paths(prefix: &str, value: &Value) -> Entries {
 }
 
 /// Returns the first capture group of each match of the regular expression `pattern` in `text`.
-pub(super) fn captured(pattern: &str, text: &str) -> Entries {
+pub(super) fn regex_captures(pattern: &str, text: &str) -> Entries {
     Regex::new(pattern).unwrap().captures_iter(text).map(|found| found[1].to_owned()).collect()
 }
 
 /// Returns the Rust code in these files and directories of the repository, without unit tests. Tests search it for
 /// names that the running program cannot list.
-pub(super) fn source(relative_paths: &[&str]) -> String {
-    relative_paths.iter().map(|path| code(&Path::new(ROOT).join(path))).collect()
+pub(super) fn read_source_code(relative_paths: &[&str]) -> String {
+    relative_paths.iter().map(|path| read_code_without_tests(&Path::new(ROOT).join(path))).collect()
 }
 
-fn code(path: &Path) -> String {
+fn read_code_without_tests(path: &Path) -> String {
     if path.is_dir() {
-        return fs::read_dir(path).unwrap().map(|entry| code(&entry.unwrap().path())).collect();
+        return fs::read_dir(path)
+            .unwrap()
+            .map(|entry| read_code_without_tests(&entry.unwrap().path()))
+            .collect();
     }
     if path.ends_with("tests.rs") || path.extension().is_none_or(|it| it != "rs") {
         return String::new();

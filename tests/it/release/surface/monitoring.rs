@@ -4,7 +4,7 @@
 use pgoutbox::internals::metrics::{Family, families, metrics_at_start};
 use serde_json::{Value, json};
 
-use super::list::{Entries, assert_listed, captured};
+use super::list::{Entries, assert_matches_list, regex_captures};
 use crate::support::{Relay, Settings};
 
 #[test]
@@ -22,7 +22,7 @@ fn metrics_match_the_list() {
         observed.insert(format!("{name} {kind}"));
         observed.extend(labels.iter().map(|label| format!("{name} label {label}")));
     }
-    assert_listed("metrics.txt", &observed);
+    assert_matches_list("metrics.txt", &observed);
 }
 
 #[test]
@@ -45,7 +45,8 @@ fn alerts_match_the_list() {
     });
 
     let rules_file = include_str!("../../../../deploy/prometheus/pgoutbox.rules.yml");
-    let prometheus =
-        captured(r"- alert: (\w+)", rules_file).into_iter().map(|it| format!("prometheus {it}"));
-    assert_listed("alerts.txt", &built_in.chain(prometheus).collect());
+    let prometheus = regex_captures(r"- alert: (\w+)", rules_file)
+        .into_iter()
+        .map(|it| format!("prometheus {it}"));
+    assert_matches_list("alerts.txt", &built_in.chain(prometheus).collect());
 }

@@ -10,7 +10,7 @@ use pgoutbox::lsn::Lsn;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::list::{Entries, assert_listed, captured, source};
+use super::list::{Entries, assert_matches_list, read_source_code, regex_captures};
 
 // These constants exist only to make the compiler check the signatures, including that the `Lsn` methods are `const`.
 const _: fn() -> ExitCode = pgoutbox::cli::main;
@@ -27,13 +27,14 @@ where
 #[test]
 fn public_items_match_the_list() {
     let mut observed = Entries::new();
-    let modules = captured(r"(?m)^pub (?:mod|use) ([\w:]+);", &source(&["src/lib.rs"]));
+    let modules =
+        regex_captures(r"(?m)^pub (?:mod|use) ([\w:]+);", &read_source_code(&["src/lib.rs"]));
     for path in modules {
         let module = path.rsplit("::").next().unwrap();
-        let code = source(&[&format!("src/{}.rs", path.replace("::", "/"))]);
+        let code = read_source_code(&[&format!("src/{}.rs", path.replace("::", "/"))]);
         // This captures the keywords and the name of each public item, such as `const fn new`.
-        let items = captured(r"(?m)^ *pub ((?:[a-z]+ )+\w+)", &code);
+        let items = regex_captures(r"(?m)^ *pub ((?:[a-z]+ )+\w+)", &code);
         observed.extend(items.iter().map(|item| format!("{module}: {item}")));
     }
-    assert_listed("rust.txt", &observed);
+    assert_matches_list("rust.txt", &observed);
 }

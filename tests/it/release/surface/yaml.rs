@@ -3,7 +3,9 @@
 
 use serde_json::Value;
 
-use super::list::{Entries, assert_listed, captured, listed, paths, source};
+use super::list::{
+    Entries, assert_matches_list, member_paths, read_list, read_source_code, regex_captures,
+};
 use crate::support::{Relay, Settings};
 
 #[test]
@@ -11,26 +13,26 @@ fn configuration_keys_match_the_list() {
     let mut observed = Entries::new();
     for document in include_str!("../../../surface/every-key.yaml").split("\n---\n") {
         let file: Value = serde_saphyr::from_str(document).unwrap();
-        observed.extend(paths("", &file));
+        observed.extend(member_paths("", &file));
         let output = Relay::subcommand(&Settings::from(file), "config", &["show"]);
         assert!(
             output.status.success(),
             "tests/surface/every-key.yaml no longer loads: {output:?}"
         );
     }
-    assert_listed("yaml.txt", &observed);
+    assert_matches_list("yaml.txt", &observed);
 }
 
 #[test]
 fn every_key_that_the_parser_reads_is_listed() {
     // Exclude `route_test.rs`, which parses the test cases of `pgoutbox config test` and not the configuration.
-    let parser_code = source(&["src/config.rs", "src/config"])
-        .replace(&source(&["src/config/route_test.rs"]), "");
+    let parser_code = read_source_code(&["src/config.rs", "src/config"])
+        .replace(&read_source_code(&["src/config/route_test.rs"]), "");
     // The parser passes each key as a string literal to one of these methods.
-    let mut keys = captured(r#"\.(?:read|read_or|need|require)\(\s*"(\w+)""#, &parser_code);
+    let mut keys = regex_captures(r#"\.(?:read|read_or|need|require)\(\s*"(\w+)""#, &parser_code);
     assert!(keys.contains("brokers"), "the pattern no longer finds the parser's keys");
 
-    let listed = listed("yaml.txt");
+    let listed = read_list("yaml.txt");
     keys.retain(|key| !listed.iter().any(|path| path.ends_with(&format!(".{key}"))));
     assert!(keys.is_empty(), "add {keys:?} to every-key.yaml and yaml.txt in tests/surface");
 }

@@ -10,20 +10,20 @@ use serde_json::Value;
 use tokio::task::block_in_place;
 use tokio_postgres::error::SqlState;
 
-use super::leftovers::{self, Leftovers};
 use super::release::{Mode, Release};
-use crate::checker::{Event, History, Report, Workload, judge_topics, read_all};
+use super::unfinished_work::{self, UnfinishedWork};
+use crate::checker::{Event, History, Report, Workload, judge_topics, read_all_committed};
 use crate::support::{
-    Cluster, Database, Reader, Record, Relay, Server, Settings, Topics, kafka_brokers, listed,
+    Cluster, Database, Reader, Record, Relay, Server, Settings, Topics, kafka_brokers, list_parked,
     run_parked, wait_until,
 };
 
-const SEED: &str = include_str!("../../../upgrade/seed.sql");
+const SEED_SQL: &str = include_str!("../../../upgrade/seed.sql");
 
 /// How many shipments the seed has.
-pub(super) const SHIPMENTS: usize = 100;
-const ORDERS: usize = 10;
-const PAYMENTS: usize = 3;
+pub(super) const SEEDED_SHIPMENTS: usize = 100;
+const SEEDED_ORDERS: usize = 10;
+const SEEDED_PAYMENTS: usize = 3;
 
 /// The database, the Kafka topics and the configuration that both binaries share.
 pub(super) struct Deployment {
@@ -32,9 +32,9 @@ pub(super) struct Deployment {
     pub(super) database: Database,
     pub(super) topics: Topics,
     /// The settings that run the current binary.
-    pub(super) current: Settings,
+    pub(super) current_settings: Settings,
     /// This is set if the release also leaves an incomplete key and a parked dead letter for the current binary.
-    pub(super) leftovers: Option<Leftovers>,
+    pub(super) unfinished_work: Option<UnfinishedWork>,
 }
 
 impl Deployment {
@@ -52,71 +52,78 @@ impl Deployment {
         if mode == Mode::Polling {
             current = current.with("source.postgres.mode", "table");
         }
-        Self { release, mode, database, topics, current, leftovers: None }
+        Self { release, mode, database, topics, current_settings: current, unfinished_work: None }
     }
 
     /// Adds the events and routes of `work`, if the release can store incomplete keys and park dead letters.
-    pub(super) fn with_leftovers(mut self, work: Leftovers) -> Self {
+    pub(super) fn with_unfinished_work(mut self, work: UnfinishedWork) -> Self {
         if self.release.has_incomplete_keys() {
-            self.current = work.add_to(self.current);
-            self.leftovers = Some(work);
+            self.current_settings = work.add_sink_and_routes(self.current_settings);
+            self.unfinished_work = Some(work);
         }
         self
     }
 
     /// Returns the SQL that inserts the seed in one transaction.
-    pub(super) fn seed(&self) -> String {
-        match self.leftovers {
-            Some(_) => format!("{SEED}{}", leftovers::SEED),
-            None => SEED.to_owned(),
+    pub(super) fn seed_sql(&self) -> String {
+        match self.unfinished_work {
+            Some(_) => format!("{SEED_SQL}{}", unfinished_work::SEED_SQL),
+            None => SEED_SQL.to_owned(),
         }
     }
 
     /// Returns the settings that run the released binary with the same configuration.
-    pub(super) fn released(&self) -> Settings {
-        let mut settings = self.current.clone();
+    pub(super) fn released_settings(&self) -> Settings {
+        let mut settings = self.current_settings.clone();
         settings.program = self.release.binary();
         settings
     }
 
     /// Sets the database up with the released binary, and returns its running relay once that has processed the seed.
     pub(super) async fn install_release(&self) -> Relay {
-        let settings = self.released();
-        succeed(&settings, "init", &["--url", &self.database.admin_url(), "--create-table"]);
+        let settings = self.released_settings();
+        run_successfully(
+            &settings,
+            "init",
+            &["--url", &self.database.admin_url(), "--create-table"],
+        );
         // The relay accepts either name for the event type column, but the seed and the workloads insert into `type`.
         self.database.sql().run("ALTER TABLE outbox RENAME event_type TO type").await;
         let relay = Relay::streaming(&settings).await;
-        self.database.sql().run(&self.seed()).await;
+        self.database.sql().run(&self.seed_sql()).await;
 
-        let mut delivered = SHIPMENTS + ORDERS;
+        let mut delivered = SEEDED_SHIPMENTS + SEEDED_ORDERS;
         if self.release.parks_and_resends() {
             // The unfinished work includes one parked dead letter.
-            let parked = if self.leftovers.is_some() { PAYMENTS + 1 } else { PAYMENTS };
-            self.wait_for(&format!("SELECT count(*) = {parked} FROM pgoutbox.parked")).await;
+            let parked =
+                if self.unfinished_work.is_some() { SEEDED_PAYMENTS + 1 } else { SEEDED_PAYMENTS };
+            self.wait_until_true(&format!("SELECT count(*) = {parked} FROM pgoutbox.parked")).await;
         } else {
-            delivered += PAYMENTS;
+            delivered += SEEDED_PAYMENTS;
         }
         Reader::new(&self.topics).read_count(delivered);
-        if self.leftovers.is_some() {
-            Leftovers::make_key_incomplete(&settings);
+        if self.unfinished_work.is_some() {
+            UnfinishedWork::make_key_incomplete(&settings);
         }
         relay
     }
 
     /// Stops the released relay. If the release supports resends, this first starts resending the shipments at `rate`
     /// events per second, so that the stop interrupts that resend.
-    pub(super) async fn stop_release(&self, relay: Relay, rate: &str) {
+    pub(super) async fn stop_release_during_resend(&self, relay: Relay, rate: &str) {
         if !self.release.parks_and_resends() {
-            return stop(relay).await;
+            return stop_cleanly(relay).await;
         }
 
         let arguments = ["--aggregate-type", "shipment", "--rate", rate, "--no-wait"];
-        succeed(&self.released(), "resend", &arguments);
-        self.wait_for("SELECT bool_or((resend->>'sent')::int > 0) FROM pgoutbox.relay").await;
-        stop(relay).await;
+        run_successfully(&self.released_settings(), "resend", &arguments);
+        self.wait_until_true("SELECT bool_or((resend->>'sent')::int > 0) FROM pgoutbox.relay")
+            .await;
+        stop_cleanly(relay).await;
 
-        let unfinished =
-            format!("SELECT bool_or((resend->>'sent')::int < {SHIPMENTS}) FROM pgoutbox.relay");
+        let unfinished = format!(
+            "SELECT bool_or((resend->>'sent')::int < {SEEDED_SHIPMENTS}) FROM pgoutbox.relay"
+        );
         assert_eq!(self.database.sql().value(&unfinished).await.unwrap(), "t", "the resend ended");
     }
 
@@ -127,12 +134,12 @@ impl Deployment {
             let error = role.try_run(ddl).await.unwrap_err();
             assert_eq!(error.code(), Some(&SqlState::INSUFFICIENT_PRIVILEGE));
         }
-        Relay::streaming(&self.current).await
+        Relay::streaming(&self.current_settings).await
     }
 
     /// Runs the current binary's `init` as the administrator.
     pub(super) fn migrate(&self) {
-        succeed(&self.current, "init", &["--url", &self.database.admin_url()]);
+        run_successfully(&self.current_settings, "init", &["--url", &self.database.admin_url()]);
     }
 
     /// Returns a workload of orders and payments. Some of its events have the same keys as the parked ones.
@@ -141,7 +148,7 @@ impl Deployment {
     }
 
     /// Returns the history of the seed, numbered so that its events precede those of any workload.
-    pub(super) async fn seeded(&self) -> History {
+    pub(super) async fn seed_history(&self) -> History {
         // The last column numbers each key's events up to 0, because a workload's numbers are positive.
         let query = "SELECT id, aggregate_type, aggregate_id, type, payload,
                        1 - row_number() OVER (PARTITION BY aggregate_type, aggregate_id ORDER BY id DESC)
@@ -160,7 +167,7 @@ impl Deployment {
 
     /// Waits until the orders of `history` are in Kafka.
     pub(super) fn wait_for_orders(&self, history: &History) {
-        read_all(&history.of_type("order"), &mut Reader::new(&self.topics));
+        read_all_committed(&history.of_type("order"), &mut Reader::new(&self.topics));
     }
 
     /// Waits until the orders of `history` are in Kafka and its rejected payments are parked. Until they are parked, the
@@ -170,33 +177,39 @@ impl Deployment {
         if self.release.parks_and_resends() {
             let payments = history.of_type("payment").len();
             let parked = format!("SELECT count(DISTINCT id) = {payments} FROM pgoutbox.parked");
-            self.wait_for(&parked).await;
+            self.wait_until_true(&parked).await;
         }
     }
 
     /// Lets Kafka accept payments, and waits until nothing is parked and the resend has ended.
-    pub(super) async fn drain(&self) {
+    pub(super) async fn drain_parked_and_resend(&self) {
         if !self.release.parks_and_resends() {
             return;
         }
-        let events = listed(&self.current, &[]);
-        assert_eq!(events.iter().filter(|event| event["event_type"] == "seeded").count(), PAYMENTS);
+        let events = list_parked(&self.current_settings, &[]);
+        assert_eq!(
+            events.iter().filter(|event| event["event_type"] == "seeded").count(),
+            SEEDED_PAYMENTS
+        );
         self.topics.configure("payment", &[]).await;
         // The relay's own retry may come first, and then the command finds no events.
-        run_parked(&self.current, &["retry", "--all"]);
-        self.wait_for("SELECT count(*) = 0 FROM pgoutbox.parked").await;
-        self.wait_for("SELECT resend->>'ended_at' IS NOT NULL FROM pgoutbox.relay WHERE slot = current_database()").await;
+        run_parked(&self.current_settings, &["retry", "--all"]);
+        self.wait_until_true("SELECT count(*) = 0 FROM pgoutbox.parked").await;
+        self.wait_until_true("SELECT resend->>'ended_at' IS NOT NULL FROM pgoutbox.relay WHERE slot = current_database()").await;
     }
 
     /// Checks that Kafka has the events of `history`, in order, and no others except resent ones.
     pub(super) fn assert_delivered(&self, history: &History) {
-        self.assert_records(history, read_all(history, &mut Reader::new(&self.topics)).to_vec());
+        self.assert_records(
+            history,
+            read_all_committed(history, &mut Reader::new(&self.topics)).to_vec(),
+        );
     }
 
     /// Like [`Self::assert_delivered`], but ignores record timestamps in WAL mode. An event may be both streamed and
     /// backfilled, and its two records then have different timestamps.
     pub(super) fn assert_delivered_with_backfill(&self, history: &History) {
-        let mut records = read_all(history, &mut Reader::new(&self.topics)).to_vec();
+        let mut records = read_all_committed(history, &mut Reader::new(&self.topics)).to_vec();
         if self.mode == Mode::Wal {
             for record in &mut records {
                 record.timestamp = None;
@@ -214,10 +227,11 @@ impl Deployment {
     }
 
     /// Returns the payload number `n` of each shipment that has been resent to Kafka, and checks the order of those records.
-    pub(super) async fn resent(&self) -> BTreeSet<u64> {
+    pub(super) async fn resent_shipments(&self) -> BTreeSet<u64> {
         let mut records = Reader::new(&self.topics).read_to_end().to_vec();
         records.retain(is_resent);
-        let report = judge_topics(&self.seeded().await.of_type("shipment"), &records, &self.topics);
+        let report =
+            judge_topics(&self.seed_history().await.of_type("shipment"), &records, &self.topics);
         // The resend may be partial, so missing shipments are not an error here.
         Report { missing: Vec::new(), ..report }.assert_clean();
         let payloads = records.iter().map(|it| serde_json::from_str::<Value>(it.text()).unwrap());
@@ -225,7 +239,7 @@ impl Deployment {
     }
 
     /// Waits until the SQL query `condition` returns true.
-    pub(super) async fn wait_for(&self, condition: &str) {
+    pub(super) async fn wait_until_true(&self, condition: &str) {
         wait_until(condition, async || {
             self.database.sql().value(condition).await.filter(|value| value == "t")
         })
@@ -234,18 +248,18 @@ impl Deployment {
 }
 
 /// Terminates the relay, and asserts that it exits successfully.
-pub(super) async fn stop(mut relay: Relay) {
+pub(super) async fn stop_cleanly(mut relay: Relay) {
     assert_eq!(relay.terminate().await.code(), Some(0));
 }
 
 /// Runs a `pgoutbox` command, and asserts that it succeeds.
-pub(super) fn succeed(settings: &Settings, command: &str, arguments: &[&str]) {
+pub(super) fn run_successfully(settings: &Settings, command: &str, arguments: &[&str]) {
     let output = block_in_place(|| Relay::command(settings, command, arguments));
     assert!(output.status.success(), "{command}: {output:?}");
 }
 
 /// Runs a command with `--json` and returns its output, whatever its exit code.
-pub(super) fn json_of(settings: &Settings, command: &str, arguments: &[&str]) -> Value {
+pub(super) fn json_output(settings: &Settings, command: &str, arguments: &[&str]) -> Value {
     let arguments = [arguments, &["--json"]].concat();
     let output = block_in_place(|| Relay::command(settings, command, &arguments));
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{command}: {output:?}"))
@@ -253,7 +267,7 @@ pub(super) fn json_of(settings: &Settings, command: &str, arguments: &[&str]) ->
 
 /// Returns the state that `pgoutbox trace` reports for the event `id`, such as `delivered`.
 pub(super) fn traced_state(settings: &Settings, id: &str) -> Value {
-    json_of(settings, "trace", &[id])["events"][0]["state"].take()
+    json_output(settings, "trace", &[id])["events"][0]["state"].take()
 }
 
 fn is_resent(record: &Record) -> bool {

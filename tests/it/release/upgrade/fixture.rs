@@ -28,9 +28,9 @@ use crate::support::{Database, Server, run_to_end};
 
 const HEADER: &str = "-- Recorded by `dev/test-upgrade record`; do not edit. tests/it/release/upgrade/fixture.rs explains the placeholders.\n";
 /// Separates the schema from the relay's state in a fixture file.
-const STATE: &str = "\n-- State\n";
+const STATE_SEPARATOR: &str = "\n-- State\n";
 /// Precedes the last part of a fixture file, a JSON array of the numbers of the seeded shipments that were resent.
-const RESENT: &str = "\n-- Already resent: ";
+const RESENT_SEPARATOR: &str = "\n-- Already resent: ";
 
 /// The SQL expression that [`Deployment::seed_sql`] uses for `created_at`.
 const SEEDED_AT: &str = "now() - interval '2 days'";
@@ -43,17 +43,20 @@ pub(super) async fn save(deployment: &Deployment, server: Server) {
     let database = &deployment.database;
     let schema = dump_schema(database, server).replace(database.name(), "${name}");
     let state = with_placeholders(deployment, dump_state(database).await).await;
-    let resent = serde_json::to_string(&deployment.resent().await).unwrap();
-    fs::write(path(deployment), format!("{HEADER}{schema}{STATE}{state}{RESENT}{resent}\n"))
-        .unwrap();
+    let resent = serde_json::to_string(&deployment.resent_shipments().await).unwrap();
+    fs::write(
+        fixture_path(deployment),
+        format!("{HEADER}{schema}{STATE_SEPARATOR}{state}{RESENT_SEPARATOR}{resent}\n"),
+    )
+    .unwrap();
 }
 
 /// Loads the recorded schema, the seed and the recorded state into the deployment's empty database. Returns the numbers
 /// of the seeded shipments that the release had already resent.
 pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
-    let text = fs::read_to_string(path(deployment)).expect("run `dev/test-upgrade record`");
-    let (schema, rest) = text.split_once(STATE).unwrap();
-    let (state, resent) = rest.split_once(RESENT).unwrap();
+    let text = fs::read_to_string(fixture_path(deployment)).expect("run `dev/test-upgrade record`");
+    let (schema, rest) = text.split_once(STATE_SEPARATOR).unwrap();
+    let (state, resent) = rest.split_once(RESENT_SEPARATOR).unwrap();
     let sql = deployment.database.sql();
     let name = deployment.database.name();
     sql.run(&schema.replace("${name}", name)).await;
@@ -62,7 +65,7 @@ pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
     let before = sql.value("SELECT pg_current_snapshot()").await.unwrap();
     let seeded_at = regex(r#""oldest_created": "(.+?)""#).captures(state);
     let seeded_at = seeded_at.map_or(SEEDED_AT.to_owned(), |found| format!("'{}'", &found[1]));
-    sql.run(&deployment.seed().replace(SEEDED_AT, &seeded_at)).await;
+    sql.run(&deployment.seed_sql().replace(SEEDED_AT, &seeded_at)).await;
     let after = sql.value("SELECT pg_current_snapshot()").await.unwrap();
     if deployment.mode == Mode::Wal {
         sql.run(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
@@ -70,7 +73,7 @@ pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
 
     // Determine this server's value for each placeholder.
     let yesterday = sql.value("SELECT current_date - 1").await.unwrap();
-    let mut values = identifiers(deployment).await;
+    let mut values = server_identifiers(deployment).await;
     let xmax = |snapshot: &str| snapshot.split(':').nth(1).unwrap().to_owned();
     values.extend([("before_seed_xid", xmax(&before)), ("after_seed_xid", xmax(&after))]);
     values.extend([("before_seed", before), ("after_seed", after), ("yesterday", yesterday)]);
@@ -164,7 +167,7 @@ async fn with_placeholders(deployment: &Deployment, mut state: String) -> String
     // treats the routes as unchanged.
     state = regex(r#""routes": \[[\d,\s]+\]"#).replace_all(&state, r#""routes": []"#).into_owned();
 
-    for (name, value) in identifiers(deployment).await {
+    for (name, value) in server_identifiers(deployment).await {
         let value = regex(&format!(r"\b{}\b", regex::escape(&value)));
         state = value.replace_all(&state, NoExpand(&format!("${{{name}}}"))).into_owned();
     }
@@ -179,7 +182,7 @@ async fn with_placeholders(deployment: &Deployment, mut state: String) -> String
 }
 
 /// Returns the names, OIDs and transaction IDs of this deployment, by placeholder name.
-async fn identifiers(deployment: &Deployment) -> BTreeMap<&'static str, String> {
+async fn server_identifiers(deployment: &Deployment) -> BTreeMap<&'static str, String> {
     let mut values = BTreeMap::from([
         ("topics", deployment.topics.prefix().to_owned()),
         ("brokers", deployment.topics.brokers().to_owned()),
@@ -207,7 +210,7 @@ async fn base_lsn(database: &Database) -> u64 {
     database.confirmed().await.unwrap_or(database.wal_end().await).as_u64()
 }
 
-fn path(deployment: &Deployment) -> String {
+fn fixture_path(deployment: &Deployment) -> String {
     let commit = deployment.release.0;
     let mode = deployment.mode.name();
     format!("{}/tests/upgrade/{commit}-{mode}.sql", env!("CARGO_MANIFEST_DIR"))

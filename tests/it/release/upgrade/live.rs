@@ -13,7 +13,7 @@ macro_rules! scenarios {
                 #[tokio::test(flavor = "multi_thread")]
                 #[ignore = "needs the released binaries: make test-upgrade"]
                 async fn $test() {
-                    for release in Release::with(Mode::$mode).filter(|it| it.supports_format($format)) {
+                    for release in Release::all_supporting(Mode::$mode).filter(|it| it.supports_format($format)) {
                         super::$name(super::Scenario::new(release, Mode::$mode).await).await;
                     }
                 }
@@ -28,7 +28,7 @@ mod schedule;
 mod takeover;
 mod trial;
 
-use super::deployment::{Deployment, SHIPMENTS, stop};
+use super::deployment::{Deployment, SEEDED_SHIPMENTS, stop_cleanly};
 use super::release::{Mode, Release};
 use crate::checker::Workload;
 use crate::support::{Relay, Server};
@@ -36,7 +36,7 @@ use crate::support::{Relay, Server};
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the released binaries: make test-upgrade"]
 async fn wal_relays_survive_upgrade_and_rollback() {
-    for release in Release::with(Mode::Wal) {
+    for release in Release::all_supporting(Mode::Wal) {
         upgrade_and_roll_back(release, Mode::Wal).await;
     }
 }
@@ -44,14 +44,14 @@ async fn wal_relays_survive_upgrade_and_rollback() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the released binaries: make test-upgrade"]
 async fn polling_relays_survive_upgrade_and_rollback() {
-    for release in Release::with(Mode::Polling) {
+    for release in Release::all_supporting(Mode::Polling) {
         upgrade_and_roll_back(release, Mode::Polling).await;
     }
 }
 
 /// Asserts that the audit reports none of the rows that the release has delivered, whether or not it wrote receipts.
-fn assert_accounted_for(deployment: &Deployment) {
-    let audit = Relay::command(&deployment.current, "audit", &["--json"]);
+fn assert_audit_passes(deployment: &Deployment) {
+    let audit = Relay::command(&deployment.current_settings, "audit", &["--json"]);
     assert!(audit.status.success(), "{audit:?}");
 }
 
@@ -61,10 +61,10 @@ async fn upgrade_and_roll_back(release: Release, mode: Mode) {
     let database = &deployment.database;
     let relay = deployment.install_release().await;
     // The history collects every committed event, all of which must be in Kafka at the end.
-    let mut history = deployment.seeded().await;
+    let mut history = deployment.seed_history().await;
     let load = Workload { types: &["order"], ..Workload::endless() }.start(database).await;
     let resends_per_second = "3";
-    deployment.stop_release(relay, resends_per_second).await;
+    deployment.stop_release_during_resend(relay, resends_per_second).await;
 
     eprintln!("replacing only the binary");
     history.merge(Deployment::workload(100).run(database).await);
@@ -75,30 +75,30 @@ async fn upgrade_and_roll_back(release: Release, mode: Mode) {
     deployment.migrate();
     history.merge(Deployment::workload(20).run(database).await);
     deployment.wait_until_settled(&history).await;
-    stop(relay).await;
+    stop_cleanly(relay).await;
 
     eprintln!("restarting on the migrated schema");
     history.merge(Deployment::workload(20).run(database).await);
     let relay = deployment.start_current().await;
     deployment.wait_until_settled(&history).await;
-    stop(relay).await;
-    assert_accounted_for(&deployment);
+    stop_cleanly(relay).await;
+    assert_audit_passes(&deployment);
 
     eprintln!("rolling back");
     history.merge(Deployment::workload(100).run(database).await);
-    let relay = Relay::streaming(&deployment.released()).await;
+    let relay = Relay::streaming(&deployment.released_settings()).await;
     deployment.wait_until_settled(&history).await;
-    stop(relay).await;
+    stop_cleanly(relay).await;
 
     eprintln!("upgrading again");
     history.merge(Deployment::workload(20).run(database).await);
     let relay = deployment.start_current().await;
-    deployment.drain().await;
+    deployment.drain_parked_and_resend().await;
     history.merge(load.stop().await);
     deployment.assert_delivered_with_backfill(&history);
     if release.parks_and_resends() {
-        assert_eq!(deployment.resent().await.len(), SHIPMENTS);
+        assert_eq!(deployment.resent_shipments().await.len(), SEEDED_SHIPMENTS);
     }
-    assert_accounted_for(&deployment);
-    stop(relay).await;
+    assert_audit_passes(&deployment);
+    stop_cleanly(relay).await;
 }

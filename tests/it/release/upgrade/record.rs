@@ -3,8 +3,8 @@
 
 use super::deployment::Deployment;
 use super::fixture;
-use super::leftovers::Leftovers;
 use super::release::{Mode, Release};
+use super::unfinished_work::UnfinishedWork;
 use crate::support::Server;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -14,13 +14,14 @@ async fn fixtures_are_recorded() {
 }
 
 async fn record(mode: Mode) {
-    for release in Release::with(mode) {
+    for release in Release::all_supporting(mode) {
         // Every supported server can load a dump of the oldest.
         let deployment = Deployment::new(Server::Oldest, release, mode).await;
-        let deployment = deployment.with_leftovers(Leftovers::failing().await);
+        let deployment =
+            deployment.with_unfinished_work(UnfinishedWork::with_failing_webhook().await);
         let relay = deployment.install_release().await;
         let resends_per_second = "25";
-        deployment.stop_release(relay, resends_per_second).await;
+        deployment.stop_release_during_resend(relay, resends_per_second).await;
         fixture::save(&deployment, Server::Oldest).await;
     }
 }

@@ -22,7 +22,7 @@ impl Release {
     pub(super) const FIRST: Self = Self("08730b5");
 
     /// Returns the releases that support `mode`, oldest first. A commit in `PGOUTBOX_RELEASE` selects only that release.
-    pub(super) fn with(mode: Mode) -> impl Iterator<Item = Self> {
+    pub(super) fn all_supporting(mode: Mode) -> impl Iterator<Item = Self> {
         let all = include_str!("../../../upgrade/releases.txt").lines().map(Self);
         let selected_commit = env::var("PGOUTBOX_RELEASE").unwrap_or_default();
         let all =
@@ -35,7 +35,7 @@ impl Release {
     }
 
     pub(super) fn has_receipts(self) -> bool {
-        self.supports_format(2) && self.0 != "c3383a2"
+        self.supports_state_format(2) && self.0 != "c3383a2"
     }
 
     pub(super) fn has_schedule(self) -> bool {
@@ -47,12 +47,12 @@ impl Release {
         self.has_schedule() && self.0 != "c7366a4d"
     }
 
-    pub(super) fn supports_format(self, format: u32) -> bool {
-        format <= self.format()
+    pub(super) fn supports_state_format(self, format: u32) -> bool {
+        format <= self.state_format()
     }
 
     /// Returns the version of the stored state's format that the release writes.
-    pub(super) fn format(self) -> u32 {
+    pub(super) fn state_format(self) -> u32 {
         match self.0 {
             "08730b5" => 0,
             "a9d4912" | "2892459" => 1,

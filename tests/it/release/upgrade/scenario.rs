@@ -7,11 +7,11 @@ use std::ops::RangeInclusive;
 
 use serde_json::{Value, json};
 
-use super::deployment::succeed;
+use super::deployment::run_successfully;
 use super::release::{Mode, Release};
 use crate::support::{Database, Relay, Server, Settings, wait_until};
 
-const TABLES: &str = "
+const CREATE_TABLES: &str = "
     CREATE SCHEMA app;
     CREATE TABLE app.outbox (
         id text PRIMARY KEY, aggregate_type text NOT NULL, aggregate_id text NOT NULL, type text, payload jsonb,
@@ -34,7 +34,7 @@ impl Scenario {
     pub(super) async fn new(release: Release, mode: Mode) -> Self {
         eprintln!("{release:?}, {mode:?}");
         let database = Database::create(Server::Oldest, "upgrade").await;
-        database.sql().run(TABLES).await;
+        database.sql().run(CREATE_TABLES).await;
         let mut settings = Settings::stdout(&database)
             .with("source.postgres.tables", json!([{"table": "app.outbox"}]));
         if mode == Mode::Polling {
@@ -44,38 +44,42 @@ impl Scenario {
     }
 
     pub(super) fn set_tables(&mut self, tables: Value) {
-        self.settings = self.current().with("source.postgres.tables", tables);
+        self.settings = self.current_settings().with("source.postgres.tables", tables);
     }
 
     /// Returns the settings that run the current binary. Each call picks a new HTTP port, so that relays can overlap.
-    pub(super) fn current(&self) -> Settings {
+    pub(super) fn current_settings(&self) -> Settings {
         self.settings.clone().with_free_http_port()
     }
 
     /// Returns the settings that run the released binary.
-    pub(super) fn released(&self) -> Settings {
-        let mut settings = self.current();
+    pub(super) fn released_settings(&self) -> Settings {
+        let mut settings = self.current_settings();
         settings.program = self.release.binary();
         settings
     }
 
     /// Runs `pgoutbox init` as the administrator, with the binary of `settings`.
     pub(super) fn init(&self, settings: &Settings, arguments: &[&str]) {
-        succeed(settings, "init", &[&["--url", &self.database.admin_url()], arguments].concat());
+        run_successfully(
+            settings,
+            "init",
+            &[&["--url", &self.database.admin_url()], arguments].concat(),
+        );
     }
 
     /// Runs `sql`, after replacing `$name` with the name that the relay's role, slot and publication share.
-    pub(super) async fn sql(&self, sql: &str) {
+    pub(super) async fn run_sql(&self, sql: &str) {
         self.database.sql().run(&sql.replace("$name", self.database.name())).await;
     }
 
-    pub(super) async fn wait_for(&self, query: &str) {
+    pub(super) async fn wait_until_true(&self, query: &str) {
         wait_until(query, async || self.database.sql().value(query).await.filter(|it| it == "t"))
             .await;
     }
 
     /// Inserts one event for each of `numbers`, spread over three keys, and adds them to the expected events.
-    pub(super) async fn write(
+    pub(super) async fn insert_events(
         &mut self,
         table: &str,
         event_type: &str,
@@ -83,7 +87,7 @@ impl Scenario {
     ) {
         let first = numbers.start();
         let last = numbers.end();
-        self.sql(&format!(
+        self.run_sql(&format!(
             "INSERT INTO app.{table} (id, aggregate_type, aggregate_id, type, payload)
              SELECT n, 'order', '{table}' || n % 3, '{event_type}', '{{}}' FROM generate_series({first}, {last}) n"
         ))
@@ -94,7 +98,7 @@ impl Scenario {
     /// Waits until every expected event has been printed, by `relay` or by an earlier one.
     pub(super) async fn wait_delivered(&self, relay: &mut Relay) {
         loop {
-            let printed = numbers(relay);
+            let printed = printed_numbers(relay);
             let seen: BTreeSet<_> = self.delivered.iter().chain(&printed).collect();
             let missing = self.expected.keys().filter(|n| !seen.contains(n)).count();
             if missing == 0 {
@@ -111,19 +115,23 @@ impl Scenario {
         relay.wait_exit().await;
         // This waits until all of the process's output has been collected.
         relay.whole_log();
-        self.delivered.extend(numbers(&relay));
+        self.delivered.extend(printed_numbers(&relay));
     }
 
     /// Waits for every event and for the end of all backfills, stops `relay`, and checks the order and the duplicates.
-    pub(super) async fn finish(&mut self, mut relay: Relay, max_duplicates: usize) {
+    pub(super) async fn finish_allowing_duplicates(
+        &mut self,
+        mut relay: Relay,
+        max_duplicates: usize,
+    ) {
         self.wait_delivered(&mut relay).await;
         // New events must arrive too. Write one for each key, numbered above those of every test.
-        self.write("outbox", "live", 100_000..=100_002).await;
+        self.insert_events("outbox", "live", 100_000..=100_002).await;
         self.wait_delivered(&mut relay).await;
 
         // Wait until no table is pinned. The tables' progress is stored in the `resend` column, which `to_jsonb` lets the
         // query read even from an old schema that lacks it.
-        self.wait_for(
+        self.wait_until_true(
             "SELECT bool_and(NOT resend @? '$.tables.*.pin ? (@.type() == \"object\")') IS NOT FALSE
              FROM (SELECT to_jsonb(relay) -> 'resend' AS resend FROM pgoutbox.relay) AS state",
         )
@@ -149,6 +157,6 @@ impl Scenario {
     }
 }
 
-fn numbers(relay: &Relay) -> Vec<u32> {
+fn printed_numbers(relay: &Relay) -> Vec<u32> {
     relay.printed().iter().map(|event| event["id"].as_str().unwrap().parse().unwrap()).collect()
 }

@@ -5,10 +5,12 @@
 
 use serde_json::Value;
 
-use super::deployment::{Deployment, SHIPMENTS, stop, succeed, traced_state};
+use super::deployment::{
+    Deployment, SEEDED_SHIPMENTS, run_successfully, stop_cleanly, traced_state,
+};
 use super::fixture;
-use super::leftovers::Leftovers;
 use super::release::{Mode, Release};
+use super::unfinished_work::UnfinishedWork;
 use crate::support::{Database, Relay, Server, wait_until};
 
 on_postgres!(
@@ -19,14 +21,14 @@ on_postgres!(
 );
 
 async fn wal_relays_resume_from_released_state(server: Server) {
-    for release in Release::with(Mode::Wal) {
-        resume(server, release, Mode::Wal).await;
+    for release in Release::all_supporting(Mode::Wal) {
+        assert_resumes_from_recorded_state(server, release, Mode::Wal).await;
     }
 }
 
 async fn polling_relays_resume_from_released_state(server: Server) {
-    for release in Release::with(Mode::Polling) {
-        resume(server, release, Mode::Polling).await;
+    for release in Release::all_supporting(Mode::Polling) {
+        assert_resumes_from_recorded_state(server, release, Mode::Polling).await;
     }
 }
 
@@ -39,8 +41,8 @@ async fn a_rollback_to_the_first_release_causes_a_backfill(server: Server) {
     deployment.migrate();
     let relay = deployment.start_current().await;
     // Wait until the relay has stored its progress.
-    deployment.wait_for("SELECT count(published_to) = 1 FROM pgoutbox.relay").await;
-    stop(relay).await;
+    deployment.wait_until_true("SELECT count(published_to) = 1 FROM pgoutbox.relay").await;
+    stop_cleanly(relay).await;
 
     // The first release advances the slot and updates the relay's row, but stores no progress. The current binary cannot
     // tell whether these events were delivered, so it must backfill them.
@@ -50,14 +52,15 @@ async fn a_rollback_to_the_first_release_causes_a_backfill(server: Server) {
     history.merge(Deployment::workload(5).run(database).await);
     let relay = deployment.start_current().await;
     deployment.assert_delivered(&history);
-    stop(relay).await;
+    stop_cleanly(relay).await;
 }
 
 async fn a_newer_state_format_is_refused(server: Server) {
     for mode in [Mode::Wal, Mode::Polling] {
-        let deployment = Deployment::new(server, Release::with(mode).last().unwrap(), mode).await;
+        let deployment =
+            Deployment::new(server, Release::all_supporting(mode).last().unwrap(), mode).await;
         let database = &deployment.database;
-        let settings = &deployment.current;
+        let settings = &deployment.current_settings;
         fixture::load(&deployment).await;
         deployment.migrate();
         // The current binary knows the state formats up to version 2.
@@ -88,11 +91,13 @@ async fn advance_slot(database: &Database) {
 }
 
 /// Loads the recorded state of `release`, and checks that the current binary resumes before and after the migration.
-async fn resume(server: Server, release: Release, mode: Mode) {
+async fn assert_resumes_from_recorded_state(server: Server, release: Release, mode: Mode) {
     let deployment = Deployment::new(server, release, mode).await;
-    let mut deployment = deployment.with_leftovers(Leftovers::accepting().await);
+    let mut deployment =
+        deployment.with_unfinished_work(UnfinishedWork::with_accepting_webhook().await);
     // The recorded receipts date from yesterday, and must not expire during the test.
-    deployment.current = deployment.current.with("source.postgres.receipt_retention", "7d");
+    deployment.current_settings =
+        deployment.current_settings.with("source.postgres.receipt_retention", "7d");
     let resent_before = fixture::load(&deployment).await;
     let write_events = async || Deployment::workload(5).run(&deployment.database).await;
 
@@ -100,22 +105,22 @@ async fn resume(server: Server, release: Release, mode: Mode) {
     let mut history = write_events().await;
     let relay = deployment.start_current().await;
     deployment.wait_for_orders(&history);
-    deployment.drain().await;
+    deployment.drain_parked_and_resend().await;
     if release.parks_and_resends() {
-        history.merge(deployment.seeded().await.of_type("payment"));
-        let resent = deployment.resent().await;
-        assert_eq!(resent.union(&resent_before).count(), SHIPMENTS);
-        assert!(resent.len() < SHIPMENTS, "the resend restarted from the beginning");
+        history.merge(deployment.seed_history().await.of_type("payment"));
+        let resent = deployment.resent_shipments().await;
+        assert_eq!(resent.union(&resent_before).count(), SEEDED_SHIPMENTS);
+        assert!(resent.len() < SEEDED_SHIPMENTS, "the resend restarted from the beginning");
     }
-    if let Some(leftovers) = &deployment.leftovers {
-        leftovers.assert_finished(&deployment.current).await;
+    if let Some(leftovers) = &deployment.unfinished_work {
+        leftovers.assert_finished(&deployment.current_settings).await;
     }
 
     // Migrate the schema while the relay runs. Only the first release's schema has caused a warning to run `init`.
     deployment.migrate();
     history.merge(write_events().await);
     deployment.wait_for_orders(&history);
-    let warnings = stop_with_init_warnings(relay).await;
+    let warnings = stop_and_collect_init_warnings(relay).await;
     let expected_warnings = match release {
         Release::FIRST => 1,
         _ => 0,
@@ -126,17 +131,17 @@ async fn resume(server: Server, release: Release, mode: Mode) {
     history.merge(write_events().await);
     let relay = deployment.start_current().await;
     deployment.assert_delivered(&history);
-    assert_eq!(stop_with_init_warnings(relay).await, Vec::<String>::new());
+    assert_eq!(stop_and_collect_init_warnings(relay).await, Vec::<String>::new());
     if release.has_receipts() {
         // This is the first seeded order, whose ID follows those of the shipments. Its only receipt is from the release.
-        let order = format!("00000000-0000-0000-0000-{:012}", SHIPMENTS + 1);
-        assert_eq!(traced_state(&deployment.current, &order), "delivered");
-        succeed(&deployment.current, "audit", &[]);
+        let order = format!("00000000-0000-0000-0000-{:012}", SEEDED_SHIPMENTS + 1);
+        assert_eq!(traced_state(&deployment.current_settings, &order), "delivered");
+        run_successfully(&deployment.current_settings, "audit", &[]);
     }
 }
 
 /// Stops the relay, and returns its warnings that name `pgoutbox init`.
-async fn stop_with_init_warnings(mut relay: Relay) -> Vec<String> {
+async fn stop_and_collect_init_warnings(mut relay: Relay) -> Vec<String> {
     assert_eq!(relay.terminate().await.code(), Some(0));
     let is_warning = |line: &str| serde_json::from_str::<Value>(line).unwrap()["level"] == "WARN";
     let log = relay.whole_log();

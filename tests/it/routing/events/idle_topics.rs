@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::Scene;
+use super::Fixture;
 use crate::support::{Reader, Server, Settings, Topics, wait_until};
 
 on_postgres!(retired_topics_deliver_once_and_in_order_although_one_has_grown);
@@ -14,18 +14,18 @@ on_postgres!(retired_topics_deliver_once_and_in_order_although_one_has_grown);
 const TOPIC_COUNT: usize = 20;
 /// How long the test stays idle. With its settings, the sink retires idle topics every second.
 const TIME_TO_RETIRE: Duration = Duration::from_secs(3);
-const OUTBOX: &str = "CREATE TABLE outbox (id serial PRIMARY KEY, aggregate_type text,
+const CREATE_OUTBOX: &str = "CREATE TABLE outbox (id serial PRIMARY KEY, aggregate_type text,
     aggregate_id text, event_type text, payload text)";
 
 async fn retired_topics_deliver_once_and_in_order_although_one_has_grown(server: Server) {
-    let fixture = Scene::start(server, OUTBOX, retire_without_refreshing).await;
+    let fixture = Fixture::start(server, CREATE_OUTBOX, retire_without_refreshing).await;
     for number in 1..=TOPIC_COUNT {
         fixture.topics.create(&format!("t{number}"), 1, 1, &[]).await;
     }
-    fixture.records(&insert_into_each_topic(0, 0), TOPIC_COUNT).await;
+    fixture.insert_and_read(&insert_into_each_topic(0, 0), TOPIC_COUNT).await;
 
     // Add partitions to one topic, and let the sink retire all of them.
-    fixture.topics.grow("t1", 4).await;
+    fixture.topics.increase_partitions_to("t1", 4).await;
     wait_until("the new partitions", async || (fixture.topics.partitions("t1") == 4).then_some(()))
         .await;
     fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
@@ -38,7 +38,7 @@ async fn retired_topics_deliver_once_and_in_order_although_one_has_grown(server:
     let payloads = |topic: &str, partition: i32| {
         let mut payloads = Vec::new();
         for record in records {
-            if fixture.word(record) == topic && record.partition == partition {
+            if fixture.topic_suffix(record) == topic && record.partition == partition {
                 payloads.push(record.text().to_owned());
             }
         }

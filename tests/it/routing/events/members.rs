@@ -2,14 +2,14 @@
 
 use serde_json::json;
 
-use super::Scene;
+use super::Fixture;
 use crate::support::Server;
 
-on_postgres!(a_table_without_an_aggregate_sends_a_member_without_a_key);
+on_postgres!(a_table_without_an_aggregate_id_delivers_a_json_member_without_a_key);
 
-async fn a_table_without_an_aggregate_sends_a_member_without_a_key(server: Server) {
+async fn a_table_without_an_aggregate_id_delivers_a_json_member_without_a_key(server: Server) {
     let tables = "CREATE TABLE notices (id int PRIMARY KEY, content text)";
-    let fixture = Scene::start(server, tables, |settings, topics| {
+    let fixture = Fixture::start(server, tables, |settings, topics| {
         let columns = json!({"payload": "content", "aggregate_id": null});
         let route = json!({
             "topic": topics.name("notices"),
@@ -27,7 +27,7 @@ async fn a_table_without_an_aggregate_sends_a_member_without_a_key(server: Serve
     fixture.topics.create("notices", 1, 1, &[]).await;
 
     let insert = r#"INSERT INTO notices VALUES (1, 'not JSON'), (2, '{"meta": {"kind": "a"}, "body": {"n": 1.10}}')"#;
-    let records = fixture.records(insert, 1).await;
+    let records = fixture.insert_and_read(insert, 1).await;
     assert_eq!(records[0].key, None);
     assert_eq!(records[0].value.as_deref(), Some(&br#"{"n": 1.10}"#[..]));
     assert_eq!(records[0].header("kind"), Some("a"));

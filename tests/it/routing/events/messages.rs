@@ -5,24 +5,24 @@ use std::collections::HashMap;
 
 use serde_json::{Value, json};
 
-use super::{Scene, table};
+use super::{Fixture, table_config};
 use crate::support::{
     Database, EXCHANGE, QueueKind, Rabbit, RabbitReader, RabbitVersion, Reader, Relay, Server,
     Settings, Topics, wait_until,
 };
 
-on_each_postgres!(a09_a30_payloads_are_whole_wherever_kafka_has_them);
+on_each_postgres!(kafka_payloads_are_unchanged_in_every_placement);
 
 on_postgres!(
     a_message_has_the_partition_and_time_of_its_row,
-    a_partition_that_the_topic_lacks_halts_until_it_is_there,
+    a_missing_partition_halts_the_relay_until_it_is_added,
 );
 
-on_each_rabbitmq!(a09_a30_payloads_are_whole_wherever_rabbitmq_has_them);
+on_each_rabbitmq!(rabbitmq_payloads_are_unchanged_in_every_placement);
 
 /// The ways in which a route can embed the payload: as the whole value, as a member of a JSON object, as a string in
 /// such an object, in a header, or in a structured CloudEvent. An event's type names its placement, and selects the route.
-const PLACES: [&str; 5] = ["plain", "member", "string", "header", "cloud"];
+const PLACEMENTS: [&str; 5] = ["plain", "member", "string", "header", "cloud"];
 
 /// Returns each test payload as its column type, the text that is inserted, and the text that PostgreSQL outputs.
 fn payloads() -> Vec<(&'static str, String, String)> {
@@ -48,14 +48,15 @@ fn payloads() -> Vec<(&'static str, String, String)> {
 
 /// Returns the SQL that creates one table per column type, the SQL that inserts every payload for every placement, and
 /// the number of those rows. An event's ID is its placement and the index of its payload, such as `plain-0`.
-fn rows() -> (String, String, usize) {
+fn payload_sql() -> (String, String, usize) {
     let columns = "id text PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text";
     let tables = ["json", "jsonb", "text", "bytea"].map(|column_type| {
         format!("CREATE TABLE t_{column_type} ({columns}, payload {column_type}, seconds bigint)")
     });
     let mut rows = Vec::new();
     for (number, (column_type, payload, _)) in payloads().iter().enumerate() {
-        for placement in PLACES.iter().filter(|placement| has(placement, column_type)) {
+        for placement in PLACEMENTS.iter().filter(|placement| is_supported(placement, column_type))
+        {
             rows.push(format!(
                 "INSERT INTO t_{column_type} VALUES ('{placement}-{number}', 'a', 'k', '{placement}', $p${payload}$p$)"
             ));
@@ -65,12 +66,12 @@ fn rows() -> (String, String, usize) {
 }
 
 /// Returns whether a column type supports a placement. Only `bytea` has a limit: it cannot be embedded as text.
-fn has(placement: &str, column_type: &str) -> bool {
+fn is_supported(placement: &str, column_type: &str) -> bool {
     (placement, column_type) != ("string", "bytea")
 }
 
 /// Returns one route for each placement. `target` has the settings that name their common destination.
-fn routes(target: &Value) -> Value {
+fn placement_routes(target: &Value) -> Value {
     let route = |placement: &str, options: Value| {
         let mut route = target.clone();
         route["match"] = json!({"event_type": placement});
@@ -86,14 +87,14 @@ fn routes(target: &Value) -> Value {
     ])
 }
 
-fn outbox_tables(settings: Settings) -> Settings {
-    let tables = ["t_json", "t_jsonb", "t_text", "t_bytea"].map(table);
+fn with_payload_tables(settings: Settings) -> Settings {
+    let tables = ["t_json", "t_jsonb", "t_text", "t_bytea"].map(table_config);
     settings.with("source.postgres.tables", Vec::from(tables))
 }
 
 /// Asserts that every payload has arrived unchanged in every placement. `received` maps each event ID to the message's
 /// value and its header `p`.
-fn judge(received: &HashMap<String, (Vec<u8>, Option<Vec<u8>>)>) {
+fn assert_payloads_unchanged(received: &HashMap<String, (Vec<u8>, Option<Vec<u8>>)>) {
     for (number, (column_type, _, text)) in payloads().into_iter().enumerate() {
         let quoted = serde_json::to_string(&text).unwrap();
         // Determine the payload as raw bytes and as JSON, and the CloudEvents member that holds it. `AP9B` is Base64.
@@ -102,7 +103,8 @@ fn judge(received: &HashMap<String, (Vec<u8>, Option<Vec<u8>>)>) {
             "text" => (text.clone().into_bytes(), quoted.clone(), "data"),
             _ => (text.clone().into_bytes(), text.clone(), "data"),
         };
-        for placement in PLACES.iter().filter(|placement| has(placement, column_type)) {
+        for placement in PLACEMENTS.iter().filter(|placement| is_supported(placement, column_type))
+        {
             let (value, header) = &received[&format!("{placement}-{number}")];
             let value_text = String::from_utf8_lossy(value);
             match *placement {
@@ -119,41 +121,41 @@ fn judge(received: &HashMap<String, (Vec<u8>, Option<Vec<u8>>)>) {
     }
 }
 
-async fn a09_a30_payloads_are_whole_wherever_kafka_has_them(server: Server) {
-    let (tables, insert, count) = rows();
-    let fixture = Scene::start(server, &tables, |settings, topics| {
+async fn kafka_payloads_are_unchanged_in_every_placement(server: Server) {
+    let (tables, insert, count) = payload_sql();
+    let fixture = Fixture::start(server, &tables, |settings, topics| {
         let target = json!({"sink": "events", "topic": topics.name("all")});
-        outbox_tables(settings).with("routes", routes(&target))
+        with_payload_tables(settings).with("routes", placement_routes(&target))
     })
     .await;
-    let records = fixture.records(&insert, count).await;
+    let records = fixture.insert_and_read(&insert, count).await;
     let received = records.into_iter().map(|record| {
         let header = record.headers.iter().find(|(name, _)| name == "p");
         let header = header.and_then(|(_, value)| value.clone());
         (record.header("id").unwrap().to_owned(), (record.value.unwrap(), header))
     });
-    judge(&received.collect());
+    assert_payloads_unchanged(&received.collect());
 }
 
 /// This also checks the content types, a CloudEvent in binary mode, a timestamp from a column, and a tombstone.
-async fn a09_a30_payloads_are_whole_wherever_rabbitmq_has_them(version: RabbitVersion) {
+async fn rabbitmq_payloads_are_unchanged_in_every_placement(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "messages");
     rabbit.create_exchange(EXCHANGE, "fanout", json!({}));
     rabbit.create_queue("all", QueueKind::Classic, json!({}));
     rabbit.bind(EXCHANGE, "all", "");
-    let (tables, insert, count) = rows();
+    let (tables, insert, count) = payload_sql();
     let database = Database::create(version.postgres(), "messages").await;
     let publish = format!("CREATE PUBLICATION {} FOR ALL TABLES", database.name());
     database.sql().run(&format!("{tables}; {publish} WITH (publish = 'insert')")).await;
 
     // A last route takes the two extra events below, whose type is no placement.
-    let mut routes = routes(&json!({"exchange": EXCHANGE}));
+    let mut routes = placement_routes(&json!({"exchange": EXCHANGE}));
     routes.as_array_mut().unwrap().push(json!({
         "exchange": EXCHANGE, "timestamp": {"column": "seconds", "unit": "s"},
         "empty_payload": "tombstone",
         "cloudevents": {"source": "/shop", "extensions": {"place": "${event_type}"}},
     }));
-    let settings = outbox_tables(Settings::rabbit(&database, &rabbit)).with("routes", routes);
+    let settings = with_payload_tables(Settings::rabbit(&database, &rabbit)).with("routes", routes);
     Relay::init(&settings, &database.admin_url());
     let _relay = Relay::streaming(&settings).await;
 
@@ -165,13 +167,13 @@ async fn a09_a30_payloads_are_whole_wherever_rabbitmq_has_them(version: RabbitVe
     let messages = reader.read_count(count + 2).await;
     let received = messages.iter().map(|message| {
         let mut headers = message.headers().into_iter();
-        let header = match message.field("p") {
+        let header = match message.raw_header("p") {
             Some(lapin::types::AMQPValue::ByteArray(bytes)) => Some(bytes.as_slice().to_vec()),
             _ => headers.find(|(name, _)| name == "p").and_then(|(_, value)| value),
         };
         (message.id().unwrap().to_owned(), (message.body.clone(), header))
     });
-    judge(&received.collect());
+    assert_payloads_unchanged(&received.collect());
 
     let message = |id| messages.iter().find(|message| message.id() == Some(id)).unwrap();
     let content_type = |id| message(id).properties.content_type().as_ref().unwrap().as_str();
@@ -201,17 +203,19 @@ async fn a09_a30_payloads_are_whole_wherever_rabbitmq_has_them(version: RabbitVe
         assert_eq!(message("binary").header(name), Some(value), "{name}");
     }
     assert_eq!(*message("binary").properties.timestamp(), Some(1_796_029_500));
-    assert!(message("empty").body.is_empty() && message("empty").field("pgoutbox-null").is_some());
+    assert!(
+        message("empty").body.is_empty() && message("empty").raw_header("pgoutbox-null").is_some()
+    );
 }
 
 /// Creates an outbox whose `shard` column holds an event's Kafka partition, and whose `written` column its timestamp.
-const SHARDS: &str = "
+const CREATE_OUTBOX_WITH_PARTITION: &str = "
     CREATE TABLE outbox (id int PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text,
       payload text, shard int, written timestamptz)";
 
 /// Routes each event to the partition in its `shard` column. The topic depends on the aggregate type, so the relay does
 /// not request its metadata before the first event, and a test can create it after the relay has started.
-fn by_shard(settings: Settings, topics: &Topics) -> Settings {
+fn route_by_partition_column(settings: Settings, topics: &Topics) -> Settings {
     let route = json!([{
         "sink": "events", "topic": topics.name("${aggregate_type}"), "partition": "shard",
         "timestamp": {"column": "written"}, "empty_payload": "tombstone",
@@ -222,11 +226,12 @@ fn by_shard(settings: Settings, topics: &Topics) -> Settings {
 }
 
 async fn a_message_has_the_partition_and_time_of_its_row(server: Server) {
-    let fixture = Scene::start(server, SHARDS, by_shard).await;
+    let fixture =
+        Fixture::start(server, CREATE_OUTBOX_WITH_PARTITION, route_by_partition_column).await;
     fixture.topics.create("shards", 12, 1, &[]).await;
     let insert = "INSERT INTO outbox VALUES (1, 'shards', 'ord-1001', 'Paid', 'v', 11, '2026-11-30 09:05:00.5+00'),
                   (2, 'shards', 'ord-1001', 'Paid', '', 3, NULL), (3, 'shards', 'ord-1001', 'Paid', 'v', NULL, NULL)";
-    let records = fixture.records(insert, 3).await;
+    let records = fixture.insert_and_read(insert, 3).await;
 
     // Row 3 names no partition, and its key hashes to 6. Row 2 has no time, and gets that of its commit.
     let partitions: Vec<i32> = records.iter().map(|record| record.partition).collect();
@@ -247,9 +252,9 @@ async fn a_message_has_the_partition_and_time_of_its_row(server: Server) {
     }
 }
 
-async fn a_partition_that_the_topic_lacks_halts_until_it_is_there(server: Server) {
-    let halting = |settings, topics: &Topics| by_shard(settings, topics).halting();
-    let mut fixture = Scene::start(server, SHARDS, halting).await;
+async fn a_missing_partition_halts_the_relay_until_it_is_added(server: Server) {
+    let halting = |settings, topics: &Topics| route_by_partition_column(settings, topics).halting();
+    let mut fixture = Fixture::start(server, CREATE_OUTBOX_WITH_PARTITION, halting).await;
     fixture.topics.create("shards", 2, 1, &[]).await;
 
     // The topic has two partitions, but events 1 and 2 name partition 5.
@@ -262,7 +267,7 @@ async fn a_partition_that_the_topic_lacks_halts_until_it_is_there(server: Server
     let mut reader = Reader::new(&fixture.topics);
     assert_eq!(reader.read_count(1)[0].header("id"), Some("3"), "other keys go on");
 
-    fixture.topics.grow("shards", 6).await;
+    fixture.topics.increase_partitions_to("shards", 6).await;
     fixture.relay.wait_state("streaming").await;
     let line = fixture.relay.wait_for_log(&["PgoutboxPartitionsChanged", "alert firing"]).await;
     assert!(line.contains(&fixture.topics.name("shards")), "{line}");

@@ -2,17 +2,17 @@
 
 use serde_json::json;
 
-use super::Scene;
+use super::Fixture;
 use crate::support::{Reader, Server, Settings, Topics};
 
 quick!(the_first_route_that_matches_gives_topic_key_and_headers);
 on_postgres!(
-    what_no_route_matches_halts,
-    what_no_route_matches_is_dropped_and_counted_where_that_is_asked_for,
-    a_table_may_say_topic_key_and_headers_itself
+    an_unmatched_event_halts_a_relay_that_does_not_park,
+    on_unmatched_drop_drops_and_counts_an_unmatched_event,
+    columns_can_supply_the_topic_key_and_headers
 );
 
-const TABLE: &str = "
+const CREATE_OUTBOX: &str = "
     CREATE TABLE outbox (id int PRIMARY KEY, aggregate_type text, aggregate_id text,
       event_type text, payload text, tenant text, region text)";
 
@@ -30,18 +30,18 @@ async fn the_first_route_that_matches_gives_topic_key_and_headers(server: Server
         ]);
         settings.with("routes", routes)
     };
-    let fixture = Scene::start(server, TABLE, configure).await;
+    let fixture = Fixture::start(server, CREATE_OUTBOX, configure).await;
 
     let insert = "INSERT INTO outbox VALUES
         (1, 'payment', 'k', 'paid', 'v', 'acme', 'eu'), (2, 'payment', 'k', 'paid', 'v', NULL, 'ch'),
         (3, 'payment', 'k', 'order_paid', 'v', 't', 'us'), (4, 'x', 'k', 'order_made', 'v', 't', 'eu'),
         (5, 'x', 'k', 'reorder_made', 'v', 't', 'eu'), (6, 'payment', 'k', 'paid', 'v', 't', NULL)";
-    let records = fixture.records(insert, 6).await;
+    let records = fixture.insert_and_read(insert, 6).await;
     let topics_ids_and_keys: Vec<_> = records
         .iter()
         .map(|record| {
             let key = record.key.as_deref().map(|key| std::str::from_utf8(key).unwrap());
-            (fixture.word(record), record.header("id").unwrap(), key)
+            (fixture.topic_suffix(record), record.header("id").unwrap(), key)
         })
         .collect();
     assert_eq!(
@@ -81,24 +81,24 @@ fn orders_only(settings: Settings, topics: &Topics) -> Settings {
     settings.with("routes", json!([route]))
 }
 
-const INSERT: &str = "INSERT INTO outbox VALUES (1, 'order', 'k', 'e', 'v'),
+const INSERT_ORDERS_AND_PAYMENT: &str = "INSERT INTO outbox VALUES (1, 'order', 'k', 'e', 'v'),
                       (2, 'payment', 'k', 'e', 'v'), (3, 'order', 'k', 'e', 'v')";
 
-async fn what_no_route_matches_halts(server: Server) {
+async fn an_unmatched_event_halts_a_relay_that_does_not_park(server: Server) {
     let halting = |settings, topics: &Topics| orders_only(settings, topics).halting();
-    let mut fixture = Scene::start(server, TABLE, halting).await;
+    let mut fixture = Fixture::start(server, CREATE_OUTBOX, halting).await;
     // A second slot, the witness, tells the test where each transaction ends.
-    fixture.database.create_witness().await;
-    fixture.database.sql().run(INSERT).await;
+    fixture.database.create_witness_slot().await;
+    fixture.database.sql().run(INSERT_ORDERS_AND_PAYMENT).await;
     fixture.relay.wait_state("halted").await;
     let (_, reason) = fixture.relay.get("/readyz").await.unwrap();
     assert!(reason.contains("`2`") && reason.contains("route"), "{reason}");
 
     // The transaction must stay unconfirmed through the relay's next two status updates.
-    let commit_end = fixture.database.commit_ends().await[0];
+    let commit_end = fixture.database.commit_end_lsns().await[0];
     fixture
         .database
-        .over_replies(2, async |_| {
+        .check_during_status_updates(2, async |_| {
             assert!(fixture.database.confirmed().await.unwrap() < commit_end)
         })
         .await;
@@ -106,11 +106,11 @@ async fn what_no_route_matches_halts(server: Server) {
     assert!(reader.read_to_end().iter().all(|record| record.header("id") != Some("2")));
 }
 
-async fn what_no_route_matches_is_dropped_and_counted_where_that_is_asked_for(server: Server) {
+async fn on_unmatched_drop_drops_and_counts_an_unmatched_event(server: Server) {
     let configure =
         |settings, topics: &Topics| orders_only(settings, topics).with("on_unmatched", "drop");
-    let fixture = Scene::start(server, TABLE, configure).await;
-    let records = fixture.records(INSERT, 2).await;
+    let fixture = Fixture::start(server, CREATE_OUTBOX, configure).await;
+    let records = fixture.insert_and_read(INSERT_ORDERS_AND_PAYMENT, 2).await;
     let ids: Vec<_> = records.iter().map(|record| record.header("id").unwrap()).collect();
     assert_eq!(ids, ["1", "3"]);
     let end = fixture.database.wal_end().await;
@@ -119,11 +119,11 @@ async fn what_no_route_matches_is_dropped_and_counted_where_that_is_asked_for(se
     assert_eq!(fixture.relay.state().await.as_deref(), Some("streaming"));
 }
 
-async fn a_table_may_say_topic_key_and_headers_itself(server: Server) {
+async fn columns_can_supply_the_topic_key_and_headers(server: Server) {
     let create = "CREATE TABLE kafka_outbox (id bigserial PRIMARY KEY, event_id text NOT NULL,
         topic text NOT NULL, key text, payload jsonb, headers jsonb)";
     let configure = |settings: Settings, topics: &Topics| {
-        let mut table = super::table("kafka_outbox");
+        let mut table = super::table_config("kafka_outbox");
         table["columns"] = json!({"id": "event_id", "aggregate_id": "key"});
         let routes = json!([
             {"match": {"topic": "pings"}, "drop": true},
@@ -132,14 +132,14 @@ async fn a_table_may_say_topic_key_and_headers_itself(server: Server) {
         ]);
         settings.with("source.postgres.tables", json!([table])).with("routes", routes)
     };
-    let fixture = Scene::start(server, create, configure).await;
+    let fixture = Fixture::start(server, create, configure).await;
 
     let insert = r#"INSERT INTO kafka_outbox (event_id, topic, key, payload, headers) VALUES
         ('1', 'Orders', 'o-7', '{}', '{"trace": "abc", "version": 2}'), ('2', 'pings', 'p', '{}', NULL),
         ('3', 'orders', NULL, '{}', NULL)"#;
-    let records = fixture.records(insert, 2).await;
+    let records = fixture.insert_and_read(insert, 2).await;
     let [first, last] = &*records else { panic!("{records:?}") };
-    assert_eq!((fixture.word(first), first.key.as_deref()), ("orders", Some(&b"o-7"[..])));
+    assert_eq!((fixture.topic_suffix(first), first.key.as_deref()), ("orders", Some(&b"o-7"[..])));
     let headers = [("id", Some("1")), ("trace", Some("abc")), ("version", Some("2"))];
     assert_eq!(headers.map(|(name, _)| (name, first.header(name))), headers);
     assert_eq!((first.headers.len(), last.headers.len(), last.key.as_deref()), (3, 1, None));

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::admin::verify::{count_as_published, verify};
+use crate::admin::verify::{record_all_rows_as_processed, verify};
 use crate::support::{Database, Reader, Record, Relay, Server, Settings, Topics, kafka_brokers};
 
-on_postgres!(a21_values_of_every_type_are_the_same_on_every_way);
+on_postgres!(every_type_is_encoded_alike_by_streaming_resending_and_polling);
 
-const TYPES: &str = r#"
+const CREATE_TYPES: &str = r#"
     CREATE EXTENSION hstore; CREATE EXTENSION citext;
     CREATE TYPE mood AS ENUM ('so so', 'glad');
     CREATE TYPE pair AS ("first one" int, second text);
@@ -20,7 +20,7 @@ const TYPES: &str = r#"
 
 /// How a value is encoded in a key, a header or a JSON member. A whole payload is PostgreSQL's text, or the raw bytes.
 #[derive(Clone, Copy)]
-enum Form {
+enum Encoding {
     /// The value is PostgreSQL's text output, and a string in JSON.
     Text,
     /// The value is PostgreSQL's text output, and a number in JSON.
@@ -37,10 +37,10 @@ enum Form {
     Bytes(&'static [u8], &'static str),
 }
 
-use Form::{Bool, Bytes, Json, Number, Padded, Text, Time};
+use Encoding::{Bool, Bytes, Json, Number, Padded, Text, Time};
 
 /// Each case has a column type, an SQL expression, PostgreSQL's text output for it, and the expected encoding.
-const VALUES: &[(&str, &str, &str, Form)] = &[
+const VALUES: &[(&str, &str, &str, Encoding)] = &[
     ("smallint", "-7", "-7", Number),
     ("bigint", "9223372036854775807", "9223372036854775807", Number),
     ("count", "7", "7", Number),
@@ -118,9 +118,9 @@ const VALUES: &[(&str, &str, &str, Form)] = &[
     ("regclass", "'public.r'", "public.r", Text),
 ];
 
-impl Form {
+impl Encoding {
     /// Returns the bytes expected in a key or header, and the JSON expected in a member, for PostgreSQL's output `text`.
-    fn of(self, text: &str) -> (Vec<u8>, String) {
+    fn encode(self, text: &str) -> (Vec<u8>, String) {
         let quoted = |text: &str| serde_json::to_string(text).unwrap();
         let text_bytes = text.as_bytes().to_vec();
         match self {
@@ -135,7 +135,7 @@ impl Form {
 }
 
 /// Returns `record` without the parts that may differ between deliveries of the same row.
-fn content(record: &Record) -> Record {
+fn comparable_content(record: &Record) -> Record {
     let mut content = Record { partition: 0, offset: 0, ..record.clone() };
     content.headers.retain(|(name, _)| name != "pgoutbox-resent");
     content
@@ -147,11 +147,11 @@ fn by_table(records: &[Record]) -> BTreeMap<String, Record> {
     records.iter().map(|record| (table(record), record.clone())).collect()
 }
 
-async fn a21_values_of_every_type_are_the_same_on_every_way(server: Server) {
+async fn every_type_is_encoded_alike_by_streaming_resending_and_polling(server: Server) {
     let database = Database::create_with(server, "types", "LOCALE 'C'").await;
     let sql = database.sql();
     // The table `r` exists only for the `regclass` case.
-    sql.run(&format!("{TYPES}; CREATE TABLE r ()")).await;
+    sql.run(&format!("{CREATE_TYPES}; CREATE TABLE r ()")).await;
 
     // Case N has two tables, whose single row has the value in every role but the aggregate type. The payload of `plain_N`
     // is the whole record value, and that of `member_N` is a member of a JSON object. The column `nothing` is always NULL.
@@ -199,7 +199,7 @@ async fn a21_values_of_every_type_are_the_same_on_every_way(server: Server) {
     let streamed = by_table(reader.read_count(count));
     let mut mismatches = Vec::new();
     for (number, (column_type, value, text, encoding)) in VALUES.iter().enumerate() {
-        let (bytes, member) = encoding.of(text);
+        let (bytes, member) = encoding.encode(text);
         let payload =
             if let Bytes(bytes, _) = encoding { bytes.to_vec() } else { text.as_bytes().to_vec() };
         for (placement, expected) in
@@ -238,7 +238,7 @@ async fn a21_values_of_every_type_are_the_same_on_every_way(server: Server) {
     assert!(relay.terminate().await.success());
 
     // `verify` must match each row with its record by ID, whatever the type of that ID.
-    count_as_published(&database).await;
+    record_all_rows_as_processed(&database).await;
     let (is_complete, report) = verify(&settings, &[]);
     assert!(is_complete && report["events"] == count, "{report:#}");
 
@@ -254,9 +254,9 @@ async fn a21_values_of_every_type_are_the_same_on_every_way(server: Server) {
 
     for (read_method, records) in [("resend", resent), ("polling", polled)] {
         for (table, record) in &streamed {
-            let other = records.get(table).map(content);
-            if other.as_ref() != Some(&content(record)) {
-                let column_type = VALUES[number(table)].0;
+            let other = records.get(table).map(comparable_content);
+            if other.as_ref() != Some(&comparable_content(record)) {
+                let column_type = VALUES[case_index(table)].0;
                 mismatches.push(format!("{read_method}, {table} of {column_type}: {other:?}"));
             }
         }
@@ -265,6 +265,6 @@ async fn a21_values_of_every_type_are_the_same_on_every_way(server: Server) {
 }
 
 /// Returns the index into [`VALUES`] that a table's name ends with.
-fn number(table: &str) -> usize {
+fn case_index(table: &str) -> usize {
     table.rsplit('_').next().unwrap().parse().unwrap()
 }

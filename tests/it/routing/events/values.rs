@@ -2,14 +2,16 @@
 
 use serde_json::{Value, json};
 
-use super::{Scene, table};
-use crate::support::{Database, Reader, Relay, Server, Settings, Topics, kafka_brokers, skip};
+use super::{Fixture, table_config};
+use crate::support::{
+    Database, Reader, Relay, Server, Settings, Topics, kafka_brokers, skip_parked,
+};
 
 quick!(ids_and_payloads_of_every_type_arrive_as_postgres_prints_them);
 on_postgres!(
-    domains_padded_text_and_times_are_sent_as_what_they_mean,
-    a22_null_is_not_empty,
-    a22_a_null_aggregate_type_halts_and_names_the_row,
+    domains_use_their_base_type_padding_is_trimmed_and_times_are_iso_8601,
+    null_and_empty_values_stay_distinct,
+    a_null_aggregate_type_halts_and_names_the_row,
     the_table_that_init_creates_works_and_so_does_one_without_xid
 );
 
@@ -28,8 +30,8 @@ async fn ids_and_payloads_of_every_type_arrive_as_postgres_prints_them(server: S
              event_type text, payload {payload})"
         )
     });
-    let fixture = Scene::start(server, &tables.join(";"), |settings, _| {
-        let tables: Vec<Value> = types.map(|(name, ..)| table(name)).into();
+    let fixture = Fixture::start(server, &tables.join(";"), |settings, _| {
+        let tables: Vec<Value> = types.map(|(name, ..)| table_config(name)).into();
         settings.with("source.postgres.tables", tables)
     })
     .await;
@@ -42,7 +44,7 @@ async fn ids_and_payloads_of_every_type_arrive_as_postgres_prints_them(server: S
            INSERT INTO d VALUES ('Größe 1', 'd', '', 't', '\x00ff7b');
            INSERT INTO e VALUES (1, 'e', 2, 't', 'x')"#
     );
-    let records = fixture.records(&insert, types.len()).await;
+    let records = fixture.insert_and_read(&insert, types.len()).await;
 
     // Each entry has a record's topic, ID, key and value.
     let expected: [(&str, &str, &str, &[u8]); 5] = [
@@ -53,7 +55,7 @@ async fn ids_and_payloads_of_every_type_arrive_as_postgres_prints_them(server: S
         ("e", "1", "2", b"x"),
     ];
     for (record, (topic, id, key, value)) in records.iter().zip(expected) {
-        assert_eq!(fixture.word(record), topic);
+        assert_eq!(fixture.topic_suffix(record), topic);
         assert_eq!(record.header("id"), Some(id));
         assert_eq!(record.header("eventType"), Some("t"));
         assert_eq!(record.key.as_deref(), Some(key.as_bytes()));
@@ -61,28 +63,28 @@ async fn ids_and_payloads_of_every_type_arrive_as_postgres_prints_them(server: S
     }
 }
 
-async fn domains_padded_text_and_times_are_sent_as_what_they_mean(server: Server) {
+async fn domains_use_their_base_type_padding_is_trimmed_and_times_are_iso_8601(server: Server) {
     let sql = "CREATE DOMAIN blob AS bytea;
                CREATE TABLE a (id int PRIMARY KEY, aggregate_type char(20), aggregate_id char(5),
                                event_type text, payload blob, created_at timestamptz)";
-    let fixture = Scene::start(server, sql, |settings, _| {
+    let fixture = Fixture::start(server, sql, |settings, _| {
         settings
-            .with("source.postgres.tables", json!([table("a")]))
+            .with("source.postgres.tables", json!([table_config("a")]))
             .with("routes.0.headers", json!({"at": "${created_at}"}))
     })
     .await;
 
     let insert =
         r"INSERT INTO a VALUES (1, 'a', 'k', 't', '\x00ff41', '2026-01-02 03:04:05.6789+02')";
-    let record = &fixture.records(insert, 1).await[0];
-    assert_eq!(fixture.word(record), "a");
+    let record = &fixture.insert_and_read(insert, 1).await[0];
+    assert_eq!(fixture.topic_suffix(record), "a");
     assert_eq!(record.key.as_deref(), Some(&b"k"[..]));
     assert_eq!(record.value.as_deref(), Some(&b"\x00\xffA"[..]));
     assert_eq!(record.header("at"), Some("2026-01-02T01:04:05.678900Z"));
 }
 
-async fn a22_null_is_not_empty(server: Server) {
-    let fixture = Scene::start(
+async fn null_and_empty_values_stay_distinct(server: Server) {
+    let fixture = Fixture::start(
         server,
         "CREATE TABLE outbox (id int PRIMARY KEY, aggregate_type text, aggregate_id text,
            event_type text, payload text)",
@@ -91,7 +93,7 @@ async fn a22_null_is_not_empty(server: Server) {
     .await;
     let insert = "INSERT INTO outbox VALUES (1, 't', 'k', 'e', NULL), (2, 't', 'k', 'e', ''),
                   (3, 't', NULL, 'e', 'v'), (4, 't', '', 'e', 'v'), (5, 't', 'k', NULL, 'v')";
-    let records = fixture.records(insert, 5).await;
+    let records = fixture.insert_and_read(insert, 5).await;
 
     let bytes = |text: &str| Some(text.as_bytes().to_vec());
     // Each entry has a record's key, value and event type.
@@ -111,8 +113,8 @@ async fn a22_null_is_not_empty(server: Server) {
     }
 }
 
-async fn a22_a_null_aggregate_type_halts_and_names_the_row(server: Server) {
-    let mut fixture = Scene::start(
+async fn a_null_aggregate_type_halts_and_names_the_row(server: Server) {
+    let mut fixture = Fixture::start(
         server,
         "CREATE TABLE outbox (id int PRIMARY KEY, aggregate_type text, aggregate_id text,
            event_type text, payload text)",
@@ -120,7 +122,7 @@ async fn a22_a_null_aggregate_type_halts_and_names_the_row(server: Server) {
     )
     .await;
     // A second slot, the witness, tells the test where each transaction ends.
-    fixture.database.create_witness().await;
+    fixture.database.create_witness_slot().await;
     let insert = "INSERT INTO outbox VALUES (4711, NULL, 'k', 'e', 'v')";
     fixture.database.sql().run(insert).await;
     fixture.relay.wait_state("halted").await;
@@ -129,10 +131,10 @@ async fn a22_a_null_aggregate_type_halts_and_names_the_row(server: Server) {
     assert!(reason.contains("4711") && reason.contains("aggregate_type"), "{reason}");
 
     // The transaction must stay unconfirmed through the relay's next two status updates.
-    let commit_end = fixture.database.commit_ends().await[0];
+    let commit_end = fixture.database.commit_end_lsns().await[0];
     fixture
         .database
-        .over_replies(2, async |_| {
+        .check_during_status_updates(2, async |_| {
             assert!(fixture.database.confirmed().await.unwrap() < commit_end)
         })
         .await;
@@ -140,11 +142,11 @@ async fn a22_a_null_aggregate_type_halts_and_names_the_row(server: Server) {
 
     // Skipping the event, as the printed fix suggests, lets the relay resume.
     assert!(reason.contains("pgoutbox parked skip"), "{reason}");
-    skip(&fixture.settings, &["4711"]);
+    skip_parked(&fixture.settings, &["4711"]);
     fixture.relay.wait_state("streaming").await;
     fixture.database.wait_confirmed(commit_end).await;
     let insert = "INSERT INTO outbox VALUES (4712, 't', 'k', 'e', 'v')";
-    assert_eq!(fixture.records(insert, 1).await[0].header("id"), Some("4712"));
+    assert_eq!(fixture.insert_and_read(insert, 1).await[0].header("id"), Some("4712"));
     assert_eq!(fixture.relay.metric("pgoutbox_events_skipped_total", &[]).await, Some(1.0));
 }
 
@@ -190,14 +192,14 @@ async fn converters_keep_the_scale_of_a_domain_and_ignore_a_computed_default() {
     let tables = "CREATE DOMAIN price AS numeric(10,2); CREATE DOMAIN net AS price;
         CREATE TABLE outbox (id int, aggregate_type text, aggregate_id text, payload text, price price, net net,
                              millis bigint DEFAULT (extract(epoch FROM now()) * 1000)::bigint)";
-    let fixture = Scene::start(Server::Newest, tables, |settings, topics| {
+    let fixture = Fixture::start(Server::Newest, tables, |settings, topics| {
         let headers = json!({"price": "${price}", "net": "${net}", "millis": "${millis}"});
         let route = json!({"topic": topics.name("t"), "headers": headers, "converters": {"headers": "json"}});
         settings.with("routes", json!([route]))
     })
     .await;
     let insert = "INSERT INTO outbox VALUES (1, 'order', 'k', 'p', 1.5, 1.5, NULL)";
-    let record = fixture.records(insert, 1).await.remove(0);
+    let record = fixture.insert_and_read(insert, 1).await.remove(0);
     let headers = ["price", "net", "millis"].map(|name| record.header(name).unwrap_or("null"));
     // Kafka Connect encodes a decimal as its unscaled value in Base64. `AJY=` is 150, which is 1.5 at scale 2.
     assert_eq!(headers, [r#""AJY=""#, r#""AJY=""#, "null"]);

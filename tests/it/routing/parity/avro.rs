@@ -6,11 +6,11 @@
 use apache_avro::reader::datum::GenericDatumReader;
 use serde_json::{Value, json};
 
-use super::case::{Case, directory};
-use super::record::Sent;
+use super::case::{Case, cases_directory};
+use super::fixture::Fixture;
+use super::migration_check::recorded_bytes;
+use super::record::NormalizedRecord;
 use super::relays;
-use super::stage::Stage;
-use super::verified::bytes;
 use crate::common::http;
 use crate::support::{PrivateRegistry, Server};
 
@@ -18,7 +18,7 @@ use crate::support::{PrivateRegistry, Server};
 #[ignore = "it needs Debezium: make parity"]
 async fn avro_records_match_those_of_debezium() {
     let registry = PrivateRegistry::start().await;
-    let files = std::fs::read_dir(directory().join("avro")).unwrap();
+    let files = std::fs::read_dir(cases_directory().join("avro")).unwrap();
     let mut cases: Vec<Case> = files.map(|it| Case::read(&it.unwrap().path())).collect();
 
     // Each entry has the suffix of a property name after `key.converter` or `value.converter`, and its value.
@@ -39,49 +39,50 @@ async fn avro_records_match_those_of_debezium() {
     }
 
     // Run one connector at a time, because concurrent registrations fail in the registry's in-memory database.
-    let fixture = Stage::start(Server::Oldest).await;
+    let fixture = Fixture::start(Server::Oldest).await;
     let mut debezium = Vec::new();
     for case in cases.chunks(1) {
-        debezium.extend(fixture.play(case, relays::debezium).await);
+        debezium.extend(fixture.run_cases(case, relays::run_debezium).await);
     }
-    let pgoutbox = Stage::start(Server::Oldest).await.play(&cases, relays::pgoutbox).await;
+    let pgoutbox =
+        Fixture::start(Server::Oldest).await.run_cases(&cases, relays::run_pgoutbox).await;
 
     let mut differences = Vec::new();
     for ((case, debezium), pgoutbox) in cases.iter().zip(debezium).zip(pgoutbox) {
         assert!(
-            debezium.stopped.is_none() && !debezium.records.is_empty(),
+            debezium.failure.is_none() && !debezium.records.is_empty(),
             "{}: {debezium:?}",
             case.name
         );
         let [expected, actual] = match &*case.name {
             // Debezium registers a version per payload in this case, and pgoutbox uses the latest, so only the data is equal.
             "expanded" => [
-                decoded(&registry, &debezium.records).await,
-                decoded(&registry, &pgoutbox.records).await,
+                decode_values(&registry, &debezium.records).await,
+                decode_values(&registry, &pgoutbox.records).await,
             ],
             _ => [json!(debezium.records), json!(pgoutbox.records)],
         };
         if expected != actual {
             differences
-                .push(format!("{} {:?}:\n{expected}\n{actual}", case.name, pgoutbox.stopped));
+                .push(format!("{} {:?}:\n{expected}\n{actual}", case.name, pgoutbox.failure));
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
 /// Returns `records` as JSON, with decoded values. It clears the values' schema IDs and removes their null members.
-async fn decoded(registry: &PrivateRegistry, records: &[Sent]) -> Value {
+async fn decode_values(registry: &PrivateRegistry, records: &[NormalizedRecord]) -> Value {
     let mut records = json!(records);
     for record in records.as_array_mut().unwrap() {
         // A header is a pair of a name and a value.
         let headers = record["headers"].as_array_mut().unwrap();
         let id_header =
             headers.iter_mut().find(|header| header[0] == "apicurio.value.globalId").unwrap();
-        let id_bytes = bytes(&id_header[1].take()).unwrap();
+        let id_bytes = recorded_bytes(&id_header[1].take()).unwrap();
         let schema = fetch_schema(registry, u64::from_be_bytes(id_bytes.try_into().unwrap())).await;
 
         let reader = GenericDatumReader::builder(&schema).build().unwrap();
-        let encoded = bytes(&record["value"]).unwrap();
+        let encoded = recorded_bytes(&record["value"]).unwrap();
         let value = reader.read_value(&mut encoded.as_slice()).unwrap();
         record["value"] = value.try_into().unwrap();
         record["value"].as_object_mut().unwrap().retain(|_, member| !member.is_null());

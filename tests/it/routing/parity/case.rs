@@ -10,11 +10,11 @@ use std::{env, fs};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::record::{Outcome, Sent};
+use super::record::{NormalizedRecord, Outcome};
 use crate::support::is_soak;
 
 /// The environment variable that restricts the tests to a comma-separated list of case names.
-const CHOICE: &str = "PGOUTBOX_PARITY";
+const CASE_FILTER_VARIABLE: &str = "PGOUTBOX_PARITY";
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -55,7 +55,7 @@ struct Difference {
     ours: Map<String, Value>,
     /// The records that only pgoutbox sends.
     #[serde(default)]
-    more: Vec<Sent>,
+    more: Vec<NormalizedRecord>,
     /// The IDs of the records that only Debezium sends.
     #[serde(default)]
     less: Vec<u64>,
@@ -64,9 +64,9 @@ struct Difference {
 impl Case {
     /// Loads all cases, or only those that [`CASE_FILTER_VARIABLE`] names.
     pub(super) fn all() -> Vec<Self> {
-        let selected = env::var(CHOICE).unwrap_or_default();
+        let selected = env::var(CASE_FILTER_VARIABLE).unwrap_or_default();
         let selected: Vec<&str> = selected.split(',').filter(|name| !name.is_empty()).collect();
-        let files = fs::read_dir(directory()).unwrap().map(|entry| entry.unwrap().path());
+        let files = fs::read_dir(cases_directory()).unwrap().map(|entry| entry.unwrap().path());
         let mut files: Vec<_> = files.filter(|file| is_case(file)).collect();
         files.sort();
         let cases = files.iter().map(|file| Self::read(file));
@@ -75,7 +75,7 @@ impl Case {
 
     /// Loads the cases that also work in polling mode, with that mode's differences added. Outside the long soak run, it
     /// returns only three cases that together cover most features.
-    pub(super) fn polled() -> Vec<Self> {
+    pub(super) fn for_polling() -> Vec<Self> {
         let representative = ["article", "typed_headers_schema", "payload_bytea"];
         let mut cases = Self::all();
         cases.retain(|case| {
@@ -95,8 +95,8 @@ impl Case {
     }
 
     /// Returns the connector's complete configuration. `database` has its connection settings.
-    pub(super) fn connector(&self, database: Value) -> Value {
-        let mut connector = self.common();
+    pub(super) fn connector_config(&self, database: Value) -> Value {
+        let mut connector = self.default_connector();
         connector.as_object_mut().unwrap().extend(database.as_object().unwrap().clone());
         for (name, value) in &self.connector {
             connector[name] = json!(value);
@@ -107,7 +107,7 @@ impl Case {
 
     /// Returns the settings of a typical outbox connector. Its topic names contain the case's name, because all cases
     /// share one broker.
-    fn common(&self) -> Value {
+    fn default_connector(&self) -> Value {
         let name = &self.name;
         json!({
             "name": name,
@@ -129,7 +129,7 @@ impl Case {
 
     /// Describes each difference that the `summary` of `pgoutbox import` fails to announce. Records that only pgoutbox sends
     /// need no announcement.
-    pub(super) fn unreported(&self, summary: &str) -> Vec<String> {
+    pub(super) fn unreported_differences(&self, summary: &str) -> Vec<String> {
         // Undo the summary's line wrapping.
         let summary = summary.split_whitespace().collect::<Vec<_>>().join(" ");
         let is_unreported = |difference: &&Difference| {
@@ -141,20 +141,21 @@ impl Case {
     }
 
     /// Writes Debezium's `outcome` to the case's recording.
-    pub(super) fn record(&self, outcome: &Outcome) {
+    pub(super) fn save_recording(&self, outcome: &Outcome) {
         let records = outcome.records.iter().map(|record| serde_json::to_string(record).unwrap());
-        let stopped = outcome.stopped.iter().map(|reason| json!({"stopped": reason}).to_string());
+        let stopped = outcome.failure.iter().map(|reason| json!({"stopped": reason}).to_string());
         let lines: String = records.chain(stopped).map(|line| line + "\n").collect();
-        fs::write(self.recorded(), lines).unwrap();
+        fs::write(self.recording_path(), lines).unwrap();
     }
 
     /// Describes each way in which pgoutbox's `actual` outcome deviates from the recording with the differences applied.
-    pub(super) fn surprises(&self, actual: &Outcome) -> Vec<String> {
-        let recorded = self.debezium();
-        let (expected, mut mismatches) = self.expected(&recorded.records);
+    pub(super) fn mismatches(&self, actual: &Outcome) -> Vec<String> {
+        let recorded = self.load_recording();
+        let (expected, mut mismatches) = self.apply_differences(&recorded.records);
 
         // This maps each event ID to its expected records and its actual ones.
-        let mut records_by_id: BTreeMap<u64, (Vec<&Sent>, Vec<&Sent>)> = BTreeMap::new();
+        let mut records_by_id: BTreeMap<u64, (Vec<&NormalizedRecord>, Vec<&NormalizedRecord>)> =
+            BTreeMap::new();
         for record in &expected {
             records_by_id.entry(record.id).or_default().0.push(record);
         }
@@ -163,17 +164,22 @@ impl Case {
         }
         for (id, (expected, actual)) in records_by_id {
             if expected != actual {
-                mismatches.push(format!("{id} is\n{}not\n{}", lines(&actual), lines(&expected)));
+                mismatches.push(format!(
+                    "{id} is\n{}not\n{}",
+                    indented_json_lines(&actual),
+                    indented_json_lines(&expected)
+                ));
             }
         }
 
-        let order = |records: &[Sent]| records.iter().map(|sent| sent.id).collect::<Vec<_>>();
+        let order =
+            |records: &[NormalizedRecord]| records.iter().map(|sent| sent.id).collect::<Vec<_>>();
         if mismatches.is_empty() && order(&expected) != order(&actual.records) {
             mismatches.push(format!("in order {:?}", order(&actual.records)));
         }
         // pgoutbox may fail only in a case in which Debezium failed too.
-        if recorded.stopped.is_none()
-            && let Some(reason) = &actual.stopped
+        if recorded.failure.is_none()
+            && let Some(reason) = &actual.failure
         {
             mismatches.push(format!("stopped: {reason}"));
         }
@@ -182,7 +188,10 @@ impl Case {
 
     /// Applies the intended differences to Debezium's `recorded` records. Returns the records that pgoutbox must send, and a
     /// message for each difference that is obsolete because it changed nothing.
-    pub(super) fn expected(&self, recorded: &[Sent]) -> (Vec<Sent>, Vec<String>) {
+    pub(super) fn apply_differences(
+        &self,
+        recorded: &[NormalizedRecord],
+    ) -> (Vec<NormalizedRecord>, Vec<String>) {
         let mut records = recorded.to_vec();
         let mut obsolete = Vec::new();
         for Difference { why, ids, ours, more, less, .. } in &self.differences {
@@ -198,31 +207,31 @@ impl Case {
                 obsolete.push(format!("no difference any more: {why}"));
             }
         }
-        Sent::sort(&mut records);
+        NormalizedRecord::sort(&mut records);
         (records, obsolete)
     }
 
-    pub(super) fn debezium(&self) -> Outcome {
-        let file = self.recorded();
+    pub(super) fn load_recording(&self) -> Outcome {
+        let file = self.recording_path();
         let text = fs::read_to_string(&file)
             .unwrap_or_else(|error| panic!("{}: {error}: make parity", file.display()));
         let mut outcome = Outcome::default();
         for line in text.lines() {
             let line: Value = serde_json::from_str(line).unwrap();
             match line["stopped"].as_str() {
-                Some(reason) => outcome.stopped = Some(reason.to_owned()),
+                Some(reason) => outcome.failure = Some(reason.to_owned()),
                 None => outcome.records.push(serde_json::from_value(line).unwrap()),
             }
         }
         outcome
     }
 
-    fn recorded(&self) -> PathBuf {
-        directory().join(format!("{}.jsonl", self.name))
+    fn recording_path(&self) -> PathBuf {
+        cases_directory().join(format!("{}.jsonl", self.name))
     }
 }
 
-pub(super) fn directory() -> PathBuf {
+pub(super) fn cases_directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/parity")
 }
 
@@ -230,6 +239,6 @@ fn is_case(file: &Path) -> bool {
     file.extension().is_some_and(|extension| extension == "yaml")
 }
 
-fn lines(records: &[&Sent]) -> String {
+fn indented_json_lines(records: &[&NormalizedRecord]) -> String {
     records.iter().map(|record| format!("  {}\n", json!(record))).collect()
 }

@@ -9,7 +9,7 @@ use crate::support::Record;
 /// A Kafka record whose key, value and header values have the form that [`bytes_to_json`] returns.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Sent {
+pub(super) struct NormalizedRecord {
     /// The number that the row's ID ends with.
     pub(super) id: u64,
     topic: String,
@@ -25,25 +25,25 @@ pub(super) struct Sent {
 /// The result of running Debezium or pgoutbox on one test case.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Outcome {
-    pub(super) records: Vec<Sent>,
+    pub(super) records: Vec<NormalizedRecord>,
     /// The error that kept it from delivering all rows, if there was one.
-    pub(super) stopped: Option<String>,
+    pub(super) failure: Option<String>,
 }
 
-impl Sent {
+impl NormalizedRecord {
     /// Normalizes `record`, or returns `None` if it has no event ID, as is the case for a heartbeat. `run_start_ms` is the
     /// Unix time at which the test run began.
     pub(super) fn new(record: &Record, run_start_ms: i64) -> Option<Self> {
         let headers = record.headers.iter().map(|(name, value)| match name.as_str() {
             "__debezium.context.runId" => (name.clone(), json!("of this run")),
-            _ => (name.clone(), readable(value.as_deref())),
+            _ => (name.clone(), bytes_to_json(value.as_deref())),
         });
         Some(Self {
-            id: number_of(record.header("id")?)?,
+            id: last_number_in(record.header("id")?)?,
             topic: record.topic.clone(),
             partition: record.key.is_some().then_some(record.partition),
-            key: readable(record.key.as_deref()),
-            value: readable(record.value.as_deref()),
+            key: bytes_to_json(record.key.as_deref()),
+            value: bytes_to_json(record.value.as_deref()),
             headers: headers.collect(),
             timestamp: record.timestamp.filter(|time| *time < run_start_ms),
         })
@@ -59,7 +59,7 @@ impl Sent {
 }
 
 /// Returns null for `None`, a string for UTF-8 text without NUL characters, and otherwise `{"hex": "…"}`.
-fn readable(bytes: Option<&[u8]>) -> Value {
+fn bytes_to_json(bytes: Option<&[u8]>) -> Value {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     bytes.map_or(Value::Null, |bytes| match std::str::from_utf8(bytes) {
         Ok(text) if !text.contains('\0') => json!(text),
@@ -68,7 +68,7 @@ fn readable(bytes: Option<&[u8]>) -> Value {
 }
 
 /// Parses the last run of digits in `id`. A Kafka Connect converter may have wrapped the ID in quotes or in JSON.
-fn number_of(id: &str) -> Option<u64> {
+fn last_number_in(id: &str) -> Option<u64> {
     let id = id.trim_end_matches(|c: char| !c.is_ascii_digit());
     id.rsplit(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }

@@ -10,32 +10,33 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 
-use super::stage::{Scene, Stage};
+use super::fixture::{Fixture, PreparedCase};
 use crate::support::{KafkaConnect, Relay, Settings, run_to_end};
 
 /// Runs the Debezium connectors of all cases in one Kafka Connect worker.
-pub(super) async fn debezium(fixture: &Stage, cases: &[Scene]) -> Vec<Option<String>> {
+pub(super) async fn run_debezium(fixture: &Fixture, cases: &[PreparedCase]) -> Vec<Option<String>> {
     let connectors: Vec<&Value> = cases.iter().map(|case| &case.connector).collect();
     let connect = KafkaConnect::start(&fixture.brokers(), &connectors).await;
     let mut failures = Vec::new();
     for case in cases {
-        failures.push(connect.wait_sent(&case.name, case.last_statement_start).await);
+        failures
+            .push(connect.wait_until_sent_or_failed(&case.name, case.last_statement_start).await);
     }
     failures
 }
 
 /// Runs one relay per case concurrently, each with the configuration that `pgoutbox import` derives from its connector.
-pub(super) async fn pgoutbox(fixture: &Stage, cases: &[Scene]) -> Vec<Option<String>> {
-    let spawn_relay = |case: &Scene| {
+pub(super) async fn run_pgoutbox(fixture: &Fixture, cases: &[PreparedCase]) -> Vec<Option<String>> {
+    let spawn_relay = |case: &PreparedCase| {
         let connector = case.connector.clone();
         let end = case.last_statement_end;
         let brokers = fixture.brokers();
-        let mode = fixture.mode();
+        let mode = fixture.source_mode();
         let admin_url = fixture.database.admin_url();
         // Each relay needs its own thread, because the calls of `import` and `init` block.
         tokio::task::spawn_blocking(move || {
-            let settings = imported(&connector, &brokers, mode);
-            Handle::current().block_on(relay(&settings, &admin_url, end))
+            let settings = import_connector(&connector, &brokers, mode);
+            Handle::current().block_on(run_relay(&settings, &admin_url, end))
         })
     };
     let relays: Vec<_> = cases.iter().map(spawn_relay).collect();
@@ -47,7 +48,7 @@ pub(super) async fn pgoutbox(fixture: &Stage, cases: &[Scene]) -> Vec<Option<Str
 }
 
 /// Runs a relay until it has delivered all rows, whose WAL ends at `end`. If it cannot deliver one, this returns the reason.
-async fn relay(settings: &Settings, admin_url: &str, end: Lsn) -> Option<String> {
+async fn run_relay(settings: &Settings, admin_url: &str, end: Lsn) -> Option<String> {
     {
         // The first `init` creates the objects that all relays share, and concurrent runs would conflict.
         static INIT_LOCK: Mutex<()> = Mutex::new(());
@@ -93,7 +94,7 @@ fn delivery_failure(status: &Value) -> Option<String> {
 
 /// Converts `connector` with `pgoutbox import debezium`. It then fills in the brokers and the source `mode`, which a
 /// connector does not specify, and the password, which the import does not copy.
-pub(super) fn imported(connector: &Value, brokers: &str, mode: &str) -> Settings {
+pub(super) fn import_connector(connector: &Value, brokers: &str, mode: &str) -> Settings {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("connector.json");
     fs::write(&file, connector.to_string()).unwrap();
@@ -101,5 +102,5 @@ pub(super) fn imported(connector: &Value, brokers: &str, mode: &str) -> Settings
     let yaml = run_to_end(import.args(["import", "debezium"]).arg(file));
     let password = connector["database.password"].as_str().unwrap();
     let yaml = yaml.replace("${env:KAFKA_BROKERS}", brokers).replace("${env:PGPASSWORD}", password);
-    Settings::written(&yaml.replace("  postgres:\n", &format!("  postgres:\n    mode: {mode}\n")))
+    Settings::from_yaml(&yaml.replace("  postgres:\n", &format!("  postgres:\n    mode: {mode}\n")))
 }

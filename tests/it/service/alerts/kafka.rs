@@ -2,22 +2,24 @@
 
 use serde_json::{Value, json};
 
-use super::{Watched, annotation, quick};
-use crate::support::{Database, Relay, Server, Settings, Topics, kafka_brokers, typed, wait_until};
+use super::{AlertWatcher, annotation, rule_with_short_delays};
+use crate::support::{
+    Database, Relay, Server, Settings, Topics, code_spans, kafka_brokers, wait_until,
+};
 
 on_postgres!(
-    a10_a_halt_names_the_event_and_what_to_type,
-    parked_events_are_told_until_they_are_sent,
+    the_halt_alert_names_the_event_and_the_fix,
+    parking_alerts_fire_until_the_events_are_delivered,
     a_recreated_topic_is_reported_by_an_alert_and_by_trace_and_verify,
 );
 
-async fn a10_a_halt_names_the_event_and_what_to_type(server: Server) {
-    let watcher = Watched::new().await;
-    let database = database(server).await;
+async fn the_halt_alert_names_the_event_and_the_fix(server: Server) {
+    let watcher = AlertWatcher::new().await;
+    let database = create_outbox_database(server).await;
     let topics = Topics::new(&kafka_brokers(), "alerts");
     topics.create("order", 1, 1, &[("max.message.bytes", "2000")]).await;
-    let settings =
-        watcher.settings(Settings::new(&database, &topics).halting(), &[("halted", json!({}))]);
+    let settings = watcher
+        .configure_alerts(Settings::new(&database, &topics).halting(), &[("halted", json!({}))]);
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
 
@@ -30,7 +32,7 @@ async fn a10_a_halt_names_the_event_and_what_to_type(server: Server) {
     database.sql().run(&insert).await;
 
     let topic = topics.name("order");
-    let alert = watcher.fires("PgoutboxHalted", &[id, &topic, "MSG_SIZE_TOO_LARGE"]).await;
+    let alert = watcher.wait_for_alert("PgoutboxHalted", &[id, &topic, "MSG_SIZE_TOO_LARGE"]).await;
     assert_eq!(alert["labels"]["severity"], "critical");
     assert!(annotation(&alert, "fix").contains(id), "{alert}");
     assert!(!alert.to_string().contains("secretsecret"), "a payload: {alert}");
@@ -41,16 +43,19 @@ async fn a10_a_halt_names_the_event_and_what_to_type(server: Server) {
 
     topics.configure("order", &[("max.message.bytes", "1000000")]).await;
     // The broker now accepts the event, so the alert resolves without a command.
-    watcher.is_over("PgoutboxHalted").await;
+    watcher.wait_until_resolved("PgoutboxHalted").await;
 }
 
 /// The topic rejects every event as too large. One event is parked first, then the parking limit is reached, and then the
 /// window fills. This test reads the alerts from `/status`.
-async fn parked_events_are_told_until_they_are_sent(server: Server) {
-    let database = database(server).await;
+async fn parking_alerts_fire_until_the_events_are_delivered(server: Server) {
+    let database = create_outbox_database(server).await;
     let topics = Topics::new(&kafka_brokers(), "alerts");
     topics.create("order", 1, 1, &[("max.message.bytes", "100")]).await;
-    let rules = [quick("parked_share", &json!({"above": 0.5})), quick("window_full", &json!({}))];
+    let rules = [
+        rule_with_short_delays("parked_share", &json!({"above": 0.5})),
+        rule_with_short_delays("window_full", &json!({})),
+    ];
     let settings = Settings::new(&database, &topics)
         .with("alerts", json!({"rules": rules}))
         .with("parking", json!({"max_events": 10}))
@@ -59,7 +64,8 @@ async fn parked_events_are_told_until_they_are_sent(server: Server) {
     let relay = Relay::streaming(&settings).await;
 
     database.insert("order", "a", 1).await;
-    let alert = fires(&relay, "PgoutboxParked", "1 event has been parked since ").await;
+    let alert =
+        wait_for_alert_in_status(&relay, "PgoutboxParked", "1 event has been parked since ").await;
     assert!(alert["description"].as_str().unwrap().contains(&topics.name("order")), "{alert}");
     assert!(alert["fix"].as_str().unwrap().contains("max.message.bytes="), "{alert}");
     // One of at most ten events is parked.
@@ -68,8 +74,11 @@ async fn parked_events_are_told_until_they_are_sent(server: Server) {
     for n in 2..=100 {
         database.insert("order", "a", n).await;
     }
-    fires(&relay, "PgoutboxParkingFull", "of at most 10 events are parked").await;
-    let alert = fires(&relay, "PgoutboxWindowFull", "delivery is blocked by event `").await;
+    wait_for_alert_in_status(&relay, "PgoutboxParkingFull", "of at most 10 events are parked")
+        .await;
+    let alert =
+        wait_for_alert_in_status(&relay, "PgoutboxWindowFull", "delivery is blocked by event `")
+            .await;
     assert!(alert["description"].as_str().unwrap().contains("cannot park more events"), "{alert}");
 
     topics.configure("order", &[("max.message.bytes", "1000000")]).await;
@@ -81,7 +90,7 @@ async fn parked_events_are_told_until_they_are_sent(server: Server) {
 
 async fn a_recreated_topic_is_reported_by_an_alert_and_by_trace_and_verify(server: Server) {
     for relay_creates_topic in [true, false] {
-        let database = database(server).await;
+        let database = create_outbox_database(server).await;
         let topics = Topics::new(&kafka_brokers(), "lost");
         let mut settings = Settings::new(&database, &topics).with_short_waits();
         if relay_creates_topic {
@@ -114,7 +123,7 @@ async fn a_recreated_topic_is_reported_by_an_alert_and_by_trace_and_verify(serve
         assert!(relay.status().await.unwrap()["problems"].to_string().contains("topic_recreated"));
 
         // The offset in the receipt of event 1 now holds event 9.
-        let traced = output("trace", &[&database.id(1).await, "--record"]);
+        let traced = output("trace", &[&database.event_id(1).await, "--record"]);
         assert!(traced.contains("another event") && !traced.contains("header"), "{traced}");
         let report = wait_until("the missing events", async || {
             Some(output("verify", &[])).filter(|it| it.contains("8 missing events"))
@@ -123,14 +132,14 @@ async fn a_recreated_topic_is_reported_by_an_alert_and_by_trace_and_verify(serve
 
         // Run the first command that the report's fix suggests.
         let (_, fix) = report.split_once("fix:").unwrap();
-        Relay::follow(&settings, &typed(fix)[0]);
+        Relay::run_command_line(&settings, &code_spans(fix)[0]);
         let report = output("verify", &[]);
         assert!(report.contains("none missing"), "{report}");
     }
 }
 
 /// Waits until `/status` lists the alert `name` with `words` in its description, and returns it.
-async fn fires(relay: &Relay, name: &str, words: &str) -> Value {
+async fn wait_for_alert_in_status(relay: &Relay, name: &str, words: &str) -> Value {
     wait_until(&format!("{name} with `{words}`"), async || {
         let status = relay.status().await?;
         let alert = status["alerts"].as_array()?.iter().find(|it| it["name"] == name)?;
@@ -139,7 +148,7 @@ async fn fires(relay: &Relay, name: &str, words: &str) -> Value {
     .await
 }
 
-async fn database(server: Server) -> Database {
+async fn create_outbox_database(server: Server) -> Database {
     let database = Database::create(server, "alerts").await;
     database.create_outbox().await;
     database

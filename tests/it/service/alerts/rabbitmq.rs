@@ -2,16 +2,16 @@
 
 use serde_json::json;
 
-use super::{Watched, annotation};
+use super::{AlertWatcher, annotation};
 use crate::support::{
     Database, EXCHANGE, PrivateRabbit, QueueKind, Rabbit, RabbitVersion, Relay, Settings, is_soak,
 };
 
-on_rabbitmq!(backlog_lag_and_nothing_delivered_fire_and_are_over);
+on_rabbitmq!(backlog_lag_and_delivery_alerts_fire_while_a_queue_rejects_events);
 
 /// A policy makes the queue reject every event. All alerts must name that cause, and resolve when the policy is deleted.
-async fn backlog_lag_and_nothing_delivered_fire_and_are_over(version: RabbitVersion) {
-    let watcher = Watched::new().await;
+async fn backlog_lag_and_delivery_alerts_fire_while_a_queue_rejects_events(version: RabbitVersion) {
+    let watcher = AlertWatcher::new().await;
     let rules = [
         ("window_events", json!({"above": 10, "for": "1s"})),
         ("slot_lag_seconds", json!({"above": "2s"})),
@@ -21,7 +21,7 @@ async fn backlog_lag_and_nothing_delivered_fire_and_are_over(version: RabbitVers
         ("failures_per_minute", json!({"above": 5, "severity": "warning"})),
         ("sinks_blocked", json!({})),
     ];
-    let fixture = Scene::new(&watcher, Rabbit::create(version, "alerts"), version, &rules).await;
+    let fixture = Fixture::new(&watcher, Rabbit::create(version, "alerts"), version, &rules).await;
     let reject_all = json!({"max-length": 0, "overflow": "reject-publish"});
     fixture.rabbit.set_policy("full", "order", reject_all);
     let relay = Relay::streaming(&fixture.settings).await;
@@ -42,69 +42,72 @@ async fn backlog_lag_and_nothing_delivered_fire_and_are_over(version: RabbitVers
         "PgoutboxBrokerBlocked",
     ];
     for name in names {
-        let alert = watcher.fires(name, &["sink `tasks`", &cause, "routing key `order`"]).await;
+        let alert =
+            watcher.wait_for_alert(name, &["sink `tasks`", &cause, "routing key `order`"]).await;
         assert_eq!(alert["labels"]["slot"], fixture.database.name(), "{alert}");
         assert_eq!(alert["labels"]["team"], "shop", "{alert}");
         assert!(annotation(&alert, "runbook_url").ends_with(".md"), "{alert}");
     }
     let stuck_seconds = relay.metric("pgoutbox_seconds_since_confirm", &[]).await;
     assert!(stuck_seconds.is_some_and(|seconds| seconds >= 2.0), "{stuck_seconds:?}");
-    watcher.fires("PgoutboxPublishErrors", &["in sink `tasks`: nack"]).await;
-    let alert = watcher.fires("PgoutboxBacklog", &["20 events"]).await;
+    watcher.wait_for_alert("PgoutboxPublishErrors", &["in sink `tasks`: nack"]).await;
+    let alert = watcher.wait_for_alert("PgoutboxBacklog", &["20 events"]).await;
     assert!(annotation(&alert, "description").contains("rule: window_events above 10 for 1s"));
 
     fixture.rabbit.delete_policy("full");
     for name in names {
-        watcher.is_over(name).await;
+        watcher.wait_until_resolved(name).await;
     }
     // This alert resolves a minute after the last failure, so only the long soak run waits for it.
     if is_soak() {
-        watcher.is_over("PgoutboxPublishErrors").await;
+        watcher.wait_until_resolved("PgoutboxPublishErrors").await;
     }
 }
 
 /// The broker first blocks its publishers with a memory alarm, and is then killed.
 #[tokio::test(flavor = "multi_thread")]
-async fn a24_a_broker_that_blocks_or_is_gone_is_named() {
+async fn alerts_name_a_blocked_or_unreachable_broker() {
     let version = RabbitVersion::Newest;
-    let mut broker = PrivateRabbit::lent(version).await;
-    let watcher = Watched::new().await;
+    let mut broker = PrivateRabbit::from_pool(version).await;
+    let watcher = AlertWatcher::new().await;
     let rules = [("sinks_blocked", json!({})), ("sinks_disconnected", json!({}))];
     let rabbit = Rabbit::create_on(broker.node(), "alerts");
-    let fixture = Scene::new(&watcher, rabbit, version, &rules).await;
+    let fixture = Fixture::new(&watcher, rabbit, version, &rules).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
 
     tokio::task::block_in_place(|| broker.node().set_memory_alarm(true));
     fixture.database.insert("order", "a", 1).await;
-    watcher.fires("PgoutboxBrokerBlocked", &["sink `tasks`", "low on memory"]).await;
+    watcher.wait_for_alert("PgoutboxBrokerBlocked", &["sink `tasks`", "low on memory"]).await;
     tokio::task::block_in_place(|| broker.node().set_memory_alarm(false));
-    watcher.is_over("PgoutboxBrokerBlocked").await;
+    watcher.wait_until_resolved("PgoutboxBrokerBlocked").await;
 
     broker.kill();
-    let alert = watcher.fires("PgoutboxBrokerUnreachable", &["sink `tasks`"]).await;
+    let alert = watcher.wait_for_alert("PgoutboxBrokerUnreachable", &["sink `tasks`"]).await;
     assert_eq!(alert["labels"]["severity"], "critical");
 
     // The alert expires in Alertmanager once no relay repeats it.
     relay.kill();
-    watcher.is_over("PgoutboxBrokerUnreachable").await;
+    watcher.wait_until_resolved("PgoutboxBrokerUnreachable").await;
 
     // A relay that has never connected to the broker raises it too.
     let _relay = Relay::start(&fixture.settings);
-    watcher.fires("PgoutboxBrokerUnreachable", &["sink `tasks` cannot connect", "refused"]).await;
+    watcher
+        .wait_for_alert("PgoutboxBrokerUnreachable", &["sink `tasks` cannot connect", "refused"])
+        .await;
     broker.start_again().await;
-    watcher.is_over("PgoutboxBrokerUnreachable").await;
+    watcher.wait_until_resolved("PgoutboxBrokerUnreachable").await;
 }
 
-struct Scene {
+struct Fixture {
     settings: Settings,
     database: Database,
     rabbit: Rabbit,
 }
 
-impl Scene {
+impl Fixture {
     /// Creates an outbox and the queue `order`, and runs `init` for a relay that sends the alerts of `rules` to `watcher`.
     async fn new(
-        watcher: &Watched,
+        watcher: &AlertWatcher,
         rabbit: Rabbit,
         version: RabbitVersion,
         rules: &[(&str, serde_json::Value)],
@@ -114,7 +117,8 @@ impl Scene {
         rabbit.create_exchange(EXCHANGE, "direct", json!({}));
         rabbit.create_queue("order", QueueKind::Classic, json!({}));
         rabbit.bind(EXCHANGE, "order", "order");
-        let settings = watcher.settings(Settings::rabbit(&database, &rabbit).halting(), rules);
+        let settings =
+            watcher.configure_alerts(Settings::rabbit(&database, &rabbit).halting(), rules);
         Relay::init(&settings, &database.admin_url());
         database.sql().run(&format!("GRANT pg_monitor TO {}", database.name())).await;
         Self { settings, database, rabbit }

@@ -3,25 +3,25 @@
 
 use serde_json::{Value, json};
 
-use super::Watched;
+use super::AlertWatcher;
 use crate::support::{
     Certificates, Database, PASSWORD, PrivateAlertmanager, Relay, Server, Settings, USER, Webhook,
     wait_until,
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_firing_alert_is_sent_again_and_its_end_once() {
-    let fixture = Scene::new().await;
+async fn a_firing_alert_is_repeated_and_its_resolution_is_sent_once() {
+    let fixture = Fixture::new().await;
     let _relay = Relay::streaming(&fixture.settings).await;
-    fixture.break_it().await;
-    let firing_count = || fixture.documents("firing", "PgoutboxPublicationGap").len();
+    fixture.cause_publication_gap().await;
+    let firing_count = || fixture.webhook_notifications("firing", "PgoutboxPublicationGap").len();
     wait_until("an alert that is sent again", async || (firing_count() >= 3).then_some(())).await;
-    fixture.watched.fires("PgoutboxPublicationGap", &["public.outbox"]).await;
+    fixture.watcher.wait_for_alert("PgoutboxPublicationGap", &["public.outbox"]).await;
 
-    fixture.fix_it().await;
-    fixture.watched.is_over("PgoutboxPublicationGap").await;
+    fixture.repair_publication().await;
+    fixture.watcher.wait_until_resolved("PgoutboxPublicationGap").await;
     let resolved = wait_until("the end", async || {
-        fixture.documents("resolved", "PgoutboxPublicationGap").pop()
+        fixture.webhook_notifications("resolved", "PgoutboxPublicationGap").pop()
     })
     .await;
     // RFC 3339 timestamps sort chronologically as strings.
@@ -32,23 +32,23 @@ async fn a_firing_alert_is_sent_again_and_its_end_once() {
 
     // Cause another notification, which must not repeat the resolution.
     let requests_before = fixture.webhook.requests().len();
-    fixture.break_it().await;
+    fixture.cause_publication_gap().await;
     wait_until("the next one", async || {
         (fixture.webhook.requests().len() > requests_before).then_some(())
     })
     .await;
-    assert_eq!(fixture.documents("resolved", "PgoutboxPublicationGap").len(), 1);
+    assert_eq!(fixture.webhook_notifications("resolved", "PgoutboxPublicationGap").len(), 1);
 }
 
 /// A firing alert continues through a reload, and is resolved by the reload that removes its rule.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_alert_outlives_a_reload_and_not_its_rule() {
-    let fixture = Scene::new().await;
+async fn an_alert_survives_a_reload_until_its_rule_is_removed() {
+    let fixture = Fixture::new().await;
     let with_rules = |rules: Value| fixture.settings.clone().with("alerts.rules", rules);
     // This custom rule fires for as long as the relay reads its slot.
     let rule = json!({"above": 0, "name": "SomebodyReads"});
     let mut relay = Relay::streaming(&with_rules(json!([{"slot_active": rule}]))).await;
-    let firing = || fixture.documents("firing", "SomebodyReads");
+    let firing = || fixture.webhook_notifications("firing", "SomebodyReads");
     let first = wait_until("the alert", async || firing().pop()).await;
 
     relay.reload(&with_rules(json!([{"slot_active": rule}, {"halted": {"for": "1s"}}])));
@@ -56,23 +56,23 @@ async fn an_alert_outlives_a_reload_and_not_its_rule() {
     let before = firing().len();
     wait_until("the alert again", async || (firing().len() > before).then_some(())).await;
     assert!(firing().iter().all(|alert| alert["starts_at"] == first["starts_at"]));
-    assert!(fixture.documents("resolved", "SomebodyReads").is_empty());
+    assert!(fixture.webhook_notifications("resolved", "SomebodyReads").is_empty());
 
     relay.reload(&with_rules(json!([])));
-    let resolved = || fixture.documents("resolved", "SomebodyReads");
+    let resolved = || fixture.webhook_notifications("resolved", "SomebodyReads");
     wait_until("its end", async || resolved().pop()).await;
-    fixture.watched.is_over("SomebodyReads").await;
+    fixture.watcher.wait_until_resolved("SomebodyReads").await;
 }
 
 /// A receiver that is unavailable or returns errors affects neither the other receivers nor the relay. The relay retries,
 /// and sends the current alerts once the receiver has recovered.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_receiver_that_fails_is_tried_again() {
-    let mut fixture = Scene::new().await;
-    fixture.watched.alertmanager.kill();
-    fixture.webhook.answer(500);
+async fn a_failing_receiver_is_retried() {
+    let mut fixture = Fixture::new().await;
+    fixture.watcher.alertmanager.kill();
+    fixture.webhook.set_response_status(500);
     let mut relay = Relay::streaming(&fixture.settings).await;
-    fixture.break_it().await;
+    fixture.cause_publication_gap().await;
     for target in ["alertmanager", "webhook"] {
         let label = format!("target=\"{target}\"");
         wait_until("failures that are counted", async || {
@@ -83,9 +83,9 @@ async fn a_receiver_that_fails_is_tried_again() {
         .await;
     }
 
-    fixture.webhook.answer(200);
-    fixture.watched.alertmanager.start_again().await;
-    fixture.watched.fires("PgoutboxPublicationGap", &["public.outbox"]).await;
+    fixture.webhook.set_response_status(200);
+    fixture.watcher.alertmanager.start_again().await;
+    fixture.watcher.wait_for_alert("PgoutboxPublicationGap", &["public.outbox"]).await;
     relay.wait_for_log(&["alert delivery has recovered", "webhook"]).await;
     relay.wait_for_log(&["alert delivery has recovered", "alertmanager"]).await;
     let lines = relay.log().matches("cannot deliver alerts").count();
@@ -96,7 +96,7 @@ async fn a_receiver_that_fails_is_tried_again() {
 /// output. Every secret in this test contains `hush`.
 #[tokio::test(flavor = "multi_thread")]
 async fn secrets_of_a_receiver_are_sent_and_never_shown() {
-    let fixture = Scene::new().await;
+    let fixture = Fixture::new().await;
     let url = format!("http://127.0.0.1:{}/hush-path?key=hush-key", fixture.webhook.port());
     let webhook = json!({"url": url, "bearer_token": "hush-token"});
     let unreachable_url = "http://hush-user:hush-password@127.0.0.1:1/hush-path";
@@ -104,14 +104,14 @@ async fn secrets_of_a_receiver_are_sent_and_never_shown() {
         .settings
         .clone()
         .with("alerts.webhook", webhook)
-        .with("alerts.alertmanager", json!([fixture.watched.alertmanager.url(), unreachable_url]));
+        .with("alerts.alertmanager", json!([fixture.watcher.alertmanager.url(), unreachable_url]));
     let mut relay = Relay::start_with(&settings, &[], &[("RUST_LOG", "trace")]);
     relay.wait_state("streaming").await;
-    fixture.break_it().await;
+    fixture.cause_publication_gap().await;
     let request = wait_until("a request", async || fixture.webhook.requests().pop()).await;
     assert!(request.head.starts_with("POST /hush-path?key=hush-key "), "{}", request.head);
     assert!(request.head.to_lowercase().contains("authorization: bearer hush-token"));
-    fixture.watched.fires("PgoutboxPublicationGap", &[]).await;
+    fixture.watcher.wait_for_alert("PgoutboxPublicationGap", &[]).await;
     relay.wait_for_log(&["cannot deliver alerts", "http://127.0.0.1:1"]).await;
 
     let mut outputs = vec![relay.log()];
@@ -119,7 +119,7 @@ async fn secrets_of_a_receiver_are_sent_and_never_shown() {
         outputs.push(relay.get(path).await.unwrap().1);
     }
     for command in [["list", "--json"].as_slice(), &["list"], &["test"]] {
-        let output = alerts(&settings, command);
+        let output = run_alerts_command(&settings, command);
         outputs
             .extend([&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it).into()));
     }
@@ -130,18 +130,18 @@ async fn secrets_of_a_receiver_are_sent_and_never_shown() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn alerts_test_sends_to_every_receiver_and_prints_the_results() {
-    let fixture = Scene::new().await;
-    let output = alerts(&fixture.settings, &["test"]);
+    let fixture = Fixture::new().await;
+    let output = run_alerts_command(&fixture.settings, &["test"]);
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{text}");
     assert!(text.contains("ok     alertmanager at http://127.0.0.1:"), "{text}");
     assert!(text.contains("ok     webhook at http://127.0.0.1:"), "{text}");
     for status in ["firing", "resolved"] {
-        assert_eq!(fixture.documents(status, "PgoutboxTest").len(), 1);
+        assert_eq!(fixture.webhook_notifications(status, "PgoutboxTest").len(), 1);
     }
 
-    fixture.webhook.answer(503);
-    let output = alerts(&fixture.settings, &["test"]);
+    fixture.webhook.set_response_status(503);
+    let output = run_alerts_command(&fixture.settings, &["test"]);
     let text = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{text}");
     assert!(text.contains("error  webhook at ") && text.contains("503"), "{text}");
@@ -151,14 +151,14 @@ async fn alerts_test_sends_to_every_receiver_and_prints_the_results() {
 async fn an_alertmanager_with_tls_and_a_login_gets_alerts() {
     let certificates = Certificates::new("alerts", "localhost");
     let alertmanager = PrivateAlertmanager::start_with_tls(&certificates).await;
-    let fixture = Scene::new().await;
+    let fixture = Fixture::new().await;
     let run_alerts_test = |password: &str, tls: Value| {
         let url = format!("https://localhost:{}", alertmanager.port());
         let target = json!({"url": url, "username": USER, "password": password, "tls": tls});
         let settings = fixture.settings.clone().with("alerts.alertmanager", target);
-        String::from_utf8_lossy(&alerts(&settings, &["test"]).stdout).into_owned()
+        String::from_utf8_lossy(&run_alerts_command(&settings, &["test"]).stdout).into_owned()
     };
-    let trust = json!({"ca_file": certificates.authority().to_str().unwrap()});
+    let trust = json!({"ca_file": certificates.ca_certificate().to_str().unwrap()});
     let text = run_alerts_test(PASSWORD, trust.clone());
     assert!(text.contains("ok     alertmanager at https://localhost:"), "{text}");
     let text = run_alerts_test("another", trust);
@@ -169,9 +169,9 @@ async fn an_alertmanager_with_tls_and_a_login_gets_alerts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn alerts_list_shows_the_state_of_each_rule() {
-    let fixture = Scene::new().await;
+    let fixture = Fixture::new().await;
     let list = || -> Value {
-        let output = alerts(&fixture.settings, &["list", "--json"]);
+        let output = run_alerts_command(&fixture.settings, &["list", "--json"]);
         serde_json::from_slice(&output.stdout).unwrap()
     };
     let gap_alert_state = |list: &Value| {
@@ -185,10 +185,10 @@ async fn alerts_list_shows_the_state_of_each_rule() {
     let relay = Relay::streaming(&fixture.settings).await;
     wait_until("a first look", async || (gap_alert_state(&list()) == "inactive").then_some(()))
         .await;
-    fixture.break_it().await;
+    fixture.cause_publication_gap().await;
     wait_until("the alert", async || (gap_alert_state(&list()) == "firing").then_some(())).await;
 
-    let output = alerts(&fixture.settings, &["list"]);
+    let output = run_alerts_command(&fixture.settings, &["list"]);
     let text = String::from_utf8_lossy(&output.stdout);
     let line = text.lines().find(|line| line.contains("PgoutboxPublicationGap")).unwrap();
     assert!(line.starts_with("firing   critical"), "{text}");
@@ -200,46 +200,46 @@ async fn alerts_list_shows_the_state_of_each_rule() {
 }
 
 /// Runs `pgoutbox alerts`. The first of `arguments` is its subcommand, which the `-c FILE` option must follow.
-fn alerts(settings: &Settings, arguments: &[&str]) -> std::process::Output {
+fn run_alerts_command(settings: &Settings, arguments: &[&str]) -> std::process::Output {
     Relay::subcommand(settings, "alerts", arguments)
 }
 
 /// An initialized outbox, and the settings of a relay that sends its alerts to both an Alertmanager and a webhook.
-struct Scene {
-    watched: Watched,
+struct Fixture {
+    watcher: AlertWatcher,
     webhook: Webhook,
     settings: Settings,
     database: Database,
 }
 
-impl Scene {
+impl Fixture {
     /// Creates the fixture. The tests use the alert `PgoutboxPublicationGap`, because it can fire without any events.
     async fn new() -> Self {
-        let watcher = Watched::new().await;
+        let watcher = AlertWatcher::new().await;
         let webhook = Webhook::start().await;
         let database = Database::create(Server::Newest, "alerts").await;
         database.create_outbox().await;
-        let settings =
-            watcher.settings(Settings::stdout(&database), &[("publication_gap", json!({}))]);
+        let settings = watcher
+            .configure_alerts(Settings::stdout(&database), &[("publication_gap", json!({}))]);
         let settings =
             settings.with("alerts.webhook", format!("http://127.0.0.1:{}/hook", webhook.port()));
         Relay::init(&settings, &database.admin_url());
-        Self { watched: watcher, webhook, settings, database }
+        Self { watcher, webhook, settings, database }
     }
 
     /// Removes the outbox from the publication, which makes `PgoutboxPublicationGap` fire.
-    async fn break_it(&self) {
+    async fn cause_publication_gap(&self) {
         let alter = format!("ALTER PUBLICATION {} DROP TABLE outbox", self.database.name());
         self.database.sql().run(&alter).await;
     }
 
-    async fn fix_it(&self) {
+    async fn repair_publication(&self) {
         let alter = format!("ALTER PUBLICATION {} ADD TABLE outbox", self.database.name());
         self.database.sql().run(&alter).await;
     }
 
     /// Returns every notification of the alert `name` that the webhook has received with `status`: `firing` or `resolved`.
-    fn documents(&self, status: &str, name: &str) -> Vec<Value> {
+    fn webhook_notifications(&self, status: &str, name: &str) -> Vec<Value> {
         let requests = self.webhook.requests();
         let alerts = requests.iter().flat_map(|request| request.body["alerts"].as_array().unwrap());
         let wanted = |alert: &&Value| alert["name"] == name && alert["status"] == status;

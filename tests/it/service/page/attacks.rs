@@ -4,13 +4,13 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::{address, scene};
+use super::{set_up_outbox, web_ui_url};
 use crate::support::{Browser, Relay, Settings};
 
-const JSON: &str = "Content-Type: application/json";
-const HOME: &str = "Host: localhost";
+const JSON_CONTENT_TYPE: &str = "Content-Type: application/json";
+const LOCAL_HOST: &str = "Host: localhost";
 /// A body for `POST /parked` that skips every parked event.
-const SKIP: &str = r#"{"skip": {"filter": {"all": true}, "reason": "mine", "by": ""}}"#;
+const SKIP_ALL: &str = r#"{"skip": {"filter": {"all": true}, "reason": "mine", "by": ""}}"#;
 
 /// Sends a raw HTTP request to the relay, and returns the whole response, including its status line and headers.
 async fn send(settings: &Settings, method_and_path: &str, headers: &[&str], body: &str) -> String {
@@ -27,8 +27,8 @@ async fn send(settings: &Settings, method_and_path: &str, headers: &[&str], body
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_from_elsewhere_reads_or_changes_anything() {
-    let (database, settings) = scene("attacks").await;
+async fn cross_site_requests_can_neither_read_nor_change_anything() {
+    let (database, settings) = set_up_outbox("attacks").await;
     let _relay = Relay::streaming(&settings).await;
     // No route matches an invoice, so it is parked. It must still be parked at the end.
     database.insert("invoice", "a", 1).await;
@@ -39,17 +39,35 @@ async fn nobody_from_elsewhere_reads_or_changes_anything() {
     let foreign_origin = "Origin: http://evil.example";
     for (label, method_and_path, headers, body, expected_status) in [
         ("DNS rebinding", "GET /page.json", &[rebound_host][..], "", 403),
-        ("DNS rebinding", "POST /parked", &[rebound_host, JSON], SKIP, 403),
-        ("DNS rebinding", "POST /check", &[rebound_host, JSON], "{}", 403),
-        ("a form", "POST /parked", &[HOME, "Content-Type: text/plain"], SKIP, 415),
-        ("a form", "POST /check", &[HOME], "{}", 415),
-        ("a script", "POST /parked", &[HOME, JSON, foreign_origin], SKIP, 403),
-        ("a frame", "POST /parked", &[HOME, JSON, "Origin: null"], SKIP, 403),
-        ("an image", "POST /check", &[HOME, JSON, "Sec-Fetch-Site: cross-site"], "{}", 403),
+        ("DNS rebinding", "POST /parked", &[rebound_host, JSON_CONTENT_TYPE], SKIP_ALL, 403),
+        ("DNS rebinding", "POST /check", &[rebound_host, JSON_CONTENT_TYPE], "{}", 403),
+        ("a form", "POST /parked", &[LOCAL_HOST, "Content-Type: text/plain"], SKIP_ALL, 415),
+        ("a form", "POST /check", &[LOCAL_HOST], "{}", 415),
+        (
+            "a script",
+            "POST /parked",
+            &[LOCAL_HOST, JSON_CONTENT_TYPE, foreign_origin],
+            SKIP_ALL,
+            403,
+        ),
+        (
+            "a frame",
+            "POST /parked",
+            &[LOCAL_HOST, JSON_CONTENT_TYPE, "Origin: null"],
+            SKIP_ALL,
+            403,
+        ),
+        (
+            "an image",
+            "POST /check",
+            &[LOCAL_HOST, JSON_CONTENT_TYPE, "Sec-Fetch-Site: cross-site"],
+            "{}",
+            403,
+        ),
         // This is a CORS preflight request.
-        ("whether it may", "OPTIONS /parked", &[HOME, foreign_origin], "", 405),
-        ("a header in the path", "GET /%0d%0aSet-Cookie:%20a=b", &[HOME], "", 404),
-        ("the page itself", "GET /page.json", &[HOME], "", 200),
+        ("whether it may", "OPTIONS /parked", &[LOCAL_HOST, foreign_origin], "", 405),
+        ("a header in the path", "GET /%0d%0aSet-Cookie:%20a=b", &[LOCAL_HOST], "", 404),
+        ("the page itself", "GET /page.json", &[LOCAL_HOST], "", 200),
     ] {
         let response = send(&settings, method_and_path, headers, body).await;
         assert!(
@@ -66,18 +84,18 @@ async fn nobody_from_elsewhere_reads_or_changes_anything() {
             "{response}"
         );
     }
-    assert_eq!(database.parked("parked").await, [1]);
+    assert_eq!(database.parked_numbers("parked").await, [1]);
 }
 
 /// If `http.token` is set, even reading requires it. The user enters it once, and it then also authorizes changes.
 #[tokio::test(flavor = "multi_thread")]
-async fn with_a_token_the_page_shows_nothing_without_it() {
-    let (database, settings) = scene("token").await;
+async fn a_configured_token_is_required_to_view_the_page() {
+    let (database, settings) = set_up_outbox("token").await;
     let settings = settings.with("http.token", "open-sesame");
     let _relay = Relay::streaming(&settings).await;
     database.insert("invoice", "a", 1).await;
     database.wait_parked([1]).await;
-    for headers in [&[HOME][..], &[HOME, "Authorization: Bearer open-barley"]] {
+    for headers in [&[LOCAL_HOST][..], &[LOCAL_HOST, "Authorization: Bearer open-barley"]] {
         let response = send(&settings, "GET /page.json", headers, "").await;
         // The response must not reveal the text "1 event has been parked".
         assert!(
@@ -87,21 +105,21 @@ async fn with_a_token_the_page_shows_nothing_without_it() {
     }
 
     let mut browser = Browser::start().await;
-    browser.open(&address(&settings)).await;
+    browser.open(&web_ui_url(&settings)).await;
     browser.wait_for("#question", &["Token required"]).await;
-    browser.write("open-barley").await;
+    browser.type_text("open-barley").await;
     browser.click("#question [type=submit]").await;
     browser.wait_for("#question .error", &["http.token"]).await;
     browser.evaluate("document.querySelector('#question input').select()").await;
-    browser.write("open-sesame").await;
+    browser.type_text("open-sesame").await;
     browser.click("#question [type=submit]").await;
     browser.wait_for("#parked li", &["1 event has been parked"]).await;
 
     browser.click("#parked [data-key^=skip]").await;
     browser.wait_for("#question", &["Skip this event?"]).await;
-    browser.write("<b>not needed</b>").await;
+    browser.type_text("<b>not needed</b>").await;
     browser.click("#question [type=submit]").await;
     browser.wait_for("#parked", &["Nothing is parked"]).await;
     browser.wait_for("#happened", &["skipped 1 event: <b>not needed</b>"]).await;
-    assert_eq!(database.parked("skipped").await, [1]);
+    assert_eq!(database.parked_numbers("skipped").await, [1]);
 }

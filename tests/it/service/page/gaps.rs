@@ -3,7 +3,7 @@
 use super::*;
 
 /// A script that wraps the page's `fetch` to add fake gaps to the relay's responses. One name has HTML that must be escaped.
-const WITH_GAPS: &str = "
+const INJECT_GAPS_SCRIPT: &str = "
 window.realFetch = fetch;
 window.fetch = async (...request) => Response.json({
   ...await (await realFetch(...request)).json(),
@@ -14,12 +14,12 @@ window.fetch = async (...request) => Response.json({
 
 #[tokio::test(flavor = "multi_thread")]
 async fn gaps_are_listed_with_their_commands_until_they_close() {
-    let (_database, settings) = scene("page_gaps").await;
+    let (_database, settings) = set_up_outbox("page_gaps").await;
     let _relay = Relay::streaming(&settings).await;
     let mut browser = Browser::start().await;
-    browser.open(&address(&settings)).await;
+    browser.open(&web_ui_url(&settings)).await;
     browser.wait_for("#state", &["streaming"]).await;
-    browser.evaluate(WITH_GAPS).await;
+    browser.evaluate(INJECT_GAPS_SCRIPT).await;
     browser.wait_for("#gaps:not([hidden])", &["a.<img>", "a.b", "and 3 more gaps"]).await;
     browser.wait_for("#gaps .command", &["pgoutbox recover", "Copy"]).await;
 

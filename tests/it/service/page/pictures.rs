@@ -9,23 +9,24 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::address;
+use super::web_ui_url;
 use crate::support::{
     Browser, Database, PrivatePostgres, Relay, Server, Settings, Topics, kafka_brokers,
 };
 
 /// How long the relay runs before the screenshots, so that the charts have data.
-const MINUTES: u64 = 3;
+const WARM_UP_MINUTES: u64 = 3;
 
 /// Inserts a random number of plausible order and payment events, between 1 and 13.
-const ORDERS: &str = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+const INSERT_SAMPLE_EVENTS: &str =
+    "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
     SELECT (ARRAY['order', 'order', 'payment'])[1 + n % 3], 'ord-' || n * 37 % 500,
            (ARRAY['OrderPlaced', 'OrderPaid', 'PaymentReceived'])[1 + n % 3], '{}'
     FROM generate_series(1, 1 + (random() * 12)::int) n";
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "makes docs/page.png and docs/status.png anew"]
-async fn pictures_are_made_anew() {
+async fn readme_screenshots_are_regenerated() {
     // On a private server, the slot can have an ordinary name and no other test's WAL shows.
     let server =
         PrivatePostgres::start(Server::Newest, &[("max_slot_wal_keep_size", "1024")]).await;
@@ -46,15 +47,15 @@ async fn pictures_are_made_anew() {
     let is_done = AtomicBool::new(false);
     let write_events = async {
         while !is_done.load(Ordering::Relaxed) {
-            database.sql().run(ORDERS).await;
+            database.sql().run(INSERT_SAMPLE_EVENTS).await;
             sleep(Duration::from_millis(100)).await;
         }
     };
     let take_screenshots = async {
-        sleep(Duration::from_secs(60 * MINUTES)).await;
+        sleep(Duration::from_secs(60 * WARM_UP_MINUTES)).await;
         let mut browser = Browser::start().await;
         browser.resize(1000, 872).await;
-        browser.open(&address(&settings)).await;
+        browser.open(&web_ui_url(&settings)).await;
         browser.wait_for("#sinks .destination", &["ms"]).await;
         browser.wait_for("#events li:nth-child(9)", &["acknowledged"]).await;
 
@@ -66,18 +67,21 @@ async fn pictures_are_made_anew() {
         let bottom = "Math.ceil(document.querySelector('#hour').getBoundingClientRect().bottom)";
         let bottom = browser.evaluate(bottom).await.as_u64().unwrap();
         browser.resize(1000, u32::try_from(bottom).unwrap() + 12).await;
-        save("page.png", &browser.picture().await);
+        save("page.png", &browser.screenshot().await);
 
         // Run `status` on another thread, so that events keep flowing while it measures the rates.
         let settings = settings.clone();
-        let status_text = tokio::task::spawn_blocking(move || terminal(&settings)).await.unwrap();
+        let status_text =
+            tokio::task::spawn_blocking(move || status_on_terminal(&settings)).await.unwrap();
         assert!(!status_text.contains(database.name()), "{status_text}");
         // The HTML has 18 pixels of padding above and below, and 19 pixels for each line, including the prompt.
         let height = 36 + 19 * u32::try_from(status_text.lines().count() + 1).unwrap();
         browser.resize(1000, height).await;
         browser.open("about:blank").await;
-        browser.evaluate(&format!("document.write({})", json!(html(&status_text)))).await;
-        save("status.png", &browser.picture().await);
+        browser
+            .evaluate(&format!("document.write({})", json!(terminal_output_to_html(&status_text))))
+            .await;
+        save("status.png", &browser.screenshot().await);
         is_done.store(true, Ordering::Relaxed);
     };
     tokio::join!(write_events, take_screenshots);
@@ -90,7 +94,7 @@ fn save(name: &str, picture: &[u8]) {
 }
 
 /// Returns what `pgoutbox status` prints on a terminal, including its ANSI color codes.
-fn terminal(settings: &Settings) -> String {
+fn status_on_terminal(settings: &Settings) -> String {
     let url = format!("http://127.0.0.1:{}", settings.http_port());
     let shell =
         format!("stty columns 118 && '{}' status --url {url}", env!("CARGO_BIN_EXE_pgoutbox"));
@@ -101,7 +105,7 @@ fn terminal(settings: &Settings) -> String {
 }
 
 /// Renders terminal output as an HTML page, and converts the ANSI codes for green, yellow and red.
-fn html(terminal: &str) -> String {
+fn terminal_output_to_html(terminal: &str) -> String {
     let mut text = terminal.replace('&', "&amp;").replace('<', "&lt;");
     for (code, colour) in [("32", "#53c690"), ("33", "#efb252"), ("31", "#ff8475")] {
         text = text.replace(&format!("\x1b[{code}m"), &format!("<span style='color: {colour}'>"));

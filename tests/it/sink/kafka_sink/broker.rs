@@ -19,82 +19,82 @@ pub(crate) struct Broker {
     /// The bootstrap servers, separated by commas.
     address: String,
     /// The cluster, if it was started for this test with custom options.
-    with_tls: Option<PrivateKafka>,
+    dedicated: Option<PrivateKafka>,
     /// The cluster, if it is borrowed from the pool of private clusters that tests reuse.
-    lent: Option<Lent<PrivateKafka>>,
+    pooled: Option<Lent<PrivateKafka>>,
 }
 
 impl Broker {
     /// Uses the development broker, which creates topics at their first use.
     pub(crate) fn shared() -> Self {
-        Self { address: kafka_brokers(), with_tls: None, lent: None }
+        Self { address: kafka_brokers(), dedicated: None, pooled: None }
     }
 
     /// Borrows a private broker that does not create topics automatically.
     pub(crate) async fn private() -> Self {
-        let kafka = PrivateKafka::lent().await;
-        Self { address: kafka.brokers(), with_tls: None, lent: Some(kafka) }
+        let kafka = PrivateKafka::from_pool().await;
+        Self { address: kafka.brokers(), dedicated: None, pooled: Some(kafka) }
     }
 
     /// Borrows a private cluster of two brokers that does not create topics automatically.
     pub(crate) async fn pair() -> Self {
-        let kafka = PrivateKafka::lent_pair().await;
-        Self { address: kafka.brokers(), with_tls: None, lent: Some(kafka) }
+        let kafka = PrivateKafka::two_brokers_from_pool().await;
+        Self { address: kafka.brokers(), dedicated: None, pooled: Some(kafka) }
     }
 
     /// Kills the second of two brokers, and waits until the cluster is ready with the remaining one.
     pub(crate) async fn kill_second(&mut self) {
-        let kafka = self.lent.as_mut().expect("a pair");
+        let kafka = self.pooled.as_mut().expect("a pair");
         kafka.kill(1);
         kafka.wait_ready(1).await;
     }
 
-    pub(crate) async fn start_second_again(&mut self) {
-        self.lent.as_mut().expect("a pair").start_again(1).await;
+    pub(crate) async fn restart_second(&mut self) {
+        self.pooled.as_mut().expect("a pair").start_again(1).await;
     }
 
     /// Creates an unreplicated topic with one partition on each of two brokers.
-    pub(crate) async fn create_spread(&self) -> Topic {
-        let name = self.name();
+    pub(crate) async fn create_topic_across_brokers(&self) -> Topic {
+        let name = self.unused_topic_name();
         Topics::named(&self.address, &name).create_spread("").await;
         name
     }
 
     /// Creates a topic with one partition and two replicas.
-    pub(crate) async fn create_copied(&self, config: &[(&str, &str)]) -> Topic {
-        let name = self.name();
+    pub(crate) async fn create_replicated_topic(&self, config: &[(&str, &str)]) -> Topic {
+        let name = self.unused_topic_name();
         Topics::named(&self.address, &name).create("", 1, 2, config).await;
         name
     }
 
-    pub(crate) async fn configure(&self, topic: &str, config: &[(&str, &str)]) {
+    pub(crate) async fn configure_topic(&self, topic: &str, config: &[(&str, &str)]) {
         Topics::named(&self.address, topic).configure("", config).await;
     }
 
     /// Sends a signal to the first broker of a borrowed cluster. `STOP` makes it hang.
     pub(crate) fn signal(&self, signal: &str) {
-        self.lent.as_ref().expect("a private broker").signal(0, signal);
+        self.pooled.as_ref().expect("a private broker").signal(0, signal);
     }
 
     /// Starts a dedicated broker that also has TLS listeners.
     pub(crate) async fn with_tls(certificates: &Certificates) -> Self {
         let tls = Some(certificates.into());
-        Self::with(&KafkaOptions { tls, ..KafkaOptions::default() }).await
+        Self::start_dedicated(&KafkaOptions { tls, ..KafkaOptions::default() }).await
     }
 
-    pub(crate) async fn with(options: &KafkaOptions) -> Self {
+    pub(crate) async fn start_dedicated(options: &KafkaOptions) -> Self {
         let kafka = PrivateKafka::start(options).await;
-        Self { address: kafka.brokers(), with_tls: Some(kafka), lent: None }
+        Self { address: kafka.brokers(), dedicated: Some(kafka), pooled: None }
     }
 
     /// Returns the configuration of a sink that connects to one listener of a dedicated broker.
-    pub(crate) fn config_of(
+    pub(crate) fn sink_config_for_listener(
         &self,
         listener: KafkaListener,
         properties: &[(&str, &str)],
     ) -> KafkaConfig {
         let property = |(name, value): &(&str, &str)| ((*name).to_owned(), Secret::new(*value));
-        let kafka = self.with_tls.as_ref().expect("a broker with listeners");
+        let kafka = self.dedicated.as_ref().expect("a broker with listeners");
         KafkaConfig {
             brokers: vec![kafka.brokers_of(listener)],
             properties: properties.iter().map(property).collect(),
@@ -107,7 +107,7 @@ impl Broker {
         }
     }
 
-    pub(crate) fn config(&self) -> KafkaConfig {
+    pub(crate) fn sink_config(&self) -> KafkaConfig {
         let brokers = self.address.split(',').map(str::to_owned).collect();
         KafkaConfig {
             brokers,
@@ -121,22 +121,27 @@ impl Broker {
         }
     }
 
-    pub(crate) fn name(&self) -> Topic {
+    pub(crate) fn unused_topic_name(&self) -> Topic {
         Arc::from(format!("sink-{}", uuid::Uuid::new_v4()))
     }
 
     /// Creates an unreplicated topic with a unique name and the given topic settings.
-    pub(crate) async fn create(&self, partitions: i32, config: &[(&str, &str)]) -> Topic {
-        let name = self.name();
-        self.create_named(&name, partitions, config).await;
+    pub(crate) async fn create_topic(&self, partitions: i32, config: &[(&str, &str)]) -> Topic {
+        let name = self.unused_topic_name();
+        self.create_named_topic(&name, partitions, config).await;
         name
     }
 
-    pub(crate) async fn create_named(&self, name: &str, partitions: i32, config: &[(&str, &str)]) {
+    pub(crate) async fn create_named_topic(
+        &self,
+        name: &str,
+        partitions: i32,
+        config: &[(&str, &str)],
+    ) {
         Topics::named(&self.address, name).create("", partitions, 1, config).await;
     }
 
-    pub(crate) async fn delete(&self, topic: &str) {
+    pub(crate) async fn delete_topic(&self, topic: &str) {
         Topics::named(&self.address, topic).delete("").await;
     }
 

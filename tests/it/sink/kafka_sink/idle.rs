@@ -5,7 +5,7 @@ use std::time::Duration;
 use pgoutbox::internals::config::{CreateTopics, KafkaConfig, Secret};
 
 use super::broker::Broker;
-use super::first_bytes;
+use super::deduplicated_first_bytes;
 use super::setup::{self, event};
 use crate::common::proxy::Proxy;
 use crate::support::{Topics, kafka_brokers, wait_until};
@@ -15,8 +15,8 @@ async fn a_standby_without_topics_reconnects_after_an_outage() {
     let port = kafka_brokers().rsplit(':').next().unwrap().parse().unwrap();
     let mut proxy = Proxy::start_for_broker(port).await;
     let brokers = vec![format!("127.0.0.1:{}", proxy.port())];
-    let config = KafkaConfig { brokers, ..Broker::shared().config() };
-    let standby = setup::with(&config, &[]).await.expect("the sink starts");
+    let config = KafkaConfig { brokers, ..Broker::shared().sink_config() };
+    let standby = setup::start_with_config(&config, &[]).await.expect("the sink starts");
 
     proxy.close().await;
     wait_until("the disconnection", async || (!standby.is_connected()).then_some(())).await;
@@ -34,26 +34,26 @@ async fn a_deleted_idle_topic_is_created_only_for_its_next_event() {
 async fn delete_idle_topic(create_topics: Option<CreateTopics>) {
     let broker = Broker::shared();
     // The test does not create the topic, so that it gets the broker's default number of partitions both times.
-    let topic = broker.name();
+    let topic = broker.unused_topic_name();
     let properties = [("topic.metadata.refresh.interval.ms".to_owned(), Secret::new("200"))].into();
-    let config = KafkaConfig { properties, create_topics, ..broker.config() };
+    let config = KafkaConfig { properties, create_topics, ..broker.sink_config() };
     let topics = Topics::named(&kafka_brokers(), &topic);
-    let mut driver = setup::with(&config, &[]).await.expect("the sink starts");
+    let mut driver = setup::start_with_config(&config, &[]).await.expect("the sink starts");
     driver.push([event(&topic, "k", vec![0])]);
-    driver.run_to_end().await;
+    driver.run_until_settled().await;
 
     // The sink replaces its producer, which it reports as a reset.
     let resets = driver.resets;
-    broker.delete(&topic).await;
+    broker.delete_topic(&topic).await;
     driver.run_until("a producer without the topic", |driver| driver.resets > resets).await;
     // This is long enough for five metadata refreshes, none of which may recreate the topic.
     driver.run_for(Duration::from_secs(1)).await;
     let no_suffix = "";
     assert!(!topics.exists(no_suffix));
-    assert_eq!(driver.blocked(Some(&topic)), None);
+    assert_eq!(driver.blocked_code(Some(&topic)), None);
 
     driver.push((1..20).map(|number| event(&topic, "k", vec![number])));
-    driver.run_to_end().await;
-    assert_eq!(first_bytes(&broker, &topic), Vec::from_iter(1..20));
+    driver.run_until_settled().await;
+    assert_eq!(deduplicated_first_bytes(&broker, &topic), Vec::from_iter(1..20));
     driver.stop().await;
 }

@@ -15,7 +15,7 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tokio::time::{Instant, timeout};
 
 use super::broker::{Broker, Topic};
-use super::{first_occurrences, setup};
+use super::{deduplicated_numbers_by_key, setup};
 use crate::sink::driver::SinkDriver;
 use crate::support::{KafkaOptions, KafkaProxy, wait_until};
 
@@ -26,13 +26,13 @@ const THREE_DAYS: Duration = Duration::from_secs(3 * 24 * 60 * 60);
 async fn old_events_stay_in_order_when_the_broker_has_forgotten_their_producer() {
     let fixture = Fixture::new(1, THREE_DAYS).await;
     let mut driver = fixture.start_and_deliver_event_0().await;
-    fixture.forget_producer_and_refuse_event_1(&mut driver).await;
+    fixture.forget_producer_and_reject_event_1(&mut driver).await;
 
     driver.push(fixture.events(2..20));
     // A sink that does not wait for the response sends the later events in this time.
     driver.run_for(Duration::from_millis(500)).await;
     fixture.proxy.release_responses();
-    driver.run_to_end().await;
+    driver.run_until_settled().await;
 
     assert_eq!(fixture.numbers_in_topic(), Vec::from_iter(0..20));
     driver.stop().await;
@@ -42,7 +42,8 @@ async fn old_events_stay_in_order_when_the_broker_has_forgotten_their_producer()
 async fn the_brokers_producer_expiry_decides_which_events_are_old() {
     // With an expiry of 40 minutes, a record is old after 10 minutes instead of 30.
     let properties = vec![("producer.id.expiration.ms", "2400000".to_owned())];
-    let broker = Broker::with(&KafkaOptions { properties, ..KafkaOptions::default() }).await;
+    let broker =
+        Broker::start_dedicated(&KafkaOptions { properties, ..KafkaOptions::default() }).await;
     let mut fixture = Fixture::with_broker(broker, 1, Duration::ZERO).await;
     let mut driver = fixture.start_and_deliver_event_0().await;
 
@@ -58,13 +59,13 @@ async fn the_brokers_producer_expiry_decides_which_events_are_old() {
     assert_eq!(fixture.proxy.produced().requests, earlier_requests, "event 2 is old");
 
     fixture.proxy.release_responses();
-    driver.run_to_end().await;
+    driver.run_until_settled().await;
     assert_eq!(fixture.numbers_in_topic(), Vec::from_iter(0..4));
     driver.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn recent_events_stay_in_order_when_the_expiry_may_not_be_read() {
+async fn recent_events_stay_in_order_when_reading_the_expiry_is_denied() {
     let fixture = Fixture::new(1, Duration::ZERO).await;
     fixture.proxy.faults().denies_broker_settings = true;
     fixture.assert_order_survives_a_forgotten_producer().await;
@@ -81,17 +82,17 @@ async fn redpanda_gets_one_batch_at_a_time_and_a_long_request_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stated_expiry_allows_several_batches_when_the_brokers_hide_theirs() {
+async fn a_configured_expiry_allows_several_batches_when_the_brokers_hide_theirs() {
     let mut fixture = Fixture::new(1, Duration::ZERO).await;
     fixture.proxy.faults().denies_broker_settings = true;
-    fixture.stated_expiry = Some(THREE_DAYS);
+    fixture.configured_expiry = Some(THREE_DAYS);
     let mut driver = fixture.start_and_deliver_event_0().await;
 
     fixture.proxy.hold_responses();
     fixture.send(&mut driver, 1..2).await;
     fixture.send(&mut driver, 2..3).await;
     fixture.proxy.release_responses();
-    driver.run_to_end().await;
+    driver.run_until_settled().await;
 
     assert_eq!(fixture.proxy.produced().max_in_flight_per_partition, 2);
     assert_eq!(fixture.numbers_in_topic(), [0, 1, 2]);
@@ -103,11 +104,11 @@ async fn a_stated_expiry_allows_several_batches_when_the_brokers_hide_theirs() {
 async fn an_overtaken_event_of_an_evicted_producer_is_redelivered_with_all_later_ones() {
     let fixture = Fixture::new(1, Duration::ZERO).await;
     let mut driver = fixture.start_and_deliver_event_0().await;
-    fixture.forget_producer_and_refuse_event_1(&mut driver).await;
+    fixture.forget_producer_and_reject_event_1(&mut driver).await;
 
     fixture.send(&mut driver, 2..20).await;
     fixture.proxy.release_responses();
-    driver.run_to_end().await;
+    driver.run_until_settled().await;
 
     let numbers = fixture.numbers_in_topic();
     assert!(numbers.starts_with(&[0, 2]), "the broker must accept the gap: {numbers:?}");
@@ -122,7 +123,8 @@ async fn old_events_are_sent_in_large_batches_with_one_in_flight_per_partition()
     let fixture = Fixture::new(PARTITIONS, THREE_DAYS).await;
     fixture.proxy.faults().produce_latency = Duration::from_millis(10);
     let config = fixture.config(&[("batch.size", "8192")]);
-    let mut driver = setup::with(&config, &[&fixture.topic]).await.expect("the sink starts");
+    let mut driver =
+        setup::start_with_config(&config, &[&fixture.topic]).await.expect("the sink starts");
 
     for number in 0..EVENTS {
         // The period is prime, so that the large events fall on different partitions.
@@ -140,7 +142,7 @@ async fn old_events_are_sent_in_large_batches_with_one_in_flight_per_partition()
             driver.run_for(Duration::from_millis(5)).await;
         }
     }
-    driver.run_to_end().await;
+    driver.run_until_settled().await;
 
     let produced = fixture.proxy.produced();
     assert_eq!(produced.max_in_flight_per_partition, 1, "{produced:?}");
@@ -161,7 +163,7 @@ async fn a_broker_that_returns_no_offsets_gets_each_event_once() {
         for numbers in [0..1, 1..50, 50..51, 51..100] {
             driver.push(fixture.events(numbers));
             // A sink that redelivers these events would never finish.
-            let is_done = |driver: &SinkDriver| driver.unsettled() == 0 || driver.resets > 3;
+            let is_done = |driver: &SinkDriver| driver.unsettled_count() == 0 || driver.resets > 3;
             driver.run_until("the acknowledgements", is_done).await;
         }
 
@@ -173,7 +175,7 @@ async fn a_broker_that_returns_no_offsets_gets_each_event_once() {
 
 /// Azure Event Hubs answers like this when its throttling delay exceeds the request's timeout.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_policy_violation_with_a_throttle_time_closes_no_topic() {
+async fn a_policy_violation_with_a_throttle_time_blocks_no_topic() {
     let fixture = Fixture::new(1, Duration::ZERO).await;
     let mut driver = fixture.start_and_deliver_event_0().await;
     fixture.proxy.faults().throttle_time_ms = 1_000;
@@ -181,18 +183,18 @@ async fn a_policy_violation_with_a_throttle_time_closes_no_topic() {
 
     fixture.send(&mut driver, 1..20).await;
     let topic: &str = &fixture.topic;
-    let blocked = driver.run_until("a report", |driver| driver.blocked(Some(topic)).is_some());
+    let blocked = driver.run_until("a report", |driver| driver.blocked_code(Some(topic)).is_some());
     timeout(Duration::from_secs(5), blocked).await.ok();
-    assert_eq!(driver.blocked(Some(topic)), None);
+    assert_eq!(driver.blocked_code(Some(topic)), None);
     assert!(driver.poison.is_empty(), "{:?}", driver.poison);
 
     fixture.proxy.faults().produce_error = None;
     let throttling_ended = Instant::now();
-    driver.run_to_end().await;
+    driver.run_until_settled().await;
     let delay = throttling_ended.elapsed();
 
     assert!(delay < Duration::from_secs(10), "delivery ended after {delay:?}");
-    let numbers_by_key = first_occurrences(fixture.broker.read_keyed(topic));
+    let numbers_by_key = deduplicated_numbers_by_key(fixture.broker.read_keyed(topic));
     assert_eq!(numbers_by_key["k"], Vec::from_iter(0..20));
     driver.stop().await;
 }
@@ -201,11 +203,12 @@ async fn a_policy_violation_with_a_throttle_time_closes_no_topic() {
 async fn topics_are_checked_on_a_service_without_describe_configs() {
     let fixture = Fixture::new(1, Duration::ZERO).await;
     fixture.proxy.faults().lacks_describe_configs = true;
-    let missing = fixture.broker.name().to_string();
+    let missing = fixture.broker.unused_topic_name().to_string();
     let names = vec![fixture.topic.to_string(), missing.clone()];
 
     let config = fixture.config(&[]);
-    let found = cluster::cluster(&config, "test", names).await.expect("the brokers respond");
+    let found =
+        cluster::describe_cluster(&config, "test", names).await.expect("the brokers respond");
 
     assert_eq!(found.missing, [missing]);
     assert_eq!(found.topics.len(), 1);
@@ -214,7 +217,7 @@ async fn topics_are_checked_on_a_service_without_describe_configs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_trial_waits_out_the_connection_rate_limit_of_msk() {
+async fn a_probe_waits_out_the_connection_rate_limit_of_msk() {
     let fixture = Fixture::new(1, Duration::ZERO).await;
     fixture.proxy.faults().login_errors = vec!["[446c81dc]: Too many connects"; 2];
     let config = fixture.config(&[
@@ -224,7 +227,7 @@ async fn a_trial_waits_out_the_connection_rate_limit_of_msk() {
         ("sasl.password", "secret"),
     ]);
 
-    let driver = setup::trial(&config, &[&fixture.topic]).await.expect("the sink starts");
+    let driver = setup::start_as_probe(&config, &[&fixture.topic]).await.expect("the sink starts");
 
     assert!(fixture.proxy.faults().login_errors.is_empty());
     driver.stop().await;
@@ -239,7 +242,7 @@ struct Fixture {
     /// How far the events' timestamps are in the past.
     event_age: Duration,
     /// The sink's `producer_expiry`.
-    stated_expiry: Option<Duration>,
+    configured_expiry: Option<Duration>,
 }
 
 impl Fixture {
@@ -248,15 +251,15 @@ impl Fixture {
     }
 
     async fn with_broker(broker: Broker, partitions: u32, event_age: Duration) -> Self {
-        let topic = broker.create(partitions.try_into().unwrap(), &[]).await;
-        let proxy = KafkaProxy::start(&broker.config().brokers[0]).await;
-        Self { broker, proxy, topic, partitions, event_age, stated_expiry: None }
+        let topic = broker.create_topic(partitions.try_into().unwrap(), &[]).await;
+        let proxy = KafkaProxy::start(&broker.sink_config().brokers[0]).await;
+        Self { broker, proxy, topic, partitions, event_age, configured_expiry: None }
     }
 
     fn config(&self, properties: &[(&str, &str)]) -> KafkaConfig {
-        let mut config = self.broker.config();
+        let mut config = self.broker.sink_config();
         config.brokers = vec![self.proxy.address()];
-        config.producer_expiry = self.stated_expiry;
+        config.producer_expiry = self.configured_expiry;
         for &(name, value) in properties {
             config.properties.insert(name.to_owned(), Secret::new(value));
         }
@@ -264,7 +267,7 @@ impl Fixture {
     }
 
     async fn start(&self) -> SinkDriver {
-        setup::with(&self.config(&[]), &[&self.topic]).await.expect("the sink starts")
+        setup::start_with_config(&self.config(&[]), &[&self.topic]).await.expect("the sink starts")
     }
 
     /// Starts a sink and delivers one event. A lane sends one event at a time until its first acknowledgement, and the
@@ -272,13 +275,13 @@ impl Fixture {
     async fn start_and_deliver_event_0(&self) -> SinkDriver {
         let mut driver = self.start().await;
         driver.push(self.events(0..1));
-        driver.run_to_end().await;
+        driver.run_until_settled().await;
         driver
     }
 
     /// Makes the broker forget the producer, and sends event 1, which gets a retriable error that the proxy holds back.
     /// The event is alone in its batch, because librdkafka sends nothing behind five or more unacknowledged records.
-    async fn forget_producer_and_refuse_event_1(&self, driver: &mut SinkDriver) {
+    async fn forget_producer_and_reject_event_1(&self, driver: &mut SinkDriver) {
         self.proxy.faults().has_forgotten_producers = true;
         self.proxy.faults().next_produce_error = Some(Code::NotLeaderForPartition);
         self.proxy.hold_responses();
@@ -288,13 +291,13 @@ impl Fixture {
     /// Runs a sink, and checks that it sends no batch behind one that fails.
     async fn assert_order_survives_a_forgotten_producer(&self) {
         let mut driver = self.start_and_deliver_event_0().await;
-        self.forget_producer_and_refuse_event_1(&mut driver).await;
+        self.forget_producer_and_reject_event_1(&mut driver).await;
 
         driver.push(self.events(2..20));
         // In this time the sink reads the expiry. If it trusted the result, it would send the later events.
         driver.run_for(Duration::from_secs(3)).await;
         self.proxy.release_responses();
-        driver.run_to_end().await;
+        driver.run_until_settled().await;
 
         assert_eq!(self.numbers_in_topic(), Vec::from_iter(0..20));
         assert_eq!(self.proxy.produced().max_in_flight_per_partition, 1);

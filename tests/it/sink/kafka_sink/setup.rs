@@ -7,42 +7,48 @@ use std::sync::Arc;
 use pgoutbox::internals::config::KafkaConfig;
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::routing::{Destination, RoutedEvent};
-use pgoutbox::internals::sink::kafka::{KafkaSink, Start};
+use pgoutbox::internals::sink::kafka::{KafkaSink, KafkaStartOptions};
 
 use super::broker::{Broker, Topic};
-use crate::sink::driver::{Policy, SinkDriver, routed};
+use crate::sink::driver::{Policy, SinkDriver, routed_event};
 
 pub(crate) async fn start(broker: &Broker, topics: &[&Topic]) -> SinkDriver {
-    with(&broker.config(), topics).await.expect("the sink starts")
+    start_with_config(&broker.sink_config(), topics).await.expect("the sink starts")
 }
 
 /// Starts a sink as `pgoutbox check` does, so that a problem such as a missing topic fails the start.
-pub(crate) async fn trial(config: &KafkaConfig, topics: &[&Topic]) -> Result<SinkDriver, Failure> {
+pub(crate) async fn start_as_probe(
+    config: &KafkaConfig,
+    topics: &[&Topic],
+) -> Result<SinkDriver, Failure> {
     let is_probe = true;
-    started(config, topics, is_probe).await
+    start_driver(config, topics, is_probe).await
 }
 
 /// Starts a sink as a running relay does.
-pub(crate) async fn with(config: &KafkaConfig, topics: &[&Topic]) -> Result<SinkDriver, Failure> {
+pub(crate) async fn start_with_config(
+    config: &KafkaConfig,
+    topics: &[&Topic],
+) -> Result<SinkDriver, Failure> {
     let is_probe = false;
-    started(config, topics, is_probe).await
+    start_driver(config, topics, is_probe).await
 }
 
-async fn started(
+async fn start_driver(
     config: &KafkaConfig,
     topics: &[&Topic],
     is_probe: bool,
 ) -> Result<SinkDriver, Failure> {
     let topics = &Vec::from_iter(topics.iter().map(ToString::to_string));
     SinkDriver::new(Policy::Park, |mailbox, metrics| {
-        KafkaSink::start(Start {
+        KafkaSink::start(KafkaStartOptions {
             config,
             name: "kafka",
             client_id: "pgoutbox:test",
             window_bytes: 1 << 20,
             max_event_size: 1 << 20,
             topics,
-            is_trial: is_probe,
+            is_dry_run: is_probe,
             needs_broker: true,
             mailbox,
             metrics,
@@ -54,6 +60,6 @@ async fn started(
 pub(crate) fn event(topic: &Topic, key: &str, value: Vec<u8>) -> RoutedEvent {
     RoutedEvent {
         key: Some(key.to_owned().into()),
-        ..routed(Destination::Topic(Arc::clone(topic)), "id", value)
+        ..routed_event(Destination::Topic(Arc::clone(topic)), "id", value)
     }
 }

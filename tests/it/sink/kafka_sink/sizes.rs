@@ -6,18 +6,21 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pgoutbox::internals::failure::{Class, Failure};
+use pgoutbox::internals::failure::{Failure, FailureClass};
 use pgoutbox::internals::routing::RoutedEvent;
 
 use super::broker::{Broker, Topic};
 use super::setup::{self, event};
-use super::{TOO_LARGE, compressing, first_occurrences, noise, small_topic};
+use super::{
+    OVERSIZED_BYTES, deduplicated_numbers_by_key, incompressible_text, lz4_config,
+    size_limited_topic,
+};
 use crate::sink::driver::Policy;
 
 /// Builds an event whose value begins with `number`. It is oversized if the number ends in 3.
-fn numbered(topic: &Topic, number: u64) -> RoutedEvent {
+fn numbered_event(topic: &Topic, number: u64) -> RoutedEvent {
     let mut value = format!("{number}|").into_bytes();
-    value.resize(if number % 10 == 3 { TOO_LARGE } else { 50 }, b'.');
+    value.resize(if number % 10 == 3 { OVERSIZED_BYTES } else { 50 }, b'.');
     event(topic, &key(number), value)
 }
 
@@ -30,26 +33,30 @@ fn key(number: u64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a10_one_in_ten_too_large_costs_no_producer() {
+async fn oversized_events_are_parked_without_replacing_the_producer() {
     let broker = Broker::shared();
-    let topic = small_topic(&broker, 3).await;
+    let topic = size_limited_topic(&broker, 3).await;
     let mut driver = setup::start(&broker, &[&topic]).await;
     driver.policy = Policy::Park;
     driver.push([event(&topic, "first", b"0|".to_vec())]);
-    driver.run_to_end().await;
+    driver.run_until_settled().await;
 
     let resets_before = driver.resets;
     for number in 0..2000 {
-        driver.push([numbered(&topic, number)]);
+        driver.push([numbered_event(&topic, number)]);
     }
-    driver.run_to_end().await;
-    assert_eq!((driver.resets, driver.parked()), (resets_before, 200), "no producer was replaced");
+    driver.run_until_settled().await;
+    assert_eq!(
+        (driver.resets, driver.parked_count()),
+        (resets_before, 200),
+        "no producer was replaced"
+    );
 
     // The sink discovers a higher limit without an operator's request.
-    broker.configure(&topic, &[("max.message.bytes", "5000")]).await;
-    while driver.parked() > 0 {
-        driver.retry();
-        driver.run_to_end().await;
+    broker.configure_topic(&topic, &[("max.message.bytes", "5000")]).await;
+    while driver.parked_count() > 0 {
+        driver.retry_parked();
+        driver.run_until_settled().await;
         driver.run_for(Duration::from_millis(200)).await;
     }
     assert_eq!(driver.resets, resets_before);
@@ -57,60 +64,63 @@ async fn a10_one_in_ten_too_large_costs_no_producer() {
     for number in 0..2000 {
         expected.entry(key(number)).or_default().push(number);
     }
-    assert_eq!(first_occurrences(broker.read_keyed(&topic)), expected);
+    assert_eq!(deduplicated_numbers_by_key(broker.read_keyed(&topic)), expected);
     driver.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a10_the_limit_is_known_to_the_byte() {
+async fn the_sink_and_the_broker_agree_on_the_size_limit_to_the_byte() {
     let broker = Broker::shared();
-    let topic = small_topic(&broker, 1).await;
+    let topic = size_limited_topic(&broker, 1).await;
     let mut driver = setup::start(&broker, &[&topic]).await;
     driver.policy = Policy::Drop;
-    driver.push([event(&topic, "k", noise(1))]);
-    driver.run_to_end().await;
+    driver.push([event(&topic, "k", incompressible_text(1))]);
+    driver.run_until_settled().await;
 
     // Find the largest value that the sink accepts. The limit also covers the record's overhead.
     let resets_before = driver.resets;
-    driver.push((1850..2000).map(|length| event(&topic, "k", noise(length))));
-    driver.run_to_end().await;
+    driver.push((1850..2000).map(|length| event(&topic, "k", incompressible_text(length))));
+    driver.run_until_settled().await;
     assert_eq!(driver.resets, resets_before, "no broker has refused anything");
     let largest = broker.read(&topic).iter().map(|(_, value)| value.len()).max();
     let largest = largest.expect("some fit");
     assert!(largest > 1900, "{largest}");
-    assert!(driver.poison.iter().all(|(_, failure)| failure.class() == Class::Poison));
+    assert!(driver.poison.iter().all(|(_, failure)| failure.class() == FailureClass::Poison));
     driver.stop().await;
 
     // A compressing sink leaves the decision to the broker, which rejects only the second of these two events.
-    let mut driver = setup::with(&compressing(&broker), &[&topic]).await.expect("the sink starts");
+    let mut driver =
+        setup::start_with_config(&lz4_config(&broker), &[&topic]).await.expect("the sink starts");
     driver.policy = Policy::Drop;
-    driver.push([largest, largest + 1].map(|length| event(&topic, "k", noise(length))));
-    driver.run_to_end().await;
+    driver
+        .push([largest, largest + 1].map(|length| event(&topic, "k", incompressible_text(length))));
+    driver.run_until_settled().await;
     let rejected: Vec<u64> = driver.poison.iter().map(|(id, _)| *id).collect();
     assert_eq!(rejected, [1], "the broker agrees");
     driver.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a10_compressed_events_are_judged_by_the_broker_now_and_then() {
+async fn only_a_few_oversized_compressed_events_are_tried_on_the_broker() {
     let broker = Broker::shared();
-    let topic = small_topic(&broker, 3).await;
-    let mut driver = setup::with(&compressing(&broker), &[&topic]).await.expect("the sink starts");
+    let topic = size_limited_topic(&broker, 3).await;
+    let mut driver =
+        setup::start_with_config(&lz4_config(&broker), &[&topic]).await.expect("the sink starts");
     driver.policy = Policy::Park;
-    driver.push([event(&topic, "k", vec![b'.'; 20 * TOO_LARGE])]);
-    driver.run_to_end().await;
-    assert_eq!(driver.settled(), 1, "compressed, it is small");
+    driver.push([event(&topic, "k", vec![b'.'; 20 * OVERSIZED_BYTES])]);
+    driver.run_until_settled().await;
+    assert_eq!(driver.settled_count(), 1, "compressed, it is small");
 
     // One event in ten is now oversized even after compression.
     let resets_before = driver.resets;
     for number in 0..1000 {
         driver.push([match number % 10 {
-            3 => event(&topic, &key(number), noise(TOO_LARGE)),
-            _ => numbered(&topic, number),
+            3 => event(&topic, &key(number), incompressible_text(OVERSIZED_BYTES)),
+            _ => numbered_event(&topic, number),
         }]);
     }
-    driver.run_to_end().await;
-    assert_eq!(driver.parked(), 100);
+    driver.run_until_settled().await;
+    assert_eq!(driver.parked_count(), 100);
     assert!(
         driver.resets - resets_before < 20,
         "{} producers for a hundred",
@@ -118,9 +128,9 @@ async fn a10_compressed_events_are_judged_by_the_broker_now_and_then() {
     );
 
     // Those that the broker rejected are poison. The sink only suspects the others, and does not send them.
-    let is_poison = |failure: &Failure| failure.class() == Class::Poison;
+    let is_poison = |failure: &Failure| failure.class() == FailureClass::Poison;
     assert!(driver.poison.iter().any(|(_, failure)| is_poison(failure)));
     let suspected = driver.poison.iter().find(|(_, failure)| !is_poison(failure));
-    assert_eq!(suspected.and_then(|(_, failure)| failure.peer_code()), Some("maybe_too_large"));
+    assert_eq!(suspected.and_then(|(_, failure)| failure.error_code()), Some("maybe_too_large"));
     driver.stop().await;
 }

@@ -5,29 +5,29 @@ use std::time::Duration;
 use pgoutbox::internals::config::{
     KafkaConfig, KafkaTokens, OidcClient, Secret, SecretCommand, TlsFiles, TokenSource,
 };
-use pgoutbox::internals::failure::Class;
+use pgoutbox::internals::failure::FailureClass;
 use serde_json::json;
 
 use super::broker::Broker;
-use super::login::{delivers, refusal};
+use super::login::{assert_delivers, expect_start_failure};
 use super::setup::{self, event};
 use crate::support::{
     Database, KafkaListener, KafkaOptions, PrivateKafka, Reader, Relay as Program, Server,
-    Settings, TokenCheck, TokenServer, Topics, wait_while_moving,
+    Settings, TokenCheck, TokenServer, Topics, wait_while_progressing,
 };
 
 /// All cases share one broker, because a broker is slow to start. The valid client secret is `hush hush`, and no
 /// failure may reveal a secret or a command's output.
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_let_the_relay_in_and_are_renewed_while_it_is_idle() {
+async fn tokens_authenticate_the_sink_and_are_renewed_while_it_is_idle() {
     let token_lifetime = Duration::from_secs(8);
     let server = TokenServer::start(token_lifetime).await;
     let tokens = Some(TokenCheck::Keys(server.keys()));
-    let broker = Broker::with(&KafkaOptions { tokens, ..KafkaOptions::default() }).await;
+    let broker = Broker::start_dedicated(&KafkaOptions { tokens, ..KafkaOptions::default() }).await;
     let config = |source| {
         let properties =
             [("security.protocol", "sasl_plaintext"), ("sasl.mechanism", "OAUTHBEARER")];
-        let config = broker.config_of(KafkaListener::Token, &properties);
+        let config = broker.sink_config_for_listener(KafkaListener::Token, &properties);
         KafkaConfig { tokens: Some(KafkaTokens { source, extensions: vec![] }), ..config }
     };
     let command_config = |line: &str| {
@@ -45,21 +45,22 @@ async fn tokens_let_the_relay_in_and_are_renewed_while_it_is_idle() {
     };
 
     // The broker accepts only tokens for the audience `kafka`.
-    delivers(&broker, &command_config(&format!("echo {}", server.token("kafka")))).await;
+    assert_delivers(&broker, &command_config(&format!("echo {}", server.token("kafka")))).await;
 
-    let topic = broker.create(1, &[]).await;
-    let mut driver =
-        setup::with(&oidc_config("hush hush"), &[&topic]).await.expect("the sink starts");
+    let topic = broker.create_topic(1, &[]).await;
+    let mut driver = setup::start_with_config(&oidc_config("hush hush"), &[&topic])
+        .await
+        .expect("the sink starts");
     driver.push([event(&topic, "k", vec![1])]);
-    driver.run_to_end().await;
+    driver.run_until_settled().await;
     // Once five tokens have been issued, the sink's first two SASL sessions have expired.
-    wait_while_moving("tokens to be renewed", async || match server.given() {
+    wait_while_progressing("tokens to be renewed", async || match server.issued_count() {
         issued if issued >= 5 => Ok(()),
         issued => Err(issued),
     })
     .await;
     driver.push([event(&topic, "k", vec![2])]);
-    driver.run_to_end().await;
+    driver.run_until_settled().await;
     assert_eq!((broker.read(&topic).len(), driver.resets), (2, 0));
     driver.stop().await;
 
@@ -68,8 +69,8 @@ async fn tokens_let_the_relay_in_and_are_renewed_while_it_is_idle() {
         (oidc_config("hush"), "did not issue a token to client `relay`: invalid_client"),
         (command_config(&format!("echo {}", server.token("others"))), "rejected the token"),
     ] {
-        let failure = refusal(&config).await;
-        assert_eq!(failure.class(), Class::Fixable, "{failure}");
+        let failure = expect_start_failure(&config).await;
+        assert_eq!(failure.class(), FailureClass::Fixable, "{failure}");
         let text = format!("{failure} {}", failure.known_fix().unwrap_or_default());
         assert!(text.contains(expected) && !text.contains("hush"), "{text}");
     }
@@ -77,7 +78,7 @@ async fn tokens_let_the_relay_in_and_are_renewed_while_it_is_idle() {
 
 /// The broker imitates Amazon MSK: it recomputes the URL's signature, with the secret access key `hush`.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_url_signed_with_aws_credentials_lets_the_relay_in() {
+async fn a_url_signed_with_aws_credentials_authenticates_the_relay() {
     let tokens = Some(TokenCheck::SignedUrls);
     let kafka = PrivateKafka::start(&KafkaOptions { tokens, ..KafkaOptions::default() }).await;
     let topics = Topics::new(&kafka.brokers(), "msk");

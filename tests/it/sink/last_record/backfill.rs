@@ -8,23 +8,23 @@
 
 use serde_json::json;
 
-use super::{Scene, XID, without_and_with};
+use super::{ADD_XID_COLUMN, Fixture, run_without_and_with_sabotage};
 use crate::common::webhook_server::HANG;
 use crate::support::{Relay, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_streamed_event_is_followed_by_the_backfilled_rest_of_its_key() {
-    let run = async |fixture: Scene| {
-        fixture.republish().await;
-        fixture.write(1..=3).await;
+    let run = async |fixture: Fixture| {
+        fixture.drop_and_readd_to_publication().await;
+        fixture.insert_events(1..=3).await;
         fixture.outbox.database.sql().run("DELETE FROM outbox WHERE seq = 2").await;
-        let _relay = fixture.start();
-        fixture.wait_for(2).await;
-        fixture.history().await
+        let _relay = fixture.start_relay();
+        fixture.wait_for_delivery(2).await;
+        fixture.delivery_history().await
     };
     // The backfill sends 1 and 3. The slot then sends the deleted 2, so it must also repeat 3.
     assert_eq!(
-        without_and_with("suppress_per_event", "wal", XID, run).await,
+        run_without_and_with_sabotage("suppress_per_event", "wal", ADD_XID_COLUMN, run).await,
         (vec![1, 3, 2, 3], vec![1, 3, 2])
     );
 }
@@ -32,72 +32,72 @@ async fn a_streamed_event_is_followed_by_the_backfilled_rest_of_its_key() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backfill_repeats_an_updated_row_with_the_rest_of_its_key() {
     let no_ddl = "SELECT";
-    let fixture = Scene::new("wal", no_ddl).await;
+    let fixture = Fixture::new("wal", no_ddl).await;
     let mut relay = Relay::streaming(&fixture.outbox.settings).await;
-    fixture.write(1..=3).await;
-    fixture.outbox.settle([]).await;
+    fixture.insert_events(1..=3).await;
+    fixture.outbox.wait_settled_with_parked([]).await;
     relay.terminate().await;
 
     fixture.outbox.database.sql().run("UPDATE outbox SET type = type WHERE seq = 2").await;
-    fixture.republish().await;
-    let _relay = fixture.start();
-    let history = fixture.history().await;
+    fixture.drop_and_readd_to_publication().await;
+    let _relay = fixture.start_relay();
+    let history = fixture.delivery_history().await;
     assert!(history[3..].ends_with(&[2, 3]), "{history:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backfill_is_repeated_after_a_streamed_row_from_before_its_gap() {
-    let run = async |fixture: Scene| {
+    let run = async |fixture: Fixture| {
         let sql = fixture.outbox.database.sql();
         let name = fixture.outbox.database.name();
-        fixture.write([1]).await;
+        fixture.insert_events([1]).await;
         sql.run(&format!("DELETE FROM outbox; ALTER PUBLICATION {name} DROP TABLE outbox")).await;
-        fixture.write([2]).await;
+        fixture.insert_events([2]).await;
         sql.run(&format!("ALTER PUBLICATION {name} ADD TABLE outbox")).await;
-        let _relay = fixture.start();
+        let _relay = fixture.start_relay();
         // Wait until the slot has passed the gap, and the table is no longer pinned.
         fixture.wait_for_row(r#"SELECT 1 FROM pgoutbox.relay WHERE resend @? '$.tables.* ? (@.closed_gap.stage == "passed" && !exists(@.pin))'"#).await;
-        fixture.history().await
+        fixture.delivery_history().await
     };
     // The backfill sends 2 and the slot sends 1, so only a second backfill can end the key on 2.
     assert_eq!(
-        without_and_with("never_repeat_backfill", "wal", XID, run).await,
+        run_without_and_with_sabotage("never_repeat_backfill", "wal", ADD_XID_COLUMN, run).await,
         (vec![2, 1, 2], vec![2, 1])
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_keeps_the_rows_of_a_backfill_that_will_be_repeated() {
-    let mut fixture = Scene::new("wal", XID).await;
-    fixture.set("sinks.out.http.timeout", json!("5m"));
+    let mut fixture = Fixture::new("wal", ADD_XID_COLUMN).await;
+    fixture.set_config("sinks.out.http.timeout", json!("5m"));
     let sql = fixture.outbox.database.sql();
     let name = fixture.outbox.database.name();
-    fixture.write([1]).await;
+    fixture.insert_events([1]).await;
     sql.run(&format!("DELETE FROM outbox; GRANT DELETE ON outbox TO {name}; ALTER PUBLICATION {name} DROP TABLE outbox")).await;
-    fixture.write([2]).await;
+    fixture.insert_events([2]).await;
     sql.run(&format!("ALTER PUBLICATION {name} ADD TABLE outbox")).await;
 
-    fixture.respond(|n| if n == 1 { HANG } else { 204 });
-    let _relay = fixture.start();
+    fixture.respond_by_event_number(|n| if n == 1 { HANG } else { 204 });
+    let _relay = fixture.start_relay();
     fixture.wait_for_row(r#"SELECT 1 FROM pgoutbox.relay WHERE resend @@ '$.tables.*.closed_gap.stage == "must_repeat"'"#).await;
-    fixture.expect(0, "clean --keep 1ms", "has not published");
+    fixture.assert_exit_and_output(0, "clean --keep 1ms", "has not published");
     assert_eq!(sql.value("SELECT count(*) FROM outbox").await.unwrap(), "1");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wait_and_drop_count_a_backfill_that_must_be_repeated() {
-    let mut fixture = Scene::new("wal", XID).await;
-    fixture.set("monitor", json!({"interval": "10m"}));
+    let mut fixture = Fixture::new("wal", ADD_XID_COLUMN).await;
+    fixture.set_config("monitor", json!({"interval": "10m"}));
     let sql = fixture.outbox.database.sql();
     let name = fixture.outbox.database.name();
-    fixture.write([1]).await;
+    fixture.insert_events([1]).await;
     sql.run(&format!("DELETE FROM outbox; ALTER PUBLICATION {name} DROP TABLE outbox")).await;
-    fixture.write([2]).await;
+    fixture.insert_events([2]).await;
     sql.run(&format!("ALTER PUBLICATION {name} ADD TABLE outbox")).await;
 
-    let mut relay = fixture.start();
-    fixture.wait_for(1).await;
-    fixture.expect(0, "wait", "");
+    let mut relay = fixture.start_relay();
+    fixture.wait_for_delivery(1).await;
+    fixture.assert_exit_and_output(0, "wait", "");
     assert_eq!(*fixture.accepted.lock(), [2, 1, 2]);
     relay.terminate().await;
 
@@ -110,45 +110,45 @@ async fn wait_and_drop_count_a_backfill_that_must_be_repeated() {
                epoch = pg_current_xact_id()::text::bigint WHERE slot LIKE '%/state'"#
         ))
         .await;
-        fixture.expect(code, &drop, text);
+        fixture.assert_exit_and_output(code, &drop, text);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backfill_is_repeated_if_the_slot_is_lost_while_it_repeats_a_key() {
-    let run = async |mut fixture: Scene| {
-        fixture.set("sinks.out.http.timeout", json!("5m"));
+    let run = async |mut fixture: Fixture| {
+        fixture.set_config("sinks.out.http.timeout", json!("5m"));
         let sql = fixture.outbox.database.sql();
         let name = fixture.outbox.database.name();
-        fixture.republish().await;
-        fixture.write(1..=3).await;
+        fixture.drop_and_readd_to_publication().await;
+        fixture.insert_events(1..=3).await;
         sql.run("DELETE FROM outbox WHERE seq < 3").await;
 
         // The backfill sends 3. The slot sends 1, and is lost before it gets to repeat 3.
-        fixture.respond(|n| if n == 2 { HANG } else { 204 });
-        let mut relay = fixture.start();
-        fixture.wait_for(1).await;
+        fixture.respond_by_event_number(|n| if n == 2 { HANG } else { 204 });
+        let mut relay = fixture.start_relay();
+        fixture.wait_for_delivery(1).await;
         relay.kill();
         let drop_slot = format!("SELECT pg_drop_replication_slot('{name}')");
         wait_until("a free slot", async || sql.try_run(&drop_slot).await.ok()).await;
 
-        fixture.respond(|_| 204);
-        fixture.expect(0, "recover", "");
-        let _relay = fixture.start();
-        fixture.history().await
+        fixture.respond_by_event_number(|_| 204);
+        fixture.assert_exit_and_output(0, "recover", "");
+        let _relay = fixture.start_relay();
+        fixture.delivery_history().await
     };
     assert_eq!(
-        without_and_with("never_repeat_backfill", "wal", XID, run).await,
+        run_without_and_with_sabotage("never_repeat_backfill", "wal", ADD_XID_COLUMN, run).await,
         (vec![3, 1, 3], vec![3, 1])
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_parked_row_is_backfilled_again_after_an_earlier_row_of_its_key() {
-    let fixture = Scene::new("wal", XID).await;
-    fixture.respond(|n| if n == 2 { 422 } else { 204 });
+    let fixture = Fixture::new("wal", ADD_XID_COLUMN).await;
+    fixture.respond_by_event_number(|n| if n == 2 { 422 } else { 204 });
     let mut relay = Relay::streaming(&fixture.outbox.settings).await;
-    fixture.write(1..=3).await;
+    fixture.insert_events(1..=3).await;
     fixture.wait_for_row("SELECT 1 FROM pgoutbox.parked HAVING count(*) = 2").await;
     // Wait until the slot has confirmed both parked events, so that it will not send them again.
     fixture.wait_for_row("SELECT 1 FROM pg_replication_slots, pgoutbox.parked WHERE slot_name = slot HAVING bool_and(confirmed_flush_lsn > commit_lsn)").await;
@@ -156,11 +156,11 @@ async fn a_parked_row_is_backfilled_again_after_an_earlier_row_of_its_key() {
 
     // Event 3 now exists only in the parking table, so event 2 must stay parked ahead of it.
     fixture.outbox.database.sql().run("DELETE FROM outbox WHERE seq = 3").await;
-    fixture.expect(0, "recover --all", "");
-    let _relay = fixture.start();
+    fixture.assert_exit_and_output(0, "recover --all", "");
+    let _relay = fixture.start_relay();
     fixture.wait_for_row("SELECT 1 FROM pgoutbox.parked HAVING count(*) > 2").await;
 
-    fixture.respond(|_| 204);
-    fixture.expect(0, "parked retry --all", "");
-    assert_eq!(fixture.history().await, [1, 2, 3, 1, 2]);
+    fixture.respond_by_event_number(|_| 204);
+    fixture.assert_exit_and_output(0, "parked retry --all", "");
+    assert_eq!(fixture.delivery_history().await, [1, 2, 3, 1, 2]);
 }

@@ -7,21 +7,21 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
-use super::{Scene, XID};
+use super::{ADD_XID_COLUMN, Fixture};
 use crate::support::Relay;
 
 /// The commit of the last release that did not record incomplete keys.
-const RELEASE: &str = "c7366a4d";
+const OLD_RELEASE: &str = "c7366a4d";
 
 // These are indexes into the result of `old_and_new_binaries`.
 const OLD: usize = 0;
 const NEW: usize = 1;
 
 /// Returns the old release's binary and the current one, or `None` if `PGOUTBOX_RELEASE` selects another release.
-fn programs(fixture: &Scene) -> Option<[PathBuf; 2]> {
-    let old = PathBuf::from(env::var("PGOUTBOX_RELEASES").unwrap()).join(RELEASE);
+fn old_and_new_binaries(fixture: &Fixture) -> Option<[PathBuf; 2]> {
+    let old = PathBuf::from(env::var("PGOUTBOX_RELEASES").unwrap()).join(OLD_RELEASE);
     let selected = env::var("PGOUTBOX_RELEASE").unwrap_or_default();
-    let is_selected = selected.is_empty() || selected == RELEASE;
+    let is_selected = selected.is_empty() || selected == OLD_RELEASE;
     is_selected.then(|| [old, fixture.outbox.settings.program.clone()])
 }
 
@@ -35,22 +35,22 @@ async fn either_release_completes_a_resend_of_the_other() {
         ([OLD, NEW, NEW], "resend"),
         ([OLD, NEW, OLD], "resend --cancel"),
     ] {
-        let mut fixture = Scene::new("wal", XID).await;
-        let Some(programs) = programs(&fixture) else { return };
+        let mut fixture = Fixture::new("wal", ADD_XID_COLUMN).await;
+        let Some(programs) = old_and_new_binaries(&fixture) else { return };
         fixture.outbox.settings.program.clone_from(&programs[sequence[0]]);
-        let mut relay = fixture.delivered(40).await;
+        let mut relay = fixture.start_and_deliver(40).await;
 
-        fixture.expect(0, "resend --all --rate 4 --no-wait", "");
+        fixture.assert_exit_and_output(0, "resend --all --rate 4 --no-wait", "");
         for (event, next) in [(8, sequence[1]), (20, sequence[2])] {
-            fixture.wait_for(event).await;
+            fixture.wait_for_delivery(event).await;
             relay.kill();
             fixture.outbox.settings.program.clone_from(&programs[next]);
             relay = Relay::streaming(&fixture.outbox.settings).await;
         }
 
-        fixture.expect(0, command, "");
+        fixture.assert_exit_and_output(0, command, "");
         fixture.outbox.settings.program.clone_from(&programs[NEW]);
-        fixture.assert_complete(40);
+        fixture.assert_key_ends_on(40);
         assert!((1..=40).all(|n| fixture.accepted.lock().contains(&n)));
     }
 }
@@ -58,41 +58,41 @@ async fn either_release_completes_a_resend_of_the_other() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the released binaries: make test-upgrade"]
 async fn the_old_command_fails_for_an_incomplete_key_and_the_old_relay_keeps_it() {
-    let mut fixture = Scene::new("wal", XID).await;
-    let Some([old, new]) = programs(&fixture) else { return };
-    let mut relay = fixture.delivered(2).await;
-    fixture.respond(|n| if n == 2 { 422 } else { 204 });
+    let mut fixture = Fixture::new("wal", ADD_XID_COLUMN).await;
+    let Some([old, new]) = old_and_new_binaries(&fixture) else { return };
+    let mut relay = fixture.start_and_deliver(2).await;
+    fixture.respond_by_event_number(|n| if n == 2 { 422 } else { 204 });
 
     fixture.outbox.settings.program = old;
-    fixture.expect(1, "resend --all", "1 key");
+    fixture.assert_exit_and_output(1, "resend --all", "1 key");
     relay.terminate().await;
     fixture.init();
     let _relay = Relay::streaming(&fixture.outbox.settings).await;
-    fixture.expect(0, "clean --keep 1ms", "2 rows");
+    fixture.assert_exit_and_output(0, "clean --keep 1ms", "2 rows");
 
     fixture.outbox.settings.program = new;
-    fixture.expect(0, "resend --dismiss --reason test", "order/a");
+    fixture.assert_exit_and_output(0, "resend --dismiss --reason test", "order/a");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the released binaries: make test-upgrade"]
 async fn either_release_delivers_a_parked_dead_letter_of_the_other() {
     for (first, second) in [(OLD, NEW), (NEW, OLD)] {
-        let mut fixture = Scene::new("wal", XID).await;
-        let Some(programs) = programs(&fixture) else { return };
-        fixture.set("routes.0.dead_letter", json!({"path": "/dead"}));
-        fixture.respond_with_letters(|_| 422, 404);
+        let mut fixture = Fixture::new("wal", ADD_XID_COLUMN).await;
+        let Some(programs) = old_and_new_binaries(&fixture) else { return };
+        fixture.set_config("routes.0.dead_letter", json!({"path": "/dead"}));
+        fixture.respond_with_dead_letter_status(|_| 422, 404);
         fixture.outbox.settings.program.clone_from(&programs[first]);
         let mut relay = Relay::streaming(&fixture.outbox.settings).await;
-        fixture.write([1]).await;
-        fixture.outbox.settle([1]).await;
+        fixture.insert_events([1]).await;
+        fixture.outbox.wait_settled_with_parked([1]).await;
         relay.terminate().await;
 
         // The route still rejects the event, but the dead-letter path now accepts it.
-        fixture.respond(|_| 422);
+        fixture.respond_by_event_number(|_| 422);
         fixture.outbox.settings.program.clone_from(&programs[second]);
-        let _relay = fixture.start();
-        fixture.outbox.settle([]).await;
+        let _relay = fixture.start_relay();
+        fixture.outbox.wait_settled_with_parked([]).await;
         assert!(fixture.server.read(0)[0].destination.contains("/dead"));
     }
 }

@@ -9,18 +9,20 @@ use lapin::types::{AMQPValue, ShortString};
 use serde_json::json;
 
 use super::setup::{self, config, event};
-use crate::support::{EXCHANGE, Message, QueueKind, Rabbit, RabbitReader, RabbitVersion, sized};
+use crate::support::{
+    EXCHANGE, Message, QueueKind, Rabbit, RabbitReader, RabbitVersion, small_unless_soak,
+};
 
 quick!(
-    a15_what_no_queue_takes_is_never_acknowledged,
-    events_of_a_key_that_are_out_together_keep_their_order
+    an_unroutable_event_is_not_acknowledged_until_a_queue_is_bound,
+    events_of_a_key_that_are_in_flight_together_keep_their_order
 );
 on_rabbitmq!(
     every_event_arrives_once_and_in_the_order_of_its_key,
-    a_message_has_what_the_event_has,
-    a15_a_window_of_returns_is_told_apart,
-    a31_a_nack_holds_back_its_key_alone,
-    a31_a_full_queue_beside_a_roomy_one_nacks
+    a_message_carries_the_body_properties_and_headers_of_its_event,
+    returns_are_matched_to_their_events_among_many_in_flight,
+    a_nack_holds_back_only_its_own_key,
+    a_message_is_nacked_if_one_of_its_queues_is_full
 );
 
 async fn every_event_arrives_once_and_in_the_order_of_its_key(version: RabbitVersion) {
@@ -28,15 +30,15 @@ async fn every_event_arrives_once_and_in_the_order_of_its_key(version: RabbitVer
         let rabbit = Rabbit::create(version, "arrives");
         rabbit.create_layout(kind);
         let mut driver = setup::start(rabbit.relay_url()).await;
-        let count = sized(1000, 3000);
-        driver.push((0..count as u64).map(|number| numbered("order", number, number % 50)));
-        driver.run_to_end().await;
+        let count = small_unless_soak(1000, 3000);
+        driver.push((0..count as u64).map(|number| numbered_event("order", number, number % 50)));
+        driver.run_until_settled().await;
         assert_eq!((driver.acked.len(), driver.resets, driver.returned.len()), (count, 0, 0));
 
         let mut reader = RabbitReader::new(&rabbit, &["order"]).await;
         let messages = reader.read_count(count).await;
         assert_eq!(messages.len(), count, "no copies");
-        for (key, numbers) in by_key(messages, 50) {
+        for (key, numbers) in numbers_by_key(messages, 50) {
             let expected: Vec<u64> = (0..count as u64 / 50).map(|step| step * 50 + key).collect();
             assert_eq!(numbers, expected, "{kind:?}");
         }
@@ -44,22 +46,22 @@ async fn every_event_arrives_once_and_in_the_order_of_its_key(version: RabbitVer
     }
 }
 
-async fn events_of_a_key_that_are_out_together_keep_their_order(version: RabbitVersion) {
+async fn events_of_a_key_that_are_in_flight_together_keep_their_order(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "together");
     rabbit.create_layout(QueueKind::Quorum);
     let mut config = config(&[rabbit.relay_url()]);
     config.max_unsettled_per_key = 100;
-    let mut driver = setup::with(&config, &[]).await.expect("the sink starts");
-    driver.push((0..2000).map(|number| numbered("order", number, number % 2)));
-    driver.run_to_end().await;
+    let mut driver = setup::start_with_config(&config, &[]).await.expect("the sink starts");
+    driver.push((0..2000).map(|number| numbered_event("order", number, number % 2)));
+    driver.run_until_settled().await;
     let mut reader = RabbitReader::new(&rabbit, &["order"]).await;
-    let numbers = by_key(reader.read_to_end().await, 2);
+    let numbers = numbers_by_key(reader.read_to_end().await, 2);
     assert!(numbers[&0].iter().copied().eq((0..2000).step_by(2)));
     assert!(numbers[&1].iter().copied().eq((1..2000).step_by(2)));
     driver.stop().await;
 }
 
-async fn a_message_has_what_the_event_has(version: RabbitVersion) {
+async fn a_message_carries_the_body_properties_and_headers_of_its_event(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "message");
     rabbit.create_layout(QueueKind::Quorum);
     let mut driver = setup::start(rabbit.relay_url()).await;
@@ -77,7 +79,7 @@ async fn a_message_has_what_the_event_has(version: RabbitVersion) {
     let mut without_payload = event("", "order", "id-2", None, b"".to_vec());
     without_payload.value = None;
     driver.push([with_headers, without_payload]);
-    driver.run_to_end().await;
+    driver.run_until_settled().await;
 
     let mut reader = RabbitReader::new(&rabbit, &["order"]).await;
     let messages = reader.read_to_end().await;
@@ -90,17 +92,17 @@ async fn a_message_has_what_the_event_has(version: RabbitVersion) {
     assert_eq!(properties.content_type().as_ref().map(ShortString::as_str), Some("text/plain"));
     assert_eq!(properties.app_id().as_ref().map(ShortString::as_str), Some("pgoutbox"));
     assert_eq!(with_headers.header("text"), Some("é\0"));
-    assert_eq!(with_headers.field("null"), Some(&AMQPValue::Void));
-    assert_eq!(with_headers.field("raw"), Some(&AMQPValue::ByteArray(vec![0xff, 0].into())));
+    assert_eq!(with_headers.raw_header("null"), Some(&AMQPValue::Void));
+    assert_eq!(with_headers.raw_header("raw"), Some(&AMQPValue::ByteArray(vec![0xff, 0].into())));
     assert_eq!(
         (without_payload.id(), without_payload.text(), without_payload.exchange.as_str()),
         (Some("id-2"), "", "")
     );
-    assert_eq!(without_payload.field("pgoutbox-null"), Some(&AMQPValue::Boolean(true)));
+    assert_eq!(without_payload.raw_header("pgoutbox-null"), Some(&AMQPValue::Boolean(true)));
     driver.stop().await;
 }
 
-async fn a15_what_no_queue_takes_is_never_acknowledged(version: RabbitVersion) {
+async fn an_unroutable_event_is_not_acknowledged_until_a_queue_is_bound(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "unroutable");
     rabbit.create_layout(QueueKind::Quorum);
     let mut driver = setup::start(rabbit.relay_url()).await;
@@ -113,7 +115,7 @@ async fn a15_what_no_queue_takes_is_never_acknowledged(version: RabbitVersion) {
     ]);
     driver
         .run_until("it came back", |driver| {
-            driver.returns("NO_ROUTE") >= 2 && driver.acked.len() == 2
+            driver.returned_count("NO_ROUTE") >= 2 && driver.acked.len() == 2
         })
         .await;
     let failure = &driver.returned[0].failure;
@@ -125,7 +127,7 @@ async fn a15_what_no_queue_takes_is_never_acknowledged(version: RabbitVersion) {
 
     rabbit.create_queue("refund", QueueKind::Classic, json!({}));
     rabbit.bind(EXCHANGE, "refund", "refund");
-    driver.run_to_end().await;
+    driver.run_until_settled().await;
     let mut reader = RabbitReader::new(&rabbit, &["order", "refund"]).await;
     let mut texts: Vec<&str> = reader.read_to_end().await.iter().map(Message::text).collect();
     texts.sort_unstable();
@@ -134,21 +136,21 @@ async fn a15_what_no_queue_takes_is_never_acknowledged(version: RabbitVersion) {
 }
 
 /// lapin attaches a returned message to an arbitrary confirm, so the sink must find out which event it belongs to.
-async fn a15_a_window_of_returns_is_told_apart(version: RabbitVersion) {
+async fn returns_are_matched_to_their_events_among_many_in_flight(version: RabbitVersion) {
     for (run, one_in) in [3, 2, 20, 200].into_iter().enumerate() {
         let rabbit = Rabbit::create(version, "returns");
         rabbit.create_layout(QueueKind::Classic);
         let mut driver = setup::start(rabbit.relay_url()).await;
         // The prime factor and `run` vary which events are unroutable.
         let is_unroutable = |number: u64| (number * 7919 + run as u64).is_multiple_of(one_in);
-        driver.tries_again = false;
-        let count = sized(2000, 8000);
+        driver.retries_returned = false;
+        let count = small_unless_soak(2000, 8000);
         driver.push((0..count).map(|number| {
             let queue = if is_unroutable(number) { "nowhere" } else { "order" };
-            numbered(queue, number, number)
+            numbered_event(queue, number, number)
         }));
         let routable = (0..count).filter(|number| !is_unroutable(*number)).count();
-        driver.run_to_end().await;
+        driver.run_until_settled().await;
 
         for number in 0..count {
             assert_eq!(driver.is_acked(number), !is_unroutable(number), "{number} in run {run}");
@@ -161,7 +163,7 @@ async fn a15_a_window_of_returns_is_told_apart(version: RabbitVersion) {
     }
 }
 
-async fn a31_a_nack_holds_back_its_key_alone(version: RabbitVersion) {
+async fn a_nack_holds_back_only_its_own_key(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "nack");
     rabbit.create_exchange(EXCHANGE, "direct", json!({}));
     let full = json!({"x-max-length": 1, "x-overflow": "reject-publish"});
@@ -171,24 +173,24 @@ async fn a31_a_nack_holds_back_its_key_alone(version: RabbitVersion) {
     rabbit.bind(EXCHANGE, "roomy", "roomy");
 
     let mut driver = setup::start(rabbit.relay_url()).await;
-    driver.push((0..4).map(|number| numbered("full", number, 1)));
-    driver.push((4..8).map(|number| numbered("roomy", number, 2)));
+    driver.push((0..4).map(|number| numbered_event("full", number, 1)));
+    driver.push((4..8).map(|number| numbered_event("roomy", number, 2)));
     driver
-        .run_until("a nack", |driver| driver.returns("nack") >= 3 && driver.acked.len() >= 5)
+        .run_until("a nack", |driver| driver.returned_count("nack") >= 3 && driver.acked.len() >= 5)
         .await;
     assert_eq!(driver.resets, 0);
 
     // The reader drains the full queue, so that the retries succeed.
     let mut reader = RabbitReader::new(&rabbit, &["full", "roomy"]).await;
-    driver.run_to_end().await;
+    driver.run_until_settled().await;
     let messages = reader.read_count(8).await;
-    let full: Vec<u64> = messages.iter().filter(|m| m.queue == "full").map(number).collect();
+    let full: Vec<u64> = messages.iter().filter(|m| m.queue == "full").map(event_number).collect();
     assert_eq!(full, [0, 1, 2, 3]);
     driver.stop().await;
 }
 
 /// The queue that has room still receives the message, once for each attempt.
-async fn a31_a_full_queue_beside_a_roomy_one_nacks(version: RabbitVersion) {
+async fn a_message_is_nacked_if_one_of_its_queues_is_full(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "nacks");
     rabbit.create_exchange(EXCHANGE, "direct", json!({}));
     let full = json!({"x-max-length": 1, "x-overflow": "reject-publish"});
@@ -198,15 +200,15 @@ async fn a31_a_full_queue_beside_a_roomy_one_nacks(version: RabbitVersion) {
     rabbit.bind(EXCHANGE, "roomy", "key");
 
     let mut driver = setup::start(rabbit.relay_url()).await;
-    driver.push((0..4).map(|number| numbered("key", number, 1)));
-    driver.run_until("nacks", |driver| driver.returns("nack") >= 3).await;
+    driver.push((0..4).map(|number| numbered_event("key", number, 1)));
+    driver.run_until("nacks", |driver| driver.returned_count("nack") >= 3).await;
     assert!(driver.acked.len() <= 2, "one fits, and perhaps one more");
 
     let mut reader = RabbitReader::new(&rabbit, &["full", "roomy"]).await;
-    driver.run_to_end().await;
+    driver.run_until_settled().await;
     let messages = reader.read_to_end().await;
     let mut first_occurrences = Vec::new();
-    for number in messages.iter().filter(|message| message.queue == "roomy").map(number) {
+    for number in messages.iter().filter(|message| message.queue == "roomy").map(event_number) {
         if !first_occurrences.contains(&number) {
             first_occurrences.push(number);
         }
@@ -216,7 +218,7 @@ async fn a31_a_full_queue_beside_a_roomy_one_nacks(version: RabbitVersion) {
 }
 
 /// Builds an event whose ID and body are its number.
-pub(super) fn numbered(
+pub(super) fn numbered_event(
     routing_key: &str,
     number: u64,
     ordering_key: u64,
@@ -226,14 +228,14 @@ pub(super) fn numbered(
 }
 
 /// Parses the body of a [`numbered_event`].
-pub(super) fn number(message: &Message) -> u64 {
+pub(super) fn event_number(message: &Message) -> u64 {
     message.text().parse().expect("a number")
 }
 
 /// Groups the event numbers by ordering key, which is the number modulo `key_count`.
-fn by_key(messages: &[Message], key_count: u64) -> BTreeMap<u64, Vec<u64>> {
+fn numbers_by_key(messages: &[Message], key_count: u64) -> BTreeMap<u64, Vec<u64>> {
     let mut found: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
-    for number in messages.iter().map(number) {
+    for number in messages.iter().map(event_number) {
         found.entry(number % key_count).or_default().push(number);
     }
     found

@@ -4,7 +4,7 @@
 //! closes the sink's channel, which the driver counts in `resets`. Later attempts, which some assertions call trials,
 //! must not close that channel again.
 
-use pgoutbox::internals::failure::Class;
+use pgoutbox::internals::failure::FailureClass;
 use pgoutbox::internals::routing::RoutedEvent;
 use serde_json::json;
 
@@ -12,73 +12,79 @@ use super::setup::{self, config, event};
 use crate::support::{EXCHANGE, QueueKind, Rabbit, RabbitReader, RabbitVersion};
 
 on_rabbitmq!(
-    a14_a_named_exchange_that_is_missing_is_found_by_a_trial,
-    a16_a_missing_exchange_holds_back_its_own_events_alone,
-    a16_an_exchange_deleted_under_way_is_told_and_flows_again,
-    a14_an_exchange_that_may_not_be_written_holds_back_its_own_events_alone,
+    a_probe_finds_that_a_configured_exchange_is_missing,
+    a_missing_exchange_holds_back_only_its_own_events,
+    an_exchange_deleted_while_in_use_is_reported_and_resumes_when_recreated,
+    an_exchange_without_write_permission_holds_back_only_its_own_events,
     many_missing_exchanges_close_the_channel_once,
-    the_fix_for_a_refused_exchange_fits_the_cause,
-    a_missing_exchange_is_tried_at_once_when_somebody_asks,
-    an_unroutable_message_with_an_alternate_exchange_is_taken,
+    the_fix_for_a_forbidden_exchange_matches_the_cause,
+    a_missing_exchange_is_retried_immediately_on_request,
+    an_unroutable_message_is_accepted_by_an_alternate_exchange,
 );
 
-async fn a14_a_named_exchange_that_is_missing_is_found_by_a_trial(version: RabbitVersion) {
+async fn a_probe_finds_that_a_configured_exchange_is_missing(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "named");
     rabbit.create_layout(QueueKind::Classic);
     let config = config(&[rabbit.relay_url()]);
-    let failure = setup::trial(&config, &[EXCHANGE, "invoices"]).await.err().expect("must fail");
-    assert_eq!((failure.class(), failure.peer_code()), (Class::Fixable, Some("404")));
+    let failure =
+        setup::start_as_probe(&config, &[EXCHANGE, "invoices"]).await.err().expect("must fail");
+    assert_eq!((failure.class(), failure.error_code()), (FailureClass::Fixable, Some("404")));
     assert!(failure.to_string().contains("`invoices`"), "{failure}");
     assert!(failure.known_fix().is_some_and(|fix| fix.contains("declare exchange")));
-    let driver = setup::with(&config, &[EXCHANGE, "", "amq.topic"]).await.expect("all are there");
+    let driver = setup::start_with_config(&config, &[EXCHANGE, "", "amq.topic"])
+        .await
+        .expect("all are there");
     driver.stop().await;
 }
 
-async fn a16_a_missing_exchange_holds_back_its_own_events_alone(version: RabbitVersion) {
+async fn a_missing_exchange_holds_back_only_its_own_events(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "missing");
     rabbit.create_layout(QueueKind::Quorum);
     let mut driver = setup::start(rabbit.relay_url()).await;
-    driver.push((0..2000).map(|number| to(exchange(number), number)));
+    driver.push((0..2000).map(|number| event_to(exchange_for(number), number)));
     driver.run_until("the others flow", |driver| driver.acked.len() >= 1800).await;
     // The channel closes once, unless the broker is slow to report which exchange is missing.
     let resets = driver.resets;
     assert!(resets < 10, "200 events have closed the channel {resets} times");
     assert!(
-        driver.returns("404") > 0 && driver.returned.iter().all(|returned| returned.id % 10 == 3)
+        driver.returned_count("404") > 0
+            && driver.returned.iter().all(|returned| returned.id % 10 == 3)
     );
-    assert_eq!(driver.returned[0].failure.class(), Class::Fixable);
+    assert_eq!(driver.returned[0].failure.class(), FailureClass::Fixable);
 
-    driver.push((2000..4000).map(|number| to(EXCHANGE, number)));
+    driver.push((2000..4000).map(|number| event_to(EXCHANGE, number)));
     driver.run_until("later ones flow", |driver| driver.acked.len() >= 3800).await;
 
     rabbit.create_exchange("invoices", "fanout", json!({}));
     rabbit.bind("invoices", "payment", "");
-    driver.run_to_end().await;
+    driver.run_until_settled().await;
     assert_eq!(driver.resets, resets, "trials harm nobody");
     let mut reader = RabbitReader::new(&rabbit, &["payment"]).await;
     assert_eq!(reader.read_to_end().await.len(), 200);
     driver.stop().await;
 }
 
-async fn a16_an_exchange_deleted_under_way_is_told_and_flows_again(version: RabbitVersion) {
+async fn an_exchange_deleted_while_in_use_is_reported_and_resumes_when_recreated(
+    version: RabbitVersion,
+) {
     let rabbit = Rabbit::create(version, "deleted");
     rabbit.create_layout(QueueKind::Classic);
     let mut driver = setup::start(rabbit.relay_url()).await;
-    driver.push((0..100).map(|number| to(EXCHANGE, number)));
-    driver.run_to_end().await;
+    driver.push((0..100).map(|number| event_to(EXCHANGE, number)));
+    driver.run_until_settled().await;
 
     rabbit.delete_exchange(EXCHANGE);
-    driver.push((100..200).map(|number| to(EXCHANGE, number)));
-    driver.run_until("it is told", |driver| driver.returns("404") > 0).await;
+    driver.push((100..200).map(|number| event_to(EXCHANGE, number)));
+    driver.run_until("it is told", |driver| driver.returned_count("404") > 0).await;
 
     rabbit.create_layout(QueueKind::Classic);
-    driver.run_to_end().await;
+    driver.run_until_settled().await;
     let mut reader = RabbitReader::new(&rabbit, &["order"]).await;
     assert_eq!(reader.read_to_end().await.len(), 200);
     driver.stop().await;
 }
 
-async fn a14_an_exchange_that_may_not_be_written_holds_back_its_own_events_alone(
+async fn an_exchange_without_write_permission_holds_back_only_its_own_events(
     version: RabbitVersion,
 ) {
     let rabbit = Rabbit::create(version, "refused");
@@ -88,15 +94,15 @@ async fn a14_an_exchange_that_may_not_be_written_holds_back_its_own_events_alone
     rabbit.allow_writing("^events$");
 
     let mut driver = setup::start(rabbit.relay_url()).await;
-    driver.push((0..2000).map(|number| to(exchange(number), number)));
+    driver.push((0..2000).map(|number| event_to(exchange_for(number), number)));
     driver.run_until("the others flow", |driver| driver.acked.len() >= 1800).await;
-    driver.run_until("it is told", |driver| driver.returns("403") > 0).await;
+    driver.run_until("it is told", |driver| driver.returned_count("403") > 0).await;
     assert!(driver.resets <= 1, "the channel is closed once: {}", driver.resets);
     let refused = driver.returned.iter().find(|returned| returned.code == "403").expect("one");
-    assert_eq!((refused.id % 10, refused.failure.class()), (3, Class::Fixable));
+    assert_eq!((refused.id % 10, refused.failure.class()), (3, FailureClass::Fixable));
 
     rabbit.allow_writing(".*");
-    driver.run_to_end().await;
+    driver.run_until_settled().await;
     assert_eq!(driver.resets, 1, "trials harm nobody");
     driver.stop().await;
 }
@@ -106,7 +112,10 @@ async fn many_missing_exchanges_close_the_channel_once(version: RabbitVersion) {
     rabbit.create_layout(QueueKind::Classic);
     let mut driver = setup::start(rabbit.relay_url()).await;
     for number in 0..20 {
-        driver.push([to(&format!("missing{number}"), number), to(EXCHANGE, 100 + number)]);
+        driver.push([
+            event_to(&format!("missing{number}"), number),
+            event_to(EXCHANGE, 100 + number),
+        ]);
         let quoted_exchange = format!("`missing{number}`");
         driver
             .run_until("one is returned and one acknowledged", |driver| {
@@ -121,7 +130,7 @@ async fn many_missing_exchanges_close_the_channel_once(version: RabbitVersion) {
     driver.stop().await;
 }
 
-async fn the_fix_for_a_refused_exchange_fits_the_cause(version: RabbitVersion) {
+async fn the_fix_for_a_forbidden_exchange_matches_the_cause(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "causes");
     let management = &rabbit.node().management;
     // The virtual host and its user have the same name.
@@ -133,8 +142,8 @@ async fn the_fix_for_a_refused_exchange_fits_the_cause(version: RabbitVersion) {
 
     for (exchange, fix) in [("internal", "not internal"), ("restricted", "set_topic_permissions")] {
         let mut driver = setup::start(rabbit.relay_url()).await;
-        driver.push([to(exchange, 0)]);
-        driver.run_until("it is refused", |driver| driver.returns("403") > 0).await;
+        driver.push([event_to(exchange, 0)]);
+        driver.run_until("it is refused", |driver| driver.returned_count("403") > 0).await;
         let failure = &driver.returned[0].failure;
         assert!(failure.known_fix().is_some_and(|it| it.contains(fix)), "{failure:?}");
         driver.stop().await;
@@ -142,31 +151,31 @@ async fn the_fix_for_a_refused_exchange_fits_the_cause(version: RabbitVersion) {
 }
 
 /// After an operator has created the exchange, the sink must not repeat its cached failure until the backoff ends.
-async fn a_missing_exchange_is_tried_at_once_when_somebody_asks(version: RabbitVersion) {
+async fn a_missing_exchange_is_retried_immediately_on_request(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "mended");
     rabbit.create_layout(QueueKind::Classic);
     let mut driver = setup::start(rabbit.relay_url()).await;
-    driver.push([to("invoices", 0)]);
-    driver.run_until("pauses have grown", |driver| driver.returns("404") >= 30).await;
+    driver.push([event_to("invoices", 0)]);
+    driver.run_until("pauses have grown", |driver| driver.returned_count("404") >= 30).await;
 
     rabbit.create_exchange("invoices", "fanout", json!({}));
     rabbit.bind("invoices", "payment", "");
-    driver.hurry();
-    driver.push([to("invoices", 1)]);
-    driver.run_to_end().await;
+    driver.end_backoffs();
+    driver.push([event_to("invoices", 1)]);
+    driver.run_until_settled().await;
     assert!(driver.returned.iter().all(|returned| returned.id == 0), "{:?}", driver.returned);
     driver.stop().await;
 }
 
-async fn an_unroutable_message_with_an_alternate_exchange_is_taken(version: RabbitVersion) {
+async fn an_unroutable_message_is_accepted_by_an_alternate_exchange(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "alternate");
     rabbit.create_exchange("lost", "fanout", json!({}));
     rabbit.create_queue("found", QueueKind::Quorum, json!({}));
     rabbit.bind("lost", "found", "");
     rabbit.create_exchange(EXCHANGE, "direct", json!({"alternate-exchange": "lost"}));
     let mut driver = setup::start(rabbit.relay_url()).await;
-    driver.push((0..10).map(|number| to(EXCHANGE, number)));
-    driver.run_to_end().await;
+    driver.push((0..10).map(|number| event_to(EXCHANGE, number)));
+    driver.run_until_settled().await;
     assert!(driver.returned.is_empty());
     let mut reader = RabbitReader::new(&rabbit, &["found"]).await;
     assert_eq!(reader.read_to_end().await.len(), 10);
@@ -174,12 +183,12 @@ async fn an_unroutable_message_with_an_alternate_exchange_is_taken(version: Rabb
 }
 
 /// Sends the events whose number ends in 3 to `invoices`, and the others to the healthy exchange.
-fn exchange(number: u64) -> &'static str {
+fn exchange_for(number: u64) -> &'static str {
     if number % 10 == 3 { "invoices" } else { EXCHANGE }
 }
 
 /// Builds an event whose ID, ordering key and body are its number.
-fn to(exchange: &str, number: u64) -> RoutedEvent {
+fn event_to(exchange: &str, number: u64) -> RoutedEvent {
     let text = number.to_string();
     event(exchange, "order", &text, Some(number), text.clone().into_bytes())
 }

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pgoutbox::internals::failure::Class;
+use pgoutbox::internals::failure::FailureClass;
 use pgoutbox::internals::routing::RoutedEvent;
 
-use super::confirms::numbered;
+use super::confirms::numbered_event;
 use super::setup::{self, config, event};
 use crate::support::{EXCHANGE, PrivateRabbit, QueueKind, Rabbit, RabbitVersion};
 
@@ -20,43 +20,43 @@ const MAX_FRAME_BYTES: usize = 131_072;
 const MAX_SHORT_STRING_BYTES: usize = 255;
 
 on_rabbitmq!(
-    the_largest_that_fits_arrives,
-    a_message_that_the_broker_refuses_is_found_among_its_neighbours
+    an_event_exactly_at_the_limits_is_delivered,
+    a_message_that_the_broker_rejects_is_identified_among_those_in_flight
 );
-on_each_rabbitmq!(what_no_broker_takes_is_poison_and_takes_nobody_along);
+on_each_rabbitmq!(an_event_above_a_known_limit_is_poison_and_affects_no_other);
 
-fn with_header(number: u64, name: &str, value: Vec<u8>) -> RoutedEvent {
-    let mut event = numbered("order", number, number);
+fn event_with_header(number: u64, name: &str, value: Vec<u8>) -> RoutedEvent {
+    let mut event = numbered_event("order", number, number);
     event.headers.names = Arc::new([Box::from(name)]);
     event.headers.values = [(0, Some(Bytes::from(value)))].into_iter().collect();
     event
 }
 
-fn largest_body(version: RabbitVersion) -> usize {
+fn default_max_message_bytes(version: RabbitVersion) -> usize {
     match version {
         RabbitVersion::Oldest => 128 * MIB,
         RabbitVersion::Newest => 16 * MIB,
     }
 }
 
-async fn what_no_broker_takes_is_poison_and_takes_nobody_along(version: RabbitVersion) {
+async fn an_event_above_a_known_limit_is_poison_and_affects_no_other(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "limits");
     rabbit.create_layout(QueueKind::Quorum);
     let mut driver = setup::start(rabbit.relay_url()).await;
     let long = "x".repeat(MAX_SHORT_STRING_BYTES + 1);
-    let body = vec![b'x'; largest_body(version) + 1];
+    let body = vec![b'x'; default_max_message_bytes(version) + 1];
     // Each event between the first and the last exceeds one limit. The expected messages below name them in order.
     driver.push([
-        numbered("order", 0, 0),
+        numbered_event("order", 0, 0),
         event(EXCHANGE, &long, "1", None, b"1".to_vec()),
         event(&long, "order", "2", None, b"2".to_vec()),
         event(EXCHANGE, "order", &long, None, b"3".to_vec()),
-        with_header(4, &long, b"4".to_vec()),
-        with_header(5, "big", vec![b'x'; MAX_FRAME_BYTES]),
+        event_with_header(4, &long, b"4".to_vec()),
+        event_with_header(5, "big", vec![b'x'; MAX_FRAME_BYTES]),
         event(EXCHANGE, "order", "6", None, body),
-        numbered("order", 7, 7),
+        numbered_event("order", 7, 7),
     ]);
-    driver.run_to_end().await;
+    driver.run_until_settled().await;
 
     let poison: Vec<u64> = driver.poison.iter().map(|(id, _)| *id).collect();
     assert_eq!((poison, driver.acked.len(), driver.resets), (vec![1, 2, 3, 4, 5, 6], 2, 0));
@@ -68,13 +68,13 @@ async fn what_no_broker_takes_is_poison_and_takes_nobody_along(version: RabbitVe
         "headers need",
         "payload",
     ]) {
-        assert_eq!(failure.class(), Class::Poison);
+        assert_eq!(failure.class(), FailureClass::Poison);
         assert!(failure.to_string().contains(word), "{id}: {failure}");
     }
     driver.stop().await;
 }
 
-async fn the_largest_that_fits_arrives(version: RabbitVersion) {
+async fn an_event_exactly_at_the_limits_is_delivered(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "largest");
     rabbit.create_layout(QueueKind::Classic);
     let mut driver = setup::start(rabbit.relay_url()).await;
@@ -91,44 +91,46 @@ async fn the_largest_that_fits_arrives(version: RabbitVersion) {
     let table_overhead = 4 + 256 + 1 + 4;
     let max_value_bytes = MAX_FRAME_BYTES - frame_overhead - property_bytes - table_overhead;
 
-    driver.push([largest_event, with_header(1, &longest, vec![b'x'; max_value_bytes])]);
-    driver.run_to_end().await;
+    driver.push([largest_event, event_with_header(1, &longest, vec![b'x'; max_value_bytes])]);
+    driver.run_until_settled().await;
     assert_eq!((driver.acked.len(), driver.resets), (2, 0), "{:?}", driver.poison);
 
-    driver.push([with_header(2, &longest, vec![b'x'; max_value_bytes + 1])]);
-    driver.run_to_end().await;
+    driver.push([event_with_header(2, &longest, vec![b'x'; max_value_bytes + 1])]);
+    driver.run_until_settled().await;
     assert_eq!((driver.acked.len(), driver.poison.len()), (2, 1));
     driver.stop().await;
 }
 
 /// The broker's limit is below its version's default, and the sink does not know that. The sink retries each suspected
 /// message on a channel of its own, which must work although the connection has fewer channels than suspects.
-async fn a_message_that_the_broker_refuses_is_found_among_its_neighbours(version: RabbitVersion) {
+async fn a_message_that_the_broker_rejects_is_identified_among_those_in_flight(
+    version: RabbitVersion,
+) {
     let node =
         PrivateRabbit::start(version, &[("max_message_size", "10000"), ("channel_max", "30")])
             .await;
     let rabbit = Rabbit::create_on(node.node(), "size");
     rabbit.create_layout(QueueKind::Quorum);
     let mut config = config(&[rabbit.relay_url()]);
-    let mut driver = setup::with(&config, &[]).await.expect("the sink starts");
+    let mut driver = setup::start_with_config(&config, &[]).await.expect("the sink starts");
     let large = |number: u64| {
         event(EXCHANGE, "order", &number.to_string(), Some(number), vec![b'x'; 10_001])
     };
 
-    driver.push((0..50).map(|number| numbered("order", number, number)));
+    driver.push((0..50).map(|number| numbered_event("order", number, number)));
     driver.push([large(50)]);
-    driver.push((51..100).map(|number| numbered("order", number, number)));
-    driver.run_to_end().await;
+    driver.push((51..100).map(|number| numbered_event("order", number, number)));
+    driver.run_until_settled().await;
     assert_eq!(driver.acked.len(), 99, "{:?}", driver.poison);
     let [(50, failure)] = driver.poison.as_slice() else { panic!("{:?}", driver.poison) };
-    assert_eq!((failure.class(), failure.peer_code()), (Class::Poison, Some("406")));
+    assert_eq!((failure.class(), failure.error_code()), (FailureClass::Poison, Some("406")));
     driver.stop().await;
 
     // With the limit in its configuration, the sink rejects the event itself.
     config.max_message_size = Some(10_000);
-    let mut driver = setup::with(&config, &[]).await.expect("the sink starts");
-    driver.push([large(0), numbered("order", 1, 1)]);
-    driver.run_to_end().await;
+    let mut driver = setup::start_with_config(&config, &[]).await.expect("the sink starts");
+    driver.push([large(0), numbered_event("order", 1, 1)]);
+    driver.run_until_settled().await;
     assert_eq!((driver.acked.len(), driver.poison.len(), driver.resets), (1, 1, 0));
     driver.stop().await;
 }

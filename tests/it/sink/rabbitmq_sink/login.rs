@@ -3,52 +3,53 @@
 use std::fs;
 
 use pgoutbox::internals::config::{PasswordSource, RabbitMqConfig, Sasl, TlsFiles};
-use pgoutbox::internals::failure::{Class, Failure};
+use pgoutbox::internals::failure::{Failure, FailureClass};
 use tempfile::NamedTempFile;
 
-use super::confirms::numbered;
+use super::confirms::numbered_event;
 use super::setup::{self, config};
 use crate::support::{Certificates, PrivateRabbit, Proxy, QueueKind, Rabbit, RabbitVersion};
 
 on_rabbitmq!(
-    a_refused_login_stops_the_start,
+    a_rejected_login_fails_the_start,
     hosts_are_tried_in_turn,
-    amqps_takes_a_private_authority_and_a_client_certificate,
+    amqps_works_with_a_private_ca_and_a_client_certificate,
     a_new_password_in_its_file_is_used_by_the_next_connection,
 );
 
 /// Starts a sink that must fail. Returns the failure's class, its error code (or `""`) and the failure itself.
-async fn refusal(config: &RabbitMqConfig) -> (Class, String, Failure) {
-    let failure = setup::with(config, &[]).await.err().expect("must fail");
-    let code = failure.peer_code().unwrap_or("").to_owned();
+async fn expect_start_failure(config: &RabbitMqConfig) -> (FailureClass, String, Failure) {
+    let failure = setup::start_with_config(config, &[]).await.err().expect("must fail");
+    let code = failure.error_code().unwrap_or("").to_owned();
     (failure.class(), code, failure)
 }
 
-async fn a_refused_login_stops_the_start(version: RabbitVersion) {
+async fn a_rejected_login_fails_the_start(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "login");
     let node = rabbit.node();
     let wrong_password = config(&[node.url(rabbit.name(), "wrong", rabbit.name())]);
-    let (class, code, failure) = refusal(&wrong_password).await;
-    assert_eq!((class, code.as_str()), (Class::Fixable, "403"), "{failure}");
+    let (class, code, failure) = expect_start_failure(&wrong_password).await;
+    assert_eq!((class, code.as_str()), (FailureClass::Fixable, "403"), "{failure}");
     assert!(!failure.to_string().contains("wrong"));
 
     let unknown_vhost = config(&[node.url("guest", "guest", "nowhere")]);
-    let (class, code, failure) = refusal(&unknown_vhost).await;
-    assert_eq!((class, code.as_str()), (Class::Fixable, "530"), "{failure}");
+    let (class, code, failure) = expect_start_failure(&unknown_vhost).await;
+    assert_eq!((class, code.as_str()), (FailureClass::Fixable, "530"), "{failure}");
     assert!(failure.to_string().contains("nowhere"));
 
     // Nothing listens on port 1.
-    let (class, code, failure) = refusal(&config(&["amqp://127.0.0.1:1".to_owned()])).await;
-    assert_eq!((class, code.as_str()), (Class::Transient, "connection"), "{failure}");
+    let (class, code, failure) =
+        expect_start_failure(&config(&["amqp://127.0.0.1:1".to_owned()])).await;
+    assert_eq!((class, code.as_str()), (FailureClass::Transient, "connection"), "{failure}");
 
     // For the management port, the fix suggests the usual AMQP port.
     let management = format!("amqp://127.0.0.1:{}", node.management.port());
-    let (_, _, failure) = refusal(&config(&[management])).await;
+    let (_, _, failure) = expect_start_failure(&config(&[management])).await;
     assert!(failure.known_fix().is_some_and(|fix| fix.contains("5672")), "{failure:?}");
 
     let tls_to_plaintext_port = config(&[format!("amqps://localhost:{}", node.port)]);
-    let (class, _, failure) = refusal(&tls_to_plaintext_port).await;
-    assert_eq!(class, Class::Fixable, "{failure}");
+    let (class, _, failure) = expect_start_failure(&tls_to_plaintext_port).await;
+    assert_eq!(class, FailureClass::Fixable, "{failure}");
 }
 
 async fn hosts_are_tried_in_turn(version: RabbitVersion) {
@@ -58,14 +59,15 @@ async fn hosts_are_tried_in_turn(version: RabbitVersion) {
     let second = Proxy::start(rabbit.node().port).await;
     first.cut();
     let urls = [&first, &second].map(|proxy| rabbit.relay_url_through(proxy.port()));
-    let mut driver = setup::with(&config(&urls), &[]).await.expect("the second answers");
-    driver.push((0..10).map(|number| numbered("order", number, number)));
-    driver.run_to_end().await;
+    let mut driver =
+        setup::start_with_config(&config(&urls), &[]).await.expect("the second answers");
+    driver.push((0..10).map(|number| numbered_event("order", number, number)));
+    driver.run_until_settled().await;
 
     first.resume();
     second.cut();
-    driver.push((10..20).map(|number| numbered("order", number, number)));
-    driver.run_to_end().await;
+    driver.push((10..20).map(|number| numbered_event("order", number, number)));
+    driver.run_until_settled().await;
     driver.stop().await;
 }
 
@@ -80,47 +82,49 @@ async fn a_new_password_in_its_file_is_used_by_the_next_connection(version: Rabb
     rotate("first");
     let mut config = config(&[rabbit.relay_url()]);
     config.password = Some(PasswordSource::File(file.path().to_owned()));
-    let mut driver = setup::with(&config, &[]).await.expect("the file has the password");
+    let mut driver =
+        setup::start_with_config(&config, &[]).await.expect("the file has the password");
 
     rotate("second");
-    driver.push((0..10).map(|number| numbered("order", number, number)));
-    driver.run_to_end().await;
+    driver.push((0..10).map(|number| numbered_event("order", number, number)));
+    driver.run_until_settled().await;
     assert_eq!(driver.resets, 0, "the connection stays");
 
     rabbit.close_connections();
-    driver.push((10..20).map(|number| numbered("order", number, number)));
-    driver.run_to_end().await;
+    driver.push((10..20).map(|number| numbered_event("order", number, number)));
+    driver.run_until_settled().await;
     driver.stop().await;
 }
 
-async fn amqps_takes_a_private_authority_and_a_client_certificate(version: RabbitVersion) {
+async fn amqps_works_with_a_private_ca_and_a_client_certificate(version: RabbitVersion) {
     let certificates = Certificates::new("pgoutbox tests", "localhost");
     let node = PrivateRabbit::start_with_tls(version, &certificates, &[]).await;
     let rabbit = Rabbit::create_on(node.node(), "tls");
     rabbit.create_layout(QueueKind::Classic);
-    let (certificate, key) = certificates.client(rabbit.name());
+    let (certificate, key) = certificates.issue_client_certificate(rabbit.name());
     let url = format!("amqps://localhost:{}/{}", node.node().tls_port, rabbit.name());
     let mut config = config(&[url]);
     config.sasl = Sasl::External;
 
     // Without the CA, the broker's certificate is not trusted.
-    let (_, _, failure) = refusal(&config).await;
-    assert_eq!(failure.class(), Class::Fixable, "{failure}");
+    let (_, _, failure) = expect_start_failure(&config).await;
+    assert_eq!(failure.class(), FailureClass::Fixable, "{failure}");
     assert!(failure.known_fix().is_some_and(|fix| fix.contains("ca_file")), "{failure:?}");
 
     config.tls = TlsFiles {
-        ca_file: Some(certificates.authority()),
+        ca_file: Some(certificates.ca_certificate()),
         identity: Some((certificate, key)),
         pinned: None,
     };
-    let mut driver = setup::with(&config, &[]).await.expect("the certificate is the login");
-    driver.push((0..100).map(|number| numbered("order", number, number)));
-    driver.run_to_end().await;
+    let mut driver =
+        setup::start_with_config(&config, &[]).await.expect("the certificate is the login");
+    driver.push((0..100).map(|number| numbered_event("order", number, number)));
+    driver.run_until_settled().await;
     driver.stop().await;
 
     // A valid certificate of an unknown user is rejected.
-    let (certificate, key) = certificates.client("somebody else");
+    let (certificate, key) = certificates.issue_client_certificate("somebody else");
     config.tls.identity = Some((certificate, key));
-    let (class, code, failure) = refusal(&config).await;
-    assert_eq!((class, code.as_str()), (Class::Fixable, "403"), "{failure}");
+    let (class, code, failure) = expect_start_failure(&config).await;
+    assert_eq!((class, code.as_str()), (FailureClass::Fixable, "403"), "{failure}");
 }

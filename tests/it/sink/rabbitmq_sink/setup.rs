@@ -8,9 +8,9 @@ use bytes::Bytes;
 use pgoutbox::internals::config::{AmqpUrl, RabbitMqConfig, Sasl, TlsFiles};
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::routing::{Destination, RoutedEvent};
-use pgoutbox::internals::sink::rabbitmq::{RabbitMqSink, Start};
+use pgoutbox::internals::sink::rabbitmq::{RabbitMqSink, RabbitMqStartOptions};
 
-use crate::sink::driver::{Policy, SinkDriver, routed};
+use crate::sink::driver::{Policy, SinkDriver, routed_event};
 
 /// Returns the configuration of a sink that tries these servers in turn.
 pub(crate) fn config(urls: &[String]) -> RabbitMqConfig {
@@ -29,41 +29,41 @@ pub(crate) fn config(urls: &[String]) -> RabbitMqConfig {
 }
 
 pub(crate) async fn start(url: String) -> SinkDriver {
-    with(&config(&[url]), &[]).await.expect("the sink starts")
+    start_with_config(&config(&[url]), &[]).await.expect("the sink starts")
 }
 
 /// Starts a sink as `pgoutbox check` does, so that a problem such as a missing exchange fails the start.
-pub(crate) async fn trial(
+pub(crate) async fn start_as_probe(
     config: &RabbitMqConfig,
     exchanges: &[&str],
 ) -> Result<SinkDriver, Failure> {
     let is_probe = true;
-    started(config, exchanges, is_probe).await
+    start_driver(config, exchanges, is_probe).await
 }
 
 /// Starts a sink as a running relay does.
-pub(crate) async fn with(
+pub(crate) async fn start_with_config(
     config: &RabbitMqConfig,
     exchanges: &[&str],
 ) -> Result<SinkDriver, Failure> {
     let is_probe = false;
-    started(config, exchanges, is_probe).await
+    start_driver(config, exchanges, is_probe).await
 }
 
-async fn started(
+async fn start_driver(
     config: &RabbitMqConfig,
     exchanges: &[&str],
     is_probe: bool,
 ) -> Result<SinkDriver, Failure> {
     let exchanges = &Vec::from_iter(exchanges.iter().map(ToString::to_string));
     SinkDriver::new(Policy::Drop, |mailbox, metrics| {
-        Box::pin(RabbitMqSink::start(Start {
+        Box::pin(RabbitMqSink::start(RabbitMqStartOptions {
             config,
             name: "rabbit",
             connection_name: "pgoutbox:test",
             exchanges,
             queues: &[],
-            is_trial: is_probe,
+            is_dry_run: is_probe,
             needs_broker: true,
             mailbox,
             metrics,
@@ -81,5 +81,5 @@ pub(crate) fn event(
 ) -> RoutedEvent {
     let destination =
         Destination::Exchange { exchange: exchange.into(), routing_key: routing_key.into() };
-    RoutedEvent { ordering_key, ..routed(destination, id, body) }
+    RoutedEvent { ordering_key, ..routed_event(destination, id, body) }
 }

@@ -23,10 +23,10 @@ const PRODUCE_VERSION: i16 = 7;
 const BROKER_RESOURCE: i8 = 4;
 
 // These are byte positions in a record batch. The CRC covers everything from the attributes on.
-const CRC_AT: usize = 17;
-const ATTRIBUTES_AT: usize = 21;
-const PRODUCER_ID_AT: usize = 43;
-const RECORD_COUNT_AT: usize = 57;
+const CRC_OFFSET: usize = 17;
+const ATTRIBUTES_OFFSET: usize = 21;
+const PRODUCER_ID_OFFSET: usize = 43;
+const RECORD_COUNT_OFFSET: usize = 57;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TopicPartition {
@@ -65,15 +65,15 @@ impl<'a> ProduceRequest<'a> {
     }
 
     pub(super) fn record_count(&self) -> usize {
-        let mut field = &self.batch[RECORD_COUNT_AT..];
+        let mut field = &self.batch[RECORD_COUNT_OFFSET..];
         field.get_u32() as usize
     }
 
     /// Sets the highest byte of the producer ID, which gives an ID that the broker has not assigned to anyone.
     pub(super) fn change_producer_id(&mut self) {
-        self.batch[PRODUCER_ID_AT] = 1;
-        let crc = crc32c(&self.batch[ATTRIBUTES_AT..]);
-        self.batch[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
+        self.batch[PRODUCER_ID_OFFSET] = 1;
+        let crc = crc32c(&self.batch[ATTRIBUTES_OFFSET..]);
+        self.batch[CRC_OFFSET..ATTRIBUTES_OFFSET].copy_from_slice(&crc.to_be_bytes());
     }
 
     pub(super) fn error_response(&self, code: Code, throttle_time_ms: i32) -> Vec<u8> {

@@ -18,7 +18,7 @@ use pgoutbox::lsn::Lsn;
 
 use super::{Barrier, Session, Source};
 use crate::postgres::actions::TableId;
-use crate::postgres::backfill::{Backfill, release_copies};
+use crate::postgres::backfill::{Backfill, remove_parked_copies};
 use crate::postgres::checks::{Reached, row_id};
 use crate::postgres::guard::{Fence, Guard, snapshot};
 use crate::postgres::server;
@@ -28,7 +28,7 @@ use crate::sinks::SharedClient;
 use crate::store::MemoryStore;
 
 /// The end of the overlap during a backfill. The next streaming session replaces it with the end of the WAL.
-const UNKNOWN: Lsn = Lsn::new(u64::MAX);
+const UNKNOWN_OVERLAP_END: Lsn = Lsn::new(u64::MAX);
 
 impl<'a, 'h> Session<'a, 'h> {
     /// Opens a session. Returns `None` if the preflight check fails, or if the relay switches to polling, which is not modeled.
@@ -40,7 +40,8 @@ impl<'a, 'h> Session<'a, 'h> {
     ) -> Option<Self> {
         let settings = world.settings;
         let tables = &world.server.data.tables;
-        let is_readable = settings.reads(TableId::Orders, tables[TableId::Orders as usize])
+        let is_readable = settings
+            .includes_table(TableId::Orders, tables[TableId::Orders as usize])
             && tables.iter().all(|table| !table.lacks_column);
         let passes_preflight = settings.is_covered(tables) || (settings.polls && is_readable);
         if !passes_preflight {
@@ -48,7 +49,7 @@ impl<'a, 'h> Session<'a, 'h> {
         }
 
         let config = settings.config();
-        let slot = *world.server.slot.last().unwrap();
+        let slot = *world.server.slot_positions.last().unwrap();
         let mut state = world.stored_state();
         // The previous session's position holds only if there was no failover or takeover, and its checkpoint has survived.
         let resume = process.resume.take().filter(|resume| {
@@ -58,12 +59,12 @@ impl<'a, 'h> Session<'a, 'h> {
 
         let catalog = world.catalog(&state);
         let is_upgraded = false;
-        state.observe_slot(
+        state.reconcile_slot(
             &SlotInfo { confirmed_flush_lsn: Some(slot), ..SlotInfo::default() },
             is_upgraded,
             world.now.wall,
         );
-        state.observe(config.source.postgres().unwrap(), &catalog);
+        state.reconcile(config.source.postgres().unwrap(), &catalog);
         let has_usable_slot = true;
         let action =
             next_session(config.source.postgres().unwrap(), &mut state, &catalog, has_usable_slot);
@@ -74,20 +75,20 @@ impl<'a, 'h> Session<'a, 'h> {
         }
 
         world.trace(("session", action as u8, slot, state.checkpoint.position));
-        world.coverage.mark_if(Reached::ReplacedSlot, state.checkpoint.replaced_at.is_some());
-        world.coverage.mark_if(Reached::Drain, action == progress::Action::Drain);
-        let drain = (action == progress::Action::Drain).then(|| snapshot(world));
+        world.coverage.record_if(Reached::ReplacedSlot, state.checkpoint.replaced_at.is_some());
+        world.coverage.record_if(Reached::Drain, action == progress::SessionAction::Drain);
+        let drain = (action == progress::SessionAction::Drain).then(|| snapshot(world));
         let (fence, own_transactions, mut store, mut session_start) =
-            take(world, process, &mut state, &catalog, action);
+            take_ownership(world, process, &mut state, &catalog, action);
 
         let position = state.checkpoint.position;
         // The slot may deliver parked events again from `redelivered_from` on. A backfill's source is created further
         // down, because it must see the opened store.
-        let (start, redelivered_from, source) = if action == progress::Action::Backfill {
+        let (start, redelivered_from, source) = if action == progress::SessionAction::Backfill {
             let last_parked = store.rows.keys().copied().rfind(|place| place.commit_lsn < position);
             (backfill_start(position, last_parked), position.into(), None)
         } else {
-            world.coverage.mark_if(Reached::Resumed, resume.is_some());
+            world.coverage.record_if(Reached::Resumed, resume.is_some());
             let resume = resume.map_or(Lsn::ZERO, |it| it.position.lsn());
             let start = Position::from(untagged(slot).max(resume));
             let overlap = overlap(process, &store, &state, start.lsn(), &mut session_start);
@@ -103,7 +104,7 @@ impl<'a, 'h> Session<'a, 'h> {
 
         let is_write = true;
         let (lease, mut content) =
-            store.open(redelivered_from, &mut Barrier::of(action, world, is_write));
+            store.open(redelivered_from, &mut Barrier::for_next_job(action, world, is_write));
         content.takes_receipts = world.stores_receipts;
         content.start = session_start.into();
         world.server.execute(server::Change::Parked(Rc::new(store)));
@@ -119,7 +120,7 @@ impl<'a, 'h> Session<'a, 'h> {
             process,
             client,
             source,
-            action,
+            mode: action,
             fence,
             lease,
             jobs: VecDeque::new(),
@@ -131,34 +132,34 @@ impl<'a, 'h> Session<'a, 'h> {
 
 /// Stores the state under a new epoch, and prepares the parked events. Returns the session's fence, the transaction of
 /// that write, the store, and the information that the core needs at its start.
-fn take(
+fn take_ownership(
     world: &mut World<'_>,
     process: &mut Process,
     state: &mut State,
     catalog: &Catalog,
-    action: progress::Action,
+    action: progress::SessionAction,
 ) -> (Fence, OwnTransactions, MemoryStore, SessionStart) {
     let checkpoint = &mut state.checkpoint;
     let has_overlap = checkpoint.position < checkpoint.overlap_until;
-    if action == progress::Action::Backfill {
-        checkpoint.overlap_until = UNKNOWN;
-    } else if checkpoint.overlap_until == UNKNOWN {
+    if action == progress::SessionAction::Backfill {
+        checkpoint.overlap_until = UNKNOWN_OVERLAP_END;
+    } else if checkpoint.overlap_until == UNKNOWN_OVERLAP_END {
         checkpoint.overlap_until = world.server.wal_end();
     }
     for (oid, _, name) in state.renames(catalog) {
-        state.edit(oid, |entry| entry.name = name);
-        world.coverage.mark(Reached::Renamed);
+        state.edit_entry(oid, |entry| entry.name = name);
+        world.coverage.record(Reached::Renamed);
     }
 
     let mut own_transactions = OwnTransactions::default();
     own_transactions.remember(world.take_over(state.clone()));
-    let fence = Fence { epoch: world.server.data.epoch, incarnation: world.server.incarnation() };
+    let fence = Fence { epoch: world.server.data.epoch, server_run: world.server.server_run() };
     // The digests in memory stay valid only if this process ran the preceding session, and the server has not restarted.
-    let previous = process.last_session.replace((fence.epoch, fence.incarnation.clone()));
+    let previous = process.last_session.replace((fence.epoch, fence.server_run.clone()));
     let continues_overlap =
-        previous == Some((fence.epoch - 1, fence.incarnation.clone())) && has_overlap;
+        previous == Some((fence.epoch - 1, fence.server_run.clone())) && has_overlap;
     if !continues_overlap {
-        process.overlap.clear();
+        process.backfilled_digests.clear();
     }
 
     // Parked events get their table's current shape and routes. Those that a backfill will read again are removed.
@@ -170,9 +171,9 @@ fn take(
     }
     store.reroute(&world.settings.config());
     for table in catalog.tables.values() {
-        release_copies(world, &mut store, state, table);
+        remove_parked_copies(world, &mut store, state, table);
     }
-    if action == progress::Action::Backfill {
+    if action == progress::SessionAction::Backfill {
         note_overtaken_events(world, &store, state, &fence);
     }
     (fence, own_transactions, store, SessionStart { continues_overlap, ..SessionStart::default() })
@@ -203,7 +204,8 @@ fn overlap(
 ) -> BackfillOverlap {
     let before = state.checkpoint.position.max(start);
     let until = state.checkpoint.overlap_until;
-    let mut overlap = BackfillOverlap::new(process.overlap.iter().copied().collect(), until);
+    let mut overlap =
+        BackfillOverlap::new(process.backfilled_digests.iter().copied().collect(), until);
     if start < until {
         for event in store.rows.values().filter(|event| event.place.commit_lsn < before) {
             overlap.add_stored(event, &mut session_start.repeated_keys);

@@ -22,18 +22,18 @@ fn healthy(name: &str) -> FoundTopic {
     ];
     let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     // The pair is the partition with the fewest in-sync replicas, and their number.
-    FoundTopic { name: name.to_owned(), copies: 3, in_sync: (0, 3), settings }
+    FoundTopic { name: name.to_owned(), replication_factor: 3, in_sync: (0, 3), settings }
 }
 
 /// Returns a healthy topic `t` with one setting changed.
-fn with(name: &str, value: &str) -> FoundTopic {
+fn topic_with(name: &str, value: &str) -> FoundTopic {
     let mut topic = healthy("t");
     topic.settings.insert(name.to_owned(), value.to_owned());
     topic
 }
 
 /// Returns the broker address and the user that appear in the commands of fixes.
-fn site(user: Option<&str>) -> ErrorContext {
+fn fix_context(user: Option<&str>) -> ErrorContext {
     ErrorContext {
         brokers: "b:9092".to_owned(),
         user: user.map(str::to_owned),
@@ -42,9 +42,10 @@ fn site(user: Option<&str>) -> ErrorContext {
 }
 
 /// Checks the topics, and formats each warning and error as `severity: message | fix`.
-fn lines(topics: Vec<FoundTopic>, broker_count: usize, max_event_size: usize) -> Vec<String> {
-    let cluster = Cluster { site: site(None), size: broker_count, topics, ..Cluster::default() };
-    let findings = judge("sink `events`", &cluster, max_event_size).into_iter();
+fn problems(topics: Vec<FoundTopic>, broker_count: usize, max_event_size: usize) -> Vec<String> {
+    let cluster =
+        Cluster { error_context: fix_context(None), broker_count, topics, ..Cluster::default() };
+    let findings = check("sink `events`", &cluster, max_event_size).into_iter();
     let faults = findings.filter(|finding| finding.severity != Level::Ok);
     faults
         .map(|fault| format!("{}: {} | {}", fault.severity, fault.message, fault.fix.unwrap()))
@@ -53,84 +54,100 @@ fn lines(topics: Vec<FoundTopic>, broker_count: usize, max_event_size: usize) ->
 
 /// Returns the only problem of `topic`, and panics if it has none or several.
 #[track_caller]
-fn fault(topic: FoundTopic) -> String {
-    match lines(vec![topic], BROKER_COUNT, MIB).as_slice() {
+fn only_problem(topic: FoundTopic) -> String {
+    match problems(vec![topic], BROKER_COUNT, MIB).as_slice() {
         [line] => line.clone(),
         lines => panic!("{lines:#?}"),
     }
 }
 
 #[test]
-fn a_healthy_topic_is_silent() {
-    assert_eq!(lines(vec![healthy("t")], BROKER_COUNT, MIB), NO_PROBLEMS);
+fn a_healthy_topic_has_no_problems() {
+    assert_eq!(problems(vec![healthy("t")], BROKER_COUNT, MIB), NO_PROBLEMS);
     // One replica is enough in a cluster of one broker.
-    let single = FoundTopic { copies: 1, in_sync: (0, 1), ..with("min.insync.replicas", "1") };
-    assert_eq!(lines(vec![single], 1, MIB), NO_PROBLEMS);
-    // A retention of -1 is unlimited.
-    assert_eq!(lines(vec![with("retention.ms", "-1")], BROKER_COUNT, MIB), NO_PROBLEMS);
-}
-
-#[test]
-fn an_event_that_a_topic_refuses_for_its_size_is_foreseen() {
-    // 16 MiB is the default `max_event_size`, which gets no warning together with Kafka's default limit.
-    assert_eq!(lines(vec![healthy("a")], BROKER_COUNT, 16 * MIB), NO_PROBLEMS, "both defaults");
-    insta::assert_snapshot!(lines(vec![healthy("a"), healthy("b")], 3, 8 * MIB).join("\n"), @"warning: topics `a`, `b`: `max.message.bytes` is 1048588, but `max_event_size` is 8388608: an event between these sizes is undeliverable and blocks its ordering key (raise the topic limit or set `max_event_size: 1048588`) | `kafka-configs.sh --bootstrap-server b:9092 --alter --entity-type topics --entity-name a --add-config max.message.bytes=9438208`, and repeat for the other topics");
-}
-
-#[test]
-fn copies_are_held_against_what_an_ack_asks_for() {
-    let replicated = |replicas, min_in_sync| FoundTopic {
-        copies: replicas,
-        in_sync: (0, replicas),
-        ..with("min.insync.replicas", min_in_sync)
+    let single = FoundTopic {
+        replication_factor: 1,
+        in_sync: (0, 1),
+        ..topic_with("min.insync.replicas", "1")
     };
-    assert!(fault(replicated(1, "1")).contains("has replication factor 1"));
-    assert!(fault(replicated(2, "1")).contains("an event may be acknowledged by a single replica"));
-    assert!(fault(replicated(2, "2")).contains("2 of 2 replicas: writes fail while any replica"));
-    assert!(fault(replicated(3, "1")).ends_with("--add-config min.insync.replicas=2`"));
-    assert!(fault(replicated(3, "3")).ends_with("--add-config min.insync.replicas=2`"));
+    assert_eq!(problems(vec![single], 1, MIB), NO_PROBLEMS);
+    // A retention of -1 is unlimited.
+    assert_eq!(problems(vec![topic_with("retention.ms", "-1")], BROKER_COUNT, MIB), NO_PROBLEMS);
+}
+
+#[test]
+fn a_topic_limit_below_a_configured_max_event_size_gets_a_warning() {
+    // 16 MiB is the default `max_event_size`, which gets no warning together with Kafka's default limit.
+    assert_eq!(problems(vec![healthy("a")], BROKER_COUNT, 16 * MIB), NO_PROBLEMS, "both defaults");
+    insta::assert_snapshot!(problems(vec![healthy("a"), healthy("b")], 3, 8 * MIB).join("\n"), @"warning: topics `a`, `b`: `max.message.bytes` is 1048588, but `max_event_size` is 8388608: an event between these sizes is undeliverable and blocks its ordering key (raise the topic limit or set `max_event_size: 1048588`) | `kafka-configs.sh --bootstrap-server b:9092 --alter --entity-type topics --entity-name a --add-config max.message.bytes=9438208`, and repeat for the other topics");
+}
+
+#[test]
+fn replication_settings_that_risk_durability_or_availability_are_reported() {
+    let replicated = |replicas, min_in_sync| FoundTopic {
+        replication_factor: replicas,
+        in_sync: (0, replicas),
+        ..topic_with("min.insync.replicas", min_in_sync)
+    };
+    assert!(only_problem(replicated(1, "1")).contains("has replication factor 1"));
+    assert!(
+        only_problem(replicated(2, "1"))
+            .contains("an event may be acknowledged by a single replica")
+    );
+    assert!(
+        only_problem(replicated(2, "2")).contains("2 of 2 replicas: writes fail while any replica")
+    );
+    assert!(only_problem(replicated(3, "1")).ends_with("--add-config min.insync.replicas=2`"));
+    assert!(only_problem(replicated(3, "3")).ends_with("--add-config min.insync.replicas=2`"));
 
     let behind = FoundTopic { in_sync: (4, 1), ..healthy("t") };
-    assert!(fault(behind).starts_with("error: topic `t`: partition 4 has 1 of 3 replicas in sync"));
+    assert!(
+        only_problem(behind)
+            .starts_with("error: topic `t`: partition 4 has 1 of 3 replicas in sync")
+    );
 
-    let unclean = with("unclean.leader.election.enable", "true");
-    assert!(fault(unclean).ends_with("unclean.leader.election.enable=false`"));
+    let unclean = topic_with("unclean.leader.election.enable", "true");
+    assert!(only_problem(unclean).ends_with("unclean.leader.election.enable=false`"));
 }
 
 #[test]
-fn what_a_topic_decides_by_age_counts_from_the_commit() {
-    assert!(fault(with("retention.ms", "3600000")).contains("3600000 (1h)"));
-    let before = fault(with("message.timestamp.before.max.ms", "7200000"));
+fn short_time_limits_are_reported_unless_the_topic_uses_log_append_time() {
+    assert!(only_problem(topic_with("retention.ms", "3600000")).contains("3600000 (1h)"));
+    let before = only_problem(topic_with("message.timestamp.before.max.ms", "7200000"));
     assert!(before.contains("7200000 (2h): an event with an older commit time"));
-    assert!(fault(with("message.timestamp.difference.max.ms", "1000")).contains("(1s)"));
     assert!(
-        fault(with("message.timestamp.after.max.ms", "0")).contains("ahead of the broker clock")
+        only_problem(topic_with("message.timestamp.difference.max.ms", "1000")).contains("(1s)")
+    );
+    assert!(
+        only_problem(topic_with("message.timestamp.after.max.ms", "0"))
+            .contains("ahead of the broker clock")
     );
 
-    let mut broker_time = with("retention.ms", "3600000");
+    let mut broker_time = topic_with("retention.ms", "3600000");
     broker_time.settings.insert("message.timestamp.type".to_owned(), "LogAppendTime".to_owned());
-    assert_eq!(lines(vec![broker_time], BROKER_COUNT, MIB), NO_PROBLEMS);
+    assert_eq!(problems(vec![broker_time], BROKER_COUNT, MIB), NO_PROBLEMS);
 }
 
 #[test]
-fn compaction_keeps_the_last_event_of_a_key_only() {
+fn a_compacted_topic_is_reported() {
     assert!(
-        fault(with("cleanup.policy", "compact,delete")).contains("only the latest event per key")
+        only_problem(topic_with("cleanup.policy", "compact,delete"))
+            .contains("only the latest event per key")
     );
 }
 
 #[test]
-fn what_may_not_be_read_is_said_to_be_unknown() {
+fn missing_topics_and_unreadable_settings_are_reported_with_fixes() {
     let topic = FoundTopic { settings: std::collections::BTreeMap::new(), ..healthy("t") };
     let cluster = Cluster {
-        site: site(Some("relay")),
-        size: BROKER_COUNT,
+        error_context: fix_context(Some("relay")),
+        broker_count: BROKER_COUNT,
         topics: vec![topic],
         missing: vec!["gone".to_owned()],
         ..Cluster::default()
     };
     let lines: Vec<String> =
-        judge("sink `events`", &cluster, MIB).iter().map(ToString::to_string).collect();
+        check("sink `events`", &cluster, MIB).iter().map(ToString::to_string).collect();
     insta::assert_snapshot!(lines.join("\n"), @"
     warning  sink `events`: topic `gone` does not exist: its events are parked unless the brokers auto-create topics
              fix: `kafka-topics.sh --bootstrap-server b:9092 --create --topic gone`
@@ -143,12 +160,12 @@ fn what_may_not_be_read_is_said_to_be_unknown() {
 fn no_acl_is_advised_for_a_service_without_describe_configs() {
     let topic = FoundTopic { settings: std::collections::BTreeMap::new(), ..healthy("t") };
     let cluster = Cluster {
-        size: BROKER_COUNT,
+        broker_count: BROKER_COUNT,
         topics: vec![topic],
         lacks_describe_configs: true,
         ..Cluster::default()
     };
-    let findings = judge("sink `events`", &cluster, MIB);
+    let findings = check("sink `events`", &cluster, MIB);
     assert_eq!(findings.len(), 1);
     assert_eq!(findings[0].severity, Level::Ok);
     assert!(findings[0].message.contains("the brokers do not support"), "{}", findings[0]);

@@ -25,15 +25,15 @@ use super::range::JobRange;
 use crate::outbox::Transaction;
 use crate::postgres::store::incomplete::IncompleteCause;
 use crate::postgres::store::resend_job::{RejectedRow, ResendJob};
-use crate::primitives::backoff::Pauses;
+use crate::primitives::backoff::BackoffPolicy;
 use crate::relay::resend::{
-    Attempts, FEW_FAILURES, FailedAttempt, NotedEvent, ResendOutcome, ResendPage, ResendRejection,
-    ResendResult, ResendTicket, ResentEvent,
+    Attempts, FailedAttempt, MAX_ISOLATED_FAILING_KEYS, NotedEvent, ResendOutcome, ResendPage,
+    ResendRejection, ResendResult, ResendTicket, ResentEvent,
 };
 
 /// The backoff after a failed delivery or query.
-pub(super) const RETRY_BACKOFF: Pauses =
-    Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
+pub(super) const RETRY_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
 /// After this many failures, a canceled job ends although its destination or table stays unavailable.
 pub(super) const MAX_ATTEMPTS_WHEN_CANCELED: u32 = 4;
 /// Limits the size of the stored job, which lists rejected rows until the cursor passes them. At this many, no further key
@@ -108,7 +108,7 @@ impl KeyBatch {
     }
 
     /// Moves the cursor as far as the outcomes allow.
-    pub(super) fn advance(&mut self, range: &mut JobRange, list: &mut IncompleteList) {
+    pub(super) fn advance_cursor(&mut self, range: &mut JobRange, list: &mut IncompleteList) {
         // A canceled job completes only the keys that it has begun.
         while range.job().is_canceled
             && let Some(last) = self.replays.last_entry()
@@ -135,7 +135,7 @@ impl KeyBatch {
     }
 
     /// Returns the rows of the next page, if one is due. A page without rows only asks the core for live events.
-    pub(super) fn select(
+    pub(super) fn select_page(
         &self,
         range: &JobRange,
         mut budget: PageBudget,
@@ -146,7 +146,7 @@ impl KeyBatch {
         }
         // No further key begins during an outage, because the job would then be obliged to finish it.
         let keys_seeing_outage = self.retries().filter(|retry| retry.attempts.is_outage).count();
-        let is_outage = keys_seeing_outage > FEW_FAILURES;
+        let is_outage = keys_seeing_outage > MAX_ISOLATED_FAILING_KEYS;
         let has_room_for_rejections = range.rejection_count() < MAX_STORED_REJECTIONS;
 
         let mut rows = Vec::new();
@@ -155,11 +155,11 @@ impl KeyBatch {
         for (index, replay) in unfinished.enumerate() {
             // The first key needs no room for rejections, because the cursor could otherwise never move.
             let may_begin =
-                !is_outage && budget.has_paced_rows() && (has_room_for_rejections || index == 0);
+                !is_outage && budget.allows_paced_rows() && (has_room_for_rejections || index == 0);
             if !may_begin && !range.has_begun(replay.number()) {
                 break;
             }
-            rows.extend_from_slice(replay.select(&mut budget, now));
+            rows.extend_from_slice(replay.select_rows(&mut budget, now));
             if replay.needs_catch_up() {
                 needs_catch_up = true;
             }
@@ -198,8 +198,8 @@ impl KeyBatch {
         now: Instant,
     ) -> ResendPage {
         let mut page = ResendPage {
-            asked_at: range.job().asked_at.to_string(),
-            to: range.job().to.clone(),
+            requested_at: range.job().asked_at.to_string(),
+            redirect_to: range.job().to.clone(),
             ..ResendPage::default()
         };
         let requested_keys = std::mem::take(&mut self.keys_being_read);
@@ -220,7 +220,7 @@ impl KeyBatch {
             let state = match read {
                 None => RowState::Deleted,
                 // A noted live event can be older than the first row that the job selects.
-                Some(read) if read.place < replay.key().first => RowState::Unselected,
+                Some(read) if read.place < replay.key().first_place => RowState::Unselected,
                 Some(read) => {
                     let row = replay.set_next_place(read.place);
                     let rejection = row.and_then(|row| range.earlier_rejection(row));
@@ -229,7 +229,8 @@ impl KeyBatch {
                         index: replay.next_index(),
                         bytes: read.event.tuple.size(),
                         sent_at: now,
-                        is_optional: read.is_stored || rejection.is_some_and(|it| it.is_discarded),
+                        is_optional: read.is_in_parking_table
+                            || rejection.is_some_and(|it| it.is_discarded),
                     };
                     *last_ticket += 1;
                     pacing.on_sent(sent.bytes);
@@ -362,7 +363,7 @@ fn retry_or_stop(
     now: Instant,
 ) {
     let mut attempts = replay.retry().map_or(Attempts::new(now), |retry| retry.attempts);
-    let due = now + RETRY_BACKOFF.whole(attempts.total);
+    let due = now + RETRY_BACKOFF.delay(attempts.total);
     let is_exhausted = attempts.record(&attempt, failing_keys, total_keys, now);
 
     // An attempt is blocked if the core did not send the event because its key has parked events.

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_position_has_its_released_stored_form() {
+    fn each_position_is_stored_as_in_earlier_releases() {
         for (cursor, key, place) in [
             (JobCursor::TableStart, i64::MIN, i64::MAX),
             (JobCursor::Within { key: -7, place: 3 }, -7, 3),

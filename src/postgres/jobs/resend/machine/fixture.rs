@@ -7,7 +7,12 @@ pub(super) const KEY: i64 = 7;
 
 /// Returns the example key, whose first selected row is `row(1)`. The core knows it by another arbitrary hash, 70.
 pub(super) fn key() -> ResendKey {
-    ResendKey { key: KEY, ordering_key: Some(70), parts: vec![Some("a".to_owned())], first: 1 }
+    ResendKey {
+        key: KEY,
+        ordering_key: Some(70),
+        parts: vec![Some("a".to_owned())],
+        first_place: 1,
+    }
 }
 
 /// Returns the row at this position among the rows of the example key.

@@ -13,7 +13,7 @@ use crate::postgres::store::resend_job::{ResendJob, TableLayout};
 use crate::report::resend::ResendCursor;
 
 /// The most keys in one batch.
-pub const BATCH_KEYS: usize = 5000;
+pub const MAX_BATCH_KEYS: usize = 5000;
 
 /// What the worker must do next. Each step names the machine's method that takes its result. That method, or `on_error`, must be the next call.
 ///
@@ -70,7 +70,7 @@ pub struct ResendKey {
     /// The values that the ordering key consists of.
     pub parts: Vec<Option<String>>,
     /// The place of its first selected row.
-    pub first: i64,
+    pub first_place: i64,
 }
 
 impl ResendKey {
@@ -97,5 +97,5 @@ pub struct ReadRow {
     pub xid: u32,
     pub place: i64,
     /// Whether the event is stored as parked, skipped or dead. Its rejection then does not make its key incomplete.
-    pub is_stored: bool,
+    pub is_in_parking_table: bool,
 }

@@ -230,7 +230,7 @@ impl KeyReplay {
     }
 
     /// Returns the rows to send now, and deducts them from `budget`.
-    pub(super) fn select(&self, budget: &mut PageBudget, now: Instant) -> &[ResendRow] {
+    pub(super) fn select_rows(&self, budget: &mut PageBudget, now: Instant) -> &[ResendRow] {
         if self.awaits_live_events() {
             return &[];
         }
@@ -293,7 +293,7 @@ impl KeyReplay {
         let known_ids: HashSet<_> = self.rows.iter().map(|row| &row.id).collect();
         let last_known = events.iter().rposition(|event| known_ids.contains(&event.id));
         let first_new = last_known.map_or(0, |index| index + 1);
-        let provisional_place = self.rows.last().map_or(self.key.first, |row| row.place);
+        let provisional_place = self.rows.last().map_or(self.key.first_place, |row| row.place);
         for event in events.into_iter().skip(first_new) {
             self.rows.push(ResendRow { key: self.key.key, place: provisional_place, id: event.id });
         }
@@ -396,7 +396,7 @@ impl KeyReplay {
     pub(super) fn checkpoint(&self) -> Option<i64> {
         let last_listed = self.listed_count.checked_sub(1)?;
         let first_repeated = self.rows.get(self.settled_count.min(last_listed))?;
-        if self.stop.is_some() || first_repeated.place <= self.key.first {
+        if self.stop.is_some() || first_repeated.place <= self.key.first_place {
             return None;
         }
         Some(first_repeated.place - 1)

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::interface::ResendLimits;
 
 /// The size limit of a *page*: the rows that one query reads and passes to the core. At most two pages are in flight.
-pub const PAGE_BYTES: usize = 1 << 20;
+pub const MAX_PAGE_BYTES: usize = 1 << 20;
 const MAX_PAGE_EVENTS: usize = 500;
 /// A slower acknowledgement reduces the depth, and a faster one increases it.
 const TARGET_LATENCY: Duration = Duration::from_millis(200);
@@ -57,7 +57,7 @@ pub(super) struct PageBudget {
 
 impl PageBudget {
     /// Returns whether the page has room for another paced row.
-    pub(super) fn has_paced_rows(&self) -> bool {
+    pub(super) fn allows_paced_rows(&self) -> bool {
         self.paced > 0 && self.total > 0
     }
 
@@ -99,13 +99,13 @@ impl Pacing {
         self.rate.unwrap_or(usize::MAX)
     }
 
-    pub(super) fn remove_rate(&mut self) {
+    pub(super) fn remove_rate_limit(&mut self) {
         self.rate = None;
         self.rate_due = self.last_read_at;
     }
 
     /// Returns the earliest time at which more paced rows may be read.
-    pub(super) fn due(&self) -> Instant {
+    pub(super) fn next_read_at(&self) -> Instant {
         let is_nearly_full = self.events_in_flight > self.max_paced_events() / 2;
         let delay = if is_nearly_full { REFILL_INTERVAL } else { Duration::ZERO };
         self.rate_due.max(self.last_read_at + delay)
@@ -117,8 +117,8 @@ impl Pacing {
         let paced =
             self.max_paced_events().saturating_sub(self.events_in_flight).min(rate_per_page);
         PageBudget {
-            total: if self.bytes_in_flight > PAGE_BYTES { 0 } else { room },
-            paced: if now < self.due() { 0 } else { paced },
+            total: if self.bytes_in_flight > MAX_PAGE_BYTES { 0 } else { room },
+            paced: if now < self.next_read_at() { 0 } else { paced },
             depth: self.depth,
         }
     }

@@ -33,7 +33,7 @@ use crate::postgres::store::resend_job::{RejectedRow, ResendJob, ResendLayout};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::resend::{FailedAttempt, with_fix};
+use crate::relay::resend::{FailedAttempt, message_with_fix};
 use crate::report::resend::ResendCursor;
 
 /// A job with its position. Every change to what is stored about the job goes through this type.
@@ -243,7 +243,7 @@ impl JobRange {
 
     /// Tells the operator why the job makes no progress.
     pub(super) fn set_wait_reason(&mut self, failure: &Failure) {
-        self.job.progress.waits = Some(with_fix(failure));
+        self.job.progress.waits = Some(message_with_fix(failure));
     }
 
     pub(super) fn clear_wait_reason(&mut self) {

@@ -25,7 +25,7 @@ use tracing::{info, warn};
 
 use super::batch::{KeyBatch, MAX_ATTEMPTS_WHEN_CANCELED, RETRY_BACKOFF};
 use super::interface::{
-    BATCH_KEYS, ReadRow, ResendKey, ResendLimits, ResendRow, ResendStep, SelectedTable,
+    MAX_BATCH_KEYS, ReadRow, ResendKey, ResendLimits, ResendRow, ResendStep, SelectedTable,
 };
 use super::list::IncompleteList;
 use super::pacing::Pacing;
@@ -83,7 +83,7 @@ impl JobRun {
             range,
             phase: JobPhase::Describe,
             pacing: Pacing::new(rate, limits, now),
-            max_batch_keys: BATCH_KEYS,
+            max_batch_keys: MAX_BATCH_KEYS,
             save_at: now + SAVE_INTERVAL,
             recent_events: 0,
             failed_queries: 0,
@@ -140,7 +140,7 @@ impl JobRun {
             JobPhase::ListRows(keys, watched) => {
                 // The core has not noted the events that it sent before the watch began, so the query must find their rows. It
                 // waits for their transactions, because a slot can stream a commit before queries see it.
-                let mut xids = watched.recent.clone();
+                let mut xids = watched.recent_xids.clone();
                 if sabotage::active(Fault::ListBeforeVisible) {
                     xids.clear();
                 }
@@ -148,10 +148,12 @@ impl JobRun {
                 ResendStep::ListRows { oid, keys: keys.clone(), xids, awaits_backlog }
             }
             JobPhase::Send(batch) => {
-                let Some(rows) = batch.select(&self.range, self.pacing.budget(now), now) else {
+                let Some(rows) = batch.select_page(&self.range, self.pacing.budget(now), now)
+                else {
                     // Nothing can be sent now, so the job waits for the earliest of its timers.
-                    let timers =
-                        [self.save_at, self.pacing.due()].into_iter().filter(|due| *due > now);
+                    let timers = [self.save_at, self.pacing.next_read_at()]
+                        .into_iter()
+                        .filter(|due| *due > now);
                     return ResendStep::Wait(timers.chain(batch.next_retry(now)).min());
                 };
 
@@ -177,7 +179,7 @@ impl JobRun {
     /// Moves the cursor, and leaves the `Send` phase once its batch is over.
     fn advance_batch(&mut self, incomplete_list: &mut IncompleteList) {
         let JobPhase::Send(batch) = &mut self.phase else { return };
-        batch.advance(&mut self.range, incomplete_list);
+        batch.advance_cursor(&mut self.range, incomplete_list);
         if !batch.has_failures() && self.failed_queries == 0 {
             self.range.clear_wait_reason();
         }
@@ -313,7 +315,7 @@ impl JobRun {
         if self.failed_queries == 0 {
             warn!(%failure, "cannot resend events; retrying");
         }
-        self.retry_at = now + RETRY_BACKOFF.whole(self.failed_queries);
+        self.retry_at = now + RETRY_BACKOFF.delay(self.failed_queries);
         self.failed_queries += 1;
         self.range.set_wait_reason(failure);
         match &mut self.phase {
@@ -333,7 +335,7 @@ impl JobRun {
         // A canceled job completes its unfinished keys as fast as it can.
         if found == JobState::Canceled && !self.range.job().is_canceled {
             self.range.cancel();
-            self.pacing.remove_rate();
+            self.pacing.remove_rate_limit();
             self.failed_queries = 0;
             self.retry_at = now;
         }

@@ -11,7 +11,7 @@ use tokio_postgres::SimpleQueryRow;
 use super::{ResendTable, SEARCH_LIMITS};
 use crate::outbox::{OutboxEvent, Tuple, Value, types};
 use crate::postgres::client::SqlSession;
-use crate::postgres::table::{key_part, output_text};
+use crate::postgres::table::{key_part_sql, output_text};
 use crate::primitives::failure::Failure;
 use crate::routing::{KeyColumns, KeyPart};
 
@@ -39,7 +39,7 @@ impl ResendTable {
         mut on_group: impl FnMut(&OutboxEvent, u64),
     ) -> Result<ResendTotals, Failure> {
         let operation = format!("counting events in `{}`", self.table.name);
-        let columns = KeyColumns { parts: self.readable_parts(parts), needed: None };
+        let columns = KeyColumns { parts: self.readable_parts(parts), sufficient_parts: None };
         // If whole JSON documents are read, each row is returned as a group of one. Grouping by the documents would make the
         // server copy all of them to temporary files.
         let reads_documents = parts.iter().any(|part| self.needs_whole_document(part, parts));
@@ -66,7 +66,7 @@ impl ResendTable {
             }
             Ok(())
         };
-        session.each_text(&operation, SEARCH_LIMITS, &sql, on_row).await?;
+        session.for_each_text_row(&operation, SEARCH_LIMITS, &sql, on_row).await?;
         Ok(totals)
     }
 
@@ -112,7 +112,7 @@ impl ResendTable {
         let mut definitions = String::new();
         let mut names = String::new();
         for (index, part) in parts.iter().enumerate() {
-            let value = output_text(&key_part(&self.table.shape, part));
+            let value = output_text(&key_part_sql(&self.table.shape, part));
             // The column's own collation may treat texts as equal that the routes distinguish.
             definitions.push_str(&format!(", ({value}) COLLATE \"C\" AS value_{index}"));
             names.push_str(&format!(", value_{index}"));
@@ -153,8 +153,9 @@ impl ResendTable {
         values: &[Option<String>],
     ) -> OutboxEvent {
         let shape = &self.table.shape;
-        let texts: Vec<_> =
-            (0..shape.columns.len()).map(|index| columns.value(index, values)).collect();
+        let texts: Vec<_> = (0..shape.columns.len())
+            .map(|index| columns.reconstruct_column(index, values))
+            .collect();
         let values = texts
             .iter()
             .map(|text| text.as_ref().map_or(Value::Null, |text| Value::Text(text.as_bytes())));

@@ -18,24 +18,24 @@ const MOOD_TYPE_OID: u32 = 0x4006;
 /// The bytes of an Insert, Update or Delete before its values: type, relation ID, tuple kind and column count.
 const ROW_HEADER_BYTES: usize = 8;
 
-fn bytes(line: &str) -> Bytes {
+fn decode_hex(line: &str) -> Bytes {
     (0..line.len())
         .step_by(2)
         .map(|at| u8::from_str_radix(&line[at..at + 2], 16).unwrap())
         .collect()
 }
 
-fn recorded(stream: &str) -> Vec<Bytes> {
-    stream.lines().map(bytes).collect()
+fn raw_messages(stream: &str) -> Vec<Bytes> {
+    stream.lines().map(decode_hex).collect()
 }
 
-fn decoded(stream: &str) -> Vec<Message> {
-    recorded(stream).into_iter().map(|line| Message::decode(line).unwrap()).collect()
+fn decoded_messages(stream: &str) -> Vec<Message> {
+    raw_messages(stream).into_iter().map(|line| Message::decode(line).unwrap()).collect()
 }
 
 /// Returns the message with the type byte `kind` from the recording of PostgreSQL 18.
-fn recorded_kind(kind: u8) -> Bytes {
-    recorded(POSTGRESQL_18).into_iter().find(|message| message[0] == kind).unwrap()
+fn recorded_message(kind: u8) -> Bytes {
+    raw_messages(POSTGRESQL_18).into_iter().find(|message| message[0] == kind).unwrap()
 }
 
 fn column(name: &str, type_oid: u32) -> Column {
@@ -77,9 +77,9 @@ fn expected_changes(row: Bytes, commit_lsn: Lsn) -> Vec<Message> {
 }
 
 #[track_caller]
-fn check_recorded(stream: &str, xid: u32, commit_lsn: &str, end_lsn: &str) {
+fn assert_decodes_recording(stream: &str, xid: u32, commit_lsn: &str, end_lsn: &str) {
     let commit_lsn: Lsn = commit_lsn.parse().unwrap();
-    let insert = recorded(stream).into_iter().find(|message| message[0] == b'I').unwrap();
+    let insert = raw_messages(stream).into_iter().find(|message| message[0] == b'I').unwrap();
     let row = insert.slice(ROW_HEADER_BYTES..);
     let mut expected = vec![Message::Begin(Transaction {
         xid,
@@ -88,29 +88,29 @@ fn check_recorded(stream: &str, xid: u32, commit_lsn: &str, end_lsn: &str) {
     })];
     expected.extend(expected_changes(row, commit_lsn));
     expected.push(Message::Commit { end_lsn: end_lsn.parse().unwrap() });
-    assert_eq!(decoded(stream), expected);
+    assert_eq!(decoded_messages(stream), expected);
 }
 
 #[test]
-fn the_oldest_server_is_understood() {
-    check_recorded(POSTGRESQL_15, 742, "0/196F2B0", "0/196F430");
+fn a_stream_from_postgresql_15_is_decoded() {
+    assert_decodes_recording(POSTGRESQL_15, 742, "0/196F2B0", "0/196F430");
 }
 
 #[test]
-fn the_newest_server_is_understood() {
-    check_recorded(POSTGRESQL_18, 769, "0/1B50E58", "0/1B50FD8");
+fn a_stream_from_postgresql_18_is_decoded() {
+    assert_decodes_recording(POSTGRESQL_18, 769, "0/1B50E58", "0/1B50FD8");
 }
 
 #[test]
-fn a_row_is_a_slice_of_what_was_read() {
-    let insert = recorded_kind(b'I');
+fn an_inserted_row_is_not_copied() {
+    let insert = recorded_message(b'I');
     let Ok(Message::Insert { row, .. }) = Message::decode(insert.clone()) else { panic!() };
     assert!(insert.as_ptr_range().contains(&row.as_ptr()));
 }
 
 #[test]
-fn a_message_cut_anywhere_is_an_error() {
-    for message in recorded(POSTGRESQL_18) {
+fn a_message_truncated_anywhere_is_an_error() {
+    for message in raw_messages(POSTGRESQL_18) {
         // The decoder does not parse the values of an Insert, Update or Delete, so only their header is truncated.
         let checked_bytes =
             if b"IUD".contains(&message[0]) { ROW_HEADER_BYTES } else { message.len() };
@@ -124,7 +124,7 @@ fn a_message_cut_anywhere_is_an_error() {
 fn bytes_after_a_message_are_an_error() {
     // These are the recorded message types without a row, which are parsed to their end.
     for kind in b"BCORYTM" {
-        let mut message = recorded_kind(*kind).to_vec();
+        let mut message = recorded_message(*kind).to_vec();
         message.push(0);
         let decoded = Message::decode(message.into());
         assert!(matches!(decoded, Err(DecodeError::Trailing { bytes: 1, .. })), "{decoded:?}");
@@ -167,7 +167,7 @@ fn a_name_in_another_encoding_is_an_error() {
 }
 
 #[test]
-fn what_protocol_1_does_not_have_is_an_error() {
+fn a_missing_or_unknown_kind_byte_is_an_error() {
     let error = |bytes: &'static [u8]| Message::decode(Bytes::from_static(bytes)).unwrap_err();
     assert_eq!(error(b""), DecodeError::Empty);
     // `b` is Begin Prepare, which only protocol 3 has.

@@ -13,7 +13,7 @@ use crate::postgres::replication::publication::family::{Family, RelationKind};
 use crate::postgres::replication::publication::{TREE_SQL, family_sql};
 use crate::postgres::replication::quote::TableName;
 
-const FACTS: &str = include_str!("facts.sql");
+const FACTS_SQL: &str = include_str!("facts.sql");
 
 /// A row of `facts.sql`.
 #[derive(Debug, Deserialize)]
@@ -71,7 +71,7 @@ struct ExcludedTable {
 impl RelationFacts {
     /// Returns `facts.sql`, with the subqueries `family.sql` and `tree.sql` in place of its placeholders.
     pub(super) fn sql() -> String {
-        FACTS.replace("$family$", &family_sql()).replace("$tree$", TREE_SQL)
+        FACTS_SQL.replace("$family$", &family_sql()).replace("$tree$", TREE_SQL)
     }
 
     /// Derives what the publication streams of this table.
@@ -87,7 +87,7 @@ impl RelationFacts {
             is_published,
             row_filter: if is_published { family.row_filter.clone() } else { None },
             published_columns: self.column_names(is_streamed),
-            generated_columns: self
+            unpublished_generated_columns: self
                 .column_names(|column| column.generated.is_some() && !is_streamed(column)),
             virtual_columns: self
                 .column_names(|column| column.generated == Some(GeneratedKind::Virtual)),
@@ -96,9 +96,9 @@ impl RelationFacts {
             }),
             publishes_partitions: self.publishes_partitions(),
             unlogged_partition: family.unlogged_partition.clone(),
-            keyless: without_identity.map(|node| node.name.clone()).collect(),
+            without_replica_identity: without_identity.map(|node| node.name.clone()).collect(),
             partitions: self.partitions().map(|node| node.name.clone()).collect(),
-            include: family.has_all_tables().then(|| self.include_clause()),
+            include_clause: family.has_all_tables().then(|| self.include_clause()),
         }
     }
 

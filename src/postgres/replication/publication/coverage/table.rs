@@ -2,7 +2,7 @@
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::alter;
+use super::alter_publication_fix;
 use crate::postgres::replication::publication::family::{Persistence, RelationKind};
 use crate::postgres::replication::quote::TableName;
 
@@ -16,7 +16,7 @@ pub(super) struct TableCoverage {
     pub(super) row_filter: Option<String>,
     pub(super) published_columns: Vec<String>,
     /// The generated columns, stored or virtual, that are not published.
-    pub(super) generated_columns: Vec<String>,
+    pub(super) unpublished_generated_columns: Vec<String>,
     /// The virtual generated columns, which can never be published.
     pub(super) virtual_columns: Vec<String>,
     /// The ordinary columns that the publication's column list leaves out.
@@ -25,17 +25,17 @@ pub(super) struct TableCoverage {
     pub(super) publishes_partitions: bool,
     pub(super) unlogged_partition: Option<TableName>,
     /// The table or partitions of it that have no replica identity.
-    pub(super) keyless: Vec<TableName>,
+    pub(super) without_replica_identity: Vec<TableName>,
     pub(super) partitions: Vec<TableName>,
     /// The `ALTER PUBLICATION` clause that removes only this table from the `EXCEPT` list. It is `Some` exactly for a
     /// publication `FOR ALL TABLES`.
-    pub(super) include: Option<String>,
+    pub(super) include_clause: Option<String>,
 }
 
 impl TableCoverage {
     /// Returns `(problem, fix)` for the first reason why the table's rows, or its required `columns`, are not streamed.
     /// The problem continues a sentence that starts with the table's name.
-    pub(super) fn gap(
+    pub(super) fn first_omission(
         &self,
         table: &TableName,
         publication: &str,
@@ -43,11 +43,11 @@ impl TableCoverage {
     ) -> Option<(String, String)> {
         let table = table.sql();
         let (generated, plain): (Vec<&String>, Vec<&String>) =
-            columns.iter().partition(|column| self.generated_columns.contains(column));
+            columns.iter().partition(|column| self.unpublished_generated_columns.contains(column));
         let mut omitted_columns = plain;
         omitted_columns.retain(|column| !self.published_columns.contains(column));
 
-        let omission = if let Some(kind) = self.why_unpublishable() {
+        let omission = if let Some(kind) = self.unpublishable_kind() {
             let problem = format!("is {kind}, which PostgreSQL does not replicate");
             (problem, "use an ordinary table instead".to_owned())
         } else if let Some(partition) = &self.unlogged_partition {
@@ -57,21 +57,24 @@ impl TableCoverage {
             (problem, format!("`ALTER TABLE {} SET LOGGED`", partition.sql()))
         } else if self.is_unlisted() {
             let problem = format!("is not in publication `{publication}`");
-            (problem, alter(publication, &format!("ADD TABLE {table}")))
+            (problem, alter_publication_fix(publication, &format!("ADD TABLE {table}")))
         } else if !self.is_published && self.publishes_partitions {
             // The relay cannot rely on partition names: once a partition is dropped, its table can no longer be found.
             let problem = format!(
                 "is partitioned and publication `{publication}` has `publish_via_partition_root` \
                  off, so its rows would be published under the partition names"
             );
-            (problem, alter(publication, "SET (publish_via_partition_root = true)"))
+            (problem, alter_publication_fix(publication, "SET (publish_via_partition_root = true)"))
         } else if !self.is_published {
-            let include = self.include.as_deref().unwrap_or_default();
-            (format!("is excluded from publication `{publication}`"), alter(publication, include))
+            let include = self.include_clause.as_deref().unwrap_or_default();
+            (
+                format!("is excluded from publication `{publication}`"),
+                alter_publication_fix(publication, include),
+            )
         } else if !omitted_columns.is_empty() {
             let problem =
                 format!("is published by `{publication}` without {}", backticked(&omitted_columns));
-            (problem, self.publish_too(&omitted_columns, &table, publication))
+            (problem, self.add_columns_fix(&omitted_columns, &table, publication))
         } else if let Some(column) = generated.iter().find(|it| self.virtual_columns.contains(it)) {
             let problem =
                 format!("has the virtual generated column `{column}`, which is not replicated");
@@ -81,7 +84,8 @@ impl TableCoverage {
                 "has generated columns, which are not replicated: {}",
                 backticked(&generated)
             );
-            let publish = alter(publication, "SET (publish_generated_columns = stored)");
+            let publish =
+                alter_publication_fix(publication, "SET (publish_generated_columns = stored)");
             (
                 problem,
                 format!("make them ordinary columns, or on PostgreSQL 18 or newer run {publish}"),
@@ -93,7 +97,7 @@ impl TableCoverage {
     }
 
     /// Returns the fix that adds `columns` to the table's column list, and keeps its row filter.
-    fn publish_too(&self, columns: &[&String], table: &str, publication: &str) -> String {
+    fn add_columns_fix(&self, columns: &[&String], table: &str, publication: &str) -> String {
         let publication = escape_identifier(publication);
         let columns = self.published_columns.iter().chain(columns.iter().copied());
         let columns: Vec<_> = columns.map(|column| escape_identifier(column)).collect();
@@ -126,11 +130,11 @@ impl TableCoverage {
     /// Whether the table is not published, and `ALTER PUBLICATION … ADD TABLE` would publish it.
     pub(super) fn is_unlisted(&self) -> bool {
         let is_left_out = !self.is_published && !self.publishes_partitions;
-        is_left_out && self.include.is_none() && self.why_unpublishable().is_none()
+        is_left_out && self.include_clause.is_none() && self.unpublishable_kind().is_none()
     }
 
     /// Names the kind of relation, such as "a view", if PostgreSQL cannot replicate it.
-    fn why_unpublishable(&self) -> Option<&'static str> {
+    fn unpublishable_kind(&self) -> Option<&'static str> {
         match self.kind {
             RelationKind::Ordinary | RelationKind::Partitioned => match self.persistence {
                 Persistence::Permanent => None,

@@ -14,14 +14,14 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::super::{Protocol, Urgency};
-use super::{StreamState, VISIBILITY};
+use super::{StreamState, VISIBILITY_TIMEOUT};
 use crate::postgres::replication::pgoutput::Streamed;
 use crate::primitives::sabotage::{self, Fault};
 
 /// How long to wait until a check's snapshot sees a commit. A synchronous standby can delay that by seconds after a bulk job.
-const MAX_INVISIBLE: Duration = Duration::from_secs(30);
+const COMMIT_VISIBILITY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bounds `rolled_back`. A transaction that `origin: none` excludes may end without a message, which leaks its entry.
-const MAX_ROLLED_BACK: usize = 1000;
+const MAX_ROLLED_BACK_XIDS: usize = 1000;
 
 /// The state of the blocks on one replication connection.
 #[derive(Debug, Default)]
@@ -59,13 +59,13 @@ impl StreamState {
     /// with the next permit.
     pub fn on_streamed(&mut self, now: Instant, message: Streamed) -> bool {
         let blocked_since = self.report.blocked_since.take().unwrap_or(now);
-        match self.judge(message, blocked_since) {
+        match self.verdict_for(message, blocked_since) {
             Verdict::Discard => self.discard(message),
             Verdict::Reread(reason) => self.fall_back(reason),
             Verdict::AwaitCheck => {
                 self.report.blocked_since = Some(blocked_since);
                 // A commit usually becomes visible quickly. If it does not, check less often.
-                self.request_check(if now < blocked_since + VISIBILITY {
+                self.request_check(if now < blocked_since + VISIBILITY_TIMEOUT {
                     Urgency::Immediate
                 } else {
                     Urgency::Routine
@@ -87,7 +87,8 @@ impl StreamState {
             return Some(Protocol::V1);
         }
         // The tracker's permission to end a fallback names the connection by its count of reconnects.
-        (self.permit.ends_fallback == Some(self.report.reconnects)).then_some(Protocol::V2)
+        (self.permit.end_fallback_at_reconnects == Some(self.report.reconnects))
+            .then_some(Protocol::V2)
     }
 
     /// Records that the new connection's walsender has acquired the slot.
@@ -100,19 +101,19 @@ impl StreamState {
     /// Whether the tracker has verified that nobody used the slot between two connections. If not, the reader is blocked.
     pub fn admit_connection(&mut self, now: Instant) -> bool {
         let blocked_since = self.report.blocked_since.take().unwrap_or(now);
-        if !self.is_verified() {
+        if !self.is_connection_verified() {
             self.report.blocked_since = Some(blocked_since);
             self.request_check(Urgency::Immediate);
         }
-        self.is_verified()
+        self.is_connection_verified()
     }
 
-    pub(super) fn is_verified(&self) -> bool {
+    pub(super) fn is_connection_verified(&self) -> bool {
         self.permit.verified_reconnects == self.report.reconnects
     }
 
     /// Decides about a message that has been waiting since `blocked_since`.
-    fn judge(&self, message: Streamed, blocked_since: Instant) -> Verdict {
+    fn verdict_for(&self, message: Streamed, blocked_since: Instant) -> Verdict {
         let (xid, is_commit) = match message {
             Streamed::Content if sabotage::active(Fault::DiscardStreamedRows) => {
                 return Verdict::Discard;
@@ -120,7 +121,7 @@ impl StreamState {
             Streamed::Content => {
                 return Verdict::Reread("a streamed transaction has published changes");
             }
-            Streamed::Abort { .. } if self.blocks.rolled_back.len() >= MAX_ROLLED_BACK => {
+            Streamed::Abort { .. } if self.blocks.rolled_back.len() >= MAX_ROLLED_BACK_XIDS => {
                 return Verdict::Reread("too many large transactions are open");
             }
             Streamed::Stop | Streamed::Abort { .. } => return Verdict::Discard,
@@ -134,7 +135,7 @@ impl StreamState {
             return Verdict::AwaitCheck;
         };
 
-        let full_xid = snapshot.whole(xid);
+        let full_xid = snapshot.widen_xid(xid);
         if sabotage::active(Fault::IgnoreCatalogChange) {
             Verdict::Discard
         } else if full_xid < stable.first_xid {
@@ -147,7 +148,7 @@ impl StreamState {
         } else if !is_commit || snapshot.sees(full_xid) || sabotage::active(Fault::SkipCommitCheck)
         {
             Verdict::Discard
-        } else if *checked_at < blocked_since + MAX_INVISIBLE {
+        } else if *checked_at < blocked_since + COMMIT_VISIBILITY_TIMEOUT {
             Verdict::AwaitCheck
         } else {
             Verdict::Reread("a large transaction has committed but is not visible")
@@ -173,7 +174,7 @@ impl StreamState {
                 self.blocks.rolled_back.remove(&xid);
                 // A commit without events advances the position like a keepalive.
                 let in_transaction = false;
-                self.keepalive(end_lsn, in_transaction);
+                self.on_keepalive(end_lsn, in_transaction);
             }
         }
     }

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use crate::postgres::replication::Gathering;
+use crate::postgres::replication::PacingMode;
 
 /// Estimates the rate from commit timestamps, because the times of reads also reflect keepalives and the pauses themselves.
 #[derive(Debug)]
 pub(super) struct CommitRate {
     /// The configured length of the pause.
     pause: Duration,
-    last_micros: i64,
+    last_commit_micros: i64,
     /// The exponential moving average of the time between commits. The newest sample has a weight of one quarter.
     mean_gap: Duration,
     /// Whether a commit was recorded since the last call of [`Self::next_read_pacing`].
@@ -18,24 +18,24 @@ pub(super) struct CommitRate {
 
 impl CommitRate {
     pub(super) fn new(pause: Duration) -> Self {
-        Self { pause, last_micros: 0, mean_gap: pause, has_new_commit: false }
+        Self { pause, last_commit_micros: 0, mean_gap: pause, has_new_commit: false }
     }
 
     pub(super) fn record(&mut self, commit_micros: i64) {
         // The sample is capped at four pauses, so that a burst after a long silence is soon batched.
-        let gap =
-            Duration::from_micros(commit_micros.abs_diff(self.last_micros)).min(self.pause * 4);
+        let gap = Duration::from_micros(commit_micros.abs_diff(self.last_commit_micros))
+            .min(self.pause * 4);
         self.mean_gap = (self.mean_gap * 3 + gap) / 4;
-        self.last_micros = commit_micros;
+        self.last_commit_micros = commit_micros;
         self.has_new_commit = true;
     }
 
     /// Chooses the pacing of a read between transactions. It pauses only after a new commit, and if commits are frequent.
-    pub(super) fn next_read(&mut self) -> Gathering {
+    pub(super) fn next_read_pacing(&mut self) -> PacingMode {
         if std::mem::take(&mut self.has_new_commit) && self.mean_gap < self.pause {
-            Gathering::Often(self.pause)
+            PacingMode::Linger(self.pause)
         } else {
-            Gathering::Nothing
+            PacingMode::Immediate
         }
     }
 }
@@ -56,8 +56,12 @@ mod tests {
                 now += gap_ms * 1000;
                 rate.record(now);
             }
-            assert_eq!(rate.next_read() != Gathering::Nothing, should_pause, "{gap_ms} ms");
-            assert_eq!(rate.next_read(), Gathering::Nothing, "after a keepalive");
+            assert_eq!(
+                rate.next_read_pacing() != PacingMode::Immediate,
+                should_pause,
+                "{gap_ms} ms"
+            );
+            assert_eq!(rate.next_read_pacing(), PacingMode::Immediate, "after a keepalive");
         }
     }
 }

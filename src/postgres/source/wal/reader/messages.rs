@@ -12,14 +12,14 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::super::relation::{TableKind, table_name};
-use super::{Open, Reader};
+use super::{OpenTransaction, Reader};
 use crate::config::{OnOperation, Operation};
 use crate::outbox::{LogicalMessage, OutboxEvent, Position, Shape, Transaction, Tuple};
 use crate::postgres::replication::pgoutput::{Message, Relation};
-use crate::postgres::replication::publication::{self, Stranger, StreamedTable};
+use crate::postgres::replication::publication::{self, StreamedTable, UnconfiguredTable};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::source::progress::{Protocol, Urgency};
-use crate::postgres::store::Stored;
+use crate::postgres::store::StoredState;
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
@@ -27,35 +27,37 @@ use crate::primitives::lsn::Lsn;
 use crate::relay::source::{Change, ReadFrom};
 
 /// How long a catalog lookup may block the reader.
-const ASKING: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The least time between two warnings about the same operation on the same table.
-const WARNING_EVERY: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Stands in for the relation OID in the rate limit of warnings about logical messages.
 const NO_RELATION: u32 = 0;
 
 impl Reader {
-    pub(super) fn message(&mut self, message: Message) -> Result<(), Failure> {
+    pub(super) fn handle_message(&mut self, message: Message) -> Result<(), Failure> {
         match message {
             Message::Insert { relation_id, columns, row } => {
-                self.insert(relation_id, columns, row)?;
+                self.on_insert(relation_id, columns, row)?;
             }
             Message::Begin(transaction) => {
-                self.begin(transaction);
+                self.on_begin(transaction);
             }
-            Message::Commit { end_lsn } => self.commit(end_lsn),
+            Message::Commit { end_lsn } => self.on_commit(end_lsn),
             Message::Relation(relation) => {
-                self.progress.relation(relation.id);
-                self.relations.set(relation);
+                self.progress.on_relation(relation.id);
+                self.relations.on_relation_message(relation);
             }
-            Message::Type { id, schema, name } => self.relations.set_type(id, &schema, &name),
-            Message::Update { relation_id } => self.no_event(Operation::Update, relation_id),
-            Message::Delete { relation_id } => self.no_event(Operation::Delete, relation_id),
+            Message::Type { id, schema, name } => {
+                self.relations.on_type_message(id, &schema, &name)
+            }
+            Message::Update { relation_id } => self.on_non_insert(Operation::Update, relation_id),
+            Message::Delete { relation_id } => self.on_non_insert(Operation::Delete, relation_id),
             Message::Truncate { relation_ids } => {
                 for relation_id in relation_ids {
-                    self.no_event(Operation::Truncate, relation_id);
+                    self.on_non_insert(Operation::Truncate, relation_id);
                 }
             }
-            Message::Logical(message) => self.logical(&message)?,
+            Message::Logical(message) => self.on_logical_message(&message)?,
             Message::Streamed(_)
                 if self.transaction.is_some() || self.progress.protocol() == Protocol::V1 =>
             {
@@ -72,30 +74,39 @@ impl Reader {
     }
 
     /// Opens the transaction, or stops reading if the relay switches to polling before it.
-    fn begin(&mut self, transaction: Transaction) {
-        self.halted = !self.progress.begin(transaction.commit_lsn, Instant::now);
+    fn on_begin(&mut self, transaction: Transaction) {
+        self.halted = !self.progress.admit_transaction(transaction.commit_lsn, Instant::now);
         if !self.halted {
             self.last_commit_micros = Some(transaction.commit_time_micros);
-            self.transaction =
-                Some(Open { transaction, announced: false, ordinal: 0, has_skipped: false });
+            self.transaction = Some(OpenTransaction {
+                transaction,
+                announced: false,
+                ordinal: 0,
+                has_skipped: false,
+            });
         }
     }
 
     /// Queues an outbox row as an event, once the tracker's permit admits it.
-    fn insert(&mut self, relation_id: u32, column_count: u16, row: Bytes) -> Result<(), Failure> {
+    fn on_insert(
+        &mut self,
+        relation_id: u32,
+        column_count: u16,
+        row: Bytes,
+    ) -> Result<(), Failure> {
         let shape = match self.relations.get(relation_id) {
             Some(TableKind::Outbox(shape)) => Arc::clone(shape),
-            Some(TableKind::Undeclared(shape)) => {
-                let shape = self.declare(shape)?;
-                self.relations.declare(relation_id, Arc::clone(&shape));
+            Some(TableKind::NeedsDeclarations(shape)) => {
+                let shape = self.load_declarations(shape)?;
+                self.relations.set_declared_shape(relation_id, Arc::clone(&shape));
                 shape
             }
-            Some(TableKind::Other) => return Ok(()),
-            Some(TableKind::Stranger(relation)) => {
+            Some(TableKind::Ignored) => return Ok(()),
+            Some(TableKind::Unidentified(relation)) => {
                 let relation = relation.clone();
-                let lookup_result = self.ask_about(&relation)?;
-                self.relations.settle(relation, lookup_result);
-                return self.insert(relation_id, column_count, row);
+                let lookup_result = self.identify_relation(&relation)?;
+                self.relations.apply_lookup(relation, lookup_result);
+                return self.on_insert(relation_id, column_count, row);
             }
             Some(TableKind::Unusable(failure)) => {
                 self.changes.push(Change::Halt(failure.clone()));
@@ -126,7 +137,7 @@ impl Reader {
             }
             // The table name is part of the ordering key. Old rows are mapped to the current name only for the tables that the
             // session started with, so any other table needs a new session.
-            let is_new = !self.subscription.names.contains_key(&relation_id);
+            let is_new = !self.subscription.table_names.contains_key(&relation_id);
             if is_new && self.progress.has_stale_name(relation_id, &event.shape) {
                 return Err(Failure::transient(
                     "a table was created and renamed during the session",
@@ -135,23 +146,25 @@ impl Reader {
         }
 
         let open = self.transaction.ok_or_else(outside_transaction)?;
-        match self.progress.insert(relation_id, event, open.transaction.commit_lsn) {
-            Some(change) => self.event(change)?,
+        match self.progress.on_insert(relation_id, event, open.transaction.commit_lsn) {
+            Some(change) => self.queue_event(change)?,
             None => {
                 // The event is already skipped or a dead letter. It keeps its number, so that the later events keep theirs.
                 self.transaction =
-                    Some(Open { ordinal: open.ordinal + 1, has_skipped: true, ..open });
+                    Some(OpenTransaction { ordinal: open.ordinal + 1, has_skipped: true, ..open });
             }
         }
         Ok(())
     }
 
     /// Queues a logical message as an event. The server also sends those with unconfigured prefixes, which are ignored.
-    fn logical(&mut self, message: &LogicalMessage) -> Result<(), Failure> {
+    fn on_logical_message(&mut self, message: &LogicalMessage) -> Result<(), Failure> {
         let transaction = self.transaction.map(|open| open.transaction).unwrap_or_default();
-        let Some(event) = self.logical.event(message, &transaction) else { return Ok(()) };
+        let Some(event) = self.logical_messages.decode(message, &transaction) else {
+            return Ok(());
+        };
         if message.is_transactional {
-            return self.event(Change::Event(event));
+            return self.queue_event(Change::Event(event));
         }
 
         // A non-transactional message arrives even if its transaction is rolled back, and no commit could confirm it.
@@ -170,7 +183,7 @@ impl Reader {
     }
 
     /// Queues an event. A `Begin` with its number precedes the transaction's first event, and any event after a suppressed one.
-    fn event(&mut self, event: Change) -> Result<(), Failure> {
+    fn queue_event(&mut self, event: Change) -> Result<(), Failure> {
         let open = self.transaction.as_mut().ok_or_else(outside_transaction)?;
         if !open.announced || open.has_skipped {
             self.changes.push(Change::Begin(open.transaction, open.ordinal, ReadFrom::Stream));
@@ -184,34 +197,35 @@ impl Reader {
 
     /// Looks up whether an unconfigured relation belongs to an outbox table, because a partition that was created after the
     /// stream started must not be skipped. This blocks once per table, and the server's timeout allows for that.
-    fn ask_about(&self, relation: &Relation) -> Result<Stranger, Failure> {
+    fn identify_relation(&self, relation: &Relation) -> Result<UnconfiguredTable, Failure> {
         let name = table_name(relation);
         let lookup = async {
             let session = self.subscription.connect().await?;
             let source = &self.subscription.source;
             let stored = match self.subscription.checkpointed_slot() {
-                Some(slot) => Stored::read(&session, slot).await?,
+                Some(slot) => StoredState::read(&session, slot).await?,
                 None => None,
             };
 
             let stored_table =
-                stored.iter().flat_map(Stored::tables).find(|(oid, _)| *oid == relation.id);
-            let state = stored.as_ref().and_then(Stored::current);
+                stored.iter().flat_map(StoredState::tables).find(|(oid, _)| *oid == relation.id);
+            let state = stored.as_ref().and_then(StoredState::current_state);
             let table = StreamedTable {
                 oid: relation.id,
                 name: name.clone(),
                 xid: self.transaction.map_or(0, |open| open.transaction.xid),
                 // The relation was renamed if the stored state has it under a configured name.
                 is_renamed: stored_table.as_ref().is_some_and(|(_, stored_name)| {
-                    source.kind(&stored_name.schema, &stored_name.table).is_some()
+                    source.table_config(&stored_name.schema, &stored_name.table).is_some()
                 }),
                 is_known: stored_table.is_some()
-                    || self.subscription.names.contains_key(&relation.id)
+                    || self.subscription.table_names.contains_key(&relation.id)
                     || state.is_some_and(|state| state.registry.matches(&name)),
             };
 
-            let lookup_result = publication::stranger(&session, source, &table).await?;
-            if stored_table.is_some() && matches!(lookup_result, Stranger::Unrelated) {
+            let lookup_result =
+                publication::identify_unconfigured_table(&session, source, &table).await?;
+            if stored_table.is_some() && matches!(lookup_result, UnconfiguredTable::Unrelated) {
                 warn!(table = %name, "a table of this relay is not in this configuration; its rows stay unpublished");
             }
             Ok(lookup_result)
@@ -221,11 +235,11 @@ impl Reader {
 
     /// Adds the columns' declarations from the catalog to `shape`, which Kafka Connect's encodings need. This blocks once for
     /// each Relation message.
-    fn declare(&self, shape: &Shape) -> Result<Arc<Shape>, Failure> {
+    fn load_declarations(&self, shape: &Shape) -> Result<Arc<Shape>, Failure> {
         let name = TableName { schema: shape.schema.clone(), table: shape.table.clone() };
         self.look_up(&name, async {
             let session = self.subscription.connect().await?;
-            Catalog::declare(&session, &self.subscription.source, shape).await
+            Catalog::add_declarations(&session, &self.subscription.source, shape).await
         })
     }
 
@@ -235,15 +249,15 @@ impl Reader {
         name: &TableName,
         lookup: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
-        let lookup = async { tokio::time::timeout(ASKING, lookup).await };
+        let lookup = async { tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await };
         self.channels.runtime.block_on(lookup).unwrap_or_else(|_| {
             Err(Failure::transient(format!("timed out looking up table `{name}`")))
         })
     }
 
-    fn commit(&mut self, end: Lsn) {
+    fn on_commit(&mut self, end: Lsn) {
         let has_events = self.transaction.is_some_and(|open| open.announced);
-        self.progress.commit(end, has_events);
+        self.progress.on_commit(end, has_events);
         if let Some(open) = self.transaction.take() {
             self.commit_rate.record(open.transaction.commit_time_micros);
         }
@@ -252,13 +266,13 @@ impl Reader {
 
     /// Applies the configured policy to an update, delete or truncation of an outbox table. Changes of the publication's other
     /// tables are ignored silently.
-    fn no_event(&mut self, operation: Operation, relation_id: u32) {
+    fn on_non_insert(&mut self, operation: Operation, relation_id: u32) {
         let Some(config) = self.relations.table(relation_id) else { return };
         let table = TableName::from(config);
-        let policy = config.on(operation);
+        let policy = config.policy_for(operation);
         let operation = operation.name();
         if policy == OnOperation::Halt {
-            self.changes.push(Change::Halt(halted_by(operation, &table)));
+            self.changes.push(Change::Halt(halt_failure(operation, &table)));
             self.halted = true;
             return;
         }
@@ -276,31 +290,35 @@ impl Reader {
     }
 
     fn warn_limit(&mut self, relation_id: u32, operation: &'static str) -> &mut LogLimit {
-        self.warnings.entry((relation_id, operation)).or_insert(LogLimit::new(WARNING_EVERY))
+        self.warnings.entry((relation_id, operation)).or_insert(LogLimit::new(WARNING_INTERVAL))
     }
 
-    pub(super) fn keepalive(&mut self, wal_end: Lsn, reply_requested: bool) {
-        self.progress.keepalive(wal_end, self.transaction.is_some());
+    pub(super) fn on_keepalive(&mut self, wal_end: Lsn, reply_requested: bool) {
+        self.progress.on_keepalive(wal_end, self.transaction.is_some());
         if self.transaction.is_none() {
             self.last_commit_micros = None;
         }
         // The timer sends the reply. A server that is shutting down asks again as soon as it is answered, which would loop.
         if reply_requested {
-            self.asked = true;
+            self.is_status_requested = true;
         }
     }
 
     /// Logs a warning from the server. PostgreSQL 18 only warns when it skips a publication, where older servers fail.
     /// That warning ends the stream, so that nothing after it is read or confirmed.
-    pub(super) fn notice(&mut self, failure: Failure) -> Result<(), Failure> {
+    pub(super) fn on_notice(&mut self, failure: Failure) -> Result<(), Failure> {
         warn!(%failure, "warning from PostgreSQL");
         self.progress.request_check(Urgency::Routine);
-        if failure.peer_code() == Some(publication::SKIPPED) { Err(failure) } else { Ok(()) }
+        if failure.error_code() == Some(publication::SKIPPED_PUBLICATION_WARNING) {
+            Err(failure)
+        } else {
+            Ok(())
+        }
     }
 }
 
 /// Builds the failure for an operation whose policy is `halt`. Nothing after that change is read until an operator decides.
-fn halted_by(operation: &str, table: &TableName) -> Failure {
+fn halt_failure(operation: &str, table: &TableName) -> Failure {
     Failure::fixable(format!(
         "unexpected {operation} on table `{table}`, and `on_{operation}` is `halt`"
     ))

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::super::MAX_PAUSE;
-use super::super::feedback::Due;
+use super::super::MAX_READER_PAUSE;
+use super::super::feedback::DueFeedback;
 use super::Reader;
 use crate::postgres::client::CANNOT_CONNECT_NOW;
 use crate::postgres::replication::slot;
@@ -20,7 +20,7 @@ use crate::primitives::lsn::Lsn;
 
 /// How often the connection is tested while reading is paused. The first test waits this long too, so that after a short
 /// pause, the data that preceded the end of the connection is still read.
-const DEAF: Duration = Duration::from_secs(1);
+const CONNECTION_TEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The `request_reply` argument for a status update that the server need not answer.
 pub(super) const NO_REPLY: bool = false;
@@ -28,16 +28,16 @@ pub(super) const NO_REPLY: bool = false;
 impl Reader {
     /// Suspends the reply timeout, and periodically tests the connection. Call this repeatedly while the socket is not read,
     /// for example because the window is full.
-    pub(super) fn deaf(&mut self) -> Result<(), Failure> {
-        self.feedback.deaf();
-        let since = *self.deaf_since.get_or_insert_with(Instant::now);
-        if since.elapsed() < DEAF {
+    pub(super) fn on_reading_paused(&mut self) -> Result<(), Failure> {
+        self.feedback.on_reading_paused();
+        let since = *self.paused_since.get_or_insert_with(Instant::now);
+        if since.elapsed() < CONNECTION_TEST_INTERVAL {
             return Ok(());
         }
         self.require_open()?;
         // If the connection is closed, this write provokes the reset that the next test finds.
-        self.deaf_since = Some(Instant::now());
-        self.report(NO_REPLY)
+        self.paused_since = Some(Instant::now());
+        self.send_status(NO_REPLY)
     }
 
     /// Records that the reader still holds the slot. If the process was suspended, another instance may have taken the slot
@@ -45,7 +45,7 @@ impl Reader {
     fn check_ownership(&mut self) -> Result<(), Failure> {
         let now = Now::read();
         let alive_at = *self.channels.link.alive_at.lock();
-        if let Some(at) = alive_at.filter(|at| now.has_reached(*at + MAX_PAUSE)) {
+        if let Some(at) = alive_at.filter(|at| now.has_reached(*at + MAX_READER_PAUSE)) {
             let timeout = self.server.wal_sender_timeout;
             if !timeout.is_zero() && now.has_reached(at + timeout / 2) {
                 return Err(Failure::transient(
@@ -53,8 +53,8 @@ impl Reader {
                 ));
             }
             // If the walsender was terminated, this write provokes a reset. Wait one full timer tick for it to arrive.
-            self.report(NO_REPLY)?;
-            self.wait(std::future::pending());
+            self.send_status(NO_REPLY)?;
+            self.wait_up_to_tick(std::future::pending());
             self.require_open()?;
         }
         *self.channels.link.alive_at.lock() = Some(now);
@@ -79,45 +79,46 @@ impl Reader {
     }
 
     /// Sends a status update if one is due. Fails if the slot may be lost, or if the server's reply is overdue.
-    pub(super) fn report_if_due(&mut self) -> Result<(), Failure> {
+    pub(super) fn send_status_if_due(&mut self) -> Result<(), Failure> {
         self.check_ownership()?;
-        let has_update = self.asked || self.confirmable() > self.progress.flushed();
+        let has_update =
+            self.is_status_requested || self.position_to_report() > self.progress.flushed();
         let now = Instant::now();
         let link = &self.channels.link;
 
         if self.feedback.awaits_reply()
-            && let Some(at) = *link.busy_at.lock()
+            && let Some(at) = *link.walsender_busy_at.lock()
         {
-            self.feedback.seen_busy(at);
+            self.feedback.on_walsender_busy(at);
         }
         if self.feedback.has_timed_out(self.subscription.timeouts, self.progress.received(), now) {
             link.has_timed_out.store(true, Ordering::Relaxed);
             return Err(Failure::transient("the server stopped responding"));
         }
 
-        let Due::Report { request_reply } = self.feedback.due(has_update, now) else {
+        let DueFeedback::Report { request_reply } = self.feedback.due(has_update, now) else {
             return Ok(());
         };
         // While a reply is outstanding, the guard checks whether the walsender is busy, which extends the timeout.
         *link.silent_walsender.lock() =
-            self.feedback.awaits_reply().then_some(self.server.walsender);
+            self.feedback.awaits_reply().then_some(self.server.walsender_pid);
         if self.feedback.awaits_reply() {
             self.progress.request_check(Urgency::Routine);
         }
-        self.report(request_reply)
+        self.send_status(request_reply)
     }
 
-    pub(super) fn report(&mut self, request_reply: bool) -> Result<(), Failure> {
-        let confirmed = self.confirmable();
+    pub(super) fn send_status(&mut self, request_reply: bool) -> Result<(), Failure> {
+        let confirmed = self.position_to_report();
         self.stream.send_status(confirmed, request_reply)?;
         self.progress.set_flushed(confirmed);
-        self.feedback.reported(request_reply, Instant::now());
+        self.feedback.on_report_sent(request_reply, Instant::now());
 
         // A position that is not stored is *tagged*: confirmed a byte or two short. A server that is shutting down waits for
         // the exact position, which can no longer be stored, so disconnect once everything else is confirmed.
-        let was_requested = std::mem::take(&mut self.asked);
+        let was_requested = std::mem::take(&mut self.is_status_requested);
         if was_requested
-            && self.channels.link.stopping.borrow().is_some()
+            && self.channels.link.shutting_down_since.borrow().is_some()
             && slot::is_tagged(confirmed)
             && slot::untagged(confirmed) >= self.progress.received()
         {
@@ -127,11 +128,12 @@ impl Reader {
     }
 
     /// Returns the position to report to the slot: the relay's confirmed position, as far as the latest permit allows.
-    pub(super) fn confirmable(&mut self) -> Lsn {
+    pub(super) fn position_to_report(&mut self) -> Lsn {
         let confirmed = self.channels.confirmed.borrow().lsn();
-        self.take_permit();
+        self.refresh_permit();
         // Read this after `confirmed`, which passes an event only once its receipt is stored or noted as discarded.
-        let lacks_receipts = self.channels.link.discarded.get().is_some_and(|it| !it.is_empty());
+        let lacks_receipts =
+            self.channels.link.discarded_receipts.get().is_some_and(|it| !it.is_empty());
         self.progress.flush_position(confirmed, lacks_receipts)
     }
 }

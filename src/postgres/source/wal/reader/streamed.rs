@@ -21,9 +21,9 @@ impl Reader {
     /// error on protocol 1 may halt the relay. `Ok` means that the session continues after a reconnect.
     pub(super) fn on_decoding_error(&mut self, failure: Failure) -> Result<(), Failure> {
         let is_terminated =
-            failure.peer_code().is_some_and(|it| it.starts_with(OPERATOR_INTERVENTION));
+            failure.error_code().is_some_and(|it| it.starts_with(OPERATOR_INTERVENTION));
         if self.progress.protocol() == Protocol::V1 || is_terminated {
-            return Err(self.explain(failure));
+            return Err(self.explain_server_error(failure));
         }
         self.progress.fall_back(&failure.to_string());
         // A reconnect is not enough in two cases. Only a new session can reread a transaction that the core has begun. And until
@@ -34,7 +34,7 @@ impl Reader {
         Ok(())
     }
 
-    pub(super) fn publish_protocol(&mut self) {
+    pub(super) fn update_protocol_metrics(&mut self) {
         let before = std::mem::replace(&mut self.protocol, self.progress.protocol());
         if (before, self.protocol) == (Protocol::V2, Protocol::V1) {
             self.metrics.protocol_fallbacks.inc();
@@ -46,7 +46,7 @@ impl Reader {
     /// were sent to the relay.
     pub(super) fn reconnect(&mut self, protocol: Protocol) -> Result<(), Failure> {
         // Report the confirmed position first, because another instance may resume from it if the reconnect fails.
-        drop(self.report(NO_REPLY));
+        drop(self.send_status(NO_REPLY));
         let previous = (&mut self.stream, &self.server, self.progress.received().into());
         let (server, stream) = start::reconnect(
             &self.subscription,
@@ -63,7 +63,7 @@ impl Reader {
         self.stream = stream;
 
         self.stream.set_read_timeout(TICK)?;
-        self.feedback.heard(Instant::now());
+        self.feedback.on_received(Instant::now());
         *self.channels.link.alive_at.lock() = Some(Now::read());
         self.progress.on_reconnected(protocol);
         if protocol == Protocol::V2 {

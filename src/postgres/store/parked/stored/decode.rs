@@ -15,7 +15,7 @@ use tokio_postgres::{Column, Row};
 use super::{StoredEvent, StoredRefusal};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::parked::Fate;
+use crate::relay::parked::ParkedState;
 
 /// A row has a value that the relay cannot have written.
 #[derive(Debug, thiserror::Error)]
@@ -26,7 +26,7 @@ pub enum StoredRowError {
     Number(#[from] TryFromIntError),
     /// The column `fate`, which says whether the event is parked, halted, dead or skipped, has another value.
     #[error(transparent)]
-    Fate(#[from] VariantError),
+    UnknownState(#[from] VariantError),
 }
 
 /// Reads the columns of a row in their order. A lookup by name would search the list of columns for every value.
@@ -56,20 +56,22 @@ impl<'a> StoredEvent<'a> {
             commit_lsn: Lsn::new(columns.read::<PgLsn>("commit_lsn")?.into()),
             ordinal: columns.read::<i64>("ordinal")?.try_into()?,
             id: Cow::Borrowed(columns.read("id")?),
-            fate: Fate::deserialize(StrDeserializer::<VariantError>::new(columns.read("fate")?))?,
-            sink: borrow(columns.read("sink")?),
+            fate: ParkedState::deserialize(StrDeserializer::<VariantError>::new(
+                columns.read("fate")?,
+            ))?,
+            sink: nullable_cow(columns.read("sink")?),
             destination: Cow::Borrowed(columns.read("destination")?),
-            key: columns.read::<Option<_>>("key")?.map(borrow_all),
-            aggregate_id: borrow(columns.read("aggregate_id")?),
-            event_type: borrow(columns.read("event_type")?),
+            key: columns.read::<Option<_>>("key")?.map(nullable_cows),
+            aggregate_id: nullable_cow(columns.read("aggregate_id")?),
+            event_type: nullable_cow(columns.read("event_type")?),
             refusal: decode_refusal(columns)?,
             committed_at: timestamp(columns.read("committed_at")?),
             xid: columns.read::<i64>("xid")?.try_into()?,
             table_schema: Cow::Borrowed(columns.read("table_schema")?),
             table_name: Cow::Borrowed(columns.read("table_name")?),
-            column_names: borrow_names(columns.read("column_names")?),
+            column_names: into_cows(columns.read("column_names")?),
             column_types: type_oids(columns.read("column_types")?)?,
-            column_values: borrow_all(columns.read("column_values")?),
+            column_values: nullable_cows(columns.read("column_values")?),
             column_lengths: columns
                 .read::<Option<_>>("column_lengths")?
                 .map(lengths_as_u32)
@@ -93,7 +95,7 @@ fn decode_refusal(columns: &mut ColumnReader<'_>) -> Result<StoredRefusal, Store
     })
 }
 
-fn borrow_names(names: Vec<&str>) -> Vec<Cow<'_, str>> {
+fn into_cows(names: Vec<&str>) -> Vec<Cow<'_, str>> {
     names.into_iter().map(Cow::Borrowed).collect()
 }
 
@@ -101,12 +103,12 @@ fn type_oids(types: Vec<i64>) -> Result<Vec<u32>, TryFromIntError> {
     types.into_iter().map(u32::try_from).collect()
 }
 
-fn borrow(text: Option<&str>) -> Option<Cow<'_, str>> {
+fn nullable_cow(text: Option<&str>) -> Option<Cow<'_, str>> {
     text.map(Cow::Borrowed)
 }
 
-fn borrow_all(texts: Vec<Option<&str>>) -> Vec<Option<Cow<'_, str>>> {
-    texts.into_iter().map(borrow).collect()
+fn nullable_cows(texts: Vec<Option<&str>>) -> Vec<Option<Cow<'_, str>>> {
+    texts.into_iter().map(nullable_cow).collect()
 }
 
 fn lengths_as_u32(lengths: Vec<Option<i64>>) -> Result<Vec<Option<u32>>, TryFromIntError> {

@@ -13,9 +13,9 @@ use rand::rngs::SmallRng;
 use tokio::time::Instant;
 use tracing::{Level, enabled, info, trace, warn};
 
-use super::Outgoing;
+use super::SinkDispatcher;
 use crate::outbox::Place;
-use crate::primitives::failure::{Class, Failure, FailureKind, FailureScope};
+use crate::primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
 use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::core::dispatch::returned;
@@ -36,26 +36,26 @@ pub struct Outcomes {
     /// Events that need no further delivery.
     pub settled: Vec<(Origin, Place)>,
     /// The destination of each settled event, which parking uses to reset its count of consecutive rejections.
-    pub took: Vec<(SinkIndex, Destination)>,
+    pub accepting_destinations: Vec<(SinkIndex, Destination)>,
     /// The caller sets this to have `accepting_destinations` filled.
-    pub counts_refusals: bool,
+    pub collects_accepting_destinations: bool,
     /// The origin, ordering key, sink and destination of each settled event, which a resend needs.
     pub acks: Vec<(Origin, Option<u64>, SinkIndex, Destination)>,
     /// The caller sets this to have `acks` filled.
-    pub lists_acks: bool,
+    pub collects_acks: bool,
     /// How many events were dropped under `unroutable: drop`.
     pub unroutable: u64,
     /// The events that the broker rejected, each with its failure and its number of attempts.
-    pub refused: Vec<(Unsettled, Failure, u32)>,
+    pub rejected: Vec<(Unsettled, Failure, u32)>,
     /// Events have gone back into their lanes. Parking must check whether any of them follows a rejected event of its key.
-    pub has_returns: bool,
+    pub has_requeued_events: bool,
     /// The names of the destinations that accept events again. An empty name stands for the whole sink.
-    pub freed: Vec<(SinkIndex, String)>,
+    pub recovered_destinations: Vec<(SinkIndex, String)>,
 }
 
-impl Outgoing {
+impl SinkDispatcher {
     /// Handles every report in the mailbox, and adds the results to `outcomes`.
-    pub(in crate::relay::core) fn take_reports(
+    pub(in crate::relay::core) fn handle_reports(
         &mut self,
         router: &Router,
         outcomes: &mut Outcomes,
@@ -63,7 +63,7 @@ impl Outgoing {
         now: Now,
         jitter: &mut SmallRng,
     ) {
-        let mut reports = std::mem::take(&mut self.reports);
+        let mut reports = std::mem::take(&mut self.report_buffer);
         self.mailbox.take(&mut reports);
         let mut has_late_outcome = false;
         for report in reports.drain(..) {
@@ -82,14 +82,14 @@ impl Outgoing {
             match report {
                 Report::Outcome(id, Outcome::Acknowledged) => {
                     let record = None; // This broker reports no partition or offset.
-                    self.acknowledged(id, record, outcomes, receipts, now);
+                    self.on_acknowledged(id, record, outcomes, receipts, now);
                 }
                 Report::Outcome(id, Outcome::Appended(record)) => {
-                    self.acknowledged(id, Some(record), outcomes, receipts, now);
+                    self.on_acknowledged(id, Some(record), outcomes, receipts, now);
                 }
                 Report::Outcome(id, Outcome::Rejected(failure)) => {
-                    self.metrics.failed(failure.peer_code().unwrap_or("rejected"));
-                    self.refused(id, failure, outcomes, now);
+                    self.metrics.count_failure(failure.error_code().unwrap_or("rejected"));
+                    self.on_rejected(id, failure, outcomes, now);
                 }
                 Report::Outcome(id, Outcome::Returned(failure))
                     if returned::is_unroutable(&failure) && self.drops_unroutable(id, router) =>
@@ -98,18 +98,18 @@ impl Outgoing {
                         continue;
                     };
                     outcomes.unroutable += 1;
-                    receipts.discarded(&event.event, now, || {
-                        dropped_by(Some(event.route), failure.peer_code())
+                    receipts.add_discarded(&event.event, now, || {
+                        dropped_by(Some(event.route), failure.error_code())
                     });
                 }
                 Report::Outcome(id, Outcome::Returned(failure)) => {
-                    self.metrics.failed(failure.peer_code().unwrap_or("returned"));
-                    self.returned(id, failure, key_failed_before, outcomes, now, jitter);
+                    self.metrics.count_failure(failure.error_code().unwrap_or("returned"));
+                    self.on_returned(id, failure, key_failed_before, outcomes, now, jitter);
                 }
-                Report::Reset(pace) => self.reset(pace, outcomes, now),
+                Report::Reset(pace) => self.on_reset(pace, outcomes, now),
                 Report::Withdrawn(ids) => self.withdrawn.extend(ids),
-                Report::Room => self.is_full = false,
-                Report::Relane(lane) => self.relane(lane, now.instant),
+                Report::Room => self.is_sink_full = false,
+                Report::Relane(lane) => self.reassign_lane(lane, now.instant),
                 Report::Blocked { destination, failure } => {
                     if let Some(name) = &destination
                         && failure.is_unavailability()
@@ -125,9 +125,11 @@ impl Outgoing {
                     self.blocked.remove(&destination);
                     let is_whole_sink = destination.is_none();
                     if is_whole_sink {
-                        self.is_emptied = false;
+                        self.is_evicting = false;
                     }
-                    outcomes.freed.push((self.index, destination.unwrap_or_default()));
+                    outcomes
+                        .recovered_destinations
+                        .push((self.index, destination.unwrap_or_default()));
                 }
             }
         }
@@ -136,7 +138,7 @@ impl Outgoing {
         if has_late_outcome {
             self.prune_slots();
         }
-        self.reports = reports;
+        self.report_buffer = reports;
     }
 
     /// Frees the request's slot, and tells the limits and breakers about a failure. Returns whether its key had failed before.
@@ -148,7 +150,7 @@ impl Outgoing {
                 // A lost connection says nothing about the key or the load.
                 Some(event) if failure.scope() == FailureScope::Sink => {
                     self.breakers.on_unavailable(&event.destination.name(), failure, now);
-                    LoadSignal::Nothing
+                    LoadSignal::Inconclusive
                 }
                 Some(event) if failure.is_unavailability() => {
                     let is_first_failure = self.breakers.on_failure(event, failure, now);
@@ -160,17 +162,17 @@ impl Outgoing {
                         || self.breakers.why_open(event, lane).is_some();
                     match (is_overload, key_failed_before) {
                         (true, false) => LoadSignal::Overloaded(failure),
-                        (true, true) => LoadSignal::Repeated(failure),
-                        (false, _) => LoadSignal::Nothing,
+                        (true, true) => LoadSignal::RepeatedFailure(failure),
+                        (false, _) => LoadSignal::Inconclusive,
                     }
                 }
                 // A rejection shows that the destination answers, unless the event is invalid. The sink may have rejected
                 // such an event itself, without sending it.
-                Some(event) if !failure.is_of_event() => {
+                Some(event) if !failure.is_caused_by_event() => {
                     self.breakers.on_response(event);
                     LoadSignal::Answered
                 }
-                _ => LoadSignal::Nothing,
+                _ => LoadSignal::Inconclusive,
             };
         }
         if let Some(slots) = &mut self.slots {
@@ -187,7 +189,9 @@ impl Outgoing {
         key_failed_before: bool,
         now: Instant,
     ) -> bool {
-        let Some(Delivery { event, returns, .. }) = self.order.get(id) else { return false };
+        let Some(Delivery { event, failed_attempts: returns, .. }) = self.order.get(id) else {
+            return false;
+        };
         let attempts = returns.saturating_add(1);
 
         // A resent event that keeps failing must not delay a new event of the same key.
@@ -212,7 +216,7 @@ impl Outgoing {
             return true;
         }
         // The first retry in the lane is free, and each further one needs a token.
-        attempts > 1 && !self.budget.take(now)
+        attempts > 1 && !self.retry_budget.try_take_token(now)
     }
 
     /// Whether the delivery's route has `unroutable: drop`.
@@ -229,22 +233,22 @@ impl Outgoing {
             self.order.settle(id, is_acknowledged, now.instant)?;
         let Unsettled { origin, place, ref event, .. } = settled;
         if let Some(recovered) = self.breakers.on_success(event, lane, now.instant) {
-            outcomes.freed.push((self.index, recovered));
+            outcomes.recovered_destinations.push((self.index, recovered));
         }
-        self.budget.refill(RETRY_TOKENS_PER_SUCCESS);
+        self.retry_budget.refill(RETRY_TOKENS_PER_SUCCESS);
 
         outcomes.settled.push((origin, place));
-        if outcomes.lists_acks {
+        if outcomes.collects_acks {
             outcomes.acks.push((origin, event.ordering_key, self.index, event.destination.clone()));
         }
-        if outcomes.counts_refusals {
-            outcomes.took.push((self.index, event.destination.clone()));
+        if outcomes.collects_accepting_destinations {
+            outcomes.accepting_destinations.push((self.index, event.destination.clone()));
         }
         Some(settled)
     }
 
     /// Settles a delivery, and records its receipt and metrics. `record` is its partition and offset, if the broker gave them.
-    fn acknowledged(
+    fn on_acknowledged(
         &mut self,
         id: DeliveryId,
         record: Option<RecordOffset>,
@@ -254,7 +258,14 @@ impl Outgoing {
     ) {
         let Some(Unsettled { event, origin, .. }) = self.settle(id, outcomes, now) else { return };
         let created = event.event.created_at_micros().map(Timestamp::from_micros);
-        receipts.acknowledged(&event, created, &self.name, self.sink.cluster(), record, now.wall);
+        receipts.add_acknowledged(
+            &event,
+            created,
+            &self.name,
+            self.sink.cluster(),
+            record,
+            now.wall,
+        );
         self.metrics.delivered.inc();
         // A resent event was committed long ago, so the time since its commit is not a latency.
         if !matches!(origin, Origin::Resent { .. }) {
@@ -275,7 +286,7 @@ impl Outgoing {
         if let Some(created) = created {
             metrics.created_delivery_seconds.observe(acknowledged.seconds_since(created));
         }
-        self.board.acknowledged(event, delay);
+        self.traffic_statistics.on_acknowledged(event, delay);
         if enabled!(Level::TRACE) {
             let id = String::from_utf8_lossy(&event.id);
             let destination = event.destination.name();
@@ -285,12 +296,12 @@ impl Outgoing {
     }
 
     /// Removes a delivery that an immediate retry would not help, and passes it on to parking.
-    fn refused(&mut self, id: DeliveryId, failure: Failure, outcomes: &mut Outcomes, now: Now) {
+    fn on_rejected(&mut self, id: DeliveryId, failure: Failure, outcomes: &mut Outcomes, now: Now) {
         let is_acknowledged = false;
-        if let Some(Delivery { event, returns, .. }) =
+        if let Some(Delivery { event, failed_attempts: returns, .. }) =
             self.order.settle(id, is_acknowledged, now.instant)
         {
-            self.board.failed(&event.event.destination, &failure);
+            self.traffic_statistics.on_failed(&event.event.destination, &failure);
             // Only the first rejection gets a span. Retries of a parked event would add spans to its trace without limit.
             if matches!(event.origin, Origin::Live { .. })
                 && !event.was_rejected()
@@ -299,12 +310,12 @@ impl Outgoing {
                 spans.record(&event.event, Err(&failure), now.wall);
             }
             let attempts = u32::from(returns) + 1;
-            outcomes.refused.push((event, failure, attempts));
+            outcomes.rejected.push((event, failure, attempts));
         }
     }
 
     /// Requeues a returned delivery with a backoff, or treats it as rejected if it must leave its lane.
-    fn returned(
+    fn on_returned(
         &mut self,
         id: DeliveryId,
         failure: Failure,
@@ -313,24 +324,26 @@ impl Outgoing {
         now: Now,
         jitter: &mut SmallRng,
     ) {
-        let Some(Delivery { event, returns, .. }) = self.order.get(id) else { return };
-        self.board.failed(&event.event.destination, &failure);
+        let Some(Delivery { event, failed_attempts: returns, .. }) = self.order.get(id) else {
+            return;
+        };
+        self.traffic_statistics.on_failed(&event.event.destination, &failure);
         if failure.is_in_doubt() {
-            self.doubts.add(event);
+            self.in_doubt.add(event);
         }
 
         let event_id = event.event.id.clone();
         let attempts = returns.saturating_add(1);
-        if sabotage::IS_POSSIBLE && self.sabotage_returned(id, &failure, outcomes, now) {
+        if sabotage::IS_COMPILED_IN && self.sabotage_returned(id, &failure, outcomes, now) {
             return;
         }
         if self.must_leave_lane(id, &failure, key_failed_before, now.instant) {
-            return self.refused(id, failure, outcomes, now);
+            return self.on_rejected(id, failure, outcomes, now);
         }
 
         let pause = returned::backoff(attempts, jitter);
         if attempts == returned::LOGGED_ATTEMPT
-            && let Some(suppressed) = self.refusals.admit(now.instant)
+            && let Some(suppressed) = self.rejection_log.admit(now.instant)
         {
             let event = String::from_utf8_lossy(&event_id);
             warn!(
@@ -338,9 +351,9 @@ impl Outgoing {
                 fix = failure.known_fix().unwrap_or(""), suppressed, "event rejected; retrying with backoff"
             );
         }
-        if self.order.give_back(id, now.instant + pause) {
-            self.metrics.resent.inc();
-            outcomes.has_returns = true;
+        if self.order.requeue(id, now.instant + pause) {
+            self.metrics.retries.inc();
+            outcomes.has_requeued_events = true;
         }
     }
 
@@ -353,7 +366,7 @@ impl Outgoing {
         now: Now,
     ) -> bool {
         let ignore_failure = match failure.class() {
-            Class::Transient => Fault::AcceptNack,
+            FailureClass::Transient => Fault::AcceptNack,
             _ => Fault::IgnoreReturn,
         };
         if sabotage::active(ignore_failure) {
@@ -371,24 +384,24 @@ impl Outgoing {
     }
 
     /// Requeues everything that was in flight. `pace` says how many events per lane the sink accepts from now on.
-    fn reset(&mut self, pace: Pace, outcomes: &mut Outcomes, now: Now) {
+    fn on_reset(&mut self, pace: Pace, outcomes: &mut Outcomes, now: Now) {
         if sabotage::active(Fault::SkipResend) {
-            for id in self.order.out() {
+            for id in self.order.in_flight_ids() {
                 self.settle(id, outcomes, now);
             }
         }
-        outcomes.has_returns = true;
-        self.doubt_in_flight();
+        outcomes.has_requeued_events = true;
+        self.record_in_flight_as_in_doubt();
         if let Some(slots) = &mut self.slots {
             slots.clear(now.instant);
         }
         let requeued = self.order.reset(pace, now.instant);
-        self.is_full = false;
+        self.is_sink_full = false;
         if let Some(batching) = &mut self.batching {
-            batching.scale(self.sink.connections());
+            batching.set_producer_count(self.sink.connections());
         }
 
-        self.metrics.resent.inc_by(requeued);
+        self.metrics.retries.inc_by(requeued);
         if requeued > 0 {
             info!(sink = self.name, again = requeued, ?pace, "retrying unacknowledged events");
         }
@@ -396,20 +409,20 @@ impl Outgoing {
 
     /// Records that the deliveries in flight will get no outcome, so that the broker may or may not have them. Those that
     /// the sink has withdrawn are excepted, because they never reached the broker.
-    pub(super) fn doubt_in_flight(&mut self) {
+    pub(super) fn record_in_flight_as_in_doubt(&mut self) {
         let withdrawn = std::mem::take(&mut self.withdrawn);
-        for id in self.order.out() {
+        for id in self.order.in_flight_ids() {
             if !withdrawn.contains(&id)
                 && let Some(delivery) = self.order.get(id)
             {
-                self.doubts.add(&delivery.event);
+                self.in_doubt.add(&delivery.event);
             }
         }
     }
 
     /// Asks the sink again for the lane of each unsent event in `lane`, for example once a topic's partitions are known.
-    fn relane(&mut self, lane: Lane, now: Instant) {
+    fn reassign_lane(&mut self, lane: Lane, now: Instant) {
         let sink = &mut self.sink;
-        self.order.relane(lane, now, |event| sink.lane(&event.event));
+        self.order.reassign_lane(lane, now, |event| sink.lane(&event.event));
     }
 }

@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::Outgoing;
+use super::SinkDispatcher;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::core::unsettled::Unsettled;
 use crate::relay::report::journal::Traffic;
-use crate::relay::report::state::{BlockedDestination, HoldsBack, SinkStatus, State};
+use crate::relay::report::state::{BlockedDestination, OldestUnsettledEvent, SinkStatus, State};
 use crate::sink::Report;
 
 /// The reason that is shown for an event that may only be waiting for the rate limit.
-const LIMITED: &str = "in flight, or throttled by the `max_rate` rate limit";
+const RATE_LIMITED_REASON: &str = "in flight, or throttled by the `max_rate` rate limit";
 /// A sink that keeps the window full for this long is reported as slow.
 const SLOW_AFTER: Duration = Duration::from_secs(10);
-const MAX_LISTED: usize = 100;
+const MAX_LISTED_BREAKERS: usize = 100;
 
-impl Outgoing {
+impl SinkDispatcher {
     /// Records whether the sink is *saturated*, which means that its events fill most of the window.
     pub fn set_saturated(&mut self, is_saturated: bool, now: Instant) {
         if is_saturated {
@@ -32,14 +32,15 @@ impl Outgoing {
     /// overloaded, or it acknowledges too slowly.
     pub fn throttling(&self, now: Instant) -> Option<String> {
         if let Some(broker_quota) = self.sink.throttling()
-            && self.unsettled() > 0
-            && !self.is_away()
+            && self.unsettled_count() > 0
+            && !self.is_unreachable()
         {
             return Some(broker_quota);
         }
 
         // A sink without a recent acknowledgement is idle or failing, rather than slow.
-        let is_delivering = self.breakers.acknowledged_at().is_some_and(|at| now < at + SLOW_AFTER);
+        let is_delivering =
+            self.breakers.last_acknowledged_at().is_some_and(|at| now < at + SLOW_AFTER);
         if !is_delivering {
             return None;
         }
@@ -50,15 +51,19 @@ impl Outgoing {
         }
 
         let is_slow =
-            !self.is_limited && self.saturated_since.is_some_and(|at| now >= at + SLOW_AFTER);
+            !self.is_rate_limited && self.saturated_since.is_some_and(|at| now >= at + SLOW_AFTER);
         is_slow.then(|| "its unacknowledged events fill the window".to_owned())
     }
 
     /// Lists the destinations whose circuit breaker is open, and those that the sink itself reports as unavailable.
     pub fn open_breakers(&self) -> Vec<BlockedDestination> {
         // The map removes duplicate destinations.
-        let open: BTreeMap<_, _> =
-            self.breakers.open().chain(self.blocked.unavailable()).take(MAX_LISTED).collect();
+        let open: BTreeMap<_, _> = self
+            .breakers
+            .open_breakers()
+            .chain(self.blocked.unavailable())
+            .take(MAX_LISTED_BREAKERS)
+            .collect();
         open.into_iter()
             .map(|(name, failure)| BlockedDestination::new(name.cloned(), failure))
             .collect()
@@ -83,7 +88,7 @@ impl Outgoing {
 
     /// The status while no session is running. Nothing empties the mailbox then, so its reports about blocked
     /// destinations are applied to the result here, without consuming them.
-    pub fn idle_status(&self) -> SinkStatus {
+    pub fn status_between_sessions(&self) -> SinkStatus {
         let mut status = self.status();
         self.mailbox.peek(|report| {
             if let Report::Blocked { destination, .. } | Report::Unblocked { destination } = report
@@ -99,25 +104,25 @@ impl Outgoing {
 
     /// The traffic statistics of each destination, for the web UI.
     pub fn traffic(&mut self, now: Instant) -> Vec<Traffic> {
-        self.board.traffic(&self.name, self.order.events().map(|it| &it.event), now)
+        self.traffic_statistics.traffic(&self.name, self.order.events().map(|it| &it.event), now)
     }
 
     /// Stops collecting traffic statistics, because nobody has the web UI open.
-    pub fn is_unwatched(&mut self) {
-        self.board.rest();
+    pub fn stop_traffic_statistics(&mut self) {
+        self.traffic_statistics.stop_counting();
     }
 
     /// Describes the event with this sequence `number`, and why it waits. Callers use it for the oldest unsettled event,
     /// which holds back the confirmed position. Returns `None` unless the event is queued for this sink or in flight.
-    pub fn holds_back(&self, number: u64) -> Option<HoldsBack> {
+    pub fn describe_unsettled_event(&self, number: u64) -> Option<OldestUnsettledEvent> {
         let Unsettled { event, .. } =
             self.order.events().find(|event| event.origin.number() == Some(number))?;
         let destination = event.destination.name();
         let reason = self.blocked.reason(&destination);
-        Some(HoldsBack {
+        Some(OldestUnsettledEvent {
             event: String::from_utf8_lossy(&event.id).into_owned(),
             sink: self.name.clone(),
-            reason: reason.or_else(|| self.is_limited.then(|| LIMITED.to_owned())),
+            reason: reason.or_else(|| self.is_rate_limited.then(|| RATE_LIMITED_REASON.to_owned())),
             destination: destination.into_owned(),
             committed_at: Timestamp::from_micros(event.transaction.commit_time_micros),
         })

@@ -23,7 +23,7 @@ fn start_all(slots: &mut RequestSlots, now: Instant) -> Vec<u64> {
         started.push(id.0);
         true
     };
-    while slots.start(now, &mut send) {}
+    while slots.start_next(now, &mut send) {}
     started
 }
 
@@ -50,7 +50,7 @@ fn timeouts_lower_only_the_limit_of_their_destination() {
     let mut slots = RequestSlots::new(32);
     let now = Instant::now();
     push(&mut slots, 0..100, "/hangs", FIRST_ATTEMPT);
-    let timeout = Failure::transient("silent").unconfirmed();
+    let timeout = Failure::transient("silent").unacknowledged();
     fail_all(&mut slots, &timeout, now);
     // Deliveries 0 to 31 have timed out, which limits their destination to one request.
     assert_eq!(start_all(&mut slots, now), [32]);
@@ -92,15 +92,15 @@ fn retry_after_pauses_the_sink_only_if_no_destination_succeeds() {
 }
 
 #[test]
-fn paths_with_ids_take_bounded_memory() {
+fn memory_is_bounded_if_every_event_has_its_own_path() {
     let mut slots = RequestSlots::new(4);
     let mut now = Instant::now();
-    for id in 0..3 * MAX_IDLE as u64 {
+    for id in 0..3 * MAX_IDLE_DESTINATIONS as u64 {
         now += Duration::from_secs(1);
         push(&mut slots, id..id + 1, &format!("/{id}"), FIRST_ATTEMPT);
         fail_all(&mut slots, &Failure::transient("busy"), now);
     }
-    assert!(slots.destinations.len() <= MAX_IDLE);
+    assert!(slots.destinations.len() <= MAX_IDLE_DESTINATIONS);
 }
 
 #[test]
@@ -110,13 +110,13 @@ fn a_hanging_probe_takes_the_only_slot_half_of_the_time() {
     let timeout = Duration::from_secs(15);
     push(&mut slots, 0..2, "/hangs", PROBE);
     assert_eq!(start_all(&mut slots, now), [0]);
-    slots.finish(DeliveryId(0), LoadSignal::Nothing, now + timeout);
+    slots.finish(DeliveryId(0), LoadSignal::Inconclusive, now + timeout);
     assert!(start_all(&mut slots, now + timeout).is_empty());
     assert_eq!(start_all(&mut slots, now + 2 * timeout), [1]);
 }
 
 #[test]
-fn a_rate_limit_is_found_for_one_path_and_for_paths_with_ids() {
+fn the_limits_adapt_to_a_rate_limit_with_one_path_or_a_path_per_event() {
     let requests = [1, 1000].map(requests_under_a_rate_limit);
     // The 1,000 events need fewer than 500 retries.
     assert!(requests.iter().all(|it| *it < 1500), "{requests:?}");
@@ -146,7 +146,7 @@ fn requests_under_a_rate_limit(paths: u64) -> u32 {
             let signal = if attempts[id as usize] == 1 {
                 LoadSignal::Overloaded(&busy)
             } else {
-                LoadSignal::Repeated(&busy)
+                LoadSignal::RepeatedFailure(&busy)
             };
             slots.finish(DeliveryId(id), signal, now);
             push(&mut slots, id..id + 1, &format!("/{}", id % paths), PROBE);

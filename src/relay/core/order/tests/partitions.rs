@@ -18,27 +18,27 @@ enum Step {
     /// The topic has this many partitions from now on.
     Resize(u64),
     /// The events in flight get no acknowledgement, although the broker has written this many of them.
-    Fail(usize, Ending),
+    Fail(usize, Interruption),
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Ending {
+enum Interruption {
     /// The sink replaces its producer, and the session continues.
-    Reset,
+    ProducerReset,
     /// The same process resumes from its settled position, with the old partition count.
-    Lost,
+    SourceLost,
     /// The relay confirms its position, and starts a new session with the current partition count.
-    Renewed,
+    SessionReopened,
     /// A new process starts from the slot's position, with the current partition count.
     Killed,
 }
 
 fn step() -> impl Strategy<Value = Step> {
     let interruption = prop_oneof![
-        Just(Ending::Reset),
-        Just(Ending::Lost),
-        Just(Ending::Renewed),
-        Just(Ending::Killed)
+        Just(Interruption::ProducerReset),
+        Just(Interruption::SourceLost),
+        Just(Interruption::SessionReopened),
+        Just(Interruption::Killed)
     ];
     prop_oneof![
         6 => (0u64..12).prop_map(Step::Write),
@@ -50,41 +50,41 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// A model of the outbox, the slot and the topic, around the delivery queue under test.
-struct World {
+struct Model {
     now: Instant,
     /// The key of each event, in commit order.
-    events: Vec<u64>,
+    event_keys: Vec<u64>,
     /// The log of each partition, which has its events in the order in which the broker wrote them.
     logs: BTreeMap<u64, Vec<u64>>,
     partitions: u64,
     /// The position that the relay has last confirmed to PostgreSQL.
-    server: u64,
-    order: Order<u64>,
+    slot_position: u64,
+    order: DeliveryQueue<u64>,
     /// The partition count by which the current session assigns events to lanes. It can be outdated.
-    lanes: u64,
+    lane_count: u64,
     /// The delivery ID and the number of each event in flight, oldest first.
-    out: Vec<(DeliveryId, u64)>,
+    in_flight: Vec<(DeliveryId, u64)>,
     unsettled: BTreeSet<u64>,
 }
 
-impl World {
+impl Model {
     fn new() -> Self {
-        let (order, now) = order();
+        let (order, now) = slow_start_queue();
         Self {
             now,
-            events: Vec::new(),
+            event_keys: Vec::new(),
             logs: BTreeMap::new(),
             partitions: 3,
-            server: 0,
+            slot_position: 0,
             order,
-            lanes: 3,
-            out: Vec::new(),
+            lane_count: 3,
+            in_flight: Vec::new(),
             unsettled: BTreeSet::new(),
         }
     }
 
     fn lane(&self, event: u64) -> u64 {
-        self.events[event as usize] % self.lanes
+        self.event_keys[event as usize] % self.lane_count
     }
 
     fn push(&mut self, event: u64) {
@@ -92,69 +92,69 @@ impl World {
         self.order.push(event, Lane(self.lane(event)), OPEN, self.now);
     }
 
-    fn write(&mut self, event: u64) {
+    fn append_to_log(&mut self, event: u64) {
         self.logs.entry(self.lane(event)).or_default().push(event);
     }
 
     fn acknowledge(&mut self, which: usize) {
-        let (_, selected_event) = self.out[which % self.out.len()];
+        let (_, selected_event) = self.in_flight[which % self.in_flight.len()];
         let lane = self.lane(selected_event);
-        let first = self.out.iter().position(|(_, event)| self.lane(*event) == lane).unwrap();
-        let (id, event) = self.out.remove(first);
-        self.write(event);
+        let first = self.in_flight.iter().position(|(_, event)| self.lane(*event) == lane).unwrap();
+        let (id, event) = self.in_flight.remove(first);
+        self.append_to_log(event);
         self.unsettled.remove(&event);
         self.order.settle(id, ACKNOWLEDGED, self.now);
     }
 
-    fn confirmed(&self) -> u64 {
-        self.unsettled.first().copied().unwrap_or(self.events.len() as u64)
+    fn settled_position(&self) -> u64 {
+        self.unsettled.first().copied().unwrap_or(self.event_keys.len() as u64)
     }
 
-    fn fail(&mut self, written: usize, interruption: Ending) {
-        for (_, event) in std::mem::take(&mut self.out).into_iter().take(written) {
-            self.write(event);
+    fn fail(&mut self, written: usize, interruption: Interruption) {
+        for (_, event) in std::mem::take(&mut self.in_flight).into_iter().take(written) {
+            self.append_to_log(event);
         }
         let start = match interruption {
-            Ending::Reset => {
+            Interruption::ProducerReset => {
                 self.order.reset(Pace::SlowStart, self.now);
                 return;
             }
-            Ending::Lost => self.confirmed(),
-            Ending::Renewed => {
-                self.server = self.confirmed();
-                self.lanes = self.partitions;
-                self.server
+            Interruption::SourceLost => self.settled_position(),
+            Interruption::SessionReopened => {
+                self.slot_position = self.settled_position();
+                self.lane_count = self.partitions;
+                self.slot_position
             }
-            Ending::Killed => {
-                self.lanes = self.partitions;
-                self.server
+            Interruption::Killed => {
+                self.lane_count = self.partitions;
+                self.slot_position
             }
         };
 
         // A new session reads every event from `start` again.
         self.order.clear();
         self.unsettled.clear();
-        for event in start..self.events.len() as u64 {
+        for event in start..self.event_keys.len() as u64 {
             self.push(event);
         }
     }
 
     /// Applies one step, and then sends every event that is ready.
-    fn take(&mut self, step: Step) {
+    fn apply(&mut self, step: Step) {
         match step {
             Step::Write(key) => {
-                self.events.push(key);
-                self.push(self.events.len() as u64 - 1);
+                self.event_keys.push(key);
+                self.push(self.event_keys.len() as u64 - 1);
             }
-            Step::Acknowledge(which) if !self.out.is_empty() => self.acknowledge(which),
+            Step::Acknowledge(which) if !self.in_flight.is_empty() => self.acknowledge(which),
             Step::Acknowledge(_) => {}
-            Step::Confirm => self.server = self.confirmed(),
+            Step::Confirm => self.slot_position = self.settled_position(),
             Step::Resize(partitions) => self.partitions = partitions,
             Step::Fail(written, interruption) => self.fail(written, interruption),
         }
-        while let Some((id, _, event)) = self.order.next() {
-            self.out.push((id, *event));
-            self.order.sent();
+        while let Some((id, _, event)) = self.order.peek_ready() {
+            self.in_flight.push((id, *event));
+            self.order.record_next_sent();
         }
     }
 }
@@ -165,12 +165,12 @@ proptest! {
     fn a_changed_partition_count_reorders_no_partition(
         steps in prop::collection::vec(step(), 0..300),
     ) {
-        let mut model = World::new();
+        let mut model = Model::new();
         for step in steps {
-            model.take(step);
+            model.apply(step);
         }
-        while !model.out.is_empty() {
-            model.take(Step::Acknowledge(0));
+        while !model.in_flight.is_empty() {
+            model.apply(Step::Acknowledge(0));
         }
 
         for (partition, log) in &model.logs {
@@ -181,13 +181,13 @@ proptest! {
                 if is_duplicate {
                     continue;
                 }
-                let key = model.events[*event as usize];
+                let key = model.event_keys[*event as usize];
                 let before = last_event_of_key.insert(key, *event);
                 let is_in_order = before.is_none_or(|before| before < *event);
                 prop_assert!(is_in_order, "{event} after {before:?} in {partition}");
             }
         }
         let arrived: BTreeSet<u64> = model.logs.into_values().flatten().collect();
-        prop_assert_eq!(arrived.len(), model.events.len());
+        prop_assert_eq!(arrived.len(), model.event_keys.len());
     }
 }

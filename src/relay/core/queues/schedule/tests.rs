@@ -13,7 +13,7 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::core::queues::{LoadCapacity, StoredQueue};
 use crate::relay::core::unsettled::Origin;
-use crate::relay::parked::{Fate, ParkedEvent, ParkedPage, ParkedTotals};
+use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedState, ParkedTotals};
 use crate::routing::SinkIndex;
 
 const WINDOW_EVENTS: usize = 15_000;
@@ -44,7 +44,7 @@ fn parked_event(place: Place, tuple: Tuple) -> ParkedEvent {
         destination: String::new(),
         key: None,
         refusal: None,
-        fate: Fate::Parked,
+        state: ParkedState::Parked,
     }
 }
 
@@ -80,13 +80,13 @@ impl CatchUp {
                 sink,
                 destination: (key % destinations).to_string(),
                 failure: Failure::transient("connection refused"),
-                event: key.to_string(),
+                event_id: key.to_string(),
                 since: Timestamp::from_micros(0),
                 age: (key < failed_keys).then_some(Duration::from_secs(60)),
             };
             let first = place(key, 0);
             let id = QueueId::new(sink, Some(key), first);
-            StoredQueue { id, first, events: EVENTS_PER_KEY, cause }
+            StoredQueue { id, first, event_count: EVENTS_PER_KEY, cause }
         };
         let now = Instant::now();
         let capacity = LoadCapacity::for_window(WINDOW_EVENTS, WINDOW_BYTES);

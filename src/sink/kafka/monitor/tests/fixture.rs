@@ -52,7 +52,7 @@ pub(super) struct MonitorFixture {
 impl MonitorFixture {
     /// Creates a fixture whose topic has not been looked up yet. Broker 1 leads all partitions. With 0 `partitions`, the
     /// topic does not exist.
-    pub(super) fn new(partitions: usize) -> Self {
+    pub(super) fn with_partitions(partitions: usize) -> Self {
         let topic = Topics::default().add(&Arc::from("orders"));
         Self {
             monitor: TopicMonitor::new(ErrorContext::default(), REFRESH_INTERVAL, SOCKET_TIMEOUT),
@@ -70,9 +70,9 @@ impl MonitorFixture {
     }
 
     /// Creates a fixture whose topic has been looked up, and accepts events.
-    pub(super) fn open(partitions: usize) -> Self {
-        let mut fixture = Self::new(partitions);
-        fixture.run(1);
+    pub(super) fn with_open_partitions(partitions: usize) -> Self {
+        let mut fixture = Self::with_partitions(partitions);
+        fixture.run_seconds(1);
         assert_eq!(fixture.take_reports(), ["announced"]);
         fixture
     }
@@ -102,14 +102,14 @@ impl MonitorFixture {
     }
 
     /// Advances the clock, and runs the monitor's periodic work after each second.
-    pub(super) fn run(&mut self, seconds: u64) {
+    pub(super) fn run_seconds(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.now += Duration::from_secs(1);
             if self.is_retired {
                 continue;
             }
             self.look_up_if_due();
-            self.observe();
+            self.sample_progress();
             self.topic.update(|topic| {
                 self.monitor.retire_if_idle(topic, self.is_connected, self.now);
             });
@@ -147,14 +147,14 @@ impl MonitorFixture {
             return;
         }
 
-        let answer = self.answer();
+        let answer = self.lookup_answer();
         self.monitor.on_broker_answered(now);
         self.perform_actions();
         self.topic.update(|topic| self.monitor.on_topic_answer(topic, &answer, &self.client, now));
     }
 
     /// Returns what a lookup of the topic would find now.
-    pub(super) fn answer(&self) -> TopicAnswer {
+    pub(super) fn lookup_answer(&self) -> TopicAnswer {
         let mut partitions = Vec::new();
         for (partition, leader) in (0..).zip(&self.leaders) {
             partitions.push(Replicas { partition, leader: *leader, count: 1, in_sync: 1 });
@@ -174,7 +174,7 @@ impl MonitorFixture {
         }
     }
 
-    fn observe(&mut self) {
+    fn sample_progress(&mut self) {
         let progress = self.monitor.observe_topic(&mut self.topic.lock(), self.now);
         let samples = BTreeMap::from([("orders", progress)]);
         let acked = self.topic.lock().acked();
@@ -219,7 +219,7 @@ impl MonitorFixture {
         let label = match report {
             Report::Blocked { destination, failure } => {
                 self.blocked.push(destination.clone());
-                failure.peer_code().unwrap()
+                failure.error_code().unwrap()
             }
             Report::Unblocked { destination } => {
                 assert!(self.blocked.contains(destination));

@@ -10,15 +10,15 @@ use super::fixture::{MonitorFixture, NO_LEADER};
 use crate::sink::kafka::pool::ClusterState;
 
 #[test]
-fn no_history_strands_an_event_or_leaves_a_block() {
+fn the_monitor_recovers_from_any_history_of_faults() {
     for seed in 0..100 {
         let mut random = SmallRng::seed_from_u64(seed);
-        let mut fixture = MonitorFixture::open(2);
+        let mut fixture = MonitorFixture::with_open_partitions(2);
         fixture.client.has_several_producers = random.random_bool(0.5);
 
         // Apply 30 random changes, up to 30 s apart.
         for _ in 0..30 {
-            change_something(&mut fixture, &mut random);
+            apply_random_change(&mut fixture, &mut random);
             for _ in 0..random.random_range(0..30_u32) {
                 run_checked_second(&mut fixture, seed);
             }
@@ -40,7 +40,7 @@ fn no_history_strands_an_event_or_leaves_a_block() {
     }
 }
 
-fn change_something(fixture: &mut MonitorFixture, random: &mut SmallRng) {
+fn apply_random_change(fixture: &mut MonitorFixture, random: &mut SmallRng) {
     let partition = random.random_range(0..2_u32);
     match random.random_range(0..9_u32) {
         0 => fixture.is_reachable = random.random_bool(0.6),
@@ -60,7 +60,7 @@ fn change_something(fixture: &mut MonitorFixture, random: &mut SmallRng) {
 /// partition which accepts none has none in flight.
 fn run_checked_second(fixture: &mut MonitorFixture, seed: u64) {
     let was_open = [0, 1].map(|partition| fixture.topic.lock().accepts_events(partition));
-    fixture.run(1);
+    fixture.run_seconds(1);
     let reports = fixture.take_reports();
     // These two reports tell the relay that the whole topic, or one partition, accepts events again.
     let is_announced = reports.iter().any(|it| it == "announced" || it == "relane");

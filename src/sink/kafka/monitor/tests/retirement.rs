@@ -22,9 +22,9 @@ use crate::sink::kafka::partition;
 use crate::sink::kafka::usage::TopicUsage;
 
 /// Returns a fixture whose topic has two partitions, and has just been retired.
-fn retired() -> MonitorFixture {
-    let mut fixture = MonitorFixture::open(2);
-    fixture.run(61);
+fn fixture_with_retired_topic() -> MonitorFixture {
+    let mut fixture = MonitorFixture::with_open_partitions(2);
+    fixture.run_seconds(61);
     assert!(fixture.is_retired);
     assert_eq!(fixture.take_reports(), ["room"]);
     fixture
@@ -32,20 +32,20 @@ fn retired() -> MonitorFixture {
 
 #[test]
 fn the_next_event_of_a_retired_topic_waits_for_one_lookup() {
-    let mut fixture = retired();
+    let mut fixture = fixture_with_retired_topic();
     assert!(!fixture.send(0));
-    fixture.run(1);
+    fixture.run_seconds(1);
     assert!(fixture.send(0));
     assert_eq!(fixture.take_reports(), ["announced"]);
     assert!(fixture.replacements.is_empty());
 }
 
 #[test]
-fn a_topic_that_grew_while_retired_opens_only_with_its_new_count() {
-    let mut fixture = retired();
+fn a_topic_that_grew_while_retired_opens_only_with_its_new_partition_count() {
+    let mut fixture = fixture_with_retired_topic();
     fixture.leaders = vec![1; 4];
     assert!(!fixture.send(0));
-    fixture.run(1);
+    fixture.run_seconds(1);
     assert!(fixture.send(3));
     assert_eq!(fixture.take_reports(), ["changed", "announced"]);
     assert!(fixture.replacements.is_empty());
@@ -58,17 +58,17 @@ fn a_topic_that_grew_while_retired_opens_only_with_its_new_count() {
 }
 
 #[test]
-fn producers_that_cannot_use_a_new_count_are_replaced_before_the_topic_opens() {
+fn producers_that_cannot_use_a_new_partition_count_are_replaced_before_the_topic_opens() {
     // New producers are needed if the topic has lost a partition. They are also needed if it has grown and there are several
     // producers, because lookups refresh only the first one's metadata.
     for (count, has_several_producers) in [(1, false), (4, true)] {
-        let mut fixture = retired();
+        let mut fixture = fixture_with_retired_topic();
         fixture.client.has_several_producers = has_several_producers;
         fixture.leaders = vec![1; count];
         fixture.send(0);
-        fixture.run(1);
+        fixture.run_seconds(1);
         assert!(!fixture.send(0));
-        fixture.run(1);
+        fixture.run_seconds(1);
         assert!(fixture.send(0));
         assert_eq!(fixture.replacements, [Replacement::Planned]);
         assert_eq!(fixture.topic.lock().partition_counters.len(), count);
@@ -76,15 +76,15 @@ fn producers_that_cannot_use_a_new_count_are_replaced_before_the_topic_opens() {
 }
 
 #[test]
-fn a_lower_count_is_announced_to_the_lanes_of_the_removed_partitions() {
-    let mut fixture = retired();
+fn a_lower_partition_count_is_announced_to_the_lanes_of_the_removed_partitions() {
+    let mut fixture = fixture_with_retired_topic();
     // The relay has learned the old count from the first report in the sink's mailbox.
     let report_number = 1;
     fixture.topic.lock().announcement_number = Some(report_number);
 
     fixture.leaders = vec![1];
     fixture.send(1);
-    fixture.run(1);
+    fixture.run_seconds(1);
 
     fixture.topic.update(|topic| {
         // That report says nothing about the new count.
@@ -96,17 +96,17 @@ fn a_lower_count_is_announced_to_the_lanes_of_the_removed_partitions() {
 }
 
 #[test]
-fn an_active_topic_keeps_its_count_until_the_next_session() {
-    let mut fixture = MonitorFixture::open(2);
+fn an_active_topic_keeps_its_partition_count_until_the_next_session() {
+    let mut fixture = MonitorFixture::with_open_partitions(2);
     fixture.leaders = vec![1; 4];
-    fixture.run(25);
+    fixture.run_seconds(25);
     let state = fixture.topic.lock();
     assert_eq!((state.partition_counters.len(), state.pending_count), (2, Some(4)));
 }
 
 #[test]
-fn a_stale_partition_count_rejects_no_event() {
-    retired().topic.update(|topic| {
+fn an_event_for_an_unknown_partition_of_a_retired_topic_waits_for_a_lookup() {
+    fixture_with_retired_topic().topic.update(|topic| {
         // Partition 7 may have been added since the retirement, so its event must wait instead of being rejected.
         let may_send = topic.state.request_lane(7);
         assert!(!may_send);
@@ -119,49 +119,49 @@ fn a_stale_partition_count_rejects_no_event() {
 
 #[test]
 fn a_topic_that_was_deleted_while_retired_gets_new_producers() {
-    let mut fixture = retired();
+    let mut fixture = fixture_with_retired_topic();
     fixture.leaders.clear();
     fixture.send(0);
-    fixture.run(15);
+    fixture.run_seconds(15);
     assert_eq!(fixture.replacements, [Replacement::Planned]);
     assert_eq!(fixture.take_reports(), ["UNKNOWN_TOPIC_OR_PART"]);
 }
 
 #[test]
 fn a_deleted_idle_topic_is_retired_without_a_block() {
-    let mut fixture = MonitorFixture::open(1);
+    let mut fixture = MonitorFixture::with_open_partitions(1);
     fixture.leaders.clear();
-    fixture.run(25);
+    fixture.run_seconds(25);
     assert_eq!(fixture.take_reports(), ["relane", "room"]);
 }
 
 #[test]
-fn a_deleted_literal_topic_stays_blocked() {
-    let mut fixture = MonitorFixture::open(1);
+fn a_deleted_topic_that_a_route_names_without_placeholders_stays_blocked() {
+    let mut fixture = MonitorFixture::with_open_partitions(1);
     fixture.topic.lock().usage = TopicUsage::Literal;
     fixture.leaders.clear();
-    fixture.run(700);
+    fixture.run_seconds(700);
     assert_eq!(fixture.take_reports(), ["UNKNOWN_TOPIC_OR_PART"]);
 }
 
 #[test]
 fn a_missing_topic_is_blocked_only_while_its_events_are_retried() {
-    let mut fixture = MonitorFixture::new(0);
+    let mut fixture = MonitorFixture::with_partitions(0);
     // A parked event is retried every 300 s, which keeps the topic from being retired.
     for _ in 0..4 {
         fixture.send(0);
-        fixture.run(300);
+        fixture.run_seconds(300);
         assert!(!fixture.blocked.is_empty());
     }
 
     // The retries stop, and the time since the last one exceeds 600 s.
-    fixture.run(310);
+    fixture.run_seconds(310);
     assert!(fixture.is_retired && fixture.blocked.is_empty());
 }
 
 #[test]
 fn the_producers_are_replaced_once_most_of_their_topics_are_retired() {
-    let mut monitor = retired().monitor;
+    let mut monitor = fixture_with_retired_topic().monitor;
     // One retired topic is too few, even if no topic is active.
     assert!(!monitor.needs_new_producers(0));
 
@@ -175,13 +175,13 @@ fn the_producers_are_replaced_once_most_of_their_topics_are_retired() {
 
 #[test]
 fn a_topic_is_not_retired_while_a_restart_could_repeat_its_events() {
-    let mut fixture = MonitorFixture::open(2);
+    let mut fixture = MonitorFixture::with_open_partitions(2);
     // A restart would redeliver the events that were read in the last 200 s.
     fixture.monitor.set_unconfirmed_age(Duration::from_secs(200));
-    fixture.run(200);
+    fixture.run_seconds(200);
     assert!(!fixture.is_retired);
 
     fixture.monitor.set_unconfirmed_age(Duration::ZERO);
-    fixture.run(1);
+    fixture.run_seconds(1);
     assert!(fixture.is_retired);
 }

@@ -82,7 +82,7 @@ impl ModelProducer {
 struct SlowBrokerModel {
     pool: Pool,
     now: Instant,
-    random: u64,
+    rng_state: u64,
     /// Maps the pool's size to the milliseconds that a write takes.
     write_millis: fn(u64) -> u64,
     partitions: Vec<ModelPartition>,
@@ -101,7 +101,7 @@ impl SlowBrokerModel {
         Self {
             pool: Pool::new(MAX_POOL_SIZE, now),
             now,
-            random: 1,
+            rng_state: 1,
             write_millis,
             partitions: vec![ModelPartition::default(); partitions],
             producers: vec![ModelProducer::default()],
@@ -111,7 +111,7 @@ impl SlowBrokerModel {
         }
     }
 
-    fn run(&mut self, seconds: u64) {
+    fn run_seconds(&mut self, seconds: u64) {
         let end = self.now + Duration::from_secs(seconds);
         while self.now < end {
             self.commit_event();
@@ -125,8 +125,8 @@ impl SlowBrokerModel {
     /// Adds one event to a pseudorandom partition.
     fn commit_event(&mut self) {
         // This is the MINSTD generator.
-        self.random = self.random * 48_271 % 2_147_483_647;
-        let index = usize::try_from(self.random).unwrap() % self.partitions.len();
+        self.rng_state = self.rng_state * 48_271 % 2_147_483_647;
+        let index = usize::try_from(self.rng_state).unwrap() % self.partitions.len();
         self.partitions[index].in_relay.push_back(self.now);
     }
 
@@ -180,12 +180,12 @@ impl SlowBrokerModel {
         match self.pool.step(observed, self.now) {
             Action::Wait(_) => {}
             Action::Connect(size) => self.connecting = Some((size, self.now + CONNECT_TIME)),
-            Action::Switch(_) => self.switch(),
+            Action::Switch(_) => self.switch_to_new_producers(),
             action => panic!("unexpected {action:?} after the sizes {:?}", self.sizes),
         }
     }
 
-    fn switch(&mut self) {
+    fn switch_to_new_producers(&mut self) {
         let (size, _) = self.connecting.take().unwrap();
         for partition in &mut self.partitions {
             assert_eq!(partition.unacknowledged, 0, "the reset would duplicate events");
@@ -203,11 +203,11 @@ fn lane_of(partition: usize) -> Lane {
 }
 
 #[test]
-fn p99_is_under_three_seconds_after_two_minutes() {
+fn p99_latency_is_under_three_seconds_after_two_minutes_of_growth() {
     let mut model = SlowBrokerModel::new(128, |_| 500);
-    model.run(120);
+    model.run_seconds(120);
     model.latencies.clear();
-    model.run(30);
+    model.run_seconds(30);
     assert_eq!(model.sizes, [2, 4, 8]);
 
     model.latencies.sort_unstable();
@@ -221,17 +221,17 @@ fn p99_is_under_three_seconds_after_two_minutes() {
 }
 
 #[test]
-fn a_drain_may_take_a_whole_round_of_the_partitions() {
+fn a_drain_has_time_for_one_request_per_partition() {
     // With five requests in flight and 500 ms per write, one producer needs about 26 s for 256 partitions.
     let mut model = SlowBrokerModel::new(256, |_| 500);
-    model.run(120);
+    model.run_seconds(120);
     assert_eq!(model.sizes, [2, 4, 8]);
 }
 
 #[test]
 fn a_write_of_more_than_a_second_is_not_an_outage() {
     let mut model = SlowBrokerModel::new(48, |_| 1200);
-    model.run(120);
+    model.run_seconds(120);
     assert_eq!(model.sizes, [2, 4, 8]);
 }
 
@@ -239,6 +239,6 @@ fn a_write_of_more_than_a_second_is_not_an_outage() {
 fn growth_is_undone_if_the_broker_completes_no_more_requests() {
     // Writes slow down in proportion to the number of producers, so the throughput stays the same.
     let mut model = SlowBrokerModel::new(128, |size| 500 * size);
-    model.run(75);
+    model.run_seconds(75);
     assert_eq!(model.sizes, [2, 1]);
 }

@@ -5,33 +5,37 @@
 
 use serde_json::json;
 
-const LATER: &str = "2999-01-01T00:00:00Z";
+const FAR_FUTURE: &str = "2999-01-01T00:00:00Z";
 
 /// Returns the response to the raw text of an HTTP request.
-pub(super) fn answer(request: &str) -> (u16, String) {
+pub(super) fn respond(request: &str) -> (u16, String) {
     let has = |text: &str| request.contains(text);
     let path = request.split(' ').nth(1).unwrap_or_default();
     match path {
         // These are STS requests. The role names `denied` and `throttled` select an error.
-        "/" if has("role%2Fdenied") => refusal(403, "AccessDenied", "not authorized to assume it"),
-        "/" if has("role%2Fthrottled") => refusal(400, "Throttling", "Rate exceeded"),
-        "/" if has("Action=AssumeRoleWithWebIdentity&") && has("WebIdentityToken=hush-token") => {
-            assumed("AssumeRoleWithWebIdentity", "WEB")
+        "/" if has("role%2Fdenied") => {
+            sts_error(403, "AccessDenied", "not authorized to assume it")
         }
-        "/" if has("Action=AssumeRole&") => assumed("AssumeRole", "ASSUMED"),
+        "/" if has("role%2Fthrottled") => sts_error(400, "Throttling", "Rate exceeded"),
+        "/" if has("Action=AssumeRoleWithWebIdentity&") && has("WebIdentityToken=hush-token") => {
+            sts_credentials("AssumeRoleWithWebIdentity", "WEB")
+        }
+        "/" if has("Action=AssumeRole&") => sts_credentials("AssumeRole", "ASSUMED"),
         // These paths serve as container credentials endpoints.
-        "/pod" if has("authorization: hush-token") => keys("POD", LATER),
-        "/expired" => keys("OLD", "2001-01-01T00:00:00Z"),
+        "/pod" if has("authorization: hush-token") => json_credentials("POD", FAR_FUTURE),
+        "/expired" => json_credentials("OLD", "2001-01-01T00:00:00Z"),
         "/busy" => (429, String::new()),
         // These paths belong to the instance metadata service.
         "/latest/api/token" => (200, "hush-token".to_owned()),
         "/latest/meta-data/iam/security-credentials/" => (200, "relay".to_owned()),
-        "/latest/meta-data/iam/security-credentials/relay" => keys("INSTANCE", LATER),
+        "/latest/meta-data/iam/security-credentials/relay" => {
+            json_credentials("INSTANCE", FAR_FUTURE)
+        }
         _ => (403, String::new()),
     }
 }
 
-fn keys(access_key_id: &str, expiration: &str) -> (u16, String) {
+fn json_credentials(access_key_id: &str, expiration: &str) -> (u16, String) {
     let keys = json!({
         "AccessKeyId": access_key_id,
         "SecretAccessKey": "hush",
@@ -41,16 +45,16 @@ fn keys(access_key_id: &str, expiration: &str) -> (u16, String) {
     (200, keys.to_string())
 }
 
-fn assumed(action: &str, access_key_id: &str) -> (u16, String) {
+fn sts_credentials(action: &str, access_key_id: &str) -> (u16, String) {
     let keys = format!(
         "<AccessKeyId>{access_key_id}</AccessKeyId><SecretAccessKey>hush</SecretAccessKey>\
-         <SessionToken>hush-session</SessionToken><Expiration>{LATER}</Expiration>"
+         <SessionToken>hush-session</SessionToken><Expiration>{FAR_FUTURE}</Expiration>"
     );
     let result = format!("<{action}Result><Credentials>{keys}</Credentials></{action}Result>");
     (200, format!("<{action}Response>{result}</{action}Response>"))
 }
 
-fn refusal(status: u16, code: &str, message: &str) -> (u16, String) {
+fn sts_error(status: u16, code: &str, message: &str) -> (u16, String) {
     let error = format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
     (status, format!("<ErrorResponse>{error}</ErrorResponse>"))
 }

@@ -24,7 +24,7 @@ const AUTH_CODE_BYTES: usize = 4;
 const AUTH_CLEARTEXT_PASSWORD: u32 = 3;
 
 /// A running mock, which stops listening when it is dropped.
-pub(super) struct Rds {
+pub(super) struct MockRds {
     pub(super) port: u16,
     logins: Logins,
     task: JoinHandle<()>,
@@ -33,14 +33,14 @@ pub(super) struct Rds {
 /// The recorded login attempts, each as the text of its startup message and its password.
 type Logins = Arc<Mutex<Vec<(String, String)>>>;
 
-impl Rds {
+impl MockRds {
     /// Starts a mock that forwards connections to the PostgreSQL server at `upstream_port`. With `None`, it rejects each login
     /// as a server that is starting up does, so that the client tries its next host.
     pub(super) async fn start(upstream_port: Option<u16>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let logins = Logins::default();
-        let tls = acceptor();
+        let tls = self_signed_tls_acceptor();
         let seen = Arc::clone(&logins);
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -56,13 +56,13 @@ impl Rds {
     }
 }
 
-impl Drop for Rds {
+impl Drop for MockRds {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-fn acceptor() -> TlsAcceptor {
+fn self_signed_tls_acceptor() -> TlsAcceptor {
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = rcgen::CertificateParams::default().self_signed(&key).unwrap();
     let key = PrivatePkcs8KeyDer::from(key.serialize_der());
@@ -83,24 +83,26 @@ async fn serve(
     logins: Logins,
 ) -> io::Result<()> {
     // Accept the client's `SSLRequest`.
-    body(&mut client).await?;
+    read_length_prefixed(&mut client).await?;
     client.write_all(b"S").await?;
     let mut client = tls.accept(client).await?;
 
-    let startup = body(&mut client).await?;
-    client.write_all(&framed(b"R", &AUTH_CLEARTEXT_PASSWORD.to_be_bytes())).await?;
-    let password = message(&mut client).await?;
+    let startup = read_length_prefixed(&mut client).await?;
+    client.write_all(&encode_message(b"R", &AUTH_CLEARTEXT_PASSWORD.to_be_bytes())).await?;
+    let password = read_message(&mut client).await?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned();
     logins.lock().unwrap().push((text(&startup), text(&password)));
 
     let Some(port) = upstream_port else {
         // Send an `ErrorResponse` with the code `cannot_connect_now`.
-        client.write_all(&framed(b"E", b"SFATAL\0VFATAL\0C57P03\0Mstarting up\0\0")).await?;
+        client
+            .write_all(&encode_message(b"E", b"SFATAL\0VFATAL\0C57P03\0Mstarting up\0\0"))
+            .await?;
         return client.shutdown().await;
     };
 
     let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
-    server.write_all(&framed(b"", &startup)).await?;
+    server.write_all(&encode_message(b"", &startup)).await?;
     log_in(&mut server).await?;
     copy_bidirectional(&mut client, &mut server).await.map(drop)
 }
@@ -109,33 +111,33 @@ async fn serve(
 /// `AuthenticationOk` stays unread, so that it reaches the client.
 async fn log_in(server: &mut TcpStream) -> io::Result<()> {
     // Skip `AuthenticationSASL`, which lists the mechanisms.
-    message(server).await?;
+    read_message(server).await?;
     let mut scram = ScramSha256::new(b"relay", ChannelBinding::unsupported());
     let mut out = BytesMut::new();
     frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), &mut out)?;
     server.write_all(&out.split()).await?;
 
-    let server_first = message(server).await?;
+    let server_first = read_message(server).await?;
     scram.update(&server_first[AUTH_CODE_BYTES..])?;
     frontend::sasl_response(scram.message(), &mut out)?;
     server.write_all(&out).await?;
 
-    let server_final = message(server).await?;
+    let server_final = read_message(server).await?;
     scram.finish(&server_final[AUTH_CODE_BYTES..])
 }
 
 /// Encodes a protocol message. `tag` is its type byte, or empty for a startup message.
-fn framed(tag: &[u8], body: &[u8]) -> Vec<u8> {
+fn encode_message(tag: &[u8], body: &[u8]) -> Vec<u8> {
     [tag, &u32::try_from(body.len() + LENGTH_BYTES).unwrap().to_be_bytes(), body].concat()
 }
 
 /// Reads a message that begins with a type byte, and returns its body.
-async fn message(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+async fn read_message(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     stream.read_u8().await?;
-    body(stream).await
+    read_length_prefixed(stream).await
 }
 
-async fn body(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+async fn read_length_prefixed(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let mut body = vec![0; stream.read_u32().await? as usize - LENGTH_BYTES];
     stream.read_exact(&mut body).await?;
     Ok(body)

@@ -37,25 +37,25 @@ pub(super) struct Leaf {
 }
 
 impl Leaf {
-    pub(super) fn usual() -> Self {
+    pub(super) fn valid_for_localhost() -> Self {
         Self { common_name: "server", alternatives: &["DNS:localhost"], ..Self::default() }
     }
 }
 
 /// A temporary home directory with its own CA.
-pub(super) struct Files {
+pub(super) struct TlsFiles {
     home: TempDir,
     authority: CertifiedIssuer<'static, KeyPair>,
 }
 
-impl Files {
+impl TlsFiles {
     /// Creates a CA, a client certificate for the role `certified` with its key in four forms, and three CRLs.
     pub(super) fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
         let this = Self { home: TempDir::new().unwrap(), authority };
-        fs::create_dir(this.expand("$/.postgresql")).unwrap();
+        fs::create_dir(this.expand_home("$/.postgresql")).unwrap();
         this.write("ca.pem", this.authority.pem().as_bytes());
 
         let key = this.issue("client", &Leaf { common_name: "certified", ..Leaf::default() });
@@ -66,14 +66,14 @@ impl Files {
         this.copy("client.key", "readable.pem");
 
         // The last argument is the year in which the CRL expires.
-        this.revoke("empty", &[], 2999);
-        this.revoke("revoked", &[SERIAL], 2999);
-        this.revoke("expired", &[], 2021);
+        this.write_crl("empty", &[], 2999);
+        this.write_crl("revoked", &[SERIAL], 2999);
+        this.write_crl("expired", &[], 2021);
         this
     }
 
     /// Replaces each `$` in `text` with the path of the home directory.
-    pub(super) fn expand(&self, text: &str) -> String {
+    pub(super) fn expand_home(&self, text: &str) -> String {
         text.replace('$', self.home.path().to_str().unwrap())
     }
 
@@ -93,7 +93,7 @@ impl Files {
         let mut subject = X509Name::builder().unwrap();
         subject.append_entry_by_nid(Nid::COMMONNAME, leaf.common_name).unwrap();
         let subject = match leaf.has_issuers_subject {
-            true => self.root().subject_name().to_owned().unwrap(),
+            true => self.ca_certificate().subject_name().to_owned().unwrap(),
             false => subject.build(),
         };
         let not_after = if leaf.is_expired { "20210101000000Z" } else { "29990101000000Z" };
@@ -126,7 +126,7 @@ impl Files {
             builder.sign(&key, MessageDigest::sha256()).unwrap();
         } else {
             let signer = PKey::private_key_from_der(&self.authority.key().serialize_der()).unwrap();
-            builder.set_issuer_name(self.root().subject_name()).unwrap();
+            builder.set_issuer_name(self.ca_certificate().subject_name()).unwrap();
             builder.sign(&signer, MessageDigest::sha256()).unwrap();
         }
 
@@ -136,7 +136,7 @@ impl Files {
     }
 
     /// Writes a CRL that revokes `serials` to `<name>.crl`, and to the directory `<name>` in the layout of `openssl rehash`.
-    fn revoke(&self, name: &str, serials: &[u32], until_year: i32) {
+    fn write_crl(&self, name: &str, serials: &[u32], until_year: i32) {
         let this_update = date_time_ymd(2020, 1, 1);
         let revoked = |serial: &u32| RevokedCertParams {
             serial_number: u64::from(*serial).into(),
@@ -155,10 +155,13 @@ impl Files {
         let pem = list.signed_by(&self.authority).unwrap().pem().unwrap();
         self.write(&format!("{name}.crl"), pem.as_bytes());
         fs::create_dir(self.home.path().join(name)).unwrap();
-        self.write(&format!("{name}/{:08x}.r0", self.root().subject_name_hash()), pem.as_bytes());
+        self.write(
+            &format!("{name}/{:08x}.r0", self.ca_certificate().subject_name_hash()),
+            pem.as_bytes(),
+        );
     }
 
-    fn root(&self) -> X509 {
+    fn ca_certificate(&self) -> X509 {
         X509::from_pem(&self.read("ca.pem")).unwrap()
     }
 

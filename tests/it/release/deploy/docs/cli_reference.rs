@@ -7,16 +7,16 @@ use std::{env, fs};
 
 use regex::Regex;
 
-use crate::release::deploy::{path, read};
+use crate::release::deploy::{read_repo_file, repo_path};
 use crate::support::run_to_end;
 
 quick!(the_page_matches_the_help);
 
 const PAGE: &str = "docs/cli.md";
-const REGENERATE: &str =
+const REGENERATE_COMMAND: &str =
     "PGOUTBOX_UPDATE_DOCS=1 dev/cargo test --features sabotage --test it cli_reference";
 
-const COMMON_OPTIONS: &str = "
+const COMMON_OPTIONS_SECTION: &str = "
 ## Common options
 
 Every command that reads a configuration takes these options, so the sections below omit them.
@@ -29,27 +29,30 @@ Every command that reads a configuration takes these options, so the sections be
 ";
 
 /// Matches the entry of a common option in the help, including its description, which is indented by ten spaces.
-static COMMON_OPTION: LazyLock<Regex> = LazyLock::new(|| {
+static COMMON_OPTION_ENTRY: LazyLock<Regex> = LazyLock::new(|| {
     let first_line = r"(?:  -c, --config <FILE>|      --shard <INDEX>|  -h, --help).*\n";
     Regex::new(&format!(r"(?m)^{first_line}(?:\n? {{10}}.*\n)*")).unwrap()
 });
 
 fn the_page_matches_the_help() {
     let generated = format!(
-        "# Command-line reference\n\n<!-- Generated; do not edit. Run: {REGENERATE} -->\n\n\
+        "# Command-line reference\n\n<!-- Generated; do not edit. Run: {REGENERATE_COMMAND} -->\n\n\
          This page contains the `--help` output of every command. See also the \
-         [exit codes](diagnostics.md#exit-codes).\n{COMMON_OPTIONS}{}",
+         [exit codes](diagnostics.md#exit-codes).\n{COMMON_OPTIONS_SECTION}{}",
         sections(&["pgoutbox"])
     );
     assert!(generated.contains("\n### pgoutbox parked skip\n"), "nested commands are missing");
 
     if env::var_os("PGOUTBOX_UPDATE_DOCS").is_some() {
-        fs::write(path(PAGE), &generated).unwrap();
+        fs::write(repo_path(PAGE), &generated).unwrap();
     }
 
-    let page = read(PAGE);
+    let page = read_repo_file(PAGE);
     let difference = page.lines().zip(generated.lines()).find(|(old, new)| old != new);
-    assert!(page == generated, "{PAGE} is out of date at {difference:?}; run `{REGENERATE}`");
+    assert!(
+        page == generated,
+        "{PAGE} is out of date at {difference:?}; run `{REGENERATE_COMMAND}`"
+    );
 }
 
 /// Returns the Markdown sections of a command, such as `["pgoutbox", "parked"]`, and of all its subcommands.
@@ -74,7 +77,7 @@ fn sections(command_path: &[&str]) -> String {
 }
 
 fn without_common_options(help: &str) -> String {
-    let help = COMMON_OPTION.replace_all(help, "");
+    let help = COMMON_OPTION_ENTRY.replace_all(help, "");
     let blank_lines = Regex::new(r"\n{3,}").unwrap();
     let help = blank_lines.replace_all(&help, "\n\n");
     // The heading is followed by the remaining options, or is removed if there are none.

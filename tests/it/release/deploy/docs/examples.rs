@@ -4,8 +4,8 @@
 use pgoutbox::internals::config::Config;
 use serde_json::{Value, json};
 
-use super::markdown::blocks;
-use super::pages;
+use super::markdown::code_blocks;
+use super::markdown_pages;
 
 quick!(yaml_examples_load);
 
@@ -15,8 +15,8 @@ const SECTIONS: [&str; 7] = ["source", "sinks", "routes", "parking", "monitor", 
 fn yaml_examples_load() {
     let mut loaded = 0;
     let mut errors = Vec::new();
-    for (page, text) in pages() {
-        for block in blocks(&text, "yaml") {
+    for (page, text) in markdown_pages() {
+        for block in code_blocks(&text, "yaml") {
             match load(&block) {
                 Ok(Some(_)) => loaded += 1,
                 Ok(None) => {}
@@ -39,7 +39,7 @@ fn quoted_code_is_in_its_file() {
     // A quote is the word "From" and a link to the file, followed by a code block.
     let quote = regex::Regex::new(r"(?s)From \[\S+\]\((\S+)\):\n\n```\w*\n(.*?)```").unwrap();
     let mut count = 0;
-    for (page, text) in pages() {
+    for (page, text) in markdown_pages() {
         for found in quote.captures_iter(&text) {
             let linked_path = &found[1];
             let quoted_code = &found[2];
@@ -66,7 +66,8 @@ fn load(block: &str) -> Result<Option<Config>, String> {
     let is_complete = ["/source/postgres/url", "/source/cassandra"]
         .iter()
         .any(|pointer| document.pointer(pointer).is_some());
-    let text = if is_complete { block.into_owned() } else { completed(example.clone()) };
+    let text =
+        if is_complete { block.into_owned() } else { with_required_settings(example.clone()) };
     let config_path = None;
     let config = Config::parse(&text, config_path, &example_variable);
     config.map(Some).map_err(|error| error.to_string())
@@ -87,7 +88,7 @@ fn example_variable(name: &str) -> Option<String> {
 }
 
 /// Adds the required settings that an excerpt omits.
-fn completed(mut excerpt: Value) -> String {
+fn with_required_settings(mut excerpt: Value) -> String {
     let set_if_missing = |value: &mut Value, default: Value| {
         if value.is_null() {
             *value = default;

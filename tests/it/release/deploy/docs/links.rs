@@ -7,15 +7,15 @@ use std::path::Path;
 use regex::Regex;
 
 use super::markdown::{anchors, links};
-use super::{files, is_markdown, pages};
-use crate::release::deploy::{path, read};
+use super::{files_below, is_markdown, markdown_pages};
+use crate::release::deploy::{read_repo_file, repo_path};
 
 quick!(internal_links_and_anchors_resolve);
 
 fn internal_links_and_anchors_resolve() {
     let mut checked = 0;
     let mut broken = Vec::new();
-    for (page, text) in pages() {
+    for (page, text) in markdown_pages() {
         for link in links(&text).iter().filter(|link| !link.contains("://")) {
             checked += 1;
             if !resolves(&page, link) {
@@ -33,13 +33,15 @@ fn pages_named_in_code_and_configuration_exist() {
     let mut checked = 0;
     let mut broken = Vec::new();
     // `files_below` omits hidden folders, so add `.github`. The links of Markdown pages are checked above.
-    let workflows = files(&path(".github"));
-    for file in files(&path("")).into_iter().chain(workflows).filter(|file| !is_markdown(file)) {
+    let workflows = files_below(&repo_path(".github"));
+    for file in
+        files_below(&repo_path("")).into_iter().chain(workflows).filter(|file| !is_markdown(file))
+    {
         let bytes = fs::read(&file).unwrap();
         for link in reference.find_iter(&String::from_utf8_lossy(&bytes)) {
             checked += 1;
             // These references are relative to the repository's root, like a link in its README.
-            if !resolves(&path("README.md"), link.as_str()) {
+            if !resolves(&repo_path("README.md"), link.as_str()) {
                 broken.push(format!("{}: {}", file.display(), link.as_str()));
             }
         }
@@ -49,11 +51,11 @@ fn pages_named_in_code_and_configuration_exist() {
 }
 
 #[test]
-fn the_contents_list_every_page() {
-    let listed = links(&read("docs/README.md"));
+fn the_table_of_contents_lists_every_page() {
+    let listed = links(&read_repo_file("docs/README.md"));
     let mut unlisted = Vec::new();
-    for page in files(&path("docs")).into_iter().filter(|file| is_markdown(file)) {
-        let name = page.strip_prefix(path("docs")).unwrap().to_str().unwrap().to_owned();
+    for page in files_below(&repo_path("docs")).into_iter().filter(|file| is_markdown(file)) {
+        let name = page.strip_prefix(repo_path("docs")).unwrap().to_str().unwrap().to_owned();
         // The table of alerts lists the runbooks.
         let is_listed_elsewhere = name == "README.md" || name.starts_with("runbooks/");
         if !is_listed_elsewhere && !listed.contains(&name) {
@@ -65,11 +67,11 @@ fn the_contents_list_every_page() {
 
 /// Released binaries mention these pages in their messages, so the pages must not be renamed or removed.
 #[test]
-fn pages_that_releases_name_still_exist() {
+fn pages_mentioned_by_earlier_releases_still_exist() {
     let names = "cassandra configuration connection-strings debezium frameworks inbox kafka nats \
                  polling resend routing tracing";
     for name in names.split(' ') {
-        assert!(path("docs").join(name).with_extension("md").exists(), "{name}");
+        assert!(repo_path("docs").join(name).with_extension("md").exists(), "{name}");
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 /// Matches a fenced code block, and captures its indentation, its language and its content.
-static FENCED: LazyLock<Regex> =
+static FENCED_BLOCK: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"(?ms)^( *)```(\w*)\n(.*?)^ *```$").unwrap());
 
 /// Matches an inline link, with its target in group 1, or a link definition, with its target in group 2. It also matches
@@ -14,9 +14,9 @@ static LINK: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"(?m)`[^`]*`|\]\(([^)\s]+)[^)]*\)|^\[[^\]]+\]: +(\S+)").unwrap());
 
 /// Returns the content of each fenced code block in `language`, without the indentation of its fence.
-pub(super) fn blocks(page: &str, language: &str) -> Vec<String> {
+pub(super) fn code_blocks(page: &str, language: &str) -> Vec<String> {
     let mut found = Vec::new();
-    for block in FENCED.captures_iter(page) {
+    for block in FENCED_BLOCK.captures_iter(page) {
         let (_, [indentation, block_language, content]) = block.extract();
         if block_language == language {
             let lines = content.split_inclusive('\n');
@@ -36,7 +36,7 @@ pub(super) fn section(page: &str, heading: &str) -> String {
 
 /// Returns the targets of all links and images.
 pub(super) fn links(page: &str) -> Vec<String> {
-    let prose = FENCED.replace_all(page, "");
+    let prose = FENCED_BLOCK.replace_all(page, "");
     let targets = LINK.captures_iter(&prose).filter_map(|link| link.get(1).or(link.get(2)));
     targets.map(|target| target.as_str().to_owned()).collect()
 }
@@ -44,7 +44,7 @@ pub(super) fn links(page: &str) -> Vec<String> {
 /// Returns the anchor of each heading, as GitHub generates it.
 pub(super) fn anchors(page: &str) -> Vec<String> {
     let mut anchors = Vec::new();
-    for line in FENCED.replace_all(page, "").lines().filter(|line| line.starts_with('#')) {
+    for line in FENCED_BLOCK.replace_all(page, "").lines().filter(|line| line.starts_with('#')) {
         let mut slug = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
         slug.retain(|c| c.is_alphanumeric() || "-_".contains(c));
 
@@ -61,5 +61,5 @@ fn code_is_not_mistaken_for_links_or_headings() {
                 ```sh\n# [f](f.md)\n```\n## Use\n  ```yaml\n  g:\n    h: 1\n  ```\n## Use\n";
     assert_eq!(links(page), ["a.md#b", "d.png", "e.md"]);
     assert_eq!(anchors(page), ["1-run---url", "use", "use-1"]);
-    assert_eq!(blocks(page, "yaml"), ["g:\n  h: 1\n"]);
+    assert_eq!(code_blocks(page, "yaml"), ["g:\n  h: 1\n"]);
 }

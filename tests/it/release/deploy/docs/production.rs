@@ -7,18 +7,18 @@ use std::fs;
 
 use tempfile::TempDir;
 
-use super::markdown::blocks;
-use super::shell::{self, with_values};
+use super::markdown::code_blocks;
+use super::shell::{self, replace_example_values};
 use crate::common::port::free_port;
 use crate::common::postgres::PASSWORD;
-use crate::release::deploy::read;
+use crate::release::deploy::read_repo_file;
 use crate::support::{
     Certificates, KafkaListener, KafkaOptions, PrivateKafka, PrivatePostgres, Reader, Server,
     Topics, Webhook,
 };
 
 /// A stand-in for `systemctl` that accepts only the page's arguments, and then starts the relay as the unit would.
-const SYSTEMCTL: &str = r#"
+const FAKE_SYSTEMCTL: &str = r#"
 systemctl() {
     [[ $* == 'enable --now pgoutbox' ]]
     pgoutbox run -c "$PWD/pgoutbox.yaml" 2>relay.log &
@@ -44,19 +44,20 @@ async fn the_commands_deploy_a_relay_over_tls() {
         ("KAFKA-PASSWORD", "secret"),
         ("/etc/pgoutbox", directory.to_str().unwrap()),
     ];
-    let page = with_values(&read("docs/production.md"), &values);
-    let [log_in, configure_postgres, remaining @ ..] = &*blocks(&page, "sh") else {
+    let page = replace_example_values(&read_repo_file("docs/production.md"), &values);
+    let [log_in, configure_postgres, remaining @ ..] = &*code_blocks(&page, "sh") else {
         panic!("too few commands")
     };
 
     // The page asks for these steps in prose: a restart, and saving two files.
     shell::run(directory, &format!("{log_in}{configure_postgres}")).await;
-    assert!(server.stop("fast").done);
+    assert!(server.stop("fast").has_stopped);
     server.start_again().await;
-    fs::write(directory.join("pgoutbox.yaml"), &blocks(&page, "yaml")[0]).unwrap();
-    fs::copy(certificates.authority(), directory.join("ca.pem")).unwrap();
+    fs::write(directory.join("pgoutbox.yaml"), &code_blocks(&page, "yaml")[0]).unwrap();
+    fs::copy(certificates.ca_certificate(), directory.join("ca.pem")).unwrap();
 
-    let output = shell::run(directory, &format!("{SYSTEMCTL}{log_in}{}", remaining.concat())).await;
+    let output =
+        shell::run(directory, &format!("{FAKE_SYSTEMCTL}{log_in}{}", remaining.concat())).await;
 
     // The page's commands send one test event to a topic of six partitions, and one test alert.
     let topics = Topics::named(&kafka.brokers(), "outbox.event.smoke-test");

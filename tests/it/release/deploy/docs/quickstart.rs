@@ -3,11 +3,11 @@
 
 use tempfile::TempDir;
 
-use super::markdown::{blocks, section};
-use super::shell::{self, with_values};
+use super::markdown::{code_blocks, section};
+use super::shell::{self, replace_example_values};
 use crate::common::port::free_port;
 use crate::common::postgres::PASSWORD;
-use crate::release::deploy::read;
+use crate::release::deploy::read_repo_file;
 use crate::support::{
     PrivatePostgres, Rabbit, RabbitVersion, Reader, Server, Topics, kafka_brokers,
 };
@@ -15,8 +15,8 @@ use crate::support::{
 const PAGE: &str = "docs/quickstart.md";
 
 // These are the indexes, in the result of `step_commands`, of the two steps that a variant changes.
-const WRITE_CONFIGURATION: usize = 2;
-const READ_EVENT: usize = 6;
+const WRITE_CONFIGURATION_STEP: usize = 2;
+const READ_EVENT_STEP: usize = 6;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_deliver_an_event() {
@@ -27,9 +27,9 @@ async fn the_commands_deliver_an_event() {
     if topics.exists("") {
         topics.delete("").await;
     }
-    let output = run(&steps(&server)).await;
+    let output = run(&step_commands(&server)).await;
 
-    let payload = &blocks(&section(&read(PAGE), "7. Read the event"), "text")[0];
+    let payload = &code_blocks(&section(&read_repo_file(PAGE), "7. Read the event"), "text")[0];
     assert!(output.contains(&format!("\n{payload}")), "{output}");
     let mut reader = Reader::new(&topics);
     let [record] = reader.read_to_end() else { panic!("expected one record:\n{output}") };
@@ -46,19 +46,24 @@ async fn the_commands_deliver_an_event() {
 async fn the_webhook_variant_delivers_an_event() {
     let server = PrivatePostgres::start(Server::Oldest, &[]).await;
     let port = free_port().to_string();
-    let variant = with_values(&section(&read(PAGE), "With a webhook"), &[("8080", &port)]);
-    let [start_receiver, wait] = &*blocks(&variant, "sh") else { panic!("expected two commands") };
+    let variant = replace_example_values(
+        &section(&read_repo_file(PAGE), "With a webhook"),
+        &[("8080", &port)],
+    );
+    let [start_receiver, wait] = &*code_blocks(&variant, "sh") else {
+        panic!("expected two commands")
+    };
 
-    let mut steps = steps(&server);
+    let mut steps = step_commands(&server);
     replace_sinks(&mut steps, &variant);
-    steps[WRITE_CONFIGURATION] += start_receiver;
+    steps[WRITE_CONFIGURATION_STEP] += start_receiver;
     // Wait until the page's Python receiver listens. A person who types the commands is slow enough not to need this.
-    steps[WRITE_CONFIGURATION] +=
+    steps[WRITE_CONFIGURATION_STEP] +=
         &format!("until (: </dev/tcp/127.0.0.1/{port}); do sleep 0.1; done\n");
-    steps[READ_EVENT].clone_from(wait);
+    steps[READ_EVENT_STEP].clone_from(wait);
 
     let output = run(&steps).await;
-    assert!(output.contains(&blocks(&variant, "text")[0]), "{output}");
+    assert!(output.contains(&code_blocks(&variant, "text")[0]), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -73,11 +78,11 @@ async fn the_rabbitmq_variant_delivers_an_event() {
         // `%2f` is the default virtual host.
         ("%2f", rabbit.name()),
     ];
-    let variant = with_values(&section(&read(PAGE), "With RabbitMQ"), &values);
+    let variant = replace_example_values(&section(&read_repo_file(PAGE), "With RabbitMQ"), &values);
 
-    let mut steps = steps(&server);
+    let mut steps = step_commands(&server);
     replace_sinks(&mut steps, &variant);
-    steps[READ_EVENT].clone_from(&blocks(&variant, "sh")[0]);
+    steps[READ_EVENT_STEP].clone_from(&code_blocks(&variant, "sh")[0]);
 
     let output = run(&steps).await;
     assert!(output.contains(r#""exchange":"outbox.event.invoice""#), "{output}");
@@ -85,10 +90,10 @@ async fn the_rabbitmq_variant_delivers_an_event() {
 }
 
 /// Returns the shell blocks of the numbered steps. Only the first has addresses and passwords, which are replaced here.
-fn steps(server: &PrivatePostgres) -> Vec<String> {
-    let page = read(PAGE);
+fn step_commands(server: &PrivatePostgres) -> Vec<String> {
+    let page = read_repo_file(PAGE);
     let (numbered_steps, _) = page.split_once("\n## With ").unwrap();
-    let mut steps = blocks(numbered_steps, "sh");
+    let mut steps = code_blocks(numbered_steps, "sh");
     let values = [
         ("PGHOST=localhost", "PGHOST=127.0.0.1"),
         ("5432", &server.cluster().port().to_string()),
@@ -96,16 +101,16 @@ fn steps(server: &PrivatePostgres) -> Vec<String> {
         ("localhost:9092", &kafka_brokers()),
         ("127.0.0.1:7432", &format!("127.0.0.1:{}", free_port())),
     ];
-    steps[0] = with_values(&steps[0], &values);
+    steps[0] = replace_example_values(&steps[0], &values);
     steps
 }
 
 /// Replaces the configuration from `sinks:` up to `http:` with the YAML block of `variant`, a section of the page.
 fn replace_sinks(steps: &mut [String], variant: &str) {
-    let step = &mut steps[WRITE_CONFIGURATION];
+    let step = &mut steps[WRITE_CONFIGURATION_STEP];
     let start = step.find("sinks:").unwrap();
     let end = step.find("http:").unwrap();
-    step.replace_range(start..end, &blocks(variant, "yaml")[0]);
+    step.replace_range(start..end, &code_blocks(variant, "yaml")[0]);
 }
 
 /// Runs the steps as one script in a temporary directory, and returns its output.

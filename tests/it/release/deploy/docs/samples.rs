@@ -12,24 +12,24 @@ use std::sync::LazyLock;
 use regex::{Captures, Regex};
 use tempfile::TempDir;
 
-use super::{pages, shell};
+use super::{markdown_pages, shell};
 use crate::common::port::free_port;
 use crate::common::postgres::PASSWORD;
-use crate::release::deploy::read;
+use crate::release::deploy::read_repo_file;
 use crate::support::{KafkaOptions, PrivateKafka, PrivatePostgres, Server};
 
 const SCRIPT: &str = "tests/it/release/deploy/docs/samples.sh";
 
 /// Matches a marked code block, and captures the sample's name, the block's language and its content.
-static SAMPLE: LazyLock<Regex> = LazyLock::new(|| {
+static SAMPLE_BLOCK: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"(?ms)^<!-- sample: ([\w-]+) -->\n```(console|text)\n(.*?)^```$").unwrap()
 });
 
 #[test]
 fn the_pages_show_exactly_the_samples_that_the_script_records() {
     let mut shown = BTreeSet::new();
-    for (page, text) in pages() {
-        for block in SAMPLE.captures_iter(&text) {
+    for (page, text) in markdown_pages() {
+        for block in SAMPLE_BLOCK.captures_iter(&text) {
             let (_, [name, _language, content]) = block.extract();
             assert!(!content.is_empty(), "{}: `{}` is empty", page.display(), name);
             shown.insert(name.to_owned());
@@ -37,7 +37,7 @@ fn the_pages_show_exactly_the_samples_that_the_script_records() {
     }
 
     // The script records each sample with a line that starts with `sample NAME` or `failing_sample NAME`.
-    let script = read(SCRIPT);
+    let script = read_repo_file(SCRIPT);
     let call = Regex::new(r"(?m)^(?:failing_)?sample ([\w-]+) ").unwrap();
     let recorded: BTreeSet<_> = call.captures_iter(&script).map(|it| it[1].to_owned()).collect();
     assert_eq!(shown, recorded);
@@ -52,7 +52,7 @@ async fn samples_are_recorded_again() {
         PrivatePostgres::start(Server::Oldest, &[("max_slot_wal_keep_size", "50GB")]).await;
     let directory = TempDir::new().unwrap();
 
-    let mut script = shell::command(directory.path(), &read(SCRIPT));
+    let mut script = shell::command(directory.path(), &read_repo_file(SCRIPT));
     script.env("PGPORT", server.cluster().port().to_string());
     script.env("PGPASSWORD", PASSWORD);
     script.env("KAFKA_BROKERS", kafka.brokers());
@@ -63,8 +63,8 @@ async fn samples_are_recorded_again() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
     // The script has written each sample to the files `NAME.console` and `NAME.text`.
-    for (page, text) in pages() {
-        let updated = SAMPLE.replace_all(&text, |block: &Captures<'_>| {
+    for (page, text) in markdown_pages() {
+        let updated = SAMPLE_BLOCK.replace_all(&text, |block: &Captures<'_>| {
             let name = &block[1];
             let language = &block[2];
             let file = directory.path().join(format!("{name}.{language}"));

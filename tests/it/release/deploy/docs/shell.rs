@@ -37,7 +37,7 @@ pub(super) async fn run(directory: &Path, script: &str) -> String {
 }
 
 /// Replaces each example value in `text`, such as a host name, with the test's own.
-pub(super) fn with_values(text: &str, values: &[(&str, &str)]) -> String {
+pub(super) fn replace_example_values(text: &str, values: &[(&str, &str)]) -> String {
     let mut text = text.to_owned();
     for (example, value) in values {
         assert!(text.contains(example), "the page no longer has `{example}`");

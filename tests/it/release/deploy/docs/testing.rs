@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::{env, fs};
 
-use super::markdown::blocks;
+use super::markdown::code_blocks;
 use crate::common::port::free_port;
 use crate::support::{Database, Server, kafka_brokers, postgres_client};
 
@@ -17,7 +17,7 @@ quick!(the_commands_of_the_testing_page_work_as_printed);
 on_postgres!(a_database_is_reset_as_printed);
 
 /// Runs `script` in `directory`. Its environment has only `variables`, and a `PATH` that includes pgoutbox and psql.
-fn shell(directory: &Path, script: &str, variables: &[(&str, String)]) -> Output {
+fn run_script(directory: &Path, script: &str, variables: &[(&str, String)]) -> Output {
     let psql = postgres_client("psql");
     let pgoutbox_dir = Path::new(env!("CARGO_BIN_EXE_pgoutbox")).parent().unwrap().display();
     let psql_dir = Path::new(psql.get_program()).parent().unwrap().display();
@@ -32,50 +32,50 @@ fn shell(directory: &Path, script: &str, variables: &[(&str, String)]) -> Output
 async fn the_commands_of_the_testing_page_work_as_printed(server: Server) {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
-    let files = blocks(PAGE, "yaml");
-    let scripts = blocks(PAGE, "sh");
+    let files = code_blocks(PAGE, "yaml");
+    let scripts = code_blocks(PAGE, "sh");
     fs::write(directory.join("orders.yaml"), &files[0]).unwrap();
     fs::write(directory.join("orders.test.yaml"), &files[1]).unwrap();
 
     let [offline @ .., online, _reset] = &*scripts else { panic!("too few commands") };
-    let output = shell(directory, &offline.concat(), &[]);
+    let output = run_script(directory, &offline.concat(), &[]);
     assert!(output.status.success(), "{output:?}");
     assert!(
         fs::read_to_string(directory.join("pgoutbox.schema.json")).unwrap().contains("$schema")
     );
 
     let database = Database::create(server, "testing").await;
-    let variables = variables(&database);
-    let output = shell(directory, online, &variables);
+    let variables = script_environment(&database);
+    let output = run_script(directory, online, &variables);
     assert!(output.status.success(), "{output:?}");
     assert_eq!(database.sql().value("SELECT count(*) FROM pgoutbox.receipts").await.unwrap(), "1");
 
     // If a placeholder is mistyped as literal text, both commands fail, and `config test` prints the page's sample output.
     fs::write(directory.join("orders.yaml"), files[0].replace("${aggregate_id}", "aggregate_id"))
         .unwrap();
-    let validated = shell(directory, &scripts[0], &[]);
-    let tested = shell(directory, &scripts[1], &[]);
+    let validated = run_script(directory, &scripts[0], &[]);
+    let tested = run_script(directory, &scripts[1], &[]);
     assert_eq!([validated.status.code(), tested.status.code()], [Some(1); 2]);
-    assert_eq!(String::from_utf8_lossy(&tested.stdout), blocks(PAGE, "text")[0]);
+    assert_eq!(String::from_utf8_lossy(&tested.stdout), code_blocks(PAGE, "text")[0]);
 }
 
 async fn a_database_is_reset_as_printed(server: Server) {
     let directory = tempfile::tempdir().unwrap();
     let database = Database::create(server, "reset").await;
     // The page's slot name is replaced, because other tests share the server.
-    let config = blocks(PAGE, "yaml")[0].replace("orders_ci", database.name());
+    let config = code_blocks(PAGE, "yaml")[0].replace("orders_ci", database.name());
     fs::write(directory.path().join("orders.yaml"), config).unwrap();
 
-    let [.., deliver, reset] = &*blocks(PAGE, "sh") else { panic!("too few commands") };
+    let [.., deliver, reset] = &*code_blocks(PAGE, "sh") else { panic!("too few commands") };
     // An illegal topic name leaves a parked event, so the first script fails. After the reset, a delivery succeeds.
     let park = deliver.replace("'order'", "'no topic'");
     for (script, exit_code) in [(&park, 1), (reset, 0), (deliver, 0)] {
-        let output = shell(directory.path(), script, &variables(&database));
+        let output = run_script(directory.path(), script, &script_environment(&database));
         assert_eq!(output.status.code(), Some(exit_code), "{output:?}");
     }
 }
 
-fn variables(database: &Database) -> [(&'static str, String); 3] {
+fn script_environment(database: &Database) -> [(&'static str, String); 3] {
     [
         ("DATABASE_URL", database.admin_url()),
         ("KAFKA_BROKERS", kafka_brokers()),

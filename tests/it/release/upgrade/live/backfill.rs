@@ -5,92 +5,98 @@
 
 use serde_json::json;
 
-use crate::release::upgrade::deployment::succeed;
+use crate::release::upgrade::deployment::run_successfully;
 use crate::release::upgrade::scenario::Scenario;
 use crate::support::{Relay, Settings};
 
 scenarios! {
-    existing_rows_are_finished: min_state_format = 1, wal = Wal, polling = Polling;
-    selected_rows_are_finished: min_state_format = 1, wal = Wal, polling = Polling;
-    a_selection_spares_later_rows: min_state_format = 1, wal = Wal, polling = Polling;
-    a_recovery_is_finished: min_state_format = 1, wal = Wal;
+    a_backfill_of_existing_rows_resumes: min_state_format = 1, wal = Wal, polling = Polling;
+    a_filtered_backfill_resumes: min_state_format = 1, wal = Wal, polling = Polling;
+    the_backfill_filter_does_not_apply_to_later_rows: min_state_format = 1, wal = Wal, polling = Polling;
+    the_backfill_after_a_lost_slot_resumes: min_state_format = 1, wal = Wal;
     a_backfill_survives_a_rollback: min_state_format = 1, wal = Wal, polling = Polling;
-    a_pin_survives_a_rollback: min_state_format = 1, wal = Wal, polling = Polling;
+    a_pinned_table_survives_a_rollback: min_state_format = 1, wal = Wal, polling = Polling;
 }
 
 /// A backfill stores its cursor after each page of 5,000 rows, so this many events take it past its first page.
 const EVENTS_PAST_FIRST_PAGE: usize = 5001;
 
 /// The backlog has 6,500 early events. Those after the first page are sent again when the backfill resumes.
-const FEW: usize = 1500;
+const MAX_DUPLICATES_ON_RESUME: usize = 1500;
 
-async fn existing_rows_are_finished(mut scenario: Scenario) {
+async fn a_backfill_of_existing_rows_resumes(mut scenario: Scenario) {
     write_backlog(&mut scenario).await;
-    scenario.init(&scenario.released(), &["--existing", "send"]);
+    scenario.init(&scenario.released_settings(), &["--existing", "send"]);
     upgrade_halfway(scenario).await;
 }
 
-async fn selected_rows_are_finished(mut scenario: Scenario) {
+async fn a_filtered_backfill_resumes(mut scenario: Scenario) {
     write_backlog(&mut scenario).await;
     scenario.expected.retain(|n, _| n % 5 != 0);
-    scenario
-        .init(&scenario.released(), &["--existing", "send", "--existing-where", "seq % 5 <> 0"]);
+    scenario.init(
+        &scenario.released_settings(),
+        &["--existing", "send", "--existing-where", "seq % 5 <> 0"],
+    );
     upgrade_halfway(scenario).await;
 }
 
 /// `--existing-where` must not exclude rows that are written after `init`. The release stops within its first page, so
 /// it has not yet stored any progress of the backfill.
-async fn a_selection_spares_later_rows(mut scenario: Scenario) {
-    scenario.write("outbox", "early", 1..=10).await;
-    scenario.write("outbox", "late", 11..=20).await;
+async fn the_backfill_filter_does_not_apply_to_later_rows(mut scenario: Scenario) {
+    scenario.insert_events("outbox", "early", 1..=10).await;
+    scenario.insert_events("outbox", "late", 11..=20).await;
     scenario.expected.retain(|n, _| n % 5 != 0);
-    scenario
-        .init(&scenario.released(), &["--existing", "send", "--existing-where", "seq % 5 <> 0"]);
+    scenario.init(
+        &scenario.released_settings(),
+        &["--existing", "send", "--existing-where", "seq % 5 <> 0"],
+    );
     // The filter selects 8 of the 10 early events. All 8 may be sent again.
-    scenario.stop(halted(scenario.released(), 8).await, "TERM").await;
-    scenario.write("outbox", "live", 21..=30).await;
-    scenario.finish(Relay::start(&scenario.current()), 8).await;
+    scenario.stop(run_until_halted(scenario.released_settings(), 8).await, "TERM").await;
+    scenario.insert_events("outbox", "live", 21..=30).await;
+    scenario.finish_allowing_duplicates(Relay::start(&scenario.current_settings()), 8).await;
 }
 
-async fn a_recovery_is_finished(mut scenario: Scenario) {
-    scenario.init(&scenario.released(), &[]);
+async fn the_backfill_after_a_lost_slot_resumes(mut scenario: Scenario) {
+    scenario.init(&scenario.released_settings(), &[]);
     scenario.database.drop_slots().await;
     write_backlog(&mut scenario).await;
-    succeed(&scenario.released(), "recover", &[]);
+    run_successfully(&scenario.released_settings(), "recover", &[]);
     upgrade_halfway(scenario).await;
 }
 
 async fn a_backfill_survives_a_rollback(mut scenario: Scenario) {
     write_backlog(&mut scenario).await;
-    scenario.init(&scenario.current(), &["--existing", "send"]);
-    scenario.stop(halted(scenario.current(), EVENTS_PAST_FIRST_PAGE).await, "TERM").await;
-    scenario.write("outbox", "live", 9001..=9010).await;
+    scenario.init(&scenario.current_settings(), &["--existing", "send"]);
+    scenario
+        .stop(run_until_halted(scenario.current_settings(), EVENTS_PAST_FIRST_PAGE).await, "TERM")
+        .await;
+    scenario.insert_events("outbox", "live", 9001..=9010).await;
 
     // A release whose state format is older than version 2 restarts the backfill. The others continue it.
-    let sent_again = if scenario.release.format() < 2 { EVENTS_PAST_FIRST_PAGE } else { 0 };
-    scenario.stop(halted(scenario.released(), sent_again).await, "TERM").await;
+    let sent_again = if scenario.release.state_format() < 2 { EVENTS_PAST_FIRST_PAGE } else { 0 };
+    scenario.stop(run_until_halted(scenario.released_settings(), sent_again).await, "TERM").await;
     // At worst, the rollback and the second upgrade each repeat all 6,500 early events.
-    scenario.finish(Relay::start(&scenario.current()), 2 * 6500).await;
+    scenario.finish_allowing_duplicates(Relay::start(&scenario.current_settings()), 2 * 6500).await;
 }
 
-async fn a_pin_survives_a_rollback(mut scenario: Scenario) {
-    scenario.init(&scenario.released(), &[]);
-    scenario.stop(Relay::streaming(&scenario.current()).await, "TERM").await;
+async fn a_pinned_table_survives_a_rollback(mut scenario: Scenario) {
+    scenario.init(&scenario.released_settings(), &[]);
+    scenario.stop(Relay::streaming(&scenario.current_settings()).await, "TERM").await;
 
     // The current binary adds a table with existing rows, which pins that table until it is backfilled.
-    scenario.write("outbox2", "early", 1..=10).await;
+    scenario.insert_events("outbox2", "early", 1..=10).await;
     scenario.set_tables(json!(["app.outbox", "app.outbox2"]));
-    scenario.init(&scenario.current(), &["--existing", "send"]);
-    scenario.write("outbox", "live", 11..=20).await;
+    scenario.init(&scenario.current_settings(), &["--existing", "send"]);
+    scenario.insert_events("outbox", "live", 11..=20).await;
 
     // Roll back before the backfill has run. The release delivers at least the 10 live events.
-    let mut old = Relay::start(&scenario.released());
+    let mut old = Relay::start(&scenario.released_settings());
     old.wait_printed(10).await;
     scenario.stop(old, "TERM").await;
 
     // The release's retention must not delete the pinned table's undelivered rows.
-    scenario.sql("GRANT DELETE, UPDATE ON ALL TABLES IN SCHEMA app TO $name").await;
-    let clean = Relay::command(&scenario.released(), "clean", &["--keep", "1m"]);
+    scenario.run_sql("GRANT DELETE, UPDATE ON ALL TABLES IN SCHEMA app TO $name").await;
+    let clean = Relay::command(&scenario.released_settings(), "clean", &["--keep", "1m"]);
     assert!(clean.status.success(), "{clean:?}");
     // A release with the current format may have backfilled the table by now.
     let left = scenario.database.sql().value("SELECT count(*) FROM app.outbox2").await.unwrap();
@@ -98,27 +104,34 @@ async fn a_pin_survives_a_rollback(mut scenario: Scenario) {
         left == "10" || (1..=10).all(|n| scenario.delivered.contains(&n)),
         "{left} rows are left"
     );
-    scenario.finish(Relay::start(&scenario.current()), 20).await;
+    scenario.finish_allowing_duplicates(Relay::start(&scenario.current_settings()), 20).await;
 }
 
 async fn write_backlog(scenario: &mut Scenario) {
-    scenario.write("outbox", "early", 1..=6500).await;
-    scenario.write("outbox", "late", 6501..=9000).await;
+    scenario.insert_events("outbox", "early", 1..=6500).await;
+    scenario.insert_events("outbox", "late", 6501..=9000).await;
 }
 
 /// Halts the release in the middle of the backlog, and checks that the current binary resumes from the stored cursor.
 async fn upgrade_halfway(mut scenario: Scenario) {
-    scenario.stop(halted(scenario.released(), EVENTS_PAST_FIRST_PAGE).await, "TERM").await;
+    scenario
+        .stop(run_until_halted(scenario.released_settings(), EVENTS_PAST_FIRST_PAGE).await, "TERM")
+        .await;
     // The backfill must be unfinished, but so far along that restarting it would exceed the limit on duplicates.
     let delivered = scenario.delivered.len();
-    assert!(delivered > FEW && delivered < scenario.expected.len());
+    assert!(delivered > MAX_DUPLICATES_ON_RESUME && delivered < scenario.expected.len());
 
-    scenario.write("outbox", "live", 9001..=9010).await;
-    scenario.finish(Relay::start(&scenario.current()), FEW).await;
+    scenario.insert_events("outbox", "live", 9001..=9010).await;
+    scenario
+        .finish_allowing_duplicates(
+            Relay::start(&scenario.current_settings()),
+            MAX_DUPLICATES_ON_RESUME,
+        )
+        .await;
 }
 
 /// Starts a relay, and returns it once it has halted at the first late event and printed at least `count` early ones.
-async fn halted(settings: Settings, count: usize) -> Relay {
+async fn run_until_halted(settings: Settings, count: usize) -> Relay {
     let routes = json!([{"match": {"event_type": "early"}, "sink": "out"}]);
     let mut relay = Relay::start(&settings.with("routes", routes).halting());
     relay.wait_state("halted").await;

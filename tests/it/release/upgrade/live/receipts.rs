@@ -3,59 +3,60 @@
 
 use serde_json::{Value, json};
 
-use crate::release::upgrade::deployment::{json_of, traced_state};
+use crate::release::upgrade::deployment::{json_output, traced_state};
 use crate::release::upgrade::scenario::Scenario;
 use crate::support::{Relay, wait_until};
 
 scenarios! {
-    stay_valid_and_required: min_state_format = 2, wal = Wal, polling = Polling;
+    receipts_stay_valid_and_required: min_state_format = 2, wal = Wal, polling = Polling;
 }
 
 /// Selects a JSON array of the receipt horizon of each table, followed by the relay's own. Version 2 of the state format
 /// keeps them in the `resend` column of the row whose slot name ends with `/state`.
-const HORIZONS: &str = "\
+const RECEIPT_HORIZONS_QUERY: &str = "\
 SELECT jsonb_path_query_array(resend, '$.tables.*.horizon.horizon') || (resend #> '{receipts,horizon}')
 FROM pgoutbox.relay WHERE slot LIKE '%/state' AND polled::jsonb -> 'version' = '2'";
 
-async fn stay_valid_and_required(mut scenario: Scenario) {
+async fn receipts_stay_valid_and_required(mut scenario: Scenario) {
     if !scenario.release.has_receipts() {
         return;
     }
 
     // One table has the default column for the creation time, and the other names its own for retention.
-    scenario.sql(
+    scenario.run_sql(
         "ALTER TABLE app.outbox ALTER created_at SET DEFAULT now();
          ALTER TABLE app.outbox2 DROP created_at, ADD inserted_at timestamptz NOT NULL DEFAULT now()",
     )
     .await;
     let retention = json!({"keep": "1h", "column": "inserted_at"});
     scenario.set_tables(json!(["app.outbox", {"table": "app.outbox2", "retention": retention}]));
-    scenario.init(&scenario.released(), &[]);
-    scenario.stop(Relay::streaming(&scenario.released()).await, "TERM").await;
-    let original = horizons(&scenario).await;
+    scenario.init(&scenario.released_settings(), &[]);
+    scenario.stop(Relay::streaming(&scenario.released_settings()).await, "TERM").await;
+    let original = receipt_horizons(&scenario).await;
     // There is one horizon for each of the two tables, and one for the relay.
     assert_eq!(original.len(), 3, "{original:?}");
 
     // Run `n` delivers event `n` from the first table and event `100 + n` from the second.
     for (n, settings) in (1..).zip([
-        scenario.released(),
-        scenario.current(),
-        scenario.released(),
-        scenario.current(),
+        scenario.released_settings(),
+        scenario.current_settings(),
+        scenario.released_settings(),
+        scenario.current_settings(),
     ]) {
-        scenario.write("outbox", "live", n..=n).await;
-        scenario.write("outbox2", "live", 100 + n..=100 + n).await;
+        scenario.insert_events("outbox", "live", n..=n).await;
+        scenario.insert_events("outbox2", "live", 100 + n..=100 + n).await;
         let mut relay = Relay::streaming(&settings).await;
         scenario.init(&settings, &[]);
         scenario.wait_delivered(&mut relay).await;
         wait_until("the audit to compare every row", async || {
-            (json_of(&settings, "audit", &[])["compared"] == scenario.expected.len()).then_some(())
+            (json_output(&settings, "audit", &[])["compared"] == scenario.expected.len())
+                .then_some(())
         })
         .await;
         scenario.stop(relay, "TERM").await;
 
-        assert_eq!(horizons(&scenario).await, original, "run {n}");
-        assert_eq!(json_of(&settings, "audit", &[])["unaccounted"], json!([]), "run {n}");
+        assert_eq!(receipt_horizons(&scenario).await, original, "run {n}");
+        assert_eq!(json_output(&settings, "audit", &[])["unaccounted"], json!([]), "run {n}");
         for id in scenario.expected.keys() {
             assert_eq!(traced_state(&settings, &id.to_string()), "delivered", "run {n}, ID {id}");
         }
@@ -63,11 +64,12 @@ async fn stay_valid_and_required(mut scenario: Scenario) {
     assert_eq!(scenario.delivered.len(), scenario.expected.len());
 
     // No row has become exempt: without the receipts, the audit reports every one.
-    scenario.sql("DELETE FROM pgoutbox.receipts").await;
-    let audit = json_of(&scenario.current(), "audit", &[]);
+    scenario.run_sql("DELETE FROM pgoutbox.receipts").await;
+    let audit = json_output(&scenario.current_settings(), "audit", &[]);
     assert_eq!(audit["unaccounted"].as_array().unwrap().len(), scenario.expected.len(), "{audit}");
 }
 
-async fn horizons(scenario: &Scenario) -> Vec<Value> {
-    serde_json::from_str(&scenario.database.sql().value(HORIZONS).await.unwrap()).unwrap()
+async fn receipt_horizons(scenario: &Scenario) -> Vec<Value> {
+    serde_json::from_str(&scenario.database.sql().value(RECEIPT_HORIZONS_QUERY).await.unwrap())
+        .unwrap()
 }

@@ -8,29 +8,31 @@ use crate::support::Relay;
 
 scenarios! {
     pending_events_wait_for_the_next_upgrade: min_state_format = 2, wal = Wal, polling = Polling;
-    a_released_schedule_table_keeps_working: min_state_format = 2, wal = Wal, polling = Polling;
+    a_schedule_table_created_by_a_release_keeps_working: min_state_format = 2, wal = Wal, polling = Polling;
 }
 
-const TABLE: &str = "pgoutbox.scheduled_app_outbox";
+const SCHEDULE_TABLE: &str = "pgoutbox.scheduled_app_outbox";
 
 async fn pending_events_wait_for_the_next_upgrade(mut scenario: Scenario) {
     // This is the worst case: the publication streams the schedule table's rows to the release, and a table pattern
     // applies to every schema.
-    scenario.sql(&format!("CREATE PUBLICATION {} FOR ALL TABLES", scenario.database.name())).await;
+    scenario
+        .run_sql(&format!("CREATE PUBLICATION {} FOR ALL TABLES", scenario.database.name()))
+        .await;
     scenario.set_tables(json!([{"table": "app.outbox"}, "*.outbox*"]));
-    let scheduling = scenario.current().with("source.postgres.tables.0.schedule", true);
+    let scheduling = scenario.current_settings().with("source.postgres.tables.0.schedule", true);
     scenario.init(&scheduling, &[]);
     scenario.stop(Relay::streaming(&scheduling).await, "TERM").await;
 
     // Roll back with scheduling off. Event 2 is due now and event 3 tomorrow, but only the ordinary event 1 arrives.
-    let mut relay = Relay::streaming(&scenario.released()).await;
+    let mut relay = Relay::streaming(&scenario.released_settings()).await;
     scenario
-        .sql(&format!(
-            "INSERT INTO {TABLE} (id, aggregate_type, aggregate_id, type, deliver_at)
+        .run_sql(&format!(
+            "INSERT INTO {SCHEDULE_TABLE} (id, aggregate_type, aggregate_id, type, deliver_at)
          VALUES ('2', 'order', 'k', 'live', now()), ('3', 'order', 'k', 'live', now() + '1 day')"
         ))
         .await;
-    scenario.write("outbox", "live", 1..=1).await;
+    scenario.insert_events("outbox", "live", 1..=1).await;
     scenario.wait_delivered(&mut relay).await;
     scenario.stop(relay, "TERM").await;
     assert_eq!(scenario.delivered, [1]);
@@ -43,37 +45,39 @@ async fn pending_events_wait_for_the_next_upgrade(mut scenario: Scenario) {
     assert_eq!(scenario.delivered, [1, 2]);
 
     // Even the release's `drop` keeps the event that is still pending.
-    Relay::follow(
-        &scenario.released(),
+    Relay::run_command_line(
+        &scenario.released_settings(),
         &format!("pgoutbox drop --force --url {}", scenario.database.admin_url()),
     );
     assert_eq!(
-        scenario.database.sql().value(&format!("SELECT id FROM {TABLE}")).await.unwrap(),
+        scenario.database.sql().value(&format!("SELECT id FROM {SCHEDULE_TABLE}")).await.unwrap(),
         "3"
     );
 }
 
-async fn a_released_schedule_table_keeps_working(mut scenario: Scenario) {
+async fn a_schedule_table_created_by_a_release_keeps_working(mut scenario: Scenario) {
     if !scenario.release.has_schedule() {
         return;
     }
     scenario.set_tables(json!([{"table": "app.outbox", "schedule": true}]));
-    scenario.init(&scenario.released(), &[]);
+    scenario.init(&scenario.released_settings(), &[]);
     scenario
-        .sql(&format!(
-            "INSERT INTO {TABLE} (id, aggregate_type, aggregate_id, type, deliver_at)
+        .run_sql(&format!(
+            "INSERT INTO {SCHEDULE_TABLE} (id, aggregate_type, aggregate_id, type, deliver_at)
          SELECT n, 'order', 'k', 'live', now() + '1 day' FROM generate_series(1, 5) n"
         ))
         .await;
 
     // The binaries alternate. Run `n` makes event `n` due and delivers it, so event 5 stays pending.
     for (n, settings) in (1..).zip([
-        scenario.released(),
-        scenario.current(),
-        scenario.released(),
-        scenario.current(),
+        scenario.released_settings(),
+        scenario.current_settings(),
+        scenario.released_settings(),
+        scenario.current_settings(),
     ]) {
-        scenario.sql(&format!("UPDATE {TABLE} SET deliver_at = now() WHERE id = '{n}'")).await;
+        scenario
+            .run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET deliver_at = now() WHERE id = '{n}'"))
+            .await;
         scenario.expected.insert(n, "k".to_owned());
         let mut relay = Relay::streaming(&settings).await;
         scenario.wait_delivered(&mut relay).await;
@@ -82,7 +86,7 @@ async fn a_released_schedule_table_keeps_working(mut scenario: Scenario) {
     }
     assert_eq!(scenario.delivered, [1, 2, 3, 4]);
     assert_eq!(
-        scenario.database.sql().value(&format!("SELECT id FROM {TABLE}")).await.unwrap(),
+        scenario.database.sql().value(&format!("SELECT id FROM {SCHEDULE_TABLE}")).await.unwrap(),
         "5"
     );
 }

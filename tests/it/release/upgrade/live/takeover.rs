@@ -13,7 +13,7 @@ scenarios! {
     after_a_kill: min_state_format = 0, wal = Wal, polling = Polling;
     in_a_rolling_update: min_state_format = 0, wal = Wal, polling = Polling;
     in_a_rolling_update_that_adds_a_table: min_state_format = 0, wal = Wal, polling = Polling;
-    with_a_held_table: min_state_format = 1, polling = Polling;
+    with_an_unreadable_table: min_state_format = 1, polling = Polling;
     with_a_status_column: min_state_format = 1, polling = Polling;
     without_seq_and_xid: min_state_format = 0, wal = Wal;
     with_a_schema_publication: min_state_format = 0, wal = Wal;
@@ -22,106 +22,112 @@ scenarios! {
 }
 
 async fn after_a_kill(mut scenario: Scenario) {
-    let old = install(&mut scenario).await;
-    scenario.write("outbox", "live", 11..=500).await;
+    let old = init_and_start_release(&mut scenario).await;
+    scenario.insert_events("outbox", "live", 11..=500).await;
     scenario.stop(old, "KILL").await;
-    scenario.write("outbox", "live", 501..=510).await;
-    scenario.finish(Relay::start(&scenario.current()), 500).await;
+    scenario.insert_events("outbox", "live", 501..=510).await;
+    scenario.finish_allowing_duplicates(Relay::start(&scenario.current_settings()), 500).await;
 }
 
 async fn in_a_rolling_update(mut scenario: Scenario) {
-    let old = install(&mut scenario).await;
-    roll(scenario, old).await;
+    let old = init_and_start_release(&mut scenario).await;
+    upgrade_through_standby(scenario, old).await;
 }
 
 async fn in_a_rolling_update_that_adds_a_table(mut scenario: Scenario) {
-    let old = install(&mut scenario).await;
+    let old = init_and_start_release(&mut scenario).await;
     scenario.set_tables(json!(["app.outbox", "app.outbox2"]));
-    scenario.init(&scenario.current(), &[]);
-    scenario.write("outbox2", "live", 101..=110).await;
-    roll(scenario, old).await;
+    scenario.init(&scenario.current_settings(), &[]);
+    scenario.insert_events("outbox2", "live", 101..=110).await;
+    upgrade_through_standby(scenario, old).await;
 }
 
 /// The release cannot read the second table, and records it as `held` in its polling state. Its rows must not be skipped.
-async fn with_a_held_table(mut scenario: Scenario) {
+async fn with_an_unreadable_table(mut scenario: Scenario) {
     scenario.set_tables(json!(["app.outbox*"]));
-    let mut old = install(&mut scenario).await;
-    scenario.sql("REVOKE SELECT ON app.outbox2 FROM $name").await;
-    scenario.write("outbox2", "live", 101..=110).await;
-    scenario.write("outbox", "live", 11..=20).await;
+    let mut old = init_and_start_release(&mut scenario).await;
+    scenario.run_sql("REVOKE SELECT ON app.outbox2 FROM $name").await;
+    scenario.insert_events("outbox2", "live", 101..=110).await;
+    scenario.insert_events("outbox", "live", 11..=20).await;
     old.wait_printed(20).await;
     scenario.stop(old, "TERM").await;
-    scenario.wait_for("SELECT bool_or(polled::jsonb ? 'held') FROM pgoutbox.relay").await;
-    scenario.sql("GRANT SELECT ON app.outbox2 TO $name").await;
-    scenario.finish(Relay::start(&scenario.current()), 10).await;
+    scenario.wait_until_true("SELECT bool_or(polled::jsonb ? 'held') FROM pgoutbox.relay").await;
+    scenario.run_sql("GRANT SELECT ON app.outbox2 TO $name").await;
+    scenario.finish_allowing_duplicates(Relay::start(&scenario.current_settings()), 10).await;
 }
 
 async fn with_a_status_column(mut scenario: Scenario) {
-    scenario.sql("ALTER TABLE app.outbox DROP xid, ADD processed_at timestamptz").await;
-    let old = install(&mut scenario).await;
-    replace(&mut scenario, old).await;
-    scenario.wait_for("SELECT count(processed_at) = count(*) FROM app.outbox").await;
+    scenario.run_sql("ALTER TABLE app.outbox DROP xid, ADD processed_at timestamptz").await;
+    let old = init_and_start_release(&mut scenario).await;
+    stop_and_upgrade(&mut scenario, old).await;
+    scenario.wait_until_true("SELECT count(processed_at) = count(*) FROM app.outbox").await;
 }
 
 async fn without_seq_and_xid(mut scenario: Scenario) {
-    scenario.sql("ALTER TABLE app.outbox DROP seq, DROP xid").await;
-    let old = install(&mut scenario).await;
-    replace(&mut scenario, old).await;
+    scenario.run_sql("ALTER TABLE app.outbox DROP seq, DROP xid").await;
+    let old = init_and_start_release(&mut scenario).await;
+    stop_and_upgrade(&mut scenario, old).await;
 }
 
 async fn with_a_schema_publication(scenario: Scenario) {
-    scenario.sql("DROP TABLE app.outbox2; CREATE PUBLICATION $name FOR TABLES IN SCHEMA app WITH (publish = 'insert')").await;
+    scenario.run_sql("DROP TABLE app.outbox2; CREATE PUBLICATION $name FOR TABLES IN SCHEMA app WITH (publish = 'insert')").await;
     without_seq_and_xid(scenario).await;
 }
 
 /// This scenario is not run for the first release, whose script sometimes fails on a busy server.
 async fn after_the_released_init_script(mut scenario: Scenario) {
-    run_script(&scenario, &Relay::command(&scenario.released(), "init", &["--print"]).stdout);
-    scenario.write("outbox", "live", 1..=10).await;
-    scenario.finish(Relay::start(&scenario.current()), 0).await;
+    run_psql_script(
+        &scenario,
+        &Relay::command(&scenario.released_settings(), "init", &["--print"]).stdout,
+    );
+    scenario.insert_events("outbox", "live", 1..=10).await;
+    scenario.finish_allowing_duplicates(Relay::start(&scenario.current_settings()), 0).await;
 }
 
 async fn after_the_current_init_script(mut scenario: Scenario) {
-    run_script(&scenario, &Relay::command(&scenario.current(), "init", &["--print"]).stdout);
-    let old = run_release(&mut scenario).await;
-    replace(&mut scenario, old).await;
+    run_psql_script(
+        &scenario,
+        &Relay::command(&scenario.current_settings(), "init", &["--print"]).stdout,
+    );
+    let old = start_release(&mut scenario).await;
+    stop_and_upgrade(&mut scenario, old).await;
 }
 
-fn run_script(scenario: &Scenario, script: &[u8]) {
+fn run_psql_script(scenario: &Scenario, script: &[u8]) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, script).unwrap();
     let arguments = ["-v", "ON_ERROR_STOP=1", "-d", &scenario.database.admin_url(), "-f"];
     run_to_end(postgres_client("psql").args(arguments).arg(file.path()));
 }
 
-async fn install(scenario: &mut Scenario) -> Relay {
-    scenario.init(&scenario.released(), &[]);
-    run_release(scenario).await
+async fn init_and_start_release(scenario: &mut Scenario) -> Relay {
+    scenario.init(&scenario.released_settings(), &[]);
+    start_release(scenario).await
 }
 
 /// Starts the release, and returns the running relay once it has delivered the events 1 to 10.
-async fn run_release(scenario: &mut Scenario) -> Relay {
-    let mut relay = Relay::streaming(&scenario.released()).await;
-    scenario.write("outbox", "live", 1..=10).await;
+async fn start_release(scenario: &mut Scenario) -> Relay {
+    let mut relay = Relay::streaming(&scenario.released_settings()).await;
+    scenario.insert_events("outbox", "live", 1..=10).await;
     scenario.wait_delivered(&mut relay).await;
     relay
 }
 
 /// Stops `old`, migrates the schema, and checks that the current binary continues without duplicates.
-async fn replace(scenario: &mut Scenario, old: Relay) {
+async fn stop_and_upgrade(scenario: &mut Scenario, old: Relay) {
     scenario.stop(old, "TERM").await;
-    scenario.write("outbox", "live", 11..=20).await;
-    scenario.init(&scenario.current(), &[]);
-    scenario.finish(Relay::start(&scenario.current()), 0).await;
+    scenario.insert_events("outbox", "live", 11..=20).await;
+    scenario.init(&scenario.current_settings(), &[]);
+    scenario.finish_allowing_duplicates(Relay::start(&scenario.current_settings()), 0).await;
 }
 
 /// Starts the current binary as a standby, and checks that it takes over when `old` stops.
-async fn roll(mut scenario: Scenario, mut old: Relay) {
-    let mut new = Relay::start(&scenario.current());
+async fn upgrade_through_standby(mut scenario: Scenario, mut old: Relay) {
+    let mut new = Relay::start(&scenario.current_settings());
     new.wait_state("standby").await;
-    scenario.write("outbox", "live", 11..=20).await;
+    scenario.insert_events("outbox", "live", 11..=20).await;
     old.wait_printed(20).await;
     assert!(new.printed().is_empty());
     scenario.stop(old, "TERM").await;
-    scenario.finish(new, 20).await;
+    scenario.finish_allowing_duplicates(new, 20).await;
 }

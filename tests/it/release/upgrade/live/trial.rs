@@ -4,7 +4,7 @@
 //! none does, so four runs deliver the events 1 to 7.
 
 use crate::release::upgrade::release::Release;
-use crate::support::{Database, Reader, Relay, Server, Topics, first_texts, kafka_brokers};
+use crate::support::{Database, Reader, Relay, Server, Topics, deduplicated_texts, kafka_brokers};
 
 const VERSION_0_6_0: Release = Release("3f6b1437");
 
@@ -50,7 +50,7 @@ async fn kafka_pipelines_continue_without_a_gap() {
             pipeline.insert(n + 1).await;
         }
         assert_eq!(
-            first_texts(reader.read_to_end()),
+            deduplicated_texts(reader.read_to_end()),
             payloads_through(7),
             "{options} with {columns}"
         );
@@ -84,8 +84,10 @@ impl Pipeline {
     /// Starts `program`, and waits until it reads the outbox. With empty `sink_options`, it prints the events.
     async fn start(&self, program: &str, sink_options: &str) -> Relay {
         let url = self.database.admin_url();
-        let mut process =
-            Relay::typed(&format!("{program} run --url {url} {} {sink_options}", self.options));
+        let mut process = Relay::start_in_shell(&format!(
+            "{program} run --url {url} {} {sink_options}",
+            self.options
+        ));
         let line = process.wait_for_log(&["reading  public.outbox"]).await;
         assert!(line.contains("by polling") || line.contains("persistent slot"), "{line}");
         process

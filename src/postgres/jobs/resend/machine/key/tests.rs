@@ -32,7 +32,7 @@ fn report(replay: &mut KeyReplay, index: usize, result: ResendResult) -> Option<
 fn selected_places(replay: &KeyReplay, now: Instant) -> Vec<i64> {
     let limits = ResendLimits { max_rate: None, window_events: 100 };
     let mut budget = Pacing::new(None, limits, now).budget(now);
-    replay.select(&mut budget, now).iter().map(|row| row.place).collect()
+    replay.select_rows(&mut budget, now).iter().map(|row| row.place).collect()
 }
 
 #[test]

@@ -124,7 +124,7 @@ impl JobRange {
     }
 
     fn table_entry(&self, table: &TableLayout, cause: IncompleteCause) -> IncompleteEntry {
-        self.job.table_entry(table, &self.layout.database, &self.slot, cause)
+        self.job.incomplete_table_entry(table, &self.layout.database, &self.slot, cause)
     }
 
     fn key_entry(

@@ -39,7 +39,7 @@ fn causes(list: &IncompleteList) -> Vec<IncompleteCause> {
 }
 
 #[test]
-fn the_open_range_survives_a_restart_and_a_rename() {
+fn a_partly_sent_key_resumes_after_a_restart_and_a_table_rename() {
     let mut list = IncompleteList::default();
     let mut range = restarted(table("renamed"), &mut list);
     assert!(range.is_cursor_within(KEY));

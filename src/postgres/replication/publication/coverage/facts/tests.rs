@@ -18,7 +18,7 @@ type FactChange = (&'static str, Value);
 
 /// Returns the facts of a permanent table. `kind` is its `relkind`, and `entry` the OID of its entry, if it has one. The
 /// entry's `xmin` is that OID plus one.
-fn member(oid: u32, kind: &str, entry: Option<u32>) -> Value {
+fn table_facts(oid: u32, kind: &str, entry: Option<u32>) -> Value {
     let entry = entry.map(|oid| json!({"oid": oid, "xmin": oid + 1, "columns": null}));
     json!({"oid": oid, "kind": kind, "persistence": "p", "table_entry": entry, "schema_entry": null})
 }
@@ -29,7 +29,7 @@ fn facts(changes: &[&FactChange]) -> RelationFacts {
         "index": 0,
         "family": {
             "publication": {"oid": 20, "xmin": 21, "publishes_inserts": true, "has_all_tables": false, "is_via_root": true},
-            "table": member(10, "r", Some(100)),
+            "table": table_facts(10, "r", Some(100)),
             "ancestors": [], "children": [], "unlogged_partition": null,
         },
         "columns": [{"name": "id", "number": 1}, {"name": "payload", "number": 2, "generated": null}],
@@ -48,7 +48,8 @@ fn assert_coverage(changes: &[&FactChange], fingerprint: Option<&str>, omission:
     let facts = facts(changes);
     assert_eq!(facts.family.fingerprint().as_deref(), fingerprint);
 
-    let found = facts.coverage().gap(&TableName::default(), "events", &["payload".to_owned()]);
+    let found =
+        facts.coverage().first_omission(&TableName::default(), "events", &["payload".to_owned()]);
     let text = found.map(|(problem, fix)| format!("{problem}: {fix}"));
     assert_eq!(text.is_some(), omission.is_some(), "{text:?}");
     let text = text.unwrap_or_default();
@@ -78,7 +79,7 @@ fn a_table_is_covered_by_name_by_schema_or_with_all_tables() {
     assert_coverage(&[&unlisted, &view], None, Some("a view"));
     assert_eq!(facts(&[&no_inserts]).family.fingerprint(), None);
     // These transactions wrote the table's entry and the schema's entry, moved the table, and wrote the publication.
-    assert_eq!(facts(&[&by_schema]).family.covered_by(), [101, 41, 42, 21]);
+    assert_eq!(facts(&[&by_schema]).family.catalog_writer_xids(), [101, 41, 42, 21]);
 }
 
 #[test]
@@ -89,7 +90,7 @@ fn partitions_must_be_streamed_under_the_configured_name() {
     let leaves = ("/partition_tree", json!([leaf]));
     let unlogged = ("/family/unlogged_partition", name);
     let not_via_root = ("/family/publication/is_via_root", json!(false));
-    let parent = ("/family/ancestors", json!([member(9, "p", Some(99))]));
+    let parent = ("/family/ancestors", json!([table_facts(9, "p", Some(99))]));
 
     assert_coverage(&[&root, &leaves], Some("10/20/21/100"), None);
     assert_coverage(
@@ -105,9 +106,11 @@ fn partitions_must_be_streamed_under_the_configured_name() {
 
 #[test]
 fn each_inheritance_child_needs_its_own_entry() {
-    let listed =
-        ("/family/children", json!([member(12, "r", Some(50)), member(11, "r", Some(60))]));
-    let unlisted = ("/family/children", json!([member(11, "r", None)]));
+    let listed = (
+        "/family/children",
+        json!([table_facts(12, "r", Some(50)), table_facts(11, "r", Some(60))]),
+    );
+    let unlisted = ("/family/children", json!([table_facts(11, "r", None)]));
 
     assert_coverage(&[&listed], Some("10/20/21/100#60/50"), None);
     assert_eq!(facts(&[&unlisted]).family.fingerprint(), None);

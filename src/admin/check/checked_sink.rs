@@ -1,0 +1,16 @@
+//! Defines the input that `pgoutbox check` passes to its Kafka and RabbitMQ checks.
+
+use crate::config::Config;
+use crate::routing::Destination;
+
+/// A sink to check, with the destinations in it that a sample of the outbox rows would go to.
+pub(super) struct CheckedSink<'a> {
+    pub(super) config: &'a Config,
+    /// The sink's position in `config.sinks`.
+    pub(super) index: usize,
+    /// How findings name the sink, such as "sink `events`".
+    pub(super) subject: String,
+    pub(super) sampled_destinations: Vec<Destination>,
+    /// The sampled destinations that need no queue, because only routes with `unroutable: drop` lead to them.
+    pub(super) optional_destinations: Vec<Destination>,
+}

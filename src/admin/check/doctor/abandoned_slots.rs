@@ -1,0 +1,56 @@
+//! Warns, in `pgoutbox check`, of abandoned slots: those that belong to a relay, but that nothing reads.
+//!
+//! Such a slot retains WAL until the disk is full.
+
+use crate::config::SourceMode;
+use crate::postgres::preflight::Context;
+use crate::postgres::store::members::Members;
+use crate::postgres::store::{self, InactiveSlot, TableState};
+use crate::primitives::advice::DROP;
+use crate::primitives::failure::Failure;
+use crate::primitives::unit::show_bytes;
+use crate::report::finding::Finding;
+
+pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+    let Context { config, session, .. } = context;
+    // Without the table `pgoutbox.relay`, no slot is known to belong to a relay.
+    let [(_, relay_table), _] = store::table_states(session).await?;
+    if relay_table == TableState::Missing {
+        return Ok(Vec::new());
+    }
+
+    // This relay's own slot is abandoned too if the relay polls. It may have been killed while it was switching modes.
+    let reads_wal = config.source.mode == SourceMode::Wal;
+    let needed_slot = if reads_wal { config.source.slot.as_ref() } else { None };
+    let mut abandoned_slots = InactiveSlot::all_except(session, needed_slot).await?;
+
+    // The other shards of this relay's set are reported by another check.
+    let set_name = config.source.sharding.set_name.as_deref().unwrap_or_default();
+    let shards = Members::read(session, set_name).await?.0;
+    abandoned_slots.retain(|abandoned| {
+        let is_own = config.source.slot.as_ref() == Some(&abandoned.slot);
+        is_own || shards.iter().all(|shard| shard.slot != abandoned.slot)
+    });
+
+    let finding = |abandoned: &InactiveSlot| {
+        let is_own = config.source.slot.as_ref() == Some(&abandoned.slot);
+        abandoned.finding(if is_own { "this relay (now in polling mode)" } else { "another relay" })
+    };
+    Ok(abandoned_slots.iter().map(finding).collect())
+}
+
+impl InactiveSlot {
+    /// Builds the warning for this slot. `owner` describes the relay that it belongs to.
+    fn finding(&self, owner: &str) -> Finding {
+        let Self { slot, kept, since, may_drop } = self;
+        let message = format!(
+            "belongs to {owner}, has been inactive since {since}, and retains {} of WAL",
+            show_bytes(*kept as f64)
+        );
+        // The fix names an administrator, unless the relay's role may remove the slot's stored state too.
+        let admin: &[&str] = if *may_drop { &[] } else { &["--url", "ADMIN"] };
+        let drop = DROP.with_args(["--slot", slot].iter().chain(admin));
+        Finding::warning(format!("slot `{slot}`"), message)
+            .fix(format!("start that relay, or drop the slot if it is no longer needed: `{drop}`"))
+    }
+}

@@ -1,0 +1,52 @@
+//! Expands the table name patterns of the configuration into the tables that currently match them.
+
+use crate::config::{PostgresConfig, TableConfig};
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::TableName;
+use crate::primitives::failure::Failure;
+
+/// Lists the tables whose schema and name match the regular expressions `$1` and `$2`. It excludes partitions, whose rows
+/// arrive as rows of their root, and the system's and pgoutbox's schemas, which hold no outbox.
+const MATCHING_TABLES_SQL: &str = "\
+SELECT schema.nspname AS schema, class.relname AS table
+FROM pg_class AS class
+JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
+WHERE schema.nspname ~ $1::text
+  AND class.relname ~ $2::text
+  AND class.relkind IN ('r', 'p')
+  AND NOT class.relispartition
+  AND schema.nspname !~ '^(pg_.*|information_schema|pgoutbox)$'
+ORDER BY schema.nspname, class.relname";
+
+/// Returns the tables whose schema and name match the regular expressions `schema` and `table`.
+pub async fn matching_tables(
+    session: &SqlSession,
+    schema: &str,
+    table: &str,
+) -> Result<Vec<TableName>, Failure> {
+    session
+        .read("listing tables that match a pattern", MATCHING_TABLES_SQL, &[&schema, &table])
+        .await
+}
+
+/// Returns the tables that are configured by name, followed by the other tables that currently match a pattern.
+pub async fn configured_tables(
+    session: &SqlSession,
+    source: &PostgresConfig,
+) -> Result<Vec<TableConfig>, Failure> {
+    let mut tables = source.tables.clone();
+    for pattern in &source.patterns {
+        let (schema_regex, table_regex) = pattern.expressions();
+        for TableName { schema, table } in
+            matching_tables(session, schema_regex, table_regex).await?
+        {
+            let is_known = |known: &TableConfig| known.schema == schema && known.table == table;
+            if !tables.iter().any(is_known)
+                && let Some(table_config) = source.table(&schema, &table)
+            {
+                tables.push(table_config);
+            }
+        }
+    }
+    Ok(tables)
+}

@@ -1,0 +1,205 @@
+//! Relates the events in `pgoutbox.parked` to the outbox rows that they came from.
+//!
+//! A stored event has its row in the parallel arrays `column_names`, `column_types` and `column_values`. An oversized value is
+//! omitted, and `column_lengths` has its length. Such a value must be read from the outbox row, so retention keeps that row.
+//! Names and IDs are stored in the `escape` format of `bytea`, and so are the values if `is_escaped` is set.
+
+use std::collections::HashSet;
+
+use postgres_protocol::escape::escape_identifier;
+
+use super::text::{TextEncoding, unescape};
+use crate::outbox::{OutboxEvent, Role, RoleSource, Value};
+use crate::postgres::client::{Limits, SqlSession, is_persistent};
+use crate::postgres::replication::quote::{TableName, literal, text_array};
+use crate::postgres::replication::rows::unique_key;
+use crate::postgres::table::Table;
+use crate::primitives::failure::Failure;
+
+const ERROR_CONTEXT: &str = "looking up an event's outbox row";
+
+/// An SQL expression for the encoding in which the relay exchanges values as bytes. It is UTF-8, except in a `SQL_ASCII`
+/// database, whose texts may not be valid UTF-8.
+pub(super) const VALUE_ENCODING_SQL: &str =
+    "CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END";
+
+/// Whether the event's row is still in its table, and the relay may read it.
+pub(super) async fn exists(
+    session: &SqlSession,
+    event: &OutboxEvent,
+    id: &str,
+) -> Result<bool, Failure> {
+    let Some(from_where) = row_lookup_sql(session, event, id).await? else { return Ok(false) };
+    let sql = format!("SELECT EXISTS (SELECT {from_where})");
+    let found = none_on_persistent_failure(session.query_opt(ERROR_CONTEXT, &sql, &[]).await)?;
+    Ok(found.is_some_and(|found| found.get(0)))
+}
+
+/// Reads the current values of `columns` from the event's row, as the slot would send them. Returns `None` if the row is
+/// gone, if a value is NULL, or if together they exceed `max_bytes`.
+pub(super) async fn read_values(
+    session: &SqlSession,
+    event: &OutboxEvent,
+    id: &str,
+    columns: &[&str],
+    max_bytes: usize,
+) -> Result<Option<Vec<Vec<u8>>>, Failure> {
+    let Some(from_where) = row_lookup_sql(session, event, id).await? else { return Ok(None) };
+    // `format` prints a value as its type does; a cast to text may not.
+    let text = |name: &String| format!("convert_to(format('%s', {name}), {VALUE_ENCODING_SQL})");
+    let names: Vec<_> = columns.iter().map(|name| escape_identifier(name)).collect();
+    let texts: Vec<_> = names.iter().map(text).collect();
+    let sql = format!(
+        "SELECT texts
+         FROM (SELECT ARRAY[{}] AS texts {from_where} AND num_nulls({}) = 0 LIMIT 1) AS found
+         WHERE (SELECT sum(octet_length(text)) FROM unnest(texts) AS text) <= $1",
+        texts.join(", "),
+        names.join(", "),
+    );
+    let max_bytes = i64::try_from(max_bytes).unwrap_or(i64::MAX);
+    let found =
+        none_on_persistent_failure(session.query_opt(ERROR_CONTEXT, &sql, &[&max_bytes]).await)?;
+    Ok(found.map(|found| found.get(0)))
+}
+
+/// Returns a query for the IDs of the rows that retention must keep, because a stored event omits some of their values.
+///
+/// The events may be of any table, because theirs may have been renamed since they were parked. So may the ID column:
+/// if an event has no column of that name, each of its values with the ID's type counts.
+pub fn referenced_ids_sql(table: &Table) -> String {
+    // An empty schema stands for a logical message, which has no outbox row.
+    let omits_values = "table_schema <> '' AND column_lengths IS NOT NULL";
+    format!(
+        "{} UNION ALL
+         SELECT CASE WHEN is_escaped THEN {} ELSE value END
+         FROM pgoutbox.parked, unnest(column_types, column_values) AS stored (type_oid, value)
+         WHERE {omits_values} AND value IS NOT NULL AND NOT column_names && ARRAY[{}]
+           AND type_oid = (SELECT atttypid::bigint FROM pg_attribute
+                           WHERE attrelid = to_regclass({}) AND attname = {})",
+        stored_ids_sql(table, omits_values),
+        unescape_sql("value"),
+        escaped_forms_sql(&table.id_column),
+        literal(&table.name.sql()),
+        literal(&table.id_column),
+    )
+}
+
+/// Returns a query for the IDs of the table's stored events that the relay with this `slot` has yet to deliver.
+pub fn parked_ids_sql(table: &Table, slot: &str) -> String {
+    let slot = literal(slot);
+    let schema = escaped_forms_sql(&table.name.schema);
+    let name = escaped_forms_sql(&table.name.table);
+    let is_waiting = format!(
+        "slot = {slot} AND fate IN ('parked', 'halted') AND table_schema IN ({schema}) AND table_name IN ({name})"
+    );
+    stored_ids_sql(table, &is_waiting)
+}
+
+/// Returns for each of `events` whether the relay with this `slot` has stored it as parked, skipped or a dead letter.
+pub async fn are_stored(
+    session: &SqlSession,
+    slot: &str,
+    table: &TableName,
+    events: &[&OutboxEvent],
+) -> Result<Vec<bool>, Failure> {
+    // The database's encoding is not known here, so the query looks for both escaped forms of each ID.
+    let ids = events.iter().filter_map(|it| it.text(Role::Id));
+    let mut ids: Vec<_> = ids
+        .flat_map(|id| {
+            [TextEncoding::Unicode, TextEncoding::Ascii].map(|encoding| encoding.escape(id))
+        })
+        .collect();
+    ids.dedup();
+    let sql = format!(
+        "SELECT id, aggregate_id FROM pgoutbox.parked WHERE slot = {} AND table_schema IN ({}) AND table_name IN ({}) AND id = ANY ({})",
+        literal(slot),
+        escaped_forms_sql(&table.schema),
+        escaped_forms_sql(&table.table),
+        text_array(ids)
+    );
+    let rows =
+        session.query_text_rows("reading `pgoutbox.parked`", Limits::INHERITED, &sql).await?;
+
+    // An ID may be unique only within its aggregate, so events are compared by `[id, aggregate_id]`.
+    let stored: HashSet<_> =
+        rows.iter().map(|row| [0, 1].map(|column| row.get(column).map(unescape))).collect();
+    let identity = |event: &OutboxEvent| {
+        [Role::Id, Role::AggregateId].map(|role| event.text(role).map(<[u8]>::to_vec))
+    };
+    let is_stored = |event: &&OutboxEvent| !stored.is_empty() && stored.contains(&identity(event));
+    Ok(events.iter().map(is_stored).collect())
+}
+
+/// Returns a query for the IDs of the stored events that meet `condition`, as PostgreSQL prints the ID column of `table`.
+///
+/// It prefers the stored column value to the event's ID, which may be formatted differently (`char(n)`, timestamps).
+fn stored_ids_sql(table: &Table, condition: &str) -> String {
+    format!(
+        "SELECT coalesce((SELECT CASE WHEN is_escaped THEN {} ELSE value END
+                          FROM unnest(column_names, column_values) AS stored (name, value)
+                          WHERE name IN ({})), {})
+         FROM pgoutbox.parked WHERE {condition}",
+        unescape_sql("value"),
+        escaped_forms_sql(&table.id_column),
+        unescape_sql("id")
+    )
+}
+
+fn unescape_sql(text: &str) -> String {
+    format!("convert_from(decode({text}, 'escape'), {VALUE_ENCODING_SQL})")
+}
+
+/// Returns an SQL list of the escaped forms that `name` can have, depending on the database's encoding.
+pub(super) fn escaped_forms_sql(name: &str) -> String {
+    [TextEncoding::Unicode, TextEncoding::Ascii]
+        .map(|it| literal(&it.escape(name.as_bytes())))
+        .join(", ")
+}
+
+/// Returns the `FROM` and `WHERE` clauses that select the event's row. They match nothing if the row is ambiguous.
+/// Returns `None` for a logical message, or if the event's ID does not come from a column.
+async fn row_lookup_sql(
+    session: &SqlSession,
+    event: &OutboxEvent,
+    id: &str,
+) -> Result<Option<String>, Failure> {
+    let shape = &event.shape;
+    let column_of = |role: Role| match shape.role(role) {
+        RoleSource::Column(index) => shape.columns.get(*index).map(|column| column.name.clone()),
+        RoleSource::Literal(_) | RoleSource::Null | RoleSource::Missing => None,
+    };
+    let Some(id_column) = column_of(Role::Id) else { return Ok(None) };
+    let is_logical_message = shape.schema.is_empty();
+    if is_logical_message {
+        return Ok(None);
+    }
+
+    // The ID alone may not be unique, so the columns of a unique index, or else the aggregate ID, must match too.
+    let table = TableName { schema: shape.schema.clone(), table: shape.table.clone() };
+    let key_columns = unique_key(session, &table, &id_column).await?;
+    let key_columns =
+        key_columns.unwrap_or_else(|| column_of(Role::AggregateId).into_iter().collect());
+    let mut from_where =
+        format!("FROM {} WHERE {} = {}", table.sql(), escape_identifier(&id_column), literal(id));
+    for (column, value) in shape.columns.iter().zip(event.tuple.values()) {
+        if key_columns.contains(&column.name)
+            && let Value::Text(text) = value
+            && let Ok(text) = str::from_utf8(text)
+        {
+            from_where.push_str(&format!(
+                " AND {} = {}",
+                escape_identifier(&column.name),
+                literal(text)
+            ));
+        }
+    }
+    Ok(Some(format!("{from_where} AND (SELECT count(*) {from_where}) = 1")))
+}
+
+/// Treats a failure that a retry would repeat, such as a missing table, column or privilege, as a missing row.
+fn none_on_persistent_failure<T>(result: Result<Option<T>, Failure>) -> Result<Option<T>, Failure> {
+    match result {
+        Err(failure) if is_persistent(&failure) => Ok(None),
+        result => result,
+    }
+}

@@ -1,0 +1,166 @@
+//! Finds a table's status column, and builds the SQL that selects, orders, identifies and marks rows by it.
+//!
+//! The poller reads the unmarked rows together with an *identity* of each, and marks the rows with those identities once
+//! their events are settled. An identity must never match a row that was not read, because its event would be lost.
+//!
+//! The *order column* is the table's identity or serial column, and its `xid` column holds the inserting transaction.
+
+use postgres_protocol::escape::escape_identifier;
+use serde::{Deserialize, Serialize};
+
+use super::column::NUMERIC_CATEGORY;
+use super::{Table, digest_columns};
+use crate::config::MarkConfig;
+use crate::outbox::{Role, RoleSource, types};
+use crate::postgres::replication::quote::literal;
+use crate::primitives::failure::Failure;
+
+/// The name of the column that serves as the status column if none is configured.
+const PROCESSED_AT: &str = "processed_at";
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct StatusColumn {
+    pub column: String,
+    /// The configured `[unsent, sent]` values. Without them, the column is NULL until the relay sets it to the time of
+    /// the delivery.
+    pub values: Option<[String; 2]>,
+}
+
+impl StatusColumn {
+    /// Returns the configured status column, or else a nullable timestamp column `processed_at`. Fails if the configured
+    /// column is missing or is part of the event.
+    pub fn of(table: &Table) -> Result<Option<Self>, Failure> {
+        let Some(MarkConfig { column, values }) = table.config.mark.clone() else {
+            let column = table.column(PROCESSED_AT).filter(|it| it.is_nullable);
+            let column =
+                column.filter(|it| [types::TIMESTAMPTZ, types::TIMESTAMP].contains(&it.type_oid));
+            return Ok(column.map(|it| Self { column: it.name.clone(), values: None }));
+        };
+
+        let name = &table.name;
+        let Some(index) = table.columns.iter().position(|it| it.name == column) else {
+            return Err(Failure::fixable(format!(
+                "table `{name}` has no status column `{column}` (set by `mark`)"
+            ))
+            .fix(format!("correct `mark: …` for `{name}`, or add the column")));
+        };
+        if table.shape.roles.contains(&RoleSource::Column(index)) {
+            let message = format!("column `{column}` of `{name}` is part of the event");
+            return Err(Failure::fixable(message).fix("set `mark` to a different column"));
+        }
+        Ok(Some(Self { column, values }))
+    }
+
+    /// Returns an SQL condition for the rows that have yet to be sent.
+    pub fn is_unmarked_sql(&self) -> String {
+        match &self.values {
+            None => format!("{} IS NULL", escape_identifier(&self.column)),
+            Some([unsent, _]) => {
+                format!("{} = {}", escape_identifier(&self.column), literal(unsent))
+            }
+        }
+    }
+
+    /// Returns an SQL condition for the marked rows. A row with any third value is neither marked nor unmarked.
+    pub fn is_marked_sql(&self) -> String {
+        match &self.values {
+            None => format!("{} IS NOT NULL", escape_identifier(&self.column)),
+            // The assignment `column = 'sent'` is also the comparison.
+            Some(_) => format!("({}) IS TRUE", self.assignment()),
+        }
+    }
+
+    /// Returns the assignment for a `SET` clause that marks a row.
+    pub fn assignment(&self) -> String {
+        let value = self.values.as_ref().map_or("now()".to_owned(), |[_, sent]| literal(sent));
+        format!("{} = {value}", escape_identifier(&self.column))
+    }
+}
+
+impl Table {
+    /// Returns the `ORDER BY` list for unmarked rows. Ordering by creation time needs a tiebreaker, because the rows of
+    /// one transaction share a timestamp, and their IDs may be random.
+    pub fn unmarked_order_sql(&self) -> String {
+        match (&self.order_column, self.created_at_sql()) {
+            (None, Some(created_at)) => format!("{created_at}, {}", self.tiebreaker_sql()),
+            _ => self.unmarked_index_keys(),
+        }
+    }
+
+    /// Returns the `ORDER BY` list for rows with the same timestamp: a numeric ID, or else the inserting statement and
+    /// the physical location.
+    pub fn tiebreaker_sql(&self) -> String {
+        match self.has_numeric_id() {
+            true => escape_identifier(&self.id_column),
+            false => "cmin::text::bigint, ctid".to_owned(),
+        }
+    }
+
+    /// Returns the key list of the index on unmarked rows, which is also a valid `ORDER BY` list.
+    pub(super) fn unmarked_index_keys(&self) -> String {
+        let id = escape_identifier(&self.id_column);
+        match (self.order_sql(), self.created_at_sql()) {
+            (Some(order), _) if self.has_nullable_order() => format!("{order} NULLS FIRST"),
+            (Some(order), _) => order,
+            (None, Some(created_at)) => format!("{created_at}, {id}"),
+            (None, None) => id,
+        }
+    }
+
+    /// Returns an SQL expression whose text identifies one row, so that no unread row is marked.
+    ///
+    /// It uses a unique key, or else [`Self::substitute_key`]. If there is neither, or the key has a NULL, it identifies
+    /// the physical row version: a row that is updated while in flight then stays unmarked, and is redelivered.
+    pub fn row_identity_sql(&self) -> String {
+        let version = "ROW(pg_relation_filenode(tableoid), ctid, xmin)::text";
+        let key = self.unique_key.as_ref().map(|columns| {
+            let quoted: Vec<_> = columns.iter().map(|name| escape_identifier(name)).collect();
+            quoted.join(", ")
+        });
+        let Some(key) = key.or_else(|| self.substitute_key()) else {
+            return version.to_owned();
+        };
+
+        // The key and the order value of a deleted row can be reused, so the identity includes all columns that date the
+        // insert, and the table's file. A table rewrite changes the file, so the rows in flight are then redelivered.
+        let insert_columns = [
+            self.order_sql(),
+            self.created_at_sql(),
+            self.xid_column.as_deref().map(escape_identifier),
+        ];
+        let insert_columns: String =
+            insert_columns.into_iter().flatten().map(|it| format!(", {it}")).collect();
+        format!(
+            "CASE num_nulls({key}) WHEN 0 THEN ROW({key}{insert_columns}, pg_relation_filenode(tableoid))::text ELSE {version} END"
+        )
+    }
+
+    /// Whether [`Table::row_identity_sql`] is the row version, which any `UPDATE` of the row changes.
+    pub fn is_identified_by_version(&self) -> bool {
+        self.unique_key.is_none() && self.substitute_key().is_none()
+    }
+
+    /// Returns the SQL list that stands in for a unique key: the order column and the hash of the event.
+    ///
+    /// No index makes it unique, but rows that also share their creation time or `xid` are duplicates of one event.
+    /// Returns `None` if the table has neither of those, or no order column.
+    fn substitute_key(&self) -> Option<String> {
+        if self.xid_column.is_none() && self.created_at_sql().is_none() {
+            return None;
+        }
+        Some(format!("{}, {}", self.order_sql()?, self.event_hash_sql()))
+    }
+
+    /// Returns an SQL expression for a hash of the row's event, as text. It distinguishes rows that have the same key
+    /// after a `DELETE` and a sequence reset.
+    pub fn event_hash_sql(&self) -> String {
+        let columns = digest_columns(&self.shape).filter_map(|index| self.shape.columns.get(index));
+        let names = Vec::from_iter(columns.map(|column| escape_identifier(&column.name)));
+        format!("hashtextextended(ROW({})::text, 0)::text", names.join(", "))
+    }
+
+    fn has_numeric_id(&self) -> bool {
+        let RoleSource::Column(index) = self.shape.role(Role::Id) else { return false };
+        self.columns.get(*index).is_some_and(|column| column.category == NUMERIC_CATEGORY)
+    }
+}

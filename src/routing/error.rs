@@ -1,0 +1,221 @@
+//! Lists the reasons why an event cannot be routed. The router converts each into an error code, and a failure with a
+//! message and a fix for the operator.
+
+use super::row::{describe_origin, table_name};
+use crate::config::NameRules;
+use crate::outbox::Shape;
+use crate::primitives::failure::{Failure, FailureClass};
+use crate::schema::{ProvisionalVerdict, Rejection, RejectionCause};
+
+/// The error code of an event that no route matches.
+pub const UNMATCHED_CODE: &str = "unmatched";
+
+/// The error codes of events that may become deliverable when another version of their schema is loaded.
+pub const SCHEMA_CODES: [&str; 3] = ["schema_violation", "no_schema", "validation_limit"];
+
+/// How much of an invalid destination name an error message quotes.
+const MAX_QUOTED_NAME_CHARS: usize = 300;
+
+/// Why no message can be built for an event.
+#[derive(Debug)]
+pub(super) enum RoutingError {
+    /// The event's ID is NULL.
+    NoId,
+    /// The event has no payload column, which is possible only for a logical message.
+    NoPayload,
+    /// No route matches the event.
+    NoRoute,
+    /// The source has found the row malformed, and gives this explanation.
+    Malformed(String),
+    /// A column that is part of the destination's name is NULL.
+    NullColumn {
+        column: String,
+        /// The kind of name that needs the column, such as `topic` or `routing key`.
+        needed_by: &'static str,
+    },
+    /// The source has discarded a value of `size` bytes, because the event exceeds `max_event_size`.
+    TooLarge { column: String, size: u32 },
+    /// The sink's rules do not allow this name for a destination.
+    IllegalName(&'static NameRules, String),
+    /// A name exceeds AMQP's limit. The fields are its kind (`exchange` or `routing key`) and its length in bytes.
+    NameTooLong(&'static str, usize),
+    /// This part of the message (`exchange`, `routing key` or `value`) is not UTF-8.
+    NotUtf8(&'static str),
+    /// The `bytea` column of this name is not in the hexadecimal format that the SQL session has requested.
+    NotHex(String),
+    /// A value is not valid input for a template's filter. The fields are the names of the column and the filter.
+    InvalidFilterInput(String, &'static str),
+    /// The column of this name has a value that its Kafka Connect type cannot represent.
+    UnrepresentableValue(String),
+    /// The column of this name should hold headers, as for `headers_from`, but its content is invalid.
+    InvalidHeaders(String),
+    /// The column of this name should hold JSON, but does not.
+    NotJson(String),
+    /// The column of this name does not hold a valid partition number.
+    InvalidPartition(String),
+    /// The required CloudEvents attribute of this name is NULL or empty.
+    MissingAttribute(String),
+    /// The server did not send the value of the column of this name, as for an unchanged TOAST value.
+    NotSent(String),
+    /// The row has no column of this name.
+    MissingColumn(String),
+    /// A schema does not accept the event. The fields are the part that was checked (`key`, `value` or `payload`), the kind of
+    /// schema (`JSON Schema` or `Avro schema`), and the details.
+    Schema(&'static str, &'static str, Box<Rejection>),
+}
+
+impl RoutingError {
+    /// Creates an `IllegalName` error. The name is truncated, because it comes from a row and may have any length.
+    pub(super) fn illegal_name(rules: &'static NameRules, name: &str) -> Self {
+        Self::IllegalName(rules, name.chars().take(MAX_QUOTED_NAME_CHARS).collect())
+    }
+
+    /// Returns the handle for requesting a refresh from the schema registry, if this is a rejection that a newer schema version
+    /// could reverse.
+    pub(super) fn provisional_verdict(&self) -> Option<ProvisionalVerdict> {
+        if let Self::Schema(.., rejection) = self { rejection.provisional.clone() } else { None }
+    }
+
+    /// Returns the error code, which also labels metrics, and the failure to show to the operator. `shape` and `max_event_size`
+    /// are only used in the message. The failure is poison, except for a missing column and some schema errors.
+    pub(super) fn to_code_and_failure(
+        &self,
+        shape: &Shape,
+        max_event_size: usize,
+    ) -> (&'static str, Failure) {
+        let (code, problem, fix) = match self {
+            Self::NoId => ("no_id", "its id is NULL".to_owned(), None),
+            Self::NoPayload => {
+                ("no_payload", "its content is not a JSON object with a payload".to_owned(), None)
+            }
+            Self::Malformed(defect) => ("malformed", defect.clone(), None),
+            Self::NoRoute => (
+                UNMATCHED_CODE,
+                "no route matches it".to_owned(),
+                Some("add a route for it or set `on_unmatched: drop`".to_owned()),
+            ),
+            Self::NullColumn { column, needed_by } => (
+                "null",
+                format!("`{column}` is NULL, and the {needed_by} needs it"),
+                Some(format!("route events without `{column}` to another {needed_by}")),
+            ),
+            Self::TooLarge { column, size } => (
+                "too_large",
+                format!(
+                    "`{column}` is {size} bytes, which puts the event over `max_event_size` \
+                     ({max_event_size})"
+                ),
+                Some("raise `source.postgres.max_event_size`".to_owned()),
+            ),
+            Self::IllegalName(NameRules { word: destination_kind, requirement, .. }, name) => (
+                "illegal_topic",
+                format!("`{name}` is not a legal {destination_kind} name"),
+                Some(format!(
+                    "route the event to a {destination_kind} whose name is {requirement}"
+                )),
+            ),
+            Self::NameTooLong(part, length) => (
+                "too_long",
+                format!("its {part} is {length} bytes long; the AMQP limit is 255"),
+                Some(format!("change the route to use a shorter {part}")),
+            ),
+            Self::NotUtf8(part) => ("not_text", format!("its {part} is not UTF-8"), None),
+            Self::NotHex(column) => {
+                ("not_hex", format!("`{column}` is a bytea that is not in hex form"), None)
+            }
+            Self::InvalidFilterInput(column, filter) => (
+                "unfiltered",
+                format!("`{column}` is not valid input for the filter `|{filter}`"),
+                Some(format!(
+                    "remove `|{filter}` from `{column}` in the route, or route the event elsewhere"
+                )),
+            ),
+            Self::UnrepresentableValue(column) => (
+                "unconverted",
+                format!("`{column}` has a value that its Kafka Connect type cannot represent"),
+                Some(format!("send the column as text, with `${{{column}|text}}` in the route")),
+            ),
+            Self::InvalidHeaders(column) => (
+                "not_headers",
+                format!("`{column}` is not a JSON object of valid headers"),
+                Some(
+                    "remove `headers_from` from the route, or route the event elsewhere".to_owned(),
+                ),
+            ),
+            Self::NotJson(column) => ("not_json", format!("`{column}` is not JSON"), None),
+            Self::InvalidPartition(column) => {
+                ("no_partition", format!("`{column}` is not a valid partition number"), None)
+            }
+            Self::MissingAttribute(name) => (
+                "no_attribute",
+                format!("the required CloudEvents attribute `{name}` is empty"),
+                Some(format!("set `cloudevents.{name}` to a template that is never empty")),
+            ),
+            Self::NotSent(column) => {
+                ("not_sent", format!("`{column}` was not sent by the server"), None)
+            }
+            Self::Schema(part, schema_kind, rejection) => {
+                return schema_failure(shape, part, schema_kind, rejection);
+            }
+            Self::MissingColumn(column) => {
+                return ("missing_column", missing_column_failure(shape, column));
+            }
+        };
+
+        let mut failure =
+            Failure::new(FailureClass::Poison, format!("{}: {problem}", describe_origin(shape)));
+        if let Some(fix) = fix {
+            failure = failure.fix(fix);
+        }
+        (code, failure)
+    }
+}
+
+/// Returns the error code and the failure for the fields of [`RoutingError::Schema`].
+fn schema_failure(
+    shape: &Shape,
+    part: &str,
+    schema_kind: &str,
+    rejection: &Rejection,
+) -> (&'static str, Failure) {
+    match &rejection.cause {
+        // The validator reached one of its limits. The event may be valid, so it is not poison.
+        RejectionCause::Violation(violation) if violation.is_inconclusive => {
+            let message = format!(
+                "{}: the {part} cannot be checked against its {schema_kind}: {violation}",
+                describe_origin(shape)
+            );
+            let fix = "simplify the schema's patterns with lookaround or backreferences, or its large `oneOf` and `anyOf`";
+            ("validation_limit", Failure::fixable(message).fix(fix))
+        }
+        RejectionCause::Violation(violation) => {
+            let message = format!(
+                "{}: the {part} violates its {schema_kind}: {violation}",
+                describe_origin(shape)
+            );
+            // A rejection is provisional if the schema comes from a registry, where a new version can appear.
+            let fix = match rejection.provisional {
+                Some(_) => "register a version that accepts the event, or skip it",
+                None => "correct the schema and reload the relay, or skip the event",
+            };
+            ("schema_violation", Failure::new(FailureClass::Poison, message).fix(fix))
+        }
+        // No version of the schema is loaded. The event is not poison, because a rejection policy must not discard it.
+        RejectionCause::NoVersion(reason) => {
+            let fix = reason.known_fix().unwrap_or("restore access to the schema registry");
+            ("no_schema", Failure::fixable(reason.to_string()).fix(fix))
+        }
+    }
+}
+
+fn missing_column_failure(shape: &Shape, column: &str) -> Failure {
+    let route_fix =
+        "correct the route that refers to it (without `key`, a route refers to `aggregate_id`)";
+    // An empty schema name means a logical message, which has no table to add the column to.
+    let fix = if shape.schema.is_empty() {
+        route_fix.to_owned()
+    } else {
+        format!("add `{column}` to `{}` and to its publication, or {route_fix}", table_name(shape))
+    };
+    Failure::fixable(format!("{} has no column `{column}`", describe_origin(shape))).fix(fix)
+}

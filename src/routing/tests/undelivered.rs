@@ -1,0 +1,201 @@
+//! Tests what the router provides for events that are not delivered: their rejection policy, their dead letter, and the
+//! details that are needed to hold or park them.
+//!
+//! `order_event` returns a row of `public.outbox` after a closure has changed its values. It starts with the ID `e1`, the
+//! aggregate type `order`, the aggregate ID `o-7`, the event type `created` and the tenant `t1`. It commits at `16/B374D848`.
+
+use super::*;
+use crate::config::RejectionPolicy;
+use crate::outbox::{LogicalMessage, LogicalMessages};
+use crate::primitives::failure::Failure;
+use crate::routing::DeadLetterCause;
+
+/// One route for each rejection policy: halt, drop, park (the default) and dead letter.
+const ROUTES: &str = "
+routes:
+  - match: {event_type: halts}
+    topic: a
+    refused: halt
+  - match: {event_type: drops}
+    topic: b
+    refused: drop
+  - match: {event_type: waits}
+    topic: c
+  - match: {tenant: t1}
+    topic: 'orders.${tenant}'
+    headers: {pgoutbox-code: x}
+    dead_letter: {topic: '${tenant}.dead'}
+";
+
+#[test]
+fn each_route_has_its_own_rejection_policy() {
+    let mut router = router(ROUTES);
+    let mut policy_for = |event_type| {
+        let route =
+            expect_routed(&mut router, order_event(|values| values[EVENT_TYPE] = Some(event_type)))
+                .route;
+        format!("{:?}", router.rejection_policy(Some(route)))
+    };
+    assert_eq!(["halts", "drops", "waits"].map(&mut policy_for), ["Halt", "Drop", "Park"]);
+    assert!(policy_for("else").starts_with("DeadLetter(Some(Topic"));
+}
+
+#[test]
+fn on_unmatched_sets_the_policy_for_events_without_a_route() {
+    let unmatched = || order_event(|values| values[TENANT] = None);
+    for (on_unmatched, expected) in [("park", "Park"), ("halt", "Halt")] {
+        let mut router = router(&format!("on_unmatched: {on_unmatched}{ROUTES}"));
+        let event = expect_poison(&mut router, unmatched());
+        assert_eq!((event.code, event.route, event.sink), ("unmatched", None, None));
+        assert_eq!(format!("{:?}", router.rejection_policy(event.route)), expected);
+    }
+}
+
+#[test]
+fn an_undeliverable_event_keeps_its_route_destination_and_ordering_key() {
+    // The tenant `t1` is not a partition number.
+    let mut router = router("routes: [{topic: '${event_type}', partition: tenant}]");
+    let row = order_event(|_| {});
+    let poison = expect_poison(&mut router, row.clone());
+    assert_eq!(poison.code, "no_partition");
+    assert_eq!((poison.route, poison.sink), (Some(RouteIndex(0)), Some(SinkIndex(0))));
+    assert_eq!(poison.destination, "created");
+    assert_eq!(poison.event.tuple, row.tuple);
+    assert!(poison.ordering_key.is_some() && !poison.is_unreadable_message);
+}
+
+#[test]
+fn a_dropped_event_needs_no_id() {
+    let without_id = || order_event(|values| values[ID] = None);
+    let mut dropping_router = router("routes: [{match: {tenant: t1}, drop: true}, {topic: a}]");
+    assert!(matches!(dropping_router.route(without_id(), &transaction()), Routed::Dropped(..)));
+    let mut dropping_router = router("on_unmatched: drop\nroutes: [{match: {tenant: t9}}]");
+    assert!(matches!(dropping_router.route(without_id(), &transaction()), Routed::Unmatched(_)));
+}
+
+#[test]
+fn a_dead_letter_is_the_same_message_with_the_reason() {
+    let mut router = router(ROUTES);
+    let event = expect_routed(&mut router, order_event(|_| {}));
+    let failure = Failure::new(FailureClass::Poison, "too large").code("MSG_SIZE_TOO_LARGE");
+    let attempts = 3;
+    let dead = router.dead_letter(&event, &DeadLetterCause::new(&failure, attempts)).unwrap();
+    assert_eq!(dead.destination.name(), "t1.dead");
+    assert_eq!((&dead.id, &dead.key, &dead.value), (&event.id, &event.key, &event.value));
+    assert_eq!(
+        headers(&dead),
+        [
+            ("id", Some("e1")),
+            ("eventType", Some("created")),
+            ("pgoutbox-reason", Some("too large (MSG_SIZE_TOO_LARGE)")),
+            ("pgoutbox-code", Some("MSG_SIZE_TOO_LARGE")),
+            ("pgoutbox-target", Some("orders.t1")),
+            ("pgoutbox-lsn", Some("16/B374D848")),
+            ("pgoutbox-attempts", Some("3")),
+        ]
+    );
+
+    // No later event waits for a dead letter. If it is rejected too, it has no further dead-letter destination.
+    assert_eq!(dead.ordering_key, None, "its key goes on without it");
+    assert!(matches!(router.rejection_policy(Some(dead.route)), RejectionPolicy::DeadLetter(None)));
+    assert!(
+        router.dead_letter(&dead, &DeadLetterCause::new(&failure, 1)).is_none(),
+        "there is no second one"
+    );
+}
+
+/// Returns a cause for the tests in which its content does not matter.
+fn any_cause() -> DeadLetterCause {
+    let attempts = 1;
+    DeadLetterCause::new(&Failure::transient("no"), attempts)
+}
+
+#[test]
+fn no_dead_letter_is_built_if_its_topic_needs_a_null_column() {
+    let mut router = router("routes: [{topic: a, dead_letter: {topic: '${tenant}'}}]");
+    let event = expect_routed(&mut router, order_event(|values| values[TENANT] = None));
+    assert!(router.dead_letter(&event, &any_cause()).is_none());
+}
+
+#[test]
+fn a_dead_letter_for_rabbitmq_keeps_its_routing_key() {
+    let destination_for = |dead_letter: &str| {
+        let text = format!(
+            "source: {{postgres: {{url: x, slot: s}}}}\nsinks: {{a: {{rabbitmq: {{url: amqp://h}}}}}}\n\
+             routes: [{{exchange: a, routing_key: '${{event_type}}', dead_letter: {dead_letter}}}]"
+        );
+        let mut router = Router::new(&Config::parse(&text, None, &|_| None).unwrap());
+        let event = expect_routed(&mut router, order_event(|_| {}));
+        let dead = router.dead_letter(&event, &any_cause()).unwrap();
+        dead.destination.name().into_owned()
+    };
+    assert_eq!(destination_for("{exchange: dead}"), "exchange dead, routing key created");
+    let queue = destination_for("{exchange: '', routing_key: dead}");
+    assert_eq!(queue, "default exchange, routing key dead");
+}
+
+#[test]
+fn hashing_the_key_parts_gives_the_routed_ordering_key() {
+    // `expected` lists the values that form the row's ordering key, or is `None` if the row has no key.
+    let check = |router: &mut Router, row: OutboxEvent, expected: Option<&[Option<&str>]>| {
+        let parts = router.key_parts(&row, &transaction());
+        let texts: Option<Vec<_>> =
+            parts.as_ref().map(|parts| parts.iter().map(|part| as_utf8(part.as_ref())).collect());
+        assert_eq!(texts.as_deref(), expected);
+        let hash = parts.map(|parts| ordering_hash("public", "outbox", &parts));
+        assert_eq!(expect_routed(router, row).ordering_key, hash);
+    };
+
+    let mut by_aggregate = router("routes: [{topic: a}]");
+    check(&mut by_aggregate, order_event(|_| {}), Some(&[Some("order"), Some("o-7")]));
+    check(
+        &mut by_aggregate,
+        order_event(|values| values[AGGREGATE_TYPE] = None),
+        Some(&[None, Some("o-7")]),
+    );
+    check(&mut by_aggregate, order_event(|values| values[AGGREGATE_ID] = None), None);
+
+    let tables = "tables: [{table: public.outbox, order_by: [tenant, event_type]}]";
+    let text = format!("source: {{postgres: {{url: x, {tables}}}}}");
+    let mut by_columns = Router::new(&Config::parse(&text, None, &|_| None).unwrap());
+    check(
+        &mut by_columns,
+        order_event(|values| values[TENANT] = None),
+        Some(&[None, Some("created")]),
+    );
+}
+
+#[test]
+fn an_unreadable_logical_message_has_an_unknown_ordering_key() {
+    let text = "source: {postgres: {url: x, messages: [{prefix: shop}]}}";
+    let config = Config::parse(text, None, &|_| None).unwrap();
+    let message = LogicalMessage {
+        is_transactional: true,
+        lsn: Lsn::new(7),
+        prefix: bytes::Bytes::from_static(b"shop"),
+        content: Ok(bytes::Bytes::from_static(b"no object")),
+    };
+    let row = LogicalMessages::new(&config.source.postgres().unwrap().messages)
+        .decode(&message, &transaction());
+    let mut router = Router::new(&config);
+    let row = row.unwrap();
+    // An empty list of parts stands for every key of the message's prefix.
+    assert_eq!(router.key_parts(&row, &transaction()), Some(Vec::new()));
+    let poison = expect_poison(&mut router, row);
+    assert_eq!(
+        (poison.code, poison.ordering_key, poison.is_unreadable_message),
+        ("no_payload", None, true)
+    );
+}
+
+#[test]
+fn a_deep_copy_has_equal_values_in_another_buffer() {
+    let row = order_event(|_| {});
+    let copy = row.deep_copy();
+    assert_eq!(copy.tuple, row.tuple);
+    let address = |row: &OutboxEvent| match row.tuple.value(0) {
+        Some(Value::Text(text)) => text.as_ptr(),
+        other => panic!("{other:?}"),
+    };
+    assert_ne!(address(&copy), address(&row));
+}

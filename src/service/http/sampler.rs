@@ -1,0 +1,75 @@
+//! Samples the relay's status once a second, for as long as the HTTP endpoint runs.
+//!
+//! Each sample adds an [`HourPoint`] to the *journal*, the relay's in-memory history, from which the web UI draws its
+//! charts of the last hour. The last two statuses are also kept, so that the web UI can show rates.
+
+use std::time::Duration;
+
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::EndpointState;
+use crate::primitives::metrics::LatencyHistogram;
+use crate::primitives::timestamp::Timestamp;
+use crate::relay::report::journal::HourPoint;
+use crate::relay::report::state::SinkStatus;
+use crate::service::status::{Status, StatusSnapshot, confirmed_lag};
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The relay's cumulative counters at the time of a sample.
+#[derive(Default)]
+struct Totals {
+    /// When the sample was taken. It has its default value before the first sample.
+    at: Timestamp,
+    /// The number of events that all sinks have delivered.
+    delivered: u64,
+    /// The histogram of the time from an event's commit to its acknowledgement.
+    latencies: LatencyHistogram,
+}
+
+pub(super) async fn sample_forever(endpoint: &EndpointState) {
+    let mut ticks = interval(SAMPLE_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut totals = Totals::default();
+    loop {
+        ticks.tick().await;
+        let status = endpoint.status.borrow().clone();
+        let snapshot = status.snapshot();
+        if let Some(point) = totals.advance(&status, &snapshot) {
+            status.journal.record_statistics(point);
+        }
+
+        let mut samples = endpoint.samples.lock();
+        samples.previous = samples.latest.take();
+        samples.latest = Some(snapshot);
+    }
+}
+
+impl Totals {
+    /// Updates the totals, and returns the statistics of the interval since the last sample, or `None` for the first.
+    fn advance(&mut self, status: &Status, snapshot: &StatusSnapshot) -> Option<HourPoint> {
+        let total_delivered = |sinks: &[SinkStatus]| sinks.iter().map(|sink| sink.delivered).sum();
+        let at = Timestamp::now();
+        let latencies = status.metrics.latencies();
+        let current = Self { at, delivered: total_delivered(&snapshot.relay.sinks), latencies };
+        let previous = std::mem::replace(self, current);
+        if previous.at == Timestamp::default() {
+            return None;
+        }
+
+        let latencies = self.latencies.since(&previous.latencies);
+        let slot = snapshot.monitor.slot.as_ref();
+        Some(HourPoint {
+            at,
+            seconds: at.seconds_since(previous.at),
+            // A counter that has decreased was reset by a reload, so its whole value is new.
+            delivered: self.delivered.checked_sub(previous.delivered).unwrap_or(self.delivered),
+            // The next three values are bytes of WAL.
+            kept: slot.and_then(|slot| slot.retained_wal_bytes),
+            unconfirmed: confirmed_lag(&snapshot.relay, &snapshot.monitor),
+            unread: snapshot.monitor.unread_wal_bytes,
+            p50: latencies.quantile(0.5),
+            p99: latencies.quantile(0.99),
+        })
+    }
+}

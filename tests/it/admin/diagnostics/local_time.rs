@@ -1,0 +1,61 @@
+//! Tests that `check` warns about `timestamp` columns in a database whose time zone is not UTC. The application fills
+//! them with local time, but the relay reads them as UTC.
+
+use super::*;
+
+on_each_postgres!(local_time_is_reported_until_the_fix_is_applied);
+on_postgres!(the_servers_zone_counts_unless_the_database_overrides_it);
+
+/// The words that identify the warning.
+const WARNING: &str = "read as UTC";
+
+const CREATE_OUTBOX: &str = "\
+CREATE TABLE outbox (id bigserial, aggregate_type text, aggregate_id text, event_type text, payload jsonb,
+                     created_at timestamp DEFAULT now(), \"Written\" timestamp DEFAULT now())
+PARTITION BY RANGE (\"Written\")";
+
+async fn local_time_is_reported_until_the_fix_is_applied(server: Server) {
+    let database = Database::create(server, "local_time").await;
+    let sql = database.sql();
+    let name = database.name();
+    sql.run(CREATE_OUTBOX).await;
+    sql.run(&format!("ALTER DATABASE {name} SET timezone = 'America/Los_Angeles'")).await;
+    // The time zone of the relay's own role must not hide that of the application.
+    sql.run(&format!("ALTER ROLE {name} SET timezone = 'UTC'")).await;
+
+    let with_retention = |retention| {
+        let tables = json!([{"table": "public.outbox", "retention": retention}]);
+        Settings::stdout(&database).with("source.postgres.tables", tables)
+    };
+    let polling = with_retention(json!({"keep": "6h"})).with("source.postgres.mode", "table");
+    check(&polling).await.expect_finding_and_get_fix(
+        "warning",
+        &[WARNING, "`created_at`", "`retention`", "`resend`"],
+    );
+
+    // Retention now uses another column, so each column gets a warning that names the feature that reads it.
+    let settings = with_retention(json!({"keep": "6h", "column": "Written"}));
+    let report = check(&settings).await;
+    for (column, feature) in [("`created_at`", "`resend`"), ("`Written`", "`retention`")] {
+        let fix = report.expect_finding_and_get_fix(
+            "warning",
+            &[WARNING, column, feature, "America/Los_Angeles"],
+        );
+        sql.run(&code_spans(&fix)[0]).await;
+    }
+    assert_no_warning(&settings, WARNING).await;
+}
+
+async fn the_servers_zone_counts_unless_the_database_overrides_it(server: Server) {
+    // London's offset is zero in winter only, and Reykjavik's all year.
+    let postgres = PrivatePostgres::start(server, &[("timezone", "Europe/London")]).await;
+    let database = Database::create_on(&postgres.cluster(), "server_zone").await;
+    let sql = database.sql();
+    let settings = Settings::stdout(&database);
+    sql.run(CREATE_OUTBOX).await;
+    check(&settings).await.expect_finding_and_get_fix("warning", &[WARNING, "Europe/London"]);
+
+    let name = database.name();
+    sql.run(&format!("ALTER DATABASE {name} SET timezone = 'Atlantic/Reykjavik'")).await;
+    assert_no_warning(&settings, WARNING).await;
+}

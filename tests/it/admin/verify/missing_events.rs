@@ -1,0 +1,172 @@
+//! Tests that receipts never hide a real loss from `verify`, and that the `resend` that it advises sends little besides the
+//! lost events.
+//!
+//! Each test writes ranges of numbered events, and loses some, usually by recreating their topic or advancing the slot.
+
+use serde_json::{Value, json};
+
+use super::history::{History, advised_commands};
+use crate::support::{Reader, Server, Settings};
+
+on_postgres!(
+    a_recreated_topic_has_lost_its_events,
+    a_recreated_earlier_topic_has_lost_its_events,
+    an_uncertain_cluster_is_reported_as_a_possible_loss,
+    events_that_were_only_printed_are_missing,
+    a_redirected_resend_does_not_hide_a_loss,
+    only_the_lost_events_are_resent_after_a_route_change,
+    many_lost_events_are_selected_by_type_and_time,
+);
+
+/// Returns the report's causes of missing events with their counts, without those whose count is zero.
+pub(super) fn missing_causes(report: &Value) -> Value {
+    let mut causes = report["missing_causes"].as_object().expect("the causes").clone();
+    causes.retain(|_, count| *count != 0);
+    Value::Object(causes)
+}
+
+/// Replaces the stored outcome of every receipt. `outcome` is an SQL expression of the old one, which is called `old`.
+async fn edit_receipts(history: &History, outcome: &str) {
+    // The column `outcomes` holds a JSON array as UTF-8 bytes.
+    let update = format!(
+        "UPDATE pgoutbox.receipts SET outcomes = (
+             SELECT convert_to(jsonb_agg({outcome})::text, 'UTF8')
+             FROM jsonb_array_elements(convert_from(outcomes, 'UTF8')::jsonb) AS old)"
+    );
+    history.database.sql().run(&update).await;
+}
+
+async fn a_recreated_topic_has_lost_its_events(server: Server) {
+    let history = History::new(server, &["order"]).await;
+    let settings = history.route_to("order");
+    history.init(&settings);
+    history.write_and_relay(&settings, 1..=3).await;
+    history.recreate_topic("order").await;
+    // This event takes the offset of the first one.
+    history.write_and_relay(&settings, 4..=4).await;
+
+    let (report, _) = history.assert_missing_count(&settings, 3).await;
+    assert_eq!(missing_causes(&report), json!({"lost_from_topic": 3}));
+
+    // Renaming the sink or changing its broker list must not be mistaken for a move to another cluster.
+    let broker = history.topics.brokers();
+    let renamed = settings
+        .with("sinks", json!({"renamed": {"kafka": {"brokers": [broker, broker]}}}))
+        .with("routes.0.sink", "renamed");
+    let (report, _) = history.assert_missing_count(&renamed, 3).await;
+    assert_eq!(missing_causes(&report), json!({"lost_from_topic": 3}));
+}
+
+async fn a_recreated_earlier_topic_has_lost_its_events(server: Server) {
+    let history = History::new(server, &["old", "new"]).await;
+    let old = history.route_to("old");
+    history.init(&old);
+    history.write_and_relay(&old, 1..=3).await;
+    history.recreate_topic("old").await;
+    history.write_and_relay(&old, 4..=4).await;
+
+    let (report, _) = history.assert_missing_count(&history.route_to("new"), 3).await;
+    assert_eq!(missing_causes(&report), json!({"lost_from_earlier_topic": 3}));
+    assert_eq!(report["elsewhere"]["found"], 1);
+}
+
+async fn an_uncertain_cluster_is_reported_as_a_possible_loss(server: Server) {
+    let history = History::new(server, &["order", "new"]).await;
+    let settings = history.route_to("order");
+    history.init(&settings);
+    history.write_and_relay(&settings, 1..=3).await;
+    history.recreate_topic("order").await;
+
+    // The receipts name the same brokers with another cluster ID, as they would after the cluster was erased and rebuilt.
+    edit_receipts(&history, r#"jsonb_set(old, '{cluster,id}', '"erased"')"#).await;
+    let (report, text) = history.assert_missing_count(&settings, 3).await;
+    assert_eq!(missing_causes(&report), json!({"uncertain_cluster": 3}));
+    assert!(text.contains("cannot tell a loss from a change of cluster"), "{text}");
+
+    // Release 0.6.0 stored no cluster in its receipts. They still locate event 4, even after the route has changed.
+    history.write_and_relay(&settings, 4..=4).await;
+    edit_receipts(&history, "old - 'cluster'").await;
+    for settings in [settings, history.route_to("new")] {
+        let (report, _) = history.assert_missing_count(&settings, 3).await;
+        assert_eq!(missing_causes(&report), json!({"uncertain_cluster": 3}));
+    }
+}
+
+/// An event that was only printed never reached Kafka. In release 0.6.0, a trial could take over a relay's slot and print
+/// its events. A sink named `stdout` leaves the same receipts.
+async fn events_that_were_only_printed_are_missing(server: Server) {
+    let history = History::new(server, &["order"]).await;
+    let settings = history.route_to("order");
+    let trial =
+        Settings::stdout(&history.database).with("sinks", json!({"stdout": {"stdout": {}}}));
+    history.init(&settings);
+    history.write_and_relay(&trial, 1..=2).await;
+    history.write_and_relay(&settings, 3..=3).await;
+
+    let (report, text) = history.assert_missing_count(&settings, 2).await;
+    assert_eq!(missing_causes(&report), json!({"printed": 2}));
+
+    history.resend(&settings, &advised_commands(&text)).await;
+    history.assert_verify_passes(&settings).await;
+}
+
+async fn a_redirected_resend_does_not_hide_a_loss(server: Server) {
+    let history = History::new(server, &["order", "rebuild"]).await;
+    let settings = history.route_to("order");
+    history.init(&settings);
+    history.write("order", 1..=1).await;
+    history.lose_pending().await;
+    history.write_and_relay(&settings, 2..=3).await;
+    history.recreate_topic("order").await;
+
+    // All three events are lost from `order`, and resending them to another topic does not change that.
+    let redirect = format!("pgoutbox resend --all --topic {}", history.topics.name("rebuild"));
+    history.resend(&settings, &[redirect]).await;
+    history.assert_missing_count(&settings, 3).await;
+}
+
+async fn only_the_lost_events_are_resent_after_a_route_change(server: Server) {
+    let history = History::new(server, &["old", "new"]).await;
+    let old = history.route_to("old");
+    let new = history.route_to("new");
+    history.init(&old);
+    history.write("order", 1..=4).await;
+    history.lose_pending().await;
+    history.write_and_relay(&old, 5..=7).await;
+    history.write("order", 8..=11).await;
+    history.lose_pending().await;
+
+    let (report, text) = history.assert_missing_count(&new, 8).await;
+    assert_eq!(missing_causes(&report), json!({"no_receipt": 8}));
+
+    history.resend(&new, &advised_commands(&text)).await;
+    let (report, _) = history.assert_verify_passes(&new).await;
+    assert_eq!(report["records"], 8);
+    assert_eq!(report["elsewhere"]["found"], 3);
+
+    // A resend of an event that is not missing is reported as a replay.
+    let replay = format!("pgoutbox resend --id {}", history.database.event_id(1).await);
+    history.resend(&new, &[replay]).await;
+    let (_, text) = history.assert_verify_passes(&new).await;
+    assert!(text.contains("1 record from a replay with `pgoutbox resend`\n"), "{text}");
+}
+
+async fn many_lost_events_are_selected_by_type_and_time(server: Server) {
+    let history = History::new(server, &["order", "payment"]).await;
+    let settings = Settings::new(&history.database, &history.topics);
+    history.init(&settings);
+    // The 60 payments up to event 70 are lost with their topic. The orders between them and the later payment are not.
+    history.write("payment", 1..=30).await;
+    history.write("order", 31..=40).await;
+    history.write("payment", 41..=70).await;
+    history.write_and_relay(&settings, 71..=71).await;
+    history.recreate_topic("payment").await;
+    history.write("payment", 72..=72).await;
+    history.write_and_relay(&settings, 73..=73).await;
+
+    let (_, text) = history.assert_missing_count(&settings, 60).await;
+    history.resend(&settings, &advised_commands(&text)).await;
+    history.assert_verify_passes(&settings).await;
+    // Each of the 73 events has exactly one record, so the resend has sent nothing but the lost events.
+    assert_eq!(Reader::new(&history.topics).read_to_end().len(), 73, "{text}");
+}

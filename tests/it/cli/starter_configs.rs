@@ -1,0 +1,89 @@
+//! Tests that every starter configuration, whether shipped or generated, suggests `retention` in a comment, and is valid
+//! both with and without that setting.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::release::deploy::read_repo_file;
+use crate::support::{Database, Server, Settings};
+
+quick!(shipped_files_suggest_retention, generated_files_suggest_retention);
+
+/// These files in `connectors/` cannot have the comment. The first sets `retention`, the second reads no table, and the
+/// third has no slot.
+const CONNECTORS_WITHOUT_SUGGESTION: [&str; 3] =
+    ["cassandra.yaml", "logical-messages.yaml", "stdout.yaml"];
+
+fn shipped_files_suggest_retention() {
+    assert_suggests_retention(&read_repo_file("deploy/pgoutbox.yaml"));
+    assert_suggests_retention(&read_repo_file("deploy/compose/pgoutbox.yaml"));
+    assert_suggests_retention(text_between(
+        &read_repo_file("docs/quickstart.md"),
+        "pgoutbox.yaml <<'EOF'\n",
+        "EOF",
+    ));
+
+    let readme = read_repo_file("deploy/helm/pgoutbox/README.md");
+    assert_suggests_retention(text_between(&readme, "config: |\n", "existingSecret"));
+    // The example in `values.yaml` is commented out, so uncomment it.
+    let values = read_repo_file("deploy/helm/pgoutbox/values.yaml").replace("\n#   ", "\n");
+    assert_suggests_retention(text_between(&values, "# config: |\n", "\n\n"));
+
+    for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("connectors")).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        if name != "debezium" && !CONNECTORS_WITHOUT_SUGGESTION.contains(&name.as_str()) {
+            assert_suggests_retention(&read_repo_file(&format!("connectors/{name}")));
+        }
+    }
+}
+
+async fn generated_files_suggest_retention(server: Server) {
+    let connector = concat!(env!("CARGO_MANIFEST_DIR"), "/connectors/debezium/orders-kafka.json");
+    assert_suggests_retention(&output_of(&["import", "debezium", connector]));
+
+    let database = Database::create(server, "starter").await;
+    let example = || output_of(&["init", "--example", "--url", &database.admin_url()]);
+    assert_suggests_retention(&example());
+
+    // The columns of this table have to be mapped.
+    let create = r#"CREATE TABLE "LoanOutbox" ("Id" int PRIMARY KEY, "Type" text, "Content" text)"#;
+    database.sql().run(create).await;
+    assert_suggests_retention(&example());
+}
+
+/// Asserts that the YAML `text` has a commented-out retention of seven days, and is valid with and without it.
+#[track_caller]
+fn assert_suggests_retention(text: &str) {
+    let enabled = text.replace("#retention:", "retention:");
+    let retention = |yaml: &str| {
+        let file: Value = serde_saphyr::from_str(yaml).unwrap();
+        file["source"]["postgres"]["tables"][0]["retention"].clone()
+    };
+    assert_eq!(retention(text), Value::Null, "{text}");
+    assert_eq!(retention(&enabled), json!({"keep": "7d"}), "{text}");
+
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("pgoutbox.yaml");
+    for yaml in [text, &enabled] {
+        fs::write(&file, yaml).unwrap();
+        output_of(&["config", "validate", "--strict", "-c", file.to_str().unwrap()]);
+    }
+}
+
+/// Runs `pgoutbox`, asserts that it succeeds, and returns its standard output.
+#[track_caller]
+fn output_of(arguments: &[&str]) -> String {
+    let pgoutbox_binary = Settings::from_yaml("").program;
+    let output = Command::new(pgoutbox_binary).args(arguments).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn text_between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
+    let (_, rest) = text.split_once(start).unwrap();
+    rest.split_once(end).unwrap().0
+}

@@ -1,0 +1,228 @@
+//! Tests which events the options of `pgoutbox resend` select, and to which topic those events go.
+//!
+//! Event `n` has the payload `{"n": n}`, and is inserted with an aggregate type, which selects its topic, and a key.
+
+use super::{Fixture, RESENT_HEADER, resend, try_resend, wait_resend_done};
+use crate::postgres::polling::PolledOutbox;
+use crate::support::{Reader, Record, Relay, Server, list_parked, wait_while_progressing};
+
+quick!(the_later_events_of_a_key_follow_the_chosen_one);
+on_postgres!(
+    the_only_option_is_refused_for_a_compacted_topic,
+    events_are_chosen_by_time_and_sent_to_another_topic,
+    a_resend_requested_without_a_relay_runs_when_one_starts,
+    a_canceled_resend_leaves_no_key_incomplete,
+    a_key_with_parked_events_is_left_out,
+    another_key_with_the_same_ids_is_not_resent,
+    an_event_with_a_rejected_timestamp_delays_no_other,
+    a_polling_relay_resends_events
+);
+
+/// Returns the numbers of the resent events in `topic`. Their order is meaningful only within one partition or key.
+fn resent_numbers(reader: &mut Reader, topic: &str) -> Vec<u32> {
+    let is_resent =
+        |record: &&Record| record.topic == topic && record.header(RESENT_HEADER).is_some();
+    let number = |record: &Record| {
+        let payload: serde_json::Value = serde_json::from_str(record.text()).unwrap();
+        payload["n"].as_u64().unwrap().try_into().unwrap()
+    };
+    reader.read_to_end().iter().filter(is_resent).map(number).collect()
+}
+
+async fn the_later_events_of_a_key_follow_the_chosen_one(server: Server) {
+    let fixture = Fixture::new(server, "follow").await;
+    let _relay = Relay::streaming(&fixture.settings).await;
+    fixture.insert_events("order", "a", 1..=4).await;
+    fixture.insert_events("order", "b", 5..=6).await;
+    let mut reader = Reader::new(&fixture.topics);
+    reader.read_count(6);
+
+    let id = fixture.database.event_id(2).await;
+    let confirmed_before = fixture.database.confirmed().await;
+    let output = resend(&fixture.settings, &["--id", &id, "--dry-run"]);
+    assert!(output.contains("3 events of 1 key"), "{output}");
+    let output = resend(&fixture.settings, &["--id", &id]);
+    assert!(output.contains("3 of 3 events") && output.contains("done"), "{output}");
+    assert_eq!(resent_numbers(&mut reader, &fixture.topics.name("order")), [2, 3, 4]);
+    // A resend must not rewind the slot.
+    assert!(fixture.database.confirmed().await >= confirmed_before);
+
+    let output = try_resend(&fixture.settings, &["--key", "nobody"]).unwrap_err();
+    assert!(output.contains("no event"), "{output}");
+}
+
+async fn another_key_with_the_same_ids_is_not_resent(server: Server) {
+    let fixture = Fixture::new(server, "same_ids").await;
+    let allow_repeated_ids =
+        "ALTER TABLE outbox DROP CONSTRAINT outbox_pkey, ADD PRIMARY KEY (aggregate_id, id)";
+    fixture.database.sql().run(allow_repeated_ids).await;
+    let _relay = Relay::streaming(&fixture.settings).await;
+    fixture.insert_events("order", "a", 1..=2).await;
+    let copy = r#"INSERT INTO outbox (id, aggregate_type, aggregate_id, type, payload) SELECT id, 'order', 'b', type, '{"n": 3}' FROM outbox"#;
+    fixture.database.sql().run(copy).await;
+    let mut reader = Reader::new(&fixture.topics);
+    reader.read_count(4);
+
+    resend(&fixture.settings, &["--key", "a"]);
+    assert_eq!(resent_numbers(&mut reader, &fixture.topics.name("order")), [1, 2]);
+}
+
+/// `--only` omits the later events of the key, so compaction would keep the old event as the key's newest.
+async fn the_only_option_is_refused_for_a_compacted_topic(server: Server) {
+    let fixture = Fixture::new(server, "alone").await;
+    fixture.topics.configure("payment", &[("cleanup.policy", "compact")]).await;
+    let _relay = Relay::streaming(&fixture.settings).await;
+    fixture.insert_events("order", "a", 1..=3).await;
+    fixture.insert_events("payment", "a", 4..=6).await;
+    let mut reader = Reader::new(&fixture.topics);
+    reader.read_count(6);
+
+    let order = fixture.database.event_id(2).await;
+    let payment = fixture.database.event_id(5).await;
+    resend(&fixture.settings, &["--id", &order, "--only"]);
+    assert_eq!(resent_numbers(&mut reader, &fixture.topics.name("order")), [2]);
+
+    let output = try_resend(&fixture.settings, &["--id", &payment, "--only"]).unwrap_err();
+    assert!(
+        output.contains("is compacted") && output.contains(&fixture.topics.name("payment")),
+        "{output}"
+    );
+    resend(&fixture.settings, &["--id", &payment]);
+    assert_eq!(resent_numbers(&mut reader, &fixture.topics.name("payment")), [5, 6]);
+}
+
+async fn events_are_chosen_by_time_and_sent_to_another_topic(server: Server) {
+    let fixture = Fixture::new(server, "time").await;
+    // The topic has one partition and one replica.
+    fixture.topics.create("rebuild", 1, 1, &[]).await;
+    let _relay = Relay::streaming(&fixture.settings).await;
+    // Event `n` is created at `n` o'clock UTC. Each has its own key, because a resend includes a key's later events.
+    let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, created_at)
+                  SELECT 'order', n, 'happened', jsonb_build_object('n', n),
+                         '2026-01-01 00:00+00'::timestamptz + n * interval '1 hour'
+                  FROM generate_series(1, 9) AS n";
+    fixture.database.sql().run(insert).await;
+    let mut reader = Reader::new(&fixture.topics);
+    reader.read_count(9);
+
+    let topic = fixture.topics.name("rebuild");
+    // This is 05:00 UTC, and the end of the range is exclusive.
+    let until = "2026-01-01T06:00:00+01:00";
+    let span = ["--since", "2026-01-01 03:00", "--until", until, "--to-topic", &topic];
+    resend(&fixture.settings, &span);
+    let mut sent = resent_numbers(&mut reader, &topic);
+    sent.sort_unstable();
+    assert_eq!(sent, [3, 4]);
+    assert!(resent_numbers(&mut reader, &fixture.topics.name("order")).is_empty());
+}
+
+async fn a_resend_requested_without_a_relay_runs_when_one_starts(server: Server) {
+    let fixture = Fixture::new(server, "later").await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    fixture.insert_events("order", "a", 1..=3).await;
+    let mut reader = Reader::new(&fixture.topics);
+    reader.read_count(3);
+    assert!(relay.terminate().await.success());
+
+    let output = resend(&fixture.settings, &["--key", "order/a", "--no-wait"]);
+    assert!(output.contains("pending until a relay is started"), "{output}");
+    let output = try_resend(&fixture.settings, &["--all"]).unwrap_err();
+    assert!(output.contains("already"), "{output}");
+    // Without arguments, the command reports on the pending resend.
+    let output = try_resend(&fixture.settings, &[]).unwrap_err();
+    assert!(output.contains("0 of 3 events") && output.contains("`pgoutbox run"), "{output}");
+
+    let _relay = Relay::streaming(&fixture.settings).await;
+    wait_resend_done(&fixture.database).await;
+    assert_eq!(resent_numbers(&mut reader, &fixture.topics.name("order")), [1, 2, 3]);
+}
+
+/// A slow resend of 100 keys with ten events each is canceled after its first record. Each key must be resent either
+/// completely or not at all.
+async fn a_canceled_resend_leaves_no_key_incomplete(server: Server) {
+    let fixture = Fixture::new(server, "cancel").await;
+    let _relay = Relay::streaming(&fixture.settings).await;
+    let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+                  SELECT 'order', n / 10, 'happened', jsonb_build_object('n', n)
+                  FROM generate_series(0, 999) AS n";
+    fixture.database.sql().run(insert).await;
+    let mut reader = Reader::new(&fixture.topics);
+    reader.read_count(1000);
+
+    resend(&fixture.settings, &["--all", "--rate", "20", "--no-wait"]);
+    reader.read_count(1001);
+    let output = resend(&fixture.settings, &["--cancel"]);
+    assert!(output.contains("canceled"), "{output}");
+
+    let mut sent = resent_numbers(&mut reader, &fixture.topics.name("order"));
+    sent.sort_unstable();
+    assert!(!sent.is_empty() && sent.len() < 1000, "{}", sent.len());
+    for key_events in sent.chunks(10) {
+        let first = key_events[0];
+        let is_whole_key = key_events.iter().copied().eq(first..first + 10) && first % 10 == 0;
+        assert!(is_whole_key, "{key_events:?}");
+    }
+}
+
+async fn a_polling_relay_resends_events(server: Server) {
+    let PolledOutbox { database, topics, settings } = PolledOutbox::create(server, "polled").await;
+    let _relay = Relay::streaming(&settings).await;
+    for n in 1..=3 {
+        database.insert("order", "a", n).await;
+    }
+    let mut reader = Reader::new(&topics);
+    let original = reader.read_count(3)[1].clone();
+    resend(&settings, &["--id", &database.event_id(2).await]);
+    assert_eq!(resent_numbers(&mut reader, &topics.name("order")), [2, 3]);
+    // The resent event 2 follows the three original records.
+    let resent = &reader.records()[3];
+    assert_eq!((resent.text(), resent.timestamp), (original.text(), original.timestamp));
+}
+
+/// The resend skips such a key. Its parked events, which include its newest, are delivered later.
+async fn a_key_with_parked_events_is_left_out(server: Server) {
+    let fixture = Fixture::new(server, "parked").await;
+    let _relay = Relay::streaming(&fixture.settings).await;
+    fixture.insert_events("order", "a", 1..=2).await;
+    fixture.insert_events("order", "b", 3..=4).await;
+    let mut reader = Reader::new(&fixture.topics);
+    reader.read_count(4);
+
+    fixture.topics.configure("order", &[("max.message.bytes", "2000")]).await;
+    let insert_oversized = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+               VALUES ('order', 'a', 'happened', jsonb_build_object('n', 5, 'p', repeat('p', 3000)))";
+    fixture.database.sql().run(insert_oversized).await;
+    wait_while_progressing("an event to be parked", async || {
+        let parked = list_parked(&fixture.settings, &[]).len();
+        if parked == 1 { Ok(()) } else { Err(parked) }
+    })
+    .await;
+
+    let output = resend(&fixture.settings, &["--all"]);
+    assert!(output.contains("skipped") && output.contains("1 key"), "{output}");
+    assert_eq!(resent_numbers(&mut reader, &fixture.topics.name("order")), [3, 4]);
+}
+
+/// Event 5 is nine days old. The topic accepts it at first, but is limited to records of the last day before the resend.
+async fn an_event_with_a_rejected_timestamp_delays_no_other(server: Server) {
+    let fixture = Fixture::new(server, "untimely").await;
+    let _relay = Relay::streaming(&fixture.settings).await;
+    let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, created_at)
+                  SELECT 'order', n, 'happened', jsonb_build_object('n', n),
+                         now() - CASE n WHEN 5 THEN interval '9 days' ELSE '0' END
+                  FROM generate_series(1, 9) AS n";
+    fixture.database.sql().run(insert).await;
+    let mut reader = Reader::new(&fixture.topics);
+    reader.read_count(9);
+
+    fixture.topics.configure("order", &[("message.timestamp.before.max.ms", "86400000")]).await;
+    let output = resend(&fixture.settings, &["--all"]);
+    let old = "SELECT id FROM outbox WHERE payload->>'n' = '5'";
+    let old = fixture.database.sql().value(old).await.unwrap();
+    for part in ["8 of 9 events", "1 event\n", &old, "message.timestamp.before.max.ms", "done"] {
+        assert!(output.contains(part), "{part}: {output}");
+    }
+    let mut sent = resent_numbers(&mut reader, &fixture.topics.name("order"));
+    sent.sort_unstable();
+    assert_eq!(sent, [1, 2, 3, 4, 6, 7, 8, 9]);
+}

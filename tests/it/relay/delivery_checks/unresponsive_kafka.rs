@@ -1,0 +1,79 @@
+//! Tests that a Kafka connection or replica that silently stops responding causes neither a loss nor a redelivery.
+
+use super::leaders::wait_for_more_records;
+use crate::checker::{Workload, judge_topics, read_all_committed};
+use crate::support::{
+    Database, KafkaListener, PrivateKafka, Proxy, Reader, Relay, Server, Settings, Topics,
+    wait_until,
+};
+
+on_postgres!(a_silently_dropped_connection_is_replaced);
+on_postgres!(a_hanging_replica_causes_no_loss_or_redelivery);
+
+/// The proxy acts like a firewall that drops an idle connection without notifying either end.
+async fn a_silently_dropped_connection_is_replaced(server: Server) {
+    let kafka = PrivateKafka::from_pool().await;
+    let port = |address: String| address.rsplit_once(':').unwrap().1.parse().unwrap();
+    // This listener advertises a port other than its own. The proxy listens there, so all of the relay's traffic crosses it.
+    let listener = kafka.brokers_of(KafkaListener::Misadvertised);
+    let proxy = Proxy::start_at(port(kafka.misadvertised_address()), port(listener)).await;
+
+    let database = Database::create(server, "silence").await;
+    database.create_outbox().await;
+    let topics = Topics::new(&kafka.brokers(), "silence");
+    // The topic has 1 partition and a replication factor of 1.
+    topics.create("order", 1, 1, &[]).await;
+    let settings = Settings::new(&database, &topics)
+        .with("sinks.events.kafka.brokers", vec![kafka.misadvertised_address()])
+        .with_kafka_property("socket.timeout.ms", "4000");
+    Relay::init(&settings, &database.admin_url());
+    let relay = Relay::streaming(&settings).await;
+
+    let mut reader = Reader::new(&topics);
+    database.insert("order", "1", 1).await;
+    reader.read_count(1);
+    // The existing connections stay open but carry no more data. New connections work.
+    proxy.freeze_existing();
+    database.insert("order", "1", 2).await;
+    assert_eq!(reader.read_count(2).len(), 2);
+    assert_no_redeliveries(&relay).await;
+}
+
+/// While an in-sync replica hangs, the leader acknowledges nothing. The relay must wait without replacing its producer.
+async fn a_hanging_replica_causes_no_loss_or_redelivery(server: Server) {
+    let kafka = PrivateKafka::two_brokers_from_pool().await;
+    let database = Database::create(server, "hangs").await;
+    database.create_outbox().await;
+    let topics = Topics::new(&kafka.brokers(), "hangs");
+    let workload = Workload { types: &["order"], ..Workload::endless() };
+    topics.create_led_by_first("order").await;
+    // With this timeout, the producer retries twice a second. The leader takes longer than that to drop the replica.
+    let settings =
+        Settings::new(&database, &topics).with_kafka_property("socket.timeout.ms", "3500");
+    Relay::init(&settings, &database.admin_url());
+    let relay = Relay::streaming(&settings).await;
+
+    let load = workload.start(&database).await;
+    let mut seen = 0;
+    wait_for_more_records(&topics, &mut seen);
+
+    // Suspend broker 1, the follower, and wait until the cluster has only one broker.
+    kafka.signal(1, "STOP");
+    kafka.wait_ready(1).await;
+    wait_for_more_records(&topics, &mut seen);
+    kafka.signal(1, "CONT");
+
+    let history = load.stop().await;
+    judge_topics(&history, read_all_committed(&history, &mut Reader::new(&topics)), &topics)
+        .assert_clean();
+    assert_no_redeliveries(&relay).await;
+}
+
+/// Asserts that the relay itself has redelivered nothing, as it would after replacing a producer. Only that causes
+/// duplicates, because Kafka deduplicates the retries of librdkafka.
+async fn assert_no_redeliveries(relay: &Relay) {
+    let resent = wait_until("the relay's figures", async || {
+        relay.metric("pgoutbox_events_resent_total", &[]).await
+    });
+    assert_eq!(resent.await, 0.0);
+}

@@ -1,0 +1,90 @@
+//! Tests that after DDL on an outbox table, each row is decoded with the columns that the table had when it was written.
+
+use crate::support::{Database, Reader, Record, Relay, Server, Settings, Topics, kafka_brokers};
+
+on_postgres!(each_row_is_decoded_with_the_columns_it_was_written_with);
+
+/// Six events are written between changes to the table while no relay runs. The payload column is renamed before the
+/// sixth, so the relay delivers five events and halts until its configuration has the new name.
+async fn each_row_is_decoded_with_the_columns_it_was_written_with(server: Server) {
+    let database = Database::create(server, "a20").await;
+    database.create_outbox().await;
+    let topics = Topics::new(&kafka_brokers(), "a20");
+    // The topic has 1 partition and a replication factor of 1.
+    topics.create("order", 1, 1, &[]).await;
+    let settings = Settings::new(&database, &topics)
+        .with("routes.0.headers", serde_json::json!({"tenant": "${tenant}"}))
+        .with("source.postgres.wal_sender_timeout", "2s");
+    // The column `tenant` does not exist yet, so run `init` without the header, which does not affect what it creates.
+    Relay::init(&Settings::new(&database, &topics), &database.admin_url());
+
+    // The witness slot is a second slot, from which the test reads the end LSN of each transaction.
+    database.create_witness_slot().await;
+    let sql = database.sql();
+    database.insert("order", "a", 1).await;
+    sql.run("ALTER TABLE outbox ADD COLUMN tenant text DEFAULT 't0'").await;
+    database.insert("order", "a", 2).await;
+    sql.run("BEGIN").await;
+    database.insert("order", "a", 3).await;
+    sql.run("ALTER TABLE outbox ADD COLUMN extra int DEFAULT 7").await;
+    database.insert("order", "a", 4).await;
+    sql.run("COMMIT").await;
+    sql.run("ALTER TABLE outbox DROP COLUMN type, ADD COLUMN type text").await;
+    database.insert("order", "a", 5).await;
+    sql.run("ALTER TABLE outbox RENAME COLUMN payload TO body").await;
+    let sixth = "INSERT INTO outbox (aggregate_type, aggregate_id, type, body)
+                 VALUES ('order', 'a', 'happened', '{\"n\": 6}')";
+    sql.run(sixth).await;
+    // Events 3 and 4 share a transaction.
+    let [_, _, _, fifth_event_end, sixth_event_end] = database.commit_end_lsns().await[..] else {
+        panic!("five commits")
+    };
+
+    let mut relay = Relay::start(&settings);
+    relay.wait_state("halted").await;
+    let mut reader = Reader::new(&topics);
+    assert_first_five_events(reader.read_count(5));
+    let status = relay.status().await.unwrap();
+    for part in ["outbox", "`payload`"] {
+        assert!(status["reason"].as_str().unwrap().contains(part), "{status}");
+    }
+    assert!(status["fix"].as_str().unwrap().contains("`columns: {payload: …}`"), "{status}");
+    let halt_messages = relay.log().matches("halted: cannot read the next change").count();
+    assert_eq!(halt_messages, 1, "{}", relay.log());
+
+    // The halted relay keeps its replication connection, and confirms nothing past the fifth event.
+    database.wait_confirmed(fifth_event_end).await;
+    database
+        .check_during_status_updates(4, async |_| {
+            assert!(database.confirmed().await.unwrap() < sixth_event_end)
+        })
+        .await;
+    assert_first_five_events(reader.read_to_end());
+    assert!(relay.terminate().await.success());
+
+    // With the new column name, the relay delivers the sixth event.
+    let columns = serde_json::json!({"payload": "body"});
+    let settings = settings.with("source.postgres.tables.0.columns", columns);
+    let _relay = Relay::streaming(&settings).await;
+    let records = reader.read_count(6);
+    assert_eq!((records.len(), records[5].text()), (6, "{\"n\": 6}"));
+    assert_eq!(records[5].header("tenant"), Some("t0"));
+    database.wait_confirmed(sixth_event_end).await;
+}
+
+/// Asserts the payload, event type and tenant of events 1 to 5. The first one predates the column `tenant`.
+fn assert_first_five_events(records: &[Record]) {
+    let seen: Vec<_> = records
+        .iter()
+        .map(|record| (record.text(), record.header("eventType"), record.header("tenant")))
+        .collect();
+    let expected = [
+        ("{\"n\": 1}", Some("happened"), None),
+        ("{\"n\": 2}", Some("happened"), Some("t0")),
+        ("{\"n\": 3}", Some("happened"), Some("t0")),
+        ("{\"n\": 4}", Some("happened"), Some("t0")),
+        ("{\"n\": 5}", Some("happened"), Some("t0")),
+    ];
+    assert_eq!(seen, expected);
+    assert!(records[0].headers.iter().all(|(name, _)| name != "tenant"));
+}

@@ -1,0 +1,26 @@
+//! Tests that the slot keeps advancing while the outbox is idle and another table is written continuously.
+
+use super::Fixture;
+use crate::support::{Relay, Server};
+
+on_postgres!(an_idle_outbox_is_confirmed_while_others_write_without_a_pause);
+
+/// The relay confirms a position only after it has checked the publication in the catalog. New positions arrive faster
+/// than those checks complete, which must not keep it from confirming the earlier ones.
+async fn an_idle_outbox_is_confirmed_while_others_write_without_a_pause(server: Server) {
+    let fixture = Fixture::new(server, "idle").await;
+    let _relay = Relay::streaming(&fixture.settings).await;
+    let busy = fixture.database.connect().await;
+    busy.run("CREATE TABLE busy (x int)").await;
+    let writing = tokio::spawn(async move {
+        loop {
+            busy.run("INSERT INTO busy VALUES (1)").await;
+        }
+    });
+
+    for _ in 0..3 {
+        fixture.wait_all_confirmed().await;
+    }
+    assert!(!writing.is_finished());
+    writing.abort();
+}

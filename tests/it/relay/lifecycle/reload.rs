@@ -1,0 +1,195 @@
+//! Tests configuration reloads on SIGHUP, and password rotation, which needs no reload. An invalid configuration must
+//! leave the running relay unchanged.
+
+use std::fs;
+use std::net::TcpListener;
+
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::{Fixture, assert_state_and_readiness, payloads, wait_metric};
+use crate::checker::{Workload, judge_topics, read_all_committed};
+use crate::support::{Reader, Relay, Server, deduplicated_texts};
+
+quick!(a_reload_that_adds_a_missing_route_ends_the_halt);
+on_postgres!(
+    a_reload_under_load_loses_and_repeats_nothing,
+    a_wrong_configuration_changes_nothing_and_says_why,
+    a_reload_may_name_a_topic_that_the_brokers_create,
+    a_password_that_is_rotated_in_its_file_is_used_without_a_restart,
+    password_rotation_under_load_does_not_end_the_session
+);
+
+// These labels select a series of `pgoutbox_reloads_total`.
+const APPLIED: &[&str] = &["outcome=\"applied\""];
+const REFUSED: &[&str] = &["outcome=\"refused\""];
+
+/// One process applies five reloads, each with a different window size, and every event arrives exactly once.
+async fn a_reload_under_load_loses_and_repeats_nothing(server: Server) {
+    let fixture = Fixture::new(server, "reload").await;
+    let workload = Workload::endless();
+    let load = workload.start(&fixture.database).await;
+    let mut reader = Reader::new(&fixture.topics);
+    let relay = Relay::streaming(&fixture.settings).await;
+    for round in 1..=5_u32 {
+        reader.read_count(reader.records().len() + 100);
+        let window = json!({"events": 1000 + round});
+        relay.reload(&fixture.settings.clone().with("source.postgres.window", window));
+        wait_metric(&relay, "pgoutbox_reloads_total", APPLIED, f64::from(round)).await;
+    }
+
+    let history = load.stop().await;
+    let report = judge_topics(&history, read_all_committed(&history, &mut reader), &fixture.topics);
+    report.assert_clean();
+    assert_eq!(report.duplicates, 0);
+    assert_eq!(relay.metric("pgoutbox_reloads_total", REFUSED).await, Some(0.0));
+}
+
+/// The configurations have an unknown key, a changed relay name, an unreachable broker, a missing publication and an HTTP
+/// address that is in use. The relay logs each cause, and keeps its configuration and its replication connection.
+async fn a_wrong_configuration_changes_nothing_and_says_why(server: Server) {
+    let fixture = Fixture::new(server, "wrong").await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    let walsender_pid = fixture.database.walsender().await.unwrap().pid;
+    let settings = || fixture.settings.clone();
+    let other_listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+    let address_in_use = other_listener.local_addr().unwrap().to_string();
+    let wrong = [
+        (settings().with("rotues", json!([])), "`rotues`"),
+        (settings().with("name", "other"), "`other`"),
+        (settings().with("sinks.events.kafka.brokers", json!(["127.0.0.1:1"])), "127.0.0.1:1"),
+        (settings().with("source.postgres.publication", "nothing"), "`nothing`"),
+        (
+            settings().with("http.listen", address_in_use.as_str()),
+            &format!("cannot listen on `{address_in_use}` (`http.listen`)"),
+        ),
+    ];
+
+    for (round, (settings, expected_in_log)) in (1_u32..).zip(&wrong) {
+        relay.reload(settings);
+        wait_metric(&relay, "pgoutbox_reloads_total", REFUSED, f64::from(round)).await;
+        relay.wait_for_log(&["keeping the current one", expected_in_log]).await;
+        fixture.write_events(round..=round).await;
+        fixture.wait_all_confirmed().await;
+        assert_state_and_readiness(&relay, "streaming", 200).await;
+    }
+    assert_eq!(fixture.database.walsender().await.unwrap().pid, walsender_pid);
+    let mut reader = Reader::new(&fixture.topics);
+    reader.read_count(wrong.len());
+    assert_eq!(deduplicated_texts(reader.records()), payloads(1..=5));
+
+    // A valid configuration is still accepted afterwards, even one that moves the HTTP endpoint.
+    let moved = settings().with_free_http_port();
+    relay.reload(&moved);
+    relay.use_http_port_of(&moved);
+    wait_metric(&relay, "pgoutbox_reloads_total", APPLIED, 1.0).await;
+    relay.wait_state("streaming").await;
+}
+
+/// An event that matches no route halts the relay, until a reload adds a route for it.
+async fn a_reload_that_adds_a_missing_route_ends_the_halt(server: Server) {
+    let fixture = Fixture::new(server, "mended").await;
+    let orders = json!([{"match": {"aggregate_type": "order"}, "sink": "events",
+        "topic": fixture.topics.name("order")}]);
+    let orders_only = fixture.settings.clone().with("routes", orders).halting();
+    let mut relay = Relay::streaming(&orders_only).await;
+    fixture.write_events(1..=1).await;
+    fixture.database.insert("payment", "a", 2).await;
+    relay.wait_state("halted").await;
+
+    // The topic has 1 partition and a replication factor of 1.
+    fixture.topics.create("payment", 1, 1, &[]).await;
+    relay.reload(&fixture.settings);
+    wait_metric(&relay, "pgoutbox_reloads_total", APPLIED, 1.0).await;
+    relay.wait_state("streaming").await;
+    fixture.wait_all_confirmed().await;
+    let mut reader = Reader::new(&fixture.topics);
+    reader.read_until("both events", |all| deduplicated_texts(all).len() == 2);
+    assert_state_and_readiness(&relay, "streaming", 200).await;
+}
+
+/// The shared broker creates topics on first use. The check before a reload creates none, so it must accept a missing
+/// topic, which the reloaded relay then creates as it would at startup.
+async fn a_reload_may_name_a_topic_that_the_brokers_create(server: Server) {
+    let fixture = Fixture::new(server, "created").await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    let fresh = json!([{"sink": "events", "topic": fixture.topics.name("fresh")}]);
+    relay.reload(&fixture.settings.clone().with("routes", fresh));
+    wait_metric(&relay, "pgoutbox_reloads_total", APPLIED, 1.0).await;
+    relay.wait_state("streaming").await;
+    fixture.write_events(1..=1).await;
+    fixture.wait_all_confirmed().await;
+    assert!(fixture.topics.exists("fresh"));
+}
+
+/// The role's password changes before the password file does. The relay loses its connection in between and halts, and
+/// reconnects once the file has the new password.
+async fn a_password_that_is_rotated_in_its_file_is_used_without_a_restart(server: Server) {
+    let fixture = Fixture::new(server, "rotated").await;
+    let folder = TempDir::new().unwrap();
+    let file = folder.path().join("password");
+    fs::write(&file, "relay\n").unwrap();
+    let password = format!("${{file:{}}}", file.display());
+    let settings = fixture.settings.clone().with("source.postgres.password", password);
+    let mut relay = Relay::streaming(&settings.with_short_waits()).await;
+    fixture.write_events(1..=1).await;
+    fixture.wait_all_confirmed().await;
+
+    let sql = fixture.database.sql();
+    let role = fixture.database.name();
+    sql.run(&format!("ALTER ROLE {role} PASSWORD 'new'")).await;
+    let pid = fixture.database.walsender().await.unwrap().pid;
+    sql.run(&format!("SELECT pg_terminate_backend({pid})")).await;
+    relay.wait_state("halted").await;
+    fixture.write_events(2..=2).await;
+    fs::write(&file, "new\n").unwrap();
+    fixture.wait_all_confirmed().await;
+    relay.wait_state("streaming").await;
+    let mut reader = Reader::new(&fixture.topics);
+    reader.read_count(2);
+    assert_eq!(deduplicated_texts(reader.records()), payloads(1..=2));
+}
+
+/// The password comes first from a file and then from a command. Rotating it causes no reconnect and no duplicates, the
+/// next connection uses the newest password, and the passwords are not logged.
+async fn password_rotation_under_load_does_not_end_the_session(server: Server) {
+    let folder = TempDir::new().unwrap();
+    let file = folder.path().join("password");
+    for (key, value) in [
+        ("source.postgres.password", json!(format!("${{file:{}}}", file.display()))),
+        ("source.postgres.password_command", json!(["cat", file])),
+    ] {
+        let fixture = Fixture::new(server, "passwords").await;
+        let sql = fixture.database.sql();
+        let role = fixture.database.name();
+        let rotate = async |password: &str| {
+            sql.run(&format!("ALTER ROLE {role} PASSWORD '{password}'")).await;
+            fs::write(&file, password).unwrap();
+        };
+
+        rotate("first").await;
+        let mut relay = Relay::streaming(&fixture.settings.clone().with(key, value)).await;
+        let walsender_pid = fixture.database.walsender().await.unwrap().pid;
+        let load = Workload::endless().start(&fixture.database).await;
+        let mut reader = Reader::new(&fixture.topics);
+        for round in 1..=10 {
+            rotate(&format!("hush {round}")).await;
+            reader.read_count(reader.records().len() + 100);
+        }
+
+        let history = load.stop().await;
+        let report =
+            judge_topics(&history, read_all_committed(&history, &mut reader), &fixture.topics);
+        report.assert_clean();
+        assert_eq!(report.duplicates, 0);
+        assert_eq!(fixture.database.walsender().await.unwrap().pid, walsender_pid);
+        // No rotation has triggered a reload.
+        assert_eq!(relay.counter("pgoutbox_reloads_total", APPLIED).await, 0.0);
+
+        sql.run(&format!("SELECT pg_terminate_backend({walsender_pid})")).await;
+        fixture.write_events(1..=1).await;
+        fixture.wait_all_confirmed().await;
+        assert_eq!(relay.terminate().await.code(), Some(0));
+        assert!(!relay.whole_log().contains("hush"));
+    }
+}

@@ -1,0 +1,73 @@
+//! The submodules test that ordinary operations, such as migrations, failovers and retention, lose no events.
+//! This module has their shared helpers. The relays print to standard output, and a payload identifies each event.
+//!
+//! These tests observe only commands, outbox rows and delivered events, so they hold for any format of the stored state.
+
+mod failover;
+mod inheritance;
+mod parked_rows;
+mod routes;
+mod status_column;
+mod tenants;
+
+use serde_json::{Value, json};
+
+use crate::support::{Database, Relay, Settings, Sql, wait_until, wait_while_progressing};
+
+/// The columns that all tables here have, except `id`. New rows are already old enough for [`try_clean`] to delete.
+const COMMON_COLUMNS: &str = "aggregate_type text DEFAULT 'order', aggregate_id text NOT NULL DEFAULT 'a',
+    type text DEFAULT 'happened', payload text, created_at timestamptz DEFAULT now() - interval '2 days'";
+const UUID_ID_COLUMN: &str = "id uuid PRIMARY KEY DEFAULT gen_random_uuid()";
+/// The columns that allow the relay to poll or backfill a table without a status column.
+const POLLING_COLUMNS: &str = "seq bigserial, xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
+
+/// Returns the settings for one entry of `tables`. `mode` is `wal`, or `table` for polling.
+fn settings_for_mode(database: &Database, mode: &str, table: Value) -> Settings {
+    Settings::stdout(database)
+        .with("source.postgres.mode", mode)
+        .with("source.postgres.tables", json!([table]))
+}
+
+async fn init_and_start_relay(database: &Database, settings: &Settings) -> Relay {
+    Relay::init(settings, &database.admin_url());
+    Relay::streaming(settings).await
+}
+
+async fn insert(sql: &Sql, table: &str, payload: &str) {
+    sql.run(&format!("INSERT INTO {table} (payload) VALUES ('{payload}')")).await;
+}
+
+/// Counts the rows of `from_clause`, which is a table name with an optional `WHERE` clause.
+async fn count_rows(database: &Database, from_clause: &str) -> usize {
+    let count = database.sql().value(&format!("SELECT count(*) FROM {from_clause}")).await;
+    count.unwrap().parse().unwrap()
+}
+
+fn is_delivered(relay: &Relay, payload: &str) -> bool {
+    relay.printed().iter().any(|line| line["payload"] == payload)
+}
+
+async fn wait_delivered(relay: &Relay, payload: &str) {
+    wait_while_progressing(&format!("event `{payload:.20}`"), async || {
+        // `Err` carries the progress so far. The wait times out only if that stops changing.
+        if is_delivered(relay, payload) { Ok(()) } else { Err(relay.printed().len()) }
+    })
+    .await;
+}
+
+/// Runs `pgoutbox clean` as an administrator to delete processed rows older than a day, and returns whether it succeeded.
+fn try_clean(database: &Database, settings: &Settings) -> bool {
+    let settings = settings.clone().with("source.postgres.url", database.admin_url());
+    Relay::command(&settings, "clean", &["--keep", "1d"]).status.success()
+}
+
+/// Writes an event and runs `clean` until its row is deleted: the stored progress has then passed all earlier rows.
+async fn clean_until_new_row_is_deleted(database: &Database, settings: &Settings, table: &str) {
+    insert(database.sql(), table, "sentinel").await;
+    wait_until("`clean` to delete the sentinel", async || {
+        assert!(try_clean(database, settings));
+        (count_rows(database, &format!("{table} WHERE payload = 'sentinel'")).await == 0)
+            .then_some(())
+    })
+    .await;
+}

@@ -1,0 +1,85 @@
+//! Tests polling of one table per tenant, selected by a name pattern. A table that is unreadable during a migration, or
+//! that starts to match the pattern later, must lose no events while the other tables advance.
+
+use super::*;
+use crate::support::{PrivatePostgres, Server};
+
+on_postgres!(
+    a_locked_tenant_loses_nothing,
+    a_tenant_with_a_renamed_column_loses_nothing,
+    a_table_renamed_into_the_pattern_is_read_from_its_first_row
+);
+
+async fn a_locked_tenant_loses_nothing(server: Server) {
+    assert_migration_loses_nothing(server, "BEGIN; LOCK TABLE tenant_b", "COMMIT").await;
+}
+
+async fn a_tenant_with_a_renamed_column_loses_nothing(server: Server) {
+    assert_migration_loses_nothing(
+        server,
+        "ALTER TABLE tenant_b RENAME payload TO draft",
+        "ALTER TABLE tenant_b RENAME draft TO payload",
+    )
+    .await;
+}
+
+/// Asserts that an event in `tenant_b` survives retention and is delivered after a migration, during which only
+/// `tenant_a` advances. `begin_sql` makes `tenant_b` unreadable, and `end_sql` restores it.
+async fn assert_migration_loses_nothing(server: Server, begin_sql: &str, end_sql: &str) {
+    // On the shared server, an open migration would delay the slots of other tests.
+    let postgres = PrivatePostgres::start(server, &[]).await;
+    let database = Database::create_on(&postgres.cluster(), "migration").await;
+    let sql = database.sql();
+    let migration = database.connect().await;
+    sql.run(&format!("ALTER ROLE {} SET lock_timeout = '100ms'", database.name())).await;
+    for table in ["tenant_a", "tenant_b"] {
+        sql.run(&format!(
+            "CREATE TABLE {table} ({UUID_ID_COLUMN}, {COMMON_COLUMNS}, {POLLING_COLUMNS})"
+        ))
+        .await;
+    }
+    let settings = settings_for_mode(&database, "table", json!("public.tenant_*"));
+    Relay::init(&settings, &database.admin_url());
+
+    insert(sql, "tenant_b", "before").await;
+    migration.run(begin_sql).await;
+    let mut relay = Relay::streaming(&settings).await;
+    for payload in ["one", "two"] {
+        insert(sql, "tenant_a", payload).await;
+        wait_delivered(&relay, payload).await;
+    }
+    assert!(relay.terminate().await.success());
+
+    migration.run(end_sql).await;
+    assert!(try_clean(&database, &settings));
+    assert_eq!(count_rows(&database, "tenant_b").await, 1);
+
+    wait_delivered(&Relay::streaming(&settings).await, "before").await;
+}
+
+async fn a_table_renamed_into_the_pattern_is_read_from_its_first_row(server: Server) {
+    let database = Database::create(server, "staged").await;
+    let sql = database.sql();
+    for table in ["tenant_a", "staged"] {
+        sql.run(&format!(
+            "CREATE TABLE {table} ({UUID_ID_COLUMN}, {COMMON_COLUMNS}, {POLLING_COLUMNS})"
+        ))
+        .await;
+    }
+    sql.run(&format!("GRANT SELECT ON staged TO {}", database.name())).await;
+    let relay = init_and_start_relay(
+        &database,
+        &settings_for_mode(&database, "table", json!("public.tenant_*")),
+    )
+    .await;
+
+    // The relay's progress passes the row `seed` before its table matches the pattern.
+    insert(sql, "staged", "seed").await;
+    insert(sql, "tenant_a", "other").await;
+    wait_delivered(&relay, "other").await;
+
+    sql.run("ALTER TABLE staged RENAME TO tenant_b").await;
+    insert(sql, "tenant_b", "next").await;
+    wait_delivered(&relay, "next").await;
+    wait_delivered(&relay, "seed").await;
+}

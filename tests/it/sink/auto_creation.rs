@@ -1,0 +1,118 @@
+//! Tests that the relay creates missing Kafka topics and RabbitMQ exchanges and queues, if it is configured to.
+
+use serde_json::json;
+
+use crate::admin::setup::check;
+use crate::support::{
+    Database, PrivateKafka, Rabbit, RabbitReader, RabbitVersion, Reader, Relay, Server, Settings,
+    Topics, kafka_brokers, wait_until,
+};
+
+on_postgres!(
+    missing_topics_are_created_before_their_first_event,
+    a_missing_create_permission_halts_the_relay_until_it_is_granted,
+);
+on_rabbitmq!(missing_exchanges_and_queues_are_created_before_their_first_event);
+
+/// The shared broker would create a topic automatically with six partitions, so two prove that the relay created it.
+async fn missing_topics_are_created_before_their_first_event(server: Server) {
+    let database = Database::create(server, "created").await;
+    database.create_outbox().await;
+    let topics = Topics::new(&kafka_brokers(), "created");
+    let orders = topics.name("orders");
+    let create = json!({"partitions": 2, "config": {"retention.ms": "864000001"}});
+    let routes = json!([
+        {"match": {"aggregate_type": "order"}, "topic": orders},
+        {"topic": topics.name("${aggregate_type}")},
+    ]);
+    let settings = Settings::new(&database, &topics)
+        .with("sinks.events.kafka.create_topics", create)
+        .with("routes", routes);
+    Relay::init(&settings, &database.admin_url());
+
+    // `check` announces the topic, but must not create it.
+    let announcement = "`run` creates it with 2 partitions, `retention.ms=864000001`";
+    check(&settings).await.expect_finding_and_get_fix("ok", &[&orders, announcement]);
+    assert!(!topics.exists("orders"), "created by a look");
+
+    // A topic with a fixed name is created at startup, and one from a template when its first event arrives.
+    let _relay = Relay::streaming(&settings).await;
+    wait_until("the topic, before there is an event", async || {
+        topics.exists("orders").then_some(())
+    })
+    .await;
+    assert_eq!(topics.partitions("orders"), 2);
+    database.insert("payment", "1", 1).await;
+    Reader::new(&topics).read_count(1);
+    assert_eq!(topics.partitions("payment"), 2);
+}
+
+async fn a_missing_create_permission_halts_the_relay_until_it_is_granted(server: Server) {
+    let database = Database::create(server, "created").await;
+    database.create_outbox().await;
+    let kafka = PrivateKafka::from_pool().await;
+    let topics = Topics::new(&kafka.brokers(), "created");
+    let allow = |operations: &[&str]| {
+        let principal = ["--add", "--allow-principal", "User:relay"];
+        let resource = ["--topic", topics.prefix(), "--resource-pattern-type", "prefixed"];
+        kafka.acl(&[&principal, operations, &resource].concat());
+    };
+    allow(&["--operation", "Write", "--operation", "Describe"]);
+    let mut settings = Settings::new(&database, &topics)
+        .with("sinks.events.kafka.brokers", json!([kafka.sasl_brokers()]))
+        .with("sinks.events.kafka.create_topics", json!({}))
+        .halting();
+    for (name, value) in PrivateKafka::sasl_properties() {
+        settings = settings.with_kafka_property(name, value);
+    }
+    Relay::init(&settings, &database.admin_url());
+
+    let mut relay = Relay::streaming(&settings).await;
+    database.insert("order", "1", 1).await;
+    let suggested_acl = format!("--operation Create --topic {}", topics.name("order"));
+    relay.wait_for_log(&["cannot be created: not authorized", &suggested_acl]).await;
+    relay.wait_state("halted").await;
+
+    allow(&["--operation", "Create"]);
+    Reader::new(&topics).read_count(1);
+    relay.wait_state("streaming").await;
+}
+
+async fn missing_exchanges_and_queues_are_created_before_their_first_event(version: RabbitVersion) {
+    let database = Database::create(version.postgres(), "created").await;
+    database.create_outbox().await;
+    let rabbit = Rabbit::create(version, "created");
+    let routes = json!([
+        {"match": {"aggregate_type": "order"}, "exchange": "orders", "routing_key": "a.b"},
+        {"match": {"aggregate_type": "payment"}, "exchange": "", "routing_key": "payments"},
+        {"exchange": "${aggregate_type}", "routing_key": "a.b"},
+    ]);
+    let settings = Settings::rabbit(&database, &rabbit)
+        .with("sinks.tasks.rabbitmq.create", json!({"queues": {"${exchange}.all": "a.*"}}))
+        .with("routes", routes);
+    Relay::init(&settings, &database.admin_url());
+
+    // At first, the relay's RabbitMQ user has no permission to create anything.
+    let mut relay = Relay::streaming(&settings).await;
+    let fix = "rabbitmqctl set_permissions";
+    relay
+        .wait_for_log(&["WARN", "lacks permission to create or bind exchange `orders`", fix])
+        .await;
+
+    rabbit.allow_everything();
+    let checked = check(&settings).await;
+    for missing in
+        ["exchange `orders` (topic)", "queue `orders.all` (quorum)", "queue `payments` (quorum)"]
+    {
+        checked
+            .expect_finding_and_get_fix("ok", &[missing, "does not exist yet: `run` creates it"]);
+    }
+
+    for (n, aggregate_type) in (0..).zip(["order", "payment", "shipment", "shipment"]) {
+        database.insert(aggregate_type, "1", n).await;
+    }
+    database.wait_confirmed(database.wal_end().await).await;
+    let queues = ["orders.all", "payments", "shipment.all"];
+    let mut reader = RabbitReader::new(&rabbit, &queues).await;
+    assert_eq!(reader.read_to_end().await.len(), 4);
+}

@@ -1,0 +1,67 @@
+//! Tests how the Kafka sink returns its events in flight, which the relay requests so that it can park them during
+//! an outage. A `SinkDriver` takes the relay's place. The sink reports the return as a *reset*, and lists the events
+//! that it never transmitted as *withdrawn*.
+
+use std::time::Duration;
+
+use super::broker::Broker;
+use super::setup::{self, event};
+use super::{deduplicated_first_bytes, deduplicated_numbers_by_key};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_in_flight_are_returned_while_the_broker_hangs() {
+    let broker = Broker::private().await;
+    let topic = broker.create_topic(3, &[]).await;
+    let mut driver = setup::start(&broker, &[&topic]).await;
+    let numbered = |number: u64| {
+        event(&topic, &format!("key-{}", number % 7), format!("{number}|").into_bytes())
+    };
+    driver.push((0..100).map(numbered));
+    driver.run_until_settled().await;
+
+    // The broker hangs. Event 100 has been transmitted, so the broker may still store it.
+    let resets = driver.resets;
+    broker.signal("STOP");
+    driver.push((100..200).map(numbered));
+    assert!(driver.in_flight_count() > 0);
+    driver.recall_in_flight();
+    driver.run_until("the sink's report", |driver| driver.resets > resets).await;
+    assert!(!driver.withdrawn.contains(&100), "the broker's socket has it");
+
+    // The sink now accepts no events, so a second request to return them causes no reset.
+    driver.push((200..300).map(numbered));
+    driver.run_for(Duration::from_millis(500)).await;
+    assert_eq!((driver.in_flight_count(), driver.settled_count()), (0, 100), "nothing is taken");
+    driver.recall_in_flight();
+    driver.run_for(Duration::from_millis(500)).await;
+    assert_eq!(
+        (driver.in_flight_count(), driver.resets),
+        (0, resets + 1),
+        "there was nothing to give back"
+    );
+
+    // After the broker resumes, each key is in order and ends on its newest event.
+    broker.signal("CONT");
+    driver.run_until_settled().await;
+    let records = broker.read_keyed(&topic);
+    for (key, numbers) in deduplicated_numbers_by_key(records.clone()) {
+        assert!(numbers.is_sorted(), "{key}: {numbers:?}");
+        let last =
+            records.iter().rfind(|(record_key, _)| *record_key == key).expect("there are some");
+        assert_eq!(last.1, format!("{}|", numbers[numbers.len() - 1]).into_bytes(), "{key}");
+    }
+    driver.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn returned_events_are_redelivered_in_order_to_a_healthy_broker() {
+    let broker = Broker::shared();
+    let topic = broker.create_topic(1, &[]).await;
+    let mut driver = setup::start(&broker, &[&topic]).await;
+    driver.push((0..50).map(|number| event(&topic, "k", vec![number])));
+    driver.recall_in_flight();
+    driver.push((50..100).map(|number| event(&topic, "k", vec![number])));
+    driver.run_until_settled().await;
+    assert_eq!(deduplicated_first_bytes(&broker, &topic), Vec::from_iter(0..100));
+    driver.stop().await;
+}
