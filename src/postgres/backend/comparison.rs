@@ -55,6 +55,11 @@ impl UncomparedTables {
     ) -> Result<Self, Failure> {
         let mut uncompared = Self::default();
         let tables_with_parked_events = owner.holder.tables_with_queues(session).await?;
+        if !tables_with_parked_events.is_empty() {
+            // A comparison has a short lock timeout, and would blame its table for a lock on the relay's row.
+            owner.holder.wait_for_unlocked_row(session).await?;
+        }
+
         let is_dry_run = false;
         for table in
             catalog.tables.values().filter(|it| tables_with_parked_events.contains(&it.name))
@@ -76,8 +81,8 @@ impl UncomparedTables {
                     uncompared.failures.insert(table.name.clone(), failure);
                 }
                 Err(failure) => return Err(failure),
-                Ok(Some(digests)) => {
-                    uncompared.kept_copies.insert(table.oid, digests);
+                Ok(Some(copies)) => {
+                    uncompared.kept_copies.insert(table.oid, copies);
                 }
                 Ok(None) => {}
             }

@@ -85,14 +85,17 @@ impl Postgres {
         // attempt reports the cause, such as a reshard.
         let state_changed =
             || Failure::transient("the relay state changed while the session started");
+        // The lease comes first, so that an instance which has lost the race does not keep the winner's row locked.
+        if lease::other_holder(session, slot).await?.is_some() {
+            return Err(state_changed());
+        }
         let view =
             RelayView::read(session, source).await?.filter(|it| !it.state.is_pending_shard());
         let mut view = view.ok_or_else(state_changed)?;
         // Pin all tables if the state comes from an earlier release that did not stop cleanly.
         view.pin_after_unclean_legacy_stop();
-        let is_free = (action == SessionAction::Poll
-            || is_slot_available(session, &view, walsender).await?)
-            && lease::other_holder(session, slot).await?.is_none();
+        let is_free =
+            action == SessionAction::Poll || is_slot_available(session, &view, walsender).await?;
         // The state is not trusted if it was restored from a dump.
         if !is_free || !view.stored.is_trusted || plan_next_session(source, &mut view) != action {
             return Err(state_changed());

@@ -7,7 +7,7 @@ use tokio_postgres::types::ToSql;
 
 use super::text::TextEncoding;
 use crate::outbox::Place;
-use crate::postgres::client::{SqlSession, functions};
+use crate::postgres::client::{Limits, SqlSession, functions};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::table::ServerRun;
 use crate::primitives::advice::INIT;
@@ -78,6 +78,13 @@ impl EpochHolder {
     /// Like [`Self::has_epoch_sql`], but the condition also keeps others from raising the epoch until the transaction ends.
     pub fn lock_epoch_sql(&self) -> String {
         format!("EXISTS ({} FOR SHARE)", self.select_owned_row_sql())
+    }
+
+    /// Waits until no other transaction has locked the relay's row, as an instance does while it tries to take over.
+    pub async fn wait_for_unlocked_row(&self, session: &SqlSession) -> Result<(), Failure> {
+        // Locking a row assigns a transaction ID, so the commit must not wait for a synchronous standby.
+        let sql = format!("SET LOCAL synchronous_commit = local; SELECT {}", self.lock_epoch_sql());
+        session.execute("waiting for the row in `pgoutbox.relay`", Limits::INHERITED, &sql).await
     }
 
     fn select_owned_row_sql(&self) -> String {

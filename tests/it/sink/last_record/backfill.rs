@@ -164,3 +164,33 @@ async fn a_parked_row_is_backfilled_again_after_an_earlier_row_of_its_key() {
     fixture.assert_exit_and_output(0, "parked retry --all", "");
     assert_eq!(fixture.delivery_history().await, [1, 2, 3, 1, 2]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_instance_that_loses_a_takeover_does_not_suspend_the_parked_events() {
+    let fixture = Fixture::on_private_server("table", ADD_XID_COLUMN, None).await;
+    fixture.respond_by_event_number(|_| 422);
+    let mut relay = Relay::streaming(&fixture.outbox.settings).await;
+    fixture.insert_events([1]).await;
+    fixture.wait_for_row("SELECT 1 FROM pgoutbox.parked").await;
+    relay.terminate().await;
+
+    // The first lock only lines up the relay, and behind it a rival that plays a slow second instance.
+    let lock_relay_row =
+        "BEGIN; SELECT FROM pgoutbox.relay WHERE slot NOT LIKE '%/%' FOR NO KEY UPDATE";
+    let waiters = "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
+    let first = fixture.outbox.database.connect().await;
+    let rival = fixture.outbox.database.connect().await;
+    first.run(lock_relay_row).await;
+    let mut relay = fixture.start_relay();
+    fixture.wait_for_row(waiters).await;
+    tokio::join!(rival.run(lock_relay_row), async {
+        fixture.wait_for_row(&format!("{waiters} HAVING count(*) >= 2")).await;
+        first.run("COMMIT").await;
+    });
+
+    // The rival keeps the row for longer than a table scan would wait for a lock.
+    fixture.wait_for_row(&format!("{waiters} AND query_start < now() - interval '1s'")).await;
+    rival.run("COMMIT").await;
+    relay.wait_state("streaming").await;
+    assert!(!relay.log().contains("cannot compare parked events"), "{}", relay.log());
+}
