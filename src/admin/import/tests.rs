@@ -294,3 +294,20 @@ fn no_option_of_debezium_is_unknown() {
             .ends_with("# - slot.naem: unknown\n")
     );
 }
+
+#[test]
+fn unlimited_retention_of_new_topics_is_imported() {
+    let connector = connector_json(&[
+        ("topic.creation.default.partitions", "-1"),
+        ("topic.creation.default.replication.factor", "-1"),
+        ("topic.creation.default.retention.ms", "-1"),
+    ]);
+    let yaml = import_text(&connector, None).unwrap().yaml;
+    let config = Config::parse(&yaml, None, &dummy_env).unwrap();
+    let Some((_, SinkConfig::Kafka(kafka))) = config.sinks.first() else { panic!("{yaml}") };
+
+    let topics = kafka.create_topics.as_ref().unwrap();
+    assert_eq!(topics.partitions, None);
+    assert_eq!(topics.replication_factor, None);
+    assert_eq!(topics.config.get("retention.ms").unwrap(), "-1");
+}
