@@ -132,7 +132,7 @@ fn create_topics(connector: &DebeziumConnector) -> Option<Mapping> {
             translate_value(&setting.value, &variable_for("KAFKA_TOPIC", name));
         match name {
             // For `partitions` and `replication.factor`, -1 selects the default of the broker.
-            _ if setting.value == "-1" => {}
+            "partitions" | "replication.factor" if setting.value == "-1" => {}
             "include" | "exclude" => {}
             "partitions" => topics.set_with_comments(notes, "partitions", text),
             "replication.factor" => topics.set_with_comments(notes, "replication_factor", text),
