@@ -311,3 +311,14 @@ fn unlimited_retention_of_new_topics_is_imported() {
     assert_eq!(topics.replication_factor, None);
     assert_eq!(topics.config.get("retention.ms").unwrap(), "-1");
 }
+
+#[test]
+fn sslmode_allow_omits_the_root_certificate_in_either_case() {
+    for mode in ["allow", "ALLOW"] {
+        let connector =
+            connector_json(&[("database.sslmode", mode), ("database.sslrootcert", "/ca.pem")]);
+        let yaml = import_text(&connector, None).unwrap().yaml;
+        assert_contains(&yaml, "sslmode=allow");
+        assert!(!yaml.contains("&sslrootcert="), "{yaml}");
+    }
+}
