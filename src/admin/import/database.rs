@@ -79,7 +79,8 @@ fn parameters(connector: &DebeziumConnector) -> Vec<(&'static str, ImportedValue
     for (jdbc_name, libpq_name) in PARAMETERS {
         let Some(setting) = get(jdbc_name) else { continue };
         // The JDBC driver ignores the root certificate with `prefer` and `allow`, whereas libpq would verify the server.
-        if jdbc_name == "sslrootcert" && mode.is_none_or(|mode| mode == "allow") {
+        if jdbc_name == "sslrootcert" && mode.is_none_or(|mode| mode.eq_ignore_ascii_case("allow"))
+        {
             continue;
         }
         // libpq's variables have no underscore after the prefix, as in `PGSSLCERT`.
