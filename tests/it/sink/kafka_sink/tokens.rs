@@ -6,6 +6,7 @@ use pgoutbox::internals::config::{
     KafkaConfig, KafkaTokens, OidcClient, Secret, SecretCommand, TlsFiles, TokenSource,
 };
 use pgoutbox::internals::failure::FailureClass;
+use pgoutbox::internals::sink::kafka::log::{TopicLogs, WantedHeaders};
 use serde_json::json;
 
 use super::broker::Broker;
@@ -63,6 +64,13 @@ async fn tokens_authenticate_the_sink_and_are_renewed_while_it_is_idle() {
     driver.run_until_settled().await;
     assert_eq!((broker.read(&topic).len(), driver.resets), (2, 0));
     driver.stop().await;
+
+    // The reader behind `verify` and `trace` authenticates with tokens too.
+    let logs = TopicLogs::connect(&oidc_config("hush hush"), "reader").await.unwrap();
+    let spans = logs.spans(&topic, /* since */ None).await.unwrap();
+    let headers = WantedHeaders { ids: vec![], extra: vec![] };
+    let records = logs.read(&topic, &spans, &headers).recv().await.unwrap().unwrap();
+    assert_eq!(records.len(), 2);
 
     for (config, expected) in [
         (command_config("echo hush; exit 3"), "`token_command` failed with exit code 3"),
