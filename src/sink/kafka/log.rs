@@ -6,6 +6,7 @@
 mod sample;
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rdkafka::config::{ClientConfig, FromClientConfigAndContext};
@@ -21,6 +22,7 @@ pub use self::sample::{SampleRange, WholeRecord};
 use super::admin::QuietContext;
 use super::cluster::{ErrorContext, run_blocking};
 use super::identity::ClusterIdentity;
+use super::login::LoginRenewal;
 use super::{error, partition, properties};
 use crate::config::KafkaConfig;
 use crate::primitives::failure::Failure;
@@ -43,6 +45,8 @@ impl ConsumerContext for QuietContext {}
 #[derive(Clone, Debug)]
 pub struct TopicLogs {
     properties: ClientConfig,
+    /// Supplies the login tokens, if the sink uses them.
+    login: Option<Arc<LoginRenewal>>,
     error_context: ErrorContext,
     cluster: Option<ClusterIdentity>,
     /// How many partitions each topic has.
@@ -89,7 +93,7 @@ impl TopicLogs {
     ///
     /// # Errors
     ///
-    /// Fails if a property is invalid, or no broker answers.
+    /// Fails if a property is invalid, no login token can be obtained, or no broker answers.
     pub async fn connect(config: &KafkaConfig, client_id: &str) -> Result<Self, Failure> {
         let forbid_auto_creation = true;
         let mut properties = properties::client(config, client_id, forbid_auto_creation);
@@ -105,8 +109,9 @@ impl TopicLogs {
             .set("queued.max.messages.kbytes", "16384");
 
         let error_context = ErrorContext::of(config);
+        let login = start_token_renewal(config, client_id).await?;
         run_blocking(move || {
-            let client = consumer(&properties)?;
+            let client = consumer(&properties, login.as_deref())?;
             let metadata = client.fetch_metadata(None, REQUEST_TIMEOUT);
             let metadata = metadata.map_err(|error| no_response(&error_context, &error))?;
             let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
@@ -116,7 +121,7 @@ impl TopicLogs {
             // The metadata response has already supplied the ID, so there is no need to wait.
             let cluster_id = client.client().fetch_cluster_id(Duration::ZERO);
             let cluster = cluster_id.map(|id| ClusterIdentity::new(id, &error_context.brokers));
-            Ok(Self { properties, error_context, cluster, partitions })
+            Ok(Self { properties, login, error_context, cluster, partitions })
         })
         .await
     }
@@ -151,7 +156,7 @@ impl TopicLogs {
         let this = self.clone();
         let topic = topic.to_owned();
         run_blocking(move || {
-            let client = consumer(&this.properties)?;
+            let client = consumer(&this.properties, this.login.as_deref())?;
             let spans = this.fetch_spans(&client, &topic, since);
             spans.map_err(|error| this.unreadable(&topic, error::code(&error)))
         })
@@ -214,7 +219,8 @@ impl TopicLogs {
         send_batch: impl Fn(Vec<TopicRecord>) -> bool,
     ) -> Result<(), Failure> {
         let mut batch = Vec::new();
-        self.each_message(&consumer(&self.properties)?, topic, spans, |message| {
+        let client = consumer(&self.properties, self.login.as_deref())?;
+        self.each_message(&client, topic, spans, |message| {
             batch.push(TopicRecord::of(message, headers));
             if batch.len() < MAX_BATCH_RECORDS {
                 return true;
@@ -249,7 +255,15 @@ impl TopicLogs {
         client.assign(&assignment).map_err(|error| failed(&error))?;
 
         let mut last_progress = Instant::now();
+        let mut logins = self.login.as_deref().map(LoginRenewal::subscribe);
         while !unfinished.is_empty() {
+            // A long read can outlast a token.
+            if let Some(logins) = &mut logins
+                && logins.has_changed().unwrap_or(false)
+            {
+                logins.borrow_and_update().apply_to(client.client());
+            }
+
             let (partition, is_finished) = match client.poll(Duration::from_millis(200)) {
                 Some(Ok(message)) => {
                     let partition = message.partition().cast_unsigned();
@@ -343,9 +357,34 @@ fn first_offsets(
     Ok(spans.iter().map(first_offset).collect())
 }
 
-fn consumer(properties: &ClientConfig) -> Result<BaseConsumer<QuietContext>, Failure> {
-    BaseConsumer::from_config_and_context(properties, QuietContext)
-        .map_err(|error| error::client_creation_failed(&error))
+/// Starts to renew login tokens, and waits for the first. Returns `None` if the sink does not use tokens.
+async fn start_token_renewal(
+    config: &KafkaConfig,
+    client_id: &str,
+) -> Result<Option<Arc<LoginRenewal>>, Failure> {
+    if config.tokens.is_none() {
+        return Ok(None);
+    }
+    let Some(renewal) = LoginRenewal::start(config, client_id) else { return Ok(None) };
+    // The first update is either a token or the failure to obtain one.
+    renewal.subscribe().changed().await.ok();
+    match renewal.failure() {
+        Some(failure) => Err(failure),
+        None => Ok(Some(Arc::new(renewal))),
+    }
+}
+
+fn consumer(
+    properties: &ClientConfig,
+    login: Option<&LoginRenewal>,
+) -> Result<BaseConsumer<QuietContext>, Failure> {
+    let client: BaseConsumer<QuietContext> =
+        BaseConsumer::from_config_and_context(properties, QuietContext)
+            .map_err(|error| error::client_creation_failed(&error))?;
+    if let Some(login) = login {
+        login.subscribe().borrow().apply_to(client.client());
+    }
+    Ok(client)
 }
 
 fn no_response(error_context: &ErrorContext, error: &KafkaError) -> Failure {

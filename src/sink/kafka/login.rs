@@ -38,6 +38,7 @@ enum Login {
 }
 
 /// A handle to the task that keeps a sink's credentials up to date. Dropping it ends the task.
+#[derive(Debug)]
 pub(super) struct LoginRenewal {
     newest: watch::Receiver<LatestLogin>,
     task: AbortHandle,

@@ -58,7 +58,7 @@ impl TopicLogs {
                 // A client that has failed is replaced, since it may have queued more errors.
                 let client = match reusable_client.take() {
                     Some(client) => Ok(client),
-                    None => consumer(&this.properties),
+                    None => consumer(&this.properties, this.login.as_deref()),
                 };
                 let read = client.and_then(|client| {
                     this.sample_topic(&client, &topic, range, |records| send(Ok(records)))?;
@@ -98,7 +98,8 @@ impl TopicLogs {
         let span = PartitionSpan { start: offset, end: offset + 1, ..span };
         run_blocking(move || {
             let mut found = None;
-            this.each_message(&consumer(&this.properties)?, &topic, &[span], |message| {
+            let client = consumer(&this.properties, this.login.as_deref())?;
+            this.each_message(&client, &topic, &[span], |message| {
                 found = Some(WholeRecord::of(message));
                 // Stop after the first message.
                 false
