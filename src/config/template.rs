@@ -240,3 +240,22 @@ pub(crate) fn is_legal_topic_name(name: &[u8]) -> bool {
 fn is_topic_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-')
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_topic_may_contain_the_commit_time_only_as_a_number() {
+        for (placeholder, is_legal) in [
+            ("@commit_time|epoch_ms", true),
+            ("@commit_time|epoch_us|text", true),
+            ("@commit_time|lower", false),
+            ("@lsn|epoch_ms", false),
+        ] {
+            let parts = vec![parse_placeholder(placeholder).unwrap()];
+            let template = TemplateText { parts, ..TemplateText::default() };
+            assert_eq!(template.check_topic().is_ok(), is_legal, "{placeholder}");
+        }
+    }
+}
