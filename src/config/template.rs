@@ -174,14 +174,15 @@ impl TemplateText {
     pub(super) fn check_topic(&self) -> Result<(), ConfigError> {
         let illegal_char =
             |text: &str| text.chars().find(|c| !is_topic_char(*c)).map(|c| format!("{c:?}"));
+        let yields_number = |filter: &Filter| matches!(filter, Filter::EpochMs | Filter::EpochUs);
 
         // A regex replacement may remove illegal characters, so only its own literal text is checked, below.
         let parts = if self.rename.is_some() { &[][..] } else { &*self.parts };
         let illegal = parts.iter().find_map(|part| match part {
             TemplatePart::Literal(text) => illegal_char(text),
-            TemplatePart::Placeholder(name, _) => match name.as_str() {
+            TemplatePart::Placeholder(name, filters) => match name.as_str() {
                 "@lsn" => Some("`${@lsn}`, which expands to text with `/`".to_owned()),
-                "@commit_time" => {
+                "@commit_time" if !filters.iter().any(yields_number) => {
                     Some("`${@commit_time}`, which expands to text with `:`".to_owned())
                 }
                 _ => None,
