@@ -411,9 +411,9 @@ fn the_lag_alert_names_the_wait_for_a_database_standby() {
         streaming_relay(),
         SlotReport { walsender: Some(walsender), ..monitor_report() },
     );
-    assert!(
-        readings.explain(M::SlotLagSeconds).fix.unwrap().contains("synchronized_standby_slots")
-    );
+    let fix = readings.explain(M::SlotLagSeconds).fix.unwrap();
+    assert!(fix.contains("synchronized_standby_slots"), "{fix}");
+    assert!(fix.contains("keep their slots"), "{fix}");
 }
 
 #[test]
