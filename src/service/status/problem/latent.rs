@@ -52,9 +52,10 @@ pub(super) fn awaited_standby(monitor: &SlotReport) -> Option<Problem> {
     let cause = format!(
         "walsender {pid} is waiting ({STANDBY_WAIT}) for a standby in `synchronized_standby_slots`"
     );
-    // The fix empties the setting, and is worded for the managed service that hosts the server, if any.
+    // The monitor does not know which slots are listed, so the statement suits only a single standby.
     let remaining_slots = "";
-    let fix = stop_waiting_for_standby(remaining_slots).render(monitor.managed.as_ref());
+    let steps = stop_waiting_for_standby(remaining_slots).render(monitor.managed.as_ref());
+    let fix = format!("{steps}; if other standbys are listed, keep their slots in the new value");
     Some(latent_problem(cause, fix))
 }
 
