@@ -230,7 +230,10 @@ async fn run_until_stop_or_reload(
                     stop_requested.send_replace(true);
                 }
                 ControlRequest::Reload if *stop_requested.borrow() => {}
-                ControlRequest::Reload => pending_reload = Some(start_reload()),
+                ControlRequest::Reload => {
+                    discard_reload(&mut pending_reload);
+                    pending_reload = Some(start_reload());
+                }
             },
             () = wait_for_file_change(&config.watched_files, file_check_delay), if may_reload && !config.watched_files.is_empty() => {
                 file_check_delay = RELOAD_RETRY_INTERVAL;
@@ -302,6 +305,11 @@ fn addresses_overlap(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port() && (one.ip() == other.ip() || has_wildcard)
 }
 
+/// Discards the pending reload, if there is one.
+fn discard_reload(pending_reload: &mut Option<JoinHandle<Result<PreparedRelay, Failure>>>) {
+    *pending_reload = None;
+}
+
 /// Waits for the result of [`prepare_reload`], or forever if no reload is pending.
 async fn wait_until_prepared(
     pending_reload: &mut Option<JoinHandle<Result<PreparedRelay, Failure>>>,
@@ -327,5 +335,23 @@ async fn wait_for_file_change(files: &[WatchedFile], mut delay: Duration) {
             return;
         }
         delay = FILE_CHECK_INTERVAL;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_discarded_reload_releases_its_resources() {
+        let (resource, released) = tokio::sync::oneshot::channel::<()>();
+        let task = tokio::spawn(async move {
+            let _resource = resource;
+            std::future::pending::<Result<PreparedRelay, Failure>>().await
+        });
+
+        discard_reload(&mut Some(task));
+        let outcome = tokio::time::timeout(Duration::from_secs(5), released).await;
+        assert!(outcome.is_ok(), "the reload is still running");
     }
 }
