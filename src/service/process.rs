@@ -305,9 +305,11 @@ fn addresses_overlap(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port() && (one.ip() == other.ip() || has_wildcard)
 }
 
-/// Discards the pending reload, if there is one.
+/// Aborts the pending reload, if there is one. Otherwise, it could bind the HTTP address that the next reload needs.
 fn discard_reload(pending_reload: &mut Option<JoinHandle<Result<PreparedRelay, Failure>>>) {
-    *pending_reload = None;
+    if let Some(task) = pending_reload.take() {
+        task.abort();
+    }
 }
 
 /// Waits for the result of [`prepare_reload`], or forever if no reload is pending.
