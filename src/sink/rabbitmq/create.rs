@@ -146,9 +146,14 @@ impl BrokerConnection {
             let created = self.create(config, exchange, queue, is_dry_run).await;
             missing.extend(created.map_err(|failure| (Some(name.to_owned()), failure))?);
         }
-        missing.dedup();
+        remove_duplicates(&mut missing);
         Ok(missing)
     }
+}
+
+/// Keeps the first mention of each object. A dry run finds a missing queue once for every exchange that it is bound to.
+fn remove_duplicates(objects: &mut Vec<String>) {
+    objects.dedup();
 }
 
 impl Declarer<'_> {
@@ -253,5 +258,18 @@ impl AmqpErrorContext {
             "`{}` (or use patterns that match only these exchanges and queues)",
             self.set_permissions_command(".*", ".*", ".*")
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_queue_of_several_exchanges_is_listed_once() {
+        let mut missing =
+            ["exchange a", "queue q", "exchange b", "queue q"].map(String::from).to_vec();
+        remove_duplicates(&mut missing);
+        assert_eq!(missing, ["exchange a", "queue q", "exchange b"]);
     }
 }
