@@ -153,7 +153,8 @@ impl BrokerConnection {
 
 /// Keeps the first mention of each object. A dry run finds a missing queue once for every exchange that it is bound to.
 fn remove_duplicates(objects: &mut Vec<String>) {
-    objects.dedup();
+    let mut seen = HashSet::new();
+    objects.retain(|object| seen.insert(object.clone()));
 }
 
 impl Declarer<'_> {
