@@ -104,6 +104,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_doubled_quote_is_part_of_a_quoted_name() {
+        assert_eq!(parse_identifier_list(r#""a""b", "", "c"",d""#), ["a\"b", "c\",d"]);
+    }
+
+    #[test]
     fn only_releases_with_the_invalidation_fixes_can_stream() {
         assert!(
             [150_014, 160_010, 170_006, 180_000].into_iter().all(can_stream_large_transactions)
