@@ -81,13 +81,15 @@ pub(in crate::postgres) fn standby_names(setting: &str) -> Vec<String> {
     parse_identifier_list(names)
 }
 
-/// Splits a comma-separated list of identifiers, and removes all double quotes. A comma within quotes is part of a name.
+/// Splits a comma-separated list of identifiers, and unquotes them. Within quotes, a comma is literal and `""` is one quote.
 pub(in crate::postgres) fn parse_identifier_list(text: &str) -> Vec<String> {
     let mut names = vec![String::new()];
     let mut quoted = false;
-    for char in text.chars() {
+    let mut chars = text.chars().peekable();
+    while let Some(char) = chars.next() {
+        let is_escaped_quote = quoted && char == '"' && chars.next_if_eq(&'"').is_some();
         match char {
-            '"' => quoted = !quoted,
+            '"' if !is_escaped_quote => quoted = !quoted,
             ',' if !quoted => names.push(String::new()),
             char => {
                 if let Some(name) = names.last_mut() {
