@@ -1,6 +1,8 @@
 //! Tests the monitor's forecast, `seconds_to_exhaustion`, of when a stalled slot will exceed `max_slot_wal_keep_size`.
 
 use serde_json::Value;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 use tokio::task::JoinHandle;
 use tokio::time::interval;
 
@@ -17,7 +19,7 @@ const SAMPLE_INTERVAL: &str = "500ms";
 /// One sample of the slot monitor.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
-    /// When the relay took the sample, in seconds since noon UTC.
+    /// When the relay took the sample, in seconds since the Unix epoch.
     time_seconds: f64,
     /// The predicted time until the limit is reached, or `None` if the monitor has no forecast.
     forecast_seconds: Option<f64>,
@@ -124,7 +126,7 @@ impl StalledSlot {
             .wait_for_report("the next look", |report| sampled_at(report) != sampled_at(&last))
             .await;
         Sample {
-            time_seconds: seconds_since_noon(next["looked_at"].as_str().unwrap()),
+            time_seconds: unix_seconds(next["looked_at"].as_str().unwrap()),
             forecast_seconds: next["seconds_to_exhaustion"].as_f64(),
             safe_wal_bytes: next["slot"]["safe_wal_size"].as_f64().unwrap(),
             lag_seconds: next["lag_seconds"].as_f64(),
@@ -132,11 +134,8 @@ impl StalledSlot {
     }
 }
 
-/// Converts a time such as `2026-12-17T10:08:08.331309Z` to the seconds since the previous noon, ignoring the date.
-fn seconds_since_noon(time: &str) -> f64 {
-    const SECONDS_PER_DAY: f64 = 86_400.0;
-    let clock = time.split_once('T').unwrap().1.trim_end_matches('Z');
-    let since_midnight =
-        clock.split(':').fold(0.0, |sum, part| 60.0 * sum + part.parse::<f64>().unwrap());
-    (since_midnight + SECONDS_PER_DAY / 2.0) % SECONDS_PER_DAY
+/// Converts a time such as `2026-12-17T10:08:08.331309Z` to the seconds since the Unix epoch.
+fn unix_seconds(text: &str) -> f64 {
+    let time = OffsetDateTime::parse(text, &Rfc3339).unwrap();
+    (time - OffsetDateTime::UNIX_EPOCH).as_seconds_f64()
 }
