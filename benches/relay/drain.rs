@@ -2,6 +2,8 @@
 //! benchmarks `null/…`, `null-unix/…` and `kafka/…`, and several others reuse [`run_relay`] and [`relay_settings`].
 //!
 //! A [`Workload`] is a table of rows and a slot that precedes them. Each run reads its own copy of that slot.
+//! [`Bench`] has the shared servers and parameters. [`Runs`] has the results for each *build* of the relay: the current
+//! one and, if the variable `BENCH_OLD` names it, an older one.
 
 use std::process::Stdio;
 use std::time::Instant;
@@ -94,7 +96,7 @@ async fn compare_with_recvlogical(
         bench,
         report,
         &name(reference_name),
-        None,
+        /* reference */ None,
         &reference,
         &["reader", "walsender"],
     );
@@ -122,7 +124,7 @@ async fn compare_with_recvlogical(
 }
 
 /// Reports the median rate of `runs`, and their CPU time per million rows. `cpu_labels` has the names under which to
-/// report the reader, PostgreSQL and, optionally, the broker.
+/// report the reader, PostgreSQL and, optionally, the broker. `reference` is a rate to compare with, in rows per second.
 pub(crate) fn report_rate_and_cpu(
     bench: &Bench,
     report: &mut Report,

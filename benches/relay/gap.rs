@@ -1,5 +1,7 @@
 //! Measures how long a relay with two instances takes to backfill the gap after a lost slot, in a large table that has no
 //! index on its order column. The reference is one sequential scan plus the delivery of the same rows from the slot.
+//!
+//! Each *build* is measured: the current one and, if the variable `BENCH_OLD` names it, an older one.
 
 use std::time::Instant;
 
@@ -40,22 +42,22 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
 
     let mut scans = Vec::new();
     let mut deliveries = Vec::new();
-    let mut repairs = Runs::empty();
+    let mut backfills = Runs::empty();
     for _ in 0..bench.runs {
         deliveries.push(run(bench, &settings, gap_rows, RowSource::Slot).await.seconds);
-        repairs
+        backfills
             .measure_each_build(&settings, async |build| {
                 run(bench, build, gap_rows, RowSource::Table).await
             })
             .await;
-        scans.push(repairs.current_build.last().unwrap().scan_seconds);
+        scans.push(backfills.current_build.last().unwrap().scan_seconds);
     }
 
     let scan = median(scans);
     let delivery = median(deliveries);
     report.record_absolute("gap/scan", scan, "s");
     report.record_absolute("gap/delivery", delivery, "s");
-    report.record_median("gap/repair", "s", Some(scan + delivery), &repairs, |run| run.seconds);
+    report.record_median("gap/repair", "s", Some(scan + delivery), &backfills, |run| run.seconds);
 }
 
 struct Run {

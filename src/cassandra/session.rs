@@ -13,6 +13,9 @@
 //!
 //! Each batch is a numbered *page*, and an event's place is its page number and its index in the page. So late and resent
 //! rows are simply later events, and the core sees one ordered stream.
+//!
+//! The relay reads as a consumer *group*. A *sweep* reads a past period again, and the *sent log* has the records of what
+//! was sent, by which a sweep recognizes a late row.
 
 mod ledger;
 mod feed;
@@ -97,7 +100,8 @@ impl CassandraSource {
         let outbox = &connected.outbox;
         let relay_state = connected.own_state();
         let (sender, batches) = mpsc::channel(MAX_QUEUED_BATCHES);
-        let (confirmed, confirmations) = watch::channel(Position::new(progress.position, 0));
+        let (confirmed, confirmations) =
+            watch::channel(Position::new(progress.position, /* sequence */ 0));
         let (failed, failure) = oneshot::channel();
 
         let ledger = Ledger::new_shared(&progress);
@@ -110,6 +114,7 @@ impl CassandraSource {
             outbox.config.lease,
         );
 
+        // The feed is the reader's output: it sends pages to the relay, and queues their progress in the ledger.
         let feed = Feed {
             outbox: Arc::clone(outbox),
             window: context.window.clone(),
@@ -118,6 +123,7 @@ impl CassandraSource {
             progress,
             abandoned,
         };
+        // `Redirect` serves a resend to another destination.
         let resender = Resender::new(Redirect::new(context.config, orders));
         let reader = Reader::new(feed, context, relay_state, sent_log, starts, resender);
 

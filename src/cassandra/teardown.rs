@@ -2,6 +2,10 @@
 //!
 //! The group's offsets stay in the application's lock table, from which any consumer can resume. Such a consumer would miss
 //! the parked events, and the *late* rows that were inserted behind the cursor and that no *sweep* has found yet.
+//!
+//! The *registry* lists the groups. Each shard keeps its state in a [`StatePartition`], including its *lease* (the
+//! exclusive right to read) and a *cursor* per topic (how far it has read). A sweep reads a past period again, and compares it
+//! with the *sent log* of delivered rows.
 
 use std::sync::Arc;
 
@@ -96,6 +100,7 @@ impl Teardown {
 
     /// Records how far the group has swept, and then deletes its state. This can be repeated after an interruption.
     pub async fn execute(&self) -> Result<(), Failure> {
+        // The handover record lets a later relay of this group resume the sweeps.
         for topic in self.group.topics.keys() {
             Handover::record_swept_offsets(&self.client, &self.config, &self.group, topic).await?;
         }
@@ -124,6 +129,7 @@ impl Teardown {
         let mut late = 0;
         for (name, start) in &self.group.topics {
             let Some(topic) = progress.topics.get(name) else { continue };
+            // A partition's floor is the offset up to which its rows were consumed or skipped before the group started.
             let partitions = start.partition_floors(
                 (0..self.config.partitions).filter(|it| shard.owns_partition(*it)),
             );

@@ -89,6 +89,7 @@ pub(super) struct DiscoveredSetup {
     dbname: String,
     /// The database as `host:port/dbname`, for messages.
     database_address: String,
+    /// The server's version, `wal_level` and TLS state.
     server: FoundServer,
     /// Why the WAL cannot be read, or `None` if it can.
     wal_failure: Option<Failure>,
@@ -120,6 +121,7 @@ impl DirectArgs {
 
 impl DiscoveredSetup {
     /// Connects to the database at `url`, and discovers its capabilities and its outbox table. This changes nothing.
+    /// `creates_table` is the option `--create-table`.
     pub(super) async fn discover(
         options: DirectArgs,
         url: &Secret,
@@ -149,7 +151,7 @@ impl DiscoveredSetup {
             }
         };
 
-        let mut direct = Self {
+        let mut setup = Self {
             server: catalog.server().await?,
             default_slot: slot,
             existing_relay,
@@ -165,8 +167,8 @@ impl DiscoveredSetup {
             layout: TableLayout::Missing,
             payload_warning: None,
         };
-        direct.find_table(&catalog, creates_table).await?;
-        Ok(direct)
+        setup.find_table(&catalog, creates_table).await?;
+        Ok(setup)
     }
 
     /// Decides how the trial reads. On a terminal, this asks for consent to create a table or to use a guessed mapping.

@@ -78,19 +78,21 @@ impl DropArgs {
     async fn drop_relay(self, config: &Config) -> Result<(), Failure> {
         let Self { url, slot, force, dry_run, yes, config: config_args, trial: _ } = self;
         let options = DropOptions { url, slot, force, trial: None };
+        let skip_countdown = yes || dry_run;
         match &config.source {
             SourceConfig::Postgres(source) => {
                 config_args.reject_shard_option("drop")?;
                 let config = config.for_postgres(source);
-                warn_of_other_server(&config, options.url.as_ref(), yes || dry_run).await;
+                warn_of_other_server(&config, options.url.as_ref(), skip_countdown).await;
                 apply_and_print(&drop::plan(&config, options).await?, dry_run).await
             }
             #[cfg(feature = "cassandra")]
             SourceConfig::Cassandra(source) => {
                 if config_args.shard.is_some() {
                     let warning = "`--shard` has no effect: `drop` removes all shards of the group";
-                    super::prompt::warn_and_count_down(warning, yes || dry_run);
+                    super::prompt::warn_and_count_down(warning, skip_countdown);
                 }
+                // A group is a Cassandra relay with all its shards.
                 let plan = crate::admin::cassandra::GroupDrop::plan(source, &options).await?;
                 if !dry_run {
                     plan.apply().await?;
@@ -120,6 +122,7 @@ async fn apply_and_print(plan: &DropPlan, dry_run: bool) -> Result<(), Failure> 
 fn print_steps(steps: &[DropStep], dry_run: bool) -> Result<(), Failure> {
     let [drop_verb, stop_verb, keep_verb] =
         if dry_run { ["drop", "stop", "keep"] } else { ["dropped", "stopped", "kept"] };
+    // `DropLocking` is a drop that locks one of the application's tables. The ignored fields are the SQL statements.
     let line = |step: &DropStep| match step {
         DropStep::Drop(object, _)
         | DropStep::DropSlot(object, _)

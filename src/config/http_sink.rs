@@ -60,6 +60,7 @@ pub struct HttpSinkConfig {
 
 /// The rules for this sink's destinations, which are paths below its URL. A request has no message key.
 pub(super) static PATH_RULES: NameRules = NameRules {
+    // This is the YAML key in a route, and the term for a destination in messages.
     word: "path",
     requirement: "at most 2048 URL characters that begin with `/` or `?`, with no segment that is empty, `.` or `..`, \
                   and no `/` or `\\` from a row",
@@ -103,8 +104,9 @@ pub(super) fn parse_http_sink(field: &Field<'_>) -> Result<HttpSinkConfig, Confi
     }
     let parse_keys =
         |field: &Field<'_>| field.one_or_more().iter().map(parse_signing_key).collect();
+    let example_url = "https://example.com/hooks";
     Ok(HttpSinkConfig {
-        endpoint: parse_endpoint_settings(&fields, "https://example.com/hooks")?,
+        endpoint: parse_endpoint_settings(&fields, example_url)?,
         headers: fields.read("headers", parse_headers)?.unwrap_or_default(),
         signing_keys: fields.read("signing_secrets", parse_keys)?.unwrap_or_default(),
         timeout: fields.read_or("timeout", "15s", |field| {

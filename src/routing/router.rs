@@ -1,7 +1,7 @@
 //! Implements the [`Router`], which finds an event's route and builds its message, or explains why that is impossible.
 //!
 //! The core routes every event with it. Checks and commands also ask it which columns the routes need. For each shape, the
-//! router caches a *plan*: the routes and the ordering key, with their column names resolved to indexes.
+//! router *binds* and caches a *plan*: the routes and the ordering key, with their column names resolved to indexes.
 
 mod plans;
 mod locate;
@@ -90,6 +90,7 @@ pub struct Router {
     /// The policy for undeliverable events that have no route.
     unmatched_policy: RejectionPolicy,
     plans: PlanCache,
+    /// The recently rendered destination names.
     name_cache: NameCache,
 }
 
@@ -141,6 +142,7 @@ impl Router {
         match route {
             // A dead letter that is rejected in turn has no further destination, and is kept in the store.
             Some(RouteIndex::DEAD_LETTER) => &RejectionPolicy::DeadLetter(None),
+            // `route.0` is the route's position in the configuration, and `refused` is its setting for rejected events.
             Some(route) => {
                 let route = self.routes.get(usize::from(route.0));
                 route.map_or(&self.unmatched_policy, |route| &route.refused)
@@ -338,8 +340,8 @@ fn route_row(
     on_unmatched: OnUnmatched,
     name_cache: &mut NameCache,
 ) -> Result<RowOutcome<impl FnOnce(OutboxEvent) -> RoutedEvent + use<>>, RoutingError> {
-    // A row that the source has found malformed fails first. Otherwise it could be dropped merely because a value that a
-    // condition needs is unreadable.
+    // The source reports a malformed row in the defect column. Such a row fails first. Otherwise it could be dropped merely
+    // because a value that a condition needs is unreadable.
     if let Some(defect_column) = plan.defect_column {
         row.check_defect(defect_column)?;
     }
@@ -347,6 +349,7 @@ fn route_row(
     // An event that is dropped needs no ID or payload. For any other event, their absence takes precedence over an error in
     // matching, so that error is returned only further down.
     let matched_route = match plan.routes.first_match(row) {
+        // A route without a target has `drop: true`.
         Ok(Some(Route { target: None, index, .. })) => return Ok(RowOutcome::Dropped(*index)),
         Ok(None) if on_unmatched == OnUnmatched::Drop => return Ok(RowOutcome::Unmatched),
         Ok(route) => route.ok_or(RoutingError::NoRoute),

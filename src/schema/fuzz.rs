@@ -21,6 +21,7 @@ pub fn avro(input: &[u8]) {
             .expect("the schema is valid")
     });
     COMPILED.decode(input);
+    // By default, the encoder may skip no JSON member for which the schema lacks a field.
     let no_prefix: &[u8] = &[];
     if let Ok(data) = COMPILED.encode_json(no_prefix, input, OptionalMembers::default()) {
         assert!(COMPILED.decode(&data).is_some());

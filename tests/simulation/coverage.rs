@@ -1,6 +1,8 @@
 //! Counts how many simulated runs (*histories*) reach each interesting situation, such as a duplicate or a full window.
 //!
 //! The simulations assert a minimum for each count, so a generator that no longer reaches a situation fails the test.
+//!
+//! A key *ends on* the event whose record is the last of that key at the destination, which should be its newest event.
 //! This module also counts the events that were exempted from a check.
 
 use std::collections::BTreeMap;
@@ -34,7 +36,7 @@ pub(crate) use situations;
 situations! {
     // A broker stored an event twice, or acknowledged messages out of order.
     Duplicate, ReorderedAck,
-    // An acknowledgment arrived after the relay had taken back the events in flight.
+    // An acknowledgment arrived after the relay had taken the events in flight back from the sink.
     AckAfterGiveBack,
     // A sink got a nack, lost its connection with events in flight, had no room, or was denied a topic.
     Nack, ResetInFlight, SinkFull, DeniedTopic,
@@ -51,7 +53,7 @@ situations! {
     // A key ended on a resent event, or a resend learned of new events that it has to repeat.
     ResendChecked, ResendCaughtUp,
     WindowFull, CrashWithPendingJob, WriteAfterTakeover, CleanStop, Reconnect,
-    // A session lost its source before its receipts were stored.
+    // A session lost its source before its receipts were stored, so they were carried over to the next session.
     CarriedReceipts,
     // Parked events got new routes, or one key had parked events both with and without a route.
     Rerouted, UnroutedAndRouted,

@@ -3,6 +3,8 @@
 //! It starts from a sample of records and looks up their rows, so it needs neither the slot nor the relay's state.
 //! The expected records always come from the relay's router. If a record's row was deleted, a made-up *stand-in row* is
 //! routed instead, and only the encodings and header names are compared.
+//!
+//! A [`Cluster`] is one of the configured Kafka clusters. Its `logs` list and read its topics.
 
 mod report;
 mod tables;
@@ -47,7 +49,9 @@ type ProgressCallback<'a> = &'a mut dyn FnMut(&str, f64);
 
 /// The state of one run of `pgoutbox verify --migration`.
 struct Migration<'a> {
+    /// Finds the row of each record, and compares the record with what the router builds from that row.
     matcher: Matcher<'a>,
+    /// The period, and the number of records per partition, to sample.
     range: SampleRange,
     on_progress: ProgressCallback<'a>,
     report: MigrationReport,
@@ -110,6 +114,7 @@ impl Migration<'_> {
     /// Compares the topics that the configuration sends to. It also searches the cluster's other topics if a route could
     /// produce any topic name, or if no record was found for some route or expected topic.
     async fn compare_cluster(&mut self, cluster: &Cluster<'_>) -> Result<(), Failure> {
+        // These are the topics to which a sample of the outbox rows is routed.
         let topics_of_rows = self.matcher.topics_of_rows(cluster).await?;
         let (configured, others) = cluster.split_topics(&topics_of_rows);
         self.compare_topics(cluster, configured).await?;
@@ -122,6 +127,7 @@ impl Migration<'_> {
 
         let uncompared = self.describe_uncompared(cluster, &topics_of_rows);
         self.report.add_skipped_checks(uncompared);
+        // `with_row` and `without_row` count the compared records whose row was and was not found.
         if !topics_of_rows.is_empty() && self.report.with_row == 0 && self.report.without_row > 0 {
             self.report.add_skipped_check(
                 "the outbox has rows, but none has the ID of a sampled record; check the table's `columns.id`".to_owned(),
@@ -136,6 +142,7 @@ impl Migration<'_> {
         cluster: &Cluster<'_>,
         topics_of_rows: &BTreeSet<String>,
     ) -> Vec<String> {
+        // These are the routes and topics that the configuration would use for the records compared so far.
         let MigrationReport { routes, expected_topics, .. } = &self.report;
         let unused = cluster.routes().filter(|(index, _)| !routes.contains(index));
         let unused = unused.map(|(index, _)| format!("no record was found for `routes[{index}]`"));

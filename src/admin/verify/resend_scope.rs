@@ -1,4 +1,5 @@
 //! Builds the `pgoutbox resend` commands that `pgoutbox verify` suggests for missing, stale or out-of-order events.
+//! An event is *stale* if it is the last record of its key, although the key has a newer event.
 //!
 //! The commands cover every affected event, and as few others as the filters of `resend` allow. A few events are selected
 //! by their IDs. More are selected by creation time and *group*, which is a numbered pair of table and aggregate type.

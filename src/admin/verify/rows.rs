@@ -124,6 +124,8 @@ impl RelayStateSnapshot {
             // state was restored from a dump.
             let predates_relay = match &stored.row.published_from {
                 Some(snapshot) if stored.is_trusted => {
+                    // `horizon` is the progress horizon: a row without a value in a transaction ID column counts as processed if its
+                    // `xmin` precedes it.
                     let progress_at_setup = Progress {
                         horizon: if table.xid_column.is_some() {
                             snapshot.xmin()
@@ -173,6 +175,7 @@ impl ComparedTable {
                 Some((id, _)) => table.has_index(session, &id).await?,
                 None => false,
             };
+            // This expression yields each row's `evidence` of whether it predates the relay's setup.
             let before_setup_sql =
                 setup::before_setup_sql(session, view, &table, receipts.as_deref()).await?;
             let all_sources = receipts.as_deref().unwrap_or_default();
@@ -206,6 +209,8 @@ impl ComparedTable {
             escape_identifier(shape.columns.get(index).map_or("", |column| &column.name))
         };
 
+        // Read the columns that locate an event's record, its creation time, and the time by which receipts tell rows with the
+        // same ID apart.
         let routing_columns = router.location_columns(shape);
         let is_needed = |index: &usize| {
             let column = shape.columns.get(*index);
@@ -365,6 +370,7 @@ async fn receipt_sources(
     config: &Config<PostgresConfig>,
 ) -> Result<Option<Vec<ReceiptSource>>, Failure> {
     let Some(relay_or_set_name) = &config.source.sharding.set_name else { return Ok(None) };
+    // `None` checks the privileges of the SQL session's own database role.
     if !ReceiptAccess::read(session, None).await?.may_read() {
         return Ok(None);
     }

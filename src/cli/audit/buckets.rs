@@ -14,7 +14,7 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
 impl AuditArgs {
-    /// Lists the unread rows, and resends or accepts them on request. Fails if any remain.
+    /// Lists the unread rows, and on request resends them or *accepts* that they are not sent. Fails if any remain.
     pub(super) async fn audit_buckets(
         &self,
         config: &Config,
@@ -27,6 +27,7 @@ impl AuditArgs {
             return Err(Failure::configuration("`--table` needs PostgreSQL"));
         }
 
+        // The audit covers a *group*, which is a relay with all its shards. Its `lines` summarize one bucket each.
         let mut audit = GroupAudit::run(config, source).await?;
         self.show_buckets(&audit)?;
         if self.accept {
@@ -34,6 +35,7 @@ impl AuditArgs {
             Screen::scrolling().show(&[line]).map_err(output_failure)?;
         }
 
+        // `--only` resends just the unread rows, without the later events of their keys.
         let no_id_filter = Vec::new();
         let resend = ResendArgs::for_audit(no_id_filter, self.only, self.url.clone());
         // The size of one request is limited, so it can take several resends to cover all rows.

@@ -2,6 +2,9 @@
 //!
 //! `init --example` prints the YAML with its comments, and a trial parses it. This module also builds the commands that
 //! repeat the user's options in hints. Neither the YAML nor a command contains a password.
+//!
+//! A [`TableLayout`] says whether the table's columns have their default names (`Standard`), have roles that were `Guessed`
+//! from their names, or allow no guess (`Unmapped`). It is `Unknown` if `--table` is a pattern or does not exist yet.
 
 use super::sink::CommandLineSink;
 use super::table::{PROCESSED_AT, TableLayout};

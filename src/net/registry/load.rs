@@ -3,6 +3,8 @@
 //! This happens before the first event is read, so an unavailable registry delays the start instead of failing events.
 //! A route either names one subject, or uses each topic's own subject, `TOPIC-key` or `TOPIC-value`. A subject's
 //! *primary version* is the one that is tried first, and its *fallbacks* are earlier compatible versions.
+//!
+//! A [`VersionSource`] fetches the versions for one schema setting. An Avro setting's `part` is the key or the value.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -67,6 +69,7 @@ pub async fn load(
 }
 
 /// Fetches and compiles the Avro schema with this ID, in order to decode a record that carries the ID.
+/// `id_type` says which of its two kinds of ID an Apicurio registry should look up.
 pub async fn avro_by_id(
     registry: &RegistryConfig,
     id_type: IdType,
@@ -247,7 +250,7 @@ mod tests {
                 lines.get_mut().write_all(response.as_bytes()).await.unwrap();
             }
         });
-        let mut config = Config::parse(&text, None, &|_| None).unwrap();
+        let mut config = Config::parse(&text, /* file */ None, /* env */ &|_| None).unwrap();
         let failure = load(&mut config.routes, LoadPurpose::Relay).await.unwrap_err();
         assert_eq!(failure.class(), FailureClass::Transient);
         assert!(failure.to_string().contains("unexpected response"), "{failure}");

@@ -40,7 +40,8 @@ pub async fn check(
     let source = &config.source;
     let findings = &mut preflight.findings;
     let tables = publication::configured_tables(session, source).await?;
-    let catalog = Catalog::read(session, source, Vec::new()).await?;
+    let extra_table_oids = Vec::new();
+    let catalog = Catalog::read(session, source, extra_table_oids).await?;
 
     let mut columns_needed = Vec::new();
     for (index, table) in tables.iter().enumerate() {
@@ -89,7 +90,8 @@ pub async fn coverage(
     let router = Router::new(config);
     let mut columns_needed = Vec::new();
     let tables = publication::configured_tables(session, &config.source).await?;
-    let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
+    let extra_table_oids = Vec::new();
+    let catalog = Catalog::read(session, &config.source, extra_table_oids).await?;
     for table in &tables {
         let columns = catalog.declared_columns(table);
         columns_needed.push(required_columns(&router, table, columns, PreflightPurpose::Validate)?);

@@ -97,7 +97,9 @@ pub fn script(
     )));
     script.push_str(&comment(&format!("For complete slot metrics: GRANT pg_monitor TO {role};")));
     script.extend(
-        grants(config, &source.tables, settings).into_iter().map(|(grant, _)| grant + ";\n"),
+        grants(config, &source.tables, settings)
+            .into_iter()
+            .map(|(grant, _is_granted_query)| grant + ";\n"),
     );
     script.push_str(&status_column_grants(&source.tables, settings));
     let receipt_tables = schema::script(source, &settings.user);
@@ -147,7 +149,7 @@ fn polling_setup_sql(
     let mut script =
         format!("{}\n-- Privileges for the relay's role.\n", format::CREATE_TABLES_SQL);
     let grants = grants(config, &source.tables, settings);
-    script.extend(grants.into_iter().map(|(grant, _)| grant + ";\n"));
+    script.extend(grants.into_iter().map(|(grant, _is_granted_query)| grant + ";\n"));
     script.push_str(&status_column_grants(&source.tables, settings));
     let receipt_tables = schema::script(source, &settings.user);
     script.push_str(&receipt_tables);
@@ -156,6 +158,7 @@ fn polling_setup_sql(
         script.push_str(&daily_partitions_sql(&source.tables, settings));
     }
 
+    // A polling relay has no slot, but the setting `slot` still names its state row and its triggers.
     let name = literal(source.slot.as_deref().unwrap_or_default());
     script.push_str(&REGISTER_POLLING_RELAY_SQL.replace("$slot$", &name));
     script.push_str(
@@ -215,6 +218,7 @@ pub(super) fn index_name(table: &str) -> String {
 }
 
 /// Returns the SQL that creates the schedule tables, in which events wait until they are due, and grants access to them.
+/// The creation is guarded by a check that no publication with subscribers would include the new table.
 fn schedule_tables_sql(source: &PostgresConfig, settings: &Settings) -> String {
     let tables = ScheduleTable::all(source).into_iter().map(|table| table.for_role(&settings.user));
     tables.map(|table| table.guarded_create_sql(source) + &table.grant_sql()).collect()
@@ -235,7 +239,7 @@ fn status_column_grants(tables: &[TableConfig], settings: &Settings) -> String {
 fn daily_partitions_sql(tables: &[TableConfig], settings: &Settings) -> String {
     let sql_for_table = |table: &TableConfig| {
         let grants = partition_grants(table, settings).into_iter();
-        let grants: String = grants.map(|(grant, _)| grant + ";\n").collect();
+        let grants: String = grants.map(|(grant, _is_granted_query)| grant + ";\n").collect();
         let functions = partition_functions_sql(table);
         let name = qualified(table);
         format!(
@@ -249,11 +253,16 @@ fn daily_partitions_sql(tables: &[TableConfig], settings: &Settings) -> String {
 mod tests {
     use super::*;
 
+    fn parse_config(text: &str) -> (Config<PostgresConfig>, Settings) {
+        let config =
+            Config::parse(text, /* file */ None, /* env */ &|_| None).unwrap().postgres().unwrap();
+        let settings = Settings::parse(config.source.url.expose(), /* password */ None).unwrap();
+        (config, settings)
+    }
     #[test]
     fn the_polling_index_is_created_only_once() {
         let text = "source: {postgres: {url: postgres://relay@db/shop, slot: orders, mode: table}}";
-        let config = Config::parse(text, None, &|_| None).unwrap().postgres().unwrap();
-        let settings = Settings::parse(config.source.url.expose(), None).unwrap();
+        let (config, settings) = parse_config(text);
         let script = script(&config, &settings, &ScriptOptions::default());
         assert!(
             script.contains(r#"CONCURRENTLY IF NOT EXISTS "outbox_xid_seq_idx" ON"#),
@@ -271,8 +280,7 @@ mod tests {
     #[test]
     fn a_timeout_below_one_second_is_rounded_up() {
         let text = "source: {postgres: {url: postgres://relay@db/shop, slot: orders}}";
-        let config = Config::parse(text, None, &|_| None).unwrap().postgres().unwrap();
-        let settings = Settings::parse(config.source.url.expose(), None).unwrap();
+        let (config, settings) = parse_config(text);
         let options =
             ScriptOptions { timeout: Duration::from_millis(500), ..ScriptOptions::default() };
         let script = script(&config, &settings, &options);

@@ -74,10 +74,10 @@ pub struct PollingSetup {
     pub source: PostgresConfig,
     /// Receives the digests of the latest settled events, if a slot may stream them again.
     pub overlap: Option<Arc<Mutex<VecDeque<u64>>>>,
-    /// The tables whose rows could not be compared with their parked events when the session started, each with the
+    /// The tables for which the session could not determine at its start which rows are already parked, each with the
     /// failure. This session must not read them.
     pub uncompared: HashMap<TableName, Failure>,
-    /// Each table's parked events, by table OID, if they were read when the session started.
+    /// Recognizes the rows that are already parked, by table OID, if the parked events were read when the session started.
     pub parked_digests: HashMap<u32, CopyFilter>,
 }
 
@@ -113,6 +113,7 @@ impl TableSource {
         let health = Arc::new(Mutex::new(Health { server_position: start, ..Health::default() }));
         let owned_until = owner.owned_until();
 
+        // The ledger tracks the pages of rows that were sent. The feed bundles it with the poller's channels to the relay.
         let ledger = Ledger::new(owner, start, polling.overlap.clone());
         let feed = Feed {
             ledger,
@@ -186,7 +187,7 @@ impl TableSource {
     /// Stops the poller and ignores its result. The next session resumes from the stored state, so the return value only
     /// tells it whether an unsendable row ended this one.
     pub async fn abandon(self) -> EndedSession {
-        // The field holds the commit LSN of the row. A polled row has none, so zero stands in for it.
+        // `EndedSession::unsendable` holds the row's commit LSN. A polled row has none, so zero stands in for it.
         let unsendable = self.failed_at_unsendable_row.then_some(Lsn::ZERO);
         drop(self.finish().await);
         EndedSession { unsendable, ..EndedSession::default() }

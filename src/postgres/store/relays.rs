@@ -4,6 +4,9 @@
 //! A relay has two rows in `pgoutbox.relay`. The one named after its slot has the `epoch`, which every takeover increments.
 //! The other, `<slot>/state`, has the *registry* in its column `resend`: a JSON document with one *entry* per table.
 //! State is *trusted* if it was written in this database. That from a restored dump is not, and its OIDs mean nothing.
+//!
+//! In a [`StoredState`], `row` is the first row, and `saved_state` is the content of the second. Releases with the older
+//! storage format update only the first, so `current_state` returns the second only if no such release has run since.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -49,6 +52,7 @@ pub fn status_column_conflict(
     filter: Option<&String>,
     status_column: &StatusColumn,
 ) -> Option<Failure> {
+    // An entry's `key` is its shard key, and its `mark` is the status column that it polls.
     let competes = |entry: &TableEntry| {
         let is_sharded = entry.key.is_some() || table.shard_key.is_some();
         let is_disjoint = !is_sharded
@@ -163,9 +167,11 @@ pub async fn plan_removal(
     // `pgoutbox.relay` also has each set's list of incomplete keys, which is deleted with the set's last member.
     let is_orphaned_list =
         if table == "relay" { incomplete::orphaned_lists_sql(&is_own) } else { "false".to_owned() };
+    let own_rows = count(0);
+    let remaining_rows = count(1);
     Ok((
-        count(0),
-        count(1),
+        own_rows,
+        remaining_rows,
         format!("DELETE FROM pgoutbox.{table} WHERE {is_own} OR {is_orphaned_list}"),
     ))
 }
@@ -242,7 +248,7 @@ impl StoredState {
                 .collect();
         }
 
-        // An earlier release wrote the state last, and lists its tables in the relay's first row.
+        // A release with the older storage format ran last, and lists its tables in the row named after the slot.
         let parse_name = |(name, oid): (&str, u32)| {
             let (schema, table) = name.split_once('.')?;
             Some((oid, TableName { schema: schema.to_owned(), table: table.to_owned() }))

@@ -15,6 +15,7 @@ use crate::primitives::timestamp::Timestamp;
 pub struct RelayView {
     /// The state as it is stored in `pgoutbox.relay`.
     pub stored: StoredState,
+    /// The current descriptions of the configured tables, and of those that the stored state lists.
     pub catalog: Catalog,
     /// The `pgoutput` slot with the relay's name in this database, if there is one.
     pub slot: Option<SlotInfo>,
@@ -57,6 +58,7 @@ impl RelayView {
     /// Pins all tables if a release with the older storage format ran last and did not stop cleanly. Its state then cannot show
     /// whether the slot was recreated since. Call this only when taking the relay over, because a running one looks the same.
     pub fn pin_after_unclean_legacy_stop(&mut self) {
+        // `current_state` is `None` if such a release wrote the state last.
         if self.stored.current_state().is_none() && self.stored.row.may_hide_recreated_slot() {
             self.state.pin_all(Repair::Backfill, "an earlier release did not stop cleanly");
         }

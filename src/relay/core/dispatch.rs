@@ -117,6 +117,7 @@ impl Dispatch {
     }
 
     /// Tells the sinks that a restart would redeliver only the events that were read within the last `age`.
+    /// The Kafka sink does not count that period as a topic's idle time.
     pub(super) fn set_unconfirmed_age(&mut self, age: Duration) {
         for dispatcher in self.sinks_mut() {
             dispatcher.sink.set_unconfirmed_age(age);
@@ -124,6 +125,7 @@ impl Dispatch {
     }
 
     /// Forgets the events of the previous session, and tells the sinks how often `recover` has repeated each table's rows.
+    /// A sink includes those counts in its deduplication IDs, so that its receiver does not discard recovered events.
     pub(super) fn begin_session(&mut self, recoveries: &Recoveries) {
         for dispatcher in self.sinks_mut() {
             dispatcher.sink.set_recoveries(recoveries);
@@ -177,6 +179,8 @@ impl Dispatch {
 
     /// Hands each sink the events that it may send now. Returns the next time at which a backoff, adaptive batching or
     /// the rate limit releases an event, if any of them delays one.
+    ///
+    /// `load` says how the relay is keeping up with its source, which determines whether events may be delayed for batching.
     pub(super) fn flush(&mut self, load: Load, now: Instant) -> Option<Instant> {
         self.sinks_mut().for_each(|dispatcher| dispatcher.dispatch(load, now));
         self.sinks().filter_map(SinkDispatcher::next_due).min()

@@ -17,10 +17,13 @@ use crate::relay::source::Health;
 
 /// The parts of the core that determine the status.
 pub(super) struct StatusView<'a> {
+    /// The state that the core's parts share: the time, the acks, the shutdown, and the `pipeline`, which has the sinks
+    /// and the window, and outlives a session.
     pub(super) cx: &'a Context<'a>,
     /// The owner of the held and parked events.
     pub(super) parker: &'a Parker,
-    /// The source's latest report about itself.
+    /// The source's latest report about itself: why the stream may miss new events (`gap`), what delays reading (`stall`),
+    /// and why the stored state cannot be read or written (`state_error`).
     pub(super) health: &'a Health,
     /// The failure that has stopped the source until an operator acts, if there is one.
     pub(super) source_halt: Option<&'a Failure>,
@@ -60,6 +63,7 @@ impl StatusView<'_> {
             return Some(combine(dispatch.sinks().filter_map(SinkDispatcher::state)));
         }
 
+        // This is why the relay's only sink could not connect at startup, until that sink reports its own state.
         let startup_failure = self.cx.pipeline.startup_failure.as_ref();
         let mut reasons = Vec::new();
         for sink in dispatch.sinks() {
@@ -147,7 +151,8 @@ impl StatusView<'_> {
         }
         status.throttled = sink.throttling(self.cx.now.instant);
 
-        // A breaker whose events were all skipped stays open, but affects nothing.
+        // A circuit breaker whose events were all skipped stays open, but affects nothing. So open breakers are shown only
+        // if events wait because of a failure of this sink, or a destination is blocked.
         let has_failing_events =
             self.parker.queues().groups.failing_causes(sink.index).next().is_some();
         if has_failing_events || !status.blocked.is_empty() {
@@ -193,13 +198,14 @@ impl StatusView<'_> {
 
     /// Describes the event that holds back the confirmed position. A sink has it, or else it is held in memory.
     fn oldest_unsettled(&self) -> Option<OldestUnsettledEvent> {
-        let number = self.cx.acks.oldest_unsettled()?;
+        let sequence_number = self.cx.acks.oldest_unsettled()?;
         let dispatch = &self.cx.pipeline.dispatch;
-        if let Some(event) = dispatch.sinks().find_map(|sink| sink.describe_unsettled_event(number))
+        if let Some(event) =
+            dispatch.sinks().find_map(|sink| sink.describe_unsettled_event(sequence_number))
         {
             return Some(event);
         }
-        let (event, sink, reason) = self.parker.queues().find_held(number)?;
+        let (event, sink, reason) = self.parker.queues().find_held(sequence_number)?;
         Some(OldestUnsettledEvent {
             event: event.id.clone(),
             sink: sink.and_then(|sink| dispatch.sink_name(sink)).unwrap_or_default(),

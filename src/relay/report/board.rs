@@ -24,6 +24,7 @@ const MIN_RATE_SECONDS: f64 = 0.25;
 
 #[derive(Debug)]
 pub struct TrafficBoard {
+    /// The relay's recent history, which the web UI shows.
     journal: Journal,
     /// Whether the web UI is open, so that acknowledgements are counted.
     is_watched: bool,
@@ -129,7 +130,7 @@ impl TrafficBoard {
         };
         let rows =
             self.rows.iter().map(|(name, row)| traffic_of(Some(name.name().into_owned()), row));
-        let total = traffic_of(None, &self.total);
+        let total = traffic_of(/* destination */ None, &self.total);
         std::iter::once(total).chain(rows).collect()
     }
 

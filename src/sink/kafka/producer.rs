@@ -38,6 +38,7 @@ pub(super) type Producer = BaseProducer<Callbacks>;
 
 /// The context of one producer, which receives its delivery reports, errors, logs and statistics.
 pub(super) struct Callbacks {
+    /// The state that the sink's threads share, such as its topics and the relay's mailbox.
     shared: Arc<Shared>,
     deliveries: Arc<Deliveries>,
     /// Receives the latest token or password. It is `None` if the credentials do not rotate.
@@ -54,8 +55,8 @@ pub(super) struct Deliveries {
     failures: Mutex<Vec<FailedDelivery>>,
     /// The acknowledgements that have not been put into the relay's mailbox yet.
     acknowledged: Mutex<Vec<(Lane, Report)>>,
-    /// The code and text of each connection error. They are buffered so that the errors of a resize's new producers affect
-    /// the sink only once those are in use.
+    /// The code and text of each connection error. A resize of the pool creates new producers in advance, so errors are
+    /// buffered, and affect the sink only once their producers are in use.
     errors: Mutex<Vec<(Code, String)>>,
     /// The rate limit for each of librdkafka's log facilities.
     log_limits: Mutex<HashMap<String, LogLimit>>,

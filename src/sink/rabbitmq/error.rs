@@ -2,7 +2,7 @@
 //!
 //! The AMQP reply code determines a failure's class. Most fixes are commands that an operator can paste into a shell, so
 //! every name in them is quoted. An exchange with an empty name is the *default exchange*, which routes a message to the
-//! queue that its routing key names.
+//! queue that its routing key names. An [`Envelope`] is a message's exchange, routing key and ID.
 
 use lapin::protocol::basic;
 use lapin::{Error, ErrorKind};

@@ -6,6 +6,9 @@
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
 //! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
 //! delivered or skipped.
+//!
+//! An event's *number* is its index in `Walk::events`, and its *obligations* say which relays must deliver it.
+//! `Walk::scheduled` has the numbers of the scheduled events that actions may still change.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,7 +29,7 @@ pub const SCHEDULE_TABLE: &str = "pgoutbox.scheduled_events";
 const REPORTED_RELAY: usize = 0;
 
 impl Walk<'_> {
-    /// Returns whether the relays have a schedule table. A walk with an earlier release has none.
+    /// Returns whether the relays have a schedule table. They have none if the walk also runs an earlier release (`old_binary`).
     pub fn has_schedule(&self) -> bool {
         self.options.old_binary.is_none()
     }
@@ -124,9 +127,10 @@ pub fn schedule(walk: &mut Walk, _: usize) -> Result<bool> {
         return Ok(false);
     }
 
+    let first_table = Some(0);
     let mut batch = Batch::default();
     for _ in 0..6 {
-        walk.append(&mut batch, Some(0), Kind::Scheduled);
+        walk.append(&mut batch, first_table, Kind::Scheduled);
     }
     if batch.events.is_empty() || !walk.run_as_application(&batch.sql)? {
         return Ok(false);
@@ -140,6 +144,7 @@ pub fn schedule(walk: &mut Walk, _: usize) -> Result<bool> {
     Ok(true)
 }
 
+/// Gives a random scheduled event a new due time within 3 s.
 pub fn reschedule(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(number) = walk.pick(&walk.scheduled.clone()) else { return Ok(false) };
     let delay = walk.rng.random_range(0..3000);

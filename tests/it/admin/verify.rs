@@ -33,6 +33,7 @@ fn verify_as_text(settings: &Settings, arguments: &[&str]) -> String {
 
 /// Returns the name and value of each nonzero count in `report`. The deviations come first (`copies` are duplicates),
 /// and then the reasons why events are legitimately absent from Kafka, such as `parked`.
+/// A key is `stale` if its last record is an old event, and a record is `unknown` if no row matches it.
 fn nonzero_counts(report: &Value) -> Vec<(&str, u64)> {
     let deviations = ["missing", "out_of_order", "stale", "copies", "unknown"];
     let deviations = deviations.map(|kind| (kind, report[kind]["count"].as_u64().unwrap()));
@@ -45,7 +46,7 @@ fn nonzero_counts(report: &Value) -> Vec<(&str, u64)> {
 /// on the server. The relay must be stopped, or it would overwrite that progress.
 pub(crate) async fn record_all_rows_as_processed(database: &Database) {
     // The state row keeps its progress as JSON in the column `polled`. `own` is this statement's transaction ID, so the
-    // snapshot `own:own:` sees every earlier transaction.
+    // snapshot `own:own:` sees every earlier transaction. The state row's `epoch` is the transaction that last wrote it.
     let update = "
         UPDATE pgoutbox.relay SET epoch = own, polled = polled::jsonb || jsonb_build_object(
             'at', now()::text, 'position', pg_current_wal_insert_lsn(),

@@ -3,6 +3,8 @@
 //! A row's *offset* is its `timeuuid`, and its *bucket* should name that offset's minute. The relay reads partitions 0 to 3
 //! as the consumer group `billing`, and *sweeps* (rereads) each period later for rows that were inserted late.
 //! `OutboxRow::aged` takes an event number, a key number and an age in seconds. `OutboxRow::new` omits the age.
+//! `Fixture::without_group` creates the tables without running `init`. `wait_committed` waits until the group's stored
+//! offsets have passed a row.
 
 use serde_json::{Value, json};
 
@@ -130,5 +132,5 @@ async fn retention_keeps_a_misplaced_row_from_before_the_adopted_offset() {
     run_successfully(&fixture.settings, "audit --resend");
     assert_eq!(fixture.resent_numbers(), [2]);
     // Retention can now empty the table. The empty CQL condition counts all rows.
-    fixture.clean_until("", 0).await;
+    fixture.clean_until("", /* remaining rows */ 0).await;
 }

@@ -6,6 +6,7 @@
 //!
 //! A row is built from an event number, which is its payload, and a key number. `OutboxRow::aged` adds an age in seconds.
 //! `$k` in CQL expands to the test's keyspace.
+//! `Fixture::new` runs `init` for the default group, whereas `Fixture::without_group` creates only the tables.
 
 use super::fixture::{
     Fixture, assert_contains_all, assert_fails_with, deduplicated_numbers, exit_code_and_output,

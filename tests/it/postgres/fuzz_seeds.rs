@@ -84,12 +84,15 @@ async fn servers_are_recorded() {
 /// Starts replication with `start_command`, and reads until the first keepalive after the workload's last message.
 fn stream_to_end(url: &str, start_command: &str) {
     // The password comes from the URL, and the server's own `wal_sender_timeout` applies.
-    let settings = Settings::parse(url, None).unwrap();
-    let mut connection = Connection::connect(&settings, "recorded", None).unwrap();
+    let settings = Settings::parse(url, /* password */ None).unwrap();
+    let application_name = "recorded";
+    let mut connection =
+        Connection::connect(&settings, application_name, /* wal_sender_timeout */ None).unwrap();
     connection.identify().unwrap();
     let timeout = Duration::from_secs(60);
     let max_message_bytes = 1 << 20;
-    let window = Window::new(1 << 20);
+    let window_bytes = 1 << 20;
+    let window = Window::new(window_bytes);
     let mut stream =
         Stream::start(connection, start_command, timeout, window, max_message_bytes).unwrap();
 

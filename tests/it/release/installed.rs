@@ -20,7 +20,7 @@ async fn assert_prints_an_event(program: Command, database: &Database) {
     let dir = TempDir::new().unwrap();
     let mut process = Process::start(program, &dir.path().join("log"));
     let insert_and_check_log = async |log: &str| {
-        database.insert("order", "a", 1).await;
+        database.insert("order", /* key */ "a", /* event number */ 1).await;
         log.lines().any(|line| line.starts_with("{\"id\":"))
     };
     process.wait_ready(insert_and_check_log).await;
@@ -77,6 +77,7 @@ fn relative_links_in_the_installed_documents_resolve() {
 async fn a_bare_debian_with_the_package_prints_an_event() {
     for release in DEBIAN_RELEASES {
         let (database, settings) = set_up_outbox().await;
+        // A machine is an isolated system of this Debian release, with the package installed.
         let machine = Machine::boot(release).await;
         let version = machine.run("pgoutbox --version");
         assert!(version.stdout.starts_with(b"pgoutbox "), "{version:?}");

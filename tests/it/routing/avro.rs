@@ -1,4 +1,7 @@
 //! Tests Avro encoding with a real schema registry and Kafka. The test in `real_registry.rs` runs these scenarios.
+//!
+//! `database.insert` takes an aggregate type, a key and a number `N`, and writes the payload `{"n": N}`. `wait_parked` waits
+//! until exactly the events with the given numbers are parked. `register` adds a schema to a subject, and returns its ID.
 
 use serde_json::{Value, json};
 

@@ -2,6 +2,9 @@
 //!
 //! Each event has a number in its payload. Waiting for the outbox to settle takes the numbers of the events that must
 //! then be parked, so `[]` means that none is.
+//!
+//! `database.insert` takes an aggregate type, a key and that number. `server.read(0)` returns all requests that the
+//! receiver has accepted; its argument is how many to skip. `SinkOutbox::create` takes a sink, named `out`, and a route.
 
 use std::time::Duration;
 
@@ -16,7 +19,8 @@ use crate::support::{Certificates, Relay, run_parked_ok, wait_until, with_stall_
 
 /// Starts a webhook receiver, and creates an outbox that delivers to it with the single `route`.
 pub(super) async fn set_up_webhook(route: Value) -> (WebhookServer, SinkOutbox) {
-    let server = WebhookServer::start("").await;
+    let nginx_directives = "";
+    let server = WebhookServer::start(nginx_directives).await;
     let outbox = SinkOutbox::create(webhook_sink(&server), route).await;
     (server, outbox)
 }
@@ -45,10 +49,13 @@ async fn a_row_cannot_change_the_path_or_reserved_headers() {
     for (n, segment) in (0..).zip(["..", ".", "", "../admin", "a\\b"]) {
         outbox.database.insert(segment, &n.to_string(), n).await;
     }
+    let padding_bytes = 0;
     for (n, (name, value)) in
         (5..).zip([("Host", "other"), ("a", "b\r\nc: d"), ("Webhook-Id", "1"), ("a b", "c")])
     {
-        outbox.insert_with_padding_and_headers(&n.to_string(), n, 0, json!({name: value})).await;
+        outbox
+            .insert_with_padding_and_headers(&n.to_string(), n, padding_bytes, json!({name: value}))
+            .await;
     }
 
     // Event 9 is delivered with its special characters percent-encoded.
@@ -56,7 +63,12 @@ async fn a_row_cannot_change_the_path_or_reserved_headers() {
     outbox.wait_settled_with_parked(0..9).await;
     // Event 10 is delivered, but its headers cannot override those of the sink and the relay.
     outbox
-        .insert_with_padding_and_headers("z", 10, 0, json!({"x-key": "other", "ID": "other"}))
+        .insert_with_padding_and_headers(
+            "z",
+            10,
+            padding_bytes,
+            json!({"x-key": "other", "ID": "other"}),
+        )
         .await;
     outbox.wait_settled_with_parked(0..9).await;
 
@@ -94,6 +106,7 @@ async fn only_2xx_is_delivery_and_no_secret_is_shown() {
         relay.log(),
         relay.status().await.unwrap().to_string(),
         run_parked_ok(&outbox.settings, &["list"]),
+        // The second element of the result is the command's output.
         run_pgoutbox(&outbox.settings, "check", &[]).1,
         String::from_utf8(Relay::subcommand(&outbox.settings, "config", &["show"]).stdout).unwrap(),
     ];
@@ -340,7 +353,11 @@ async fn a_refused_tunnel_and_unusable_certificates_are_explained() {
 
     // With the original settings, the relay asks the proxy for a tunnel, and is refused.
     let proxy_url = format!("http://127.0.0.1:{}", proxy.port);
-    let mut relay = Relay::start_with(&outbox.settings, &[], &[("HTTPS_PROXY", &proxy_url)]);
+    let mut relay = Relay::start_with(
+        &outbox.settings,
+        /* arguments */ &[],
+        &[("HTTPS_PROXY", &proxy_url)],
+    );
     relay.wait_for_log(&["refused a tunnel to `hooks.invalid:443`"]).await;
 
     // With the direct connection, `check` explains both certificate problems.

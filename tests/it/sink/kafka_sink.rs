@@ -4,6 +4,9 @@
 //! A `SinkDriver` takes the relay's place. It numbers events from 0, sends them in lane order, and sends them again
 //! after a reset, with which the sink returns all events in flight. By default it parks a rejected event, and the later
 //! events of its key, until the test retries or skips it.
+//!
+//! The `setup::start` functions take the topics to check at startup. `event` takes a topic, a key and a value, and
+//! `Broker::read` returns the partition and value of each record. A *probe* starts the sink as `pgoutbox check` does.
 
 mod unavailable_broker;
 mod broker;
@@ -79,7 +82,7 @@ async fn a_topic_is_created_while_its_first_events_are_sent() {
     driver.push((0..50).map(|number| event(&topic, "k", number.to_string().into_bytes())));
     driver.run_for(Duration::from_millis(300)).await;
     // The shared broker creates topics automatically. It does not matter whether the broker or this call is first.
-    broker.create_named_topic(&topic, 3, &[]).await;
+    broker.create_named_topic(&topic, /* partitions */ 3, /* config */ &[]).await;
     driver.push((50..100).map(|number| event(&topic, "k", number.to_string().into_bytes())));
     driver.run_until_settled().await;
     let values: Vec<Vec<u8>> = broker.read(&topic).into_iter().map(|(_, value)| value).collect();
@@ -183,7 +186,7 @@ async fn a_topic_that_is_missing_at_a_probe_or_deleted_while_in_use_is_reported(
 /// Deletes a topic that is in use, and checks that the sink reports it as blocked and later resumes. The sink must do
 /// so even if it recreates the topic itself, because the new topic needs a fresh producer.
 async fn assert_recovers_from_topic_deletion(broker: &Broker, config: KafkaConfig) {
-    let topic = broker.create_topic(1, &[]).await;
+    let topic = broker.create_topic(/* partitions */ 1, /* config */ &[]).await;
     let mut driver = setup::start_with_config(&config, &[&topic]).await.expect("the sink starts");
     driver.push([event(&topic, "k", vec![0])]);
     driver.run_until_settled().await;
@@ -195,7 +198,7 @@ async fn assert_recovers_from_topic_deletion(broker: &Broker, config: KafkaConfi
         .await;
 
     if config.create_topics.is_none() {
-        broker.create_named_topic(&topic, 1, &[]).await;
+        broker.create_named_topic(&topic, /* partitions */ 1, /* config */ &[]).await;
     }
     driver.run_until_settled().await;
     assert_eq!(deduplicated_first_bytes(broker, &topic), Vec::from_iter(1..20));

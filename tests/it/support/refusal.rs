@@ -16,7 +16,7 @@ pub(crate) struct Refusal {
 impl Refusal {
     /// Runs `pgoutbox run` with `arguments`. The relay must exit on its own, with exactly one error line.
     pub(crate) async fn from_run(settings: &Settings, arguments: &[&str]) -> Self {
-        let mut relay = Relay::start_with(settings, arguments, &[]);
+        let mut relay = Relay::start_with(settings, arguments, /* environment */ &[]);
         let status = relay.wait_exit().await;
         let log = relay.whole_log();
 

@@ -23,7 +23,8 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
         return Ok(Vec::new());
     }
 
-    let catalog = Catalog::read(session, source, Vec::new()).await?;
+    let extra_table_oids = Vec::new();
+    let catalog = Catalog::read(session, source, extra_table_oids).await?;
     let began = Instant::now();
     // Another check reports an unreadable state.
     let relays = StoredState::all(session).await.unwrap_or_default();
@@ -32,6 +33,7 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
         if began.elapsed() >= SCAN_TIME_BUDGET {
             break;
         }
+        // `other_status` finds the table's rows with such a status, and words the fix.
         let Some(other_status) = OtherStatus::of(table) else { continue };
         if !table.may_select() {
             continue;

@@ -1,5 +1,8 @@
 //! Reads connectors and Kafka Connect workers from the Kubernetes resources of Strimzi, Confluent for Kubernetes and the
 //! Debezium Operator, for `pgoutbox import`.
+//!
+//! Each connector becomes a [`Candidate`] for the import. An *implied* setting is one that is not in the file, and so is
+//! never reported as unused.
 
 use super::{Candidate, FileContents};
 use crate::admin::import::options::{CONNECTOR_CLASS_OPTION, Options, Setting};

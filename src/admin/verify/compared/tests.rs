@@ -2,6 +2,8 @@
 //!
 //! Events are numbered in insertion order. Event `n` is created at second `n`, and all records are in one partition.
 //! Events that do not fit in memory are compared in several passes, each for some of the keys.
+//!
+//! `match_record` takes a record's identity, its partition and offset, its timestamp in milliseconds, and whether it was resent.
 
 use super::*;
 

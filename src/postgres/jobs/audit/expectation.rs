@@ -108,7 +108,7 @@ impl Expectation {
     }
 
     /// Returns whether a row with this creation time no longer needs a receipt in the `later` state. Either the receipt
-    /// horizon has advanced past the row, or an exemption covers its discarded parked event.
+    /// horizon has advanced past the row, or the row's event was parked and then discarded while receipts were being lost.
     pub(super) fn has_become_exempt(&self, later: &State, created: Timestamp) -> bool {
         let Some(column) = self.table.creation_time() else { return false };
         self.shards.iter().any(|shard| {
@@ -116,6 +116,7 @@ impl Expectation {
                 state.receipt_horizon(shard.source_oid, &self.table).map(|horizon| horizon.time)
             };
             let old_horizon = horizon_time(&self.state);
+            // `surely_after` adds a margin for a column whose values can be ahead of the real time.
             if let Some(new_horizon) = horizon_time(later)
                 && old_horizon.is_none_or(|old_horizon| new_horizon > old_horizon)
                 && created < column.surely_after(new_horizon)

@@ -41,9 +41,10 @@ struct FileCursor {
     version: Option<FileVersion>,
 }
 
-/// An audit in progress, which may take several rounds.
+/// An audit in progress, whose scan can be paused and continued.
 #[derive(Debug)]
 pub(super) struct TableAudit {
+    /// The scan that compares the rows with their receipts, and its results so far.
     pub(super) comparison: Comparison,
     /// The cursor to store once the comparison is complete.
     cursor: AuditCursor,
@@ -53,6 +54,8 @@ pub(super) struct TableAudit {
 impl TableAudit {
     /// Prepares a scan of the rows that the `previous` cursor does not cover, except those that are known to be
     /// `unaccounted` for. With a `cutoff`, it also compares all rows created before that time, even in unchanged files.
+    ///
+    /// `scope` has the stored states of the relay's shards, and `expected` says which of the table's rows need a receipt.
     pub(super) async fn begin(
         session: &SqlSession,
         scope: &AuditScope,
@@ -87,6 +90,7 @@ impl TableAudit {
         });
         let rows_to_compare = |file: &TableFile| {
             let first_new_xid = valid_cursor(file).map_or(0, |cursor| cursor.xid);
+            // A row is past this progress horizon if its `xmin` is `first_new_xid` or later.
             let compared = Progress { horizon: first_new_xid, ..Progress::default() };
             let is_new = Condition::from_sql(compared.past_horizon_sql());
             match &expiring {

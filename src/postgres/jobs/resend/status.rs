@@ -64,6 +64,7 @@ impl IncompleteStatus {
         };
 
         let dismiss = format!("`{RESEND} --dismiss --reason WHY`");
+        // Another resend can remove a repairable cause. `Rerouted` means that the routes changed during the resend.
         let fix = if self.0.iter().any(|it| it.cause.is_repairable()) {
             format!("fix the cause, then `{RESEND} --incomplete`")
         } else if self.0.iter().any(|it| it.cause == IncompleteCause::Rerouted) {

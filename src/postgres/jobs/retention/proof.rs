@@ -3,6 +3,9 @@
 //! The pass must keep two kinds of rows. An *unaccounted* row is processed but has no receipt, and is *listed* in
 //! `pgoutbox.unaccounted` for the operator. An *uncompared* row needs a receipt, but may have been missed by the
 //! comparison, because it expired, was written or was attached too recently.
+//!
+//! A [`TableReader`] is a relay that reads the table, and its [`Expectation`] says which rows must have a receipt. A
+//! [`TableFile`] is one partition, or an unpartitioned table.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -81,6 +84,7 @@ impl ReceiptProof {
             return Ok(proof);
         }
 
+        // `keep` is the retention period. The current receipt horizon supplies the server's time.
         let keep_micros = i64::try_from(table.keep.as_micros()).unwrap_or(i64::MAX);
         let now = receipts::current_receipt_horizon(session).await?.time;
         let expired_at = Timestamp::from_micros(now.as_micros().saturating_sub(keep_micros).max(0));
@@ -95,10 +99,10 @@ impl ReceiptProof {
         let is_in_known_partition = format!("tableoid = ANY (ARRAY{members:?}::oid[])");
 
         for mut expected in expectations {
-            let findings = AuditStore { session, relay: &expected.relay.clone() };
+            let audit_store = AuditStore { session, relay: &expected.relay.clone() };
             // The audit lists a row before its receipt expires, so the list is read last.
-            expected.exempt_before(findings.progress().await?.expired_before);
-            let listed = findings.list_unaccounted().await?;
+            expected.exempt_before(audit_store.progress().await?.expired_before);
+            let listed = audit_store.list_unaccounted().await?;
             if listed.len() >= MAX_UNACCOUNTED {
                 proof.must_keep_all_rows = true;
             }

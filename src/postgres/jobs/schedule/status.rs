@@ -39,10 +39,13 @@ pub(super) const INDEX_SCAN_LIMITS: Limits = Limits::INHERITED
     .with_lock(Duration::from_millis(100));
 
 /// The SQL for the event ID of the row `found`. It falls back to the `schedule_id`, because a serial event ID does not
-/// exist before the move.
+/// exist before the move. `$id$` is the name of the event ID's column.
 const EVENT_ID: &str = "coalesce(to_jsonb(found.*) ->> $id$, 'schedule_id ' || schedule_id)";
 
 /// Counts the overdue and the failed rows, and picks an example of each kind of error. Each scan stops at 10,000 rows.
+///
+/// `$due_since$` is the later of a row's due time and its insertion. `$subscription$` is the name of a logical replication
+/// subscription that writes the table, or NULL.
 const STATUS: &str = "
 WITH due AS (
     (SELECT $due_since$ AS since FROM $schedule$ WHERE error IS NULL AND deliver_at <= now() ORDER BY deliver_at, schedule_id LIMIT 10000)

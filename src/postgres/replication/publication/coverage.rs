@@ -66,6 +66,7 @@ pub async fn coverage(
     let exists = row.is_some();
     let published: Vec<String> = row.map(|row| row.get(0)).unwrap_or_default();
     let publishes = |operation: &str| published.iter().any(|published| published == operation);
+
     // Check the publication's own options.
     if !exists {
         let message = format!("publication `{publication}` does not exist");
@@ -79,6 +80,7 @@ pub async fn coverage(
     } else if let Some((table, operation)) =
         watched_operations(source).find(|(_, operation)| !publishes(operation.name()))
     {
+        // A table *watches* an operation if its `on_update`, `on_delete` or `on_truncate` is not `ignore`.
         let table = TableName::from(table);
         let operation = operation.name();
         let message = format!(
@@ -98,9 +100,11 @@ pub async fn coverage(
         coverage.omissions.push(Failure::fixable(message).fix(format!("`{INIT}`")));
         coverage.corrected_publish_option = Some(required_operations(source).join(", "));
     }
+
     // Check each configured table.
     let names: Vec<_> = tables.iter().map(TableName::from).collect();
     let relations = read_relation_facts(session, &names, publication).await?;
+    // `child` is set for an inheritance child. `index` is the position in `tables` of the table, or of the child's ancestor.
     let configured = relations.iter().filter(|facts| facts.child.is_none());
     let mut coverage_by_index: HashMap<usize, TableCoverage> =
         configured.map(|facts| (facts.index, facts.coverage())).collect();

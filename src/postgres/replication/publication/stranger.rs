@@ -75,7 +75,8 @@ pub enum UnconfiguredTable {
 /// What the catalogs say about a streamed name that the publication no longer publishes.
 #[derive(Default, Deserialize)]
 struct UnpublishedTableFacts {
-    /// The publication covers the schema's tables without listing them.
+    /// A publication is *implicit* if it is `FOR ALL TABLES` or `FOR TABLES IN SCHEMA`.
+    /// It then covers the schema's tables without listing them.
     is_implicit: bool,
     /// A table has this name now.
     exists: bool,
@@ -119,7 +120,8 @@ pub async fn identify_unconfigured_table(
         .await?;
     let facts: UnpublishedTableFacts = fact_rows.into_iter().next().unwrap_or_default();
 
-    // A table is ignored only if nobody listed it, and it cannot have held new rows of a configured table.
+    // A table is ignored only if neither the stored state nor the publication listed it, and it cannot have held new rows
+    // of a configured table.
     let is_outside_outbox = !facts.may_be_member || is_repack_copy(name);
     if !table.is_known && facts.is_implicit && is_outside_outbox {
         info!(table = %name, "ignoring the rows of a table that no longer exists and was never configured");
@@ -149,7 +151,7 @@ async fn describe_rows_in_slot(
     let slot = literal(source.slot.as_ref()?);
     let publication = literal(&escape_identifier(&source.publication));
     let copy = format!("'pgoutbox_{:08x}'", rand::random::<u32>());
-    // An Insert message starts with `I` and the relation's OID.
+    // The argument `true` makes the copy temporary. An Insert message starts with `I` and the relation's OID.
     let sql = format!(
         "SELECT FROM pg_copy_logical_replication_slot({slot}, {copy}, true);
          SELECT count(*) FILTER (WHERE substr(data, 1, 5) = 'I'::bytea || oidsend('{oid}')), count(*) < {MAX_DECODED_MESSAGES}

@@ -51,7 +51,8 @@ impl Backlog {
 }
 
 impl BacklogCounter {
-    /// Whether the backlog still counts as empty: the result is cached, or only a lease renewal has been committed since.
+    /// Whether the backlog still counts as empty: the result is cached, or nothing has been committed since except the renewal
+    /// of the relay's lease, which is its time-limited right to poll.
     pub async fn is_idle(
         &mut self,
         session: &SqlSession,
@@ -59,7 +60,7 @@ impl BacklogCounter {
     ) -> Result<bool, Failure> {
         let Some((before, epoch)) = self.empty_at.take() else { return Ok(false) };
         let now = Progress::now(session).await?.snapshot;
-        // `stored.writer()` is the transaction that last wrote the relay's state, as a lease renewal does.
+        // `stored.writer_xid()` is the transaction that last wrote the relay's state, as a lease renewal does.
         let is_idle = epoch == stored.row.epoch
             && before.newly_visible_in(&now).all(|xid| Some(xid) == stored.writer_xid());
         let empty_snapshot = if is_idle { now } else { before };
@@ -67,7 +68,7 @@ impl BacklogCounter {
         Ok(is_idle || self.cached_until.is_some_and(|until| Instant::now() < until))
     }
 
-    /// Counts the backlog of all tables in `catalog`.
+    /// Counts the backlog of all tables in `catalog`. `state` selects the unsent rows, and `stored` only supplies the epoch.
     pub async fn count(
         &mut self,
         session: &SqlSession,

@@ -1,5 +1,6 @@
-//! Sets the status column of the settled rows that the poller's ledger hands over. A row that cannot be marked yet, for
-//! example because it is locked, is retried, and is not read again meanwhile.
+//! Sets the status column of settled rows. They come from the poller's *ledger*, which tracks each page of rows until its
+//! events are settled. A row that cannot be marked yet, for example because it is locked, is retried, and is not read again
+//! meanwhile.
 //!
 //! The later rows of its ordering key stay unmarked too, so that a restart redelivers them after it, in order.
 //!

@@ -96,6 +96,7 @@ impl Wakeup {
         session: &SqlSession,
         polling: &PollingSetup,
     ) -> Result<(), Failure> {
+        // `set_name` is the configured `slot` without a shard's suffix, so an unsharded relay has one too.
         let trigger =
             WakeupTrigger::of(polling.source.sharding.set_name.as_deref().unwrap_or_default());
         let has_trigger = !trigger.tables(session).await?.is_empty();

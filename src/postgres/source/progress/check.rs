@@ -11,6 +11,9 @@
 //! | Barrier | The end of the last registry write in the WAL. An earlier position must be stored before it is confirmed |
 //! | Overlap | The part of the stream that may repeat the rows of a backfill |
 //! | Drain | A session that streams up to a fixed position, after which the relay switches to polling |
+//! | Survey | The background queries that measure a pinned table's backfill |
+//! | Signature | A summary of the catalog, which changes when its tables or the publication do |
+//! | Format 0 | The storage format of early releases, which `init` migrates |
 
 use std::sync::Arc;
 
@@ -101,6 +104,7 @@ impl Tracker {
             stages.swap(0, 1);
         }
         stages.reverse();
+        // `is_unwritable` means that the stored state currently cannot be written.
         if self.permit.has_state && self.permit.is_unwritable && self.config.drain.is_none() {
             stages.push(Stage::EarlyCoverage);
         }
@@ -138,6 +142,7 @@ impl Tracker {
         self.permit.state_error = None;
         self.schedule.on_check_completed(now);
 
+        // `closing` is the phase of a clean stop, if one has begun. `permit.stored` is the last stored position.
         match self.closing {
             // A clean stop is complete once a check stores no later position. Otherwise the reader must reach the new WAL end.
             Some(Closing::Verifying { end, stored }) if stored == self.permit.stored => {
@@ -170,6 +175,7 @@ impl Tracker {
                 }),
             Stage::Gate => {
                 check.has_read_catalog = true;
+                // The reader may discard a streamed transaction only within a *stable period*, in which the catalog is unchanged.
                 self.end_stable_period_if_changed(check.began);
                 self.catalog_snapshot = check.snapshot.progress.snapshot.clone();
                 self.permit.catalog_check = Some((self.catalog_snapshot.clone(), check.began));
@@ -190,6 +196,7 @@ impl Tracker {
             Stage::Barrier => check.has_written.then_some(Query::WalEnd),
             Stage::Replan => {
                 self.has_new_catalog = false;
+                // Forget the snapshot that waited for the stream, if it is now stored or a coverage gap has made it useless.
                 self.checkpoints.release_pending(check.settled);
                 if let Some(settled) = check.settled {
                     self.permit.overlap.take_if(|overlap| overlap.until <= settled);
@@ -278,7 +285,7 @@ impl Tracker {
     /// Returns the change to store, if any. Writes of relay state never cause another write, so an idle server stays idle.
     fn prepare_write(&mut self, now: Instant, check: &Check) -> Option<StateChange> {
         let Check { snapshot, settled, .. } = check;
-        // Zero means that the tracker has not written yet.
+        // `written_to` is the end of the WAL after the last write. Zero means that the tracker has not written yet.
         if self.written_to == Lsn::ZERO {
             self.written_to = snapshot.wal_end;
         }
@@ -302,6 +309,7 @@ impl Tracker {
                 stored,
                 &self.own_transactions,
             ),
+            // This is set while a row of the overlap waits at the gate, because it would rewind its key to an old event.
             pending_rewind: self.report.pending_rewind,
             ends_overlap: settled
                 .is_some_and(|position| position >= self.state.checkpoint.overlap_until)

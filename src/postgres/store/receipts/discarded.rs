@@ -71,7 +71,8 @@ impl PendingExemptions {
     /// Adds the exemptions to `next`, which is about to replace the state `stored`. Each covers the rows after the table's
     /// stored progress and before `now`. Earlier exemptions without an upper bound end at `now` too.
     ///
-    /// `now` must have been read after `self` was cloned, so that it follows every event whose receipt was discarded.
+    /// `now` is the server's current time and transaction ID, in the form of a receipt horizon.
+    /// It must have been read after `self` was cloned, so that it follows every event whose receipt was discarded.
     pub fn apply(&self, stored: &State, next: &mut State, now: ReceiptHorizon) {
         if sabotage::active(Fault::OmitExemption) {
             return;

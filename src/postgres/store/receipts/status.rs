@@ -40,6 +40,7 @@ impl ReceiptStatus {
         // `period` is the time span in which the relay has stored receipts. Below, `max` prefers any known time to `None`.
         let period = state.registry.receipts;
         let expired_before = self.expired_before.max(period.and_then(|it| it.expired_before));
+        // The registry has an entry for each of the relay's tables, with that table's own receipt horizon.
         let tables = state.registry.tables.values().filter_map(|entry| entry.horizon.as_ref());
         let table_horizons: Vec<_> = tables.map(|table| table.horizon.time).collect();
         let latest_horizon = period.map(|period| {
@@ -120,6 +121,7 @@ impl ReceiptStatus {
             self.examples.iter().map(|(table, id)| format!("`{id}` in `{table}`")).collect();
         let rows = self.unaccounted_rows;
         let has_more = self.unaccounted_rows > examples.len() as u64;
+        // The audit lists at most `MAX_UNACCOUNTED` rows, so a full list gives only a lower bound.
         let cause = format!(
             "{}{} without a receipt may be undelivered: {}{}",
             if rows >= MAX_UNACCOUNTED as u64 { "at least " } else { "" },

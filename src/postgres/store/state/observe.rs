@@ -8,6 +8,10 @@
 //! - `filter` and `key`: the row filter, and the shard key that a shard's filter hashes;
 //! - `mark` and `leftovers`: the polled status column, and the rows that a status such as `failed` kept from being sent;
 //! - `horizon` and `exemptions`: which rows need a receipt.
+//!
+//! The state's *checkpoint* has the relay's position, and whether it reads the slot or the tables. A pin's [`Repair`] is
+//! the read that removes it. From weakest to strongest, that is one pass of polling (`Poll`), a backfill that starts only
+//! if it can preserve the order of events (`Backfill`), or one that starts regardless (`Requested`).
 
 use super::{
     Checkpoint, InheritedProgress, LossCause, Membership, Pin, ReceiptLoss, Repair, Source, State,
@@ -42,6 +46,7 @@ impl State {
     /// Registers new tables, removes dropped ones, and pins those that have changed or that this configuration does not read.
     pub fn reconcile(&mut self, source: &PostgresConfig, catalog: &Catalog) {
         self.remember_configured_tables(source);
+        // Retiring remembers a dropped table, so that its receipts are not accepted for the rows of another.
         for oid in &catalog.dropped {
             self.retire_table(*oid);
         }
@@ -97,7 +102,8 @@ impl State {
             return;
         }
 
-        // The root's pin takes over the member's progress, and the selections that limit the member's unfinished backfill.
+        // The root's pin takes over the member's progress, and the selections (SQL conditions on the rows) that limit the
+        // member's unfinished backfill.
         let Pin { repair, mut selections, mut inherited, .. } =
             pin.unwrap_or_else(|| Pin::new(Repair::Backfill, REASON_MERGED));
         selections.extend(self.selection_after_cursor(member));
@@ -141,6 +147,7 @@ impl State {
                 Some(Pin::new(Repair::Backfill, "it is new to the relay"))
             };
             let entry = TableEntry::new(table, Progress::default(), pin);
+            // If the relay stores receipts, its receipt horizon applies, bound to the table's current columns and row filter.
             let horizon = self
                 .registry
                 .receipts
@@ -202,8 +209,11 @@ impl State {
             self.pin_all(Repair::Backfill, "the server was upgraded");
         } else if !is_ours && !sabotage::active(Fault::TrustSlot) {
             self.pin_all(Repair::Backfill, "the slot was recreated or advanced by another client");
+            // The slot may have been part of the way through repeating a backfill's rows, which leaves keys on an old event.
+            // Such a backfill must be repeated.
             self.interrupt_overlap();
             self.checkpoint.replaced_at = Some(now);
+            // This flag is only for a slot that PostgreSQL invalidated and the relay itself replaced.
             self.checkpoint.was_invalidated = false;
         }
 
@@ -257,6 +267,7 @@ impl State {
             let mut entry = known.cloned().unwrap_or_else(|| {
                 TableEntry::new(table, Progress::default(), /* pin */ None)
             });
+            // Forget the partitions' progress, and the record of the latest backfill.
             entry.partitions.clear();
             entry.closed_gap = None;
             let key = entry.key.as_ref().map(|key| key.for_logical_copy(table));
@@ -270,6 +281,7 @@ impl State {
         };
         copy.registry_mut().tables =
             catalog.tables.values().map(|table| restored_entry(table)).collect();
+        // Receipt horizons and exemptions lose their transaction IDs and timelines.
         copy.keep_only_horizon_times();
         copy
     }

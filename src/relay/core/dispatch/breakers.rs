@@ -1,4 +1,4 @@
-//! The circuit breakers of one sink: for itself, its destinations and its partitions.
+//! Keeps the circuit breakers of one sink: for itself, its destinations and its partitions.
 //!
 //! The sink's dispatcher reports every outcome here. A breaker exists only from a failure until the next success:
 //!
@@ -107,7 +107,7 @@ impl Breakers {
             if !self.destinations.contains_key(&*name) {
                 self.on_unavailable(&name, failure, now);
                 if let Some(sink_breaker) = &mut self.sink {
-                    sink_breaker.count_failure(failure, 1, now);
+                    sink_breaker.count_failure(failure, /* weight */ 1, now);
                 }
             }
             let has_long_retry_after =
@@ -262,7 +262,7 @@ impl Breakers {
     /// When the sink last acknowledged anything. Returns `None` if the breaker of the sink or the event's destination is open.
     pub fn healthy_at(&self, event: &RoutedEvent) -> Option<Instant> {
         let acknowledged_at = self.acknowledged_at?;
-        if self.why_open(event, None).is_some() {
+        if self.why_open(event, /* lane */ None).is_some() {
             return None;
         }
         Some(acknowledged_at)

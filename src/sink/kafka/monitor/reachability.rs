@@ -6,6 +6,9 @@
 //! `monitor_shell` passes in the result of each request, and carries out the resulting actions. A failed lookup marks the
 //! sink as disconnected. The sink is also blocked if lookups keep failing, if a partition is *stalled* (its
 //! acknowledgement is overdue), or if an operator must fix the cause.
+//!
+//! The monitor's `health` records recent lookups, acknowledgements and throttling. A [`ClientState`] describes the current
+//! producers, including their latest error.
 
 use std::time::Duration;
 
@@ -52,6 +55,7 @@ impl TopicMonitor {
     pub fn on_broker_answered(&mut self, now: Instant) {
         if let Some(outage) = self.outage_to_deduct(now) {
             self.actions.push(MonitorAction::DeductOutage(outage));
+            // A leader that seemed to hang may only have been cut off by the outage, so it is judged again at the next stall.
             self.health.forget_hanging_leaders();
         }
 

@@ -3,6 +3,9 @@
 //! A broker forgets a producer once its last record is older than the *expiry*, and then no longer enforces the order of
 //! batches. A record is *old* after a quarter of the expiry: the events behind it are *held*, and *released* to librdkafka
 //! one batch at a time. Several batches in flight become *stale* after half of the expiry, and must then be purged.
+//!
+//! A report proves nothing if its verdict is `NoOffset` (librdkafka has only inferred the delivery) or `BehindUndelivered`
+//! (the event may have overtaken an earlier one). With an `Unpredictable` expiry, a producer can be forgotten at any time.
 
 use super::ReportVerdict::{BehindUndelivered, Delivered, DeliveredAtUnknownOffset, NoOffset};
 use super::*;
@@ -24,6 +27,7 @@ const INFERRED_OFFSET: i64 = -1001;
 /// Drives the pipeline of one partition, whose events get consecutive IDs from 0.
 #[derive(Default)]
 struct PartitionFixture {
+    /// The type parameter is the data needed to send a held event, which these tests do without.
     pipelines: PartitionPipelines<()>,
     next_id: u64,
 }
@@ -66,6 +70,7 @@ impl PartitionFixture {
         let mut sent = Vec::new();
         self.pipelines.release(LANE, limit, NOW, |record, ()| {
             sent.push(record.id.0);
+            // The client accepts every record.
             true
         });
         assert_eq!(is_releasable, !sent.is_empty());

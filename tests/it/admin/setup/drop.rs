@@ -1,9 +1,11 @@
 //! Tests what `pgoutbox drop` removes, what it keeps, and when it refuses to run.
 //!
 //! The relay's role, slot and publication have the name of the test's database, unless a test configures others.
+//! `init` runs that command as the administrator, and `check(…).findings(level)` lists the findings of `pgoutbox check`.
 
 use super::*;
 
+// These macros register the functions as tests. `quick!` also includes one in `make test`.
 quick!(drop_refuses_while_something_would_be_lost);
 on_each_postgres!(drop_removes_what_init_created_and_is_idempotent);
 on_postgres!(

@@ -11,6 +11,7 @@ on_postgres!(
 );
 
 async fn a_migration_runs_in_a_transaction_and_its_advice_completes_the_setup(server: Server) {
+    // The source mode `table` is polling.
     let partitioned = &["--create-table", "--partitioned"][..];
     for (mode, options) in
         [("wal", &[][..]), ("wal", partitioned), ("table", &["--notify"]), ("table", partitioned)]
@@ -34,7 +35,8 @@ async fn a_migration_runs_in_a_transaction_and_its_advice_completes_the_setup(se
         let before = sql.value(indexes).await;
 
         // `ADMIN` is the printed placeholder for the administrator's URL.
-        let advice = migration.rsplit_once("pgoutbox init").unwrap().1.replace("ADMIN", &url);
+        let (_, advised_arguments) = migration.rsplit_once("pgoutbox init").unwrap();
+        let advice = advised_arguments.replace("ADMIN", &url);
         let output = Relay::command(&settings, "init", &Vec::from_iter(advice.split_whitespace()));
         assert!(output.status.success(), "{output:?}");
         assert_eq!(sql.value(indexes).await, before);
@@ -54,6 +56,7 @@ async fn a_partitioned_table_without_daily_partitions_is_reported(server: Server
 
     sql.run("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('order', 'a', 'early')").await;
     let fix = check(&settings).await.expect_finding_and_get_fix("warning", &[WARNING]);
+    // Run the first command that the fix quotes in backticks.
     Relay::run_command_line(
         &settings,
         &code_spans(&fix)[0].replace("ADMIN", &database.admin_url()),

@@ -1,5 +1,8 @@
 //! Tests the read-only preview, in which a trial finds new rows with plain queries and stores nothing in the database.
 //! A trial falls back to it if, for example, its role has only the `SELECT` privilege.
+//!
+//! `database.insert` takes an aggregate type, a key and the event's number. `printed_until_event` waits for one event, and
+//! returns the numbers of all printed so far. The last argument of `start_trial_at` has further command-line options.
 
 use std::fs;
 

@@ -1,4 +1,7 @@
 //! Tests that a polling relay loses and reorders no event under load when it is killed or its connection is terminated.
+//!
+//! A [`PolledOutbox`] is an outbox for which `init` has run in polling mode. A workload's *history* lists its committed events,
+//! and `judge_topics` checks the records against it. `small_unless_soak` selects its second argument in a long soak run.
 
 use rand::Rng;
 
@@ -35,7 +38,7 @@ async fn each_key_ends_on_its_newest_event_after_kills_with_parked_events(server
     outbox.settings =
         outbox.settings.with("source.postgres.window", serde_json::json!({"events": 100}));
     for topic in ["order", "payment"] {
-        outbox.topics.create(topic, 3, 1, &[]).await;
+        outbox.topics.create(topic, /* partitions */ 3, /* replicas */ 1, /* config */ &[]).await;
     }
     let workload = Workload { types: &["order", "payment"], aggregates: 20, ..Workload::endless() };
     let load = workload.start(&outbox.database).await;
@@ -52,6 +55,7 @@ async fn each_key_ends_on_its_newest_event_after_kills_with_parked_events(server
         relay.kill();
     }
 
+    // Remove the size limit, so that the parked events are delivered.
     outbox.topics.configure("order", &[]).await;
     let mut relay = Relay::streaming(&outbox.settings).await;
     let history = load.stop().await;

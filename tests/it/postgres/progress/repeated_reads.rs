@@ -2,7 +2,7 @@
 //! parked and skipped events again, and must neither revive a skipped event nor end a key on an old event.
 //!
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
-//! and all numbered events belong to one aggregate.
+//! the type `happened` and the key `a`. `scenarios!` runs each function as a test, with a new fixture.
 
 use serde_json::json;
 
@@ -56,6 +56,7 @@ async fn a_key_ends_on_its_parked_event_when_its_rows_lose_their_xid(
 
     fixture.run_sql("UPDATE outbox SET xid = NULL").await;
     wait_until("the backfill to repeat event 1", async || {
+        // The three are event 1, the parked event 2, and the repetition of event 1.
         let delivered_or_parked =
             delivered_numbers(&relay).len() + list_parked(&fixture.settings, &[]).len();
         (delivered_or_parked >= 3).then_some(())

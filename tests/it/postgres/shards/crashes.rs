@@ -1,5 +1,8 @@
 //! Tests that no event is lost or reordered when the number of shards changes under load, while relays and
 //! `pgoutbox reshard` are killed at random.
+//!
+//! The fixture has an outbox and its topics, in the source mode `wal` or `table`. `init_set` and `configure_set` take a
+//! number of shards, and only the former runs `init`. `small_unless_soak` selects its second argument in a long soak run.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -36,7 +39,7 @@ async fn reshard_with_kills(fixture: Fixture) {
         let mut new_relays = Vec::new();
 
         // Interrupt the reshard several times. The new relays start as soon as their stored state exists.
-        let new_state = format!("state {}", fixture.slot_name(0, count));
+        let new_state = format!("state {}", fixture.slot_name(/* shard index */ 0, count));
         for _ in 0..small_unless_soak(3, 8) {
             kill_reshard(&fixture, &new, &mut random).await;
             kill_and_restart_random_shard(&old, &mut old_relays, &mut random);
@@ -67,8 +70,8 @@ async fn reshard_with_kills(fixture: Fixture) {
     fixture.assert_delivered(&load.stop().await);
 }
 
-/// Starts `reshard` and kills it at a random moment, unless it finishes first. The kill comes a random number of polls
-/// after the command has printed a random number of lines.
+/// Starts `reshard` and kills it at a random moment, unless it finishes first. The kill comes a random number of rounds of
+/// `wait_until` after the command has printed a random number of lines.
 async fn kill_reshard(fixture: &Fixture, to: &ShardSet, random: &mut StdRng) {
     let min_lines = random.random_range(0..4);
     let mut polls_left: i32 = random.random_range(0..20);

@@ -2,6 +2,9 @@
 //!
 //! PostgreSQL cannot decode the events that were written while the publication did not exist. The relay must halt without
 //! confirming them, until an operator chooses to backfill or to skip them.
+//!
+//! `database.insert` takes an aggregate type, a key and the event's number. The slot and publication are named after the
+//! test's database.
 
 use serde_json::Value;
 
@@ -149,10 +152,11 @@ struct Fixture {
 impl Fixture {
     /// Creates an outbox table and its topic, but no publication, slot or stored state.
     async fn new(server: Server) -> Self {
-        let database = Database::create(server, "a12").await;
+        let name_hint = "a12";
+        let database = Database::create(server, name_hint).await;
         database.create_outbox().await;
         database.sql().run(&format!("DROP PUBLICATION {}", database.name())).await;
-        let topics = Topics::new(&kafka_brokers(), "a12");
+        let topics = Topics::new(&kafka_brokers(), name_hint);
         // The topic has one partition and one replica.
         topics.create("order", 1, 1, &[]).await;
         let settings =

@@ -126,6 +126,7 @@ struct Fixture {
 }
 
 impl Fixture {
+    /// Creates an outbox and its topic, and runs `init`. `name_hint` is an arbitrary label for the database and the topic.
     async fn new(server: Server, name_hint: &str) -> Self {
         let database = Database::create(server, name_hint).await;
         database.create_outbox().await;
@@ -144,7 +145,7 @@ impl Fixture {
     }
 
     async fn insert_event(&self, n: u32) {
-        self.database.insert("order", "a", n).await;
+        self.database.insert("order", /* key */ "a", n).await;
     }
 
     /// Waits until `relay` is a ready standby, and asserts that the walsender `holder_pid` still holds the only slot.

@@ -16,6 +16,7 @@ on_postgres!(nothing_is_confirmed_until_the_broker_acknowledges_it);
 async fn nothing_is_confirmed_until_the_broker_acknowledges_it(server: Server) {
     let mut kafka = PrivateKafka::two_brokers_from_pool().await;
     let alerts = AlertWatcher::new().await;
+    // Alert on the metric `sinks_blocked`, with its default options.
     let rules = [("sinks_blocked", json!({}))];
     // One relay would park a rejected event, and the other would halt. An outage parks nothing, so both must behave alike.
     let mut default_relay = Fixture::start(server, &kafka, |settings| settings).await;
@@ -54,9 +55,10 @@ impl Fixture {
         kafka: &PrivateKafka,
         adjust_settings: impl FnOnce(Settings) -> Settings,
     ) -> Self {
-        let database = Database::create(server, "a04").await;
+        let name_hint = "a04";
+        let database = Database::create(server, name_hint).await;
         database.create_outbox().await;
-        let topics = Topics::new(&kafka.brokers(), "a04");
+        let topics = Topics::new(&kafka.brokers(), name_hint);
         // The topic has one partition and two replicas.
         topics.create("order", 1, 2, &[("min.insync.replicas", "2")]).await;
         // The short timeout makes the relay send status updates often.
@@ -83,6 +85,7 @@ impl Fixture {
         assert_eq!(http_status, 503);
         assert!(reason.contains(&topic), "{reason}");
 
+        // The slot must stay before the first event while the relay sends three more status updates.
         database
             .check_during_status_updates(3, async |_| {
                 let confirmed = database.confirmed().await.unwrap();
@@ -93,7 +96,7 @@ impl Fixture {
             })
             .await;
         assert!(Reader::new(topics).read_to_end().is_empty());
-        assert!(database.parked_numbers("parked").await.is_empty());
+        assert!(database.parked_numbers(/* state */ "parked").await.is_empty());
     }
 
     /// Waits until all events are delivered in order and confirmed, and the relay is healthy again.

@@ -1,5 +1,8 @@
 //! Tests configuration reloads on SIGHUP, and password rotation, which needs no reload. An invalid configuration must
 //! leave the running relay unchanged.
+//!
+//! The fixture has an outbox for which `init` has run, and the topic `order`. `write_events` commits numbered events of one
+//! key. A workload's *history* lists its committed events, and `judge_topics` checks the records against it.
 
 use std::fs;
 use std::net::TcpListener;
@@ -22,6 +25,7 @@ on_postgres!(
 
 // These labels select a series of `pgoutbox_reloads_total`.
 const APPLIED: &[&str] = &["outcome=\"applied\""];
+// A reload is refused if its configuration is invalid or fails the checks.
 const REFUSED: &[&str] = &["outcome=\"refused\""];
 
 /// One process applies five reloads, each with a different window size, and every event arrives exactly once.
@@ -71,7 +75,7 @@ async fn a_wrong_configuration_changes_nothing_and_says_why(server: Server) {
         relay.wait_for_log(&["keeping the current one", expected_in_log]).await;
         fixture.write_events(round..=round).await;
         fixture.wait_all_confirmed().await;
-        assert_state_and_readiness(&relay, "streaming", 200).await;
+        assert_state_and_readiness(&relay, "streaming", /* HTTP status */ 200).await;
     }
     assert_eq!(fixture.database.walsender().await.unwrap().pid, walsender_pid);
     let mut reader = Reader::new(&fixture.topics);
@@ -94,7 +98,7 @@ async fn a_reload_that_adds_a_missing_route_ends_the_halt(server: Server) {
     let orders_only = fixture.settings.clone().with("routes", orders).halting();
     let mut relay = Relay::streaming(&orders_only).await;
     fixture.write_events(1..=1).await;
-    fixture.database.insert("payment", "a", 2).await;
+    fixture.database.insert("payment", /* key */ "a", /* event number */ 2).await;
     relay.wait_state("halted").await;
 
     // The topic has 1 partition and a replication factor of 1.
@@ -105,7 +109,7 @@ async fn a_reload_that_adds_a_missing_route_ends_the_halt(server: Server) {
     fixture.wait_all_confirmed().await;
     let mut reader = Reader::new(&fixture.topics);
     reader.read_until("both events", |all| deduplicated_texts(all).len() == 2);
-    assert_state_and_readiness(&relay, "streaming", 200).await;
+    assert_state_and_readiness(&relay, "streaming", /* HTTP status */ 200).await;
 }
 
 /// The shared broker creates topics on first use. The check before a reload creates none, so it must accept a missing

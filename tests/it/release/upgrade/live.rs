@@ -1,5 +1,8 @@
 //! Tests an upgrade, a schema migration, a rollback and a second upgrade with the real released binaries, while writers
 //! keep committing. The submodules test further scenarios.
+//!
+//! A [`Deployment`] has the database and topics on which the released and the current binary take turns. Its *seed* is a
+//! fixed set of initial events, including shipments for a resend. `Deployment::workload` takes a number of transactions.
 
 /// Defines one test for each scenario function and source mode.
 ///

@@ -16,6 +16,7 @@ use crate::support::{
 
 /// How long the relay runs before the screenshots, so that the charts have data.
 const WARM_UP_MINUTES: u64 = 3;
+const SCREENSHOT_WIDTH_PIXELS: u32 = 1000;
 
 /// Inserts a random number of plausible order and payment events, between 1 and 13.
 const INSERT_SAMPLE_EVENTS: &str =
@@ -35,7 +36,7 @@ async fn readme_screenshots_are_regenerated() {
     database.sql().run(&format!("GRANT pg_monitor TO {}", database.name())).await;
     let topics = Topics::named(&kafka_brokers(), "shop.events.");
     for suffix in ["order", "payment"] {
-        topics.create(suffix, 1, 1, &[]).await;
+        topics.create(suffix, /* partitions */ 1, /* replicas */ 1, /* config */ &[]).await;
     }
     let settings = Settings::new(&database, &topics)
         .with("source.postgres.slot", "pgoutbox_orders")
@@ -54,8 +55,9 @@ async fn readme_screenshots_are_regenerated() {
     let take_screenshots = async {
         sleep(Duration::from_secs(60 * WARM_UP_MINUTES)).await;
         let mut browser = Browser::start().await;
-        browser.resize(1000, 872).await;
+        browser.resize(SCREENSHOT_WIDTH_PIXELS, /* height */ 872).await;
         browser.open(&web_ui_url(&settings)).await;
+        // Wait until the page shows a destination's delay and at least nine events.
         browser.wait_for("#sinks .destination", &["ms"]).await;
         browser.wait_for("#events li:nth-child(9)", &["acknowledged"]).await;
 
@@ -66,7 +68,7 @@ async fn readme_screenshots_are_regenerated() {
         // Crop the page 12 pixels below the section with the charts of the last hour.
         let bottom = "Math.ceil(document.querySelector('#hour').getBoundingClientRect().bottom)";
         let bottom = browser.evaluate(bottom).await.as_u64().unwrap();
-        browser.resize(1000, u32::try_from(bottom).unwrap() + 12).await;
+        browser.resize(SCREENSHOT_WIDTH_PIXELS, u32::try_from(bottom).unwrap() + 12).await;
         save("page.png", &browser.screenshot().await);
 
         // Run `status` on another thread, so that events keep flowing while it measures the rates.
@@ -76,7 +78,7 @@ async fn readme_screenshots_are_regenerated() {
         assert!(!status_text.contains(database.name()), "{status_text}");
         // The HTML has 18 pixels of padding above and below, and 19 pixels for each line, including the prompt.
         let height = 36 + 19 * u32::try_from(status_text.lines().count() + 1).unwrap();
-        browser.resize(1000, height).await;
+        browser.resize(SCREENSHOT_WIDTH_PIXELS, height).await;
         browser.open("about:blank").await;
         browser
             .evaluate(&format!("document.write({})", json!(terminal_output_to_html(&status_text))))
