@@ -3,6 +3,9 @@
 //!
 //! With `BENCH_ROWS` rows pending, they measure the idle cost, how late due events arrive, and the latency of live events
 //! during a burst of due ones. The first two are repeated while an old snapshot keeps deleted rows from being vacuumed.
+//!
+//! *Live* events are written directly to the outbox, with the helpers of the steady-rate benchmark, `steady`. The last
+//! argument of `report.record` is the reference value with which the result is compared.
 
 use std::time::{Duration, Instant};
 

@@ -85,6 +85,7 @@ impl Catalog {
 
 /// Returns a warning if the table's payload column has the type `oid`, and so only refers to a large object.
 pub fn large_object_payload(table: &FoundOutbox) -> Option<Finding> {
+    // A guess assigns roles to the columns by their names.
     let guess = Guess::of(table);
     let payload =
         guess.as_ref().and_then(|it| it.column(Role::Payload)).unwrap_or(Role::Payload.name());

@@ -96,6 +96,7 @@ pub struct ResendPlan<R> {
     pub events: u64,
     /// The number of ordering keys that these events have.
     pub keys: u64,
+    /// Predicts how many events go to each destination, and which are omitted.
     pub forecast: ResendForecast,
     /// Names the relay and its database, so that an operator notices a wrong configuration file.
     pub relay: String,
@@ -130,8 +131,8 @@ impl ResendJobs {
         if shards.len() < shard_count {
             relay.push_str(&format!(", only {} of its {shard_count} shards", shards.len()));
         }
-        let set = config.source.sharding.set_name.clone().unwrap_or_default();
-        Ok(Self { session, set_name: set, relay, shards })
+        let set_name = config.source.sharding.set_name.clone().unwrap_or_default();
+        Ok(Self { session, set_name, relay, shards })
     }
 }
 
@@ -273,6 +274,7 @@ async fn plan_shard(
             ));
         }
         let has_key_with_several_events = totals.events > totals.keys;
+        // The order column may be missing, or take its values from a sequence that does not follow the inserts.
         let is_order_unreliable =
             table.table.order_column.is_none() || table.table.unordered_sequence.is_some();
         if has_key_with_several_events && !options.only && is_order_unreliable {
@@ -291,11 +293,13 @@ async fn plan_shard(
         to: redirect,
         rate: options.rate.and_then(|rate| usize::try_from(rate).ok()),
         asked_at: Timestamp::now(),
+        // This stands in for the events' own positions, which are no longer known.
         lsn: wal_end(session).await.unwrap_or(Lsn::ZERO),
         events,
         keys,
         is_canceled: false,
         progress: ResendProgress::default(),
+        // The relay records here which table and routes the job's cursor refers to.
         layout: Some(ResendLayout::default()),
     };
 
@@ -343,6 +347,7 @@ async fn count_table(
     }
     let on_group = |event: &OutboxEvent, count: u64| forecast.add(router, event, count);
     let totals = table.count(session, &group_by, on_group).await?;
+    // `matches` counts the rows that the filter selects, and `events` also the later rows of their keys.
     forecast.later_events += totals.events.saturating_sub(totals.matches);
     Ok(totals)
 }
@@ -454,6 +459,7 @@ pub(super) async fn refuse_compacted<S>(
     for (index, (name, sink)) in config.sinks.iter().enumerate() {
         let SinkConfig::Kafka(kafka) = sink else { continue };
         let mut topics = Vec::new();
+        // A count refers to its sink by index. `diverted_to` is set if a redirect replaces its routed destination.
         for count in destinations.iter().filter(|count| usize::from(count.sink.0) == index) {
             if let Destination::Topic(topic) = count.diverted_to.as_ref().unwrap_or(count.routed) {
                 topics.push(topic.to_string());

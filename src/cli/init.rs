@@ -151,6 +151,7 @@ pub(super) enum ExistingRowsAction {
 }
 
 pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
+    // Some options have no effect in some forms of the command.
     ignored::warn_about_options(&arguments);
     let InitArgs { config, print, migration, schedule_only, example, inbox, role, direct, setup } =
         arguments;
@@ -168,6 +169,7 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
             }
             None => Settings::from_config(&config.load_postgres("init --inbox")?)?,
         };
+        // A consumer's database may be behind a connection pooler.
         let settings = Settings { may_be_pooled: true, ..settings };
         runtime()?.block_on(inbox::create(
             &settings,
@@ -181,6 +183,7 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
         let discovery =
             DiscoveredSetup::discover(direct, url, setup.create_table, Purpose::ExampleFile);
         let discovered = runtime()?.block_on(discovery)?;
+        // The warnings concern the generated file, such as its payload column.
         discovered.warn_about_file();
         write(&mut out, &discovered.example_file())?;
         return Ok(ExitCode::SUCCESS);
@@ -209,6 +212,7 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
     } else {
         let runtime = runtime()?;
         if let Some(config) = config.postgres() {
+            // Warn if the administrator's `--url` leads to another server than the configuration does.
             let url = options.url.as_ref();
             runtime.block_on(warn_of_other_server(&config, url, options.skips_countdown));
         }

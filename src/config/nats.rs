@@ -60,12 +60,15 @@ pub struct CreateStream {
 
 /// The rules for this sink's destinations, which are subjects. A NATS message has no key.
 pub(super) static SUBJECT_RULES: NameRules = NameRules {
+    // This is the YAML key in a route, and the term in messages.
     word: "subject",
     requirement: "at most 512 bytes of non-empty tokens separated by `.`, without whitespace, `*` or `>`, and not \
                   beginning with `$` or `_`",
     is_valid: is_valid_subject,
+    // Column values are inserted unchanged.
     escape: None,
     has_key: false,
+    // A route without a subject gets the source's default destination.
     default: None,
     read: |field| {
         let template = target::parse_destination_name(field)?;

@@ -1,7 +1,7 @@
 //! Parses YAML text into a tree of [`Field`]s, from which the rest of `config` reads the settings.
 //!
 //! Each field has its line and column, and its *path*, such as `routes[0].topic`. It also refers to the
-//! [`Expander`], which replaces `${env:…}` and `${file:…}` when the value is read.
+//! [`ParseContext`], here called the *expander*, which replaces `${env:…}` and `${file:…}` when the value is read.
 //!
 //! The tree is built from the YAML parser's events, not by deserializing. A scalar therefore stays the text that
 //! was written (`password: 0123` keeps its zero), and an error can point at any key or value.
@@ -74,7 +74,10 @@ impl<'a> Builder<'a> {
                 _ if !roots.is_empty() && !self.is_foreign => {
                     return Err(error_at(&span, "the file must contain only one YAML document"));
                 }
-                event => roots.push(self.read_field(event, &span, String::new(), None)?),
+                event => {
+                    let root_path = String::new();
+                    roots.push(self.read_field(event, &span, root_path, /* key */ None)?);
+                }
             }
         }
         Ok(roots)
@@ -155,7 +158,7 @@ impl<'a> Builder<'a> {
                 return Ok(items);
             }
             let path = format!("{path}[{}]", items.len());
-            items.push(self.read_field(event, &span, path, None)?);
+            items.push(self.read_field(event, &span, path, /* key */ None)?);
         }
     }
 
@@ -274,9 +277,13 @@ mod tests {
 
     /// Returns the error for `text`, in an environment whose variable `X` has 100,000 bytes.
     fn error(text: &str) -> String {
-        Config::parse(text, None, &|name| (name == "X").then(|| "x".repeat(100_000)))
-            .unwrap_err()
-            .to_string()
+        Config::parse(
+            text,
+            /* file */ None,
+            &|name| (name == "X").then(|| "x".repeat(100_000)),
+        )
+        .unwrap_err()
+        .to_string()
     }
 
     #[test]
@@ -313,6 +320,7 @@ mod tests {
         let route =
             |n| format!("  - {{match: {{event_type: e{n}}}, topic: t{n}, headers: *headers}}\n");
         text.extend((1..2000).map(route));
-        assert_eq!(Config::parse(&text, None, &|_| None).unwrap().routes.len(), 2000);
+        let config = Config::parse(&text, /* file */ None, &|_variable| None).unwrap();
+        assert_eq!(config.routes.len(), 2000);
     }
 }

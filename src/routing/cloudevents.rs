@@ -207,6 +207,7 @@ impl EventData<'_> {
             ContentKind::Binary => (b",\"data_base64\":", JsonEncoding::Binary),
             _ if !is_json(content_type) => (b",\"data\":", JsonEncoding::Text),
             ContentKind::Json => (b",\"data\":", JsonEncoding::Json),
+            // The text is not known to be JSON, so it is validated before it is embedded.
             ContentKind::Text => (b",\"data\":", JsonEncoding::UnvalidatedJson),
         };
 

@@ -3,6 +3,8 @@
 //!
 //! Each ordering key has one event in flight, because a retry would reorder pipelined requests. The relay decides which
 //! destination gets the next request slot.
+//!
+//! Each request carries a *deduplication ID*, by which the receiver can recognize a redelivered event.
 
 mod deduplication;
 mod driver;
@@ -28,7 +30,7 @@ use crate::routing::RoutedEvent;
 pub(super) struct SinkContext<'a> {
     /// The relay's name.
     pub relay: &'a str,
-    /// Whether the source polls its tables.
+    /// Whether the source polls its tables, which affects the deduplication IDs.
     pub is_polling: bool,
     /// Whether the sink is started only to test its settings, as by `check`. It then creates and sends nothing.
     pub is_probe: bool,
@@ -86,6 +88,7 @@ impl Reply {
         Self::Failed(failure.unacknowledged())
     }
 
+    /// Converts the reply for the relay, which retries a `Returned` event after a backoff.
     fn into_outcome(self) -> Outcome {
         match self {
             Self::Accepted => Outcome::Acknowledged,
@@ -165,6 +168,7 @@ impl SinkClient for RequestSink {
         self.inbox.push(id, event)
     }
 
+    /// Stores how often `pgoutbox recover` has requested each table's rows again, for the deduplication IDs.
     fn set_recoveries(&mut self, recoveries: &Recoveries) {
         self.inbox.recoveries.lock().clone_from(recoveries);
     }

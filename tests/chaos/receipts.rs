@@ -3,6 +3,9 @@
 //! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. The *ledger* is
 //! the walk's own list of the events that it has written. At a *settle point*, all faults end, the current
 //! configuration is deployed, and every event must be delivered or skipped.
+//!
+//! An event's `source` is its table, and its `obligations` record what each relay has done with it. `old_binary` is an earlier
+//! release that the walk upgrades from and rolls back to. `totals` has the counters for the final report.
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -50,8 +53,8 @@ impl Walk<'_> {
 
     /// Requires `wait` to succeed and `audit` to list nothing. Returns false if the relay has no receipts.
     pub fn check_audit(&mut self, relay: usize) -> Result<bool> {
-        // Delivered rows with a NULL `xid` may need the poller's next search before they count as processed.
-        // That search follows after 10 s plus 100 times the duration of the last one.
+        // The poller searches for rows with a NULL `xid` separately, and delivered ones may count as processed only after its
+        // next search. That follows after 10 s plus 100 times the duration of the last one.
         let waited = self.run_command(relay, &["wait", "--timeout", "90s"], 2 * LONG_TIMEOUT_MS)?;
         // An earlier release has no receipts.
         if waited.text.contains("unrecognized subcommand") {
@@ -109,6 +112,7 @@ impl Walk<'_> {
             self.totals.add("receipts", "traced as not_read", 1);
             return Ok(());
         }
+        // This always fails, and adds the event's history to the error.
         self.fail_if_any(&format!("mistraced: an unsent row is {traced}"), &[(relay, number)])
     }
 

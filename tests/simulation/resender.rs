@@ -3,6 +3,9 @@
 //! A resend works in batches. It finds the next keys, has the core *watch* them for new events, lists their rows, and then
 //! reads and sends these in pages. Rows are ordered by their key's number, and then by their `place`, which here means the
 //! value of the table's order column. An event's ID is its index in commit order.
+//!
+//! The `World` is the simulated database and clock, and its `coverage` records which situations a run has reached. With
+//! `has_short_key`, the ordering key omits the aggregate type. A `Checked` result fails if a guarantee is violated.
 
 mod waits;
 
@@ -70,8 +73,9 @@ impl Resender {
             window_events: world.config.source.limits().window_events,
         };
         let StoredResend { job, incomplete, .. } = &world.resend;
+        let slot_name = String::new();
         let machine = ResendMachine::new(
-            String::new(),
+            slot_name,
             limits,
             job.clone(),
             incomplete.clone(),
@@ -79,11 +83,12 @@ impl Resender {
         );
         let (sender, reports) = mpsc::channel(MAX_REPORTS);
         // The first request only gives the core the incomplete keys, so its reply is not needed.
+        let (reply, _) = oneshot::channel();
         let watch = WatchRequest {
             keys: Vec::new(),
             incomplete: machine.incomplete_keys(),
             reports: sender.clone(),
-            reply: oneshot::channel().0,
+            reply,
         };
         Self {
             machine,
@@ -116,6 +121,7 @@ impl Session<'_, '_> {
         };
         job.filter.key = key.is_multiple_of(2).then(|| key.to_string());
         self.world.resend.job = Some(job);
+        // Start a new record of what happens during this resend, for the checks.
         self.world.resend_facts = ResendFacts::new(self.world.wal.visible_events());
         self.resender.machine.on_wake();
     }
@@ -130,6 +136,7 @@ impl Session<'_, '_> {
     /// Lets the resender take up to `steps` steps, or fewer if it has to wait.
     pub fn run_resender(&mut self, steps: usize) -> Checked {
         for step in 1..=steps {
+            // `Drain` names the check that fails.
             ensure!(Drain, step < MAX_RESEND_STEPS, "the resender never waits");
             if let Some(order) = self.resender.order.take() {
                 self.step(Input::Resend(order))?;
@@ -146,6 +153,7 @@ impl Session<'_, '_> {
             return self.continue_wait(pending);
         }
         while let Ok(report) = self.resender.reports.try_recv() {
+            // `Noted` lists the new events that the core has seen for a watched key.
             self.world.coverage.record_if(
                 Reached::ResendCaughtUp,
                 matches!(&report, ResendReport::Noted(_, Some(events)) if !events.is_empty()),
@@ -164,6 +172,7 @@ impl Session<'_, '_> {
 
     /// Carries out `step`, and gives the machine the result. Returns whether the resender can continue without waiting.
     fn execute_resend_step(&mut self, step: ResendStep) -> Checked<bool> {
+        // A session that another has superseded cannot save.
         let is_owner = self.is_owner();
         let world = &mut *self.world;
         let now = world.now.instant;
@@ -203,6 +212,7 @@ impl Session<'_, '_> {
                     // The signature changes with the ordering key.
                     signature: world.routing.has_short_key.to_string(),
                 };
+                // The first argument identifies the database in which the OID is valid.
                 machine.on_tables(
                     "database".to_owned(),
                     vec![SelectedTable {
@@ -221,6 +231,7 @@ impl Session<'_, '_> {
                     keys.entry(row.key).or_insert_with(|| world.resend_key(&row));
                 }
                 let keys: Vec<_> = keys.into_values().take(MAX_BATCH_KEYS).collect();
+                // With this flag, the machine gets the result only once the earlier events are confirmed.
                 let awaits_backlog = awaits_backlog && !keys.is_empty();
                 return self.finish_listing(Listing::Keys(keys), awaits_backlog);
             }

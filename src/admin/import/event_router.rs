@@ -1,5 +1,7 @@
 //! Reads the settings of a connector's outbox EventRouter transform, for `pgoutbox import`: which columns it uses, and
 //! where in the record it puts them.
+//!
+//! The connector remembers which of its options were read, and the import later reports all others as unknown.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::regex_router::RegexRouter;
@@ -55,7 +57,7 @@ pub(super) struct EventRouter<'a> {
     pub(super) reads_logical_messages: bool,
     /// Describes each transform that the import cannot convert, by its name and class.
     pub(super) unsupported_transforms: Vec<String>,
-    /// The first RegexRouter after the EventRouter.
+    /// The first RegexRouter after the EventRouter. That Kafka Connect transform renames topics.
     pub(super) regex_router: Option<RegexRouter<'a>>,
 }
 

@@ -6,6 +6,9 @@
 //!
 //! The events are taken in batches, and the receipts are read page by page for each batch, so memory does not grow with
 //! the number of either.
+//!
+//! A [`Comparison`] is one run of the command. Its `groups` give each event's table, and its `logs` read each sink's topics.
+//! [`Evidence`] is what is known about an absent event: `Explained` clears it, and the other values say why it is missing.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -118,6 +121,7 @@ impl Comparison<'_> {
 
         // A table that was renamed or recreated has receipts under several names or OIDs, its receipt sources.
         for source in &table.receipt_sources {
+            // This is the cursor for the next page: the last batch that was read.
             let mut after = None;
             loop {
                 let page = source.read_batches(self.session, filter, after).await?;
@@ -167,6 +171,7 @@ impl Comparison<'_> {
             let evidence = match receipt.whereabouts {
                 Whereabouts::Printed => Evidence::Printed,
                 Whereabouts::SkippedOrDead => {
+                    // `given_up` counts the skipped events and the dead letters.
                     self.report.absent.given_up += 1;
                     Evidence::Explained
                 }
@@ -178,13 +183,10 @@ impl Comparison<'_> {
                     self.report_as_handled(receipt, ElsewhereResult::OtherCluster)
                 }
                 Whereabouts::Kafka { sink, .. } => match (receipt.record, self.events.get(index)) {
-                    (Some(place), Some(event)) => {
+                    (Some(location), Some(event)) => {
                         let name = receipt.disposition.destination.as_deref().unwrap_or_default();
-                        let record = ExpectedRecord {
-                            event_index: index,
-                            location: place,
-                            id_hash: event.id_hash,
-                        };
+                        let record =
+                            ExpectedRecord { event_index: index, location, id_hash: event.id_hash };
                         let topic = ComparedTopic { sink, name: name.into() };
                         expected.entry(topic).or_default().push(record);
                         continue;

@@ -37,7 +37,8 @@ pub(super) fn route(guess: &Guess, sink: &CommandLineSink) -> Mapping {
         }
     }
 
-    // Add the framework's own route settings. Adjacent ones with paths such as `a.b` and `a.c` are nested under one `a`.
+    // Add the framework's own route settings, each a path and a value. Adjacent ones with paths such as `a.b` and `a.c` are
+    // nested under one `a`.
     let settings = guess.framework.map(|it| it.route).unwrap_or_default();
     let outer_key =
         |path: &'static str| path.split_once('.').map_or(path, |(outer_key, _)| outer_key);

@@ -59,6 +59,7 @@ pub(super) async fn log_in(
     options: &str,
     doing: &str,
 ) -> Result<LoggedIn, Failure> {
+    // Warnings about the connection settings are logged only at the first login.
     settings.warnings.log();
     let config = client_config(settings, application_name, options);
     let deadline = Instant::now() + settings.connect_timeout;
@@ -132,6 +133,7 @@ async fn open_socket(
     doing: &str,
 ) -> Result<SqlSocket, Failure> {
     let owned_settings = settings.clone();
+    // The closure could prepare the socket before it connects, which an SQL session does not need.
     let socket =
         run_blocking(move || dial(&owned_settings, deadline, |_unconnected_socket| ())).await?;
     let async_socket = socket.set_nonblocking(true).and_then(|()| match settings.host {

@@ -46,7 +46,8 @@ impl PublicationNeed {
         let error_context = format!("inspecting publication `{name}`");
         let exists = publication::exists(session, name).await?;
 
-        let catalog = Catalog::read(session, source, Vec::new()).await?;
+        let other_table_oids = Vec::new();
+        let catalog = Catalog::read(session, source, other_table_oids).await?;
         let oids: Vec<i64> = catalog.tables.keys().copied().map(i64::from).collect();
         let may_publish: bool =
             session.query_one(&error_context, MAY_PUBLISH_SQL, &[name, &oids]).await?.get(0);

@@ -97,6 +97,7 @@ pub async fn change_publication(
     sql: &str,
     already_affected: &[(TableName, Vec<TableName>)],
 ) -> Result<(), Failure> {
+    // Open a transaction that runs `sql` with the SQL session's own timeouts.
     session.begin(error_context, Limits::INHERITED, sql).await?;
     let affected = preflight::coverage(session, config).await?.without_replica_identity;
     // Returning early leaves the transaction uncommitted, so the change never takes effect.

@@ -59,6 +59,7 @@ impl Surveys {
 
     /// Starts or continues the `wanted` surveys, cancels all others, and returns the outcomes so far. A survey starts over if
     /// its table has changed.
+    /// A goal says whether to find the end of a backfill, or to list the rows of a table that cannot be backfilled.
     pub fn sync(
         &mut self,
         state: &State,

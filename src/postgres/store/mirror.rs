@@ -1,5 +1,8 @@
 //! Converts the state to the older storage format 1, without I/O. The relay stores this *mirror* together with its
 //! state, so that an earlier release can resume from it after a downgrade without skipping a row.
+//!
+//! The state's `checkpoint` has the progress that all unpinned tables share, and its `registry` has an entry per table.
+//! `Source::Tables` means that the relay reads the tables, and does not stream from a slot.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +23,7 @@ pub(super) fn mirrored_snapshot(state: &State) -> Option<&PgSnapshot> {
     let pinned = state.registry.tables.values().filter(|entry| entry.pin.is_some());
     let shared_if_known = if shared.is_empty() { None } else { Some(shared) };
     let snapshots = pinned.map(|entry| &entry.progress.snapshot).chain(shared_if_known);
+    // A snapshot covers another if it sees every transaction that the other sees.
     snapshots.reduce(|oldest, next| if next.covers(oldest) { oldest } else { next })
 }
 

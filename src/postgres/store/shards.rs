@@ -4,6 +4,8 @@
 //! All shards must agree on their number, which the configuration and the state call `of`, and on each table's *shard key*:
 //! the column and hash function that assign a row to a shard. `reshard` creates *pending* shards with another count, which do
 //! not run until they replace the current ones.
+//!
+//! A set's *members* are its shards that have stored state. A state's `membership` names its set and that set's count.
 
 mod transition;
 mod handover;
@@ -27,8 +29,9 @@ pub async fn verify(session: &SqlSession, source: &PostgresConfig) -> Result<Mem
     let members = verify_count(session, source).await?;
     if source.sharding.has_multiple_shards() {
         let catalog = Catalog::read(session, source, /* no other table OIDs */ Vec::new()).await?;
+        let Members(stored_members) = &members;
         let relays =
-            if members.0.is_empty() { Vec::new() } else { StoredState::all(session).await? };
+            if stored_members.is_empty() { Vec::new() } else { StoredState::all(session).await? };
         let is_peer = |relay: &&StoredState| {
             Some(relay.set_name()) == source.sharding.set_name.as_deref()
                 && relay

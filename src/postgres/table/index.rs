@@ -48,10 +48,11 @@ impl Table {
         // All shards use one index, so it must not include the row filter of one of them.
         let filter = if self.shard_key.is_none() { self.filter.as_ref() } else { None };
         let filter = filter.map(|it| format!(" AND {it}")).unwrap_or_default();
+        // The index is partial: it has only the rows that the relay has not marked yet.
         let order = self.unmarked_index_keys();
         let is_unmarked = status_column.is_unmarked_sql();
-        let keys = format!("({order}) WHERE {is_unmarked}{filter}");
-        Some(Index { column: status_column.column.clone(), definition: keys })
+        let definition = format!("({order}) WHERE {is_unmarked}{filter}");
+        Some(Index { column: status_column.column.clone(), definition })
     }
 
     /// Returns the index on the identity or serial column, which speeds up a long backfill.

@@ -69,6 +69,7 @@ use crate::routing::Destination;
 
 #[derive(Debug, Default)]
 pub struct Queues {
+    /// The state of each blocked key. A [`QueueId`] identifies one ordering key in one sink.
     keys: HashMap<QueueId, BlockedKey, FixedState>,
     /// The held events of each queue that has any. A dead letter waits here for its write without an entry in `keys`,
     /// because it blocks nothing.
@@ -179,7 +180,7 @@ impl Queues {
     /// Holds a dead letter until it is stored. Its key continues.
     pub fn hold_dead_letter(&mut self, id: QueueId, event: HeldEvent) {
         // Without an ordering key, the event gets a queue of its own.
-        let own_queue = QueueId::new(id.sink, None, event.place);
+        let own_queue = QueueId::new(id.sink, /* ordering key */ None, event.place);
         self.push_held(own_queue, event);
     }
 
@@ -232,6 +233,7 @@ impl Queues {
         let group = self.groups.get_mut(group);
         group.key_count += 1;
         match state {
+            // A group has a waiting list for each level of backoff.
             KeyState::Waiting => group.waiting.list_for(backoff).push_back(id),
             KeyState::Due => self.due.push_back(id),
             KeyState::Stale => self.stale.push(id),

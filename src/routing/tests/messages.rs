@@ -3,6 +3,7 @@
 //! Most tests route one row, and choose the type and value of two of its columns: `payload`, and an extra column `x`. The
 //! column `gone` never exists. The row commits at the LSN `16/B374D848` and at 2026-11-30T09:05:00.000250Z, which is
 //! 1,796,029,500 s in Unix time. Every message starts with the two default headers, `id` and `eventType`.
+//! The parent module's `router` builds a router from YAML, and its `shape` describes `public.outbox` with the given columns.
 
 use super::*;
 use crate::outbox::types::{BOOL, FLOAT8, INT8, JSONB, NUMERIC, TIMESTAMPTZ};

@@ -2,6 +2,7 @@
 //!
 //! `order_event` returns a row of `public.outbox` after a closure has changed its values. It starts with the ID `e1`, the
 //! event type `created` and the tenant `t1`. By default, a message has the two headers `id` and `eventType`.
+//! Constants such as `TENANT` are the indexes of those values.
 
 use super::*;
 

@@ -67,6 +67,7 @@ pub(super) async fn respond(
     endpoint: &EndpointState,
 ) -> Response<Full<Bytes>> {
     let (head, body) = request.into_parts();
+    // This handle to the running relay has its configuration, its state and its channel for requests.
     let status = endpoint.status.borrow().clone();
     if head.method != Method::POST {
         let failure = Failure::definite(format!("`{}` accepts only POST", head.uri.path()));
@@ -208,6 +209,7 @@ pub(super) fn status_code_for(failure: &Failure) -> StatusCode {
     }
 }
 
+/// Builds the JSON response for a failure. All endpoints use the error format of `/parked`.
 pub(super) fn error_response((code, failure): &RequestError) -> Response<Full<Bytes>> {
     let mut response = json_response(*code, &ParkedError::from_failure(failure));
     if *code == StatusCode::UNAUTHORIZED {

@@ -150,6 +150,7 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
     let journal = &status.journal;
     let now = Timestamp::now();
     let snapshot = status.snapshot();
+    // The journal samples events only while the web UI keeps polling.
     journal.on_ui_poll();
 
     let query_parameter = |name: &str| query.split('&').find_map(|part| part.strip_prefix(name));
@@ -167,10 +168,12 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
         destination: obstacle.destination.clone(),
         code: obstacle.code.clone(),
     };
+    // Omit the gaps that a running backfill is closing.
     let gaps = RankedGaps::outside_backfill(&snapshot.monitor);
     let shard = status.config.source.sharding().own_shard;
     let shard_count = shard.count;
     let is_monitor_failing = snapshot.monitor.lag.failure.is_some();
+    // Rates are computed from the difference to an earlier snapshot.
     let previous_snapshot = endpoint.samples.lock().previous.clone();
 
     PageData {

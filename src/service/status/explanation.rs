@@ -46,7 +46,9 @@ impl Explanation {
 impl Readings {
     /// Describes an alert on `metric`, beginning with its most likely cause.
     pub fn explain(&self, metric: M) -> Explanation {
+        // The rule value is what an alert rule compares with its threshold.
         let formatted_value = metric.format_value(self.rule_value(metric).unwrap_or_default());
+        // There is no symptom if the cause says enough, or if the value is healthy.
         let symptom = (MetricDefinition::of(metric).symptom)(self, &formatted_value);
         let mut problems = Diagnosis::of(&self.relay, &self.monitor).causes_of(metric).into_iter();
         let Some(problem) = problems.next() else {

@@ -61,6 +61,7 @@ impl Readings {
     /// The monitor's latest report. It is `None` before the first sample, and while the monitor fails, because its last
     /// sample may be long out of date.
     pub(super) fn sample(&self) -> Option<&SlotReport> {
+        // `looked_at` is the time of the last successful sample.
         let lag = &self.monitor.lag;
         (lag.looked_at.is_some() && lag.failure.is_none()).then_some(&self.monitor)
     }

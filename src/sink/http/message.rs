@@ -58,6 +58,7 @@ fn headers(config: &HttpSinkConfig, event: &RoutedEvent) -> Result<HeaderMap, Fa
     for (name, value) in event.headers.iter() {
         // HTTP cannot represent a NULL value.
         let Some(value) = value else { continue };
+        // This is `None` for a name that an event's header may not have.
         let header_name = HttpSinkConfig::event_header(name);
         let header_value = HeaderValue::from_maybe_shared(value.clone());
         let (Some(header_name), Ok(header_value)) = (header_name, header_value) else {

@@ -4,6 +4,8 @@
 //! `Open`. A new topic is `Unknown`, and one that went missing or rejects all writes is `Closed`. An idle topic is *retired*
 //! and not looked up. Its next event *reactivates* it, and its gate stays `Stale` until the next lookup. A partition is
 //! *stalled* if an acknowledgement is overdue, and *suspended* while it lacks a leader or replicas.
+//!
+//! [`Shared`] is the sink's state that its threads share, and creates the admin clients.
 
 use std::cell::OnceCell;
 use std::collections::HashMap;
@@ -70,6 +72,7 @@ pub(super) fn spawn_lookups(
             let Some(producer) = producer.upgrade() else { break };
             let known = prefetched.remove(&*topic.name);
             let mut answer = LookupResult::fetch(&shared, topic, known, &producer, &admins);
+            // Remember the cluster's ID, which the client knows once it has received metadata.
             shared.identify_cluster(producer.client());
 
             let is_unanswered = answer.found.is_err();
@@ -97,7 +100,8 @@ fn prefetch_reactivated(
     let reactivated = topics.iter().filter(|topic| topic.gate() == Gate::Stale).count();
     if reactivated > MAX_SEPARATE_REACTIVATIONS
         && let Some(producer) = producer.upgrade()
-        && let Ok(metadata) = producer.client().fetch_metadata(None, ADMIN_TIMEOUT)
+        && let Ok(metadata) =
+            producer.client().fetch_metadata(/* all topics */ None, ADMIN_TIMEOUT)
     {
         let found = metadata.topics().iter();
         return found.map(|topic| (topic.name().to_owned(), Lookup::of(topic))).collect();
@@ -132,6 +136,7 @@ impl LookupResult {
                 || state.size_limit.was_ever_exceeded();
             (state.tracker.gate, was_stalled, needs_settings)
         };
+        // The producer is throttled while a broker enforces a quota on it.
         let is_producer_busy = was_stalled || shared.is_throttled.load(Ordering::Relaxed);
 
         // A topic that was deleted while open must be closed before it is created again. Its producer still has events for

@@ -6,6 +6,9 @@
 //! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
 //! delivered or skipped. An *exposure* records that events may be read from a table or miss the slot, which exempts
 //! some from the checks of order or delivery. Without a table, it applies to all events.
+//!
+//! An event has an *obligation* per relay, which records how that relay must deliver it and has done so. A *disturbance*
+//! excuses a relay for listing keys as incomplete. `shape.seq` says whether a table has an order column.
 
 use std::time::Duration;
 
@@ -36,11 +39,12 @@ pub fn long_backfill(walk: &mut Walk, relay: usize) -> Result<bool> {
     for owner in ["relay", "postgres"] {
         walk.execute_unless_locked(&format!("ALTER PUBLICATION {publication} OWNER TO {owner}"))?;
     }
-    walk.record_exposure(relay, None, Exposure::TableRead);
+    walk.record_exposure(relay, /* table */ None, Exposure::TableRead);
     walk.write_to(table, Kind::Plain, 15 * PAGE_EVENTS)?;
+    // Retire all keys that are in use.
     walk.retired_keys += KEYS_PER_SOURCE;
 
-    // Slow the backfill down, and stop it after about three of its fifteen pages.
+    // Slow the backfill down through the proxy in front of its sink, and stop it after about three of its fifteen pages.
     let sink = walk.relays[relay].sink;
     walk.relays[relay].window = Some(PAGE_EVENTS);
     walk.link_proxy(sink).slow_down(Duration::from_millis(30));
@@ -84,7 +88,7 @@ pub fn dead_letter(walk: &mut Walk, relay: usize) -> Result<bool> {
             _ => 204,
         }
     });
-    walk.write_to(table, Kind::Plain, 8)?;
+    walk.write_to(table, Kind::Plain, /* count */ 8)?;
     walk.events[number].obligations.entry(relay).or_default().is_dead_letter = true;
     wait_up_to_seconds(60, || Ok(walk.read_parked_events()?.contains_key(&(relay, number))))?;
 
@@ -157,6 +161,7 @@ pub fn rejected_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.relays[relay].incomplete.record_disturbance(Disturbance::Rejection(key.clone()));
     let timeout_ms = 20_000;
     walk.run_command(relay, &["resend", "--key", &key], timeout_ms)?;
+    // No key may end on an old event without an excuse, such as being listed as incomplete.
     walk.check_last_records()?;
 
     walk.destinations[sink].webhook_server().ok_or("no webhook")?.respond_with(|_| 204);

@@ -1,6 +1,8 @@
 //! Defines chaos actions that change tables and publications, and the methods that create a walk's tables.
 //!
-//! A table may have the column `xid`, with the writer's transaction ID, and the order column `seq`.
+//! A table's `Shape` is the test's own description of it. It may have the column `xid`, with the writer's transaction ID, and
+//! the order column `seq`. `write_to` takes a table, a kind of event and a count. `keep_fault_active` ends a fault a few
+//! steps later.
 //!
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
 //! possible. An *exposure* records that events may be read from a table or miss the slot, which exempts some from the
@@ -176,6 +178,7 @@ pub fn add_table(walk: &mut Walk, _: usize) -> Result<bool> {
         .relays
         .iter()
         .any(|relay| !relay.dropped && relay.exposure(None) == Some(Exposure::Gap));
+    // A walk that also runs an earlier release (`old_binary`) avoids the shapes on which that release loses events.
     let shape = Shape::random(&mut walk.rng, polled, walk.options.old_binary.is_some());
     let is_tenant = false;
     let table = walk.create_table(is_tenant, shape)?;

@@ -2,6 +2,9 @@
 //!
 //! Each scenario leaves a healthy cluster for the next. The numeric arguments of the functions that wait for a condition
 //! are timeouts in seconds.
+//!
+//! A `Deployment` has the cluster, two relays, a writer (`load`) and the destination. The `expect_*` functions record a
+//! failure and let the test continue. A member has at most one extra PostgreSQL setting, which `None` removes.
 
 use std::time::Duration;
 
@@ -106,6 +109,7 @@ pub fn standby_slots(deployment: &mut Deployment<'_>) -> Result {
     });
     let end = Instant::now() + Duration::from_secs(3);
     expect_throughout("delivery to wait for the stopped member", end, || {
+        // `first_event` is the first event that was written after the promotion.
         let delivery = deployment.destination.deliveries.first_arrival_from(promoted.first_event);
         ensure(delivery.is_err(), "an event arrived")
     });
@@ -150,6 +154,7 @@ pub fn wait_for_promotion(
     promotion: &Promotion,
 ) -> Result<Promoted> {
     let promoted = wait_until("a promotion", 90, || promotion.result())?;
+    // The other of the members 0 and 1 is now the primary.
     deployment.cluster.primary = 1 - deployment.cluster.primary;
     Ok(promoted)
 }

@@ -1,7 +1,7 @@
 //! Tests what an operator sees with a Cassandra source: errors for wrong settings, monitoring, and the example configuration.
 //!
-//! `fixture.with` returns the configuration with one key under `source.cassandra` changed. `OutboxRow::aged` takes an event
-//! number, a key number and an age in seconds.
+//! `Fixture::new` creates the tables and runs `init`. `settings_with_source_option` changes one key under `source.cassandra`.
+//! `OutboxRow::aged` takes an event number, a key number and an age in seconds.
 
 use regex::Regex;
 use serde_json::{Value, json};

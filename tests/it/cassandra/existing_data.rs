@@ -6,6 +6,8 @@
 //!
 //! `OutboxRow::aged` takes an event number, a key number and an age in seconds. The relay is the consumer group `billing`,
 //! and reads four partitions. `$k` in CQL expands to the test's keyspace.
+//! `OutboxRow::at` takes a time instead of the age, and `OutboxRow::new` uses the present. `Fixture::without_group` creates
+//! the tables, but does not run `init`. `clean_until` repeats `clean` until the given number of rows match a condition.
 
 use std::time::Duration;
 

@@ -80,8 +80,8 @@ impl PolledOutbox {
     /// Waits until every existing row is processed. It does not wait for unrelated transactions, which the relay may not
     /// record for an hour.
     pub(crate) async fn wait_settled(&self) {
-        // `published_to` is the snapshot that records the progress, and `held` lists the pinned tables. The other two
-        // result columns change as the relay advances, which keeps the wait from timing out.
+        // `published_to` is the snapshot that records the progress, and `held` in the polling state lists the pinned tables. The
+        // last two result columns change as the relay advances, and the wait times out only if its `Err` stops changing.
         let query = format!(
             "SELECT NOT EXISTS (SELECT FROM outbox WHERE NOT pg_visible_in_snapshot(xid, published_to))
                     AND polled::jsonb->'held' = '{{}}', published_to, polled

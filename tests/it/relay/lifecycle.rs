@@ -40,6 +40,7 @@ impl Fixture {
     /// Commits the events with these numbers, each in its own transaction.
     async fn write_events(&self, numbers: std::ops::RangeInclusive<u32>) {
         for n in numbers {
+            // All events belong to the aggregate `a` of the type `order`.
             self.database.insert("order", "a", n).await;
         }
     }
@@ -71,7 +72,8 @@ async fn assert_state_and_readiness(relay: &Relay, state: &str, readyz_code: u16
     let (code, body) = relay.get("/readyz").await.unwrap();
     assert_eq!(code, readyz_code, "{body}");
     assert!(body.starts_with(state), "{body}");
-    assert_eq!(relay.get("/livez").await.unwrap().0, 200);
+    let (livez_code, _) = relay.get("/livez").await.unwrap();
+    assert_eq!(livez_code, 200);
     let label = format!("state=\"{state}\"");
     assert_eq!(relay.metric("pgoutbox_state", &[&label]).await, Some(1.0));
     // Without labels, `metric` returns the sum of all series.

@@ -103,7 +103,7 @@ pub enum Action {
     Check,
     /// The guard runs a check, but stops before it writes the state. A later action runs that write.
     CheckUntilWrite,
-    /// Each survey takes a step.
+    /// Each survey, which measures the unprocessed rows of a pinned table, takes a step.
     Survey,
     /// The broker answers every message in flight.
     RunSink,
@@ -119,7 +119,9 @@ pub enum Action {
     AcceptPoison(bool),
     /// The relay loses its connection to the source.
     LoseSource,
+    /// The relay is asked to stop cleanly.
     Stop,
+    /// The relay's process dies.
     Crash,
     /// Ends all faults, and repairs the tables, the publication and the configuration, as an operator would.
     Heal,

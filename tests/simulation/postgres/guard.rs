@@ -1,6 +1,9 @@
 //! Replaces the WAL guard in the PostgreSQL simulation: drives the production tracker, and answers its queries from the model.
 //!
 //! A *check* is one round of the tracker's queries. They run one at a time, so that a fault can occur between any two.
+//!
+//! The `World` holds the modeled server and clock. Its `coverage` records which situations a run has reached, and is
+//! unrelated to a publication's coverage. A *survey* measures the unprocessed rows of a pinned table.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +28,7 @@ use super::world::World;
 pub struct Fence {
     /// The fencing epoch, which every takeover of the stored state increments.
     pub epoch: u32,
+    /// Identifies one run of the server, between two restarts.
     pub server_run: ServerRun,
 }
 
@@ -139,6 +143,7 @@ impl Guard {
         let lost = || Failure::transient("connection lost");
         let result = match execution {
             Execution::Complete => self.execute(world, query),
+            // The query takes effect, but its result is lost.
             Execution::Uncertain => self.execute(world, query).and(Err(lost())),
             Execution::Failed => Err(lost()),
         };
@@ -194,6 +199,7 @@ impl Guard {
                 let mut state = server.data.state.clone();
                 let was_pinned = state.pin_of(legacy).is_some();
                 change.apply(&mut state);
+                // As in production, every write exempts the rows whose receipts were discarded from the audit.
                 world.add_exemptions(&mut state);
                 world
                     .coverage

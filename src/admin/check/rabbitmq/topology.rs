@@ -117,6 +117,7 @@ impl Topology {
     }
 
     /// Adds to the model the objects that `run` would declare for these `(exchange, routing key)` pairs.
+    /// `creation` has the sink's settings for missing exchanges and queues.
     pub(super) fn add_planned_objects(
         &mut self,
         creation: &CreateExchanges,
@@ -277,7 +278,7 @@ mod tests {
             exchanges(&[("D", "direct"), ("F", "fanout"), ("T", "topic"), ("H", "headers")]),
             queues(&["a", "b"]),
             bindings(&[("D", "x", "a"), ("F", "", "a"), ("F", "y", "b"), ("T", "x.*", "b")]),
-            Vec::new(),
+            /* policies */ Vec::new(),
         );
         assert_eq!(topology.route("D", "x"), to_queues(&["a"]));
         assert_eq!(topology.route("D", "y"), RoutingOutcome::Unroutable);
@@ -296,7 +297,7 @@ mod tests {
             exchanges(&[("A", "fanout"), ("B", "direct"), ("C", "fanout")]),
             queues(&["q"]),
             bindings(&[("A", "", "B"), ("B", "x", "C"), ("C", "", "A"), ("C", "", "q")]),
-            Vec::new(),
+            /* policies */ Vec::new(),
         );
         assert_eq!(topology.route("A", "x"), to_queues(&["q"]));
         assert_eq!(topology.route("A", "y"), RoutingOutcome::Unroutable);
@@ -329,7 +330,8 @@ mod tests {
         let mut internal = exchanges(&[("A", "fanout")]);
         internal[0].internal = true;
         let bound = bindings(&[("A", "", "q")]);
-        let topology = Topology::new(internal, queues(&["q"]), bound, Vec::new());
+        let topology =
+            Topology::new(internal, queues(&["q"]), bound, /* policies */ Vec::new());
         assert_eq!(topology.route("A", ""), RoutingOutcome::Internal);
     }
 }

@@ -1,6 +1,8 @@
 //! Tests that `pgoutbox import` finds a connector in every supported file format, and handles files with several or none.
 //!
-//! The inputs are built from `BASE_OPTIONS`, a small connector for the table `shop.events`.
+//! The inputs are built from `BASE_OPTIONS`, a small connector for the table `shop.events`. `connector_json` and
+//! `format_base_options_with` first take further options. The latter then takes a separator, and a closure that formats one
+//! option. The `None` in `import_text` is the file name for errors.
 
 use super::*;
 

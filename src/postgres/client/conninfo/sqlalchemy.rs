@@ -14,6 +14,7 @@ const IGNORED: [&str; 4] = [
 
 /// Parses `rest`, the part of the URL after `://`.
 pub(super) fn parse_pairs(rest: &str) -> Result<Pairs, ConninfoError> {
+    // `split` needs the known keys to tell an `@` in the query from a password with an unescaped `?`.
     let is_parameter = |key: &str| is_libpq_key(key) || key == "ssl" || IGNORED.contains(&key);
     let Url { mut pairs, query } = Url::split(rest, is_parameter)?;
     let mut hosts = Vec::new();

@@ -41,6 +41,7 @@ fn builder_with_protocol_options(encryption: &Encryption) -> Result<SslContextBu
     builder.set_options(SslOptions::NO_COMPRESSION | SslOptions::NO_RENEGOTIATION);
     // `Write` and `AsyncWrite` allow partial writes, and may retry a write from a buffer at another address.
     builder.set_mode(ssl::SslMode::ACCEPT_MOVING_WRITE_BUFFER | ssl::SslMode::ENABLE_PARTIAL_WRITE);
+    // Direct TLS (`sslnegotiation=direct`) skips the SSLRequest, and requires ALPN instead.
     if encryption.is_direct {
         // In ALPN's wire format, a name is prefixed with its length, which is 10 for `postgresql`.
         builder.set_alpn_protos(&[b"\x0a", ALPN_PROTOCOL].concat())?;

@@ -2,6 +2,9 @@
 //! has undelivered events.
 //!
 //! Every fix here ends in a colon, after which the caller appends the command that forces the removal.
+//!
+//! A [`DropTarget`] is the relay to remove. Its `name` is that of its slot, and `None` if the slot is temporary. Its `source`
+//! is `None` if neither the configuration nor the stored state says what it reads.
 
 use std::sync::Arc;
 
@@ -45,6 +48,7 @@ impl DropTarget {
         session: &SqlSession,
     ) -> Result<Option<Failure>, Failure> {
         let Some(name) = &self.name else { return Ok(None) };
+        // `is_here` means that the slot belongs to the connected database.
         if let Some(slot) = &self.slot
             && slot.is_here
             && let Some(holder) = &slot.holder
@@ -99,6 +103,7 @@ impl DropTarget {
                 .then(|| (UNKNOWN_SOURCES_PROBLEM.to_owned(), RUN_RELAY_FIX.to_owned())));
         };
 
+        // The view has the stored state, and the state with which this configuration would start.
         let view = RelayView::read(session, source).await?;
         let has_slot =
             self.slot.as_ref().is_some_and(|slot| slot.is_local_pgoutput() && !slot.is_lost())
@@ -113,7 +118,8 @@ impl DropTarget {
         }
 
         let Some(RelayView { stored, state, catalog, .. }) = &view else { return Ok(None) };
-        // Evaluate the state as if the slot were dropped. A backfill that would then have to be repeated counts as undelivered.
+        // Evaluate the state as if the slot were dropped. That ends the *overlap*, in which the slot still has to send rows that
+        // a backfill has read. A backfill that would then have to be repeated counts as undelivered.
         let state = &mut state.clone();
         state.end_overlap();
         // The slot, which was checked above, is more exact than the stored progress. With a slot, only pinned tables remain.

@@ -30,7 +30,7 @@ pub struct TrackerConfig {
     pub drain: Option<WalSnapshot>,
 }
 
-/// The stored state with which a session starts.
+/// The stored state that a session has taken ownership of, as it is at the start.
 #[derive(Debug)]
 pub struct OwnedState {
     pub state: State,
@@ -49,6 +49,7 @@ pub enum Input {
     Report(StreamReport),
     /// The relay has settled every event before this position.
     Confirmed(Lsn),
+    /// The reader or a survey needs a check.
     CheckRequested(Urgency),
     /// [`Effects::wake_at`] may have passed.
     Tick,
@@ -85,6 +86,7 @@ pub enum Query {
     /// Describe the configured tables and those with the `known` OIDs, unless `current` is up to date.
     Catalog { current: Arc<Catalog>, known: Vec<u32> },
     /// Measure the unprocessed rows of these tables in the background, cancel all other surveys, and return the outcomes so far.
+    /// Each goal says whether to find the end of a backfill, or to list the rows of a table that cannot be backfilled.
     Survey { state: State, tables: Vec<(Arc<Table>, SurveyGoal)> },
     /// Read the slot's positions and the server's next transaction ID.
     Slot,

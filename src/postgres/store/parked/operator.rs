@@ -4,8 +4,8 @@
 //! ordering key, which `unit_hash` identifies. A `dead` or `skipped` one has been set aside. Stored texts are escaped if the
 //! database's encoding cannot represent them.
 //!
-//! Changes go through [`EpochHolder::execute_fenced`]. It binds `$1` and `$2`, and defines the relation `holder`, which has
-//! the relay's slot only while the caller owns the relay.
+//! Changes go through an [`EpochHolder`], the caller's claim to own the relay. Its `execute_fenced` binds `$1` and `$2`,
+//! defines the relation `holder`, which has the relay's slot only while that claim is valid, and returns the changed places.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ use crate::report::parked::{ParkedColumn, ParkedEventSummary, ParkedRow};
 const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 
 /// The select list for a [`ParkedEventSummary`]. Texts stay escaped, so that an operator can type them into a filter.
-const LINE_COLUMNS: &str = "\
+const SUMMARY_COLUMNS: &str = "\
 id, fate, sink, destination, array_to_string(key, '/', '') AS key, event_type, table_schema AS schema,
 table_name AS table, commit_lsn, ordinal, committed_at, code, reason, fix, attempts, first_tried_at,
 last_tried_at, parked_at, skipped_at, skipped_by, skip_reason, size AS bytes,
@@ -52,6 +52,7 @@ impl FilterParameters {
     /// Returns `None` if the filter selects nothing, because it has neither a condition nor `all`.
     fn new(filter: &ParkedFilter, encoding: TextEncoding) -> Option<Self> {
         let spellings = |texts: &[String]| {
+            // `verbatim` omits a text that the database can store only with escapes.
             let plain = texts.iter().filter_map(|text| encoding.verbatim(text.as_bytes()));
             let stored = texts.iter().map(|text| encoding.escape(text.as_bytes()).into_owned());
             (!texts.is_empty()).then(|| plain.map(str::to_owned).chain(stored).collect())
@@ -117,7 +118,7 @@ pub async fn find(
     };
 
     let sql = format!(
-        "SELECT {LINE_COLUMNS} FROM pgoutbox.parked
+        "SELECT {SUMMARY_COLUMNS} FROM pgoutbox.parked
          WHERE slot = $1 AND fate = ANY ($2) AND (commit_lsn, ordinal) > ($3::text::pg_lsn, $4::bigint)
            AND {}
          ORDER BY commit_lsn, ordinal, id_hash LIMIT $5",
@@ -182,6 +183,7 @@ pub async fn check_unambiguous(
 pub async fn show(session: &SqlSession, slot: &str, id: &str) -> Result<Vec<ParkedRow>, Failure> {
     #[derive(Deserialize)]
     struct EventWithColumns {
+        /// The event's summary, as one line of `parked list` shows it.
         #[serde(flatten)]
         line: ParkedEventSummary,
         column_names: Vec<String>,
@@ -196,7 +198,7 @@ pub async fn show(session: &SqlSession, slot: &str, id: &str) -> Result<Vec<Park
         Some(encoding.escape(id.as_bytes()).into()),
     ];
     let sql = format!(
-        "SELECT {LINE_COLUMNS}, column_names, column_values, column_lengths
+        "SELECT {SUMMARY_COLUMNS}, column_names, column_values, column_lengths
          FROM pgoutbox.parked WHERE slot = $1 AND id = ANY ($2) ORDER BY commit_lsn, ordinal"
     );
 

@@ -136,7 +136,7 @@ impl State {
         }
     }
 
-    /// Exempts the rows of parked events, given their creation times.
+    /// Exempts the rows of parked events in the table `oid`, given their creation times. `now` becomes the upper bound.
     pub fn exempt_parked(
         &mut self,
         oid: u32,
@@ -184,7 +184,9 @@ fn coalesce(mut ranges: Vec<CreatedRange>, limit: usize) -> Vec<CreatedRange> {
         ranges.dedup_by(|later, earlier| {
             let is_close = distance_micros(earlier, later) <= max_distance;
             if is_close {
-                earlier.1 = earlier.1.max(later.1);
+                let (_, earlier_end) = earlier;
+                let (_, later_end) = *later;
+                *earlier_end = later_end.max(*earlier_end);
             }
             is_close
         });
@@ -192,7 +194,7 @@ fn coalesce(mut ranges: Vec<CreatedRange>, limit: usize) -> Vec<CreatedRange> {
 
     // First merge the ranges that overlap.
     ranges.sort_unstable();
-    merge_neighbors(&mut ranges, 0);
+    merge_neighbors(&mut ranges, /* max_distance */ 0);
 
     // `limit` ranges have `limit - 1` distances between them, so only that many of the widest may remain.
     let neighbors = ranges.iter().zip(ranges.iter().skip(1));

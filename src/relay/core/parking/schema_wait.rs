@@ -1,7 +1,8 @@
 //! Makes an event that matches no loaded schema wait until the schemas are refreshed from the registry.
 //!
 //! The application may have registered a new version moments ago, so the event must not be dropped or dead-lettered on the
-//! strength of outdated ones. The parker asks [`request_refresh`] before it applies a route's rejection policy.
+//! strength of outdated ones. The [`Parker`], which holds and retries blocked events, calls [`request_refresh`] before it
+//! applies a route's rejection policy.
 //!
 //! The event blocks its key like a rejected one, but is not reported, counted or stored, unless the wait is unusually long.
 
@@ -57,10 +58,10 @@ pub(super) fn request_refresh(
 }
 
 impl Parker {
-    /// Retries the events whose wait may have ended, even in a draining session. If a destination has a new schema
+    /// Retries the events whose wait may have ended, even while the session is winding down. If a destination has a new schema
     /// version, the events that its older versions rejected are retried too.
     pub(super) fn apply_schema_updates(&mut self, cx: &mut Context<'_>) {
-        // No retry may start while an operator's request is being served.
+        // No retry may start while an operator's request is being served, or after the session has lost its source.
         if self.has_request() || !cx.shutdown.is_connected() {
             return;
         }
@@ -68,6 +69,7 @@ impl Parker {
         let updates = cx.pipeline.router.take_schema_updates();
         let now = cx.now.instant;
         if updates.has_new_version() {
+            // A group has the keys that wait for the same cause.
             self.queues.retry_groups(|cause| {
                 let is_schema_error =
                     cause.failure.error_code().is_some_and(|code| SCHEMA_CODES.contains(&code));

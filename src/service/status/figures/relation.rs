@@ -52,7 +52,7 @@ impl Relation {
         effect: EVENTS_DELAYED,
     };
 
-    /// The relation of alerts about held or parked events.
+    /// The relation of alerts about held or parked events. `CatchUp` means that they are being delivered after a recovery.
     pub const REJECTION: Self = Self {
         causes: &[Kind::Parked, Kind::SinkDown, Kind::Blocked, Kind::Halted, Kind::CatchUp],
         latent: LatentCauses::Sinks,

@@ -1,6 +1,8 @@
 //! Tests that `check` reports Kafka topics and brokers that would reject or lose events.
 //!
-//! The numbers in `topics.create` are the partition count and the replication factor.
+//! A `HealthySetup` has an outbox, the topic `order` and the sink `events`, and passes `check`. `wait_for_warning` repeats
+//! `check` until a warning has the given words, and returns its fix. The numbers in `topics.create` are the partition count
+//! and the replication factor. `database.insert` takes an aggregate type, an aggregate ID and an event number.
 
 use super::*;
 use crate::support::{KafkaListener, KafkaOptions, PrivateKafka};
@@ -125,6 +127,7 @@ async fn a_forbidden_topic_is_not_taken_for_a_missing_one(
     let topics = Topics::new(&kafka.brokers(), "forbidden");
     topics.create("payment", 1, 1, &[]).await;
     healthy.database.insert("payment", "1", 1).await;
+    // Through this listener, the relay logs in as a user that has no permission for the topic.
     let brokers = kafka.sasl_brokers();
     let mut settings = Settings::new(&healthy.database, &topics)
         .with("sinks.events.kafka.brokers", Vec::from_iter(brokers.split(',')));

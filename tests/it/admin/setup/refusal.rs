@@ -2,6 +2,9 @@
 //!
 //! The relay's role, slot and publication have the name of the test's database. The expected SQLSTATEs are 42501
 //! (`insufficient_privilege`), 53400 (`configuration_limit_exceeded`) and 28P01 (`invalid_password`).
+//!
+//! `init`, `check` and `run_command` run `pgoutbox`, with any further arguments in a list. `code_spans` returns the parts of
+//! a fix between backticks. Strings such as `a34` only become part of a database's name.
 
 use super::*;
 
@@ -137,6 +140,7 @@ async fn init_fails_without_creating_a_slot_when_all_are_in_use(server: Server) 
 
 async fn a_wrong_password_is_never_shown(server: Server) {
     let database = Database::create(server, "secret").await;
+    // The role's real password is `relay`.
     let url = database.relay_url().replace(":relay@", ":hush%20hush@");
     let settings = stdout_settings(&database).with("source.postgres.url", url);
     let output = run_command(&settings, "check", &[]).await;
@@ -153,7 +157,11 @@ async fn a_standby_is_refused_with_a_single_error(server: Server) {
     let database = Database::create_on(&postgres.cluster(), "a34").await;
     init(&database, &stdout_settings(&database), &["--create-table"]).await;
     let standby = postgres.start_standby(&[]).await;
-    let url = standby.cluster().url_for_role(database.name(), "relay", database.name());
+    let url = standby.cluster().url_for_role(
+        database.name(),
+        /* password */ "relay",
+        database.name(),
+    );
     let settings = stdout_settings(&database).with("source.postgres.url", url);
 
     let report = check(&settings).await;

@@ -2,6 +2,9 @@
 //!
 //! It normally recognizes them by the snapshot that the first `init` stored. These tests cover rows that this snapshot does
 //! not see, because their table was rewritten or added later.
+//!
+//! The fixture `History` is an outbox with the given topics, on which `init` has not run. It writes events by their numbers.
+//! `lose_pending` moves the slot past the unread events. Its assertions return the report of `verify` as JSON and as text.
 
 use serde_json::json;
 use tokio::task::block_in_place;

@@ -1,5 +1,8 @@
 //! Tests the monitor's warnings about a slot that is about to be invalidated, and about a relay that has become a
 //! synchronous standby, so that the application's commits wait for it.
+//!
+//! `StalledSlot` is a private server and a relay whose broker is unreachable, so that its slot never advances. A *report* is
+//! the monitor's JSON. The first text that a waiting function takes only describes the wait.
 
 use super::{MIB, SAMPLE_INTERVAL, StalledSlot, has_entry_containing, wait_report};
 use crate::support::{Database, PrivatePostgres, Relay, Server, Settings};

@@ -5,6 +5,7 @@
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
 //! and all numbered events belong to one aggregate.
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//! Each scenario gets a fixture on which `init` has not run. `expect_first_deliveries` ignores duplicates.
 
 use std::process::Command;
 
@@ -30,7 +31,7 @@ async fn init_reports_what_an_adopted_slot_lacks(fixture: Fixture) -> ScenarioRe
     fixture.run_sql("SELECT pg_create_logical_replication_slot('$name', 'pgoutput')").await;
     fixture.insert_event(1).await;
     fixture.insert_event(2).await;
-    let (_, output) = fixture.try_admin_command(&fixture.settings, &["init"]);
+    let (_succeeded, output) = fixture.try_admin_command(&fixture.settings, &["init"]);
     run_suggested_command(&fixture, &output, "2 rows of public.outbox");
     fixture.insert_event(3).await;
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2, 3]).await
@@ -67,8 +68,11 @@ async fn run_with_init_skips_or_sends_the_first_rows(mut fixture: Fixture) -> Sc
     fixture.set_source_option("url", fixture.database.admin_url());
 
     // With `--existing send`, a relay delivers the existing row.
-    let mut relay =
-        Relay::start_with(&fixture.second_relay_settings(), &["--init", "--existing", "send"], &[]);
+    let mut relay = Relay::start_with(
+        &fixture.second_relay_settings(),
+        &["--init", "--existing", "send"],
+        /* environment */ &[],
+    );
     relay.wait_printed(1).await;
 
     // Without that option, a relay skips the row. The printed command sends event 1, and then repeats event 2.

@@ -4,6 +4,9 @@
 //! `audit`, and parks `unrouted`. A processed row that lacks a required receipt is *unaccounted*.
 //! The polling tests create such a row by copying the `xid` of a processed row, so that no poll reads it.
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//!
+//! `Outbox` is a database with the table `outbox` and a relay's settings. `create_with_ddl` takes extra columns and table
+//! options, and `assert_exit_and_output` a `pgoutbox` command, its exit code and texts that it must print.
 
 use serde_json::json;
 

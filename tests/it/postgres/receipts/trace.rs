@@ -2,6 +2,9 @@
 //!
 //! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the type `order`, drops
 //! `audit`, and parks `unrouted`. A processed row that lacks a required receipt is *unaccounted*.
+//!
+//! `Outbox` is a database with the table `outbox` and a relay's settings. `assert_exit_and_output` takes a `pgoutbox` command,
+//! its exit code and texts that it must print.
 
 use serde_json::{Value, json};
 
@@ -84,7 +87,7 @@ async fn a_kafka_event_is_traced_in_flight_and_read_back(server: Server) {
     outbox.assert_exit_and_output("wait", 0, &[]);
 
     // Suspend the only broker, so that event 2 is not acknowledged.
-    kafka.signal(0, "STOP");
+    kafka.signal(/* broker */ 0, "STOP");
     outbox.insert(2, "order", "a").await;
     wait_until("the event to be in flight", async || {
         (outbox.traced_state(2) == "in_flight").then_some(())

@@ -5,6 +5,8 @@
 //!
 //! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its number of shards.
 //! They identify a shard by its index and that number, so `(1, 2)` is shard 1 of 2. An event number may follow.
+//! `init_set` creates a set in the database, whereas `configure_set` only builds its configuration. An *oversized* event
+//! exceeds the limit of its topic, `order`, and is therefore parked.
 
 use super::{Fixture, ShardSet, order_workload, wait_all_in_state, wait_for_success};
 use crate::support::{
@@ -118,7 +120,7 @@ async fn a_table_polled_by_status_column_is_resharded(server: Server) {
     let fixture = Fixture::new(server, "table").await;
     let sql = fixture.database.sql();
     sql.run("ALTER TABLE outbox DROP xid, ADD processed_at timestamptz").await;
-    fixture.topics.create("order", 3, 1, &[]).await;
+    fixture.topics.create("order", /* partitions */ 3, /* replicas */ 1, &[]).await;
     let old = fixture.init_set(2);
     let new = fixture.configure_set(3);
     let _old_relays = old.start_all_and_wait().await;

@@ -15,20 +15,23 @@ async fn a_moved_database_sends_nothing_again(server: Server) {
     let settings = Settings::stdout(&new).with("source.postgres.origin", "none");
     Relay::init(&settings, &new.admin_url());
     if server.major() < 16 {
-        Refusal::from_run(&settings, &[])
-            .await
-            .assert_error(1, &["`source.postgres.origin: none`", "PostgreSQL 16"]);
+        Refusal::from_run(&settings, &[]).await.assert_error(
+            /* exit code */ 1,
+            &["`source.postgres.origin: none`", "PostgreSQL 16"],
+        );
         return;
     }
     let mut relay = Relay::streaming(&settings).await;
 
     let old = Database::create(server, "old").await;
     old.create_outbox().await;
+    // This commits event 1 of the aggregate `a`.
     old.insert("order", "a", 1).await;
     let sql = new.sql();
     let name = new.name();
     let slot = format!("SELECT pg_create_logical_replication_slot('{name}_move', 'pgoutput')");
     old.sql().value(&slot).await;
+    // The old database's publication has the name of that database.
     // On one server, CREATE SUBSCRIPTION would wait for itself if it made the slot.
     sql.run(&format!(
         "CREATE SUBSCRIPTION {name} CONNECTION '{}' PUBLICATION {}

@@ -27,6 +27,7 @@ async fn leaders_that_change_lose_and_reorder_nothing(server: Server) {
     let load = workload.start(&database).await;
     relay.wait_for_log(&["resized the producer pool"]).await;
     let mut seen = 0;
+    // There are 2 rounds, or 8 in the long soak run.
     for round in 0..small_unless_soak(2, 8) {
         wait_for_more_records(&topics, &mut seen);
         match round % 2 {
@@ -40,6 +41,7 @@ async fn leaders_that_change_lose_and_reorder_nothing(server: Server) {
         kafka.wait_leads(1, &topics).await;
     }
 
+    // Compare the records with the events that the writers have committed.
     let history = load.stop().await;
     let mut reader = Reader::new(&topics);
     let records = read_all_committed(&history, &mut reader);

@@ -1,4 +1,6 @@
 //! Tests that the slot of an idle outbox does not retain the WAL that other tables and databases write.
+//!
+//! Strings such as `a01a` only become part of the names of a test's database and topics.
 
 use crate::support::{
     Database, PrivateKafka, Reader, Relay, Server, Settings, Sql, Topics, kafka_brokers, wait_until,
@@ -46,7 +48,7 @@ async fn keepalives_never_advance_the_slot_past_an_unacknowledged_event(server: 
     let _relay = Relay::streaming(&settings).await;
 
     // Suspend the only broker, so that the event is not acknowledged.
-    kafka.signal(0, "STOP");
+    kafka.signal(/* broker */ 0, "STOP");
     database.insert("order", "a", 1).await;
     let commit_end = database.commit_end_lsns().await[0];
     write_unrelated_wal(database.sql()).await;
@@ -64,6 +66,7 @@ async fn keepalives_never_advance_the_slot_past_an_unacknowledged_event(server: 
         (database.walsender().await?.sent >= written).then_some(())
     })
     .await;
+    // It must stay unconfirmed through the relay's next five status updates.
     database.check_during_status_updates(5, async |_| assert_event_unconfirmed().await).await;
 
     kafka.signal(0, "CONT");

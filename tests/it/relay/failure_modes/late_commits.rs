@@ -1,4 +1,7 @@
 //! Tests that polling misses no *late* row: one that commits after a row with a higher sequence number.
+//!
+//! A `PolledOutbox` is initialized for polling, and numbers its rows in the column `seq`. Strings such as `a05` only become
+//! part of its name. `small_unless_soak` returns its first value in a normal run, and its second in the long soak run.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -56,6 +59,7 @@ async fn concurrent_writers_lose_and_reorder_nothing(server: Server) {
     tokio::time::sleep(Duration::from_secs(small_unless_soak(5, 60))).await;
     let history = load.stop().await;
 
+    // Compare the records with the events that the writers have committed.
     let mut reader = Reader::new(&outbox.topics);
     let records = read_all_committed(&history, &mut reader);
     judge_topics(&history, records, &outbox.topics).assert_clean();

@@ -3,6 +3,7 @@
 //! last record of each key must be its newest event.
 //!
 //! A *crash point* is a sabotage, such as `die_before_parking`, that makes the relay's process die at that step.
+//! `small_unless_soak` returns its first count in a normal run, and its second in the long soak run.
 
 use rand::Rng;
 
@@ -257,7 +258,8 @@ impl Fixture {
     /// Runs a relay until it reaches `crash_point`. It must die from a signal, and so have no exit code.
     async fn run_until_crash(&self, crash_point: &str) {
         let environment = [("PGOUTBOX_SABOTAGE", crash_point)];
-        let status = Relay::start_with(&self.settings, &[], &environment).wait_exit().await;
+        let status =
+            Relay::start_with(&self.settings, /* arguments */ &[], &environment).wait_exit().await;
         assert_eq!(status.code(), None, "it ended by itself: {status}");
     }
 

@@ -1,4 +1,6 @@
 //! Tests the web UI's buttons for skipping and retrying parked events, in a real browser.
+//!
+//! The fixture has an outbox and the topic `order`. Its methods write events by aggregate type, key and event number.
 
 use super::{Fixture, REJECT_LARGE_EVENTS};
 use crate::support::{Browser, Relay, Server};

@@ -64,6 +64,7 @@ async fn the_relay_becomes_healthy_and_delivers_to_both_brokers() {
 
     // A restarted container runs the same command on a database that is already initialized.
     let _relay = start().await;
+    // The configuration routes payments to RabbitMQ.
     assert_payment_is_delivered(&database, &rabbit).await;
 }
 

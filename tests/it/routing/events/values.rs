@@ -1,4 +1,7 @@
 //! Tests how column values of various types, including NULL, become the key, value and headers of a Kafka record.
+//!
+//! `Fixture::start` creates the given tables, and starts a relay whose settings the closure adapts. `insert_and_read` runs
+//! SQL, waits for the given number of records, and sorts them by topic and ID. A topic's suffix is the aggregate type.
 
 use serde_json::{Value, json};
 

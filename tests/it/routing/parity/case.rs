@@ -2,6 +2,7 @@
 //!
 //! A case has two files in `tests/parity`. `NAME.yaml` has a connector's settings, its table and rows, and the intended
 //! differences. `NAME.jsonl` is the *recording*: the records that Debezium produced, and its error if it failed.
+//! An `Outcome` holds those two things, for either program.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -157,10 +158,12 @@ impl Case {
         let mut records_by_id: BTreeMap<u64, (Vec<&NormalizedRecord>, Vec<&NormalizedRecord>)> =
             BTreeMap::new();
         for record in &expected {
-            records_by_id.entry(record.id).or_default().0.push(record);
+            let (expected_with_id, _) = records_by_id.entry(record.id).or_default();
+            expected_with_id.push(record);
         }
         for record in &actual.records {
-            records_by_id.entry(record.id).or_default().1.push(record);
+            let (_, actual_with_id) = records_by_id.entry(record.id).or_default();
+            actual_with_id.push(record);
         }
         for (id, (expected, actual)) in records_by_id {
             if expected != actual {

@@ -1,5 +1,8 @@
 //! Checks `pgoutbox verify --migration` for the parity tests. It writes Debezium's recorded records to Kafka, and the
 //! command must then count as different exactly those that the case lists as different.
+//!
+//! A *case* has a connector's settings, its rows, the records that Debezium produced, and pgoutbox's intended differences
+//! from them. It is *prepared* once its rows are committed in the fixture's database.
 
 use std::time::Duration;
 
@@ -30,7 +33,7 @@ pub(super) async fn check_reports(
 /// Runs the command for one case, and returns what is wrong with its report, if anything.
 async fn check_report(case: &Case, fixture: &Fixture, prepared: &PreparedCase) -> Option<String> {
     let recorded = case.load_recording().records;
-    let (expected, _) = case.apply_differences(&recorded);
+    let (expected, _obsolete_differences) = case.apply_differences(&recorded);
     let pgoutbox_records: Vec<Value> =
         expected.iter().map(|record| comparable_parts(json!(record))).collect();
     let debezium_records: Vec<Value> = recorded.iter().map(|it| json!(it)).collect();
@@ -49,7 +52,7 @@ async fn check_report(case: &Case, fixture: &Fixture, prepared: &PreparedCase) -
     }
 
     let settings = import_connector(&prepared.connector, &fixture.brokers(), fixture.source_mode());
-    let (_, report) = verify(&settings, &["--migration"]);
+    let (_passed, report) = verify(&settings, &["--migration"]);
     let count = |name: &str| usize::try_from(report[name].as_u64().unwrap()).unwrap();
     // The report counts each record that it examined by whether its row still exists.
     let examined = count("with_row") + count("without_row");

@@ -1,4 +1,7 @@
 //! Tests the alerts that fire when RabbitMQ rejects events, blocks its publishers or is unreachable.
+//!
+//! An `AlertWatcher` reads the alerts from an Alertmanager. A rule is a metric's name and the options that override its
+//! defaults. The relay's RabbitMQ sink is named `tasks`.
 
 use serde_json::json;
 
@@ -23,7 +26,7 @@ async fn backlog_lag_and_delivery_alerts_fire_while_a_queue_rejects_events(versi
     ];
     let fixture = Fixture::new(&watcher, Rabbit::create(version, "alerts"), version, &rules).await;
     let reject_all = json!({"max-length": 0, "overflow": "reject-publish"});
-    fixture.rabbit.set_policy("full", "order", reject_all);
+    fixture.rabbit.set_policy("full", /* queue pattern */ "order", reject_all);
     let relay = Relay::streaming(&fixture.settings).await;
     for n in 0..20 {
         fixture.database.insert("order", "a", n).await;
@@ -114,9 +117,10 @@ impl Fixture {
     ) -> Self {
         let database = Database::create(version.postgres(), "alerts").await;
         database.create_outbox().await;
-        rabbit.create_exchange(EXCHANGE, "direct", json!({}));
-        rabbit.create_queue("order", QueueKind::Classic, json!({}));
-        rabbit.bind(EXCHANGE, "order", "order");
+        rabbit.create_exchange(EXCHANGE, "direct", /* arguments */ json!({}));
+        rabbit.create_queue("order", QueueKind::Classic, /* arguments */ json!({}));
+        rabbit.bind(EXCHANGE, /* queue */ "order", /* routing key */ "order");
+        // `halting` keeps the relay from parking rejected events, so they hold the confirmed position back.
         let settings =
             watcher.configure_alerts(Settings::rabbit(&database, &rabbit).halting(), rules);
         Relay::init(&settings, &database.admin_url());

@@ -2,6 +2,9 @@
 //!
 //! A `SinkDriver` takes the relay's place. A rejection by the broker makes the sink replace its producer, which the
 //! driver counts in `resets`. The sink avoids that cost by rejecting an event itself if it knows the final size.
+//!
+//! The driver's `policy` says whether it parks or drops a rejected event, and its `poison` lists every rejection by event
+//! number. `event` takes a topic, a key and a value. The number in `size_limited_topic` is the partition count.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,6 +1,8 @@
 //! Tests the RabbitMQ sink with closed and hanging connections, and with a quorum queue that has lost its majority.
 //!
 //! A `SinkDriver` takes the relay's place. Its `resets` count how often the sink has returned all events in flight.
+//! `numbered_event` takes a routing key, an event number and a key number. `create_layout` declares the standard exchange
+//! and queues, which include `order`. The list in `start_with_config` names exchanges, and is empty here.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -57,7 +59,7 @@ async fn closed_connections_lose_nothing(version: RabbitVersion) {
 
     driver.run_until_settled().await;
     assert_eq!(driver.metrics.reconnects.get(), 3);
-    assert_eq!(driver.blocked_code(None), None);
+    assert_eq!(driver.blocked_code(/* the whole sink */ None), None);
     assert_all_in_order(&rabbit, &["order"], pushed, 100).await;
     driver.stop().await;
 }
@@ -94,7 +96,7 @@ async fn a_queue_without_a_majority_holds_up_no_other(version: RabbitVersion) {
     rabbit.create_exchange(EXCHANGE, "direct", json!({}));
     for queue in ["stuck", "well"] {
         rabbit.create_queue(queue, QueueKind::Quorum, json!({}));
-        rabbit.bind(EXCHANGE, queue, queue);
+        rabbit.bind(EXCHANGE, queue, /* routing key */ queue);
     }
 
     let mut config = config(&[rabbit.relay_url()]);
@@ -111,6 +113,7 @@ async fn a_queue_without_a_majority_holds_up_no_other(version: RabbitVersion) {
 
     rabbit.lose_majority("stuck");
     driver.push(events(200..400));
+    // The first 200 events are acknowledged already, and half of the new ones follow.
     driver.run_until("the other queue's events", |driver| driver.acked.len() == 300).await;
     drop(driver);
 

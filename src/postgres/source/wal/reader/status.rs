@@ -2,6 +2,9 @@
 //!
 //! Unread data in the socket hides that the server has closed the connection. A write reveals it, because the server's
 //! operating system answers with a TCP reset. The reader uses that test whenever it has not been reading.
+//!
+//! The reader's `feedback` schedules the updates and times the server's replies. Its `progress` decides which position may be
+//! confirmed, and remembers the last one sent as *flushed*. The `link` is the state that it shares with the guard.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -44,6 +47,7 @@ impl Reader {
     /// meanwhile, so the connection is tested first.
     fn check_ownership(&mut self) -> Result<(), Failure> {
         let now = Now::read();
+        // This is when the reader last knew that it holds the slot.
         let alive_at = *self.channels.link.alive_at.lock();
         if let Some(at) = alive_at.filter(|at| now.has_reached(*at + MAX_READER_PAUSE)) {
             let timeout = self.server.wal_sender_timeout;
@@ -114,8 +118,8 @@ impl Reader {
         self.progress.set_flushed(confirmed);
         self.feedback.on_report_sent(request_reply, Instant::now());
 
-        // A position that is not stored is *tagged*: confirmed a byte or two short. A server that is shutting down waits for
-        // the exact position, which can no longer be stored, so disconnect once everything else is confirmed.
+        // A position that the stored state does not record is *tagged*: confirmed a byte or two short. A server that is shutting
+        // down waits for the exact position, which can no longer be stored, so disconnect once everything else is confirmed.
         let was_requested = std::mem::take(&mut self.is_status_requested);
         if was_requested
             && self.channels.link.shutting_down_since.borrow().is_some()

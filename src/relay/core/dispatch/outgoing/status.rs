@@ -1,4 +1,7 @@
 //! Describes one sink for the relay's status and the web UI. Nothing here affects delivery.
+//!
+//! In a [`SinkDispatcher`], `order` has the events that are queued or in flight, and `blocked` what the sink has reported as
+//! blocked. `slots` shares the concurrent requests of an HTTP or NATS sink among its destinations.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -80,6 +83,7 @@ impl SinkDispatcher {
             connected: self.mailbox.is_connected(),
             blocked: self.blocked.list(),
             delivered: self.metrics.delivered.get(),
+            // These are the topics whose partition count has changed recently.
             changed_topics: self.sink.changed_topics(),
             recreated_topics: self.sink.recreated_topics(),
             ..SinkStatus::default()
