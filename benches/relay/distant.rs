@@ -1,5 +1,8 @@
 //! Measures the Kafka sink on a distant or slow broker: a backfill of old rows, slow writes, and many idle topics.
 //! These are the benchmarks `distant/…`. A proxy in front of the local broker adds the delays that a [`Link`] describes.
+//!
+//! [`Bench`] has the shared servers and the run counts. [`Runs`] has the results of the current build, and optionally
+//! those of an older one.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -149,7 +152,8 @@ async fn idle_topics(bench: &Bench, report: &mut Report) {
         measured_seconds: env_number("BENCH_SECONDS", 60),
     };
     let runs = measure_traffic(bench, "few_topics", few).await;
-    report_traffic(report, "distant/idle-topics/10", &runs, None);
+    let reference_p99 = None;
+    report_traffic(report, "distant/idle-topics/10", &runs, reference_p99);
     let reference = median(runs.current_build.iter().map(|run| run.p99_ms).collect());
 
     // The sink must first notice that the other topics are idle.
@@ -204,6 +208,7 @@ async fn run_traffic(
     let settings = initialize(bench, settings, topics, &slot, "skip");
     let active = topic_names(topics, 0..traffic.active_topics).join(",");
     let partitions = traffic.partitions.to_string();
+    // The consumer starts at the end of the topics. It reports separate latencies for each phase that is begun.
     let mut consumer =
         ChildProcess::start("consume", &[&bench.kafka.brokers(), &active, &partitions, "end"]);
     let mut relay = Relay::streaming(&settings).await;

@@ -3,6 +3,8 @@
 //!
 //! One relay runs through four phases under the same load: a warm-up, a baseline without a fault, a fault in which the
 //! broker rejects some events, and the drain of the parked events. `BENCH_FAULT_SECONDS` is how long the fault lasts.
+//!
+//! A [`ParkingFixture`] has the outbox, the relay's settings, and a destination that can be made to reject events.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -105,6 +107,7 @@ async fn compare_with_baseline(
 
     let fault_seconds = env_number("BENCH_FAULT_SECONDS", DEFAULT_PHASE_SECONDS);
     let baseline_seconds = fault_seconds.min(DEFAULT_PHASE_SECONDS);
+    // The baseline reconfigures the broker without an effect, because the commands that start the fault load the machine too.
     let baseline = measure_phase(
         &fixture,
         &relay,

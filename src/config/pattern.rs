@@ -216,7 +216,8 @@ mod tests {
     fn rename(regex: &str, replace: &str, name: &str) -> Result<String, ConfigError> {
         let topic = serde_json::json!({"regex": regex, "replace": replace});
         let text = format!("source: {{postgres: {{url: x}}}}\nroutes: [{{topic: {topic}}}]");
-        let config = Config::parse(&text, None, &|_| None)?;
+        let file = None;
+        let config = Config::parse(&text, file, &|_env_variable| None)?;
         let TargetConfig::Topic { topic, .. } = &config.routes[0].target else { panic!() };
         Ok(topic.rename.as_ref().unwrap().apply(name).into_owned())
     }

@@ -1,5 +1,7 @@
 //! Parses `source.postgres`, the settings of the PostgreSQL backend, and rejects combinations that cannot work. It also
 //! looks up the settings that apply to an outbox table or to the prefix of a logical message.
+//!
+//! `read_or` takes a key, its default as YAML, and a parser. `need` returns a key's field, or fails if it is missing.
 
 use std::time::Duration;
 
@@ -147,6 +149,7 @@ pub(super) fn parse_postgres(field: &Field<'_>) -> Result<PostgresConfig, Config
         None => None,
     };
 
+    // Reject settings that conflict with a table's `schedule`.
     if let Some(reason) = super::schedule::find_conflict(&tables, &patterns, slot.is_some()) {
         return Err(fields.need("tables")?.invalid(&reason));
     }
@@ -279,6 +282,7 @@ impl PostgresConfig {
     pub fn without_stored_state(&self, trial: TrialSource) -> Self {
         let mut source = self.clone();
         source.mode = match trial {
+            // A preview only queries the tables, and the other trials stream from a temporary slot.
             TrialSource::Preview(_) => SourceMode::Table,
             TrialSource::Ordinary | TrialSource::CopyOfSlot(_) => SourceMode::Wal,
         };

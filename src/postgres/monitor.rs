@@ -4,6 +4,7 @@
 //! At each interval, one statement takes a *sample* of the server. The `watcher` module compares it with earlier samples
 //! and builds a report, which a watch channel passes to the status, metrics and alerts. New dangers are also logged. A
 //! polling relay has no slot, so the monitor counts its unprocessed rows instead.
+//! A *danger* is a harmful condition of the slot or the server, with its fix.
 //!
 //! The monitor lives as long as the process, and does not depend on a running session. It therefore also reports on a
 //! relay that stands by, is halted or cannot start.
@@ -302,7 +303,8 @@ impl Monitor {
         let timed_out = |_| Failure::transient("counting unpublished rows: timed out");
         let (gaps, backlog) = counted.map_err(timed_out)??;
 
-        let standbys = self.check_standbys(target, session, None).await;
+        let slot = None;
+        let standbys = self.check_standbys(target, session, slot).await;
         let lag_seconds = backlog.and_then(|it| it.oldest_seconds);
         self.reports.send_replace(SlotReport {
             lag: LagReport { looked_at: sampled_at, lag_seconds, ..LagReport::default() },
@@ -314,6 +316,7 @@ impl Monitor {
             incomplete_keys: self.tables.incomplete_keys.clone(),
             schedules: self.tables.schedules.clone(),
             shards: read_shard_statuses(session, config).await?,
+            // The inbox is the optional table in which consumers detect duplicates.
             inbox_duplicates: inbox_duplicates(session).await?,
             ..SlotReport::default()
         });
@@ -359,9 +362,8 @@ impl Monitor {
             matching_standby_name(&sample.standby_names, &name).is_some();
         sample.report.recovers_lost_slot = target.config.source.recovers_lost_slot;
         sample.report.streams_large_transactions = target.config.source.streams_large_transactions;
-        if sample.lists_spill
-            && let Some(slot) = &sample.report.slot
-        {
+        let may_list_spill_files = sample.lists_spill;
+        if may_list_spill_files && let Some(slot) = &sample.report.slot {
             sample.report.spill_file_bytes = self.spill.bytes(session, slot).await;
         }
 
@@ -381,6 +383,7 @@ impl Monitor {
             Ok((gaps, _)) => report.gaps = gaps,
             Err(failure) => {
                 report.gaps.clone_from(&self.reports.borrow().gaps);
+                // `missing` lists what could not be sampled.
                 report.missing.push(format!("table gaps: {failure}"));
             }
         }
@@ -435,6 +438,7 @@ impl Monitor {
         let synchronous_danger = report.synchronous_standby_danger();
         let wal_status_danger = report.wal_status_danger();
         let before = self.reports.send_replace(report);
+        // The fixes depend on `managed`, the service that hosts the server, such as Amazon RDS.
         if let Some(danger) = danger_to_log(
             before.synchronous_standby_danger(),
             synchronous_danger,
@@ -506,7 +510,8 @@ mod tests {
         let mut before = None;
         let mut logged = 0;
         for wal_status in statuses {
-            let danger = Danger::from_wal_status("orders", wal_status, None);
+            let invalidation_reason = None;
+            let danger = Danger::from_wal_status("orders", wal_status, invalidation_reason);
             if danger_to_log(before, danger.clone(), &mut limit).is_some() {
                 logged += 1;
             }

@@ -117,7 +117,9 @@ impl<'a> Core<'a> {
         mut storage: Storage,
         now: Now,
     ) -> Self {
-        // The store provides the state that carries over from earlier sessions.
+        // The store provides the state that carries over from earlier sessions: how often `recover` has requested each table's
+        // rows again, the keys that are repeated after a backfill, and the *deferred* tables, whose parked events are not
+        // retried yet because unread rows may precede them.
         let session_start = match &mut storage {
             Storage::Ready(content) => std::mem::take(&mut *content.start),
             Storage::Ephemeral(_) | Storage::Unavailable(_) => SessionStart::default(),
@@ -125,6 +127,7 @@ impl<'a> Core<'a> {
         pipeline.dispatch.begin_session(&session_start.recoveries);
         pipeline.repeated_keys.begin_session(&session_start);
         pipeline.pressure.begin_session(now.instant);
+        // Show in the metrics that this instance reads the source.
         pipeline.set_active(true);
 
         let stores_receipts = matches!(&storage, Storage::Ready(content) if content.takes_receipts);
@@ -473,6 +476,7 @@ impl<'a> Core<'a> {
             sink.unsettled_count() > 0
                 && (self.cx.shutdown.is_stopping() || !sink.has_only_probes())
         };
+        // Events in memory may be waiting for a schema from the registry.
         let awaits_schemas = self.is_connected() && self.parker.queues().has_schema_wait();
         !is_reading
             && !awaits_schemas

@@ -37,7 +37,9 @@ pub(super) struct RelayChannels<'a> {
     /// Operators' requests, such as to retry or skip parked events.
     pub(super) requests: &'a mut RequestReceiver,
     pub(super) stop: &'a mut StopSignal,
+    /// Writes the relay's status.
     pub(super) publisher: &'a Publisher,
+    /// The heartbeat that the liveness probe checks.
     pub(super) liveness: &'a Liveness,
 }
 
@@ -75,6 +77,7 @@ impl<'a, S: Source> Driver<'a, S> {
         channels: RelayChannels<'a>,
         stream: Stream<S>,
     ) -> Self {
+        // `store` runs the jobs on parked events. `storage` says whether parking is possible, and what is already stored.
         let Stream { source, batches, start, store, storage, resender } = stream;
         let core = Core::new(pipeline, start, storage, Now::read());
         Self {
@@ -126,9 +129,9 @@ impl<'a, S: Source> Driver<'a, S> {
                     warn!("the server is shutting down; closing the connection");
                     self.step(Input::Disconnect(failure));
                 }
-                Some(ask) = self.channels.requests.recv(), if self.core.accepts_request() => {
-                    self.requester = Some(ask.answer);
-                    self.step(Input::Request(ask.request));
+                Some(pending) = self.channels.requests.recv(), if self.core.accepts_request() => {
+                    self.requester = Some(pending.answer);
+                    self.step(Input::Request(pending.request));
                 }
                 _ = tick.tick() => self.tick().await,
                 batch = self.batches.recv(), if self.core.accepts_batch() => match batch {
@@ -222,6 +225,7 @@ impl<'a, S: Source> Driver<'a, S> {
         let redeliveries = self.core.redeliveries();
         let is_idle = self.core.is_idle();
 
+        // `close` only prepares the stop, and returns the last position that the source will send. `finish` disconnects.
         let final_position = self.source.close().await.unwrap_or_default();
         drop(timeout(FINAL_POSITION_TIMEOUT, self.confirm_up_to(final_position)).await);
         drop(self.batches);

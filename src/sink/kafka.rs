@@ -15,8 +15,9 @@
 //! producer that has failed is never used again (see [`replacement`]). [`failures`] finds the cause from all failed
 //! deliveries together. [`pipelining`] holds events back where a broker that has forgotten the producer could reorder them.
 //!
-//! Reports in the mailbox are numbered, and `mailbox.taken()` is how many the relay has read. The sink uses this to wait
+//! Reports in the mailbox are numbered, and `reports_taken()` is how many the relay has read. The sink uses this to wait
 //! until the relay knows of a rejection, or of a partition count that was *announced* with `Report::Relane`.
+//! `Report::Room` tells the relay to continue after the sink has declined an event.
 //!
 //! [`pool`] assigns partitions to producers, and decides when to resize or replace them, with the verdicts of [`health`]. The
 //! [`driver`] thread carries that out, and runs [`monitor`], which decides which topics accept events. Lookups can be slow, so
@@ -214,6 +215,7 @@ impl KafkaSink {
 }
 
 impl SinkClient for KafkaSink {
+    /// A partition has one event in flight until its first acknowledgement, and then as many as there is room for.
     fn lane_limit(&self) -> LaneLimit {
         LaneLimit::SlowStart
     }
@@ -234,10 +236,12 @@ impl SinkClient for KafkaSink {
         (partition::lane(topic.index, partition), is_open)
     }
 
+    /// Records the age of the oldest unconfirmed event, so that a topic that may get redeliveries is not retired.
     fn set_unconfirmed_age(&mut self, age: Duration) {
         *self.shared.unconfirmed_age.lock() = age;
     }
 
+    /// Returns whether a topic has a new partition count that is not in use yet.
     fn has_new_lanes(&self) -> bool {
         self.topics.list.iter().any(|topic| topic.lock().pending_count.is_some())
     }
@@ -269,6 +273,8 @@ impl SinkClient for KafkaSink {
 
     /// Gives one event to a producer, which copies it. An event that the broker would certainly reject is rejected locally, even
     /// if earlier events of its lane are still in flight.
+    ///
+    /// Returns `false` if the event is declined for now, so that the relay must offer it again.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
         // Later events of its key must not overtake one that the relay does not know to be rejected.
         if self.shared.mailbox.reports_taken() < self.rejection_report {
@@ -358,6 +364,7 @@ impl SinkClient for KafkaSink {
         times.describe(is_throttled, is_event_hubs, Instant::now()).map(str::to_owned)
     }
 
+    /// Purges the events of a hanging broker sooner than usual. The relay calls this while its window is full.
     fn withdraw_stalled(&mut self) {
         self.active.lock().pool.submit(Command::WithdrawStalled);
     }

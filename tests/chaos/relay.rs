@@ -3,6 +3,8 @@
 //! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. An *exposure*
 //! records that events may be read from a table or miss the slot, which exempts some from the checks of order or
 //! delivery.
+//!
+//! A [`Source`] of events is a table's index, or `None` for logical messages.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -130,6 +132,7 @@ pub struct Instance {
     pub shard: Shard,
     /// The HTTP port in the configuration. The instance listens on this port plus its shard index.
     base_port: u16,
+    /// The executable and the path of its configuration file.
     binary: Binary,
 }
 
@@ -194,6 +197,7 @@ impl Walk<'_> {
     fn spawn(&mut self, relay: usize, args: &[&str], config: Value, port: u16) -> Result<Instance> {
         self.processes_started += 1;
         let name = format!("{:03}-r{relay}-{}", self.processes_started, args[0]);
+        // The old binary is an earlier release, which the walk may upgrade from and roll back to.
         let program = match &self.options.old_binary {
             Some(old_binary) if self.runs_old_binary => old_binary.clone(),
             _ => self.options.binary.clone(),

@@ -116,7 +116,8 @@ impl Process {
 
     /// Saves the whole log among the current test's logs, including the output of earlier starts.
     pub(crate) fn save_log(&self) {
-        log::save(&format!("server-{}", self.pid()), &log::read(self.output().0));
+        let (path, _) = self.output();
+        log::save(&format!("server-{}", self.pid()), &log::read(path));
     }
 
     /// Returns the whole seconds of CPU time that the process has used. Tests take an increase as a sign of progress,

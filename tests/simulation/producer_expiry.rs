@@ -6,6 +6,8 @@
 //! `replay` takes settings and actions, and checks every guarantee. `Insert` takes a key, a topic and a kind, `Backdate`
 //! the age of new records in minutes, and `Wait` milliseconds. `RunSource` lets the core read, `RunSink` lets the broker
 //! answer, and `Run` does both.
+//!
+//! The setting `KafkaBatches` enables this model of the broker. `FailBatch` takes the index of a batch and its error.
 
 use crate::actions::Action::{
     self, Backdate, EvictProducer, ExpectInFlight, FailBatch, Insert, Run, RunSink, RunSource, Wait,

@@ -203,6 +203,7 @@ impl Wal {
     }
 }
 
+// The simulated store of parked events uses this to commit its writes to the same WAL, and to get their barriers.
 impl Log for Wal {
     fn append(&mut self) {
         self.advance();

@@ -5,6 +5,9 @@
 //! topic and the kind of event, and `Wait` takes milliseconds. `Run` lets the source, the sinks and the store work once,
 //! and `Reports` hands the sinks' reports to the core. `Skip(0)` is an operator's skip of the first rejected or
 //! stored event.
+//!
+//! `Refresh` makes the relay reread the store, and `Takeover` freezes it while another process takes over. The setting
+//! `SmallWindow` limits the window to four events, and `Refused` sets the routes' policy for rejected events.
 
 #![allow(clippy::enum_glob_use, reason = "histories are written as the simulation prints them")]
 

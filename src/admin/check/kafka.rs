@@ -39,7 +39,7 @@ pub(super) async fn check(
     }
 
     let mut findings = Vec::new();
-    // Check the topics that the routes name literally, and those that the sampled rows would go to.
+    // Check the topics that the routes name literally, and those that a sample of the outbox's rows would go to.
     let mut names = BTreeSet::from_iter(literal_destinations(sink.config, sink.index));
     for destination in &sink.sampled_destinations {
         if let Destination::Topic(name) = destination {
@@ -82,9 +82,9 @@ fn unreachable_broker_findings(
     leaders: Option<&BTreeSet<i32>>,
 ) -> Vec<Finding> {
     let finding = |broker: &Broker| {
-        let Broker { id, address, connect_error: obstacle } = broker;
+        let Broker { id, address, connect_error } = broker;
         // A reachable broker has no error, and gets no finding.
-        let connect_error = obstacle.as_ref()?;
+        let connect_error = connect_error.as_ref()?;
         let message = format!(
             "broker {id} advertises the address `{address}`, which is unreachable from this host: \
              {connect_error}"
@@ -107,10 +107,10 @@ mod tests {
 
     #[test]
     fn an_unreachable_broker_is_an_error_only_if_it_leads_a_partition() {
-        let broker = |id, obstacle: Option<&str>| Broker {
+        let broker = |id, connect_error: Option<&str>| Broker {
             id,
             address: format!("b{id}:9092"),
-            connect_error: obstacle.map(str::to_owned),
+            connect_error: connect_error.map(str::to_owned),
         };
         let refused = Some("Connection refused");
         let brokers = [broker(1, None), broker(2, refused), broker(3, refused)];

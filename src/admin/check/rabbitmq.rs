@@ -2,6 +2,7 @@
 //! their messages, and whether the broker accepts the largest event.
 //!
 //! A destination is an `(exchange, routing key)` pair. All checks but that of the size need the management API.
+//! The *sampled destinations* are those to which a sample of the outbox's existing rows is routed.
 
 mod bindings;
 mod management;
@@ -92,6 +93,7 @@ fn optional_destinations(sink: &CheckedSink<'_>) -> BTreeSet<(String, String)> {
         required.extend(route.dead_letter().and_then(literal_destination));
     }
 
+    // `sink.optional_destinations` has the sampled destinations to which only routes with `unroutable: drop` lead.
     let required_by_rows = sink
         .sampled_destinations
         .iter()

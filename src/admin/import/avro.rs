@@ -3,6 +3,8 @@
 //! Debezium has one converter for each *part* of a record, the key and the value. pgoutbox has a subject for each part, but
 //! one registry and one *framing*, which is the way a record carries its schema ID. Differences and assumptions are
 //! recorded in the connector, for the import's summary.
+//!
+//! [`EventRouter`] has the options of Debezium's outbox transformation. [`Mapping`] and [`Node`] are the YAML to write.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::converter::{Encoding, encoding};

@@ -1,6 +1,7 @@
 //! Plans the resends that repair incomplete keys, and removes the entries that an operator dismisses, for `pgoutbox resend`.
 //!
 //! An `IncompleteEntry` records the first event that a resend did not deliver for a key, and that resend's *redirect*: the
+//! The entry's field `to` is that redirect, and `missing.event` is the ID of that event.
 //! destination that replaced the routed one, if any. An entry without a key stands for any key of its table.
 
 use super::{ResendJobs, ResendOptions};
@@ -72,6 +73,7 @@ impl ResendOptions {
 impl ResendJobs {
     /// Removes `entries` from the stored list of incomplete keys without resending anything.
     pub async fn dismiss(&self, entries: Vec<IncompleteEntry>) -> Result<(), Failure> {
+        // The transaction locks the relay's state while the list is edited, but does not change that state.
         let transaction = StateTransaction::begin(&self.session, &self.set_name).await?;
         let removals = Vec::from_iter(entries.into_iter().map(IncompleteEdit::Remove));
         incomplete::apply_edits(&self.session, &self.set_name, &removals).await?;

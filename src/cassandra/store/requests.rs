@@ -2,6 +2,9 @@
 //!
 //! An operator requests a resend. Retention requests a *sweep*, which searches a period for rows that were inserted behind
 //! the relay's cursor. A request stays stored when it is finished, and only the relay's [`Progress`] says how far it is.
+//!
+//! An [`Offset`] is a row's time-based UUID, and a [`Cursor`] is a reading position in a topic. Each row of the relay's
+//! [`StatePartition`] has a kind and a name. `compare_and_set` takes those, the expected value and the new one.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Stores the result of a consumer group's last audit, in the state partition of its first shard.
+//! Stores the result of the last audit of a *consumer group*, the Cassandra relay with all its shards. It is kept in the
+//! first shard's partition of the relay's state table.
 //!
 //! A *bucket* is a Cassandra partition of the outbox table. The relay queries only the buckets in which the configuration
 //! expects rows, so the audit lists the table's buckets to find the rows that are never read.
@@ -39,13 +40,17 @@ pub struct StrayBucket {
 }
 
 impl UnreadBuckets {
-    pub async fn read(relay: &StatePartition) -> Result<Option<Self>, Failure> {
-        relay.get(KIND, "").await
+    pub async fn read(state_partition: &StatePartition) -> Result<Option<Self>, Failure> {
+        state_partition.get(KIND, "").await
     }
 
     /// Stores this result in place of `old`. Does nothing if another audit has replaced `old` meanwhile.
-    pub async fn store(&self, relay: &StatePartition, old: Option<&Self>) -> Result<(), Failure> {
-        relay.compare_and_set(KIND, "", old, self).await.map(drop)
+    pub async fn store(
+        &self,
+        state_partition: &StatePartition,
+        old: Option<&Self>,
+    ) -> Result<(), Failure> {
+        state_partition.compare_and_set(KIND, "", old, self).await.map(drop)
     }
 
     /// Summarizes the result for the relay's status.

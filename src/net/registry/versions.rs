@@ -48,7 +48,7 @@ impl<'a> VersionSource<'a> {
 
     /// Returns the source for a `json_schema` setting, or `None` if the setting has no registry.
     pub(super) fn json(config: &'a JsonSchemaConfig) -> Option<Self> {
-        let (registry, _, version) = config.registered.as_ref()?;
+        let (registry, _subject, version) = config.registered.as_ref()?;
         let client = RegistryClient::new(registry, IdType::Global);
         Some(Self {
             client,
@@ -253,6 +253,7 @@ impl<'a> VersionSource<'a> {
 
         let id = found.id;
         let number = found.version.clone();
+        // The framing is the way a record carries its schema ID.
         let (schema, framing) = match (self.kind, found.kind.as_deref().unwrap_or("AVRO")) {
             (SchemaKind::Avro(config), "AVRO") => {
                 let schema = self.client.compile(subject, found, AvroSchema::compile).await?;

@@ -160,7 +160,8 @@ mod tests {
     fn a_status_update_encodes_its_length_position_time_and_reply_flag() {
         let mut out = BytesMut::new();
         let now = UNIX_EPOCH + POSTGRES_EPOCH + Duration::from_micros(7);
-        put_status_update(&mut out, Lsn::new(0x0102), now, true);
+        let want_reply = true;
+        put_status_update(&mut out, Lsn::new(0x0102), now, want_reply);
         // Byte 0 is the tag, 1..5 the length, 5 the type, 6..30 the three LSNs, 30..38 the time, and 38 the reply flag.
         assert_eq!(out.len(), 1 + 38);
         assert_eq!(out[1..5], 38i32.to_be_bytes());

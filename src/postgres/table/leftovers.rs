@@ -119,6 +119,7 @@ impl Leftovers {
 
         // The query lists the IDs, or computes the bound if the list reaches its limit. `WHEN false` keeps the `CASE`
         // valid if `when_too_many` is empty.
+        // `horizon` is the oldest running transaction of this database, or else the snapshot's `xmax`.
         format!(
             "(SELECT json_build_object(
                   'horizon', {} -> 'horizon', 'mark', {}::json,

@@ -47,6 +47,7 @@ impl ServerRun {
 
     /// Returns the run in which the SQL `expression` has this value.
     pub fn new(expression: &str, value: &str) -> Self {
+        // This sabotage makes every run look like the same one.
         match sabotage::active(Fault::IgnoreIncarnation) {
             true => Self("true".to_owned()),
             false => Self(format!("{expression} = {}", literal(value))),

@@ -10,6 +10,8 @@
 //! | Not watched | Are sent | `watch` names the key |
 //! | Watched | Are noted and sent | `end_key` finds few noted events, or the key is unwatched |
 //! | Holding | Are held | `end_key` finds no noted events, or the hold is released or times out |
+//!
+//! An [`Unsettled`] is a routed event with its *origin*, which has a live event's number or a resent event's ticket.
 
 mod reporter;
 
@@ -43,6 +45,7 @@ pub struct Resending {
     recent_xids: VecDeque<u32>,
     /// The watched keys, by the hash of the ordering key.
     watched: HashMap<u64, WatchedKey, FixedState>,
+    /// Reports the outcomes of resent events to the resender.
     pub reporter: ResendReporter,
     /// The last number that `next_number` returned.
     sequence: u32,
@@ -151,6 +154,7 @@ impl Resending {
 
         let noted = std::mem::take(&mut watched.noted);
         self.noted_count -= noted.len();
+        // The sabotage `EndStale` ends the key without resending its noted events.
         if noted.is_empty() || sabotage::active(Fault::EndStale) {
             return (Some(Vec::new()), self.release_key(Some(key)));
         }

@@ -2,6 +2,8 @@
 //!
 //! A *dry run*, which `pgoutbox check` uses, creates nothing on the brokers, and verifies those topics before it returns.
 //! A normal start leaves the topics to the driver, so that a missing one does not stop the others.
+//!
+//! New producers use `Pace::SlowStart`: each partition has one event in flight until its first acknowledgement.
 
 use std::cell::LazyCell;
 use std::sync::atomic::AtomicBool;
@@ -82,6 +84,7 @@ impl KafkaSink {
         // If the relay creates topics, the brokers must not create them first with their own defaults.
         let disable_auto_creation = options.is_dry_run || options.config.create_topics.is_some();
         let client = properties::client(options.config, options.client_id, disable_auto_creation);
+        // The sink shares this state with its background threads and the producers' callbacks.
         let shared = Arc::new(Shared {
             name: options.name.to_owned(),
             producer_properties: properties::producer(
@@ -101,9 +104,11 @@ impl KafkaSink {
             metrics: options.metrics,
             runtime: Handle::current(),
             topics: Mutex::default(),
+            // The suspects are the events of rejected batches whose own outcome is still unknown.
             suspects: Mutex::default(),
             throttle_times: Mutex::default(),
             is_throttled: AtomicBool::new(false),
+            // The relay reports the age of its oldest unconfirmed event here, so that topics with possible redeliveries stay in use.
             unconfirmed_age: Mutex::default(),
             client_failure: Mutex::default(),
         });
@@ -198,9 +203,10 @@ fn connect(
 
 /// Creates one producer, and waits for a broker to answer it. The lack of an answer is an error only with `needs_broker`.
 fn connect_first_producer(shared: &Arc<Shared>, needs_broker: bool) -> Result<Producers, Failure> {
+    let producer_count = 1;
     let deadline = Instant::now() + CONNECT_TIMEOUT;
     loop {
-        let producers = Producers::new(shared, 1, Pace::SlowStart)?;
+        let producers = Producers::new(shared, producer_count, Pace::SlowStart)?;
         let Err(failure) = wait_for_brokers(shared, &producers, deadline) else {
             return Ok(producers);
         };
@@ -220,7 +226,7 @@ fn connect_first_producer(shared: &Arc<Shared>, needs_broker: bool) -> Result<Pr
             return if needs_broker {
                 Err(failure)
             } else {
-                Producers::new(shared, 1, Pace::SlowStart)
+                Producers::new(shared, producer_count, Pace::SlowStart)
             };
         }
         *shared.client_failure.lock() = None;

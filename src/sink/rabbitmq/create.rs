@@ -214,6 +214,7 @@ impl Declarer<'_> {
 
         // From RabbitMQ 4.0, a quorum queue drops a message after 20 redeliveries unless its limit is -1. Earlier versions
         // have no default limit, and with -1 they would drop a message at its first redelivery.
+        // The greeting is the server's first message on the connection, which `tap` has recorded.
         let major_version = self.broker.tap.greeting().and_then(Greeting::major_version);
         if self.config.queue_type == "quorum" && major_version.is_some_and(|major| major >= 4) {
             arguments.insert(ShortString::from("x-delivery-limit"), AMQPValue::LongInt(-1));

@@ -23,6 +23,7 @@ pub(super) struct RequestInbox {
     /// The maximum number of queued events.
     pub capacity: usize,
     /// How often `pgoutbox recover` has requested processed rows again, by schema and table.
+    /// The count can be part of an event's deduplication ID, so that the receiver does not discard those rows.
     pub recoveries: Mutex<Recoveries>,
     state: Mutex<InboxState>,
 }
@@ -97,6 +98,7 @@ impl RequestInbox {
         let mut state = self.state.lock();
         state.required_reports = None;
         let unsent = state.queue.drain(..).map(|(id, _)| id).collect();
+        // `Withdrawn` lists the deliveries that never reached the receiver. `SlowStart` is the normal pace of sending.
         self.mailbox.put_all([Report::Withdrawn(unsent), Report::Reset(Pace::SlowStart)]);
     }
 

@@ -3,6 +3,8 @@
 //!
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
 //! possible.
+//!
+//! While a relay is down, a trial briefly runs under its name. Later checks fail if that makes the relay miss an event.
 
 use rand::Rng;
 use rustix::process::Signal;
@@ -61,6 +63,7 @@ fn pick_link(walk: &mut Walk, relay: usize) -> Option<usize> {
     if walk.relays[relay].instances.is_empty() {
         return None;
     }
+    // A sink's link has the same index as the sink.
     let link = walk.pick(&[walk.relays[relay].sink, POSTGRES_LINK])?;
     walk.log_detail(format!(
         "link {link} ({})",
@@ -96,6 +99,7 @@ pub fn terminate_backend(walk: &mut Walk, _: usize) -> Result<bool> {
 
 pub fn crash_postgres(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.server.stop(Signal::QUIT);
+    // Forget the walk's open transactions, which the crash has ended.
     walk.abort_transactions();
     walk.server.start()?;
     walk.reconnect()?;

@@ -1,4 +1,7 @@
 //! Tests the RabbitMQ parts of the harness without a relay: the queue reader, the checker, permissions and queue limits.
+//!
+//! The *checker* (`judge_queues`) compares the delivered messages with the [`History`] of committed events.
+//! `create_layout` binds the queues `order`, `payment` and `shipment` to [`EXCHANGE`], with their names as routing keys.
 
 use lapin::options::{BasicPublishOptions, ConfirmSelectOptions};
 use lapin::types::{AMQPValue, FieldTable};

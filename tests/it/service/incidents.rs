@@ -2,6 +2,9 @@
 //!
 //! A test causes two incidents, resolves them, and checks the reports after every step. The *headline* at the top of the
 //! web UI must describe the most severe incident, and the other problems are listed below it.
+//!
+//! The fixture's relay delivers to Kafka and RabbitMQ. Its backfill has 4,000 rows, and it parks invoices, which no route
+//! matches. For `StoppedShard`, it is the first of two shards.
 
 mod fixture;
 

@@ -42,6 +42,7 @@ async fn missing_topics_are_created_before_their_first_event(server: Server) {
     })
     .await;
     assert_eq!(topics.partitions("orders"), 2);
+    // This commits event number 1 of the payment `1`.
     database.insert("payment", "1", 1).await;
     Reader::new(&topics).read_count(1);
     assert_eq!(topics.partitions("payment"), 2);
@@ -58,6 +59,7 @@ async fn a_missing_create_permission_halts_the_relay_until_it_is_granted(server:
         kafka.acl(&[&principal, operations, &resource].concat());
     };
     allow(&["--operation", "Write", "--operation", "Describe"]);
+    // With `halting`, a rejected event halts the relay instead of being parked.
     let mut settings = Settings::new(&database, &topics)
         .with("sinks.events.kafka.brokers", json!([kafka.sasl_brokers()]))
         .with("sinks.events.kafka.create_topics", json!({}))

@@ -103,6 +103,7 @@ impl Reader {
         what: &str,
         mut done: impl FnMut(&[Record]) -> bool,
     ) -> &[Record] {
+        // The timer returns how long to wait next, and panics once the value that it is given has not changed for too long.
         let mut timer = WaitTimer::new(what);
         while !done(&self.records) {
             let poll_timeout = timer.next_pause_for_progress(self.records.len());
@@ -176,11 +177,13 @@ impl Reader {
 
     /// Assigns to the consumer the partitions that have appeared since the last call.
     fn discover_partitions(&mut self) -> KafkaResult<()> {
-        let metadata = self.consumer.fetch_metadata(None, REQUEST_TIMEOUT).inspect_err(|_| {
-            // The clients are replaced, because one that has received an empty broker list never recovers.
-            self.consumer = self.config.create().unwrap();
-            self.watermark_client = self.config.create().unwrap();
-        })?;
+        let all_topics = None;
+        let metadata =
+            self.consumer.fetch_metadata(all_topics, REQUEST_TIMEOUT).inspect_err(|_| {
+                // The clients are replaced, because one that has received an empty broker list never recovers.
+                self.consumer = self.config.create().unwrap();
+                self.watermark_client = self.config.create().unwrap();
+            })?;
 
         for topic in metadata.topics().iter().filter(|t| t.name().starts_with(&self.prefix)) {
             for partition in topic.partitions() {

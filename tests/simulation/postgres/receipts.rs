@@ -2,6 +2,9 @@
 //!
 //! If a write of receipts fails permanently, the relay *discards* them, and must exempt their rows from the audit.
 //! In the model, a row's creation time in microseconds is its ID.
+//!
+//! [`World`] is the whole simulation. Its `facts` are what the checks know about each row, by ID. `server.data.parked`
+//! holds both the parked events and the receipts, and `Change::Parked` replaces it.
 
 use std::rc::Rc;
 

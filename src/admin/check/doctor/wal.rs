@@ -47,7 +47,9 @@ pub(super) async fn check_retention(
     let limit: f64 = row.get(0);
     if limit >= 0.0 {
         findings.extend(check_volume_size(limit, context.config.monitor.wal_volume.as_ref()));
-        findings.push(check_write_rate(limit, row.get(1), row.get(2)));
+        let written_bytes = row.get(1);
+        let elapsed_seconds = row.get(2);
+        findings.push(check_write_rate(limit, written_bytes, elapsed_seconds));
     }
     Ok(findings)
 }

@@ -20,7 +20,8 @@ fn warnings_with_columns(columns: Option<&str>, table_settings: &str, routes: &s
          sinks: {{k: {{kafka: {{brokers: [b:9092]}}}}, r: {{rabbitmq: {{url: amqp://h}}}}}}\n\
          routes: [{routes}]"
     );
-    let config = Config::parse(&text, None, &|_| None).unwrap();
+    let file = None;
+    let config = Config::parse(&text, file, &|_env_variable| None).unwrap();
     let line = |finding: Finding| {
         format!("{}: {} | {}", finding.subject, finding.message, finding.fix.unwrap())
     };

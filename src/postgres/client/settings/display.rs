@@ -23,7 +23,7 @@ impl Settings {
 
     /// Returns a URL that parses to the same settings, except for the passwords. Parameters with default values are left out.
     pub fn url(&self) -> String {
-        // `encode_url_component` percent-encodes its argument. If any server is a Unix socket, all hosts go into the query.
+        // If any server is a Unix socket, all hosts go into the query.
         let has_socket = self.servers().any(|(host, _)| matches!(host, Host::Unix(_)));
         let (authority, mut parameters) = if has_socket {
             let hosts = self.servers().map(|(host, _)| encode_url_component(&host.to_string()));
@@ -38,7 +38,8 @@ impl Settings {
             (self.servers().map(host_and_port).collect::<Vec<_>>().join(","), vec![])
         };
 
-        if self.target != SessionTarget::default_for(!self.other_hosts.is_empty()) {
+        let has_several_hosts = !self.other_hosts.is_empty();
+        if self.target != SessionTarget::default_for(has_several_hosts) {
             parameters.push(("target_session_attrs", self.target.name().to_owned()));
         }
         if let Some(name) = &self.application_name {

@@ -6,6 +6,8 @@
 //!
 //! The job's *layout* describes the table that the cursor refers to. It is absent or *lagging* if an earlier release
 //! has run the job, and the extent of the open range is then unknown.
+//!
+//! In rows, keys and the cursor, the field `key` is that hash, and `place` is a row's position among those of its key.
 
 use std::collections::BTreeMap;
 
@@ -55,6 +57,7 @@ pub async fn force_cancel(
         let key_entries =
             incomplete_key_entries(session, &mut router, &tables, &job_before_lock, slot).await;
 
+        // This locks the relay's stored state. It is committed "without saving", because only the job and the entries change.
         let transaction = StateTransaction::begin(session, slot).await?;
         let Some(mut job) = read_canceled_job().await? else {
             return transaction.commit_without_saving().await;
@@ -68,6 +71,7 @@ pub async fn force_cancel(
                 Some(entries) if is_unchanged => entries,
                 _ => incomplete_tables(&tables, &job).into_iter().map(entry).collect(),
             };
+            // `stopped` counts the keys whose resend has ended early.
             job.progress.stopped += entries.len() as u64;
             job.progress.ended_at = Some(Timestamp::now());
             resend_job::save(session, slot, &job).await?;

@@ -69,9 +69,10 @@ impl TableReader {
         // This returns `None` for a relay that reads neither the table nor a parent or partition of it.
         let reader = |relay: &StoredState| {
             let is_own = relay.row.slot == slot;
-            // `recorded` is the state exactly as it is stored. `state` also takes into account the own relay's configuration,
-            // and whether the state was copied from another database.
-            let recorded = relay.state_assuming_trusted(&family, None);
+            // `recorded` is the state exactly as it is stored. Its registry has the relay's table names and patterns, and an entry
+            // per known table. `state` also takes into account the own relay's configuration, and whether it is from another database.
+            let no_config = None;
+            let recorded = relay.state_assuming_trusted(&family, no_config);
             let state = relay.effective_state(&family, is_own.then_some(source));
             let reads = |member: &&Arc<Table>| {
                 let has_entry = recorded.entry(member.oid).is_some();
@@ -106,6 +107,7 @@ impl TableReader {
                 slot: relay.row.slot.clone(),
                 is_own,
                 expected,
+                // `membership.of` is the number of shards in the set.
                 set: relay
                     .membership()
                     .filter(|membership| membership.of > 1 || membership.is_pending)
@@ -227,7 +229,8 @@ fn undecided_rows(state: &State, table: &Table, is_own: bool) -> Option<String> 
 
     // Another relay's leftovers matter if it does not poll by status, and the own relay knows of no other statuses.
     let entry = state.entry(table.oid)?;
-    if entry.mark.is_some() || OtherStatus::of(table).is_some() {
+    let polls_by_status = entry.mark.is_some();
+    if polls_by_status || OtherStatus::of(table).is_some() {
         return None;
     }
     let conditions = entry.leftovers.iter().filter_map(|leftovers| leftovers.undecided_rows(table));
@@ -261,7 +264,7 @@ async fn relatives(
         return Ok(Vec::new());
     }
 
-    // Without configured tables, the catalog describes only the given OIDs, and returns them in `others`.
+    // Without configured tables, the catalog describes only the given OIDs, and returns them in `unconfigured`.
     let without_tables =
         PostgresConfig { tables: Vec::new(), patterns: Vec::new(), ..source.clone() };
     let oids = found.iter().map(|row| row.get(0)).collect();

@@ -12,6 +12,8 @@
 //!
 //! Every statement goes through [`EpochHolder::execute_fenced`]. It binds the slot to `$1` and the epoch to `$2`, and defines
 //! the relation `holder`, which has a row only while the caller owns the relay. The changed row has the alias `kept`.
+//! The *epoch* is a counter that rises with each new owner, and an [`EpochHolder`] is a session's claim to one epoch.
+//! `execute_fenced` returns the places of the changed rows.
 
 use std::collections::HashSet;
 

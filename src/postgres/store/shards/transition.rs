@@ -3,6 +3,9 @@
 //! `reshard` first creates *pending* shards, which have state and slots but do not run, and can still be canceled. The
 //! *handover* activates them and deletes the state of the *replaced* set, whose slots are dropped afterwards. Each step
 //! checks the stored state again, because another `reshard` may run at the same time.
+//!
+//! A [`RelayView`] is a relay's state together with the catalog of its tables. A [`StateTransaction`] locks one relay's
+//! state, and `commit_without_saving` commits its other statements without writing a new state.
 
 use crate::config::{PostgresConfig, Shard, SourceMode};
 use crate::postgres::client::SqlSession;
@@ -36,6 +39,7 @@ pub async fn restart_pending(
         state.checkpoint.position = position;
         record_slot(session, name, position).await?;
     }
+    // This fences any running session, and binds the state to this server.
     transaction.take_ownership(&mut state, catalog).await?;
     transaction.commit(&state).await
 }
@@ -94,7 +98,7 @@ pub async fn drop_replaced_slots(
 pub async fn forget_replaced(session: &SqlSession, source: &PostgresConfig) -> Result<(), Failure> {
     let name = source.slot.as_deref().unwrap_or_default();
     let transaction = StateTransaction::begin(session, name).await?;
-    // State that comes from a dump, or that an earlier release has outdated, is left alone.
+    // The state is left alone if it comes from a dump, or if a release that does not maintain it has run since it was written.
     let stored = StoredState::read(session, name).await?.filter(|it| it.is_trusted);
     let Some(mut state) = stored.as_ref().and_then(StoredState::current_state).cloned() else {
         return transaction.commit_without_saving().await;

@@ -60,6 +60,7 @@ pub struct SinkDispatcher {
     /// The rate limiter is delaying an event.
     is_rate_limited: bool,
     batching: Option<Batching>,
+    /// The destinations, or the whole sink, that the sink has reported as accepting no events.
     blocked: BlockedDestinations,
     pub breakers: Breakers,
     /// Schedules the deliveries that `order` has released. It is `None` unless the sink makes one request per event.
@@ -177,7 +178,7 @@ impl SinkDispatcher {
         let failure = self.blocked.sink_failure()?.clone();
         self.sink.withdraw_all();
         self.is_evicting = true;
-        let events = self.order.take_if(now, |_, _| true);
+        let events = self.order.take_if(now, |_event, _is_lane_closed| true);
         self.prune_slots();
         Some((events, failure))
     }
@@ -372,7 +373,8 @@ impl SinkDispatcher {
         self.order.unsettled_count()
     }
 
-    /// Hands the sink every event that may be sent now, as far as it has room.
+    /// Hands the sink every event that may be sent now, as far as it has room. `load` determines how long events may wait
+    /// to form larger batches.
     pub fn dispatch(&mut self, load: Load, now: Instant) {
         self.order.resume_due_lanes(now);
         // Report how many rejections were left out of the log.
@@ -384,7 +386,8 @@ impl SinkDispatcher {
             self.is_rate_limited = false;
         }
 
-        // While the sink sends events one by one to find out which is rejected, there is nothing to batch.
+        // Under any pace but the normal `SlowStart`, the sink sends events one by one to find out which is rejected, so there
+        // is nothing to batch.
         let load = if self.order.pace() == Pace::SlowStart { load } else { Load::Urgent };
         let is_due = match &mut self.batching {
             Some(batching) => {

@@ -3,6 +3,8 @@
 //! There is *WAL pressure* when an event for an unavailable destination has made the slot's lag exceed `wal_budget`. On each
 //! tick, this module reports the oldest unsettled event, and the *demand*: what would have to be parked to release the WAL,
 //! and how much room the store has.
+//!
+//! [`Parker`] is the part of the core that manages held and parked events. [`Context`] is the state that all parts share.
 
 use super::{Parker, convert};
 use crate::relay::core::context::Context;
@@ -21,6 +23,7 @@ impl Parker {
     ) {
         // The state is moved out for the update, so that `cx` can be borrowed at the same time.
         let mut pressure = std::mem::take(&mut cx.pipeline.pressure);
+        // The pressure ends once the destination of the event that started it has recovered, or its sink is gone.
         pressure.end_if(|event, began_at| {
             let sink = cx.pipeline.dispatch.sinks().find(|sink| sink.index == event.sink);
             let Some(sink) = sink else { return true };
@@ -39,6 +42,7 @@ impl Parker {
             let demand = pressure.has_outage().then(|| self.demand(cx, log));
             pressure.update(log, demand);
         } else {
+            // Without a budget, no event may be parked to release WAL.
             pressure.clear_allowance();
         }
         cx.pipeline.pressure = pressure;

@@ -2,6 +2,7 @@
 //!
 //! Each delivery must end with one truthful outcome or with a *reset*, the report that tells the relay to enqueue all
 //! unsettled deliveries again. A *probe* is a single message on a separate channel, which tests a destination.
+//! With *pipelining*, a key may have several messages in flight.
 
 use std::collections::BTreeSet;
 
@@ -29,6 +30,7 @@ enum Step {
     TakeReports,
     /// The relay takes all its deliveries back.
     Withdraw,
+    /// An operator requests an immediate retry.
     RetryNow,
     /// The broker acks a message. Like `Nack` and `Return`, it has an index into the unconfirmed ones, modulo their count.
     Ack(usize),
@@ -126,6 +128,7 @@ impl Model {
             }
             let mut actions = Vec::new();
             self.state.next_actions(self.now, &mut actions);
+            // The callback moves the pending reports to the mailbox, and returns the sequence number of the last one.
             self.state.flush(|reports| {
                 self.mailbox.append(reports);
                 self.reports_taken + self.mailbox.len() as u64

@@ -1,4 +1,6 @@
 //! Tests that `sslmode` has the same meaning as in libpq, for both SQL and replication connections.
+//!
+//! `init` and `check` run those commands. `findings` lists the findings of one severity in the report of `check`.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};

@@ -1,5 +1,7 @@
 //! Measures how deleting expired rows affects concurrent inserts. It compares a single `DELETE`, the batches of
 //! `pgoutbox clean` and dropping a partition, and prints the results. `make test-soak` uses a million rows.
+//!
+//! Rows expire after one minute. `clean` runs that command with further arguments, and returns its JSON report on the outbox.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Tests retention on an outbox with daily partitions, which the relay creates in advance and drops once they have expired.
+//!
+//! Rows expire after one minute. `clean` runs that command with further arguments, and returns its JSON report on the
+//! outbox, or null if the command leaves the table alone.
 
 use serde_json::json;
 
@@ -44,12 +47,14 @@ async fn a_partition_is_dropped_once_it_is_processed_without_blocking_writers(se
     for mode in ["wal", "table"] {
         let database = Database::create(server, "a33days").await;
         let topics = Topics::new(&kafka.brokers(), "a33days");
+        // The topic has one partition and one replica.
         topics.create("order", 1, 1, &[]).await;
         let settings = init_partitioned_outbox(&database, &topics, mode).await;
         let mut relay = Relay::streaming(&settings).await;
 
         // While the broker is frozen, no partition is dropped, and the rows are reported as overdue.
-        kafka.signal(0, "STOP");
+        let broker_index = 0;
+        kafka.signal(broker_index, "STOP");
         create_expired_partition_with_rows(&database, 100).await;
         relay.wait_for_log(&["keeping expired rows"]).await;
         let report = clean(&settings, &[]);
@@ -59,7 +64,7 @@ async fn a_partition_is_dropped_once_it_is_processed_without_blocking_writers(se
         // The rows are delivered now, but a long transaction has a lock on the partition.
         let long_transaction = database.connect().await;
         long_transaction.run("BEGIN; SELECT count(*) FROM outbox").await;
-        kafka.signal(0, "CONT");
+        kafka.signal(broker_index, "CONT");
         Reader::new(&topics).read_count(100);
         let writer = tokio::spawn(insert_until_stopped(database.connect().await));
         wait_until("a day that is published and in use", async || {

@@ -2,6 +2,9 @@
 //!
 //! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the type `order`, drops
 //! `audit`, and parks `unrouted`. A processed row that lacks a required receipt is *unaccounted*.
+//!
+//! The fixture `Outbox` has a table without a primary key, and the settings of a relay that prints its events. A row's
+//! payload is its ID. `assert_exit_and_output` takes a pgoutbox command, its exit code, and parts of its output.
 
 use serde_json::json;
 

@@ -3,6 +3,9 @@
 //! Each event is identified by its event type, and is scheduled with a delay, which is negative if it is already
 //! overdue. `add_events` takes comma-separated types and uses the key `k`.
 //! A `follower` is a later event of the delayed key, and `free` is an event of an unaffected key.
+//!
+//! The fixture is a database with an outbox and its schedule table, and the settings of a relay that prints its events.
+//! `add_events_for_key` takes the key first. `wait_for_event_types` waits for a number of events, and returns their types.
 
 use serde_json::json;
 

@@ -62,6 +62,7 @@ async fn init_repairs_a_wrong_row_filter_without_loss(server: Server) {
     fixture.topics.create("order", 3, 1, &[]).await;
     let set = fixture.init_set(2);
     let relays = set.start_all_and_wait().await;
+    // Each writer runs five transactions without pauses. Running them returns the history of the written events.
     let batch = || Workload { transactions: 5, pace: None, ..order_workload() };
     let mut history = batch().run(&fixture.database).await;
 

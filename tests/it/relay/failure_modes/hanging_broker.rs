@@ -29,9 +29,10 @@ const MAX_MEMORY_BYTES: u64 = 64 * 1024 * 1024;
 async fn a_hanging_broker_causes_no_reconnect_or_memory_growth(server: Server) {
     let kafka = PrivateKafka::from_pool().await;
     let fixture = Fixture::start(server, &kafka).await;
-    kafka.signal(0, "STOP");
+    let broker_index = 0;
+    kafka.signal(broker_index, "STOP");
     fixture.write_backlog_and_assert_relay_waits().await;
-    kafka.signal(0, "CONT");
+    kafka.signal(broker_index, "CONT");
     fixture.assert_delivered_in_bounded_memory().await;
 }
 

@@ -9,6 +9,7 @@ use crate::support::{
     Database, Reader, Record, Relay, Server, Settings, Topics, kafka_brokers, small_unless_soak,
 };
 
+// This registers the test in the quick suite, which `make test` runs.
 quick!(crashes_lose_nothing_and_cause_only_bounded_identical_duplicates);
 
 fn kill_count() -> usize {
@@ -48,12 +49,13 @@ async fn crashes_lose_nothing_and_cause_only_bounded_identical_duplicates(server
     let records_before_restart = reader.read_to_end().len();
     let _relay = Relay::streaming(&settings).await;
     let records = read_all_committed(&history, &mut reader);
+    // Compare the records with the history of the workload's committed events.
     judge_topics(&history, records, &topics).assert_clean();
 
     let duplicates = count_duplicates_from(records, records_before_restart);
-    // Only whole transactions are confirmed, so allow a margin of three of the largest ones.
-    let max_rows_per_transaction = workload.rows.end();
-    let bound = WINDOW_EVENTS + 3 * max_rows_per_transaction;
+    // Only whole transactions are confirmed, so allow one more, with the rows of up to three aggregates.
+    let max_rows_per_aggregate = workload.rows.end();
+    let bound = WINDOW_EVENTS + 3 * max_rows_per_aggregate;
     assert!(duplicates <= bound, "{duplicates} records were sent again, more than {bound}");
 }
 

@@ -1,5 +1,7 @@
 //! Tests that updates, deletes and truncates of an outbox table produce no events, and that they stop the relay only
 //! if the table is configured to halt on them.
+//!
+//! `database.insert` takes an aggregate type, an aggregate ID and the payload's number `n`. The event type is `happened`.
 
 use serde_json::json;
 
@@ -82,7 +84,7 @@ async fn an_update_halts_the_relay_if_on_update_is_halt(server: Server) {
     let default_settings = Settings::new(&database, &topics);
     Relay::init(&default_settings, &database.admin_url());
 
-    // The publication does not include updates yet, so the relay exits with code 1.
+    // The publication does not include updates yet, so `pgoutbox run` refuses to start, and exits with code 1.
     let policy = json!([{"table": "public.outbox", "on_update": "halt", "on_delete": "warn"}]);
     let settings = default_settings.with("source.postgres.tables", policy);
     let refusal = Refusal::from_run(&settings, &[]).await;
@@ -97,6 +99,7 @@ async fn an_update_halts_the_relay_if_on_update_is_halt(server: Server) {
     let stderr = String::from_utf8(init.stderr).unwrap();
     assert!(!init.status.success() && stderr.contains("replica identity"), "{stderr}");
     sql.run("DELETE FROM outbox").await;
+    // `code_spans` returns the parts of the message that are in backticks.
     for fix in code_spans(&stderr).iter().filter(|fix| fix.starts_with("ALTER")) {
         sql.run(fix).await;
     }

@@ -1,5 +1,8 @@
 //! Tests parking during a broker outage. If another sink is available, the relay parks the unavailable broker's events
 //! and keeps delivering the others. Otherwise, it leaves the events in the WAL.
+//!
+//! The private Kafka cluster has one broker, whose index is 0. `judge_topics` and `judge_queues` compare the delivered
+//! events with the history of the committed ones. `write_events` takes an aggregate type, a key and the events' numbers.
 
 use serde_json::{Value, json};
 
@@ -152,6 +155,7 @@ impl TwoBrokerFixture {
         let database = Database::create(version.postgres(), "two").await;
         database.create_outbox().await;
         let topics = Topics::new(brokers, "two");
+        // The topic has two partitions and one replica. RabbitMQ gets one queue per aggregate type.
         topics.create("order", 2, 1, &[]).await;
         rabbit.create_layout(QueueKind::Quorum);
         let routes = json!([

@@ -19,6 +19,7 @@ struct Fixture {
     settings: Settings,
     topics: Topics,
     reader: Reader,
+    /// The broker is borrowed from the tests' pool until this is dropped.
     _kafka: Lent<PrivateKafka>,
 }
 
@@ -52,6 +53,7 @@ impl Fixture {
 async fn the_service_waits_for_an_unavailable_database_and_a_missing_topic() {
     for release in DEBIAN_RELEASES {
         let mut fixture = Fixture::new(release).await;
+        // This commits event number 1 of the order `a`.
         fixture.database.insert("order", "a", 1).await;
         fixture.database.disconnect().await;
         assert!(fixture.server.stop("fast").has_stopped);
@@ -71,6 +73,7 @@ async fn the_service_waits_for_an_unavailable_database_and_a_missing_topic() {
         fixture.database.reconnect().await;
 
         fixture.machine.wait_for_log("UNKNOWN_TOPIC_OR_PART").await;
+        // As in the other tests, the topic has one partition and one replica.
         fixture.topics.create("order", 1, 1, &[]).await;
         fixture.insert_and_wait_for_delivery(2).await;
         assert!(fixture.machine.exit_errors().is_empty(), "{}", fixture.machine.log());
@@ -83,6 +86,7 @@ async fn a_corrected_password_file_takes_effect_at_startup_and_after_a_rotation(
     for release in DEBIAN_RELEASES {
         let mut fixture = Fixture::new(release).await;
         fixture.topics.create("order", 1, 1, &[]).await;
+        // Remove the role's password, which is `relay`, from the URL.
         let url = fixture.database.relay_url().replace(":relay@", "@");
         let settings = fixture.settings.clone().with("on_halt", "exit");
         let settings = settings.with("source.postgres.url", url);
@@ -92,7 +96,11 @@ async fn a_corrected_password_file_takes_effect_at_startup_and_after_a_rotation(
         // The relay exits while the password is wrong, and systemd restarts it.
         fixture.machine.write("secrets/postgres", "wrong\n");
         fixture.machine.systemctl("start pgoutbox");
-        fixture.machine.wait_for_exit_error(0, "password authentication failed").await;
+        let previous_failures = 0;
+        fixture
+            .machine
+            .wait_for_exit_error(previous_failures, "password authentication failed")
+            .await;
         fixture.machine.write("secrets/postgres", "relay\n");
         fixture.insert_and_wait_for_delivery(1).await;
 

@@ -1,4 +1,9 @@
 //! Tests the alerts about events that Kafka rejects, and about topics that are deleted and recreated.
+//!
+//! [`AlertWatcher`] is an Alertmanager that receives the relay's alerts. A rule is given as a metric's name and the options
+//! that override its defaults. With `halting`, a rejected event halts the relay instead of being parked.
+//!
+//! Every topic has one partition and one replica. `database.insert` takes an aggregate type, its ID and an event number.
 
 use serde_json::{Value, json};
 

@@ -53,6 +53,7 @@ async fn crashes_lose_and_reorder_nothing_over_rabbitmq(version: RabbitVersion) 
 
     let _relay = Relay::streaming(&settings).await;
     let messages = read_queues(&history, &mut reader).await;
+    // Compare the messages with the history of the workload's committed events.
     judge_queues(&history, messages).assert_clean();
 
     let duplicates = count_redelivered(messages, count_before_restart);
