@@ -156,6 +156,7 @@ async fn start_debezium(fixture: &OutageFixture) -> KafkaConnect {
         "publication.name": name,
         "publication.autocreate.mode": "disabled",
         "table.include.list": "public.outbox",
+        // The fixture writes its unrelated WAL as logical messages with this prefix.
         "message.prefix.exclude.list": "other",
         "snapshot.mode": "no_data",
         "transforms": "outbox",
@@ -182,7 +183,8 @@ async fn disk_usage_without_unrelated_wal(wal_budget: &str) -> f64 {
 
     fixture.sink.stop().await;
     let mut ticks = interval(Duration::from_millis(100));
-    for _ in 0..1200 {
+    let ticks_in_two_minutes = 1200;
+    for _ in 0..ticks_in_two_minutes {
         ticks.tick().await;
         fixture.write(100, 10_000, NO_UNRELATED_WAL).await;
     }
@@ -219,6 +221,7 @@ async fn time_parked_drain() -> f64 {
     fixture.sink.start().await;
     let began = Instant::now();
     let mut ticks = interval(Duration::from_millis(250));
+    // `query_number` returns 0 if there is no row.
     while fixture.query_number("SELECT 1 FROM pgoutbox.parked LIMIT 1").await > 0 {
         ticks.tick().await;
         fixture.write(25, UNIQUE_KEYS, NO_UNRELATED_WAL).await;

@@ -269,7 +269,9 @@ async fn retry(
     RetryArgs { chosen: selection, dry_run, yes, .. }: RetryArgs,
 ) -> Result<(), Failure> {
     if let Ok(relay_client) = &relay_client {
-        relay_client.warn_of_other_relay(yes || dry_run).await;
+        // The endpoint may belong to another relay than the configured one.
+        let skips_countdown = yes || dry_run;
+        relay_client.warn_of_other_relay(skips_countdown).await;
     }
 
     let filter = selection.into_filter();
@@ -296,7 +298,9 @@ async fn skip(
     SkipArgs { chosen: selection, reason, by, dry_run, yes, .. }: SkipArgs,
 ) -> Result<(), Failure> {
     if let Ok(relay_client) = &relay_client {
-        relay_client.warn_of_other_relay(yes || dry_run).await;
+        // The endpoint may belong to another relay than the configured one.
+        let skips_countdown = yes || dry_run;
+        relay_client.warn_of_other_relay(skips_countdown).await;
     }
 
     let filter = selection.into_filter();

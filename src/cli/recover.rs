@@ -80,6 +80,7 @@ pub(super) fn run(arguments: RecoverArgs) -> Result<ExitCode, Failure> {
 
     let runtime = runtime()?;
     let mut skips_countdown = arguments.yes || arguments.dry_run;
+    // `--url` may lead to another server than the configuration does.
     runtime.block_on(warn_of_other_server(&config, arguments.url.as_ref(), skips_countdown));
     for shard in &shards {
         let plan = runtime.block_on(recover::plan(shard, arguments.options()))?;

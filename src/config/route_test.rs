@@ -74,6 +74,7 @@ fn parse_test(item: &Field<'_>, file: &Fields<'_>) -> Result<RouteTest, ConfigEr
         location: item.location,
         table: fields.read("table", Field::unexpanded_text)?.map(str::to_owned),
         row: parse_values(fields.need("row")?)?,
+        // The second argument of `read_or` is the default in YAML, here an empty map.
         types: [
             fields.read_or("types", "{}", parse_values)?,
             file.read_or("types", "{}", parse_values)?,

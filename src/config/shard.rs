@@ -356,7 +356,8 @@ mod tests {
             ("orders", "pgoutbox", 7432)
         );
         let config = parse("", &[(COUNT_VARIABLE, "3")]).unwrap();
-        assert_eq!(slot_publication_and_port(&config).0, "orders_0of3");
+        let (slot, _, _) = slot_publication_and_port(&config);
+        assert_eq!(slot, "orders_0of3");
         assert!(!config.source.sharding.has_index);
     }
 

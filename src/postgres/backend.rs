@@ -66,6 +66,7 @@ pub struct Postgres {
     standby: Standby,
     /// Identifies the events that were read from the tables, and that the slot may stream again.
     overlap: Overlap,
+    /// Decides whether a session writes receipts, and keeps those that a failed session has not stored (`unrecorded`).
     receipts: SessionReceipts,
 }
 
@@ -114,6 +115,7 @@ impl Backend for Postgres {
         }
         let mut report = self.wait_until_free(context).await?;
         self.receipts.store_unrecorded(&self.settings, &context.config.source).await?;
+        // This is a notice about the existing rows that the session will not send, if there are any.
         let skipped = Box::pin(first_start::skipped_rows(&self.settings, &config, &report)).await?;
 
         let action = match &mut report.view {
@@ -318,6 +320,7 @@ impl Postgres {
         // session has already ended in a setback.
         let is_drained = last_event_lsn <= settled_lsn || self.setback.is_some();
         let still_owns_state = stored.is_trusted && stored.row.epoch == epoch;
+        // `pgoutbox recover` permits the replacement for failures before the position `replace_before`.
         let is_permitted = failed_at < state.checkpoint.replace_before;
         if !(is_drained && still_owns_state && is_permitted) {
             return Ok(false);
@@ -419,7 +422,7 @@ async fn require_preflight(
     settings: &Settings,
 ) -> Result<Preflight, Failure> {
     // The slot may still hold older rows, so a column that the table lacks today is only a warning.
-    let (report, _) = preflight(config, settings, PreflightPurpose::Start).await?;
+    let (report, _session) = preflight(config, settings, PreflightPurpose::Start).await?;
     match report.first_error() {
         Some(failure) => Err(failure),
         None => Ok(report),

@@ -145,7 +145,8 @@ pub struct ParkedFilter {
     pub to: Option<String>,
     /// The error code of the event's own failure, compared case-insensitively. Events that only wait have no code.
     pub cause: Option<String>,
-    /// A table, with or without its schema, or a logical message prefix. Older relays reject the field.
+    /// A table, with or without its schema, or a logical message prefix. It is omitted if unset, because relays of
+    /// releases that do not know the field reject it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub table: Option<String>,
     pub all: bool,

@@ -81,6 +81,7 @@ impl MessageBuilder {
         let cloudevents = config.cloudevents.as_ref();
         let bytes_bypass_converter = config.converters.raw_bytes.contains(&RecordPart::Value);
         Self {
+            // A payload is sent unchanged, so it is opaque: apart from decoding a `bytea`, no conversion by type applies.
             payload: payload.into_opaque(),
             payload_kind: content,
             is_json: config.value.is_some()

@@ -196,7 +196,7 @@ impl Route {
         {
             let payload = row.message_bytes(&self.message.payload)?;
             let payload = payload.as_deref().unwrap_or(b"null");
-            // `select` tries the versions of a topic's schema until one accepts the payload. A JSON Schema is the same for
+            // `try_versions` tries the versions of a topic's schema until one accepts the payload. A JSON Schema is the same for
             // all topics, so none is named.
             let validation = subjects.try_versions("", |version| match version.json() {
                 Some(schema) => schema.validate(payload),

@@ -4,6 +4,8 @@
 //! A *queue* is the parked events of one ordering key and sink. Events are identified by a number, which is both their ID
 //! and their commit LSN. `store.open` starts a new session whose stream begins at the given LSN. `StoreJob::Remove` takes
 //! the places to remove from their queues, and those of them that stay stored as dead letters.
+//!
+//! A *refusal* is the history of an event's failed deliveries. After a write, `missing` lists the events that were not stored.
 
 mod cassandra;
 mod subjects;
@@ -21,6 +23,9 @@ use self::subjects::StoreUnderTest;
 use crate::actions::{Key, Kind, NO_KEY};
 use crate::fixtures::{key_parts, row, transaction};
 use crate::store::{retry, retry_all, skip};
+
+/// A page size that exceeds the length of every queue in these cases.
+const WHOLE_QUEUE: usize = 9;
 
 /// Defines a module for each case, with one test per store.
 macro_rules! cases {
@@ -138,8 +143,8 @@ async fn removal_is_idempotent_and_keeps_dead_letters(store: &mut impl StoreUnde
         assert_eq!(left.totals.events, 2);
     }
 
-    assert_eq!(pages(store, &[1], 9).await, [(vec![], None)]);
-    assert_eq!(pages(store, &[2], 9).await, [(vec![3], None)]);
+    assert_eq!(pages(store, &[1], WHOLE_QUEUE).await, [(vec![], None)]);
+    assert_eq!(pages(store, &[2], WHOLE_QUEUE).await, [(vec![3], None)]);
     let (_, after_retry) = apply_request(store, retry(&[2])).await;
     assert_eq!(queues(&after_retry), [(2, 2)]);
 }
@@ -164,7 +169,7 @@ async fn a_dead_letter_leaves_the_queue_of_its_key(store: &mut impl StoreUnderTe
             ("dead", &letter)
         );
     }
-    assert_eq!(pages(store, &[1], 9).await, [(vec![1], None)]);
+    assert_eq!(pages(store, &[1], WHOLE_QUEUE).await, [(vec![1], None)]);
 }
 
 async fn a_skipped_event_returns_only_when_retried_by_id(store: &mut impl StoreUnderTest) {
@@ -238,10 +243,11 @@ fn id(place: Place) -> u64 {
 }
 
 fn event(id: u64, key: Key) -> ParkedEvent {
+    let topic = 0;
     ParkedEvent {
         place: place(id),
         transaction: transaction(id),
-        event: row(id as usize, key, 0, Kind::Valid),
+        event: row(id as usize, key, topic, Kind::Valid),
         id: id.to_string(),
         sink: Some("kafka".to_owned()),
         destination: "t0".to_owned(),
@@ -321,7 +327,7 @@ async fn content(store: &mut impl StoreUnderTest) -> StoreContent {
 
 /// Returns the ID of the first event and the length of each queue.
 fn queues(content: &StoreContent) -> Vec<(u64, u64)> {
-    content.queues.iter().map(|unit| (id(unit.first), unit.events)).collect()
+    content.queues.iter().map(|queue| (id(queue.first), queue.events)).collect()
 }
 
 /// Returns the IDs of the stored events that the source may deliver again.

@@ -119,6 +119,7 @@ pub fn history(seed: u64) -> History {
     let outage = if generator.rng.random_bool(0.1) {
         Some(generator.outage())
     } else if generator.rng.random_bool(0.02) {
+        // This degrades one topic, and checks that the events of the others stay timely.
         Some(Action::Isolate(generator.topic(), generator.degradation()))
     } else {
         None
@@ -153,10 +154,13 @@ pub fn kafka_history(seed: u64) -> History {
 
 /// Sends a few events to one topic, and lets some of their batches fail.
 fn kafka_round(rng: &mut SmallRng) -> Vec<Action> {
-    // The ages lie on both sides of the sink's limit for a recent record (30 minutes), and of the broker's expiry (120).
+    // `Backdate` sets the age of the following records in minutes. The ages lie on both sides of the sink's limit for a recent
+    // record (30), and of the time after which the broker forgets a producer (120).
     let mut actions = vec![Action::Backdate(pick(rng, &[0, 0, 0, 29, 31, 180, 180]))];
     for _ in 0..rng.random_range(1..=3) {
-        actions.push(Action::Insert(rng.random_range(0..2), 0, Kind::Valid));
+        let key = rng.random_range(0..2);
+        let kafka_topic = 0;
+        actions.push(Action::Insert(key, kafka_topic, Kind::Valid));
     }
     // The wait ends the core's own batching.
     actions.extend([Action::RunSource, Action::Wait(100)]);
@@ -166,7 +170,8 @@ fn kafka_round(rng: &mut SmallRng) -> Vec<Action> {
     }
     for _ in 0..pick(rng, &[0, 1, 1, 2]) {
         let error = pick(rng, &[BatchError::NotLeader, BatchError::TimedOutAfterAppend]);
-        actions.push(Action::FailBatch(rng.random_range(0..6), error));
+        let batch_index = rng.random_range(0..6);
+        actions.push(Action::FailBatch(batch_index, error));
     }
     for _ in 0..rng.random_range(0..=3) {
         actions.push(Action::RunSink(Broker::Kafka));
@@ -248,7 +253,9 @@ impl Generator {
         if self.rng.random() {
             Action::Outage(broker, events)
         } else {
-            Action::LongOutage(broker, events, self.rng.random())
+            // A long outage also exceeds the WAL budget.
+            let is_broker_down = self.rng.random();
+            Action::LongOutage(broker, events, is_broker_down)
         }
     }
 

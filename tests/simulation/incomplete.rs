@@ -3,6 +3,9 @@
 //! An *entry* of that list names one key, or a whole table. A listed key need not end on its newest event, so a relay
 //! could hide bugs by listing too much. This module therefore requires a real cause for every entry, and decides which
 //! messages an entry excuses. Events are identified by their index in commit order.
+//!
+//! The `World` is the simulation's whole state. A resend's *cursor* is the key that it has reached, and the *place* (position)
+//! among that key's rows. A message has no `topic` if it went to the dead-letter topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -137,6 +140,7 @@ impl World<'_> {
             Some(key) => self.has_occurred(entry.missing.cause, key),
             None => self.is_resend_canceled() || self.resend_facts.was_reconfigured,
         };
+        // Unless the entry is justified, this returns a violation of the check `Incomplete`.
         ensure!(
             Incomplete,
             is_justified,

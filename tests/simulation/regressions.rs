@@ -8,10 +8,14 @@
 //! | `Insert(key, topic, kind)` | Writes an event. Key 4 is NULL. Topics 0 and 1 are Kafka's, and 2 and 3 RabbitMQ's |
 //! | `Poison`, `Unsendable`, `Oversized` | The broker, the sink's client or the router rejects the event |
 //! | `Unmatched`, `Filtered`, `Evolved` | The event has no route, is dropped by its route, or needs a newer schema |
+//! | `AcceptPoison(true)` | `Poison` and `Unsendable` events are accepted from now on |
 //! | `RunSource`, `RunSink`, `RunStore`, `Run` | One component, or each of them, does its pending work |
 //! | `Read(n)`, `Wait(n)` | The core reads up to n changes, or n milliseconds pass |
 //! | `Write`, `Ack`, `AckOnly`, `Reports` | A broker stores or acknowledges its nth message, or the core takes the reports |
 //! | `Execute(outcome)`, `Answer` | The store runs one job, or the core takes one answer |
+//! | `Uncertain` | The job commits, but its result is lost |
+//! | `Partial`, `OmitsFirst` | A load returns one event and a write omits oversized ones, or a write omits its first event |
+//! | `SavePosition`, `ExpectConfirmed` | The confirmed position reaches the slot, or must have passed every event |
 //! | `Deny`, `Unavailable`, `Allow` | The topic starts or stops failing |
 //! | `Outage(broker, n)` | Every destination fails while n events are committed |
 //! | `Skip(n)`, `Retry(n)`, `RetryAll`, `Refresh` | An operator's *request* about the nth rejected or stored event, or all |
@@ -22,6 +26,8 @@
 //!
 //! A *queue* is the held and parked events of one key, and a *load* reads parked events back from the store. The setting
 //! `Refused` is the policy for rejected events. With `halt`, they stay in memory, and the store has only a *copy* for operators.
+//! `SmallWindow` holds 4 events, `SmallStore` holds 3, and `AttemptLimit` allows 2 attempts. `Webhook` puts a webhook in
+//! RabbitMQ's place, `Registry` adds a schema registry, and `ResendDuringBacklog` lets a resend start before the relay catches up.
 
 #![allow(clippy::enum_glob_use, reason = "histories are pasted as the simulation prints them")]
 

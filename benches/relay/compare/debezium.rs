@@ -64,6 +64,7 @@ impl Tuning {
             connector["max.queue.size"] = json!("65536");
             connector["poll.interval.ms"] = json!("10");
             connector["producer.override.compression.type"] = json!("lz4");
+            // Longer lingering forms larger batches, which pays off if all rows were written before the run.
             connector["producer.override.linger.ms"] =
                 json!(if job.is_backlog { "10" } else { "1" });
         }

@@ -127,7 +127,8 @@ impl Fixture {
         let mut workers = Vec::new();
         for contender in Contender::selected() {
             if let Contender::Debezium(tuning) = contender {
-                workers.push((tuning, tuning.start_worker(&bench, &[]).await));
+                let connectors = [];
+                workers.push((tuning, tuning.start_worker(&bench, &connectors).await));
             }
         }
 
@@ -140,7 +141,7 @@ impl Fixture {
         self.workers.iter().find(|(it, _)| *it == tuning).map(|(_, worker)| worker).unwrap()
     }
 
-    /// Creates an outbox table for the polling loop.
+    /// Creates an outbox table for the contender that polls for rows whose `processed_at` is NULL.
     pub(super) async fn create_polled_table(&self, table: &str) {
         let sql = self.bench.database.sql();
         let role = self.bench.database.name();
@@ -149,7 +150,8 @@ impl Fixture {
         sql.run(&format!("GRANT ALL ON {table} TO {role}")).await;
     }
 
-    /// Prepares a run that reads `table`: creates its topics, sets the proxy's delays, and copies `base_slot`.
+    /// Prepares a run that reads `table`: creates its topics, sets the proxy's delays, and gives it a copy of the replication
+    /// slot `base_slot`, so that it starts at that slot's position.
     pub(super) async fn create_job(
         &self,
         table: &str,
@@ -181,11 +183,11 @@ impl Fixture {
         self.link.send_replace(link.unwrap_or_default());
         let brokers = if link.is_some() { kafka.misadvertised_address() } else { kafka.brokers() };
         let slot = copy_slot(&self.bench, base_slot).await;
-        let watcher =
+        let offset_reader =
             ClientConfig::new().set("bootstrap.servers", kafka.brokers()).create().unwrap();
         Job {
             database: self.database,
-            offset_reader: watcher,
+            offset_reader,
             table: table.to_owned(),
             slot,
             topics,
@@ -301,6 +303,7 @@ async fn warm_up(kafka: &PrivateKafka, replicas: u8) {
     let partitions = partitions.to_string();
     let linger_ms = "0";
     let producers = "1";
+    // The child process `consume` reads the topic, and `feed` produces the events that are requested below.
     let consumer =
         ChildProcess::start("consume", &[topics.brokers(), &topic, &partitions, "beginning"]);
     let mut feed =

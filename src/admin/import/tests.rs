@@ -136,6 +136,7 @@ fn imported_connectors_match_their_equivalent_configurations() {
         let imported = Config::parse(&yaml, None, &dummy_env).map_err(|error| error.to_string());
         let file = folder.join(name).with_extension("yaml");
         let expected = fs::read_to_string(&file).unwrap();
+        // The equivalent configuration is parsed without a file path or environment variables.
         let mut expected = Config::parse(&expected, None, &|_| None).unwrap();
 
         // Debezium has no equivalent of `headers_from`.
@@ -245,7 +246,8 @@ fn oauth_and_aws_iam_logins_are_imported() {
         assert!(!yaml.contains("hush"), "{yaml}");
         let config =
             Config::parse(&yaml, None, &dummy_env).map_err(|error| format!("{error}\n{yaml}"));
-        let SinkConfig::Kafka(kafka) = config.unwrap().sinks.remove(0).1 else { panic!("{yaml}") };
+        let (_name, sink) = config.unwrap().sinks.remove(0);
+        let SinkConfig::Kafka(kafka) = sink else { panic!("{yaml}") };
         kafka.tokens.unwrap()
     };
 

@@ -45,6 +45,7 @@ type RecordsByOffset = HashMap<(u32, i64), Vec<ExpectedRecord>>;
 
 /// Calls `on_result` once for each of `expected`, with its event index and state. Each partition is read from the lowest
 /// to the highest expected offset. `headers` names the headers that can hold the event ID.
+/// `logs` is the client that reads the cluster's topics.
 pub(super) async fn check_records(
     config: &Config<PostgresConfig>,
     logs: &TopicLogs,

@@ -40,6 +40,7 @@ async fn find_database_problem(config: &Config<PostgresConfig>) -> Option<Failur
     }
 
     let shard = source.sharding.own_shard;
+    // `members` are the shards of the relay's set.
     if !report.members.get(shard)?.is_running {
         // A relay that is not sharded has no label, and needs no `--shard`.
         let shard_option =

@@ -97,7 +97,8 @@ fn check_offsets(heads: &[&BucketHead]) -> Option<Check> {
         head.bucket
     ))
     .fix("make the writers generate version 1 UUIDs");
-    Some(mismatch("offsets", failure, heads.iter().all(|head| head.offset.is_none())))
+    let is_error = heads.iter().all(|head| head.offset.is_none());
+    Some(mismatch("offsets", failure, is_error))
 }
 
 fn mismatch(subject: &str, failure: Failure, is_error: bool) -> Check {
@@ -272,7 +273,8 @@ mod tests {
             bucket: (*bucket).into(),
             offset: Some(offset),
         };
-        match check_rows(&config, &rows.iter().map(head).collect::<Vec<_>>(), None)
+        let cleaned_before = None;
+        match check_rows(&config, &rows.iter().map(head).collect::<Vec<_>>(), cleaned_before)
             .remove(0)
             .outcome
         {

@@ -46,12 +46,14 @@ pub(super) struct Skipper {
     inventory: Option<Arc<Inventory>>,
     /// The background task of the listing, while one is running.
     listing: JoinSet<Result<Arc<Inventory>, Failure>>,
+    /// Decides whether a failed probe is worth repeating with fewer minutes, or indicates an outage.
     splitter: ReadSplitter,
 }
 
 impl Skipper {
     /// Probes the first minutes of `period`, which must not be an empty range, and returns the minute at which the scan
     /// continues. No earlier minute of the period has rows. Each partition has the offset up to which its rows are ignored.
+    /// `reader` is the scan's reader, which supplies the table, the topic and the consistency level.
     pub(super) async fn step(
         &mut self,
         reader: &MergeReader,
@@ -96,6 +98,7 @@ impl Skipper {
         let minutes_with_rows =
             probed_minutes.into_iter().zip(results).filter_map(|(minute, result)| {
                 let row = result.rows.first()?;
+                // The offset is the first column that `Projection::Offsets` selects.
                 // A probe of a pool spans several minutes, so take the minute from the row's time-based UUID.
                 if is_pool && let Some(offset) = row.offset(0) {
                     return Some(minute_of(offset.time()));

@@ -5,6 +5,8 @@
 //!
 //! The *overlap* is the events that were read from the tables, and that the slot may stream again. It ends at the
 //! checkpoint's `overlap_until`.
+//!
+//! A [`RelayView`] has the catalog, the slot, the state as it is stored (`stored`), and a working copy of it (`state`).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -52,7 +54,7 @@ pub(super) struct Takeover {
     /// The handle through which the session writes the state.
     pub(super) owner: StateOwner,
     pub(super) catalog: Catalog,
-    /// The tables that the session must leave out, because they could not be compared with their parked events.
+    /// The tables that the session must leave out, because it could not find out which of their rows are already parked.
     pub(super) uncompared: UncomparedTables,
     /// What the core is told at the start of the session.
     pub(super) start: SessionStart,
@@ -113,6 +115,7 @@ impl Postgres {
             }
             Some(_) => checkpoint.overlap_until,
         };
+        // Decide whether this session writes receipts, and set or clear the receipt horizon to match.
         self.receipts.prepare(session, source, &mut view).await?;
         log_state_changes(context, &view);
 

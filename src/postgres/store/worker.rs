@@ -45,6 +45,7 @@ pub async fn read_content(
     Ok(StoreContent {
         queues: parked::queues(session, slot).await?,
         totals: parked::totals(session, slot).await?,
+        // These are the stored events that the source may deliver again.
         kept: parked::settled_since(session, slot, position).await?,
         barrier: Some(holder.barrier(session).await?.into()),
         ..StoreContent::default()
@@ -78,6 +79,7 @@ struct StoreWorker {
     start_position: Lsn,
     session: RenewedSession,
     receipts: Option<ReceiptWriter>,
+    /// Schedules the checks of whether the barriers that the relay awaits have become durable.
     durability: DurabilityChecks,
 }
 
@@ -241,6 +243,7 @@ impl StoreWorker {
         let is_delivered = |place: &Place| dead.iter().all(|(dead_place, _)| dead_place != place);
         let delivered: Vec<_> = places.iter().copied().filter(is_delivered).collect();
         let delivered_count = delivered.len();
+        // In these sabotages, a key "returns" to live delivery when its parked events are removed.
         sabotage::abort_if_active(Fault::DieBeforeReturn);
         if sabotage::active(Fault::ReturnEarly) {
             return StoreAnswer::Removed { events: delivered_count, barrier: None };

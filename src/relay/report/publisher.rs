@@ -18,7 +18,7 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// `slot` names the replication slot. A source that has a lease instead names its consumer `group`.
+    /// `slot` names PostgreSQL's replication slot. A Cassandra source has none, and names its consumer `group` instead.
     pub fn new(slot: Option<String>, group: Option<String>, journal: Journal) -> Self {
         let now = Timestamp::now();
         let status = RelayStatus {

@@ -44,6 +44,7 @@ impl Attempts {
     ) -> bool {
         let FailedAttempt { failure, healthy_at, is_blocked } = attempt;
         let few_keys_fail = failing_keys <= MAX_ISOLATED_FAILING_KEYS;
+        // `healthy_at` is when the destination was last known to work.
         let destination_works =
             healthy_at.is_some_and(|healthy_at| healthy_at >= self.first_failed_at);
         let is_key_specific = if *is_blocked {

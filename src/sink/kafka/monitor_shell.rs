@@ -48,6 +48,7 @@ const MAX_REFRESHES_PER_ROUND: usize = 8;
 
 /// Owns the monitor, and the timers and background requests that supply its inputs.
 pub(super) struct MonitorShell {
+    /// The state that the sink's threads share, including the topics and the mailbox for reports to the relay.
     shared: Arc<Shared>,
     monitor: TopicMonitor,
     /// The topics that are not retired, by their index in the sink's topic table.
@@ -150,6 +151,8 @@ impl MonitorShell {
         }
         self.next_retirement_check = now + OBSERVATION_INTERVAL;
 
+        // A restart would redeliver the relay's unconfirmed events, so their topics do not count as idle. The monitor
+        // therefore needs the age of the oldest such event.
         self.monitor.set_unconfirmed_age(*self.shared.unconfirmed_age.lock());
         let is_connected = self.shared.mailbox.is_connected();
         for topic in self.active_topics.values() {
@@ -198,6 +201,7 @@ impl MonitorShell {
 
     /// Reports the whole sink to the relay as blocked by `failure`, until the condition `until` is met.
     pub(super) fn block_sink(&mut self, failure: Failure, until: Until) {
+        // `None` in place of a destination means the whole sink.
         self.monitor.block(None, failure, until);
         self.perform_actions();
     }
@@ -303,6 +307,7 @@ impl MonitorShell {
         match receiver.try_recv() {
             Err(TryRecvError::Empty) => return,
             Ok(ProbeResult::Answered) => self.monitor.on_broker_answered(now),
+            // `others_answered` says whether a broker answered the cross-check with a new client.
             Ok(ProbeResult::Failed { code, others_answered }) if self.active_topics.is_empty() => {
                 let failed = FailedLookup { code, used_producer: true, others_answered };
                 let has_used_topics = !self.shared.topics().list.is_empty();
@@ -350,6 +355,8 @@ impl MonitorShell {
 
     /// Gives the result of one lookup to the monitor, and carries out the resulting actions.
     fn handle_lookup_result(&mut self, answer: LookupResult, producers: &Producers) {
+        // `gate` and `was_stalled` describe the topic when the lookup began, and `found` is its metadata or an error code.
+        // `used_producer` says whether the lookup shared the connection of the deliveries.
         let LookupResult {
             topic,
             gate,

@@ -173,6 +173,7 @@ impl PublishChannel {
         // In AMQP, a soft error closes only its channel.
         events.push(if error.is_amqp_soft_error() && broker.is_connected() {
             tracing::warn!(sink, code, %error, "RabbitMQ closed the channel");
+            // `is_about_message` means that the cause is a message's size or properties, and not its exchange.
             BrokerEvent::ChannelClosed { is_about_message: error::is_about_message(&error) }
         } else {
             BrokerEvent::ConnectionLost(broker.error_context.connection_failure(&error))

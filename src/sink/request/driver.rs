@@ -28,9 +28,11 @@ const FAILURE_DELAY: Duration = Duration::from_millis(50);
 
 pub(super) struct RequestDriver<C> {
     pub connector: C,
+    /// The queue of events from the relay. It accepts events only while open, and returns them to the relay when closed.
     pub inbox: Arc<RequestInbox>,
     pub relay_name: String,
-    /// Whether the source polls its tables, which affects the deduplication IDs.
+    /// A receiver recognizes a redelivered event by its deduplication ID.
+    /// This says whether the source polls its tables, which affects those IDs.
     pub is_polling: bool,
     pub metrics: SinkMetrics,
     /// The events whose `Retry-After` has not passed yet.

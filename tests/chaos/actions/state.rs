@@ -3,6 +3,7 @@
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
 //! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
 //! delivered or skipped. Each *generation* of the configuration can deliver the events that the previous one could not.
+//! `execute_unless_locked` runs SQL, and returns false if a lock timeout or a deadlock prevented it.
 
 use rand::Rng;
 
@@ -30,7 +31,8 @@ pub fn fill_connections(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// Changes the relays' password on the server, and only later in their password file.
 pub fn rotate_password(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // PgBouncer is configured without a password, so a relay that connects through it could not log in.
+    // PgBouncer is configured without a password, so a relay that connects through it could not log in. Only the relays that
+    // have never used WAL mode do so.
     if walk.pooler.is_some() && walk.relays.iter().any(|it| !it.dropped && it.has_only_polled) {
         return Ok(false);
     }
@@ -139,7 +141,9 @@ fn write_during_fault(walk: &mut Walk) -> Result {
         }
         if round == 3 && walk.rng.random_bool(0.3) {
             // An event without a route makes the relay write to the parked table too.
-            walk.write_to(Some(0), Kind::Unrouted(walk.generation), 1)?;
+            let first_table = Some(0);
+            let event_count = 1;
+            walk.write_to(first_table, Kind::Unrouted(walk.generation), event_count)?;
         }
         pause_ms(SHORT_WAIT_MILLISECONDS / 4);
     }

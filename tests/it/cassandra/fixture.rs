@@ -40,7 +40,9 @@ impl Fixture {
     /// Uses `keyspace` as it is, and creates only the Kafka topic.
     pub(super) async fn for_keyspace(keyspace: Keyspace) -> Self {
         let topics = Topics::new(&kafka_brokers(), "cassandra");
-        topics.create("orders", 1, 1, &[]).await;
+        let partitions = 1;
+        let replicas = 1;
+        topics.create("orders", partitions, replicas, &[]).await;
         Self {
             settings: keyspace.settings(&topics),
             reader: Reader::new(&topics),

@@ -93,6 +93,7 @@ async fn a_span_is_named_after_the_topic_template_and_counted_if_rejected(server
     // The response is the Protobuf encoding of an OTLP partial success, with one rejected span and the message "too old".
     let collector = MockCollector::start_with_response("\x0a\x0b\x08\x01\x12\x07too old").await;
     let (database, topics, settings) = set_up(server).await;
+    // The topic is named after the aggregate ID, and has one partition and one replica.
     topics.create("k", 1, 1, &[]).await;
     let template = topics.name("${aggregate_id}");
     let environment = [
@@ -114,12 +115,15 @@ async fn a_span_is_named_after_the_topic_template_and_counted_if_rejected(server
     assert_eq!(exported.scope_spans[0].spans[0].name, format!("send {template}"));
 }
 
+/// Initializes an outbox whose column `trace` holds the trace context, and creates the topic `order`.
 async fn set_up(server: Server) -> (Database, Topics, Settings) {
     let database = Database::create(server, "spans").await;
     let topics = Topics::new(&kafka_brokers(), "spans");
     database.create_outbox().await;
     database.sql().run("ALTER TABLE outbox ADD trace text").await;
-    topics.create("order", 1, 1, &[]).await;
+    let partitions = 1;
+    let replicas = 1;
+    topics.create("order", partitions, replicas, &[]).await;
     let settings = Settings::new(&database, &topics).with("routes.0.trace_context", "trace");
     Relay::init(&settings, &database.admin_url());
     (database, topics, settings)

@@ -3,6 +3,9 @@
 //!
 //! With pgoutput protocol 2, a large transaction is *streamed* in blocks before it commits. The reader discards these
 //! blocks, and reconnects with protocol 1 if they may contain events.
+//!
+//! The `World` is the simulation's whole state. Its `coverage` counts the rare situations that were `Reached`, and its
+//! `server.slot_positions` lists every position that the slot has had.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,6 +34,7 @@ enum Message {
 }
 
 pub struct Stream {
+    /// The model of the task that drives the tracker. It takes the reader's reports, and supplies its permits.
     pub guard: Guard,
     /// The reader has met a table that it cannot identify.
     pub is_halted: bool,
@@ -182,6 +186,7 @@ impl Stream {
         let record = server.wal.get(self.next_record)?;
         let xid = record.xid as u32;
         let (ids, end) = match &record.change {
+            // `Bulk` is an open transaction that has outgrown the decoder's memory, and `Inserts` is a commit.
             server::Change::Bulk(ids) => (ids, None),
             _ if !self.streamed_xids.contains(&xid) => return None,
             server::Change::Inserts(ids) => {
@@ -260,7 +265,9 @@ impl Stream {
             Message::Begin(transaction) => {
                 self.is_drained =
                     !self.progress.admit_transaction(transaction.commit_lsn, || world.now.instant);
-                self.open = Some((transaction, 0, false));
+                let next_ordinal = 0;
+                let has_events = false;
+                self.open = Some((transaction, next_ordinal, has_events));
             }
             Message::Relation(table) => self.progress.on_relation(table.oid()),
             Message::Insert(id) => return self.insert(world, id, changes),
@@ -303,6 +310,7 @@ impl Stream {
             if self.is_halted {
                 changes.push(Change::Halt(Failure::fixable("an unknown table")));
             } else {
+                // Tell the checks that the slot will not deliver this row, and that its order is not guaranteed.
                 world.facts[id].is_only_in_table = true;
                 world.facts[id].is_unordered = true;
             }

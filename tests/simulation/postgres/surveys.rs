@@ -73,6 +73,7 @@ impl Surveys {
                     now,
                 )
             };
+            // The simulation counts the rare situations that it reaches.
             world.coverage.record_if(
                 Reached::BlockedSurvey,
                 matches!(job.outcome, SurveyOutcome::Blocked(_)),
@@ -107,10 +108,13 @@ impl Job {
                     rows.first().zip(last).map(|(first, last)| (*first as i64, last as i64));
                 self.survey.on_measured(BackfillTarget {
                     range: if id.has_order_column() { range } else { None },
+                    // These are rows to send that have no value in an order column.
                     has_unordered: !id.has_order_column() && !rows.is_empty(),
+                    // Every transaction that can have inserted a row within the range precedes this ID.
                     writers_before: progress.snapshot.xmax,
                     progress,
                     repeats_keys,
+                    // The model omits the row count for progress reports, and the rows that are left out because of their status.
                     rows: None,
                     leftovers: None,
                 })

@@ -1,6 +1,7 @@
 //! Finds a connector or a Kafka Connect worker in a flat list of names and values, for `pgoutbox import`.
 //!
 //! The list is a properties file or a set of environment variables. Each entry is a `Scalar`, whose `path` is the name.
+//! `FileContents` collects what is found, and limits how much of an imported file is processed.
 
 use std::sync::LazyLock;
 
@@ -69,6 +70,7 @@ pub(super) fn add_if_recognized(
         Some(prefix) if prefix.is_empty() || prefix.ends_with('.') => {
             contents.add_connector(options(&|name| name.strip_prefix(prefix))?);
         }
+        // These are the options of a Debezium Server whose connector class is set elsewhere.
         _ if names.iter().any(|name| is_debezium_server_option(name)) => {
             contents.server_environments.push(server_options()?)
         }

@@ -44,7 +44,7 @@ impl Init<'_> {
     }
 
     fn warn_unmigrated(&mut self) -> Result<(), Failure> {
-        // Under `run --init`, the relay logs this warning.
+        // `is_manual` is false under `run --init`, where the relay itself logs this warning.
         if !self.options.is_manual {
             return Ok(());
         }

@@ -63,6 +63,7 @@ impl<'a> Cluster<'a> {
 
     /// Splits the cluster's topics into those that match a route or are in `topics_of_rows`, and the others. The others
     /// are sorted by their similarity to an expected name. Kafka's internal topics and dead-letter topics are left out.
+    /// `topics_of_rows` are the topics to which outbox rows are routed.
     pub(super) fn split_topics(
         &self,
         topics_of_rows: &BTreeSet<String>,

@@ -97,8 +97,13 @@ mod tests {
     /// Parses a connection string that ends in `parameters`, with only the variable `name` set. Returns `None` if it is rejected.
     fn parse_with_variable(parameters: &str, name: &str, value: &str) -> Option<Settings> {
         let environment = |requested: &str| (requested == name).then(|| value.to_owned());
-        Settings::parse_with_environment(&format!("host=h user=u {parameters}"), None, &environment)
-            .ok()
+        let password = None;
+        Settings::parse_with_environment(
+            &format!("host=h user=u {parameters}"),
+            password,
+            &environment,
+        )
+        .ok()
     }
 
     #[test]

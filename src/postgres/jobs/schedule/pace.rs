@@ -96,12 +96,14 @@ mod tests {
 
     #[test]
     fn an_overloaded_sink_still_gets_scheduled_events() {
+        let (batch, _backlog) = steady_state(1000, 1200);
         // They get a quarter of the capacity.
-        assert_eq!(steady_state(1000, 1200).0, 250);
+        assert_eq!(batch, 250);
     }
 
     #[test]
     fn parked_events_are_a_backlog_only_under_wal_pressure() {
+        // Without pressure, the whole of `INITIAL_BACKLOG_EVENTS` is available.
         for (state, expected) in [(BudgetState::Idle, 100), (BudgetState::Parking, MIN_BATCH_ROWS)]
         {
             let wal_budget = Some(BudgetStatus { state, ..BudgetStatus::default() });

@@ -4,6 +4,8 @@
 //! It holds a *lease*, a time-limited right to poll, which every write of the ledger renews. While the lease lasts, a lost
 //! connection does not end the session: the page is read again on a new connection.
 //!
+//! The *ledger* has the relay's state, and records a page of rows as processed once all their events are settled.
+//!
 //! A *copy* is an event that is already stored as parked, dead or skipped, so that a read must omit its row.
 
 use std::collections::HashSet;
@@ -253,7 +255,8 @@ impl Poller {
         if self.tables_with_copies.is_none() {
             self.tables_with_copies = Some(holder.tables_with_stored_events(session).await?);
         }
-        // A pinned table may be read again from before the events that this session has parked.
+        // `pin_of` is `Some` for a pinned table.
+        // Such a table may be read again from before the events that this session has parked.
         let may_have_copies = state.pin_of(table.oid).is_some()
             || self.tables_with_copies.as_ref().is_some_and(|it| it.contains(&table.name));
         if !may_have_copies {
@@ -270,11 +273,13 @@ impl Poller {
                     .await?
             }
         };
-        // If one of these events is parked, the backfill may repeat an earlier one of its key, which would queue behind it.
+        // The list is `Outdated` if the table was pinned for a backfill during this session. If one of the listed events is
+        // parked, that backfill may repeat an earlier one of its key, which would queue behind it.
         if matches!(polled.copies(), StoredCopies::Outdated) && !copies.is_empty() {
             self.must_reopen = true;
         }
-        // Such a backfill also sends the later, processed rows of each key again, but must omit the dead and skipped ones.
+        // A backfill with `repeats_keys` also sends the later, processed rows of each key again, but must omit the dead and
+        // skipped ones.
         if state.backfill_target(source, table).is_some_and(|it| it.repeats_keys) {
             copies.add_discarded(&holder.discarded_digests(session, source, &table.name).await?);
         }
@@ -285,7 +290,8 @@ impl Poller {
     /// Pauses, for longer each time that nothing is found, or until new rows are announced.
     async fn wait_for_next_round(&mut self, session: &SqlSession) -> Result<(), Failure> {
         // Keep the pause short if a slot will take over, if the expected notifications cannot arrive, or if a table is pinned.
-        let is_short = self.polling.overlap.is_some()
+        let slot_will_take_over = self.polling.overlap.is_some();
+        let is_short = slot_will_take_over
             || self.wakeup.misses_notifications()
             || self.pinned_tables().next().is_some();
         let interval = self.polling.source.poll_interval;

@@ -161,6 +161,8 @@ impl WatchedTables {
         let mut is_caught_up = true;
         for table in self.by_oid.values_mut() {
             let began = Instant::now();
+            // A table remembers the rows that it has shown, so free those that it no longer needs. A round then lists the new rows,
+            // and fetches them in pages.
             table.forget_old_rows(session, transactions.next_xid).await?;
             let (mut listing, mut page) = table.begin_round(session, limits).await?;
             self.query_time += began.elapsed();
@@ -189,12 +191,14 @@ impl WatchedTables {
     ) -> Result<(), Failure> {
         let source = &self.config.source;
         let transactions = Transactions::read(session).await?;
-        let catalog = Catalog::read(session, source, Vec::new()).await?;
+        let additional_oids = Vec::new();
+        let catalog = Catalog::read(session, source, additional_oids).await?;
         let tables = catalog.readable_tables(source)?;
         let mut backlogs = backlog_conditions(session, source, &tables, start).await?;
 
         // A table that newly matches a pattern, such as a new tenant's, can get its first rows before a
         // round finds it. Show all rows that were written to it since the catalog was last read.
+        // `is_named` is false for a table that only a pattern selects.
         if let Some(xid) = self.catalog_current_before_xid {
             for table in tables
                 .iter()

@@ -28,7 +28,8 @@ pub struct EpochHolder {
     pub slot: String,
     /// The epoch that this session set when it took over.
     pub epoch: i64,
-    /// The run of the server in which the epoch was taken. A restart or failover fences this holder too.
+    /// The run of the server, from its start to its shutdown, in which the epoch was taken. A restart or failover fences
+    /// this holder too.
     pub server_run: ServerRun,
     /// Whether the session confirms positions to a slot. One that only polls must not call PostgreSQL's WAL functions.
     pub is_streaming: bool,

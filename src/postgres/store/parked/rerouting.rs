@@ -2,8 +2,8 @@
 //! Otherwise a live event could overtake a parked one that is still stored under its old sink or ordering key.
 //!
 //! The column `unit_hash` identifies an event's queue by its sink, table and key, so every update recomputes it.
-//! Updates go through [`EpochHolder::execute_fenced`]. It binds the slot to `$1` and the epoch to `$2`, and defines the
-//! relation `holder`, which has a row only while the caller owns the relay.
+//! Updates go through [`EpochHolder::execute_fenced`]. It binds the slot to `$1`, and to `$2` the *epoch*, a number that each
+//! takeover raises. It also defines the relation `holder`, which has a row only while the caller owns the relay.
 
 use std::collections::BTreeSet;
 
@@ -80,7 +80,7 @@ pub async fn reroute(
                 column_cache.update_column_names(session, &mut row.stored, holder.encoding).await?;
             let mut event = read::decode_event(&config.source, &row.stored, &mut shape_cache);
             let mut assignment = rerouter.assign(&event);
-            // The route or the key may depend on an oversized value.
+            // The route or the key may depend on a value that was too large to store, and must be fetched from the outbox row.
             if row.stored.has_omitted_values()
                 && (assignment.sink.is_none() || assignment.key.is_none())
             {
@@ -138,6 +138,7 @@ pub async fn rename_tables(
               AS given (old_schema text, old_name text, table_schema text, table_name text)
          WHERE kept.slot = holder.slot
            AND (kept.table_schema, kept.table_name) = (given.old_schema, given.old_name)",
+        // The sink and key come from the stored row, and the table's name from the rename.
         queue_hash_sql("kept", "given")
     );
     holder
@@ -196,7 +197,9 @@ async fn write_changes(
                   sink text, destination text, key text[], column_names text[])
          CROSS JOIN LATERAL {} AS found
          WHERE found.id_hash = given.id_hash AND kept.ctid = found.ctid",
+        // The sink and key come from the change, and the table's name from the stored row.
         queue_hash_sql("given", "kept"),
+        // This subquery finds the rows of the slot `$1` at the change's `commit_lsn` and `ordinal`.
         rows_at_place_sql("$1", "given")
     );
     let expected = changes.len();

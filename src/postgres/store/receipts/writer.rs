@@ -45,6 +45,7 @@ pub struct FailingSince(Arc<Mutex<Option<(Timestamp, Instant)>>>);
 #[derive(Debug)]
 pub struct ReceiptWriter {
     source: PostgresConfig,
+    /// This session's claim to own the relay: its slot, and the epoch that fences off the writes of earlier sessions.
     holder: EpochHolder,
     /// Collects the discarded receipts until the next write of the relay's state exempts their rows.
     discarded: DiscardedReceipts,
@@ -81,6 +82,7 @@ impl ReceiptWriter {
                 }
                 _ => {}
             }
+            // `sabotage::max_wait` is unlimited, except in tests that shorten waits.
             let probe_at = Instant::now() + PROBE_INTERVAL.min(sabotage::max_wait());
             self.probe_at = result.is_err().then_some(probe_at);
         }
@@ -94,6 +96,7 @@ impl ReceiptWriter {
     }
 
     /// Stores receipts for the skipped events at `places`, because an operator may delete their rows from `pgoutbox.parked`.
+    /// `disposition` is the outcome that the receipts record.
     pub async fn write_skipped(
         &mut self,
         session: &mut RenewedSession,
@@ -181,11 +184,12 @@ impl ReceiptWriter {
             return Ok(());
         }
 
-        let now = current_receipt_horizon(session).await?;
+        let horizon = current_receipt_horizon(session).await?;
         amend_state(session, &self.holder.slot, self.holder.epoch, |state| {
             for (name, times) in &times_by_table {
+                // If the table was renamed, its name no longer identifies it, and every table is a candidate.
                 for oid in candidate_table_oids(state, name) {
-                    state.exempt_parked(oid, loss, now, times);
+                    state.exempt_parked(oid, loss, horizon, times);
                 }
             }
         })

@@ -18,6 +18,7 @@ pub(super) struct SinkSpans {
     /// The value of the `messaging.system` attribute, such as `kafka`.
     pub(super) system: &'static str,
     /// The destination template of each route, by route index. It is `None` unless it has a placeholder for a key or an ID.
+    /// A template then gives spans a stable name, which the many resulting destinations would not.
     pub(super) templates: Vec<Option<Arc<str>>>,
 }
 

@@ -12,6 +12,7 @@
 //! of a page is *recalled* from the sink unsent. Held events are released only after the key's last stored row is removed.
 //! A *group* is the keys that share a failure. It has *recovered* once a retry succeeds, and its keys then take *turns*.
 //! As a place, `Place::MAX` means that there is no such event.
+//! A `QueueId` identifies an ordering key together with its sink. An event's `Origin` says which retry, if any, has sent it.
 
 use std::collections::HashMap;
 
@@ -268,6 +269,7 @@ impl Queues {
         // The sizes of the deleted rows are unknown, so they are assumed to be average.
         let average_row_bytes = self.store.bytes.checked_div(events_before).unwrap_or(0);
         self.store.bytes = average_row_bytes * self.store.total_events();
+        // If the removed events had no route, the later, routed events of their keys may now be retried.
         self.retry_keys_waiting_behind(&advanced_keys);
         released.sort_by_key(|(_, event)| event.number);
         released

@@ -5,6 +5,7 @@
 //! To *block* a topic is to report to the relay why it cannot be written to. A block with `Until::Cleared` lasts until the
 //! monitor lifts it, as when the topic opens. A partition is *stalled* if an acknowledgement is overdue, and *suspended*
 //! while it lacks a leader or replicas. A `Planned` replacement of the producers is one that no failed delivery has caused.
+//! A topic's `tracker` holds its gate, its partitions' leaders and the time of its last lookup.
 
 use std::sync::Arc;
 use std::time::Duration;

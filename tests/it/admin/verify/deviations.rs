@@ -3,6 +3,8 @@
 //!
 //! An event's *number* is the field `n` of its payload, as in `database.insert(aggregate_type, key, number)`. In a report,
 //! `copies` are duplicates, `unknown` records have no row, and a key is `stale` if it ends with a duplicate of an old event.
+//! Events are `waiting` if the relay has not processed them, and `deleted` if the topic's retention may have removed them.
+//! `nonzero_counts` lists those of a report's deviations and legitimate absences that occurred, each with its count.
 
 use std::time::{Duration, SystemTime};
 

@@ -2,6 +2,7 @@
 //!
 //! A place consists of a commit LSN and an ordinal. The fixture's events have the ID `e-<place>`, the ordering key
 //! `order/<key>`, the sink `events` and the destination `refund`. A *queue* is the parked events of one key.
+//! `fixture.event` takes a place and a key, and `fixture.holder` is the claim to own the relay that every write needs.
 
 use pgoutbox::internals::parked::{ParkedFilter, find, requeue, show, skip};
 
@@ -45,7 +46,8 @@ async fn events_are_found_by_id_key_error_code_sink_or_destination(server: Serve
     // This closure returns the commit LSNs of the first two matching events after the place `after`.
     let found = async |filter: ParkedFilter, after| {
         let states = [ParkedState::Parked, ParkedState::Dead];
-        let found = find(&fixture.session, SLOT, &filter, &states, after, 2).await.unwrap();
+        let limit = 2;
+        let found = find(&fixture.session, SLOT, &filter, &states, after, limit).await.unwrap();
         found.iter().map(|line| line.place().commit_lsn.as_u64()).collect::<Vec<_>>()
     };
     assert_eq!(found(all_events(), None).await, [1, 2]);
@@ -72,7 +74,7 @@ async fn events_are_found_by_id_key_error_code_sink_or_destination(server: Serve
     let mut row = show(&fixture.session, SLOT, "e-0/1:0").await.unwrap().remove(0);
     let column = &row.columns[3];
     assert_eq!((&*column.name, column.value.as_deref()), ("type", Some("Placed")));
-    // Replace the only value that differs between runs.
+    // `row.line` is the event's summary, as `parked list` prints it. Replace its only value that differs between runs.
     row.line.parked_at = Timestamp::from_micros(0);
     insta::assert_snapshot!(serde_json::to_string(&row.line).unwrap(), @r#"{"id":"e-0/1:0","fate":"parked","sink":"events","destination":"refund","key":"order/1","event_type":"Placed","schema":"public","table":"outbox","commit_lsn":"0/1","ordinal":0,"committed_at":"2026-11-30T09:05:00.000251Z","code":"29","reason":"topic `refund`: not authorized","fix":"allow it","attempts":3,"first_tried_at":"1970-01-01T00:00:00.000007Z","last_tried_at":"2026-11-30T09:05:00.000252Z","parked_at":"1970-01-01T00:00:00.000000Z","skipped_at":null,"skipped_by":null,"skip_reason":null,"bytes":296}"#);
 }

@@ -6,6 +6,7 @@ use crate::support::{Reader, Relay, Server};
 on_postgres!(rows_are_read_with_the_tables_current_columns);
 
 async fn rows_are_read_with_the_tables_current_columns(server: Server) {
+    // This provides an outbox, and the settings of a relay that polls it.
     let PolledOutbox { database, topics, settings } = PolledOutbox::create(server, "altered").await;
     let mut relay = Relay::streaming(&settings).await;
     let mut reader = Reader::new(&topics);

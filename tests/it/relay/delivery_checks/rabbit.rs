@@ -3,6 +3,8 @@
 //!
 //! The *layout* is the standard set of queues: one for each of the workload's three aggregate types, which is also its
 //! name and routing key. In the *mixed* layout, they are a classic queue, a quorum queue and a stream.
+//!
+//! The checker's `judge` functions make the comparison. `small_unless_soak(a, b)` is `a`, or `b` in a long soak run.
 
 #[cfg(feature = "sabotage")]
 mod sabotaged;
@@ -68,8 +70,9 @@ async fn a_broker_that_hangs_and_restarts_loses_and_reorders_nothing(version: Ra
     let fixture = Fixture::for_restarts(version, Rabbit::create_on(broker.node(), "hung")).await;
     let settings = fixture.settings.clone().with("sinks.tasks.rabbitmq.heartbeat", "1s");
     let mut relay = Relay::streaming(&settings).await;
+    let rounds = 1;
     let report = fixture
-        .run_with_faults(1, async |_, reader| {
+        .run_with_faults(rounds, async |_, reader| {
             wait_for_more_messages(reader, 1..100).await;
             broker.signal("STOP");
             relay.wait_state("blocked").await;
@@ -94,7 +97,8 @@ async fn queues_that_reject_at_random_lose_and_reorder_nothing(version: RabbitVe
         .run_with_faults(small_unless_soak(5, 20), async |fixture, reader| {
             wait_for_more_messages(reader, 1..100).await;
             let reject_all = json!({"max-length": 0, "overflow": "reject-publish"});
-            fixture.rabbit.set_policy("refuse", "order|payment", reject_all);
+            let queue_pattern = "order|payment";
+            fixture.rabbit.set_policy("refuse", queue_pattern, reject_all);
             fixture.wait_for_more_rows(rand::rng().random_range(1..100)).await;
             fixture.rabbit.delete_policy("refuse");
         })

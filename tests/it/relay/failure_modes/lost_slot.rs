@@ -48,9 +48,13 @@ async fn assert_lost_slot_is_recovered(server: Server, extra_columns: &str) {
     sql.value(fill).await;
     sql.run("CHECKPOINT").await;
 
+    // The relay refuses to start. Its fix has exactly one command in backticks.
     let refusal = Refusal::from_run(&settings, &[]).await;
-    let refusal = refusal
-        .assert_error(1, &[database.name(), "is lost", "wal_status lost", "confirmed up to"]);
+    let exit_code = 1;
+    let refusal = refusal.assert_error(
+        exit_code,
+        &[database.name(), "is lost", "wal_status lost", "confirmed up to"],
+    );
     let [recover] = &code_spans(&refusal.fix)[..] else { panic!("{refusal:?}") };
     Relay::run_command_line(&settings, recover);
     let kills = small_unless_soak(5, 12);

@@ -133,13 +133,14 @@ async fn generated_columns_are_delivered_if_the_source_can_read_them(server: Ser
 
     // In WAL mode, the publication does not include generated columns yet.
     let wal = settings("wal", "${stored}");
-    // The relay must exit with code 1, and with an error that contains the given words.
+    // A `Refusal` is the error and fix of a relay that does not start. This one must exit with code 1, and with an error
+    // that contains the given words.
     let refusal = Refusal::from_run(&wal, &[]).await.assert_error(1, &["generated", "`stored`"]);
     if server.major() >= 18 {
         let computed = Refusal::from_run(&settings("wal", "${computed}"), &[]).await;
         let computed = computed.assert_error(1, &["`computed`", "virtual generated column"]);
         assert!(computed.fix.contains("STORED"), "{computed:?}");
-        // The fix of the first refusal makes the publication include stored columns.
+        // The SQL in backticks in the first refusal's fix makes the publication include stored columns.
         let fix_sql = &code_spans(&refusal.fix)[0];
         sql.run(fix_sql).await;
         let mut relay = Relay::streaming(&wal).await;

@@ -216,7 +216,8 @@ impl Fixture {
         let (http_status, reason) = relay.get("/readyz").await.unwrap();
         assert_eq!(http_status, 503);
         assert!(reason.contains(&topic) && reason.contains(code), "{reason}");
-        assert_eq!(relay.get("/livez").await.unwrap().0, 200);
+        let (liveness_status, _body) = relay.get("/livez").await.unwrap();
+        assert_eq!(liveness_status, 200);
         assert_eq!(relay.metric("pgoutbox_sink_blocked", &[]).await, Some(1.0));
 
         let order = self.topics.name("order");
@@ -231,8 +232,9 @@ impl Fixture {
 
         let first_invoice_end = self.database.commit_end_lsns().await[0];
         let database = &self.database;
+        let status_updates = 2;
         database
-            .check_during_status_updates(2, async |_| {
+            .check_during_status_updates(status_updates, async |_| {
                 assert!(database.confirmed().await.unwrap() < first_invoice_end)
             })
             .await;

@@ -1,5 +1,7 @@
 //! Tests the graceful stop on SIGTERM or SIGINT. The relay finishes the current transaction, waits up to `grace_period`
 //! for acknowledgements, and confirms only what has been delivered.
+//!
+//! The fixture has an initialized outbox and its topic. `write_events` inserts the events with the given numbers, all of one key.
 
 use std::time::Duration;
 
@@ -73,12 +75,13 @@ async fn a_stop_with_a_hanging_broker_ends_after_the_grace_period_or_a_second_si
     server: Server,
 ) {
     let kafka = PrivateKafka::from_pool().await;
+    let broker = 0;
     let topics = Topics::new(&kafka.brokers(), "grace");
     let fixture = Fixture::from_parts(Database::create(server, "grace").await, topics).await;
 
     let short_grace = fixture.settings.clone().with("grace_period", "2s");
     let mut relay = Relay::streaming(&short_grace).await;
-    kafka.signal(0, "STOP");
+    kafka.signal(broker, "STOP");
     fixture.write_events(1..=3).await;
     wait_received(&relay, 3.0).await;
 
@@ -92,9 +95,9 @@ async fn a_stop_with_a_hanging_broker_ends_after_the_grace_period_or_a_second_si
     assert!(log.contains("\"again\":3"), "{log}");
 
     // Resume the broker only for as long as the next relay needs to start.
-    kafka.signal(0, "CONT");
+    kafka.signal(broker, "CONT");
     let mut relay = Relay::streaming(&fixture.settings).await;
-    kafka.signal(0, "STOP");
+    kafka.signal(broker, "STOP");
     fixture.write_events(4..=4).await;
     // Without an unacknowledged event, the relay would exit at once.
     let has_read_all =
@@ -102,12 +105,13 @@ async fn a_stop_with_a_hanging_broker_ends_after_the_grace_period_or_a_second_si
     relay.wait_status("the fourth event", has_read_all).await;
     relay.signal("TERM");
     relay.wait_state("stopping").await;
-    assert_state_and_readiness(&relay, "stopping", 503).await;
+    let readyz_status = 503;
+    assert_state_and_readiness(&relay, "stopping", readyz_status).await;
     relay.signal("INT");
     // Exit code 1 shows that the second signal ended the relay. After the grace period, the code would be 0.
     assert_eq!(relay.wait_exit().await.code(), Some(1));
 
-    kafka.signal(0, "CONT");
+    kafka.signal(broker, "CONT");
     let _relay = Relay::streaming(&fixture.settings).await;
     let mut reader = Reader::new(&fixture.topics);
     reader.read_until("all events", |all| deduplicated_texts(all).len() == 4);

@@ -18,6 +18,7 @@ async fn an_oversized_payload_survives_clean_whatever_its_id(server: Server) {
         "timestamptz PRIMARY KEY DEFAULT clock_timestamp()",
         "int DEFAULT 1, PRIMARY KEY (aggregate_id, id)",
     ];
+    // With the defaults in `COMMON_COLUMNS`, new rows are already old enough for `pgoutbox clean` to delete.
     for (n, id) in id_definitions.iter().enumerate() {
         sql.run(&format!("CREATE TABLE outbox_{n} (id {id}, {COMMON_COLUMNS}, {POLLING_COLUMNS})"))
             .await;
@@ -37,6 +38,7 @@ async fn an_oversized_payload_survives_clean_whatever_its_id(server: Server) {
     }
 
     // The rows must survive `clean`, even while one of the tables has another name.
+    // The deletion of a newer row proves that `clean` has considered them.
     clean_until_new_row_is_deleted(&database, &low_limit, "outbox_0").await;
     assert!(relay.terminate().await.success());
     sql.run("ALTER TABLE outbox_1 RENAME TO outbox_renamed").await;

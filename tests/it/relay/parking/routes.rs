@@ -1,5 +1,8 @@
 //! Tests the route settings `refused` and `dead_letter`, which decide whether a poison event halts the relay, is dropped
 //! or becomes a dead letter. Also tests events that match no route. Each event is identified by the number in its payload.
+//!
+//! The fixture has an outbox and the topics `order` and `refund`. Its `write_…` methods take the aggregate type, the key and the
+//! event numbers. `parked_numbers(state)` lists the events in `pgoutbox.parked` with that state, such as `parked` or `dead`.
 
 use serde_json::{Value, json};
 
@@ -40,7 +43,11 @@ async fn a_halting_route_confirms_nothing_until_the_event_is_skipped(server: Ser
         let confirmed = fixture.database.confirmed().await;
         assert!(confirmed.is_none_or(|lsn| lsn < end));
     };
-    fixture.database.check_during_status_updates(2, async |_| assert_unconfirmed().await).await;
+    let status_updates = 2;
+    fixture
+        .database
+        .check_during_status_updates(status_updates, async |_| assert_unconfirmed().await)
+        .await;
     assert!(fixture.database.parked_numbers("parked").await.is_empty());
 
     run_parked_ok(&settings, &["skip", "--id", &id, "--reason", "a test"]);

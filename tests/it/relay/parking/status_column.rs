@@ -8,6 +8,8 @@ use crate::support::{Relay, Server, wait_while_progressing};
 on_postgres!(a_parked_row_is_marked_only_after_its_delivery);
 
 async fn a_parked_row_is_marked_only_after_its_delivery(server: Server) {
+    // The fixture has an outbox and the topic `order`. Its `write_…` methods take the aggregate type, the key and the event
+    // numbers.
     let mut fixture = Fixture::with_short_waits(server, "marks").await;
     fixture.database.sql().run("ALTER TABLE outbox ADD COLUMN processed_at timestamptz").await;
     fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;

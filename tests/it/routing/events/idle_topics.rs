@@ -18,9 +18,12 @@ const CREATE_OUTBOX: &str = "CREATE TABLE outbox (id serial PRIMARY KEY, aggrega
     aggregate_id text, event_type text, payload text)";
 
 async fn retired_topics_deliver_once_and_in_order_although_one_has_grown(server: Server) {
+    // The fixture creates the table, and starts a relay with the adapted settings.
     let fixture = Fixture::start(server, CREATE_OUTBOX, retire_without_refreshing).await;
+    let partitions = 1;
+    let replicas = 1;
     for number in 1..=TOPIC_COUNT {
-        fixture.topics.create(&format!("t{number}"), 1, 1, &[]).await;
+        fixture.topics.create(&format!("t{number}"), partitions, replicas, &[]).await;
     }
     fixture.insert_and_read(&insert_into_each_topic(0, 0), TOPIC_COUNT).await;
 

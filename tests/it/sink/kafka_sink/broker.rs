@@ -15,6 +15,9 @@ use crate::support::{
 /// A topic's name.
 pub(crate) type Topic = Arc<str>;
 
+/// The index of the second broker of a pair.
+const SECOND_BROKER: usize = 1;
+
 pub(crate) struct Broker {
     /// The bootstrap servers, separated by commas.
     address: String,
@@ -45,12 +48,13 @@ impl Broker {
     /// Kills the second of two brokers, and waits until the cluster is ready with the remaining one.
     pub(crate) async fn kill_second(&mut self) {
         let kafka = self.pooled.as_mut().expect("a pair");
-        kafka.kill(1);
-        kafka.wait_ready(1).await;
+        kafka.kill(SECOND_BROKER);
+        let remaining_brokers = 1;
+        kafka.wait_ready(remaining_brokers).await;
     }
 
     pub(crate) async fn restart_second(&mut self) {
-        self.pooled.as_mut().expect("a pair").start_again(1).await;
+        self.pooled.as_mut().expect("a pair").start_again(SECOND_BROKER).await;
     }
 
     /// Creates an unreplicated topic with one partition on each of two brokers.
@@ -138,7 +142,8 @@ impl Broker {
         partitions: i32,
         config: &[(&str, &str)],
     ) {
-        Topics::named(&self.address, name).create("", partitions, 1, config).await;
+        let replicas = 1;
+        Topics::named(&self.address, name).create("", partitions, replicas, config).await;
     }
 
     pub(crate) async fn delete_topic(&self, topic: &str) {

@@ -1,4 +1,5 @@
 //! Starts a Kafka sink behind a [`SinkDriver`], and builds events for the sink tests.
+//! The driver stands in for the relay. With `Policy::Park`, a rejected event waits until the test retries or skips it.
 //!
 //! In each function, `topics` are those that the sink knows at its start, as if routes named them literally.
 
@@ -57,6 +58,7 @@ async fn start_driver(
     .await
 }
 
+/// Builds an event with the message key `key`, the fixed event ID `id`, and no ordering key.
 pub(crate) fn event(topic: &Topic, key: &str, value: Vec<u8>) -> RoutedEvent {
     RoutedEvent {
         key: Some(key.to_owned().into()),

@@ -5,6 +5,10 @@
 //!
 //! The column `pgoutbox.relay.resend` holds the stored state. There, a backfilled gap has the stage `must_repeat` if
 //! the slot has sent an older event after the backfill, and `passed` once the slot is beyond the backfill.
+//!
+//! A fixture takes the source's mode, and DDL that adapts the outbox. `drop_and_readd_to_publication` makes the relay backfill
+//! the table, and `delivery_history` returns the numbers that the webhook has accepted. `run_without_and_with_sabotage` returns
+//! a scenario's result with a correct relay, and then with the named bug.
 
 use serde_json::json;
 
@@ -167,7 +171,8 @@ async fn a_parked_row_is_backfilled_again_after_an_earlier_row_of_its_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_instance_that_loses_a_takeover_does_not_suspend_the_parked_events() {
-    let fixture = Fixture::on_private_server("table", ADD_XID_COLUMN, None).await;
+    let sabotage = None;
+    let fixture = Fixture::on_private_server("table", ADD_XID_COLUMN, sabotage).await;
     fixture.respond_by_event_number(|_| 422);
     let mut relay = Relay::streaming(&fixture.outbox.settings).await;
     fixture.insert_events([1]).await;
@@ -175,6 +180,7 @@ async fn an_instance_that_loses_a_takeover_does_not_suspend_the_parked_events() 
     relay.terminate().await;
 
     // The first lock only lines up the relay, and behind it a rival that plays a slow second instance.
+    // The relay's own row is named after its slot. Others have a suffix, such as `/state`.
     let lock_relay_row =
         "BEGIN; SELECT FROM pgoutbox.relay WHERE slot NOT LIKE '%/%' FOR NO KEY UPDATE";
     let waiters = "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock'";

@@ -22,6 +22,7 @@ const MESSAGES_PER_CHECK: usize = 2000;
 async fn a_crash_within_a_huge_transaction_loses_nothing_over_rabbitmq(version: RabbitVersion) {
     let rows = small_unless_soak(32_000, 1_000_000);
     let rabbit = Rabbit::create(version, "a17");
+    // The fixture has an outbox, and a queue `order` that receives the transaction's rows.
     let fixture = Fixture::new(rabbit, version, QueueKind::Quorum, |settings| {
         settings.with("source.postgres.wal_sender_timeout", "2s")
     })

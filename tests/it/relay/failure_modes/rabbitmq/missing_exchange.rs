@@ -10,6 +10,7 @@ quick!(a_missing_exchange_blocks_only_its_own_events);
 
 async fn a_missing_exchange_blocks_only_its_own_events(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "a16");
+    // The fixture has an outbox and a queue `order`. With `halting`, a rejected event halts the relay and is not parked.
     let fixture = Fixture::new(rabbit, version, QueueKind::Quorum, |settings| {
         // Orders go to the fixture's exchange. The aggregate type `gone` names an exchange that does not exist.
         settings.with(
@@ -36,7 +37,8 @@ async fn a_missing_exchange_blocks_only_its_own_events(version: RabbitVersion) {
         "{reason}"
     );
     assert!(status["fix"].as_str().unwrap().contains("declare exchange --name=gone"), "{status}");
-    assert_eq!(relay.get("/livez").await.unwrap().0, 200);
+    let (http_status, _body) = relay.get("/livez").await.unwrap();
+    assert_eq!(http_status, 200);
 
     // The five other events arrive, but the fourth transaction stays unconfirmed.
     let mut reader = RabbitReader::new(&fixture.rabbit, &["order"]).await;
@@ -46,7 +48,9 @@ async fn a_missing_exchange_blocks_only_its_own_events(version: RabbitVersion) {
 
     // Once the exchange exists, the relay delivers the held event without a restart.
     fixture.rabbit.create_exchange("gone", "direct", json!({}));
-    fixture.rabbit.bind("gone", "order", "order");
+    let queue = "order";
+    let routing_key = "order";
+    fixture.rabbit.bind("gone", queue, routing_key);
     relay.wait_state("streaming").await;
     let end = database.wal_end().await;
     database.wait_confirmed(end).await;
