@@ -88,7 +88,9 @@ impl Bench {
         };
         if writes_backlogs {
             for size in TRANSACTION_SIZES {
-                let workload = bench.write_backlog(&format!("outbox_{size}"), size, "").await;
+                let extra_columns = "";
+                let workload =
+                    bench.write_backlog(&format!("outbox_{size}"), size, extra_columns).await;
                 bench.workloads.push(workload);
             }
         }
@@ -121,7 +123,8 @@ impl Bench {
 /// Creates the topic for `aggregate_type` on a single broker.
 pub(crate) async fn create_topic(topics: &Topics, aggregate_type: &str) {
     let replication_factor = 1;
-    topics.create(aggregate_type, TOPIC_PARTITIONS, replication_factor, &[]).await;
+    let topic_settings = &[];
+    topics.create(aggregate_type, TOPIC_PARTITIONS, replication_factor, topic_settings).await;
 }
 
 /// Returns the SQL that creates an outbox table with the columns of Debezium's outbox, under pgoutbox's default names.

@@ -1,5 +1,8 @@
 //! Measures the CPU time, delivery rate and memory of a relay with very many parked events. This is the benchmark
 //! `parking/backlog`. The events are parked because the relay loses its permission to write to their Kafka topic.
+//!
+//! A *build* is an executable to measure: the current one, and an old one if `BENCH_OLD` names it. The fixture has an outbox
+//! and the topic `FAULTY_DESTINATION`, and revokes or restores the permission on request.
 
 use std::time::Instant;
 

@@ -1,5 +1,7 @@
 //! Measures how fast the HTTP and NATS sinks deliver a backlog, in the benchmarks `http/…` and `nats/…`. The reference is
 //! a *bare* client, which sends similar requests with the same concurrency and uses no database.
+//!
+//! A *build* is an executable to measure: the current one, and an earlier one if `BENCH_OLD` names it.
 
 use std::time::{Duration, Instant};
 
@@ -55,7 +57,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
             let mut runs = Runs::empty();
             for _ in 0..bench.runs {
                 let nginx = Nginx::start("return 204;");
-                let nats = NatsServer::start("");
+                let extra_config = "";
+                let nats = NatsServer::start(extra_config);
                 let port = if kind == "http" { nginx.port } else { nats.port };
                 let delay = LatencyProxy::start(port, Duration::from_millis(round_trip_ms)).await;
                 let url = format!(
@@ -79,9 +82,10 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
                 bare_runs.push(bare_rate);
             }
 
-            report.record_median(&name, "events/s", Some(median(bare_runs)), &runs, |it| {
-                it.events_per_second
-            });
+            let reference_rate = Some(median(bare_runs));
+            report
+                .record_median(&name, "events/s", reference_rate, &runs, |it| it.events_per_second);
+            // An absolute result has no reference to compare it with.
             report.record_absolute_median(&format!("{name}/cpu"), "µs/event", &runs, |it| {
                 it.cpu_micros_per_event
             });
@@ -113,6 +117,7 @@ async fn run_relay(
     );
     assert!(output.status.success(), "{output:?}");
 
+    // The clock starts at the first delivery, so that the relay's startup does not count.
     let mut relay = Relay::start(&settings);
     let started_at = wait_for_metric(&relay, DELIVERED_METRIC, 1.0).await;
     let seconds =

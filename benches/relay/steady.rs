@@ -3,7 +3,8 @@
 //! load generator that the other benchmarks use.
 //!
 //! A consumer in a child process measures the latency. It reports each *phase*, such as the warm-up, separately. A
-//! `rate` is always in events per second.
+//! `rate` is always in events per second. A *build* is an executable to measure: the current one, and an earlier one if
+//! `BENCH_OLD` names it.
 
 use std::time::Duration;
 
@@ -131,6 +132,7 @@ async fn measure_relay(
     wait_for_metric(&relay, "pgoutbox_events_delivered_total", warm_up_events as f64).await;
 
     consumer.begin_phase();
+    // The broker's JVM is found by its main class. The meter returns its CPU seconds.
     let broker = CpuMeter::for_processes_matching("kafka.Kafka".to_owned());
     let before = CpuUsage::of(relay.pid());
     let written = write_at_rate(bench, table, rate, events_per_transaction, MEASURED_SECONDS).await;

@@ -39,7 +39,7 @@ pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result
     }
 
     let is_polling_relay = config.source.mode == SourceMode::Table;
-    // A source without a stored position streams from a temporary slot.
+    // A source without a stored position streams from a temporary slot. `Ordinary` means that it is not the preview.
     let temporary_slot_config =
         config.with_source(config.source.without_stored_state(TrialSource::Ordinary));
     let preview_reason = if is_polling_relay && unconfirmed {
@@ -77,6 +77,7 @@ async fn stream_from_temporary_slot(
         return Err(failure);
     }
 
+    // The fields with default values matter only to a relay that has stored state or earlier sessions.
     let subscription = Subscription {
         budget: SlotBudget::default(),
         settings,
@@ -90,18 +91,21 @@ async fn stream_from_temporary_slot(
         check_interval: config.monitor.interval,
         source: config.source,
         format: StateFormat::default(),
+        // The stream has no end at which it would switch to polling.
         drain: None,
         timeouts: Default::default(),
         protocol: Default::default(),
     };
 
-    let metrics = Metrics::new(&config.name, []).map_err(|error| {
+    let sink_names = [];
+    let metrics = Metrics::new(&config.name, sink_names).map_err(|error| {
         Failure::configuration("cannot register metrics for this relay name").cause(error)
     })?;
     let window = Window::new(subscription.source.limits.window_bytes);
     let resume_position = None;
     let (wal, changes) =
         Wal::start(subscription, resume_position, window, Arc::new(metrics)).await?;
+    // A relay leaves out the tables that it cannot compare with their parked events. `tail` leaves out none.
     let source = PostgresSource::Wal(wal, UncomparedTables::default());
     Ok(Tail { source, changes, preview_reason: None })
 }

@@ -161,8 +161,11 @@ mod tests {
     fn tokens_of(kafka: &str) -> Result<KafkaTokens, String> {
         let source = "source: {postgres: {url: 'postgres://u@h/d', slot: s}}";
         let yaml = format!("{source}\nsinks: {{k: {{kafka: {{brokers: 'b:1', {kafka}}}}}}}");
-        let mut config = Config::parse(&yaml, None, &|_| None).map_err(|it| it.to_string())?;
-        let SinkConfig::Kafka(kafka) = config.sinks.remove(0).1 else { panic!("{yaml}") };
+        let config_path = None;
+        let mut config =
+            Config::parse(&yaml, config_path, &|_variable| None).map_err(|it| it.to_string())?;
+        let (_name, sink) = config.sinks.remove(0);
+        let SinkConfig::Kafka(kafka) = sink else { panic!("{yaml}") };
         Ok(kafka.tokens.unwrap())
     }
 

@@ -280,6 +280,7 @@ fn parse_registry(fields: &Fields<'_>) -> Result<Option<RegistryConfig>, ConfigE
                 || fields.get("id_type").is_some()
                 || framing_name.is_some_and(|name| name.starts_with("apicurio"));
             let url = if is_apicurio { "http://unset/apis/registry/v2" } else { "http://unset" };
+            // The second argument is the example URL for error messages.
             parse_endpoint(&fields.field.default_field("registry", url)?, url)?
         }
         (None, None) => {

@@ -1,5 +1,7 @@
 //! Parses `sinks.NAME.rabbitmq`, the settings of a RabbitMQ sink. The credentials, the SASL mechanism and the heartbeat
 //! can also be a part of the URLs, but the sink's own keys take precedence.
+//!
+//! A `Field` is one YAML value, and `Fields` are those of a mapping. `read_or` takes a key's default as YAML text.
 
 use std::time::Duration;
 

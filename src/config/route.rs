@@ -4,6 +4,8 @@
 //! Many settings are *templates*, such as `outbox.event.${aggregate_type}`, which are filled from the event's row. A
 //! template has its location in the file, or `Location::default()` if it is a default. In a message's headers and
 //! content, a template without a location is optional: the table may lack its columns.
+//!
+//! A `Field` is one YAML value, and `Fields` are those of a mapping. `read_or` takes a key's default as YAML text.
 
 use super::condition::parse_conditions;
 use super::field::{Field, Fields};
@@ -75,6 +77,7 @@ pub struct RouteConfig {
     pub headers: Vec<(String, TemplateText)>,
     /// The column that holds a JSON object whose members become additional headers.
     pub headers_from: Option<TemplateText>,
+    /// The format of the message, such as its converters and CloudEvents attributes.
     pub message: MessageConfig,
     /// The registered schema whose ID is prepended to an already encoded value.
     pub schema: Option<SchemaConfig>,
@@ -150,6 +153,7 @@ impl RouteConfig {
     /// Returns the roles and columns that a table must have for this route. Each item has the name, the location of the
     /// setting that uses it, and whether its value decides the event's route or destination.
     pub fn required_columns(&self) -> impl Iterator<Item = (&str, Location, bool)> {
+        // Each template is paired with whether it decides the destination. That of a dead letter does not count.
         let dead_letter = self.dead_letter().map(TargetConfig::templates).unwrap_or_default();
         let dead_letter = dead_letter.into_iter().map(|(template, _)| (template, false));
         let conditions = self.matches.iter().filter(|condition| !condition.tests_table_name());

@@ -33,6 +33,8 @@ pub struct Schema {
 }
 
 /// Fetches the schemas of all routes, stores the payload prefixes and compiled schemas in `routes`, and logs them.
+/// `purpose` says whether a relay, a standby or a command loads them, which determines how much is loaded.
+///
 ///
 /// # Errors
 ///

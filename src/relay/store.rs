@@ -8,7 +8,7 @@
 //! queues with a [`Rerouter`](super::parked::Rerouter).
 //!
 //! A write's *barrier* is a position of the source. Once the stream has reached it, the write survives any failover that
-//! the stream survives (guarantee 3). The barrier is `None` if that is already so. With a backlog, the stream reaches it
+//! the stream survives. The barrier is `None` if that is already so. With a backlog, the stream reaches it
 //! only much later, so a store that has barriers also sends [`StoreAnswer::Durable`] as soon as it knows.
 
 use std::collections::HashSet;
@@ -34,9 +34,9 @@ pub enum StoreJob {
     Park(Vec<ParkedEvent>),
     /// Reads up to this many events from each queue that starts at one of the places.
     Load(Vec<Place>, usize),
-    /// Removes the delivered events in the first list. Those in the second list were permanently rejected, and leave
-    /// their queue but stay stored. They become `dead`, or are parked without a key if they have yet to reach a
-    /// dead-letter destination.
+    /// Takes the events in the first list out of their queues, and deletes those that were delivered. The second list has
+    /// those among them that were permanently rejected, each with the history of its failures. These stay stored: they
+    /// become dead letters, or are parked without a key if they have yet to reach a dead-letter destination.
     Remove(Vec<Place>, Vec<(Place, Refusal)>),
     /// Records another rejection of a stored event. Best effort.
     RecordRejection(Place, Refusal),
@@ -50,11 +50,10 @@ pub enum StoreJob {
 pub enum StoreAnswer {
     /// Answers [`StoreJob::Park`]. After an error, nothing was written.
     Parked(Result<ParkOutcome, Failure>),
+    /// Answers [`StoreJob::Load`] with one page of events per queue.
     Loaded(Result<Vec<ParkedPage>, Failure>),
-    Removed {
-        events: usize,
-        barrier: Option<Position>,
-    },
+    /// Answers [`StoreJob::Remove`] with the number of delivered events that were deleted.
+    Removed { events: usize, barrier: Option<Position> },
     /// Answers [`StoreJob::ApplyRequest`] with the places of the affected events, and the store's content afterwards.
     /// After an error, the request may or may not have been applied.
     RequestApplied(Result<(Vec<Place>, StoreContent), Failure>),

@@ -31,6 +31,7 @@ pub(super) enum Target {
 
 impl Target {
     /// Resolves the columns that `config` refers to in `shape`. Returns `None` for a route that drops its events.
+    /// `converters` are the route's Kafka Connect encodings, which here apply to the message key.
     pub(super) fn bind(
         config: &TargetConfig,
         converters: &ConvertersConfig,
@@ -172,6 +173,7 @@ impl NameCache {
         let key_prefix = rules_id.to_ne_bytes();
         self.key_buffer.clear();
         self.key_buffer.extend_from_slice(&key_prefix);
+        // Some kinds of name, such as an HTTP path, need the row's values to be escaped.
         if let Some(rules) = rules
             && let Some(escape) = rules.escape
         {

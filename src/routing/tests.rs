@@ -31,7 +31,7 @@ const TENANT: usize = 5;
 /// Parses a configuration for the table `public.outbox`, in which the YAML `routes` starts on line 2.
 fn parse_config(routes: &str) -> Result<Config, ConfigError> {
     let text = format!("source: {{postgres: {{url: x}}}}\n{routes}");
-    Config::parse(&text, Some("pgoutbox.yaml".into()), &|_| None)
+    Config::parse(&text, Some("pgoutbox.yaml".into()), &|_variable| None)
 }
 
 fn router(routes: &str) -> Router {
@@ -397,7 +397,8 @@ fn a_table_without_an_aggregate_id_needs_an_explicit_key() {
 #[test]
 fn a_value_from_the_configuration_stands_in_for_a_column() {
     let text = "source: {postgres: {url: x, tables: [{table: public.outbox, columns: {aggregate_type: {value: order}}}]}}";
-    let config = Config::parse(text, None, &|_| None).unwrap();
+    let config_path = None;
+    let config = Config::parse(text, config_path, &|_variable| None).unwrap();
     let columns = ["id", "aggregate_id", "payload"];
     let columns = columns.map(|name| Column { name: name.to_owned(), type_oid: TEXT }).to_vec();
     let shape =
@@ -448,7 +449,8 @@ fn two_tables_have_no_ordering_key_in_common() {
 #[test]
 fn order_by_replaces_the_default_ordering_key() {
     let text = "source: {postgres: {url: x, tables: [{table: public.outbox, order_by: [tenant, event_type]}]}}";
-    let config = Config::parse(text, None, &|_| None).unwrap();
+    let config_path = None;
+    let config = Config::parse(text, config_path, &|_variable| None).unwrap();
     let mut router = Router::new(&config);
     let mut key = |tenant, event_type, id| {
         let row = order_event(|values| {
@@ -620,7 +622,7 @@ fn rabbitmq_router(route: &str) -> Result<Router, ConfigError> {
         "source: {{postgres: {{url: x, slot: x}}}}\nsinks: {{tasks: {{rabbitmq: {{url: amqp://h}}}}}}\n\
          routes: [{{{route}}}]"
     );
-    Config::parse(&text, Some("pgoutbox.yaml".into()), &|_| None).map(|it| Router::new(&it))
+    Config::parse(&text, Some("pgoutbox.yaml".into()), &|_variable| None).map(|it| Router::new(&it))
 }
 
 fn exchange_and_routing_key(routed: &RoutedEvent) -> (&Arc<str>, &Arc<str>) {
@@ -680,7 +682,8 @@ fn a_name_that_amqp_cannot_carry_is_poison() {
 
     // A routing key may contain characters that a Kafka topic may not.
     let routed = expect_routed(&mut router, order_event(|values| values[TENANT] = Some("a/b c:d")));
-    assert_eq!(&**exchange_and_routing_key(&routed).1, "a/b c:d.created");
+    let (_exchange, routing_key) = exchange_and_routing_key(&routed);
+    assert_eq!(&**routing_key, "a/b c:d.created");
 }
 
 #[test]

@@ -37,6 +37,7 @@ pub(super) async fn start(
 }
 
 struct HttpConnection {
+    /// The HTTP client's connections, which are replaced from time to time so that requests can reach other servers.
     pool: RenewedPool,
     config: HttpSinkConfig,
 }
@@ -54,7 +55,8 @@ impl Connection for HttpConnection {
 
 impl HttpConnection {
     /// Posts one event, and retries once if the connection breaks. The reply is *unconfirmed* if the receiver may have
-    /// got the event without answering.
+    /// got the event without answering. Its failure then has an unknown scope: the event or the receiver may be at fault.
+    /// `deduplication_id` lets the receiver recognize a duplicate of the event.
     async fn post(&self, event: &RoutedEvent, deduplication_id: &str) -> Reply {
         let HttpSinkConfig { endpoint, timeout: limit, .. } = &self.config;
         let address = &endpoint.address;

@@ -32,6 +32,7 @@ pub struct Entry {
 
 /// A record that a resend has sent.
 pub struct ResentRecord<'a> {
+    /// An index into the walk's tables.
     pub table: usize,
     pub key: &'a str,
     pub destination: &'a str,

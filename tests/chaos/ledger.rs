@@ -119,7 +119,8 @@ impl Event {
     }
 
     pub fn number_from_event_type(event_type: &str) -> Option<usize> {
-        event_type.split_once('-')?.1.parse().ok()
+        let (_prefix, number) = event_type.split_once('-')?;
+        number.parse().ok()
     }
 
     pub fn payload(&self) -> String {
@@ -163,6 +164,7 @@ impl Event {
         !matches!(self.kind, Kind::Deleted | Kind::Message)
     }
 
+    /// Returns whether this `generation` of the configuration cannot deliver the event.
     pub fn is_undeliverable(&self, generation: usize) -> bool {
         matches!(self.kind, Kind::Unrouted(written_in) | Kind::Oversized(written_in) | Kind::Invalid(written_in) if written_in == generation)
     }

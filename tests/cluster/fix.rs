@@ -53,6 +53,7 @@ impl Fix {
             }
         };
 
+        // Group 0 is the whole assignment, and group 1 is its value.
         print_progress(&format!("setting {} in the primary's file", &assignment[0]));
         cluster.primary().write_config(Some((setting, &assignment[1])))?;
         self.apply(cluster)

@@ -35,6 +35,7 @@ const VERBOSE: bool = true;
 fn generated_histories_record_only_settled_rows_as_processed() {
     crate::run_seeds(|seed, is_verbose| {
         let history = generate::history(seed);
+        // A successful run returns its coverage, which says what situations it has reached.
         world::run(&history, QUIET).map(|summary| summary.coverage).map_err(|violation| {
             let (history, violation) = shrink(history, violation);
             if is_verbose {

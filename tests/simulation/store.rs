@@ -146,6 +146,7 @@ impl MemoryStore {
             }
             StoreJob::ApplyRequest(request) => {
                 let affected_places = match request {
+                    // These requests change no stored row.
                     ParkedRequest::Refresh | ParkedRequest::Resend | ParkedRequest::Locate(_) => {
                         Vec::new()
                     }
@@ -286,8 +287,10 @@ impl MemoryStore {
     }
 }
 
+/// Returns the key under which the receipt of the event `id` is stored.
 pub fn receipt_key(id: usize) -> ReceiptKey {
-    ReceiptKey::new(id.to_string().as_bytes(), None)
+    let created_at = None;
+    ReceiptKey::new(id.to_string().as_bytes(), created_at)
 }
 
 /// Returns whether `job` commits a write. A retry does only if it names IDs, whose rows it may have to park again.

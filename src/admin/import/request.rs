@@ -71,6 +71,7 @@ impl ImportRequest<'_> {
             apply_environment(&mut options, contents.server_environments, &mut summary)?;
         }
         for (name, value) in self.overrides {
+            // The name may have the prefix that Debezium Server puts before its options.
             let setting = Setting::implied(without_server_prefix(name), value);
             // The option starts as unread, so that it is reported if the import does not use it.
             options.set(Setting { is_read: false.into(), ..setting });

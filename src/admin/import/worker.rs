@@ -1,5 +1,7 @@
 //! Reads a Kafka Connect worker's settings for `pgoutbox import`, and applies those that a connector inherits: the
 //! converters and the producer's properties.
+//!
+//! A *setting* is one option with its value. An *implied* setting is not in the imported file, and is never reported as unused.
 
 use super::options::{Options, Setting};
 use crate::config::{ConfigError, Scalar, Tree};

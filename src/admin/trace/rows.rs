@@ -100,6 +100,7 @@ pub(super) async fn find(
                         format!("WHERE {}", table.id_in_sql(std::slice::from_ref(id))),
                     )
                 };
+                // A table is searched only if the role may read it, and it has the columns of an outbox.
                 catalog
                     .tables
                     .values()

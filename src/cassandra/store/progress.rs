@@ -28,7 +28,7 @@ pub struct Progress {
 pub struct TopicProgress {
     /// Identifies the partition count and the naming of the table's buckets with which the topic was read.
     pub layout: String,
-    /// The rows up to here, apart from late ones, are settled and recorded in `pgoutbox_sent`.
+    /// The rows up to here, apart from late ones, are settled and recorded in `pgoutbox_sent`, the table of sent rows.
     pub cursor: Cursor,
     /// The scheduled sweeps, one for each age in the `sweeps` setting.
     pub sweeps: Vec<Sweep>,

@@ -2,6 +2,7 @@
 //! them from the stored list without a resend.
 //!
 //! An *entry* of that list names one incomplete key. An entry without a key stands for a whole table.
+//! `ResendJobs` gives access to that list and to the resend jobs in the database.
 
 use super::ResendArgs;
 use crate::admin::resend::{ResendJobs, ResendOptions, ResendStore as _};

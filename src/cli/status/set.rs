@@ -167,7 +167,7 @@ impl ShardAnswer {
 
         // Problems are sorted with the worst first. Those of the whole set are skipped here, because they are printed
         // once, below the shards.
-        let mut problems = self.relay.iter().flat_map(|problem| &problem.problems);
+        let mut problems = self.relay.iter().flat_map(|status| &status.problems);
         let worst = problems.find(|problem| {
             !matches!(problem.kind, ProblemKind::ShardStopped | ProblemKind::Resharding)
         });

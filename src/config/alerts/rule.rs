@@ -275,6 +275,7 @@ fn parse_thresholds(
 /// Parses a threshold that is written in the metric's unit.
 fn parse_threshold(metric: M, field: &Field<'_>) -> Result<f64, ConfigError> {
     match metric.unit() {
+        // The upper limit is one exbibyte.
         Unit::Bytes => field.bytes_between(0, EIB).map(|size| size as f64),
         Unit::Seconds => {
             field.duration_at_least(Duration::ZERO).map(|duration| duration.as_secs_f64())

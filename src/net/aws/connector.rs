@@ -47,8 +47,10 @@ impl Connector {
         // Plain HTTP is for the instance's or container's own endpoint. A proxy would see the credentials, or answer
         // with those of its own instance.
         let may_use_proxy = url.scheme() == "https";
-        let transport =
-            Transport::new(&url, "AWS", &files, may_use_proxy, |it| self.configure_client(it))?;
+        let service_name = "AWS";
+        let transport = Transport::new(&url, service_name, &files, may_use_proxy, |it| {
+            self.configure_client(it)
+        })?;
 
         let body = request.body().bytes().unwrap_or_default().to_vec();
         let is_repeatable = true;

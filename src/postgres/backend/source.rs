@@ -14,8 +14,9 @@ use crate::relay::source::{Health, Source};
 
 /// The event source of one session.
 ///
-/// [`UncomparedTables`] lists the tables that the session leaves out, because it could not compare them with their parked
-/// events. Once one of them is readable again, the source asks for a new session.
+/// A session starts by comparing each table with its parked events, to find those whose rows it is about to read again.
+/// [`UncomparedTables`] lists the tables that the session leaves out because that failed. Once one of them is readable
+/// again, the source asks for a new session.
 #[derive(Debug)]
 pub enum PostgresSource {
     Wal(Wal, UncomparedTables),
@@ -41,6 +42,7 @@ impl Source for PostgresSource {
         Health { needs_reopen: health.needs_reopen || uncompared.has_recovered(), ..health }
     }
 
+    /// Returns the time from which the core must stop sending, because another instance may have taken over by then.
     fn owned_until(&self) -> Option<Now> {
         match self {
             Self::Wal(wal, _) => wal.owned_until(),
@@ -67,6 +69,7 @@ impl Source for PostgresSource {
         }
     }
 
+    /// Stores the final progress of a streaming session, and returns the last position to confirm.
     async fn close(&mut self) -> Option<Position> {
         match self {
             Self::Wal(wal, _) => wal.close().await,

@@ -120,7 +120,8 @@ mod tests {
     use super::*;
 
     fn session_of(text: &str) -> Result<Ssl, Failure> {
-        new_session(&Settings::parse_with_environment(text, None, &|_| None).unwrap())
+        let password = None;
+        new_session(&Settings::parse_with_environment(text, password, &|_variable| None).unwrap())
     }
 
     #[test]

@@ -167,6 +167,7 @@ mod tests {
     fn writes_during_a_linger_pause_are_read_together() {
         let (client, mut server) = UnixStream::pair().unwrap();
         let mut socket = Socket::new(client.into()).unwrap();
+        // In this mode, a read waits for the given time to collect several commits.
         socket.pacer.set_mode(PacingMode::Linger(Duration::from_millis(200)));
         let mut read = move || {
             let mut buffer = [0; 16];

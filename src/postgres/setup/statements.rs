@@ -94,6 +94,7 @@ pub fn grants(
     let database = &settings.dbname;
     let mut grants = vec![grant("CONNECT", "DATABASE", escape_identifier(database), database)];
     let mut schemas: Vec<&str> = Vec::new();
+    // Only a relay with a `slot` setting stores its state and parked events.
     if config.source.slot.is_some() {
         schemas.push("pgoutbox");
         for (table, privileges) in [

@@ -204,7 +204,8 @@ mod tests {
         // Each suspect has a delivery ID, and the topic and partition of its lane.
         let batch = [(1, (0, 0)), (2, (0, 0)), (3, (0, 1)), (4, (1, 0))];
         let lane = |(topic, partition)| partition::lane(topic, partition);
-        let rejected = batch.map(|(id, place)| (DeliveryId(id), lane(place))).into();
+        let rejected =
+            batch.map(|(id, topic_partition)| (DeliveryId(id), lane(topic_partition))).into();
         Diagnosis { suspects: rejected, ..Diagnosis::default() }
             .update_suspects(&mut suspects, |_| false);
         let remaining = |suspects: &Suspects| Vec::from_iter(suspects.keys().map(|id| id.0));

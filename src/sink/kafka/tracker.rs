@@ -285,7 +285,8 @@ mod tests {
     fn a_retry_request_ends_the_backoff() {
         let now = Instant::now();
         let mut tracker = TopicTracker::new(now);
-        tracker.close(Code::TopicAuthorizationFailed, 7, now);
+        let acked = 7;
+        tracker.close(Code::TopicAuthorizationFailed, acked, now);
         assert!(tracker.next_lookup_at(REFRESH_INTERVAL) > now);
         tracker.end_backoff(now);
         assert_eq!(tracker.next_lookup_at(REFRESH_INTERVAL), now);

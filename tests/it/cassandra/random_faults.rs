@@ -4,6 +4,8 @@
 //! A row's *offset* is the timestamp that its writer gave it. A row that is inserted within `READ_DELAY` of that time must be
 //! delivered in order. Any other row is *late*, and must still be delivered if it precedes the last *sweep*, which reads
 //! its period again.
+//!
+//! `small_unless_soak` returns its second argument in the longer soak runs, and otherwise its first.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -68,9 +70,11 @@ async fn wait_for_lease_holder(relays: &mut [Relay; 2]) -> usize {
 async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
     let seed = std::env::var("CHAOS_SEED").ok().and_then(|it| it.parse().ok()).unwrap_or(1);
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut node = PrivateCassandra::start("").await;
+    let extra_yaml = "";
+    let mut node = PrivateCassandra::start(extra_yaml).await;
+    let replicas_by_data_center = "'dc1': 1";
     let mut fixture = Fixture::for_keyspace(
-        Keyspace::create_on(&node.address(), "'dc1': 1", SessionBuilder::new()).await,
+        Keyspace::create_on(&node.address(), replicas_by_data_center, SessionBuilder::new()).await,
     )
     .await;
     fixture.settings = fixture

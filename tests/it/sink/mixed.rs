@@ -1,5 +1,8 @@
 //! Tests one relay with two sinks: `events` sends orders to Kafka, and `tasks` sends payments to RabbitMQ. An event
 //! that RabbitMQ returns or rejects must not hold up other keys or the other sink.
+//!
+//! `insert` takes an aggregate type, an aggregate ID and the event's number, and gives the event the type `happened`.
+//! `bind` takes an exchange, a queue and a routing key.
 
 use serde_json::{Value, json};
 
@@ -69,7 +72,8 @@ async fn an_unroutable_event_halts_only_its_own_key(version: RabbitVersion) {
     assert!(reason.contains(&format!("event `{lost}`")), "{reason}");
     assert!(status["fix"].is_string(), "{status}");
     assert_eq!(status["sinks"][1]["blocked"][0]["destination"], json!(destination));
-    assert_eq!(relay.get("/readyz").await.unwrap().0, 503);
+    let (readiness_code, _body) = relay.get("/readyz").await.unwrap();
+    assert_eq!(readiness_code, 503);
     assert_eq!(deduplicated_bodies(reader.messages()), [r#"{"n": 2}"#]);
     let first_commit_end = fixture.database.commit_end_lsns().await[0];
     assert!(
@@ -145,7 +149,9 @@ impl Fixture {
         let database = Database::create(version.postgres(), name_hint).await;
         database.create_outbox().await;
         let topics = Topics::new(&kafka_brokers(), name_hint);
-        topics.create("order", 1, 1, &[]).await;
+        let partitions = 1;
+        let replication_factor = 1;
+        topics.create("order", partitions, replication_factor, &[]).await;
         let rabbit = Rabbit::create(version, name_hint);
         rabbit.create_exchange(EXCHANGE, "direct", json!({}));
         rabbit.create_queue("payments", QueueKind::Quorum, json!({}));

@@ -1,6 +1,7 @@
 //! Tests the relay with RabbitMQ queues that are deleted, unbound or full, beside others that are healthy.
 //!
 //! An event's aggregate type is its routing key. The queue `billing` subscribes to `order`, and none subscribes to `view`.
+//! `insert` takes the aggregate type, the aggregate ID and the number that identifies the event.
 
 use serde_json::{Value, json};
 
@@ -20,6 +21,7 @@ on_rabbitmq!(
 /// `unroutable: drop` must not drop events that the broker returns only because a queue in `create` was deleted.
 async fn a_deleted_queue_is_declared_again_and_misses_nothing(version: RabbitVersion) {
     let fixture = Fixture::new(version, "deleted").await;
+    // The relay needs these permissions to declare the queue itself.
     fixture.rabbit.allow_everything();
     let create = json!({"queues": {"billing": "order"}, "queue_type": "classic"});
     let settings = fixture.settings.clone().with("sinks.tasks.rabbitmq.create", create);
@@ -137,6 +139,7 @@ impl Fixture {
         Self { settings, database, rabbit }
     }
 
+    /// Waits until all events are confirmed, and none is parked.
     async fn wait_settled(&self) {
         self.database.wait_confirmed(self.database.wal_end().await).await;
         self.database.wait_parked([]).await;

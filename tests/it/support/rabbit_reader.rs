@@ -107,6 +107,7 @@ impl RabbitReader {
         what: &str,
         mut condition: impl FnMut(&[Message]) -> bool,
     ) -> &[Message] {
+        // An `Err` continues the wait. It has the message count, whose growth counts as progress.
         wait_while_progressing(what, async || {
             self.poll().await;
             if condition(&self.messages) { Ok(()) } else { Err(self.messages.len()) }

@@ -228,6 +228,7 @@ fn ahead_of_standbys_warning(mut standby_slots: Vec<String>) -> Finding {
     let message = "is empty: the relay may deliver events that have not reached a standby and \
                    would be missing from the database after a failover";
     let finding = Finding::warning("`synchronized_standby_slots`", message);
+    // The remedy is a fix that changes a server setting. The note explains the advised value.
     let note = "the standbys' physical slots; delivery pauses while any of them is down, also after a failover";
     finding.remedy(Remedy::set("synchronized_standby_slots", names, note))
 }

@@ -27,7 +27,9 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
 
     // Another check reports an unreadable state.
     let stored = StoredState::read(session, slot).await.unwrap_or_default();
+    // There is no current state if a release with an older state format has run since it was written.
     let state = stored.as_ref().and_then(StoredState::current_state);
+    // `registry.receipts` is set once the relay has begun to store receipts.
     let expects_receipts = state.is_some_and(|state| state.registry.receipts.is_some());
 
     // Check that the connected role (`None`) can write receipts.
@@ -59,6 +61,7 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
         return Ok(vec![Finding::from_advice(SUBJECT, advice)]);
     }
     let Some(summary) = status.summary() else {
+        // There is no summary while nothing is audited. `origin: none` omits the rows that logical replication has written.
         let why = match source.origin {
             Origin::None => {
                 "are stored but not audited: with `origin: none`, some rows are not events"
@@ -69,7 +72,8 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     };
 
     // Explain each table that the audit omits, or whose newest rows it exempts for now.
-    let catalog = Catalog::read(session, source, Vec::new()).await?;
+    let extra_table_oids = Vec::new();
+    let catalog = Catalog::read(session, source, extra_table_oids).await?;
     let tables = catalog.tables.values();
     let mut omitted: Vec<_> = tables
         .filter_map(|table| {

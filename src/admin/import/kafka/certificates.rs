@@ -17,6 +17,7 @@ const SECRETS: [(&str, &str, &str); 5] = [
     ("ssl.key.password", "ssl.key.password", "KAFKA_KEY_PASSWORD"),
 ];
 
+/// Adds the TLS settings of a connector's `producer` to the sink's `properties`. A value's `notes` become YAML comments.
 pub(super) fn add_tls_properties(producer: Producer<'_>, properties: &mut Mapping) {
     let store_type = |store: &str| {
         producer.get(&format!("ssl.{store}.type")).map(|it| it.value.to_ascii_uppercase())
@@ -28,6 +29,7 @@ pub(super) fn add_tls_properties(producer: Producer<'_>, properties: &mut Mappin
     // has the format and the path to which the user must export the store.
     let mut set_path = |name: &str, path: &str, conversion: Option<(&str, &str)>| match conversion {
         None => {
+            // This environment variable replaces a `${…}` reference in the path that cannot be translated.
             let fallback_variable =
                 if name.contains(".ca.") { "KAFKA_CA_FILE" } else { "KAFKA_KEYSTORE" };
             let path = translate_value(path, fallback_variable);

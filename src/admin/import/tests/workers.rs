@@ -1,4 +1,7 @@
 //! Tests which settings an imported connector inherits from its Kafka Connect worker and from command-line flags.
+//!
+//! `connector_json` returns a valid connector with the given options added. `import_text` imports a text without any flags,
+//! and takes an optional file path to show in errors.
 
 use super::*;
 
@@ -87,8 +90,10 @@ fn producer_settings_are_inherited_without_secrets() {
     assert!(!format!("{imported:?}").contains("hush"));
     assert_contains(&imported.summary.to_string(), "to set: KAFKA_KEY_PEM, KAFKA_PASSWORD\n");
 
-    let config = Config::parse(&imported.yaml, None, &dummy_env).unwrap();
-    let SinkConfig::Kafka(kafka) = &config.sinks[0].1 else { panic!("{}", imported.yaml) };
+    let config_path = None;
+    let config = Config::parse(&imported.yaml, config_path, &dummy_env).unwrap();
+    let (_name, sink) = &config.sinks[0];
+    let SinkConfig::Kafka(kafka) = sink else { panic!("{}", imported.yaml) };
     assert_eq!(kafka.brokers, ["k:1", "l:2"]);
     let names = ["linger.ms", "sasl.mechanism", "sasl.username", "ssl.ca.location"];
     assert_eq!(

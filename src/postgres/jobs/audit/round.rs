@@ -34,6 +34,7 @@ const MAX_SCAN_PAUSE_HOURS: f64 = 6.0;
 
 /// The state that the background audit keeps in memory between rounds.
 pub(super) struct AuditRounds {
+    /// Provides the SQL session, the source's settings, and the audit's stored results.
     pub(super) audit: Audit,
     /// The unfinished scans, by table OID.
     running: BTreeMap<u32, TableAudit>,
@@ -45,6 +46,7 @@ pub(super) struct AuditRounds {
 
 /// The working state of a single round.
 struct AuditRound {
+    /// The relay's tables, the stored states of its shards, and the audit's stored progress.
     scope: AuditScope,
     now: Timestamp,
     /// What the completed scans have covered, by table OID. Every audited table has an entry, and no other does.
@@ -69,6 +71,7 @@ impl AuditRounds {
         let unaccounted = self.audit.recheck_unaccounted().await?;
         let scope = self.audit.scope().await?;
         let session = self.audit.session.get().await?;
+        // The current time is taken from the server's clock.
         let now = current_receipt_horizon(session).await?.time;
         let expiry = Expiry::plan(session, &self.audit.source, &scope, now, &unaccounted).await?;
 
@@ -96,6 +99,7 @@ impl AuditRounds {
         for (oid, table) in &scope.catalog.tables {
             // A revoked privilege must not expire the receipts of a table that was audited before.
             let is_readable = table.may_select() || stored_cursors.contains_key(oid);
+            // The expectation says which of the table's rows need a receipt.
             let Some(expected) = scope.expectation(table) else { continue };
             if expected.receipts_needed_since.is_none() || !is_readable {
                 continue;
@@ -152,6 +156,7 @@ impl AuditRounds {
                 }
                 Err(failure) => {
                     let table = Arc::clone(&scan.comparison.expected.table);
+                    // `REWRITTEN` means that the table's rows have moved during the scan.
                     let can_resume =
                         !is_persistent(&failure) && failure.error_code() != Some(REWRITTEN);
                     if can_resume {
@@ -196,12 +201,13 @@ impl AuditRounds {
         if let Some(first) = comparison.unaccounted.first()
             && let Some(server_run) = &self.server_run
         {
-            let findings = self.audit.findings().await?;
-            server_run.verify(findings.session).await?;
-            comparison.store_unaccounted(findings.session).await?;
+            let audit_store = self.audit.findings().await?;
+            // This fails if the server has restarted since the scan began.
+            server_run.verify(audit_store.session).await?;
+            comparison.store_unaccounted(audit_store.session).await?;
             warn!(table = %table.name, rows = comparison.unaccounted.len(), event = first.id, fix = format!("`{AUDIT}`"), "published rows have no receipt");
             // The stored list has a size limit. Rows that did not fit must be compared again, so the cursor stays.
-            if findings.list_unaccounted().await?.len().max(comparison.unaccounted.len())
+            if audit_store.list_unaccounted().await?.len().max(comparison.unaccounted.len())
                 >= MAX_UNACCOUNTED
             {
                 return Ok(());
@@ -213,6 +219,7 @@ impl AuditRounds {
         let (mut cursor, horizon) = scan.finish();
         // The table pauses for an hour per round's budget that its scan has read, which limits the cost of large tables.
         let pause_hours = (bytes as f64 / self.bytes_per_round() as f64).min(MAX_SCAN_PAUSE_HOURS);
+        // Only tests limit the wait further.
         let pause = HOUR.mul_f64(pause_hours).min(sabotage::max_wait());
         if pause > ROUND_INTERVAL {
             cursor.next_scan =
@@ -231,11 +238,11 @@ impl AuditRounds {
         &mut self,
         AuditRound { scope, cursors, .. }: &AuditRound,
     ) -> Result<(), Failure> {
-        let findings = self.audit.findings().await?;
+        let audit_store = self.audit.findings().await?;
         // This is the earliest time of any table. It is `None` if any of the times is unknown.
         let until = cursors.values().map(|it| it.until).fold(scope.processed_until(), Option::min);
         let accounted_until =
-            if findings.list_unaccounted().await?.is_empty() { until } else { None };
+            if audit_store.list_unaccounted().await?.is_empty() { until } else { None };
         let cursors = serde_json::to_string(cursors).ok();
         let has_advanced = accounted_until.is_some_and(|until| {
             scope.stored_progress.accounted_until.is_none_or(|stored| until > stored)
@@ -243,7 +250,8 @@ impl AuditRounds {
         if cursors == scope.stored_progress.cursors && !has_advanced {
             return Ok(());
         }
-        findings
+        // A field that is `None` keeps its stored value.
+        audit_store
             .store_progress(&AuditProgress { accounted_until, cursors, expired_before: None })
             .await
     }

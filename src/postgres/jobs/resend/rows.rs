@@ -4,6 +4,7 @@
 //! An outbox table has no index on the ordering key, so each query scans the whole table, and returns many keys or row
 //! IDs at once, without payloads. Keys are sorted by a hash, so that a single number in the job's cursor says which are
 //! finished. The rows of a key are sorted by their *place*: the table's order column, or else their creation time.
+//! That is not the `Place` of an event in its source's stream.
 
 mod count;
 
@@ -88,7 +89,11 @@ impl ResendTable {
     ) -> Result<Vec<Self>, Failure> {
         let (state, catalog) = match RelayView::read(session, &config.source).await? {
             Some(view) => (view.state, view.catalog),
-            None => (State::default(), Catalog::read(session, &config.source, Vec::new()).await?),
+            // The relay has no stored state, so only the configured tables are known.
+            None => {
+                let known_oids = Vec::new();
+                (State::default(), Catalog::read(session, &config.source, known_oids).await?)
+            }
         };
         let describe = |table: Arc<Table>| {
             let key_columns = router.key_columns(&table.shape);
@@ -108,6 +113,7 @@ impl ResendTable {
         database: &str,
     ) -> Result<Vec<Self>, Failure> {
         let mut tables = Self::all(session, config, router, &job.filter, job.only).await?;
+        // The job's layout records the database, and the table that is being resent.
         if let Some(layout) = &job.layout
             && layout.database == database
             && let Some(TableLayout { oid, name: old_name, .. }) = &layout.table
@@ -126,7 +132,7 @@ impl ResendTable {
             *renamed = Self::new(table, are_events, key_columns, &filter, job.only);
         }
 
-        // `started` has the last key that may have been sent, or `i64::MIN` if there is none yet.
+        // The second part of `started` is the last key that may have been sent, or `i64::MIN` if there is none yet.
         let has_begun_table = job.progress.started.as_ref().is_some_and(|(_, key)| *key > i64::MIN);
         if has_begun_table
             && let Some(layout) = job.current_layout()
@@ -157,7 +163,8 @@ impl ResendTable {
         .fix(format!("restore the column, or `{RESEND} --cancel`")))
     }
 
-    /// Returns what a job stores about this table. Its cursor is valid only while the signature stays the same.
+    /// Returns what a job stores about this table. Its cursor is valid only while the `signature`, the SQL that sorts the
+    /// rows, stays the same.
     pub(super) fn layout(&self) -> TableLayout {
         let signature = format!("{}, {}", self.key, self.place);
         TableLayout { oid: self.table.oid, name: self.table.name.clone(), signature }
@@ -167,6 +174,7 @@ impl ResendTable {
     pub(super) fn to_selected_table(&self, config: &Config<PostgresConfig>) -> SelectedTable {
         SelectedTable {
             layout: self.layout(),
+            // These hashes of the routes' settings let the job notice a change of destination or message key.
             routes: route_hashes(config, &self.table.name),
             has_all_rows: self.condition == self.are_events,
         }

@@ -20,6 +20,9 @@ pub const PARTITION_DAYS_AHEAD: i32 = 7;
 /// A partition of up to this many blocks (8 MiB) is scanned in milliseconds.
 const MAX_SMALL_PARTITION_BLOCKS: i64 = 1024;
 
+/// How long the scan of a larger default partition may block its writers.
+const ATTACH_TIMEOUT: Duration = Duration::from_millis(800);
+
 /// Defines `leaf`: the partitions of table `$1`, with their sizes and bounds. `is_rest` identifies the default partition.
 /// The bounds are parsed from their text, which is in the SQL session's time zone, UTC.
 const WITH_PARTITIONS: &str = "\
@@ -105,7 +108,7 @@ pub struct MissingPartitions {
 impl MissingPartitions {
     /// Counts the missing partitions. Returns `None` unless `init` has partitioned the table by day.
     pub async fn find(session: &SqlSession, table: &TableName) -> Result<Option<Self>, Failure> {
-        // Only such a table has the function that drops its partitions.
+        // The result is `None` if the table lacks the function that drops its partitions, which only such a table has.
         if may_drop_partitions(session, table).await?.is_none() {
             return Ok(None);
         }
@@ -128,7 +131,7 @@ impl MissingPartitions {
         );
         let is_large = session.query_opt(&operation, &sql, &[&table.sql()]).await?.is_some();
         let limits = if is_large {
-            Limits::INHERITED.with_statement(Duration::from_millis(800))
+            Limits::INHERITED.with_statement(ATTACH_TIMEOUT)
         } else {
             Limits::INHERITED
         };

@@ -3,6 +3,9 @@
 //! A slot would retain WAL for as long as the tables' backlog is read, so it is created only after the poller has caught
 //! up. It is created immediately if some table cannot be polled, or if logical messages are configured, which only a slot
 //! captures. Slot creation waits for every open transaction, and polling continues if that takes long.
+//!
+//! The poller's *feed* has its channels to the relay, and its *ledger*, which tracks the sent pages and writes the stored
+//! state. In that state, `checkpoint.source` says whether the relay's progress already comes from a slot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,7 +90,8 @@ impl Poller {
                 && self.new_slot.started_at.is_none_or(|since| since.elapsed() >= POLLING_PAUSE));
         };
 
-        record_slot(session, &self.feed.ledger.owner.holder.slot, position).await?;
+        let slot_name = &self.feed.ledger.owner.holder.slot;
+        record_slot(session, slot_name, position).await?;
         self.feed.ledger.record(move |state| state.attach_slot(position));
         // Do not wait before the next step, which reads beside the new slot.
         self.next_pause = Duration::ZERO;
@@ -136,7 +140,7 @@ async fn try_create(
         .position),
         Some(found) => {
             let is_in_use = found.holder.is_some();
-            // The relay *tags* a confirmed position by subtracting a byte or two, which `untagged` undoes.
+            // The relay may have confirmed a position a byte or two below the aligned one, which `untagged` restores.
             let position =
                 if is_in_use { None } else { found.confirmed_flush_lsn.map(slot::untagged) };
             position.ok_or_else(|| {

@@ -36,12 +36,16 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Guard {
+    /// The session's inputs: the server, the slot and the tables to read.
     subscription: Arc<Subscription>,
     /// The state that is shared with the reader.
     link: Arc<Link>,
+    /// The position up to which the core has settled all events.
     confirmed: watch::Receiver<Position>,
     tracker: Tracker,
+    /// The tracker's output, such as the next query, permit and wake-up time.
     effects: Effects,
+    /// Runs the tracker's queries.
     queries: Queries,
 }
 
@@ -66,6 +70,7 @@ impl Guard {
             source: source.clone(),
             role: settings.user.clone(),
             interval: *interval,
+            // If this snapshot is set, the session streams only up to it, and the relay then switches to polling.
             drain: drain.clone(),
         };
 
@@ -73,6 +78,7 @@ impl Guard {
         let split = |(owner, catalog, overlap): (StateOwner, Catalog, BackfillOverlap)| {
             let state = owner.state().clone();
             let own_transactions = owner.transactions().clone();
+            // Surveys measure backfills in the background, and request a check through this signal.
             let changed = Arc::clone(&link.immediate_check);
             let surveys =
                 Surveys::new(settings, application_name, &owner.holder.server_run, changed);
@@ -195,6 +201,7 @@ impl Guard {
         let link = Arc::clone(&self.link);
         let subscription = Arc::clone(&self.subscription);
         let probe = async {
+            // This is the walsender's process ID while it owes the reader a reply, and otherwise `None`.
             let pid = *link.silent_walsender.lock();
             let now = Instant::now();
             let probe = WalsenderProbe::read(session, &subscription.application_name, pid).await?;

@@ -1,8 +1,8 @@
 //! Maintains each table's receipt horizon, which tells the audit and retention which rows need a receipt (docs/audit.md).
 //!
 //! A processed row needs one unless it precedes the horizon, or an *exemption* covers it because receipts were lost.
-//! The horizons are stored in the *registry*, the part of the state that has one *entry* per table. A release without receipts
-//! drops them with its first write, so the rows that it delivers after a downgrade need none.
+//! The horizons are stored in the *registry*, the part of the state that has one *entry* per table. A pgoutbox release
+//! that predates receipts drops the horizons with its first write, so the rows that it delivers after a downgrade need none.
 
 use serde::{Deserialize, Serialize};
 
@@ -69,6 +69,7 @@ impl State {
         if self.registry.receipts.as_ref().is_some_and(has_failed_over) {
             self.exempt_unprocessed(ReceiptLoss::at(LossCause::Failover, now.time));
         }
+        // Every exemption that has no upper bound yet ends here.
         self.close_exemptions(now);
 
         let new_period = ReceiptPeriod { horizon: now, timeline, expired_before: None };
@@ -135,6 +136,7 @@ impl State {
         if !is_known {
             return None;
         }
+        // The checkpoint is the stored progress of all tables that are not pinned. It has its time as text.
         let checkpoint_time = self.checkpoint.at.as_ref()?;
         time_micros(checkpoint_time.as_bytes()).map(Timestamp::from_micros)
     }
@@ -252,6 +254,7 @@ impl ReceiptHorizon {
             Progress { horizon: self.xid, ..Progress::default() }.past_horizon_sql(),
             self.xid
         );
+        // The column's value can be ahead of the real time of the insert, so `surely_after` adds a margin.
         let time = literal(&created.surely_after(self.time).to_string());
         format!(
             "({0} IS NOT NULL AND {0} >= {time}::timestamptz AND {has_later_xmin})",

@@ -14,6 +14,10 @@
 //! | Any | The overlap ends. In `MustRepeat`, the table is pinned again | `Passed`, or the record is removed |
 //!
 //! The transitions for streamed rows are made in `source::progress`.
+//!
+//! In the stored state, the *checkpoint* has the stream's position and progress, and the *registry* has one *entry* per table.
+//! A pin's `repair` says how the missed rows will be read, its `target` is the measured extent of the backfill, and
+//! `inherited` replaces the table's progress for some of its partitions or children.
 
 use serde::{Deserialize, Serialize};
 

@@ -162,6 +162,7 @@ mod tests {
 
     #[test]
     fn a_cause_is_the_same_until_its_code_changes() {
+        // The codes are AMQP's `NO_ROUTE` (312) and `NOT_FOUND` (404).
         let nack = |text: &str, code: &str| Failure::transient(text).code(code);
         assert!(is_same_cause(&nack("event 1", "312"), &nack("event 2", "312")));
         assert!(!is_same_cause(&nack("event 1", "312"), &nack("event 1", "404")));

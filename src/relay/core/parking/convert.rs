@@ -2,8 +2,9 @@
 //!
 //! An event is [`Unsettled`] while it is queued for a sink or in flight, a [`HeldEvent`] while it waits in memory, and a
 //! [`ParkedEvent`] in the store. Its `number` is its sequence number in the session. A *cause* describes one failure, and a
-//! *rejection record* sums up all failed attempts of one event. An event is *in doubt* if a broker may have it without having
-//! acknowledged it, which an operator who skips it needs to know.
+//! *rejection record*, a [`Refusal`], sums up all failed attempts of one event. An event is *in doubt* if a broker may have it
+//! without having acknowledged it, which an operator who skips it needs to know. A *queue* is the waiting events of one
+//! ordering key and sink. The context `cx` gives access to the current time, the router and the sinks.
 
 use std::time::Duration;
 
@@ -56,6 +57,7 @@ pub(super) fn row_to_held_event(
     place: Place,
     reservation: &WindowReservation,
 ) -> HeldEvent {
+    // The source omits a value that is too large to read.
     let is_partial = row.tuple.values().any(|value| matches!(value, Value::Omitted(_)));
     let (event, reservation) = match cx.pipeline.held_window.try_reserve(row.tuple.size()) {
         Some(own_reservation) => (row.deep_copy(), own_reservation),
@@ -154,6 +156,7 @@ pub(super) fn to_stored_queue(cx: &Context<'_>, summary: ParkedQueueSummary) -> 
     let age = rejection.as_ref().map(|it| time_since(cx, it.first_failed_at));
     let (failure, since) = match rejection {
         Some(rejection) => (rejection.failure, rejection.first_failed_at),
+        // The queue's first event has not failed itself, so a placeholder says that it waits behind another.
         None => (waiting_behind_failure(), cx.now.wall),
     };
     let cause = Cause { sink, destination, failure, event_id: id, since, age };

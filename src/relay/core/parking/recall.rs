@@ -4,6 +4,10 @@
 //! breaker is open. Either way, it then waits in memory or in the store. The parker does this after rejections, and
 //! periodically. A *probe* is an event that stays queued to test whether a failing destination has recovered. There is *WAL
 //! pressure* when waiting events must be parked because the slot's lag exceeds its budget.
+//!
+//! The *parker* is the part of the core that holds and parks events. An event's `origin` says where it came from: directly
+//! from the source (`Live`), from memory or the store for a retry (`Held`, `Stored`), from the lookahead (`Probe`), or from
+//! a resend, which knows it by a *ticket*. A *group* is the keys that wait for one destination for the same reason.
 
 use super::Parker;
 use super::rejection::FailureOrigin;
@@ -65,6 +69,7 @@ impl Parker {
             return;
         }
 
+        // An exhausted source reads nothing more until all its events are settled. `is_half_full` refers to the window.
         let holds_up_source =
             has_wal_pressure || self.outage.is_source_exhausted || self.is_half_full(cx);
         let is_urgent = cx.shutdown.is_stopping() || (cx.shutdown.is_running() && holds_up_source);
@@ -114,6 +119,7 @@ impl Parker {
 
             // A held event keeps the position from advancing, which is harmless only in a total outage without WAL pressure.
             let held_may_probe = self.is_outage(cx) && !cx.pipeline.pressure.requires_eviction();
+            // No probe stays during a stop, or while an operator's request is pending.
             let may_probe = cx.shutdown.is_running() && !self.has_request();
             // Probes may take a quarter of the window, and one is always allowed.
             let mut probes_left =

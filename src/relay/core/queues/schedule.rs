@@ -9,6 +9,9 @@
 //! - Its group is failing, and it *probes* the destination for all of the group's keys.
 //! - Its group has recovered, and it takes a *turn* of one page, as far as the [capacity](super::capacity) allows.
 //! - Its own backoff has ended, in a group whose keys can fail independently of each other.
+//!
+//! The *capacity* is the memory for events that are loaded from the store. An event's *cost* is the bytes that it takes of
+//! the capacity, and *room* is what a group may still load. A `QueueId` identifies a key and its sink.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -130,6 +133,7 @@ impl Queues {
         for (.., Reverse(id)) in ready {
             let group = self.groups.get_mut(id);
             let pages_before = batch.pages.len();
+            // The allowance is how many keys may start now despite their backoff. An untried key has not failed itself.
             let allowance = group.retry_allowance(now);
             let untried = group.waiting.untried_count();
             let probes_of_sink = probes_by_sink.entry(group.cause.sink).or_default();
@@ -224,8 +228,8 @@ impl Queues {
         }
     }
 
-    /// Takes queues that have lost events. If one holds a key's events without a route, that key's queues for the sinks may
-    /// have been waiting behind it, and become due.
+    /// Reacts to the removal of events from the `advanced` queues. If one holds a key's events without a route, that key's
+    /// queues for the sinks may have been waiting behind it, and become due.
     pub(super) fn retry_keys_waiting_behind(&mut self, advanced: &[QueueId]) {
         let unrouted: HashSet<_> = advanced.iter().filter(|id| id.sink.is_none()).collect();
         if !unrouted.is_empty() {
@@ -290,6 +294,7 @@ impl Queues {
     }
 
     fn pop_candidate(&mut self, candidates: Candidates) -> Option<QueueId> {
+        // Due times are in ticks, which are tenths of a second since the session began.
         let due_time = |id: &QueueId| self.keys.get(id).map_or(0, |key| key.backoff.due);
         match candidates {
             Candidates::Due => self.due.pop_front(),

@@ -111,13 +111,15 @@ async fn a_created_queue_passes_and_an_older_one_keeps_working(version: RabbitVe
     rabbit.allow_everything();
     // Releases up to 0.6.0 declared a queue with no argument but its type.
     rabbit.create_queue("older", QueueKind::Quorum, json!({}));
+    // Each queue is bound with the pattern `#`, which matches every routing key.
     let create = json!({"queues": {"older": "#", "newer": "#"}});
     let settings = rabbit_settings_with_management(&database, &rabbit)
         .with("sinks.tasks.rabbitmq.create", create);
     database.create_outbox().await;
     init(&database, &settings, &[]).await;
     let _relay = Relay::streaming(&settings).await;
-    database.insert("order", "1", 1).await;
+    let event_number = 1;
+    database.insert("order", "1", event_number).await;
     database.wait_confirmed(database.wal_end().await).await;
 
     let mut reader = RabbitReader::new(&rabbit, &["older", "newer"]).await;

@@ -88,6 +88,7 @@ async fn each_cloud_has_its_own_way_to_change_a_setting() {
         let fix = report
             .expect_finding_and_get_fix("warning", &["`max_slot_wal_keep_size`", "is unlimited"]);
         assert!(fix.contains(keep_size_fix) && !fix.contains("pg_reload_conf"), "{role}: {fix}");
+        // SQLSTATE 42501 is `insufficient_privilege`.
         let fix = report.expect_finding_and_get_fix("error", &["replication connection", "42501"]);
         let grant = match role {
             "rds_superuser" => grant.clone(),
@@ -112,6 +113,7 @@ async fn patroni_and_cloudnativepg_get_their_own_fix_for_slot_failover(server: S
     let admin = postgres.cluster().connect("postgres").await;
     admin.value("SELECT pg_create_physical_replication_slot('standby', true)").await;
     let _standby = postgres.start_standby(&standby_settings).await;
+    // This sets up an outbox and a topic that pass `check`. The slot is named after the database.
     let healthy = HealthySetup::on_server(postgres).await;
     let slot = format!("slot `{}`", healthy.database.name());
 

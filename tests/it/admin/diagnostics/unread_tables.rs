@@ -20,6 +20,7 @@ async fn a_published_outbox_that_is_not_read_is_named(server: Server) {
              WITH (publish_via_partition_root)"
     ))
     .await;
+    // By default, the only configured table is `public.outbox`.
     let settings = Settings::stdout(&database).with("source.postgres.publication", "adopted");
     // Only `fees` is reported: `outbox` is configured, and `customers` lacks the columns of an outbox.
     check(&settings).await.expect_finding_and_get_fix("warning", &["does not read: `public.fees`"]);

@@ -57,7 +57,9 @@ impl Fixture {
             database.insert("order", "private-key", n).await;
         }
         let topics = Topics::new(&kafka_brokers(), "migration");
-        topics.create("order", 6, 1, &[]).await;
+        let partitions = 6;
+        let replication_factor = 1;
+        topics.create("order", partitions, replication_factor, &[]).await;
         let settings =
             Settings::new(&database, &topics).with("routes.0.headers.eventType", Value::Null);
         Self { database, topics, settings }

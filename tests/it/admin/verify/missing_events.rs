@@ -1,7 +1,10 @@
 //! Tests that receipts never hide a real loss from `verify`, and that the `resend` that it advises sends little besides the
 //! lost events.
 //!
-//! Each test writes ranges of numbered events, and loses some, usually by recreating their topic or advancing the slot.
+//! The fixture `History` has an outbox and the given topics, and runs a relay only during a method call. Each test writes
+//! ranges of numbered events, and loses some: by recreating their topic, or with `lose_pending`, which advances the slot
+//! past them. The `assert_…` methods run `verify`, and return its report as JSON and as text. There, `elsewhere.found`
+//! counts the events that are in another topic than the current route's.
 
 use serde_json::{Value, json};
 

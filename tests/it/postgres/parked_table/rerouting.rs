@@ -1,5 +1,8 @@
 //! Tests that after a change of routes or table names, parked events move to the queue that a new event of their key would
 //! join. A *queue* is the parked events with the same sink, table and ordering key.
+//!
+//! The fixture's `event` builds an event of the table `outbox` from a place and an optional key, and its `holder` is the right
+//! to write parked events. `place_at` takes a commit LSN and the event's index in that transaction.
 
 use pgoutbox::internals::config::Config;
 use pgoutbox::internals::outbox::Value;
@@ -21,8 +24,8 @@ fn table(name: &str) -> TableName {
 
 /// Returns the table and length of each queue, as in `outbox 2`.
 async fn queues(fixture: &Fixture) -> Vec<String> {
-    let units = parked::queues(&fixture.session, SLOT).await.unwrap();
-    units.iter().map(|unit| format!("{} {}", unit.table, unit.events)).collect()
+    let queues = parked::queues(&fixture.session, SLOT).await.unwrap();
+    queues.iter().map(|queue| format!("{} {}", queue.table, queue.events)).collect()
 }
 
 async fn rerouting_covers_every_page_and_writes_only_changed_rows(server: Server) {
@@ -82,15 +85,19 @@ async fn a_row_is_needed_after_its_id_column_is_renamed(server: Server) {
         &["id", "payload"],
         [Value::Text(b"a  "), Value::Omitted(5000)],
     );
+    let event_id = "a";
+    let ordering_key = None;
     fixture
         .park(&[ParkedEvent {
             state: ParkedState::Dead,
-            ..parked_event(place_at(1, 0), row, "a", None)
+            ..parked_event(place_at(1, 0), row, event_id, ordering_key)
         }])
         .await;
     let yaml =
         "source: {postgres: {url: x, tables: [{table: public.renamed, columns: {id: event_id}}]}}";
-    let source = Config::parse(yaml, None, &|_| None).unwrap().postgres().unwrap().source;
+    let config_path = None;
+    let source =
+        Config::parse(yaml, config_path, &|_variable| None).unwrap().postgres().unwrap().source;
     let renamed_table =
         Catalog::read_table(&fixture.session, &source, &source.tables[0]).await.unwrap().unwrap();
     let sql = format!(

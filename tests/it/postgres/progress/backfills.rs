@@ -6,7 +6,8 @@
 //!
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
 //! and all numbered events belong to one aggregate.
-//! Filler rows belong to another aggregate, and only slow a throttled relay down.
+//! Filler rows belong to another aggregate, and only slow down a *throttled* relay, which sends 20 events per second.
+//! Removing the outbox from the publication and adding it again causes a gap, and thus a backfill.
 //! Conditions on the stored state read two JSON values: `checkpoint` holds the progress and the read cursors, and
 //! `registry` holds one entry per table, which has a `pin` until the table's gap is backfilled.
 

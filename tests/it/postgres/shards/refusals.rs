@@ -1,6 +1,7 @@
 //! Tests that shard configurations which would lose or reorder events are refused before anything is created.
 //!
 //! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its number of shards.
+//! `configure_set` only builds a set's settings, and `init_set` also runs `init`. The default shard column is `aggregate_id`.
 
 use serde_json::json;
 

@@ -30,7 +30,8 @@ async fn a_relay_that_cannot_connect_is_live_but_not_ready(server: Server) {
             (code == 503 && names_cause).then_some(())
         })
         .await;
-        assert_eq!(relay.get("/livez").await.unwrap().0, 200);
+        let (liveness_code, _body) = relay.get("/livez").await.unwrap();
+        assert_eq!(liveness_code, 200);
         assert_eq!(relay.state().await.as_deref(), Some("starting"));
     }
 }

@@ -1,5 +1,8 @@
 //! Tests how `parked list`, `status` and the web UI summarize parked events. They must show the total and the causes, and
 //! suggest only commands that are safe to paste into a shell.
+//!
+//! The fixture has an outbox and the topic `order`. Its `write_…` methods take an aggregate type, which selects the topic,
+//! a key, and the numbers that identify the events.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -102,6 +105,7 @@ async fn status_does_not_attribute_an_error_to_an_event_that_only_waits() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_id_with_backticks_stays_one_argument() {
     let fixture = Fixture::new(Server::Newest, "backticks").await;
+    // This relay halts on a rejected event, and waits for an operator to skip it.
     let settings = fixture.settings.clone().halting();
     let sql = fixture.database.sql();
     sql.run("ALTER TABLE outbox ALTER id TYPE text").await;

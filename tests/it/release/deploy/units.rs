@@ -40,6 +40,7 @@ async fn a_wrong_configuration_stops_the_service_and_a_wrong_password_does_not()
     assert!(!systemd_restarts_after(code), "{code}");
     assert!(last_error.contains("`sorce`"), "{last_error}");
 
+    // The correct password is `relay`.
     let url = database.relay_url().replace(":relay@", ":wrong@");
     let (code, last_error) = run_until_failure(&settings.with("source.postgres.url", url));
     assert!(systemd_restarts_after(code), "{code}");

@@ -3,6 +3,9 @@
 //! Unless a test says otherwise, the numbered events belong to the key `a`. The webhook answers 204 to accept an
 //! event, 422 to reject it permanently, and 401 to make the relay retry. In `pgoutbox.relay`, `resend ->> 'waits'` says
 //! why a resend is waiting, and the column `polled` of the row `…/keys/state` lists the incomplete keys.
+//!
+//! `Fixture::new` takes the source mode, `wal` or `table` (polling), and DDL that alters the outbox. The fixture's `accepted`
+//! lists the numbers of the events that the webhook has accepted, in order. `resend` without flags follows the current resend.
 
 use serde_json::json;
 
@@ -197,9 +200,14 @@ async fn too_many_keys_are_listed_as_their_table_and_a_new_relay_inherits_none()
     let database = &fixture.outbox.database;
 
     // The list holds 1,000 keys. Each of 1,001 keys gets two events, and the resend of its second one is rejected.
+    let padding_bytes = 0;
     fixture
         .outbox
-        .insert_with_distinct_keys("order", FIRST_OTHER_KEY_EVENT..FIRST_OTHER_KEY_EVENT + 1001, 0)
+        .insert_with_distinct_keys(
+            "order",
+            FIRST_OTHER_KEY_EVENT..FIRST_OTHER_KEY_EVENT + 1001,
+            padding_bytes,
+        )
         .await;
     database.sql().run(r#"INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT 'order', aggregate_id, type, '{"n": 1}' FROM outbox"#).await;
     wait_until("all events", async || (fixture.accepted.lock().len() >= 2002).then_some(())).await;
@@ -207,7 +215,7 @@ async fn too_many_keys_are_listed_as_their_table_and_a_new_relay_inherits_none()
     fixture.assert_exit_and_output(1, "resend --all", "too many keys");
     relay.terminate().await;
 
-    // An earlier release leaves the list of incomplete keys behind when it drops a relay.
+    // Imitate the `drop` of a release that predates the list of incomplete keys, and therefore leaves it behind.
     database.sql().run("DELETE FROM pgoutbox.relay WHERE slot NOT LIKE '%/keys/state'").await;
     fixture.init();
     fixture.assert_exit_and_output(0, "resend --incomplete", "no incomplete keys");

@@ -2,6 +2,10 @@
 //!
 //! A `SinkDriver` takes the relay's place. It numbers events from 0 and retries those that are nacked or returned. Its
 //! `resets` count how often the sink has returned all events in flight, as it does when its channel closes.
+//!
+//! `create_layout` creates the exchange `events`, with queues such as `order` that are bound by their own names. `event` takes
+//! an exchange, a routing key, an ID, an optional ordering key and a body. `small_unless_soak` returns its second argument
+//! in the longer soak runs, and otherwise its first.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +55,9 @@ async fn events_of_a_key_that_are_in_flight_together_keep_their_order(version: R
     rabbit.create_layout(QueueKind::Quorum);
     let mut config = config(&[rabbit.relay_url()]);
     config.max_unsettled_per_key = 100;
-    let mut driver = setup::start_with_config(&config, &[]).await.expect("the sink starts");
+    let known_exchanges = &[];
+    let mut driver =
+        setup::start_with_config(&config, known_exchanges).await.expect("the sink starts");
     driver.push((0..2000).map(|number| numbered_event("order", number, number % 2)));
     driver.run_until_settled().await;
     let mut reader = RabbitReader::new(&rabbit, &["order"]).await;

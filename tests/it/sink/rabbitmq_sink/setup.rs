@@ -1,4 +1,5 @@
-//! Starts a RabbitMQ sink behind a [`SinkDriver`] that drops poison events, and builds events for the sink tests.
+//! Starts a RabbitMQ sink, and builds events for the sink tests. A [`SinkDriver`] takes the relay's place: it sends the
+//! events and collects their outcomes, and here drops poison events.
 //!
 //! In each function, `exchanges` are those that the sink knows at its start, as if routes named them literally.
 
@@ -64,6 +65,7 @@ async fn start_driver(
             exchanges,
             queues: &[],
             is_dry_run: is_probe,
+            // The start fails if no server answers.
             needs_broker: true,
             mailbox,
             metrics,

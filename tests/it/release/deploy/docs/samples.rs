@@ -56,7 +56,8 @@ async fn samples_are_recorded_again() {
     script.env("PGPORT", server.cluster().port().to_string());
     script.env("PGPASSWORD", PASSWORD);
     script.env("KAFKA_BROKERS", kafka.brokers());
-    script.env("KAFKA_PID", kafka.pid(0).to_string());
+    let broker_index = 0;
+    script.env("KAFKA_PID", kafka.pid(broker_index).to_string());
     script.env("RELAY_HTTP", format!("127.0.0.1:{}", free_port()));
     script.env("REPOSITORY", env!("CARGO_MANIFEST_DIR"));
     let output = tokio::task::spawn_blocking(move || script.output()).await.unwrap().unwrap();

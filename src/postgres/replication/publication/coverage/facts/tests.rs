@@ -7,6 +7,9 @@
 //! The fingerprint `10/20/21/100#40:42` consists of the table's OID, the publication's OID and `xmin`, and the OID of the
 //! table's entry. The entries of schemas and inheritance children follow the `#`: here the schema entry 40, and the
 //! transaction 42 that moved the table into the schema.
+//!
+//! A table's *family* is the facts about it, its ancestors and children, and the publication. `exceptions` are the tables in
+//! the publication's `EXCEPT` clause.
 
 use serde_json::{Value, json};
 
@@ -48,8 +51,10 @@ fn assert_coverage(changes: &[&FactChange], fingerprint: Option<&str>, omission:
     let facts = facts(changes);
     assert_eq!(facts.family.fingerprint().as_deref(), fingerprint);
 
+    let publication = "events";
+    let needed_columns = ["payload".to_owned()];
     let found =
-        facts.coverage().first_omission(&TableName::default(), "events", &["payload".to_owned()]);
+        facts.coverage().first_omission(&TableName::default(), publication, &needed_columns);
     let text = found.map(|(problem, fix)| format!("{problem}: {fix}"));
     assert_eq!(text.is_some(), omission.is_some(), "{text:?}");
     let text = text.unwrap_or_default();
