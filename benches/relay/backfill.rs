@@ -1,5 +1,7 @@
 //! Measures how fast a backfill delivers rows that existed before the relay's slot. The reference is the delivery of the
 //! same rows from the WAL.
+//!
+//! `Runs` holds the results of a repeated measurement for each build of the relay that is being compared.
 
 use crate::drain::{self, RowSource, SinkKind, Socket};
 use crate::load::{Bench, SEQ_AND_XID_COLUMNS, Workload};

@@ -2,7 +2,7 @@
 //!
 //! It changes only the stored state, in one transaction. A running or halted relay continues from there.
 //!
-//! A `View` combines the stored state with the current tables and slot. The state is *untrusted* if it was restored from a
+//! A `RelayView` combines the stored state with the current tables and slot. It is *untrusted* if it was restored from a
 //! dump, because its snapshots and positions may belong to another server. A `Progress` describes a table's processed
 //! rows by a snapshot, and its default covers no rows.
 
@@ -194,6 +194,7 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
     if config.source.mode == SourceMode::Wal || checkpoint.source == Source::Slot {
         // This allows the relay to replace the slot if the server cannot decode the WAL that exists so far.
         checkpoint.replace_before = functions::wal_end(&session).await?;
+        // `discards_slot` means that the existing slot must be dropped, so the WAL that it retains is not streamed.
         if checkpoint.discards_slot {
             checkpoint.position = checkpoint.replace_before;
         }
@@ -207,7 +208,7 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
         holder.detect_renamed_tables(&session, &view.catalog).await?;
     }
     if !view.stored.is_trusted || request.options.skip {
-        // The origin is the snapshot whose rows were never meant to be sent.
+        // The rows that are visible in the start snapshot were never meant to be sent.
         transaction
             .set_start_snapshot(request.new_progress.as_ref().map(|from| &from.snapshot))
             .await?;

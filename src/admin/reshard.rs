@@ -181,6 +181,7 @@ impl ReshardPlan<'_> {
 
         let mut last_reported_obstacle = None;
         loop {
+            // This creates or repairs the publications and slots of the new shards.
             init::prepare_pending_shards(&setup, PendingStep::Sources, session, observer).await?;
             // The handover is first checked without locks, so that waiting does not delay the relays.
             let handover = Handover::read(session, &old, &new).await?;
@@ -240,6 +241,7 @@ impl ReshardPlan<'_> {
     ) -> Result<(), Failure> {
         for source in self.shard_sources(shard_count) {
             // Look up what remains of the shard that `source` describes. One that still has stored state keeps its publication.
+            // Without another slot name, `find` uses the one in `source`.
             let other_slot = None;
             let shard = DropTarget::find(&self.session, &source, other_slot).await?;
             let Some(step) = shard.publication_step(&self.session).await? else { continue };
@@ -247,6 +249,7 @@ impl ReshardPlan<'_> {
                 continue;
             }
 
+            // Only dropping a slot could need a second SQL session, with the REPLICATION privilege.
             let slot_session = None;
             teardown::execute(&self.session, slot_session, std::slice::from_ref(&step)).await?;
             match step {

@@ -64,7 +64,7 @@ pub(super) fn run(CheckArgs { config, json }: CheckArgs) -> Result<ExitCode, Fai
 /// Returns the current problems of this configuration's relay, or none if it does not answer on this host.
 async fn fetch_relay_problems(config: &Config) -> Vec<Problem> {
     let request = async { endpoint::fetch_status(&endpoint::configured_relay(config)?).await };
-    let Ok(Ok((_, status))) = timeout(STATUS_TIMEOUT, request).await else {
+    let Ok(Ok((_raw_json, status))) = timeout(STATUS_TIMEOUT, request).await else {
         return Vec::new();
     };
 

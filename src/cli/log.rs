@@ -1,6 +1,8 @@
 //! Sets up the process's logging on standard error, as text on a terminal and as JSON lines otherwise.
 //!
 //! Logs must never contain payloads or secrets, so the libraries that would log them are silenced at every level.
+//!
+//! Some modules have moved since an earlier release. `with_current_paths` translates their earlier paths in a log filter.
 
 mod escaped;
 mod hint;

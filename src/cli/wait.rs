@@ -82,7 +82,7 @@ pub(super) fn run(arguments: WaitArgs) -> Result<ExitCode, Failure> {
 async fn find_delay_causes(config: &Config) -> Vec<Failure> {
     let answer =
         timeout(STATUS_TIMEOUT, async { fetch_status(&configured_relay(config)?).await }).await;
-    let status = answer.ok().and_then(Result::ok).map(|(_, status)| status);
+    let status = answer.ok().and_then(Result::ok).map(|(_raw_json, status)| status);
     // Another relay may be listening on the configured address.
     let status = status.filter(|it| it.name == config.name);
     if let Some(problem) = status.as_ref().and_then(worst_problem) {

@@ -146,7 +146,8 @@ impl Metrics {
         relay: &str,
         sinks: impl IntoIterator<Item = &'a str>,
     ) -> Result<Self, prometheus::Error> {
-        Self::with_shard(relay, None, sinks)
+        let shard = None;
+        Self::with_shard(relay, shard, sinks)
     }
 
     /// Like [`Metrics::new`], but also labels every series with the index `shard`, if it is given.

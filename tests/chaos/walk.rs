@@ -5,6 +5,9 @@
 //! At a *settle point*, all faults end, the current configuration is deployed, and every event must be delivered or
 //! skipped. Each *generation* of the configuration can deliver the events that the previous one could not. A *tenant*
 //! is a table that matches the pattern `tenant_*.outbox`.
+//!
+//! The *old binary* is the earlier release that `CHAOS_OLD_BIN` names, if any. A *source* of events is a table or the
+//! logical messages.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -55,11 +58,13 @@ pub struct Scenario {
     pub is_recoverable: bool,
     /// Whether the relays delete processed rows in the background.
     pub retention: bool,
+    /// The database's configuration, such as its default isolation level and whether it has a pooler.
     pub database: Database,
 }
 
 pub struct Walk<'a> {
     pub options: &'a Options,
+    /// The initialized PostgreSQL clusters, one per version, which the walk copies instead of running `initdb`.
     pub templates: &'a ClusterTemplates,
     pub scenario: Scenario,
     pub rng: StdRng,
@@ -106,6 +111,7 @@ pub struct Walk<'a> {
     pub step_log: String,
     pub processes_started: usize,
     pub log_dir: PathBuf,
+    /// The counters of the final report, by section and name.
     pub totals: Totals,
 }
 
@@ -226,6 +232,7 @@ impl<'a> Walk<'a> {
         for index in 0..table_count {
             let mut shape = Shape::random(&mut self.rng, polls, for_old_binary);
             if self.scenario.is_recoverable {
+                // A recovery needs a transaction ID column and a serial column that orders the rows.
                 shape.xid = true;
                 shape.seq = true;
             }
@@ -240,6 +247,7 @@ impl<'a> Walk<'a> {
         let sends_existing = self.rng.random() && is_init_enabled;
         let first_sink = 0;
         self.add_relay(polls, first_sink, sends_existing)?;
+        // This adapts the table of scheduled events, if there is one, to the actions that alter the outbox.
         self.prepare_schedule()?;
         self.await_streaming();
         Ok(())

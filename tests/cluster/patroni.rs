@@ -95,6 +95,7 @@ impl Patroni {
 pub struct Member {
     /// The port of PostgreSQL.
     pub port: u16,
+    /// The Patroni process and its working directory.
     pub server: Server,
     api_port: u16,
     /// The base content of `patroni.yml`.
@@ -144,7 +145,8 @@ impl Member {
             },
         });
         let member = Self { port, server, api_port, config };
-        member.write_config(None)?;
+        let extra_setting = None;
+        member.write_config(extra_setting)?;
         Ok(member)
     }
 

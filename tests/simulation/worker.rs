@@ -7,6 +7,9 @@
 //! | `Uncertain` | The job commits, but its result is lost |
 //! | `Partial` | A load returns only one event, and parking does not find the outbox rows of oversized events |
 //! | `OmitsFirst` | Parking leaves out its first event |
+//!
+//! The `World` is the simulation's shared state: the store, the `facts` that the checks know about each event, and the
+//! `coverage`, which counts the situations that were `Reached`.
 
 use std::collections::VecDeque;
 
@@ -67,9 +70,9 @@ impl Worker {
                 world.observe_job(&job);
             }
         }
-        if let Some(StoreAnswer::Parked(Ok(receipt))) = &mut answer {
+        if let Some(StoreAnswer::Parked(Ok(parking_result))) = &mut answer {
             world.coverage.record_if(Reached::MissingRow, !missing_places.is_empty());
-            receipt.missing = missing_places;
+            parking_result.missing = missing_places;
         }
         world.coverage.record_if(Reached::FailedJob, execution == Execution::Failed);
         world.coverage.record_if(

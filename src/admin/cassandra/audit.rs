@@ -3,6 +3,9 @@
 //! Rows are stored in time buckets, and ordered by their *offset*, a time-based UUID. A row stays *unread* if it is in a
 //! *stray bucket*, one whose name or partition number does not follow the configuration. It is listed until a resend has
 //! delivered it, or an operator accepts that it is not sent.
+//!
+//! A shard's *cursor* is the offset up to which it has read a topic. A resend request's *extension* holds the fields that
+//! earlier releases do not know, including `strays`: the offset ranges to read from stray buckets.
 
 use std::collections::BTreeMap;
 
@@ -69,7 +72,9 @@ impl GroupAudit {
         for (bucket, rows) in &self.unread_rows {
             let cursors: Option<Vec<Offset>> = shards
                 .iter()
-                .map(|(_, progress, _)| Some(progress.topics.get(&bucket.topic)?.cursor.offset()))
+                .map(|(_state_partition, progress, _last_request)| {
+                    Some(progress.topics.get(&bucket.topic)?.cursor.offset())
+                })
                 .collect();
             // A shard without a cursor for the topic has passed none of its rows.
             let Some(cursors) = cursors else { continue };
@@ -111,7 +116,7 @@ impl GroupAudit {
     /// Takes the rows of a resend off the list. Fails unless every shard has finished `request`. The rows existed before
     /// the request, so a finished resend has read them.
     pub async fn settle_resent_rows(&mut self, request: &ResendRequest) -> Result<(), Failure> {
-        for (_, progress, _) in self.resends.read_shards().await? {
+        for (_state_partition, progress, _last_request) in self.resends.read_shards().await? {
             // An earlier release ignores the request's extension, which holds the ranges, so its resend does not count.
             let is_complete = progress.resend.is_some_and(|state| {
                 state.asked_at == request.asked_at

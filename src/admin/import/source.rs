@@ -3,6 +3,9 @@
 //! The relay adopts Debezium's slot and publication if it can, so that it continues where the connector has stopped.
 //! Each value is translated together with the name of an environment variable, such as `SLOT`, which replaces the value if
 //! it is a secret or cannot be resolved.
+//!
+//! An `ImportedValue` is the resulting text, with `notes` that become YAML comments. `EventRouter` holds the settings of
+//! Debezium's outbox transformation.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::database;

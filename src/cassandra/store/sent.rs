@@ -65,6 +65,7 @@ impl SentRows {
 }
 
 impl SentLog {
+    /// Creates the log of the relay that keeps its state in `relay`, a partition of the state table.
     pub fn new(relay: &StatePartition, config: &CassandraConfig) -> Self {
         Self {
             client: relay.client.clone(),

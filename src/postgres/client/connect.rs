@@ -82,6 +82,7 @@ async fn connect_to(settings: &Settings, application_name: &str) -> Result<SqlSe
 
         let parameters = Parameters::detect(&session, &doing).await.map_err(explain_pooler)?;
         if settings.may_be_pooled {
+            // A pooler does not preserve session parameters, so each transaction begins by setting them.
             return Ok(session.with_preamble(parameters.transaction_sql()));
         }
         let setup_sql = format!("{REQUIRE_DIRECT_SQL}; {}", parameters.session_sql());

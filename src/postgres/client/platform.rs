@@ -149,7 +149,10 @@ mod tests {
             let example = example.split("```").next().unwrap();
             let rest =
                 "    tables: [public.outbox]\nsinks: {out: {stdout: {}}}\nroutes: [{sink: out}]";
-            let config = Config::parse(&format!("name: shop\n{example}{rest}"), None, &|_| None);
+            let file = None;
+            let empty_environment = |_: &str| None;
+            let config =
+                Config::parse(&format!("name: shop\n{example}{rest}"), file, &empty_environment);
             let settings = Settings::from_config(&config.unwrap().postgres().unwrap()).unwrap();
             assert!(["verify-full", "verify-ca"].contains(&settings.encryption.mode.name()));
             count += 1;

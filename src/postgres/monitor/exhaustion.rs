@@ -77,6 +77,7 @@ impl ExhaustionForecaster {
     ) -> bool {
         // A relay without a session has no budget, and will not advance the slot.
         let Some(budget) = budget else { return false };
+        // In any state but `Idle`, events are waiting for an unavailable destination.
         if budget.state != BudgetState::Idle {
             self.outage_seen_at = Some(now);
             return false;

@@ -3,6 +3,9 @@
 //! A table is polled either by its status column or by its transaction ID column. Its *order column* is the identity or
 //! serial column that orders the events. The preflight calls [`check`]. The commands `check` and `init` also use the
 //! checks of status columns and of the *wakeup trigger*, which notifies the relay of new rows.
+//!
+//! `Preflight` collects the results. Its `view` combines the stored state with the current tables and slot, and its
+//! `restrictions` repeat the findings that describe a deliberate row filter.
 
 use std::sync::Arc;
 
@@ -39,7 +42,10 @@ pub async fn check(
     }
     let catalog = match &preflight.view {
         Some(view) => view.catalog.clone(),
-        None => Catalog::read(session, source, Vec::new()).await?,
+        None => {
+            let additional_table_oids = Vec::new();
+            Catalog::read(session, source, additional_table_oids).await?
+        }
     };
 
     for configured in source.tables.iter().map(TableName::from) {
@@ -219,7 +225,8 @@ pub async fn check_status_columns(context: &Context<'_>) -> Result<Vec<Finding>,
     let source = &context.config.source;
     let mut findings = Vec::new();
     let relays = StoredState::all(session).await.unwrap_or_default();
-    let catalog = Catalog::read(session, source, Vec::new()).await?;
+    let additional_table_oids = Vec::new();
+    let catalog = Catalog::read(session, source, additional_table_oids).await?;
     for table in catalog.tables.values().filter(|table| table.config.mark.is_some()) {
         let subject = table::subject(&table.config);
         match StatusColumn::of(table) {
@@ -306,7 +313,8 @@ async fn check_notifications(
         let fix = format!("`{INIT} --notify`");
         return Ok(Some(Finding::warning(subject, message).fix(fix)));
     }
-    let listener = listen(settings, "pgoutbox check", trigger.name(), Arc::default()).await?;
+    let unused_wakeup = Arc::default();
+    let listener = listen(settings, "pgoutbox check", trigger.name(), unused_wakeup).await?;
     Ok(Some(match listener {
         Some(_) => Finding::ok(subject, "wakes the relay for new rows"),
         None => {

@@ -171,7 +171,8 @@ impl Connection {
         identity().ok_or_else(|| Failure::transient("invalid response to IDENTIFY_SYSTEM"))
     }
 
-    /// Chooses the read pacing by the round-trip time of an empty query, which unlike TCP's includes any proxy.
+    /// Chooses the read pacing, which is how the socket pauses to let data accumulate. It depends on the round-trip time of
+    /// an empty query, which unlike TCP's includes any proxy.
     pub fn tune_read_pacing(&mut self) -> Result<(), Failure> {
         let mut shortest = Duration::MAX;
         for ping in 0..ROUND_TRIP_SAMPLES {

@@ -60,7 +60,7 @@ impl StateOwner {
         })
     }
 
-    /// Keeps the lease from expiring between writes, for as long as the owner exists.
+    /// Keeps the lease from expiring between writes, for as long as the owner exists. `leased_at` is when it was acquired.
     pub fn renew_in_background(
         &mut self,
         settings: &Settings,
@@ -102,6 +102,7 @@ impl StateOwner {
             }
 
             let EpochHolder { slot, epoch, server_run, .. } = &self.holder;
+            // The registry is the part of the state with one entry per table. It is written only if it has changed.
             let has_new_registry = state.registry != self.state.registry;
             let save = StateWrite {
                 slot,

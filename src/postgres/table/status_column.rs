@@ -154,6 +154,7 @@ impl Table {
     /// Returns an SQL expression for a hash of the row's event, as text. It distinguishes rows that have the same key
     /// after a `DELETE` and a sequence reset.
     pub fn event_hash_sql(&self) -> String {
+        // The hash covers the columns with a role and the creation time, because the others may be updated.
         let columns = digest_columns(&self.shape).filter_map(|index| self.shape.columns.get(index));
         let names = Vec::from_iter(columns.map(|column| escape_identifier(&column.name)));
         format!("hashtextextended(ROW({})::text, 0)::text", names.join(", "))

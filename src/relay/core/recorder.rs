@@ -1,4 +1,4 @@
-//! Collects receipts, and holds the confirmed position back until they are stored (guarantee 16).
+//! Collects receipts, and holds the confirmed position back until they are stored, so that a crash cannot lose one.
 //!
 //! The core adds a receipt for each event that is acknowledged or discarded, and calls [`Recorder::advance`] to learn
 //! which position it may confirm. A receipt is first *pending*, then part of a write that the store has yet to answer,
@@ -184,6 +184,7 @@ impl Recorder {
         id: &str,
         includes: impl Fn(&str, &str) -> bool,
     ) -> usize {
+        // A batch identifies each event by a packed `ReceiptKey`, which is unrelated to its ordering key.
         let wanted = ReceiptKey::new(id.as_bytes(), /* created */ None);
         let batches = self.unrecorded();
         let batches = batches.filter(|it| includes(&it.schema, &it.table));
@@ -194,8 +195,9 @@ impl Recorder {
 /// Returns the disposition of an event that `route` drops. With `None`, no route matched, and the setting
 /// `on_unmatched` dropped it. The text numbers the routes from 1.
 pub(super) fn dropped_by(route: Option<RouteIndex>, reason: Option<&str>) -> Disposition {
-    let by =
-        route.map_or("`on_unmatched`".to_owned(), |it| format!("route {}", u32::from(it.0) + 1));
+    let by = route.map_or("`on_unmatched`".to_owned(), |RouteIndex(index)| {
+        format!("route {}", u32::from(index) + 1)
+    });
     Disposition::new(FinalOutcome::Dropped, Some(by), reason.map(str::to_owned))
 }
 
@@ -207,7 +209,9 @@ mod tests {
     fn write_times_ms(receipts_per_ms: usize, duration_ms: u64) -> Vec<u64> {
         let start = Instant::now();
         let position = Position::default();
-        let mut recorder = Recorder::new(true, position, start);
+        let is_enabled = true;
+        let mut recorder = Recorder::new(is_enabled, position, start);
+        let schema_and_table = ("s", "t");
         let created = None;
         let key = ReceiptKey::new(b"1", created);
         let is_draining = false;
@@ -216,7 +220,7 @@ mod tests {
         for elapsed_ms in 0..duration_ms {
             for _ in 0..receipts_per_ms {
                 recorder.pending.add_key(
-                    ("s", "t"),
+                    schema_and_table,
                     key,
                     created,
                     &recorder.disposition_buffer,

@@ -49,6 +49,7 @@ impl Rerouter {
                 Routed::Dropped(..) | Routed::Unmatched(_) => (None, String::new()),
             };
 
+        // A logical message has no schema.
         let is_table_row = !event.shape.schema.is_empty();
         Assignment {
             sink: sink.and_then(|sink| self.sinks.get(usize::from(sink.0))).cloned(),

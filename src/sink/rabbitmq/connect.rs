@@ -95,6 +95,7 @@ impl Connector {
                 Sasl::Plain => server.username.clone(),
                 Sasl::External => "the client certificate".to_owned(),
             },
+            // These are the management API's URL, and the settings for creating missing exchanges and queues.
             management: self.config.management.as_ref().map(|it| it.url.clone()),
             create: self.config.create.clone(),
         };

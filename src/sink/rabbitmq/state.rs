@@ -13,6 +13,8 @@
 //! A closed channel ends its unconfirmed messages without an outcome. Each return to `Open` therefore reports a *reset*,
 //! which tells the relay to enqueue them again. No message is accepted until the relay has taken that report from the
 //! mailbox, because later events would overtake the earlier ones. Reports are numbered from 1 for this purpose.
+//! A reset's `Pace::SlowStart` limits each lane to one event in flight until its first acknowledgement. An `Envelope` is a
+//! message's destination and ID.
 //!
 //! This module does no I/O and reads no clock. The [driver](super::driver) supplies the events and carries out the actions.
 
@@ -72,6 +74,7 @@ pub(super) struct Unconfirmed {
 #[derive(Debug)]
 pub(super) struct PublishState {
     settings: PublishSettings,
+    /// The limits on a message's size on the current connection.
     limits: MessageLimits,
     phase: Phase,
     /// How many reports the relay must have taken before it may send, so that it has seen the last reset. It is `None` from

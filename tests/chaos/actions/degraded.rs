@@ -13,7 +13,7 @@ use crate::faults::Fault;
 use crate::ledger::Kind;
 use crate::walk::Walk;
 
-/// Adds latency to the proxy in front of the relay's sink. That proxy's link has the same index as the sink.
+/// Adds latency to the proxy in front of the relay's sink. A *link* identifies a proxy, and a sink's link is its index.
 pub fn slow_sink(walk: &mut Walk, relay: usize) -> Result<bool> {
     let link = walk.relays[relay].sink;
     let delay_ms = walk.rng.random_range(50..400);
@@ -34,6 +34,7 @@ pub fn throttle(walk: &mut Walk, relay: usize) -> Result<bool> {
 pub fn fail_events(walk: &mut Walk, relay: usize) -> Result<bool> {
     let sink = walk.relays[relay].sink;
     let one_in = walk.rng.random_range(1..=2);
+    // `HANG` is a pseudo-status with which the webhook does not answer.
     let status = [500, 503, HANG][walk.rng.random_range(0..3)];
     let Some(server) = walk.destinations[sink].webhook_server() else { return Ok(false) };
     server.respond_with(move |request| {

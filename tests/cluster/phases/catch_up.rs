@@ -3,6 +3,9 @@
 //! The test kills two of three brokers, writes a backlog, and exceeds the WAL budget so that the backlog is parked.
 //! It restarts the brokers, and kills the primary when part of the backlog is delivered. No event may be lost or reordered.
 //! The numeric arguments of the functions that wait for a condition are timeouts in seconds.
+//!
+//! The `Deployment` has the Patroni `cluster`, the `relays`, and a `destination` whose consumer records the deliveries.
+//! A background *writer* inserts numbered events throughout, and a *burst* makes it insert many in a row.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -94,9 +97,10 @@ pub fn run(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Resul
     deployment.cluster.members[old_primary]
         .set_extra_setting(Some((STANDBY_SLOTS_SETTING, &standby_slot)))?;
 
-    brokers.kill(2);
+    let brokers_down = 2;
+    brokers.kill(brokers_down);
     let backlog = park_backlog(deployment)?;
-    brokers.restart(2)?;
+    brokers.restart(brokers_down)?;
     // A consumer can stall in a broker outage, and would then miss the middle of the catch-up.
     let destination = &mut deployment.destination;
     if let Some(reread) = &destination.new_consumer {
@@ -112,7 +116,8 @@ pub fn run(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Resul
     expect_now("an unfinished catch-up at the promotion", backlog.is_partly_delivered(deployment));
 
     // The old primary returns as a standby, without the additional setting.
-    deployment.cluster.members[old_primary].write_config(None)?;
+    let extra_setting = None;
+    deployment.cluster.members[old_primary].write_config(extra_setting)?;
     deployment.cluster.members[old_primary].start()?;
     expect_within("the end of the catch-up", 300, || {
         let parked = deployment.cluster.sql("SELECT count(*) FROM pgoutbox.parked")?;

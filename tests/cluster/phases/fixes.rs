@@ -1,6 +1,8 @@
 //! Causes each problem for which `pgoutbox check` prints a Patroni fix, applies the fix, and expects it to work.
 //!
 //! The numeric arguments of the functions that wait for a condition are timeouts in seconds.
+//! A `Fix` wraps the text of a fix, and a `Load` writes events until it is dropped. The JSON arguments are additional
+//! settings for PostgreSQL or the relay. The Patroni cluster is named `shop`, its standby `n2`, and the slot `orders`.
 
 use std::path::Path;
 
@@ -52,8 +54,8 @@ fn with_failover_slots(binary: &Path) -> Result {
 
     set_parameter("synchronous_standby_names", "1 (*)")?;
     // This fix has an ellipsis in place of the standby's name, which the operator must fill in.
-    expect_fix_works(&relay, "`synchronous_standby_names`", |fix| {
-        apply(Fix(fix.0.replace('…', "n2")))
+    expect_fix_works(&relay, "`synchronous_standby_names`", |Fix(text)| {
+        apply(Fix(text.replace('…', "n2")))
     });
     let setting = "synchronized_standby_slots";
     expect_fix_works(&relay, setting, |fix| fix.apply_to_primary_config(&cluster, setting));
@@ -66,7 +68,8 @@ fn without_failover_slots(binary: &Path) -> Result {
     let mut relay = Relay::new("relay-fixes-oldest".to_owned(), binary, &cluster, json!({}))?;
     expect_fix_works(&relay, "`wal_level`", |fix| {
         fix.apply(&cluster)?;
-        if fix.0.contains("patronictl restart") {
+        let Fix(text) = &fix;
+        if text.contains("patronictl restart") {
             return Ok(());
         }
         // The fix only says "Then restart the server", without a command.

@@ -5,6 +5,9 @@
 //!
 //! A row is built from an event number, which is its payload, and a key number. `OutboxRow::aged` adds an age in seconds.
 //! `$k` in CQL expands to the test's keyspace.
+//!
+//! The `Fixture` has a keyspace with the outbox tables, a Kafka topic with a `reader`, and the settings of a relay between
+//! them. `Fixture::new` also runs `init` for the group, which `without_group` leaves to the test.
 
 use std::time::Duration;
 
@@ -189,8 +192,11 @@ async fn a_bucket_pool_in_a_custom_table_is_merged_by_offset() {
     assert_eq!((first.key.as_deref(), first.header("n")), (Some(&b"17"[..]), Some("1")));
 
     // Only the newest row is younger than 30 minutes.
-    let count =
-        async || fixture.keyspace.rows::<(i64,)>(r#"SELECT count(*) FROM $k."Events""#).await[0].0;
+    let count = async || {
+        let (row_count,) =
+            fixture.keyspace.rows::<(i64,)>(r#"SELECT count(*) FROM $k."Events""#).await[0];
+        row_count
+    };
     wait_until("the old rows to be deleted", async || {
         run_successfully(&settings, "clean --keep 30m");
         (count().await == 1).then_some(())

@@ -2,6 +2,9 @@
 //!
 //! Each *case* in `tests/parity` has a connector's settings, rows, the records that Debezium produced from them, and a
 //! list of the intended differences with their reasons.
+//!
+//! `Fixture::run_cases` writes the cases' rows, has the given function deliver them, and returns each case's `Outcome`:
+//! its records, and any failure. `Server::Oldest` is the oldest supported PostgreSQL version.
 
 mod record;
 mod case;
@@ -58,8 +61,8 @@ fn the_import_reports_every_difference() {
 async fn verify_finds_exactly_the_listed_differences() {
     let cases = Case::all();
     let fixture = Fixture::start(Server::Oldest).await;
-    let verify = async |fixture: &Fixture, prepared: &[_]| {
-        migration_check::check_reports(&cases, fixture, prepared).await
+    let verify = async |fixture: &Fixture, prepared_cases: &[_]| {
+        migration_check::check_reports(&cases, fixture, prepared_cases).await
     };
     let outcomes = fixture.run_cases(&cases, verify).await;
 

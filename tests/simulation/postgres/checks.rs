@@ -2,6 +2,9 @@
 //!
 //! `ensure!` takes the kind of violation, the condition that must hold, and a message. Row IDs ascend in insertion
 //! order, and the server lists each row as its ID and its `xmin`.
+//!
+//! The `World` is the whole simulation. Its `facts` are indexed by row ID, and `last_records` has the row that was delivered
+//! last for each table and key. A `Filtered` row is excluded by the publication's row filter, and is never delivered.
 
 use pgoutbox::internals::parked::{ParkedEvent, ParkedState};
 
@@ -92,6 +95,7 @@ impl World<'_> {
             }
         }
 
+        // `replaced_at` is set once the relay finds its slot replaced, which is right only if an action has disturbed the slot.
         ensure!(
             Duplicate,
             self.was_slot_disturbed || state.checkpoint.replaced_at.is_none(),

@@ -1,7 +1,7 @@
 //! Proves that the PostgreSQL simulation detects each sabotage of the progress tracking.
 //!
-//! Each test runs a list of actions that passes normally, and fails with the sabotage. A comment "Rule n" refers to the
-//! rules for stored state in `docs/internals/design.md`. The expected violations are:
+//! Each test runs a list of actions that passes normally, and fails with the sabotage. Its name states the rule that the
+//! sabotage breaks, and a comment gives that rule's number in `docs/internals/design.md`. The expected violations are:
 //!
 //! | Violation | Meaning |
 //! |---|---|
@@ -21,6 +21,10 @@
 //! - `Check` runs a round of the guard's queries, and `Query` a single one. `Survey` advances the surveys by a step.
 //! - `Read(n)` reads up to n messages or rows, `Flush` stores the position, and `Run` lets every component work.
 //! - `Wait` takes milliseconds. `Failover(n, has_slot)` promotes a standby that lacks n WAL records.
+//! - `Publish` adds a table to the publication, and creates `Tenant` first. `Unrelated` commits outside the outbox tables.
+//! - `RunSink` and `RunStore` answer the pending messages and jobs. `FailReceipts` fails the next write of receipts.
+//!
+//! The publication's row filter excludes a row of the kind `Filtered`, and `WithoutXid` has NULL in its `xid` column.
 
 use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
 

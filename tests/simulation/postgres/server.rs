@@ -239,7 +239,8 @@ impl Server {
         if has_changed {
             self.ddl_statements += 1;
             let xid = self.assign_xid();
-            let publisher = if after.published_by == before.published_by {
+            // `published_by` is the number of the DDL statement that added the table to the publication, if it is in it.
+            let publication_xid = if after.published_by == before.published_by {
                 before.publication_xid
             } else {
                 xid
@@ -248,11 +249,7 @@ impl Server {
                 xid,
                 Change::Ddl(
                     table,
-                    Definition {
-                        version: self.ddl_statements,
-                        publication_xid: publisher,
-                        ..after
-                    },
+                    Definition { version: self.ddl_statements, publication_xid, ..after },
                 ),
             );
             self.advance_xmax_past(xid);
@@ -365,6 +362,7 @@ impl Server {
         }
         self.wal.truncate(records);
         let end = self.wal_end();
+        // The relay may confirm just short of an aligned position, which `untagged` rounds back up.
         self.slot_positions.retain(|position| untagged(*position) <= end);
 
         self.data = Data::default();

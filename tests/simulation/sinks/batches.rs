@@ -12,6 +12,10 @@
 //! ```
 //!
 //! A parameter `nth` selects the partition of one of the eligible batches, modulo their number.
+//!
+//! `Client` is the simulated sink. Its `conditions` are the injected faults, and its `observations` go to the simulation's
+//! checks, where `Reached` counts a situation for coverage. `reset` replaces the producer, which loses everything in
+//! flight. The relay then sends it again, with `Pace::SlowStart` one event per lane until the first acknowledgement.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -39,6 +43,7 @@ const INFERRED_OFFSET: i64 = -1001;
 pub(super) struct Producer {
     /// Only the age of a record matters, so each producer's clock starts at 0.
     now_ms: i64,
+    /// The type parameter is the content of a held event, which the model does not need.
     pipelines: PartitionPipelines<()>,
     /// The batches that have no delivery report yet, oldest first.
     batches: Vec<RecordBatch>,

@@ -2,6 +2,8 @@
 //!
 //! The parent module compares the results to find routes that split the events of a key, and so lose their order. Names in
 //! conditions and templates are *resolved* first, so that a role and the column that has this role compare equal.
+//! A resolved name is `Fixed(text)` if every row has that value, and otherwise `Varying(name)`. The table's `OrderingKey`
+//! *determines* a name if all events of one key have the same value for it.
 
 use std::collections::BTreeMap;
 

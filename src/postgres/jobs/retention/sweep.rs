@@ -53,7 +53,7 @@ const TIMEOUT_SHRINK_FACTOR: u64 = 8;
 pub(super) struct Sweep {
     /// Selects the expired rows.
     scan: BlockScan,
-    /// The quoted name.
+    /// The table's name, quoted for SQL.
     table: String,
     is_expired: Condition,
     /// Selects the rows that every reader has processed, except those in `has_other_status`.

@@ -96,10 +96,11 @@ impl SurveyRequest {
         server_run: &ServerRun,
     ) -> Result<SurveyOutcome, Failure> {
         let progress = Progress::now(session).await?;
-        // The order does not matter, and the rows need no identity because they are not marked.
+        // The order does not matter. A row's identity serves only to mark it, which an inventory does not do.
+        let row_identity = None;
         let rows = format!(
             "{} WHERE {} LIMIT {}",
-            select_rows_sql(&self.table, "row_number() OVER ()", None),
+            select_rows_sql(&self.table, "row_number() OVER ()", row_identity),
             self.unprocessed_condition,
             INVENTORY_LIMITS.rows
         );

@@ -1,6 +1,9 @@
 //! Inserts batches of receipts into `pgoutbox.receipts`, one per row, and deletes expired ones.
 //!
 //! Unlike the relay's other writes, these are not fenced: a receipt is true even if its writer no longer owns the relay.
+//!
+//! A batch's `keys` identify its events, its `dispositions` are their distinct outcomes, and `details` has the packed data
+//! of each event. A `ReceiptSource` is the OID and name that a table had when its receipts were written.
 
 use std::time::Duration;
 

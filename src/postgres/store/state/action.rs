@@ -3,6 +3,9 @@
 //! The stored source says whether the relay currently reads the slot or the tables, which can differ from the configured mode.
 //! A backfill can start once it has a *target*: the measured range of rows that it will read. It sorts them by the table's
 //! *order column*, an identity or serial column.
+//!
+//! A pin's `Repair` is the kind of read that removes it: a poll, an automatic backfill, or a requested one. A table has a
+//! `fingerprint` only while the publication covers it, and `may_select` says whether the relay's role can read all its rows.
 
 use super::{BackfillTarget, Repair, Source, State};
 use crate::config::{Origin, PostgresConfig, SourceMode};

@@ -55,6 +55,7 @@ mod tests {
 
     #[test]
     fn only_an_unavailable_destination_is_retried_in_its_lane() {
+        // A fixable failure has the kind `Rejected` by default.
         assert!(is_persistent(&Failure::fixable("no route"), 1));
         assert!(is_persistent(&Failure::transient("silent").with_kind(FailureKind::TimedOut), 1));
         assert!(!is_persistent(&Failure::transient("nack"), MAX_ATTEMPTS - 1));

@@ -76,7 +76,8 @@ impl QueueId {
 
     /// Whether this is the queue that the event at `place` gets if it has no ordering key.
     pub fn is_keyless(self, place: Place) -> bool {
-        self == Self::new(self.sink, None, place)
+        let ordering_key = None;
+        self == Self::new(self.sink, ordering_key, place)
     }
 }
 

@@ -62,7 +62,8 @@ pub(super) const SLOT_RETAINED_WAL_BYTES: MetricDefinition = MetricDefinition {
     symptom: |readings, formatted_value| {
         let slot = readings.relay.stream_name();
         let headline = format!("the server retains {formatted_value} of WAL for {slot}");
-        Some(explain_retained_wal(readings, headline, None))
+        let remedy = None;
+        Some(explain_retained_wal(readings, headline, remedy))
     },
     relation: Relation::WAL_GROWTH,
 };
@@ -138,7 +139,8 @@ pub(super) const SLOT_CATALOG_XMIN_AGE: MetricDefinition = MetricDefinition {
         let headline = format!(
             "{slot} has held back vacuum of the system catalogs for {formatted_value} transactions"
         );
-        Some(explain_retained_wal(readings, headline, None))
+        let remedy = None;
+        Some(explain_retained_wal(readings, headline, remedy))
     },
     relation: Relation { effect: "the system catalogs bloat", ..Relation::WAL_GROWTH },
 };
@@ -245,6 +247,7 @@ pub(super) const MONITOR_UP: MetricDefinition = MetricDefinition {
         if readings.sample().is_some() {
             return None;
         }
+        // This is "the slot", or "the lease" for Cassandra.
         let source = readings.relay.lock_name();
         let failure = readings.monitor.lag.failure.clone();
         let headline = format!("{source} cannot be monitored");

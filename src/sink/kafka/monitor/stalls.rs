@@ -5,6 +5,9 @@
 //!
 //! Once per second, `monitor_shell` samples every topic with `observe_topic`, and passes the samples to `on_observed`.
 //! The cause of a stall is determined later, by `explain_stall`, when the topic's metadata has been fetched again.
+//!
+//! A topic's `tracker` knows how long its partitions have waited. The monitor's `health` judges the brokers, and holds any
+//! request to replace the producers, which is `Planned` if they have not failed. `ClientState` describes those producers.
 
 use std::collections::BTreeMap;
 

@@ -34,10 +34,11 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
+        let database_port = None;
         Self {
             aws: HttpMock::start(aws::respond).await,
             proxy: HttpMock::start(|_| (403, String::new())).await,
-            rds: MockRds::start(None).await,
+            rds: MockRds::start(database_port).await,
             home: TempDir::new().unwrap(),
         }
     }
@@ -259,11 +260,12 @@ async fn a_broken_profile_or_container_identity_does_not_fall_back_to_the_instan
         )
         .await;
     assert!(fixture.aws.take_requests().is_empty());
+    let (container_url_variable, _) = pod;
     let url = format!("{}/expired", fixture.aws.url);
     fixture
         .assert_check_fails(
             json!({}),
-            &[enable_instance_metadata, (pod.0, &url)],
+            &[enable_instance_metadata, (container_url_variable, &url)],
             "credentials have expired",
         )
         .await;

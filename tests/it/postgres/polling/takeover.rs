@@ -1,4 +1,7 @@
 //! Tests that only one instance of a relay polls at a time, and that a standby instance takes over if it stops or hangs.
+//!
+//! A `PolledOutbox` is an outbox that is set up for polling, with Kafka topics and a relay's settings. `Database::insert`
+//! commits an event from its aggregate type, aggregate ID and number.
 
 use super::PolledOutbox;
 use crate::support::{Reader, Relay, Server, deduplicated_texts};

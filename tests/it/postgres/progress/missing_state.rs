@@ -1,6 +1,9 @@
 //! Tests what a running relay reports when its stored state becomes inaccessible or is dropped, and that it recovers.
 //!
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//!
+//! `scenarios!` runs each test with a new `Fixture`: a private server with an empty outbox, on which `init` has not run.
+//! Events are identified by the number that `insert_event` gives them.
 
 use serde_json::Value;
 
@@ -41,6 +44,7 @@ async fn unreadable_state_is_critical_only_if_delivery_stops(fixture: Fixture) -
         })
         .await;
 
+    // Apply the reported fix, by running the statements that it has between backticks.
     fixture.run_sql(&code_spans(status["problems"][0]["fix"].as_str().unwrap()).join(";")).await;
     relay.wait_status("the recovery", |status| status["state_error"].is_null()).await;
     expect_first_deliveries(&relay, &[1, 2, 3]).await

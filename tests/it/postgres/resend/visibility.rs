@@ -2,6 +2,9 @@
 //!
 //! The slot delivers a commit that is still waiting for a synchronous standby, although queries cannot see its rows yet.
 //! A resend that read the table at that time would end the key on an older event.
+//!
+//! The relay prints its events, and `wait_printed(n)` returns them once there are `n`. `resend` runs `pgoutbox resend`,
+//! and `with_short_waits` shortens the relay's waits between retries.
 
 use serde_json::Value;
 

@@ -1,4 +1,7 @@
 //! Tests a relay that connects through PgBouncer in transaction mode: polling works, and replication is refused.
+//!
+//! A `Workload` writes events, and returns their *history* when it is stopped. `judge_topics` compares that with the
+//! records in Kafka. The argument `"a27"` is only a label in the names of the test's database and topics.
 
 use std::time::Duration;
 

@@ -3,6 +3,9 @@
 //! A `SinkDriver` takes the relay's place, and retries the events that the sink returns. A publish to such an exchange
 //! closes the sink's channel, which the driver counts in `resets`. Later attempts, which some assertions call trials,
 //! must not close that channel again.
+//!
+//! A `Rabbit` is a new virtual host. `create_layout` gives it the healthy exchange [`EXCHANGE`], and queues such as `order`
+//! and `payment`. `bind` takes an exchange, a queue and a binding key.
 
 use pgoutbox::internals::failure::FailureClass;
 use pgoutbox::internals::routing::RoutedEvent;

@@ -3,6 +3,10 @@
 //! Inserts into outbox tables and transactional logical messages become events, which are queued for the relay. Updates,
 //! deletes and truncations are ignored or halt the relay, as configured. A row of an unknown table that could be an outbox
 //! is never skipped without a catalog lookup.
+//!
+//! The reader's `progress` is its `StreamState`, which applies the tracker's permit, and `subscription` holds the session's
+//! settings and tables. Once `halted` is set, the session reads nothing more. An open transaction is `announced` once its
+//! `Begin` is queued for the relay, and its `ordinal` is the number of its next event.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,6 +62,7 @@ impl Reader {
                 }
             }
             Message::Logical(message) => self.on_logical_message(&message)?,
+            // Protocol 2 streams uncommitted transactions, but never in the middle of a committed one.
             Message::Streamed(_)
                 if self.transaction.is_some() || self.progress.protocol() == Protocol::V1 =>
             {
@@ -218,6 +223,7 @@ impl Reader {
                 is_renamed: stored_table.as_ref().is_some_and(|(_, stored_name)| {
                     source.table_config(&stored_name.schema, &stored_name.table).is_some()
                 }),
+                // The registry is the stored list of the relay's tables and of their name patterns.
                 is_known: stored_table.is_some()
                     || self.subscription.table_names.contains_key(&relation.id)
                     || state.is_some_and(|state| state.registry.matches(&name)),
@@ -308,6 +314,7 @@ impl Reader {
     /// That warning ends the stream, so that nothing after it is read or confirmed.
     pub(super) fn on_notice(&mut self, failure: Failure) -> Result<(), Failure> {
         warn!(%failure, "warning from PostgreSQL");
+        // Ask the tracker to check that the publication still covers the tables.
         self.progress.request_check(Urgency::Routine);
         if failure.error_code() == Some(publication::SKIPPED_PUBLICATION_WARNING) {
             Err(failure)

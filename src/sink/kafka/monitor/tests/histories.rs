@@ -2,6 +2,7 @@
 //!
 //! The simulated topic has two partitions, and `fixture.leaders` holds the broker ID of each one's leader. Whatever has
 //! happened, both must accept events once the cluster is healthy again, and nothing may remain reported as blocked.
+//! `fixture.send(partition)` offers one event, and returns whether the partition has accepted it.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};

@@ -1,5 +1,8 @@
 //! Tests how the resend of one key retries a failed row, and how it repeats *live* events: those that the relay has
 //! delivered normally during the resend. A row's *place* is its position in the key. Here, the row at index 0 has place 1.
+//!
+//! A `KeyReplay` is the resend of one key, and `on_read` gives its next row a state. In a *catch-up*, it asks the core
+//! for the live events that the core has *noted*.
 
 use std::time::Duration;
 
@@ -23,6 +26,7 @@ fn replay() -> KeyReplay {
 fn report(replay: &mut KeyReplay, index: usize, result: ResendResult) -> Option<FailedAttempt> {
     let pauses_key = !matches!(result, ResendResult::Acknowledged { .. });
     let outcome = ResendOutcome { result, destination: None, may_have_arrived: true, pauses_key };
+    // The rejection of an optional row would not make the key incomplete.
     let is_optional = false;
     replay.on_outcome(index, outcome, is_optional);
     replay.settle(&mut ResendProgress::default())
@@ -31,7 +35,8 @@ fn report(replay: &mut KeyReplay, index: usize, result: ResendResult) -> Option<
 /// Returns the places of the rows that the replay would send now, without any rate limit.
 fn selected_places(replay: &KeyReplay, now: Instant) -> Vec<i64> {
     let limits = ResendLimits { max_rate: None, window_events: 100 };
-    let mut budget = Pacing::new(None, limits, now).budget(now);
+    let job_rate_limit = None;
+    let mut budget = Pacing::new(job_rate_limit, limits, now).budget(now);
     replay.select_rows(&mut budget, now).iter().map(|row| row.place).collect()
 }
 
@@ -45,6 +50,7 @@ fn a_failed_key_drains_and_then_retries_one_row() {
     // The first row fails. Nothing is sent or retried until the second row has an outcome too.
     assert!(report(&mut replay, 0, ResendResult::Failed(attempt)).is_none());
     assert!(selected_places(&replay, now).is_empty());
+    // The second row is withheld: it is not sent, because the failure has paused its key.
     assert!(report(&mut replay, 1, ResendResult::Withheld).is_some());
 
     // Only the failed row is retried, and not before it is due.
