@@ -158,7 +158,8 @@ pub trait SinkClient: Debug + Send + Sync {
         false
     }
 
-    /// Tells the sink that a restart would repeat only the events that were read within the last `age`.
+    /// Tells the sink that a restart would repeat only the events that were read within the last `age`. The Kafka sink does
+    /// not count that period as a topic's idle time, because the topic may still get redeliveries.
     fn set_unconfirmed_age(&mut self, _age: Duration) {}
 
     /// Returns the topics whose partition count has changed recently, so that keys have moved.

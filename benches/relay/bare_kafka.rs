@@ -1,5 +1,5 @@
 //! Implements the child process `produce`, which generates events in memory and sends them to Kafka at a constant rate.
-//! It uses no database, and is the reference of the benchmarks `steady/…`.
+//! It uses no database, and is the baseline with which the benchmarks `steady/…` compare the relay.
 
 use std::thread;
 use std::time::{Duration, Instant};

@@ -37,6 +37,7 @@ async fn measure_live_and_resend_rates(keys: u32) -> [f64; 2] {
     Relay::init(&settings, &database.admin_url());
     let relay = Relay::streaming(&settings).await;
 
+    // `wait_for_metric` returns the time at which the counter has reached the given value.
     // This times the next `EVENTS` deliveries, from the first to the last.
     let rate_after = async |earlier_deliveries: u32| {
         let started_at =

@@ -71,6 +71,7 @@ struct Run {
     server_cpu_micros: f64,
 }
 
+/// Runs those of these benchmarks that are selected. `bench` has the servers, and the numbers of rows and runs.
 pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     if report.selects_any_in("shards/kafka") {
         measure_local_kafka(bench, report).await;

@@ -14,7 +14,8 @@ const CLOCK_TICKS_PER_SECOND: f64 = 100.0;
 pub(crate) fn cpu_seconds(pid: u32) -> Option<f64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The fields are counted from the end of the command name, which is in parentheses and can contain spaces.
-    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+    let (_, after_command) = stat.rsplit_once(')')?;
+    let fields: Vec<&str> = after_command.split_whitespace().collect();
     let user_ticks: u64 = fields.get(11)?.parse().ok()?;
     let system_ticks: u64 = fields.get(12)?.parse().ok()?;
     Some((user_ticks + system_ticks) as f64 / CLOCK_TICKS_PER_SECOND)

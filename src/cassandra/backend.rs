@@ -86,24 +86,31 @@ impl Backend for Cassandra {
         let start = Position::new(progress.position, 0);
         // The source must leave out skipped events and dead letters if it reads their rows again.
         let abandoned = store.abandoned();
-        let (resender, orders) = Resender::channel();
+        let (resender, resend_orders) = Resender::channel();
         let locks = self.locks.clone();
-        let holder =
-            SessionResources { connected, orders, lease, locks, starts, progress, abandoned };
-        let (source, batches) = CassandraSource::start(holder, context);
+        let resources = SessionResources {
+            connected,
+            orders: resend_orders,
+            lease,
+            locks,
+            starts,
+            progress,
+            abandoned,
+        };
+        let (source, batches) = CassandraSource::start(resources, context);
         let (store, stored_events) = store.start(start);
-        let store = Some(store);
-        let storage = Storage::Ready(stored_events);
         Ok(Opened::Stream(Box::new(Stream {
             source,
             batches,
             start,
-            store,
-            storage,
+            store: Some(store),
+            // This tells the core that it can park events, and which ones the store already has.
+            storage: Storage::Ready(stored_events),
             resender: Some(resender),
         })))
     }
 
+    /// Stores the final progress, and returns `failure`. It never reports a failure that must keep the relay halted.
     async fn close_failed_source(
         &mut self,
         _: &Config,
@@ -141,6 +148,7 @@ impl Cassandra {
             if self.expiry.is_free(&row) || row.owner == self.last_owner {
                 let mut lease = Lease::for_takeover(connected.own_state(), &row);
                 self.last_owner = lease.owner().map(str::to_owned);
+                // The field `lease` is how long the lease lasts.
                 let progress = Progress { lease: self.config.lease, ..row.progress };
                 match lease.save(&progress).await {
                     // Another instance took the lease first.
@@ -208,7 +216,8 @@ impl Cassandra {
                     topic = name,
                     "the partitions or buckets have changed; sweeping for rows that were missed"
                 );
-                topic.sweep_again(Cursor::start(0), topic.cursor);
+                let earliest_minute = 0;
+                topic.sweep_again(Cursor::start(earliest_minute), topic.cursor);
                 topic.layout.clone_from(&layout);
             }
         }

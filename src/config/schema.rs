@@ -58,7 +58,9 @@ mod tests {
 
     fn parse(schema: &str) -> Result<SchemaConfig, String> {
         let text = format!("source: {{postgres: {{url: x}}}}\nroutes:\n  - schema: {schema}\n");
-        let config = Config::parse(&text, None, &|_| None).map_err(|error| error.to_string())?;
+        let file = None;
+        let config =
+            Config::parse(&text, file, &|_env_name| None).map_err(|error| error.to_string())?;
         Ok(config.routes[0].schema.clone().unwrap())
     }
 

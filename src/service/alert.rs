@@ -44,6 +44,7 @@ impl Alerts {
     /// Spawns the tasks for the rules and receivers of `config` on the current runtime.
     ///
     /// After a reload, `previous` holds the alerts of the previous configuration. Those that are firing continue, or
+    /// `status` gives access to the relay's current status, its metrics and its journal.
     /// are resolved if their rule was removed.
     pub fn start(config: &Config, status: Status, previous: Option<&Self>) -> Self {
         let metrics = Arc::clone(&status.metrics);
@@ -209,7 +210,8 @@ mod tests {
     #[test]
     fn the_documentation_has_every_default_rule_and_its_runbook() {
         let text = "source: {postgres: {url: postgres://localhost/shop}}";
-        let config = Config::parse(text, None, &|_| None).unwrap();
+        let file = None;
+        let config = Config::parse(text, file, &|_env_name| None).unwrap();
         let page = include_str!("../../docs/alerts.md");
         for AlertStatus { name, metric, rule, severity, runbook_url, .. } in
             configured_rules(&config)

@@ -26,6 +26,7 @@ const QUEUE: &str = "orders";
 pub struct Rabbit {
     nodes: Vec<Server>,
     urls: Vec<String>,
+    /// The Erlang port mapper, through which the nodes find each other.
     _epmd: Server,
 }
 
@@ -70,6 +71,7 @@ impl Brokers for Rabbit {
         Ok(cluster)
     }
 
+    /// Starts a consumer that records the deliveries, and returns it with the relay's sink and route for the queue.
     fn destination(&self) -> Result<Destination> {
         let deliveries = Deliveries::default();
         let url = self.urls[2].clone();
@@ -83,6 +85,7 @@ impl Brokers for Rabbit {
         });
         let sink = json!({"rabbitmq": {"url": self.urls, "confirm_timeout": "5s"}});
         let route = json!({"exchange": "", "routing_key": QUEUE});
+        // There is no `new_consumer`, because a queue's messages cannot be read a second time.
         Ok(Destination { name: "rabbitmq", sink, route, deliveries, new_consumer: None, consumer })
     }
 

@@ -246,7 +246,8 @@ fn read_all() -> Vec<Source> {
 #[test]
 fn comments_and_literals_contain_no_paths() {
     let text = r##"/* a::b */ f::<'a>('"', '\'', "\" c::d //", r#"" e::f"#, g::h) // i::j"##;
-    let paths: Vec<_> = Source::new("low", text).paths().into_iter().map(|it| it.1).collect();
+    let paths: Vec<_> =
+        Source::new("low", text).paths().into_iter().map(|(_, path)| path).collect();
     // The turbofish counts as a path, which is harmless.
     assert_eq!(paths, ["f/<", "g/h"]);
 }

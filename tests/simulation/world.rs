@@ -30,7 +30,8 @@ use crate::sinks::{Conditions, Message, SharedClient};
 use crate::source::Wal;
 use crate::store::MemoryStore;
 
-/// The actions that the drain repeats until nothing is left to do. The wait, in milliseconds, is the longest backoff.
+/// The actions that the drain repeats until nothing is left to do. `Heal` ends all faults, and `Run` lets the source, the
+/// sinks and the store answer. The wait, in milliseconds, is the longest backoff.
 const DRAIN_ROUND: [Action; 7] = [
     Action::Heal,
     Action::Run,
@@ -47,6 +48,7 @@ const MAX_DRAIN_ROUNDS: usize = 500;
 pub struct World<'h> {
     pub config: Rc<Config>,
     pub now: Now,
+    /// The simulated source. Its `slot` is the confirmed position, and its `table_read` is an unfinished backfill.
     pub wal: Wal,
     pub store: MemoryStore,
     pub resend: StoredResend,
@@ -157,7 +159,8 @@ impl<'h> World<'h> {
         let sink_names = Broker::ALL.map(|broker| self.routing.sink_name(broker));
         for (name, client) in sink_names.into_iter().zip(&clients) {
             let sink: Sink = Box::new(client.clone());
-            let mailbox = client.0.lock().mailbox.clone();
+            let SharedClient(client_state) = client;
+            let mailbox = client_state.lock().mailbox.clone();
             let is_kafka = sink.lane_limit() == LaneLimit::SlowStart;
             dispatch.add_sink(
                 name.to_owned(),
@@ -176,19 +179,20 @@ impl<'h> World<'h> {
             true => schema.attach(&self.config).into(),
             false => Rc::clone(&self.config),
         };
-        let mut pipeline = Pipeline::new(&config, dispatch, metrics, journal, Vec::new());
+        let skip_event_ids = Vec::new();
+        let mut pipeline = Pipeline::new(&config, dispatch, metrics, journal, skip_event_ids);
 
         let mut start = self.wal.slot;
         loop {
             self.trace(("session", start));
-            // A resend can wait only for the invisible transactions that its own session has streamed, so all earlier ones become
-            // visible now.
+            // Queries cannot see a commit that waits for a synchronous standby. A resend waits for such commits only if its own
+            // session has streamed them, so all earlier ones become visible now.
             self.wal.reveal_commits();
             self.prepare_store();
             self.message_count_at_session_start = self.messages.len();
             // The new session will not learn the outcome of the messages that are still in flight.
-            for client in &clients {
-                client.0.lock().abandon_in_flight();
+            for SharedClient(client_state) in &clients {
+                client_state.lock().abandon_in_flight();
             }
 
             start = match Session::open(self, &mut pipeline, &clients, &mut schema, start).run()? {
@@ -196,6 +200,7 @@ impl<'h> World<'h> {
                 Exit::Reconnect(_) if self.wal.table_read.is_some() => self.wal.slot,
                 Exit::Reconnect(position) => position,
                 Exit::Reopen => {
+                    // The next session starts at the slot, so changed partition counts can take effect.
                     pipeline.dispatch.apply_new_lanes();
                     self.wal.slot
                 }

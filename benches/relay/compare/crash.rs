@@ -1,5 +1,8 @@
 //! Measures the time from a process's start to its first delivery, and the duplicates after `kill -9`, for each
 //! *contender*, a program in `make compare`. A [`Job`] names the table, slot and topic of one run.
+//!
+//! A scenario is given by its name and title, and a measurement by its name, column title and value. The contender
+//! `OldBuild` is the pgoutbox binary that `BENCH_OLD` names.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};

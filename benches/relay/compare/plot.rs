@@ -34,6 +34,7 @@ pub(super) fn svg(results: &Results) -> String {
         let total = |row: &Row| measurements.iter().filter_map(|it| row.median(it)).sum::<f64>();
         let groups =
             || results.scenarios().filter(|rows| rows[0].scenario_name.starts_with(prefix));
+        // The charts show pgoutbox with its defaults and with `large_transactions: stream`, and a tuned Debezium.
         let is_shown = |row: &&Row| {
             matches!(
                 row.contender,

@@ -1,5 +1,8 @@
 //! Measures CPU usage and the latency from commit to consumer at a constant rate, for each *contender*, a program in
 //! `make compare`. A [`Job`] names the table, slot and topics of one run.
+//!
+//! A `Link` is the delay that a proxy adds before the broker. The contender `PollingLoop` is a handwritten loop that
+//! selects, sends and marks rows, and `BareProducers` generates its events without a database.
 
 use std::time::{Duration, Instant};
 
@@ -176,9 +179,11 @@ pub(super) async fn create_live_job(
         Contender::PollingLoop => fixture.create_polled_table(&table).await,
         _ => sql.run(&create_table_sql(&table)).await,
     }
+    // The slot is named after the table.
     create_publication_and_slot(sql, &table, &table).await;
     let is_backlog = false;
-    let job = fixture.create_job(&table, &table, broker, is_backlog).await;
+    let base_slot = &table;
+    let job = fixture.create_job(&table, base_slot, broker, is_backlog).await;
     // The job has its own copy of the slot, so the original, which is named after the table, is no longer needed.
     drop_slot(&fixture.bench, &table).await;
     contender.prepare(fixture, &job);
@@ -243,6 +248,7 @@ async fn run(
     // The consumer needs a moment for the last records of the warm-up.
     tokio::time::sleep(Duration::from_millis(200)).await;
 
+    // The consumer reports latencies per phase, so a new phase excludes the warm-up.
     consumer.begin_phase();
     let meters = [contender.server_process_pattern(fixture), "kafka.Kafka".to_owned()]
         .map(CpuMeter::for_processes_matching);

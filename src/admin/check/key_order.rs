@@ -4,6 +4,9 @@
 //! The relay guarantees order only for the events of one key in one destination. The destination and the message key should
 //! therefore depend only on the ordering key, because any other value may differ between its events. This analysis uses
 //! the configuration and the tables' columns, and needs no events.
+//!
+//! A `TableRoute` is a route as it applies to one table. A placeholder of its templates is *varying* if its value may
+//! differ between the events of one key. Its *splitting column* is one outside the key on which it has a condition.
 
 mod key;
 mod route;
@@ -80,6 +83,7 @@ fn check_single_route(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Find
             show_template(topic)
         );
         let mut fix = format!("remove `${{{name}}}` from `topic`");
+        // This is the `order_by` setting that would add `name` to the key, provided that `name` is a column.
         if let Some(order_by) = key.order_by_with(name) {
             fix.push_str(&format!(
                 "; or, if it is constant for each key, add it to the ordering key: `{order_by}`"

@@ -2,7 +2,7 @@
 //!
 //! A *form* is a file format, such as JSON, YAML or a shell script, and the submodules read them. Forms nest: a Compose
 //! file can hold a script, which holds JSON. Each reader passes the texts that it finds back to
-//! [`Contents::read_embedded`]. Nothing is executed, and no other file is opened.
+//! [`FileContents::read_embedded`]. Nothing is executed, and no other file is opened.
 
 mod properties;
 mod flat;

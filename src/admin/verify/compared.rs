@@ -49,7 +49,7 @@ pub(super) enum Evidence {
     BeforeSetup,
     /// It has no receipt, and the table no longer shows whether its row existed then.
     MaybeBeforeSetup,
-    /// Its only receipt is that of a relay that printed it.
+    /// Its only receipt comes from a relay that printed it to standard output instead of sending it to Kafka.
     Printed,
     /// The configured cluster acknowledged it for its current topic.
     LostFromTopic,
@@ -86,10 +86,11 @@ pub(super) struct ComparedEvent {
     pub(super) last_offset: i64,
     /// The Kafka timestamp of the first record.
     pub(super) record_time_ms: i64,
+    /// The key under which the event's receipt is stored, if it has one.
     pub(super) receipt: ReceiptKey,
     /// The [`id_hash`] of its ID header, which identifies its record under any topic and key.
     pub(super) id_hash: u32,
-    /// The number that `EventGroups` has assigned to the event's combination of table and aggregate type.
+    /// A number that stands for the event's combination of table and aggregate type.
     pub(super) group: u32,
     pub(super) evidence: Evidence,
 }

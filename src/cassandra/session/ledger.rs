@@ -30,7 +30,7 @@ pub(super) struct Ledger {
     pub(super) has_unrecorded_late_rows: bool,
     /// The progress that was last written to Cassandra.
     pub(super) stored_progress: Progress,
-    /// When the last successful renewal of the lease began.
+    /// When the last successful renewal of the lease began. The lease makes this instance the owner of its shard.
     pub(super) lease_renewed_at: Instant,
     pub(super) read_failures: FailureStreak,
     pub(super) write_failures: FailureStreak,
@@ -88,6 +88,7 @@ impl Ledger {
 
     /// Removes the entries up to the `confirmed` position, and merges them into `settled`.
     pub(super) fn take_settled(&mut self, confirmed: Position, settled: &mut LedgerEntry) {
+        // A position consists of a page's number and an index within that page.
         let is_settled =
             |entry: &&LedgerEntry| Position::new(entry.progress.position, 0) <= confirmed;
         let count = self.entries.iter().take_while(is_settled).count();

@@ -2,6 +2,7 @@
 //!
 //! The *forecast* counts the events that are expected to be sent (`sendable`), and those omitted for each cause. Some
 //! sendable events are `uncertain`: their key has parked events for a webhook, so the relay may still omit them.
+//! A *redirect* sends the events to another topic or exchange than their routes select.
 
 use super::plan::{omissions, possible_omission};
 use crate::admin::resend::ResendForecast;

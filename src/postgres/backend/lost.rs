@@ -35,6 +35,7 @@ impl FailedSession {
         view: Option<&RelayView>,
     ) -> Option<(Identity, Position)> {
         if let Some(slot) = &source.slot {
+            // This is what the failed session last wrote to the stored state, if anything.
             let (epoch, stored_position) = self.source_state.written?;
             let checkpoint =
                 view.and_then(|view| view.stored.current_state()).map(|state| &state.checkpoint);

@@ -25,7 +25,8 @@ pub fn connection_string(bytes: &[u8]) {
 fn parse(text: &str) -> Option<Result<Settings, Failure>> {
     let pairs = conninfo::parse_pairs(text).unwrap_or_default();
     let names_file = pairs.iter().any(|(key, _)| key == "service");
-    (!names_file).then(|| Settings::parse_with_environment(text, None, &|_| None))
+    let separate_password = None;
+    (!names_file).then(|| Settings::parse_with_environment(text, separate_password, &|_| None))
 }
 
 /// Asserts that `settings` survive conversion to a URL and back, except for passwords, and that their timeout cannot overflow.
@@ -70,6 +71,7 @@ fn assert_password_is_hidden(text: &str) {
 /// Parses `bytes` as a password file and as a service file. Each value that is found must survive being written and parsed again.
 pub fn libpq_files(bytes: &[u8]) {
     let text = &*String::from_utf8_lossy(bytes);
+    // There is neither a separate password nor any environment variable.
     let settings =
         Settings::parse_with_environment("host=db user=relay dbname=shop", None, &|_| None);
     let settings = settings.expect("a connection string");

@@ -1,7 +1,7 @@
 //! Redacts PostgreSQL's errors, so that no row data reaches a log or a failure. Every server error passes through here.
 //!
 //! A message that may quote a row is replaced by the name of its error condition. The decision uses the SQLSTATE and the
-//! error's origin, because texts differ between versions and languages. A *frame* is a line of the error's `DEBEZIUM_CONTEXT_PREFIX` that
+//! error's origin, because texts differ between versions and languages. A *frame* is a line of the error's `CONTEXT` that
 //! names a running function. The parameter `doing` is the relay's own description of the operation that failed.
 
 use tokio_postgres::error::{DbError, Severity};
@@ -200,7 +200,7 @@ mod tests {
     use super::Disclosure::{Everything, MessageOnly, Nothing};
     use super::*;
 
-    // In these tests, `alice` stands for row data, which must not be shown.
+    // In these tests, `alice` stands for row data, which must not be shown. The argument `""` is an empty `doing`.
 
     const APPLICATION_TRIGGER_FRAME: &str = "PL/pgSQL function audit() line 3 at RAISE";
     const OWN_DO_BLOCK_FRAME: &str = "PL/pgSQL function inline_code_block line 9 at EXECUTE";

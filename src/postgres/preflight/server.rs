@@ -1,6 +1,7 @@
 //! Checks the server for the preflight: its version, whether it is a primary, and its replication settings.
 //!
-//! Versions are values of `server_version_num`.
+//! Versions are values of `server_version_num`. A finding's class says whether the problem passes by itself (`Transient`),
+//! needs an operator (`Fixable`), or makes retrying pointless (`Definite`).
 
 use super::Context;
 use crate::config::{Origin, PostgresConfig, SourceMode};
@@ -138,7 +139,8 @@ pub async fn check_replication_settings(
         if timeout != "0" {
             let message =
                 format!("a relay that is stopped for longer than {timeout} loses its slot");
-            let remedy = Remedy::set("idle_replication_slot_timeout", "0", "");
+            let note = "";
+            let remedy = Remedy::set("idle_replication_slot_timeout", "0", note);
             let subject = "`idle_replication_slot_timeout`";
             findings.push(Finding::warning(subject, message).remedy(remedy));
         }
@@ -234,6 +236,9 @@ mod tests {
     use crate::postgres::replication::walsender::standby_names;
     use crate::report::finding::Level;
 
+    const PRIMARY: bool = false;
+    const STANDBY: bool = true;
+
     #[track_caller]
     fn assert_suitability(
         version_number: i32,
@@ -251,24 +256,30 @@ mod tests {
 
     #[test]
     fn old_servers_are_refused_and_new_ones_are_not() {
-        assert_suitability(130_012, false, "logical", Level::Error, "too old");
-        assert_suitability(140_023, false, "logical", Level::Warning, "out of support");
-        assert_suitability(150_020, false, "logical", Level::Ok, "PostgreSQL x.y");
-        assert_suitability(180_006, false, "logical", Level::Ok, "PostgreSQL x.y");
-        assert_suitability(190_000, false, "logical", Level::Ok, "PostgreSQL x.y");
-        assert_suitability(200_000, false, "logical", Level::Warning, "newer");
+        assert_suitability(130_012, PRIMARY, "logical", Level::Error, "too old");
+        assert_suitability(140_023, PRIMARY, "logical", Level::Warning, "out of support");
+        assert_suitability(150_020, PRIMARY, "logical", Level::Ok, "PostgreSQL x.y");
+        assert_suitability(180_006, PRIMARY, "logical", Level::Ok, "PostgreSQL x.y");
+        assert_suitability(190_000, PRIMARY, "logical", Level::Ok, "PostgreSQL x.y");
+        assert_suitability(200_000, PRIMARY, "logical", Level::Warning, "newer");
     }
 
     #[test]
     fn a_standby_is_reported_before_any_other_problem() {
-        assert_suitability(150_020, true, "replica", Level::Error, "standby");
+        assert_suitability(150_020, STANDBY, "replica", Level::Error, "standby");
     }
 
     #[test]
     fn a_wal_level_without_logical_decoding_is_an_error() {
-        assert_suitability(180_006, false, "replica", Level::Error, "`wal_level` is `replica`");
-        assert_suitability(190_000, false, "replica", Level::Ok, "wal_level replica");
-        assert_suitability(190_000, false, "minimal", Level::Error, "the relay requires `replica`");
+        assert_suitability(180_006, PRIMARY, "replica", Level::Error, "`wal_level` is `replica`");
+        assert_suitability(190_000, PRIMARY, "replica", Level::Ok, "wal_level replica");
+        assert_suitability(
+            190_000,
+            PRIMARY,
+            "minimal",
+            Level::Error,
+            "the relay requires `replica`",
+        );
     }
 
     #[test]

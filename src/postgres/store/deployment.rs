@@ -3,8 +3,10 @@
 //! A *printing trial* is a trial that only prints events to standard output. It must never advance the position of a
 //! relay that delivers to a broker, because the broker would miss those events.
 //!
-//! `run --url` makes its choice before it starts, but a production relay of the same name can be
-//! set up later. So every session checks again, while it holds the lock on the relay's row.
+//! `run --url` decides before it starts whether it may use a stored position, but a production relay of the same name can
+//! be set up later. So every session checks again, while it holds the lock on the relay's row in `pgoutbox.relay`.
+//!
+//! The *registry* is the part of the stored state that records the relay's table names, table patterns and deployment.
 
 use tracing::warn;
 
@@ -87,6 +89,7 @@ pub async fn record_takeover(
         );
     }
     if own.kind == DeploymentKind::Trial {
+        // A trial must not turn another relay into a trial, because `drop --trial` would then remove that relay.
         own = own.after_takeover_from(&stored.deployment(session).await?);
     }
     state.registry_mut().deployment = Some(own);
@@ -99,6 +102,7 @@ pub async fn replaces_printing_trial(
     config: &Config<PostgresConfig>,
     stored: &StoredState,
 ) -> Result<bool, Failure> {
+    // The positions of a state that was restored from a dump mean nothing in this database.
     let is_from_dump = !stored.is_trusted;
     // After a downgrade, an earlier release runs without updating the state of the current format.
     let is_outdated_by_rollback = stored.current_state().is_none();

@@ -130,8 +130,9 @@ impl SkipNotice {
         source: &PostgresConfig,
         catalog: &Catalog,
     ) -> Option<Self> {
+        let every_row = "true";
         let rows: Vec<_> =
-            catalog.tables.values().map(|it| SkippedRows::existing(it, "true")).collect();
+            catalog.tables.values().map(|it| SkippedRows::existing(it, every_row)).collect();
         let reason =
             " unless the slot still holds them, because it is adopted without `--existing send`";
         Self::count(session, source, catalog, &rows, reason).await
@@ -172,6 +173,7 @@ impl<'a> SkippedRows<'a> {
 
     /// Selects the rows that remain to be sent in the state `before`, but are processed in the state `after`.
     pub fn between(table: &'a Table, before: &State, after: &State) -> Self {
+        // The rows that are visible in the stored snapshot are processed. An empty snapshot covers no row.
         let selector = match before.progress(table.oid).snapshot {
             _ if before.polled_status_column(table).is_some() => Selector::Resend,
             snapshot if snapshot.is_empty() => Selector::All,

@@ -32,6 +32,7 @@ async fn read_parked_events(
     request: &Parts,
     endpoint: &EndpointState,
 ) -> Result<Vec<ParkedRow>, RequestError> {
+    // This requires the HTTP token if one is configured, and otherwise checks the `Host` header.
     page::authorize(&request.headers, endpoint)?;
     let status = endpoint.status.borrow().clone();
 

@@ -63,6 +63,7 @@ const POSTGRES_ALERT_METRICS: &[(M, &str)] = &[
 pub(super) fn gauges(readings: &Readings) -> Result<Vec<GaugeVec>, Error> {
     let mut gauges =
         vec![alert_metric_gauges(COMMON_ALERT_METRICS, readings), relay_gauges(&readings.relay)];
+    // Only a Cassandra relay belongs to a consumer group.
     let is_postgres = readings.relay.group.is_none();
     if is_postgres {
         // Without a current sample, an empty report makes all of the monitor's values unknown.

@@ -1,4 +1,4 @@
-//! Tracks which destinations the monitor has reported as blocked, and what unblocks each.
+//! Tracks which destinations the Kafka sink's monitor has reported as blocked, and what unblocks each.
 //!
 //! Here, a *destination* is a topic or the whole sink. It is *blocked* from a `Report::Blocked`, which gives the relay the
 //! reason why it cannot be written to, until a `Report::Unblocked`. Blocking it twice yields two reports, which is harmless

@@ -3,6 +3,9 @@
 //! With the setting `create_topics`, the sink sends `CreateTopics` requests, and keeps the brokers from auto-creating a
 //! topic meanwhile. If another relay creates the topic first, that counts as a success. Without the setting, the sink
 //! triggers the brokers' auto-creation.
+//!
+//! `Shared` is the state that the sink's threads share, and `Admin` is its Kafka admin client. `ErrorContext` has the
+//! brokers and the identity that messages and suggested commands must name.
 
 use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -30,6 +33,7 @@ impl Shared {
                         if let Some(known) = self.topics().find(topic)
                             && is_new
                         {
+                            // If the sink had used this topic before, this records that it has lost its records.
                             known.lock().on_created();
                         }
                         Lookup::Pending

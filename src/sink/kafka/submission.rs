@@ -6,6 +6,9 @@
 //!
 //! librdkafka cannot limit the batches in flight per partition, and sends an event as soon as it has it. To get exactly one batch, the
 //! driver's thread pauses the partition, gives the client as much as fits into a batch, and resumes the partition.
+//!
+//! `Producers` is the sink's pool of producers. Its `deliveries` collects the results of their callbacks. Once that has
+//! recorded a failure, no producer may be given another event.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Defines chaos actions that upgrade from the earlier release in `CHAOS_OLD_BIN`, and roll back to it.
+//! Defines chaos actions that upgrade from the *old binary*, the earlier release in `CHAOS_OLD_BIN`, and roll back to it.
 //!
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
 //! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
@@ -20,8 +20,9 @@ impl Walk<'_> {
         self.runs_old_binary = use_old;
         self.log_detail(if use_old { "old binary" } else { "new binary" });
         for relay in self.live_relays() {
-            // Importing old state may start a backfill.
-            self.record_exposure(relay, None, Exposure::TableRead);
+            // A relay that converts the other release's stored state may start a backfill.
+            let all_tables = None;
+            self.record_exposure(relay, all_tables, Exposure::TableRead);
             if self.rng.random_bool(0.7) {
                 self.rolling_restart(relay)?;
             } else {
@@ -32,6 +33,7 @@ impl Walk<'_> {
     }
 }
 
+/// Deploys the current binary. Half of the time it then runs `init`, which is killed after a random time limit.
 pub fn upgrade(walk: &mut Walk, relay: usize) -> Result<bool> {
     let use_old = false;
     let upgraded = walk.deploy_binary(use_old)?;
@@ -49,6 +51,7 @@ pub fn downgrade(walk: &mut Walk, _: usize) -> Result<bool> {
         return Ok(false);
     }
     walk.run_settle_point()?;
+    // Commit a random batch of events just before the rollback.
     walk.write()?;
     let use_old = true;
     walk.deploy_binary(use_old)

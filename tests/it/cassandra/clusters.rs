@@ -2,6 +2,7 @@
 //!
 //! The relay is the consumer group `billing`. A *sweep* rereads a period later, to find rows that were inserted late.
 //! A row is built from an event number and a key number, and `$k` in CQL expands to the test's keyspace.
+//! `wait_while_progressing` repeats a probe until it returns `Ok`, and fails if its `Err` value stops changing.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -68,6 +69,7 @@ async fn one_of_three_replicas_is_killed_and_restarted_under_load() {
 
     // The writer spreads rows over seven keys, and remembers those that Cassandra has acknowledged.
     let mut written = HashSet::new();
+    // A soak run, the long variant of the tests, inserts more frequently.
     let mut ticks = tokio::time::interval(Duration::from_millis(small_unless_soak(50, 20)));
     let load = async {
         for n in 0..u32::MAX {
@@ -98,6 +100,7 @@ async fn one_of_three_replicas_is_killed_and_restarted_under_load() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_written_while_a_data_center_is_down_arrive_after_it_returns() {
+    // Each data center has one node, with the default configuration.
     let mut first = PrivateCassandra::start("").await;
     let second = first.start_peer(2, "dc2").await;
     let mut fixture = fixture_on_cluster(&first, 1, "'dc1': 1, 'dc2': 1").await;

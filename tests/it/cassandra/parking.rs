@@ -2,6 +2,7 @@
 //!
 //! A row is built from an event number, which is its payload, and a key number. The relay commits its offsets as the
 //! consumer group `billing`. `$k` in CQL expands to the test's keyspace.
+//! `wait_while_progressing` repeats a probe until it returns `Ok`, and fails if its `Err` value stops changing.
 
 use serde_json::json;
 

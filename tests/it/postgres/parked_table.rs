@@ -1,6 +1,6 @@
 //! Tests the store's functions for the table `pgoutbox.parked` directly, without a running relay.
 //!
-//! A *queue*, or *unit*, is the parked events of one ordering key. The *holder* is the relay that last raised the fencing
+//! A *queue* is the parked events of one ordering key. The *holder* is the relay that last raised the fencing
 //! epoch, and only it may write. The column `fate` has an event's state: parked, dead, skipped or halted. A *halted* row is
 //! only a copy of an event at which the relay has halted, and which the slot will deliver again.
 
@@ -122,7 +122,8 @@ impl Fixture {
 }
 
 async fn connect_as_admin(database: &Database) -> SqlSession {
-    let settings = postgres::Settings::parse(&database.admin_url(), None).unwrap();
+    let password = None;
+    let settings = postgres::Settings::parse(&database.admin_url(), password).unwrap();
     postgres::connect(&settings, "pgoutbox tests").await.unwrap()
 }
 
@@ -164,6 +165,7 @@ fn rejection_with_code(code: &str) -> Refusal {
         attempts: 3,
         first_failed_at: first_at,
         last_failed_at: last_at,
+        // The event is not waiting for a dead-letter destination.
         letter: None,
     }
 }
@@ -210,10 +212,10 @@ async fn a_key_is_read_in_order_and_in_pages(server: Server) {
     events[2].refusal = Some(rejection_with_code("29"));
     fixture.park(&events).await;
 
-    let units = parked::queues(&fixture.session, SLOT).await.unwrap();
-    let shown: Vec<_> = units.iter().map(|unit| (unit.first, unit.events)).collect();
+    let queues = parked::queues(&fixture.session, SLOT).await.unwrap();
+    let shown: Vec<_> = queues.iter().map(|queue| (queue.first, queue.events)).collect();
     assert_eq!(shown, [(place_at(7, 3), 4), (place_at(8, 2), 1)]);
-    let first = &units[0];
+    let first = &queues[0];
     assert_eq!(first.key, events[0].key);
     assert_eq!((&*first.id, &*first.destination), ("e-0/7:3", "refund"));
     let got = first.refusal.clone().unwrap();
@@ -221,8 +223,8 @@ async fn a_key_is_read_in_order_and_in_pages(server: Server) {
     assert_eq!(format!("{got:?}"), format!("{given:?}"));
     assert_eq!(got.failure.to_string(), "topic `refund`: not authorized (29)");
 
-    let first = units[0].first;
-    let other = units[1].first;
+    let first = queues[0].first;
+    let other = queues[1].first;
     let pages = fixture.load_pages(&[other, first], 3, usize::MAX).await;
     let read: Vec<_> = pages.iter().map(|(events, next)| (places(events), *next)).collect();
     assert_eq!(
@@ -248,8 +250,8 @@ async fn each_event_without_a_key_has_its_own_queue(server: Server) {
     let fixture = Fixture::new(server).await;
     let events = [7, 8].map(|commit| fixture.event(place_at(commit, 0), None));
     fixture.park(&events).await;
-    let units = parked::queues(&fixture.session, SLOT).await.unwrap();
-    assert_eq!(units.iter().map(|unit| unit.events).collect::<Vec<_>>(), [1, 1]);
+    let queues = parked::queues(&fixture.session, SLOT).await.unwrap();
+    assert_eq!(queues.iter().map(|queue| queue.events).collect::<Vec<_>>(), [1, 1]);
     let (page, next) = fixture.load_pages(&[place_at(7, 0)], 9, usize::MAX).await.remove(0);
     assert_eq!((places(&page), next), (vec![place_at(7, 0)], None));
 }

@@ -128,6 +128,7 @@ async fn a_failed_deletion_is_not_quoted(server: Server) {
          INSERT INTO outbox {OPEN_COLUMN_LIST}) {OPEN_VALUES_LIST})"
     ))
         .await;
+    // A first relay processes the row, so that the next relay's cleaner tries to delete it.
     let mut relay = Relay::streaming(&settings).await;
     assert!(Relay::command(&settings, "wait", &[]).status.success());
     relay.terminate().await;

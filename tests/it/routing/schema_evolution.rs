@@ -80,6 +80,7 @@ pub(super) async fn a_rolling_deployment_rejects_nothing(
     registry: &PrivateRegistry,
 ) {
     let topics = Topics::new(&kafka_brokers(), "rolling");
+    // As in all these tests, the topic has one partition, one replica and no special settings.
     topics.create("order", 1, 1, &[]).await;
     let old_id = registry.register("rolling", "AVRO", &avro_schema_with("fax").to_string()).await;
     let database = create_outbox_database(server).await;

@@ -2,6 +2,8 @@
 //! once and briefly, and is not flooded with retries.
 //!
 //! A destination is *degraded* if it hangs, is slow, throttles, or fails for some keys while its broker is up.
+//! `Action::Run` lets the source, the sinks and the store answer. `ensure!(Timeliness, …)` returns a violation of that
+//! check unless its condition holds. `world.facts` has what is known about each committed event, indexed by its ID.
 
 use std::time::Duration;
 
@@ -11,7 +13,7 @@ use super::Session;
 use crate::actions::{Action, Broker, Degradation, Key, Kind, NO_KEY, Setting, TOPIC_COUNT, Topic};
 use crate::checks::{Checked, ensure};
 use crate::coverage::Reached;
-use crate::sinks::RESPONSE_TIMEOUT;
+use crate::sinks::{RESPONSE_TIMEOUT, SharedClient};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The ordering key of the events that must not be delayed.
@@ -56,7 +58,8 @@ impl Session<'_, '_> {
     /// the first of those may have to wait for the sink's timeout.
     fn check_hanging_destination(&mut self, topic: Topic) -> Checked {
         let window = self.world.config.source.limits().window_events;
-        self.commit_events_for_keys(vec![NO_KEY; window + 8], topic);
+        let excess_events = 8;
+        self.commit_events_for_keys(vec![NO_KEY; window + excess_events], topic);
         for (topic_offset, max_delay) in
             [(1, RESPONSE_TIMEOUT + 10 * SECOND), (2, SECOND), (3, SECOND)]
         {
@@ -78,7 +81,8 @@ impl Session<'_, '_> {
             ensure!(Timeliness, is_treated_as_healthy, "a slow destination counts as failing");
         }
 
-        let requests = self.clients[Broker::of_topic(topic) as usize].0.lock().requests;
+        let SharedClient(client_state) = &self.clients[Broker::of_topic(topic) as usize];
+        let requests = client_state.lock().requests;
         // The relay's adaptive request limit may take up to 80 more requests to find the destination's rate.
         ensure!(
             Timeliness,

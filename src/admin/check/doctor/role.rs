@@ -164,7 +164,8 @@ mod tests {
         expires_in: Option<f64>,
         fixes: &[&str],
     ) {
-        let settings = Settings::parse("postgres://relay@db/shop", None).unwrap();
+        let password = None;
+        let settings = Settings::parse("postgres://relay@db/shop", password).unwrap();
         let has_schedule = false;
         let found =
             role_warnings(&settings, may_monitor, connection_limits, has_schedule, expires_in);
@@ -174,6 +175,7 @@ mod tests {
 
     #[test]
     fn each_limit_has_its_own_fix() {
+        // The arguments are whether the role may monitor, the two connection limits, and the password's remaining seconds.
         assert_fixes(true, [-1, -1], None, &[]);
         assert_fixes(true, [6, -1], Some(1e9), &[]);
         assert_fixes(false, [-1, -1], None, &["`GRANT pg_monitor TO \"relay\"`"]);
@@ -183,7 +185,8 @@ mod tests {
 
     #[test]
     fn an_expiring_password_is_reported_30_days_ahead() {
-        let settings = Settings::parse("postgres://relay@db/shop", None).unwrap();
+        let password = None;
+        let settings = Settings::parse("postgres://relay@db/shop", password).unwrap();
         let message = |seconds_left| {
             let may_monitor = true;
             let has_schedule = false;

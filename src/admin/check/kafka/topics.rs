@@ -2,6 +2,7 @@
 //!
 //! A *fault* is a setting or state that makes a topic reject or lose events. Each gets one finding, however many topics have
 //! it. The subject of every finding is the sink, and the fixes are shell commands with the cluster's address and user.
+//! The cluster's `error_context` holds that address and user, and builds the commands.
 
 use super::faults::{self, Fix, TopicFault};
 use crate::config::CreateTopics;

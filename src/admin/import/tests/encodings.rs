@@ -5,6 +5,7 @@ use crate::schema::{Framing, IdType};
 
 /// Imports a basic connector with these additional options, and loads the result with dummy environment variables.
 fn import(options: &[(&str, &str)]) -> (Imported, Config) {
+    // Neither text has a file path. Each variable is `a:1`, which is also a valid address, except for pgoutbox's own.
     let imported = import_text(&connector_json(options), None).unwrap();
     let config = Config::parse(&imported.yaml, None, &|name| {
         (!name.starts_with("PGOUTBOX")).then(|| "a:1".to_owned())
@@ -40,7 +41,8 @@ fn a_global_schema_id_within_the_key_causes_a_warning() {
             ("key.converter.apicurio.registry.url", "http://r/apis/registry/v2"),
             ("key.converter.apicurio.registry.headers.enabled", headers_enabled),
         ]);
-        assert_eq!(config.warnings(&[]).len(), expected_warnings);
+        let known_columns = [];
+        assert_eq!(config.warnings(&known_columns).len(), expected_warnings);
     }
 }
 
@@ -73,7 +75,8 @@ fn only_an_import_without_differences_or_assumed_converters_passes_strict() {
     ];
     let is_exact = |option_lists: &[&[(&str, &str)]]| {
         let (imported, _) = import(&option_lists.concat());
-        imported.summary.unaccepted(&[]).is_empty()
+        let accepted_differences = [];
+        imported.summary.unaccepted(&accepted_differences).is_empty()
     };
     assert!(is_exact(&[&exact]));
     assert!(is_exact(&[&exact, &regex_router]));

@@ -253,6 +253,7 @@ impl ParkedRecord {
     }
 
     /// Returns whether the filter selects this event. The caller must check the filter's table.
+    /// The filter's `to` names a sink or destination, and its `cause` is an error code.
     pub(super) fn is_selected(&self, filter: &ParkedFilter) -> bool {
         let ParkedFilter { ids, key, to, cause, table, all, held: _ } = filter;
         let code = self.refusal.as_ref().and_then(|refusal| refusal.code.as_ref());

@@ -26,6 +26,7 @@ pub(super) fn route_hashes(config: &Config<PostgresConfig>, table: &TableName) -
                     MatchConfig::Regex(regex) => add(regex.as_str()),
                 }
             }
+            // The target `Nowhere` is that of a route with `drop: true`, whose sink does not matter.
             if !matches!(route.target, TargetConfig::Nowhere)
                 && let Some((_, sink)) = config.sinks.get(route.sink)
             {

@@ -14,7 +14,8 @@ fn relay_status() -> RelayStatus {
     RelayStatus { slot: Some("mine".to_owned()), ..RelayStatus::default() }
 }
 
-/// Returns a sample in which the WAL ends `lag_bytes` past the slot. The slot may retain 100 MiB.
+/// Returns a sample in which the WAL ends `lag_bytes` past the slot. The slot may retain 100 MiB. The relay's role may
+/// see the sessions of other roles (`sees_others`), and list the WAL files (`lists_wal`).
 fn sample_with_lag(lag_bytes: u64) -> ServerSample {
     let start = Lsn::new(SLOT_LSN).to_string();
     let sample = json!({
@@ -81,6 +82,7 @@ fn unread_wal_is_measured_from_the_received_position() {
 #[test]
 fn wal_files_are_listed_only_when_their_age_or_size_is_needed() {
     let mut fixture = Fixture::new(None);
+    // `record_sample` returns a position only if it needs a listing of `pg_wal`.
     let mut requests_listing = |seconds, sample| {
         fixture.watcher.record_sample(Duration::from_secs(seconds), &sample).is_some()
     };

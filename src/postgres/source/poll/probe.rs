@@ -30,6 +30,7 @@ pub(super) async fn probe_for_rows(
         };
         let sql =
             format!("SELECT {}", chunk.iter().map(has_row_sql).collect::<Vec<_>>().join(", "));
+        // These limits prefer index scans, and wait only 20 ms for a table's lock.
         let limits = Limits::LOOKUP.with_lock(Duration::from_millis(20));
         match session.query_text_rows("checking for new rows", limits, &sql).await {
             Ok(rows) => {

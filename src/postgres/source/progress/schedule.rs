@@ -17,7 +17,7 @@ const ROUTINE_PAUSE: Duration = Duration::from_millis(300);
 /// The timing of the next check. The tracker resets it when a check begins or fails.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
-    /// When the last check completed. It is `None` while one is in progress or the driver is reconnecting.
+    /// When the last check completed. It is `None` while one is in progress, or while the tracker's SQL session reconnects.
     checked_at: Option<Instant>,
     /// When the first routine request since the reset arrived.
     routine_request: Option<Instant>,

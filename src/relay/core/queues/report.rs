@@ -3,6 +3,7 @@
 //! A *group* is the keys that wait for one destination for the same reason, and the status shows each as an *obstacle*. While a
 //! group fails, its retries are *probes*. Once it has recovered, a *catch-up* delivers its events. An event is *halting* if it
 //! stays in memory and holds back the confirmed position, as under `refused: halt`.
+//! A key is *deferred* if this session does not retry its stored events.
 
 use std::collections::BTreeMap;
 
@@ -65,6 +66,7 @@ impl Queues {
         for (id, counts) in self.count_by_group() {
             keys += counts.keys_with_stored_events;
             let Some(group) = self.groups.all.get(&id) else { continue };
+            // Events that fail validation may wait until their schema has been reloaded from the registry.
             // A wait for a schema refresh is too brief to report, unless it has stored events.
             if counts.stored_events == 0 && group.cause.is_schema_wait() {
                 unreported += counts.held_events;
@@ -352,6 +354,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    // `ParkedKey::after_outage` builds queues in which one key has parked events, and its destination has recovered.
     use crate::relay::core::queues::fixture::ParkedKey;
     use crate::relay::parked::ParkedTotals;
 
@@ -413,8 +416,9 @@ mod tests {
     #[test]
     fn dead_events_fill_the_table_though_nothing_waits() {
         let now = Instant::now();
-        let mut queues =
-            Queues::new(ParkedTotals { events: 10, bytes: 10_000 }, Default::default(), now);
+        let store_limits = ParkedTotals { events: 10, bytes: 10_000 };
+        let load_capacity = Default::default();
+        let mut queues = Queues::new(store_limits, load_capacity, now);
         let dead_events = 9;
         let bytes = 900;
         queues.store.set_usage(dead_events, bytes);

@@ -7,6 +7,8 @@
 //! - The *allowance* is how many bytes may be parked for unavailable destinations. It is `u64::MAX` except around an outage.
 //! - The *replay* is the start of a session, while the source redelivers events that are already stored.
 //! - A *catch-up* delivers parked events after their destination has recovered. Newer events may fill only part of the store then.
+//! - A *schema refresh* reloads a schema that an event does not match. The event briefly waits for it in memory.
+//! - A key is *deferred* if this session does not retry its stored events.
 
 use std::time::Duration;
 
@@ -233,6 +235,7 @@ impl Queues {
         flush: Flush,
         is_overdue: bool,
     ) -> Option<WriteMode> {
+        // This is the place from which the key's stored events will be read next, if it has any.
         let next_stored = self.keys.get(&id).and_then(BlockedKey::next_page);
         let earlier_events = match next_stored {
             Some(stored_place) => held.events.partition_point(|event| event.place < stored_place),
@@ -297,6 +300,7 @@ impl Queues {
 
             for event in held.events.drain(..moved) {
                 settled.push(event.number);
+                // If the store had a copy of the event, that row now is the event itself, and must not be deleted.
                 self.keep_stored_row(event.number);
                 self.count_stored(id, &event);
             }

@@ -52,11 +52,16 @@ fn render(status: &StatusSnapshot, before: Option<&StatusSnapshot>) -> String {
         problem.since = Timestamp::default();
     }
     let status = &StatusSnapshot { problems, ..status.clone() };
-    let lines: Vec<String> =
-        status_lines(status, before).iter().map(|line| line.render(false, usize::MAX)).collect();
+    let use_color = false;
+    let max_columns = usize::MAX;
+    let lines: Vec<String> = status_lines(status, before)
+        .iter()
+        .map(|line| line.render(use_color, max_columns))
+        .collect();
     lines.join("\n")
 }
 
+/// Returns a streaming relay with one connected sink, and a sample in which its slot is active and 2 KiB behind.
 fn healthy() -> (RelayStatus, SlotReport) {
     let relay = RelayStatus {
         state: State::Streaming,
@@ -333,6 +338,7 @@ fn held_and_parked_events_are_listed_by_cause() {
     };
     relay.parked = ParkedStatus {
         events: 43,
+        // This counts the dead letters in the store.
         settled: 0,
         bytes: 12_288,
         keys: 2,

@@ -1,6 +1,6 @@
 //! Tests the privileges and objects that `pgoutbox drop` leaves behind, and the statements that it prints to remove them.
 //!
-//! The relay's role has the name of the test's database.
+//! The relay's role has the name of the test's database. `init` and `run_drop_ok` take additional command-line arguments.
 
 use super::drop::run_drop_ok;
 use super::*;

@@ -1,6 +1,8 @@
 //! Tests the triggers of `init --notify`, which wake a polling relay when a row is inserted.
 //!
 //! The poll interval is one hour, so a regular poll cannot make these tests pass.
+//! A `PolledOutbox` has a database that is set up for polling, Kafka topics, and the relay's settings. An event is
+//! inserted with its aggregate type, its aggregate ID and a number that identifies it.
 
 use super::PolledOutbox;
 use crate::support::{Database, PrivatePooler, Reader, Relay, Server, Settings, wait_until};

@@ -62,8 +62,8 @@ async fn init_asks_on_a_terminal_whether_to_send_existing_rows(server: Server) {
                                     ADD COLUMN xid xid8 DEFAULT pg_current_xact_id()",
             )
             .await;
-        for n in 1..=2 {
-            database.insert("order", "a", n).await;
+        for event_number in 1..=2 {
+            database.insert("order", "a", event_number).await;
         }
 
         let settings = polling_settings(&database, &topics);
@@ -89,7 +89,8 @@ async fn init_asks_on_a_terminal_whether_to_send_existing_rows(server: Server) {
         assert!(output.contains("2 rows of public.outbox, written before this relay"), "{output}");
 
         let _relay = Relay::streaming(&settings).await;
-        database.insert("order", "a", 3).await;
+        let event_number = 3;
+        database.insert("order", "a", event_number).await;
         let mut reader = Reader::new(&topics);
         reader.read_count(expected_records);
         assert_eq!(reader.read_to_end().len(), expected_records, "{output}");

@@ -10,6 +10,7 @@ use super::fixture::{
 };
 use crate::support::{Relay, code_spans};
 
+// Each of these becomes a test. `expect_first_deliveries` checks the delivered events and their order, ignoring duplicates.
 scenarios!(
     a_poll_that_waits_for_a_rewrite_loses_nothing,
     marking_causes_no_serialization_failure_in_a_writer,
@@ -81,6 +82,7 @@ async fn a_sequence_that_hands_out_blocks_is_reported(mut fixture: Fixture) -> S
         let report = check_output(&fixture);
         let (_, rest) = report.split_once(cause).ok_or(report.clone())?;
         let (_, fix) = rest.split_once("fix:").ok_or(report.clone())?;
+        // Run the first statement that the fix has between backticks.
         fixture.run_sql(&code_spans(fix)[0]).await;
         expect_equal(&check_output(&fixture).contains("out of order"), &false)?;
     }

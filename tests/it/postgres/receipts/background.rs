@@ -2,6 +2,7 @@
 //!
 //! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the type `order`, drops
 //! `audit`, and parks `unrouted`. A processed row that lacks a required receipt is *unaccounted*.
+//! `assert_exit_and_output` takes a pgoutbox command, its expected exit code, and texts that it must print.
 
 use std::time::Duration;
 
@@ -29,7 +30,9 @@ const TABLES_WITH_RECEIPTS_QUERY: &str =
 
 /// The audit skips a partition whose size and statistics are unchanged, but must scan it before its receipts expire.
 async fn an_unchanged_partition_is_skipped_until_its_receipts_expire(server: Server) {
-    let mut outbox = Outbox::create_with_ddl(server, "", "PARTITION BY RANGE (id)").await;
+    let extra_columns = "";
+    let mut outbox =
+        Outbox::create_with_ddl(server, extra_columns, "PARTITION BY RANGE (id)").await;
     outbox.run_sql("CREATE TABLE low PARTITION OF outbox FOR VALUES FROM (0) TO (100); CREATE TABLE high PARTITION OF outbox DEFAULT").await;
     outbox.set_source_option("mode", "table");
     outbox.init().await;
@@ -60,7 +63,8 @@ async fn an_unchanged_partition_is_skipped_until_its_receipts_expire(server: Ser
 /// `audit_budget` limits how much the audit reads. The receipts of a table that is too large for it are kept, while
 /// those of the small tables expire.
 async fn a_scan_that_exceeds_the_budget_delays_only_its_own_expiry(server: Server) {
-    let mut outbox = Outbox::create_with_ddl(server, "", "WITH (fillfactor = 10)").await;
+    let extra_columns = "";
+    let mut outbox = Outbox::create_with_ddl(server, extra_columns, "WITH (fillfactor = 10)").await;
     outbox.run_sql(&format!("CREATE TABLE small (id bigserial, {COLUMNS_WITHOUT_ID}); CREATE TABLE timeless (LIKE small INCLUDING ALL); ALTER TABLE timeless DROP created_at")).await;
     // With the low fill factor, each row takes a block, which makes about 64 MB.
     outbox.run_sql("INSERT INTO outbox (id, payload) SELECT -n, repeat('x', 500) FROM generate_series(1, 8000) AS n").await;
@@ -133,12 +137,14 @@ async fn a_scan_notices_a_rewrite(server: Server) {
     outbox.insert(1, "order", "a").await;
 
     let text = json!({"source": {"postgres": {"url": outbox.database.admin_url(), "tables": ["public.outbox"]}}});
+    // The configuration has no file, and uses no environment variables.
     let config = Config::parse(&text.to_string(), None, &|_| None).unwrap();
     let config = config.for_postgres(config.source.postgres().unwrap());
     let session = postgres::connect(&postgres::Settings::from_config(&config).unwrap(), "test")
         .await
         .unwrap();
-    let (oid, table) = Catalog::read(&session, &config.source, Vec::new())
+    let additional_table_oids = Vec::new();
+    let (oid, table) = Catalog::read(&session, &config.source, additional_table_oids)
         .await
         .unwrap()
         .tables
@@ -155,7 +161,8 @@ async fn a_scan_notices_a_rewrite(server: Server) {
         [("VACUUM outbox", None), ("VACUUM FULL outbox", Some(REWRITTEN))]
     {
         let files = TableFile::all(&session, &table, oid).await.unwrap();
-        let mut scan = BlockScan::new(&table, files, Condition::all([]), limits);
+        let every_row = Condition::all([]);
+        let mut scan = BlockScan::new(&table, files, every_row, limits);
         outbox.run_sql(statement).await;
         let failure = scan.advance(&session).await.err();
         assert_eq!(

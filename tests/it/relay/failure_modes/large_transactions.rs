@@ -77,6 +77,7 @@ async fn a_huge_copy_is_not_confirmed_before_its_last_row(server: Server) {
     relay.wait_state("halted").await;
 
     let database = &fixture.database;
+    // The check is repeated while the relay sends five status updates to the server.
     database
         .check_during_status_updates(5, async |walsender| {
             assert_eq!(walsender.pid, walsender_pid);
@@ -134,6 +135,7 @@ impl Fixture {
         // The topic has 4 partitions and a replication factor of 1.
         topics.create("order", 4, 1, &[]).await;
         topics.create("payment", 1, 1, &[]).await;
+        // With `halting`, a rejected or unmatched event halts the relay instead of being parked.
         let settings = Settings::new(&database, &topics)
             .halting()
             .with("source.postgres.wal_sender_timeout", timeout);

@@ -1,8 +1,12 @@
 //! Tests the handover between an active instance and a standby instance that share one slot.
+//!
+//! The fixture has an outbox and a topic with one partition. `assert_state_and_readiness` takes the expected state, and
+//! the HTTP status of `/readyz`. A metric is selected by its name and labels, of which these have none.
 
 use super::{Fixture, assert_state_and_readiness, payloads, wait_metric};
 use crate::support::{Reader, Relay, Server, deduplicated_texts};
 
+// This registers the test in the quick suite, which `make test` runs.
 quick!(a_relay_in_standby_takes_over_from_one_that_stops);
 
 /// The second instance is ready but idle until the first one stops. The restarted first instance then becomes the standby.

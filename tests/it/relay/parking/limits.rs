@@ -1,4 +1,7 @@
 //! Tests a relay that cannot park further events. They wait in memory and then in the WAL, and the status names the cause.
+//!
+//! The fixture has a topic for each of the aggregate types `order` and `refund`. `write_events` takes an aggregate type,
+//! a key and the events' numbers, and commits them in one transaction.
 
 use serde_json::{Value, json};
 

@@ -19,6 +19,7 @@ const MAX_EVENT_SIZE_SETTING: &str = "source.postgres.max_event_size";
 const TABLES_SETTING: &str = "source.postgres.tables";
 /// A payload size above the fixture's initial `max_event_size` of 4 KiB, and below the raised one of 1 MiB.
 const OVERSIZED_BYTES: usize = 200_000;
+const NO_PADDING: usize = 0;
 
 /// An outbox and the settings of its relay. The sinks `old` and `new` both write to standard output.
 struct Outbox {
@@ -42,7 +43,7 @@ impl Outbox {
     async fn with_parked(server: Server) -> Self {
         let outbox = Self::new(server).await;
         outbox.write("a", 1, OVERSIZED_BYTES).await;
-        outbox.write("a", 2, 0).await;
+        outbox.write("a", 2, NO_PADDING).await;
         outbox.assert_parks_through(2).await;
         outbox
     }
@@ -62,7 +63,7 @@ impl Outbox {
 
     /// Runs the relay until it has delivered event 0 of another key. Events 1 to `last` must then be parked.
     async fn assert_parks_through(&self, last: u32) {
-        self.write("other", 0, 0).await;
+        self.write("other", 0, NO_PADDING).await;
         let mut relay = Relay::streaming(&self.settings).await;
         relay.wait_printed(1).await;
         let end = self.database.wal_end().await;
@@ -70,6 +71,7 @@ impl Outbox {
         list_parked(&self.settings, &[]);
         self.database.wait_confirmed(end).await;
         assert!(relay.terminate().await.success());
+        // The argument selects the state `parked`, as opposed to `skipped` or `dead`.
         assert_eq!(self.database.parked_numbers("parked").await, Vec::from_iter(1..=last));
     }
 
@@ -88,7 +90,7 @@ impl Outbox {
 
     /// Asserts that a new event 3 is parked behind events 1 and 2, and is delivered after them.
     async fn assert_new_event_keeps_order(&mut self) {
-        self.write("a", 3, 0).await;
+        self.write("a", 3, NO_PADDING).await;
         self.assert_parks_through(3).await;
         self.assert_delivers_through(3).await;
     }
@@ -110,7 +112,7 @@ async fn a_key_stays_in_order_after_its_sink_is_renamed(server: Server) {
     let mut outbox = Outbox::with_parked(server).await;
     outbox.set("sinks", json!({"new": {"stdout": {}}}));
     outbox.set("routes.0.sink", "new");
-    outbox.write("a", 3, 0).await;
+    outbox.write("a", 3, NO_PADDING).await;
     outbox.assert_parks_through(3).await;
     assert_eq!(list_parked(&outbox.settings, &["--to", "new"]).len(), 3);
     outbox.assert_delivers_through(3).await;
@@ -148,6 +150,7 @@ async fn a_missing_outbox_row_is_reported(server: Server) {
     outbox.database.sql().run("DELETE FROM outbox").await;
     outbox.set(MAX_EVENT_SIZE_SETTING, "1MiB");
     let mut relay = Relay::streaming(&outbox.settings).await;
+    // An obstacle is a group of events that wait for the same cause.
     let is_reported = |it: &Value| it["parked"]["obstacles"].to_string().contains("row is missing");
     relay.wait_status("the missing row", is_reported).await;
     assert!(relay.printed().is_empty());
@@ -163,9 +166,9 @@ async fn an_id_that_exists_in_several_tables_requires_the_table_option(server: S
     let Outbox { database, settings } = &outbox;
     Relay::init(settings, &database.admin_url());
     let mut relay = Relay::streaming(settings).await;
-    outbox.write("a", 1, 0).await;
+    outbox.write("a", 1, NO_PADDING).await;
     database.sql().run("INSERT INTO second SELECT * FROM outbox").await;
-    outbox.write("other", 0, 0).await;
+    outbox.write("other", 0, NO_PADDING).await;
     relay.wait_printed(1).await;
 
     let id = database.event_id(1).await;

@@ -1,4 +1,7 @@
 //! Tests that parked events survive restarts, takeovers and reloads, and are delivered before newer events of their key.
+//!
+//! By default, the fixture has a topic for each of the aggregate types `order` and `refund`. `write_events` takes an
+//! aggregate type, a key and the events' numbers, and commits them in one transaction.
 
 use serde_json::{Value, json};
 

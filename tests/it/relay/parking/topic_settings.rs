@@ -1,4 +1,6 @@
 //! Tests that when a topic setting makes Kafka reject an event, the relay names that setting and prints a fix that works.
+//!
+//! The fixture has an outbox, and a topic for the aggregate type `order`. Events are identified by their numbers.
 
 use serde_json::json;
 
@@ -17,7 +19,10 @@ async fn an_event_larger_than_a_segment_is_reported_with_segment_bytes(server: S
     let settings = [max_message_bytes, ("segment.bytes", "1048576")];
     fixture.topics.configure("order", &settings).await;
     let _relay = Relay::streaming(&fixture.settings).await;
-    fixture.write_padded_events("order", "a", 1..=1, 1_200_000).await;
+    let key = "a";
+    let event_numbers = 1..=1;
+    let padding_bytes = 1_200_000;
+    fixture.write_padded_events("order", key, event_numbers, padding_bytes).await;
     assert_fix_works(fixture, &[max_message_bytes], "`segment.bytes`").await;
 }
 

@@ -74,7 +74,7 @@ async fn avro_records_match_those_of_debezium() {
 async fn decode_values(registry: &PrivateRegistry, records: &[NormalizedRecord]) -> Value {
     let mut records = json!(records);
     for record in records.as_array_mut().unwrap() {
-        // A header is a pair of a name and a value.
+        // A header is a pair of a name and a value. `recorded_bytes` decodes a value from its JSON form, which is text or hex.
         let headers = record["headers"].as_array_mut().unwrap();
         let id_header =
             headers.iter_mut().find(|header| header[0] == "apicurio.value.globalId").unwrap();
@@ -93,7 +93,9 @@ async fn decode_values(registry: &PrivateRegistry, records: &[NormalizedRecord])
 /// Fetches a schema from the registry, and inlines every schema that it references, directly or indirectly.
 async fn fetch_schema(registry: &PrivateRegistry, global_id: u64) -> apache_avro::Schema {
     let get_body = async |path: String| {
-        http::get(registry.port(), &format!("/apis/registry/v2/{path}")).await.unwrap().1
+        let (_status, body) =
+            http::get(registry.port(), &format!("/apis/registry/v2/{path}")).await.unwrap();
+        body
     };
     let mut texts = Vec::new();
     let mut pending_ids = vec![global_id];

@@ -1,4 +1,8 @@
 //! Tests the alerts about the replication slot, the WAL that it retains, the publication and the PostgreSQL server.
+//!
+//! An `AlertWatcher` runs an Alertmanager, and waits for an alert with a given name and words in its annotations. A rule
+//! is a metric's name and the options that override its defaults. The relay's slot, publication and role all have the
+//! name of the test's database.
 
 use std::process::Stdio;
 
@@ -91,7 +95,8 @@ async fn a_server_that_cannot_be_reached_raises_an_alert(server: Server) {
     proxy.cut();
     watcher.wait_for_alert("PgoutboxMonitorDown", &["cannot be monitored"]).await;
     watcher.wait_for_alert("PgoutboxNoRelayActive", &["the database is unavailable: "]).await;
-    assert_eq!(relay.get("/livez").await.unwrap().0, 200);
+    let (liveness_code, _body) = relay.get("/livez").await.unwrap();
+    assert_eq!(liveness_code, 200);
     proxy.resume();
     watcher.wait_until_resolved("PgoutboxMonitorDown").await;
     watcher.wait_until_resolved("PgoutboxNoRelayActive").await;
@@ -103,6 +108,7 @@ async fn wal_retention_alerts_name_the_open_transaction(server: Server) {
         [("max_wal_size", "32MB"), ("min_wal_size", "32MB"), ("max_slot_wal_keep_size", "2GB")];
     let postgres = PrivatePostgres::start(server, &limits).await;
     let watcher = AlertWatcher::new().await;
+    // The second argument only becomes a part of the database's name.
     let database = Database::create_on(&postgres.cluster(), "a02").await;
     database.create_outbox().await;
     // The thresholds are so generous that about 100 MB of retained WAL, and almost any growth, cross them.
@@ -299,7 +305,9 @@ async fn an_alert_names_a_missing_standby_as_the_cause() {
     })
     .await;
 
-    database.insert("order", "1", 1).await;
+    let aggregate_id = "1";
+    let event_number = 1;
+    database.insert("order", aggregate_id, event_number).await;
     let words = [&*format!("walsender {pid}"), "standby", "synchronized_standby_slots = ''"];
     watcher.wait_for_alert("PgoutboxSlotLagSeconds", &words).await;
     assert!(relay.printed().is_empty(), "{:?}", relay.printed());

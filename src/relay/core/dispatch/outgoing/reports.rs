@@ -8,6 +8,11 @@
 //! | Reset | The client has lost or dropped everything in flight, so it is sent again |
 //!
 //! The results are collected in [`Outcomes`], which the core passes on to parking.
+//!
+//! A *slot* is room for one request, in a sink that limits its concurrent requests. A delivery is *in doubt* if the broker
+//! may or may not have it. An event's *origin* is the source, a retry by parking, or a resend. The dispatcher's `order`
+//! holds the deliveries in their lanes. A `Delivery` wraps an `Unsettled` event, which wraps a `RoutedEvent`, each in a
+//! field named `event`.
 
 use rand::rngs::SmallRng;
 use tokio::time::Instant;
@@ -125,6 +130,7 @@ impl SinkDispatcher {
                     self.blocked.remove(&destination);
                     let is_whole_sink = destination.is_none();
                     if is_whole_sink {
+                        // The sink is reachable again, so its events no longer have to be taken out for parking.
                         self.is_evicting = false;
                     }
                     outcomes

@@ -67,6 +67,7 @@ struct Backlog {
 
 struct LoadedEvent {
     key: u64,
+    /// Identifies the retry that has loaded the event.
     retry: RetryId,
     place: Place,
 }
@@ -82,6 +83,7 @@ impl CatchUp {
                 failure: Failure::transient("connection refused"),
                 event_id: key.to_string(),
                 since: Timestamp::from_micros(0),
+                // This is how long the event has been failing. It is `None` for an event that was never attempted.
                 age: (key < failed_keys).then_some(Duration::from_secs(60)),
             };
             let first = place(key, 0);
@@ -91,6 +93,7 @@ impl CatchUp {
         let now = Instant::now();
         let capacity = LoadCapacity::for_window(WINDOW_EVENTS, WINDOW_BYTES);
         let mut queues = Queues::new(ParkedTotals::default(), capacity, now);
+        // Build the queues from the stored events, none of which an operator has skipped.
         let is_skipped = |_: &HeldEvent| false;
         queues.reconcile((0..keys).map(stored_queue).collect(), is_skipped, now);
         Self { queues, now, row: Tuple::from_values([]) }

@@ -13,6 +13,7 @@ const PADDING_BYTES: usize = 10;
 async fn a_memory_alarm_blocks_the_relay_without_reconnects_or_duplicates(version: RabbitVersion) {
     let broker = PrivateRabbit::from_pool(version).await;
     let rabbit = Rabbit::create_on(broker.node(), "a24");
+    // The fixture has an initialized outbox whose events go through the sink `tasks` to the queue `order`.
     let fixture = Fixture::new(rabbit, version, QueueKind::Classic, |settings| {
         settings
             .with("source.postgres.wal_sender_timeout", "2s")
@@ -26,6 +27,7 @@ async fn a_memory_alarm_blocks_the_relay_without_reconnects_or_duplicates(versio
 
     tokio::task::block_in_place(|| broker.node().set_memory_alarm(true));
     fixture.write_padded_events(1..=100, PADDING_BYTES).await;
+    // Each call of `write_padded_events` commits one transaction, and this is the end of the first.
     let end = database.commit_end_lsns().await[0];
     relay.wait_state("blocked").await;
     let status = relay.status().await.unwrap();
@@ -34,7 +36,8 @@ async fn a_memory_alarm_blocks_the_relay_without_reconnects_or_duplicates(versio
         status["problems"][0]["fix"].as_str().unwrap().starts_with("clear the alarm"),
         "{status}"
     );
-    assert_eq!(relay.get("/readyz").await.unwrap().0, 503);
+    let (readiness_code, _body) = relay.get("/readyz").await.unwrap();
+    assert_eq!(readiness_code, 503);
     let blocked = relay.metric("pgoutbox_sink_blocked", &[r#"sink="tasks""#]).await;
     assert_eq!(blocked, Some(1.0));
 
