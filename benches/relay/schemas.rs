@@ -28,6 +28,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     let folder = tempfile::tempdir().unwrap();
     let collector = MockCollector::start().await;
     sql.run(&create_table_sql_with(TABLE, TRACE_COLUMN)).await;
+    // The publication and the slot are named after the table.
     create_publication_and_slot(sql, TABLE, TABLE).await;
     sql.run(&insert_rows_sql(TABLE, bench.rows, ROWS_PER_TRANSACTION, ORDER_PAYLOAD_SQL)).await;
     let workload = Workload {
@@ -35,6 +36,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
         table: TABLE.into(),
         publication: TABLE.into(),
         slot: TABLE.into(),
+        // The relay's runs need no end position.
         end_lsn: String::new(),
     };
 
@@ -62,6 +64,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     ];
     // This run only warms up the servers.
     drain::run_relay(bench, &workload, &plain, RowSource::Slot).await;
+    // If an older build is given for comparison, its plain delivery is another variant.
     if let Some(program) = old_build() {
         plain.program = program;
         variants.push(("old", plain));

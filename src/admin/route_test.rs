@@ -1,5 +1,5 @@
 //! Implements `pgoutbox config test`, which routes sample rows with the relay's own router, and compares each message with
-//! the test's `expect` section. It works offline. A `Sample` is one named value in the test file.
+//! the test's `expect` section. It works offline. A `SampleValue` is one named value in the test file.
 
 mod row;
 
@@ -82,6 +82,7 @@ pub fn run(config: &Config, file: &Path, test: &RouteTest) -> Result<TestResult,
             )
         }
         Routed::Dropped(_, route) => {
+            // A route's ID holds its index in `config.routes`, but this message counts from 1.
             let route_number = u32::from(route.0) + 1;
             ("dropped", format!("by route {route_number}"), BTreeMap::new())
         }
@@ -127,7 +128,8 @@ fn require_local_schemas(
     event: &RoutedEvent,
     test: &RouteTest,
 ) -> Result<(), ConfigError> {
-    let route = config.routes.get(usize::from(event.route.0));
+    let route_index = usize::from(event.route.0);
+    let route = config.routes.get(route_index);
     // `subjects` holds the schemas that were loaded from files.
     let needs_registry = route.is_some_and(|route| {
         route.avro.iter().any(|avro| avro.subjects.is_none())
@@ -151,7 +153,8 @@ fn unquoted(json: String) -> Bytes {
 /// Returns the parts of a message that are not null, by their names in `expect`.
 fn message_fields(config: &Config, event: &RoutedEvent) -> BTreeMap<String, Bytes> {
     let text = |text: &str| Some(Bytes::copy_from_slice(text.as_bytes()));
-    let sink = config.sinks.get(usize::from(event.sink.0));
+    let sink_index = usize::from(event.sink.0);
+    let sink = config.sinks.get(sink_index);
     let destination = match &event.destination {
         Destination::Topic(topic) => {
             // Depending on the sink, the field is named `topic`, `subject` or `path`.
@@ -207,7 +210,8 @@ mod tests {
     /// Tests [`ROW`] with one route. Returns the names of the fields that differ from `expect`, or the error message.
     fn differences(route: &str, expect: &str) -> Result<Vec<String>, String> {
         let text = format!("source: {{postgres: {{url: '${{env:URL}}'}}}}\nroutes: [{route}]");
-        let inspection = Inspection::from_text(&text, Path::new("a.yaml"), &|_| None);
+        let inspection =
+            Inspection::from_text(&text, Path::new("a.yaml"), /* env */ &|_| None);
         let result = routing_config(inspection).and_then(|config| {
             let tests = parse(&format!("tests:\n- {{name: a, row: {ROW},\n   expect: {expect}}}"))?;
             run(&config, Path::new(""), &tests[0])
@@ -238,7 +242,7 @@ mod tests {
             let source = "source: {postgres: {url: 'postgres://u@h/d', slot: s}}";
             let text =
                 format!("{source}\nsinks: {{s: {{{sink}}}}}\nroutes: [{{{key}: '{template}'}}]");
-            let config = Config::parse(&text, None, &|_| None).unwrap();
+            let config = Config::parse(&text, /* file */ None, /* env */ &|_| None).unwrap();
             let tests = format!(
                 "tests: [{{name: a, row: {ROW}, expect: {{{key}: {name}, topic: {name}}}}}]"
             );

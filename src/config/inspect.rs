@@ -76,7 +76,8 @@ impl Inspection {
         errors.retain(|error| unresolved.iter().all(|value| value.location != error.location));
         errors.sort_by_key(|it| it.location);
         errors.dedup_by(|a, b| a.location == b.location && a.message == b.message);
-        // A likely mistake in an invalid value becomes a part of its error. The other likely mistakes become warnings.
+        // The parser also notes values that are probably not what the user meant. Such a note becomes a part of the
+        // value's error if it has one, and otherwise a warning.
         let errors =
             errors.into_iter().map(|error| context.mistakes.append_correction(error)).collect();
         let likely_mistakes = context.mistakes.take_warnings();

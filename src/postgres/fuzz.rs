@@ -50,6 +50,7 @@ pub fn pgoutput(bytes: &[u8]) {
                 None
             }
             Ok(Message::Relation(relation)) => {
+                // The lenient form returns a shape even if the relation lacks the columns of an outbox.
                 let shape = Shape::resolve_lenient(&TableConfig::default(), relation.columns);
                 relations.insert(relation.id, Arc::new(shape));
                 None

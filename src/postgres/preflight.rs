@@ -117,6 +117,7 @@ impl Preflight {
             return Ok(());
         }
 
+        // `Table` is the polling mode, which needs no slot or publication.
         if mode == SourceMode::Table {
             polling::check(context, router, self).await?;
             self.check_payload_columns(context).await?;
@@ -137,7 +138,10 @@ impl Preflight {
     async fn check_payload_columns(&mut self, context: &Context<'_>) -> Result<(), Failure> {
         let catalog = match &self.view {
             Some(view) => &view.catalog,
-            None => &Catalog::read(context.session, &context.config.source, Vec::new()).await?,
+            None => {
+                let extra_table_oids = Vec::new();
+                &Catalog::read(context.session, &context.config.source, extra_table_oids).await?
+            }
         };
         self.findings.extend(large_object::check_payload_columns(catalog));
         Ok(())
@@ -160,7 +164,7 @@ impl Preflight {
             return Ok(());
         }
         self.lease_holder = lease::other_holder(session, &stored.row.slot).await?;
-        // A starting relay leaves it to its monitor to count the rows of the gaps.
+        // Only a validation, as by `pgoutbox check`, counts the rows of the gaps. A starting relay leaves that to its monitor.
         if purpose == PreflightPurpose::Validate {
             let gaps = state.gaps(session, &config.source, catalog, &settings.user).await;
             self.findings

@@ -111,7 +111,8 @@ impl RoutedEvent {
     /// Decodes the message's key or value from Avro into JSON, for display. `routes` are all configured routes. Returns `None`
     /// if the event's route does not encode that part in Avro, or if the part is null or cannot be decoded.
     pub fn avro_as_json(&self, routes: &[RouteConfig], part: RecordPart) -> Option<String> {
-        let config = routes.get(usize::from(self.route.0))?.avro(part)?;
+        let route_index = usize::from(self.route.0);
+        let config = routes.get(route_index)?.avro(part)?;
         let bytes = if part == RecordPart::Key { &self.key } else { &self.value };
 
         let [id_header_name, _encoding_header_name] = part.header_names(config.id_type);

@@ -51,6 +51,7 @@ pub async fn start(
         SinkConfig::Kafka(kafka) => {
             let mut kafka = kafka.clone();
             if sink.batches_adaptively() {
+                // Without a linger, the client would send the start of a batch while the relay still enqueues the rest.
                 let millis = config.client_linger().as_secs_f64() * 1000.0;
                 kafka.properties.insert("linger.ms".to_owned(), Secret::new(millis.to_string()));
             }

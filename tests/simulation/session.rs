@@ -51,15 +51,19 @@ pub enum Exit {
 }
 
 pub struct Session<'a, 'h> {
+    /// The simulated clock, database and brokers, which outlive the session, and what the checks know about them.
     pub world: &'a mut World<'h>,
     pub resender: Resender,
     core: Core<'a>,
     effects: Effects,
     /// The simulated sink clients, indexed by `Broker`.
     clients: &'a [SharedClient; 2],
+    /// The schema versions that this process has loaded from the simulated registry.
     schema: &'a mut LoadedSchema,
     window: Window,
+    /// This session's reader of the simulated WAL. Its `events` are the range of the IDs that it has read.
     stream: Stream,
+    /// The store jobs that wait to be executed, and the answers that wait for the core.
     store_worker: Worker,
     /// An upper bound on the events in the core that came from the store, a resend or the lookahead.
     extra_events: usize,
@@ -139,7 +143,7 @@ impl<'a, 'h> Session<'a, 'h> {
             Input::Batches(_) if self.core.is_looking_ahead() => MAX_BATCH,
             _ => 0,
         };
-        // The core keeps no event of a final batch.
+        // A final batch arrives after the session has ended, only to advance the position. The core keeps none of its events.
         let is_final = matches!(input, Input::FinalBatch(_));
         let before = self.effects.confirm;
 
@@ -173,6 +177,7 @@ impl<'a, 'h> Session<'a, 'h> {
     fn apply(&mut self, action: Action) -> Checked {
         let lost = || Failure::transient("connection lost");
         match action {
+            // An evolved event needs the schema's second version, which only a registry provides.
             Action::Insert(_, _, Kind::Evolved) if !self.world.has_setting(Setting::Registry) => {}
             Action::Insert(key, topic, kind) => self.world.wal.uncommitted.push((key, topic, kind)),
             Action::Commit => self.world.commit(),
@@ -383,10 +388,12 @@ impl<'a, 'h> Session<'a, 'h> {
 
     /// Ends the session as the core has decided, and confirms the final position if the source is still connected.
     fn finish(&mut self, end: &SessionEnd) -> Checked<Exit> {
-        let (settled, unrecorded) = self.core.resume_point();
+        let (settled, unrecorded_receipts) = self.core.resume_point();
         if matches!(end, SessionEnd::SourceLost(_)) {
-            self.world.coverage.record_if(Reached::CarriedReceipts, !unrecorded.is_empty());
-            self.world.store.record_receipts(&unrecorded);
+            self.world
+                .coverage
+                .record_if(Reached::CarriedReceipts, !unrecorded_receipts.is_empty());
+            self.world.store.record_receipts(&unrecorded_receipts);
             // The next session starts there, so this stream must justify the position.
             if self.is_owner() && settled != self.effects.confirm {
                 self.world.check_confirmation(&self.stream, self.effects.confirm, settled)?;

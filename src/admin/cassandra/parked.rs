@@ -15,6 +15,7 @@ pub struct ParkedEvents(ParkedIndex);
 impl ParkedEvents {
     /// Connects, and reads the parked events of the configured shard.
     pub async fn read(cassandra: &CassandraConfig) -> Result<Self, Failure> {
+        // The connection belongs to the configured consumer group, and `own_state` is this shard's part of its state.
         let connected = GroupConnection::open(cassandra).await?;
         Self::read_shard(&connected.own_state(), cassandra).await
     }
@@ -36,6 +37,7 @@ impl ParkedEvents {
         after: Option<Place>,
         limit: usize,
     ) -> Vec<ParkedEventSummary> {
+        // A record's `fate` is its `ParkedState`.
         let found = self.0.selected(filter).filter(|(place, record)| {
             after.is_none_or(|after| *place > after) && states.contains(&record.fate)
         });
@@ -57,6 +59,7 @@ impl ParkedEvents {
     /// Converts a stored record to its line in the command's output.
     fn to_line(&self, (place, record): (Place, &ParkedRecord)) -> ParkedEventSummary {
         let (schema, table) = self.0.table();
+        // These are the history of the event's failed deliveries, and the record of an operator's skip.
         let rejection = record.refusal();
         let skip = record.skip.as_ref();
         let rejection = rejection.as_ref();

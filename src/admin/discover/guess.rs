@@ -69,7 +69,7 @@ pub fn has_default_columns(table: &FoundOutbox, roles: &[Role]) -> bool {
 
 /// Keeps the tables that are most likely outboxes. These are the first of the following groups that is not empty:
 ///
-/// 1. The tables that have the standard columns under their default names.
+/// 1. The tables that have the standard columns (ID, aggregate type, aggregate ID and payload) under their default names.
 /// 2. The [mappable](is_mappable) tables. If there are any, the configuration's default table is kept too.
 /// 3. The tables with "outbox" in their name.
 pub(super) fn likeliest_outboxes(tables: Vec<FoundOutbox>) -> Vec<FoundOutbox> {
@@ -101,6 +101,7 @@ fn is_named_outbox(table: &FoundOutbox) -> bool {
     normalize(&table.name.table).contains("outbox")
 }
 
+/// Whether `table` has the columns of the framework's outbox, and also its name if the framework has a fixed one.
 fn is_table_of(framework: &Framework, table: &FoundOutbox) -> bool {
     let role_columns = framework.roles.iter().map(|(_, column)| column);
     let mut columns = framework.identifying_columns.iter().chain(role_columns);

@@ -24,6 +24,7 @@ pub async fn plan_trial(
     let mut config = default_config(url)?;
     let settings = Settings { may_be_pooled: true, ..Settings::from_config(&config)? };
     let session = connection::open_primary(&config, &settings, "pgoutbox drop").await?;
+    // If a trial has only printed its events, no consumer waits for those that it has not read.
     let mut trial = TrialDrop { url: settings.url(), only_prints: false };
 
     let Some(name) = slot else {
@@ -88,6 +89,7 @@ fn not_a_trial(name: &str, stored: &StoredState, deployment: &Deployment, url: &
     let mut fix = "to remove it, name its configuration file: `pgoutbox drop -c FILE`".to_owned();
     if deployment.kind == DeploymentKind::Unknown {
         let mut example = vec!["pgoutbox", "init", "--example", "--url", url, "--slot", name];
+        // `Source::Tables` means that the relay polls.
         if stored.source() == Source::Tables {
             example.push("--poll");
         }

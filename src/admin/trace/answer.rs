@@ -1,6 +1,7 @@
 //! Builds the result of `pgoutbox trace` for one event: its state, a one-sentence summary and the operator's next step.
 //!
 //! The parent module gathers the facts, and then calls the method of [`TracedEvent`] for the state that it has found.
+//! Constants such as `AUDIT` and `WAIT` are displayed as the command lines of those `pgoutbox` commands.
 
 use serde::Serialize;
 
@@ -81,6 +82,7 @@ impl TracedEvent {
         Self { id: id.to_owned(), table: table.map(str::to_owned), ..Self::default() }
     }
 
+    /// Describes an event in a schedule table. After an error, its move to the outbox is retried unless the row `has_failed`.
     pub(super) fn scheduled(table: &ScheduleTable, row: ScheduledRow) -> Self {
         let ScheduledRow { id, deliver_at, error, has_failed } = row;
         let description = match (&error, has_failed) {

@@ -87,6 +87,7 @@ impl Consumers {
             let default_start = (group.name == config.group).then(TopicStart::default);
             let Some(start) = group.topics.get(topic).cloned().or(default_start) else { continue };
             for (index, state) in (0..).zip(registry.relay_states(&group)) {
+                // A relay stores its progress in the row of its lease.
                 let progress =
                     LeaseRow::read(&state).await?.map(|row| row.progress).unwrap_or_default();
                 let resend = ResendRequest::read_unfinished(&state, &progress).await?;
@@ -124,7 +125,7 @@ impl Consumers {
         Ok(Self { topic: topic.to_owned(), relays, external_groups: others, locks })
     }
 
-    /// Counts the rows that each consumer still needs.
+    /// Counts the rows of `chunk`, which all belong to one minute, that each consumer still needs.
     pub(super) async fn count_needed_rows(&mut self, chunk: &Chunk) -> Result<(), Failure> {
         let count = |is_needed: &dyn Fn(RowId) -> bool| {
             chunk.rows.iter().filter(|row| is_needed(row.id)).count() as u64

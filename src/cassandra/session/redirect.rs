@@ -1,7 +1,8 @@
 //! Delivers the pages of a Cassandra resend whose operator has chosen another destination, such as with `--to-topic`.
 //!
 //! The events go to the core as resend orders. They bypass the source's stream, where a rejected event would be parked and
-//! hold back the live events of its key. This module therefore retries them itself, in order per key.
+//! hold back the live events of its key. This module therefore retries them itself, in order per key. An event is
+//! *withheld* if it must be submitted again without having failed, as behind a failed event of its key.
 //!
 //! Keys are the hashes of ordering keys. A key has *begun* once one of its events is acknowledged. It is *omitted* if its
 //! remaining events are not sent. `ResendProgress::stopped` counts the keys that this leaves incomplete.
@@ -171,11 +172,9 @@ impl Redirect {
                 is_omitted: pending.key.is_some_and(|key| keys.omitted.contains_key(&key)),
             }
         });
-        let asked_at = request.asked_at.to_string();
-        let to = request.extension.to.clone();
         let order = ResendPage {
-            requested_at: asked_at,
-            redirect_to: to,
+            requested_at: request.asked_at.to_string(),
+            redirect_to: request.extension.to.clone(),
             events: events.collect(),
             // The core need not watch the live events of these keys any longer.
             finished: ordering_keys,

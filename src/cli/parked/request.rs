@@ -81,6 +81,7 @@ impl RelayClient {
                 Ok(answer) => {
                     sum.events += answer.events;
                     sum.keys += answer.keys;
+                    // These count the skipped events that a broker may have stored, and the located events that a rejection holds up.
                     sum.in_doubt += answer.in_doubt;
                     sum.waiting += answer.waiting;
                 }

@@ -69,6 +69,7 @@ pub(super) async fn follow_progress<F: Future<Output = Result<(), Failure>>>(
             screen.show(&lines).map_err(output_failure)?;
         }
 
+        // `stopped` counts the keys whose resend ended before their newest event.
         let incomplete_keys = job.progress.stopped;
         if is_over && incomplete_keys > 0 {
             let keys = counted(incomplete_keys, "key");

@@ -142,7 +142,7 @@ alerts:
   alertmanager: [{url: "http://am:9093", username: me, password: hush}, "http://me:hush@am:9093"]
   webhook: {url: "https://hooks.example.com/hush?key=hush", bearer_token: hush}
 "#;
-    let shown = Config::parse(text, None, &env).unwrap().redacted_yaml;
+    let shown = Config::parse(text, /* file */ None, &env).unwrap().redacted_yaml;
     assert!(!shown.contains("hush"), "{shown}");
     let hidden = shown.lines().filter(|line| line.contains("***") || line.contains("${env:"));
     insta::assert_snapshot!(hidden.map(str::trim).collect::<Vec<_>>().join("\n"), @r#"
@@ -176,7 +176,8 @@ fn passwords_in_other_drivers_connection_strings_are_hidden() {
         "postgresql+psycopg://relay:hush@db/shop",
     ] {
         let text = format!("source: {{postgres: {{url: '{url}'}}}}");
-        let shown = crate::config::Config::parse(&text, None, &|_| None).unwrap().redacted_yaml;
+        let shown =
+            Config::parse(&text, /* file */ None, /* env */ &|_| None).unwrap().redacted_yaml;
         assert!(!shown.contains("hush"), "{shown}");
     }
 }

@@ -1,5 +1,5 @@
-//! Opens a session that streams from the replication slot. The backend does this for `Action::Stream`, and for
-//! `Action::Drain`, which streams what the slot still retains before the relay switches to polling.
+//! Opens a session that streams from the replication slot. The backend does this for `SessionAction::Stream`, and for
+//! `SessionAction::Drain`, which streams what the slot still retains before the relay switches to polling.
 //!
 //! The slot is acquired first. Only then does the session take over the stored state by raising its *epoch*, the number that
 //! fences off earlier sessions. With a temporary slot or the oldest state format (`V0`), there is no state to take over, and
@@ -49,6 +49,7 @@ impl Postgres {
 
         // If an earlier session failed at a row that the server cannot send, this one would too. It is worth starting only if
         // `pgoutbox recover` has since permitted replacing the slot at that position.
+        // `setback` is the last session whose failure was not transient, and `report.view` is the relay's stored state.
         let replace_before = report.view.as_ref().map(|view| view.state.checkpoint.replace_before);
         if let Some(setback) = &self.setback
             && setback.is_retry_futile(report.slot.as_ref())
@@ -191,6 +192,7 @@ impl Postgres {
         }
 
         let holder = owned_state.as_ref().map(|(owner, ..)| owner.holder.clone());
+        // `storage` tells the core whether it can park events, and `store` is the worker that runs its jobs.
         let (storage, store, resender) = match &owned_state {
             Some((owner, ..)) => {
                 self.open_store(config, &session, owner, confirmed.lsn(), session_start).await?

@@ -2,6 +2,7 @@
 //!
 //! Every request has a client-side deadline, after which the connection is closed. The parameter `doing` describes the
 //! operation, such as "reading the timeline", and begins the message of a failure. Failures are classified by SQLSTATE.
+//! [`Limits`] override a statement's timeouts and planner settings, and `Limits::INHERITED` overrides nothing.
 //!
 //! Statements are unnamed unless the caller prepares them, because a pooler may run each transaction on another server session.
 //! That one would not know the name, or would know it for another client's statement. This also saves two of three round trips.
@@ -149,6 +150,7 @@ impl SqlSession {
     /// Makes the session on `server` end once another server of `cluster` is found to be the primary.
     pub(super) fn close_on_failover(mut self, cluster: &Settings, server: &Settings) -> Self {
         if cluster.follows_primary() {
+            // The history of logins is shared, so it reveals when another connection finds the primary elsewhere.
             let history = cluster.history.clone();
             let closed = self.closed.clone();
             let address = (server.host.clone(), server.port);
@@ -369,7 +371,7 @@ impl SqlSession {
             .await_response_within(doing, &sql, deadline, self.client.simple_query(&sql))
             .await?;
         let as_row = |message| match message {
-            SimpleQueryMessage::Row(as_row) => Some(as_row),
+            SimpleQueryMessage::Row(row) => Some(row),
             _ => None,
         };
         Ok(answer.into_iter().filter_map(as_row).collect())

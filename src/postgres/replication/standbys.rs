@@ -126,6 +126,7 @@ async fn check_slot_copy(
     }
 
     if drop_stale && found.copy == SlotCopy::Stale && found.synchronizes {
+        // The SQL condition keeps the slot if the standby has been promoted since it was checked.
         match slot::drop_slot(&session, name, "pg_is_in_recovery()").await {
             Ok(()) => {
                 info!(slot = name, %server, "dropped the former primary's slot, which blocked synchronization");

@@ -10,6 +10,8 @@
 //!
 //! In this module, a row's *place* is the integer sort key that the caller's query assigns to it. The rows with the
 //! lowest place are always returned, however large they are, so that the reader makes progress.
+//!
+//! A *server run* lasts from a server's start to its stop or crash, so a changed one reveals a restart or a failover.
 
 use std::sync::Arc;
 

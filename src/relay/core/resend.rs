@@ -6,6 +6,9 @@
 //!
 //! Each resent event has a *ticket*, the number under which its outcome is reported. A failure *pauses* its key: the
 //! key's later resent events are withheld until the resender resumes it. [`super::resending`] holds all this state.
+//!
+//! `cx` is the core's shared state, in which `resending.reporter` sends the outcomes to the resender. The [`Parker`] manages
+//! held and parked events. Its `release_live` resumes the delivery of the live events that a watch has held back.
 
 use super::context::Context;
 use super::parking::Parker;
@@ -105,7 +108,11 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
                 }
                 None => {
                     let reason = "an event cannot be redirected between an exchange and a topic, subject or path";
-                    (ResendRejection::Discarded, Failure::definite(reason), None)
+                    (
+                        ResendRejection::Discarded,
+                        Failure::definite(reason),
+                        /* destination */ None,
+                    )
                 }
             }
         }
@@ -128,6 +135,7 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
                 .as_ref()
                 .is_some_and(|verdict| verdict.request_refresh(parker.opened_at)) =>
         {
+            // `healthy_at` is when the destination was last known to work, which does not apply here.
             let attempt =
                 FailedAttempt { failure: event.reason, healthy_at: None, is_blocked: false };
             let result = ResendResult::Failed(attempt);

@@ -467,7 +467,7 @@ mod tests {
     fn status_shows_positions_and_times_as_text() {
         let status = RelayStatus {
             state: halted("event `1` is too large", Some("parked skip --id 1")),
-            confirmed: Position::new(0x16_B374_D848, 0),
+            confirmed: Position::new(0x16_B374_D848, /* sequence */ 0),
             started_at: Timestamp::from_micros(1_767_323_045_000_000),
             ..RelayStatus::default()
         };

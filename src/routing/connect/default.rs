@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn only_a_leading_function_call_gives_the_zero_value() {
-        let number = ConnectType::Integer(64);
+        let number = ConnectType::Integer(/* bits */ 64);
         let text = ConnectType::String;
         for (expression, kind, expected) in [
             ("txid_current()", &number, Some("0")),
@@ -77,6 +77,7 @@ mod tests {
             ("(gen_random_uuid())::text", &text, Some("")),
             ("('a'::text || md5('b'::text))", &text, Some("a")),
         ] {
+            // Like the real caller, discard a result that does not parse as the type.
             let found =
                 from_expression(expression, kind).filter(|it| Datum::parse(kind, it).is_some());
             assert_eq!(found.as_deref(), expected, "{expression}");

@@ -3,6 +3,8 @@
 //! Plain JSON does not say which branch of a union a value belongs to, so the encoder infers the branch from the
 //! value's outer levels. A payload can also *name* the branch as Avro's JSON encoding does: `{"long": 1}`.
 //! The encoder never backtracks, so its time is at most proportional to the payload's depth × size.
+//!
+//! A *member* is a name and its value in a JSON object. A `Violation` says where and why the JSON does not fit the schema.
 
 use serde_json::value::RawValue;
 use smallvec::SmallVec;
@@ -313,7 +315,8 @@ impl<'s> Encoder<'s> {
         members: &'m Members<'_>,
     ) -> Option<&'m str> {
         let Members(entries) = members;
-        let required = entries.iter().filter(|(_, json)| !self.skips_member(None, json));
+        let required =
+            entries.iter().filter(|(_, json)| !self.skips_member(/* field_type */ None, json));
         let mut names = required.map(|(name, _)| &**name);
         names.find(|name| fields.iter().all(|field| field.name != *name))
     }

@@ -1,6 +1,7 @@
 //! Builds a JSON Schema validator from a root schema and the documents that are listed as its references.
 //!
 //! A `$ref` resolves only to one of these documents. No other URL or file is ever read.
+//! `MeteredJson` is the JSON representation through which the work of a validation is counted and limited.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -73,7 +74,7 @@ pub(super) fn compile(
     texts: &SchemaTexts,
     checks_formats: bool,
 ) -> Result<(Validator<MeteredJson>, bool), String> {
-    // Unlike an Avro schema, the text is parsed unchanged.
+    // `parse_all` takes a function that preprocesses each text, which only Avro schemas need.
     let parsed = texts.parse_all(str::to_owned)?;
     let (root_name, root) = parsed.first().ok_or("it is empty")?;
     let documents = index_documents(&parsed);

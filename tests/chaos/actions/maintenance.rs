@@ -4,6 +4,9 @@
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
 //! possible. An *exposure* records that events may be read from a table or miss the slot, which exempts some from the
 //! checks of order or delivery. A *tenant* is a table that matches the pattern `tenant_*.outbox`.
+//!
+//! `Walk::run_harmless_action` lets the relays settle, runs a closure, and checks that it was harmless.
+//! `execute_unless_locked` returns false after a lock timeout or a deadlock. Tables are identified by their index.
 
 use std::thread;
 
@@ -70,7 +73,9 @@ fn pg_repack(walk: &mut Walk, tables: &[String]) -> Result<bool> {
     command.args(tables.iter().flat_map(|name| ["-t", name]));
     walk.log_detail(format!("pg_repack {}", tables.join(" ")));
 
-    let status = Process::start(command, &walk.log_dir.join("pg_repack.log")).wait_for_exit(60_000);
+    let timeout_ms = 60_000;
+    let status =
+        Process::start(command, &walk.log_dir.join("pg_repack.log")).wait_for_exit(timeout_ms);
     if !status.is_some_and(|status| status.success()) {
         return Err("pg_repack failed or waits for a relay; see pg_repack.log".into());
     }
@@ -209,6 +214,7 @@ pub fn detach_partition(walk: &mut Walk, _: usize) -> Result<bool> {
     let migration = walk.server.connect_as_application()?;
     let mut deliveries_before = Vec::new();
     walk.run_harmless_action(table, |walk| {
+        // Each event's number is encoded in its event type.
         let rows = walk.sql.rows(&format!("SELECT event_type FROM {PARTITION}"))?;
         deliveries_before = walk
             .delivery_counts(rows.iter().filter_map(|row| Event::number_from_event_type(&row[0])));

@@ -30,7 +30,7 @@ impl Outbox {
 
     /// Creates an outbox that has only the standard columns and no primary key, without running `init`.
     async fn uninitialized(server: Server) -> Self {
-        Self::create_with_ddl(server, "", "").await
+        Self::create_with_ddl(server, /* extra_columns */ "", /* table_options */ "").await
     }
 
     /// Creates the outbox table in an existing database. The other parameters are those of `create_with_ddl`.
@@ -48,7 +48,8 @@ impl Outbox {
 
     /// Creates an outbox with a primary key, and runs `init`.
     async fn initialized(server: Server) -> Self {
-        let this = Self::create_with_ddl(server, ", PRIMARY KEY (id)", "").await;
+        let this =
+            Self::create_with_ddl(server, ", PRIMARY KEY (id)", /* table_options */ "").await;
         this.init().await;
         this
     }

@@ -1,7 +1,8 @@
 //! Tests that the relay skips no event when its slot is recreated, or its server is restored, upgraded or failed over.
 //! The progress in `pgoutbox.relay` makes that possible, so these tests also cover when and whether it can be written.
 //!
-//! Each test's slot and role are named after its database.
+//! Each test's slot and role are named after its database. A `PrivatePostgres` is a server that one test has to itself,
+//! started with a list of additional settings.
 
 mod moving;
 mod tables;
@@ -273,9 +274,10 @@ async fn init_upgrades_the_state_table_of_an_earlier_release(server: Server) {
     let fixture = Fixture::new(Database::create(server, "older").await).await;
     let sql = fixture.database.sql();
     sql.run("ALTER TABLE pgoutbox.relay DROP COLUMN slot_limit, DROP COLUMN published_of").await;
-    let refusal = Refusal::from_run(&fixture.settings, &[]).await;
-    let refusal =
-        refusal.assert_error(1, &["`pgoutbox.relay`", "lacks `published_of`, `slot_limit`"]);
+    let refusal = Refusal::from_run(&fixture.settings, /* arguments */ &[]).await;
+    let exit_code = 1;
+    let refusal = refusal
+        .assert_error(exit_code, &["`pgoutbox.relay`", "lacks `published_of`, `slot_limit`"]);
     assert!(refusal.fix.contains("`pgoutbox init -c "), "{refusal:?}");
     Relay::init(&fixture.settings, &fixture.database.admin_url());
     let _relay = Relay::streaming(&fixture.settings).await;
@@ -311,6 +313,7 @@ impl Fixture {
     /// Creates the fixture for a database that already has an outbox table.
     async fn with_table(database: Database) -> Self {
         let topics = Topics::new(&kafka_brokers(), "history");
+        // The topic has one partition, one replica and default settings.
         topics.create("order", 1, 1, &[]).await;
         let settings = Settings::new(&database, &topics).with("monitor.interval", "100ms");
         Relay::init(&settings, &database.admin_url());

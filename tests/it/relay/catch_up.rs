@@ -24,6 +24,7 @@ const BACKLOG_EVENTS: usize = BACKLOG_TRANSACTIONS * TRANSACTION_EVENTS;
 async fn create_fixture(sink: OutageSink) -> OutageFixture {
     let source = json!({"wal_budget": "1MiB", "window": {"events": WINDOW_EVENTS}});
     let mut fixture = OutageFixture::new(Server::Newest, sink, source).await;
+    // Short waits limit the relay's backoff to 3 s, and make it park held events after 1 s.
     fixture.settings = fixture.settings.with_short_waits().with("monitor.interval", "300ms");
     fixture
 }

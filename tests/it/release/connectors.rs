@@ -111,9 +111,10 @@ async fn rows_with_an_aggregate_that_are_polled(file: &str, database: &Database)
 
 async fn rows_as_cloudevents(file: &str, database: &Database) {
     database.sql().run(CREATE_OUTBOX_SQL).await;
-    let _relay = start_example_relay(file, database, None).await;
+    let _relay = start_example_relay(file, database, /* rabbit */ None).await;
     let record = insert_and_read_from_kafka(database, insert_event_sql).await;
     assert_eq!(record.header("ce_source"), Some("/shop/orders"));
+    // `event_id` finds the row by the number `n` in its payload.
     assert_eq!(record.header("ce_id"), Some(&*database.event_id(1).await));
 }
 
@@ -139,7 +140,7 @@ async fn messages_without_a_table(file: &str, database: &Database) {
 
 async fn rows_for_standard_output(file: &str, database: &Database) {
     database.sql().run(CREATE_OUTBOX_SQL).await;
-    let mut relay = start_example_relay(file, database, None).await;
+    let mut relay = start_example_relay(file, database, /* rabbit */ None).await;
     database.sql().run(&insert_event_sql("order")).await;
     assert_eq!(relay.wait_printed(1).await[0]["payload"], PAYLOAD);
 }
@@ -195,7 +196,7 @@ async fn assert_delivers_to_port(file: &str, database: &Database, port: u16) {
     let text = read_repo_file(&format!("connectors/{file}"));
     let text =
         Regex::new("localhost:(4222|8080)").unwrap().replace(&text, format!("127.0.0.1:{port}"));
-    let settings = settings_for_test_servers(text.into_owned(), database, None);
+    let settings = settings_for_test_servers(text.into_owned(), database, /* rabbit */ None);
 
     let init =
         Relay::command(&settings, "init", &["--url", &database.admin_url(), "--create-table"]);
@@ -230,7 +231,7 @@ async fn start_and_deliver_to_kafka(
     database: &Database,
     insert: impl Fn(&str) -> String,
 ) -> Relay {
-    let relay = start_example_relay(file, database, None).await;
+    let relay = start_example_relay(file, database, /* rabbit */ None).await;
     let record = insert_and_read_from_kafka(database, insert).await;
     assert!(record.header("id").is_some(), "{record:?}");
     relay

@@ -42,7 +42,8 @@ async fn every_section_of_the_web_ui_works_for_a_streaming_relay() {
     // The sink's rate appears once it knows.
     browser.wait_for("#sinks tbody tr.sink", &["/s"]).await;
     for (aggregate_type, key) in [("order", "<img src=x onerror=alert(1)>"), ("audit", "a-1")] {
-        database.insert(aggregate_type, key, 1).await;
+        let event_number = 1;
+        database.insert(aggregate_type, key, event_number).await;
     }
     for (selector, words) in [
         ("#name", &["orders"][..]),
@@ -152,6 +153,7 @@ async fn standby_blocked_and_halted_states_are_shown_with_cause_and_fix() {
     browser.wait_for("#parked li", &["events", "Retry", "Skip"]).await;
     blocked.kill();
 
+    // With `halting`, an event without a route halts the relay instead of being parked.
     let mut halted = Relay::start(&settings.clone().halting());
     halted.wait_state("halted").await;
     browser.wait_for("#state", &["halted"]).await;

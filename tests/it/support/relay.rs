@@ -358,6 +358,7 @@ fn combined_output(output: &Output) -> String {
 /// A temporary configuration file, with the program and the environment variables of the commands that use it.
 struct ConfigFile {
     _dir: TempDir,
+    /// The paths of the program and the file. Its `configure` writes the file.
     binary: Binary,
     environment: Vec<(&'static str, &'static str)>,
 }

@@ -2,6 +2,9 @@
 //!
 //! [`World`] applies the actions of the application, the server and the operator, and restarts the relay's processes and
 //! sessions. After the history comes the *drain*: all faults end, and the relay must finish its work in a limited number of rounds.
+//!
+//! There are three outbox tables. `Orders` is configured by name. So is `Legacy`, which lacks the columns for an automatic
+//! backfill. `Tenant` matches a configured pattern, and does not exist at first.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
@@ -66,11 +69,13 @@ pub struct World<'h> {
     pub discarded_receipts: DiscardedReceipts,
     /// The current process has discarded receipts at some time.
     pub has_discarded_receipts: bool,
+    /// The noteworthy situations that this run has reached.
     pub coverage: Coverage<Reached>,
     /// The end of the WAL at the switch to polling. The relay must stream up to here before it drops the slot.
     polls_from: Lsn,
     history: &'h [Action],
     actions_taken: usize,
+    /// The running hash that becomes [`Summary::trace`].
     trace: DefaultHasher,
     prints_trace: bool,
 }
@@ -124,6 +129,7 @@ impl<'h> World<'h> {
             now: Now { instant: Instant::now(), wall: Timestamp::from_micros(0) },
             server: Server::new(),
             settings: Settings {
+                // `Bulk` writes so many rows that pgoutput streams the transaction before its commit.
                 streams_large_transactions: history.iter().any(|it| matches!(it, Action::Bulk(_))),
                 ..Settings::default()
             },
@@ -182,7 +188,8 @@ impl<'h> World<'h> {
         let mut dispatch = Dispatch::new(max_rate, journal.clone(), seed);
         let sink_metrics = metrics.sink("rabbitmq").unwrap().clone();
         dispatch.add_sink("rabbitmq".to_owned(), sink, mailbox, sink_metrics, self.now.instant);
-        let mut pipeline = Pipeline::new(&config, dispatch, metrics, journal, Vec::new());
+        let skip_event_ids = Vec::new();
+        let mut pipeline = Pipeline::new(&config, dispatch, metrics, journal, skip_event_ids);
 
         let mut process = Process::default();
         let settings = self.settings;

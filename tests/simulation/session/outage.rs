@@ -1,5 +1,9 @@
 //! Runs the actions `Outage` and `LongOutage` of a simulated session, and checks the invariants of an outage: the relay
 //! is `blocked`, and parks nothing until the slot's lag exceeds the WAL budget.
+//!
+//! `self.world` holds the simulated database and brokers. Its `conditions` are the brokers' current faults, and its
+//! `coverage` counts the situations that were reached. `ensure!` returns a violation of the check that it names first.
+//! `Action::Run` commits the pending events, and lets the source, the sinks and the store do their work.
 
 use std::time::Duration;
 
@@ -113,6 +117,7 @@ impl Session<'_, '_> {
     /// Checks that the confirmed position has passed every committed event.
     pub(super) fn expect_confirmed(&self) -> Checked {
         let confirmed = self.world.wal.events_before(self.effects.confirm);
+        // `facts` has one entry for each committed event.
         let committed = self.world.facts.len();
         ensure!(Isolation, confirmed == committed, "event {confirmed} holds the stream");
         Ok(())

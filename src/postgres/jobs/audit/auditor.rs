@@ -87,16 +87,19 @@ async fn set_missing_horizons(
     slot: &str,
 ) -> Result<(), Failure> {
     let Some(stored) = StoredState::read(session, slot).await? else { return Ok(()) };
+    // The state's registry records whether the relay stores receipts.
     let Some(state_as_read) = stored.current_state().filter(|it| it.registry.receipts.is_some())
     else {
         return Ok(());
     };
-    let catalog = Catalog::read(session, source, Vec::new()).await?;
+    let extra_table_oids = Vec::new();
+    let catalog = Catalog::read(session, source, extra_table_oids).await?;
     if !catalog.tables.values().any(|table| state_as_read.lacks_receipt_horizon(table)) {
         return Ok(());
     }
 
     let now = current_receipt_horizon(session).await?;
+    // This changes the state beside the running session. It fails if another session has raised the epoch by taking over.
     amend_state(session, slot, stored.row.epoch, |state| {
         // The registry describes the relay's tables. If it has changed since it was read, the change may affect rows that
         // were written after `now`, so the next round must choose a later horizon.

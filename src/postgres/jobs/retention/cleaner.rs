@@ -141,6 +141,7 @@ impl CleanerTask {
             match self.clean(table).await {
                 Ok(None) => {}
                 Ok(Some(report)) => {
+                    // Overdue rows have expired, but may be unprocessed or cannot be deleted.
                     overdue_rows += report.overdue;
                     self.log_report(&name, &report);
                 }

@@ -4,6 +4,11 @@
 //! snapshot, or the rows whose status column is not set. The progress that the tables share advances to the snapshot only
 //! after every table has been read or pinned. A table whose reads fail is *suspended*: pinned and retried with backoff.
 //! It *rejoins* the shared progress once it has caught up.
+//!
+//! The poller's `feed` sends pages to the relay, and its `ledger` tracks them. `ledger.record` changes `ledger.state` at
+//! once, and the stored state when all events sent so far are settled. `ledger.owner` is this session's right to write that
+//! state. A table's `entry` in the state has its pin and, in `mark`, the status column by which it was last polled.
+//! A `ServerRun` detects that the server has restarted or failed over.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,6 +36,7 @@ impl Poller {
     /// Begins a round, reads its next page, or ends it. Returns `false` when the round has ended.
     pub(super) async fn advance_round(&mut self, session: &SqlSession) -> Result<bool, Failure> {
         if self.round.as_ref().is_some_and(|round| round.tables.is_empty()) {
+            // All tables are read. Partitions that are still attached were read with their table.
             self.record_partitions(session).await?;
         }
         let Some(mut round) = self.round.take() else { return self.begin_round(session).await };
@@ -88,6 +94,7 @@ impl Poller {
         if may_have_new_rows && self.catalog.is_stale(session, &self.polling.source).await? {
             self.refresh_catalog(session).await?;
         }
+        // If it is due, look for rows that polling cannot find.
         self.search_unpollable_rows(session, may_have_new_rows).await?;
 
         let tables = self.tables_to_read(session, &to, may_have_new_rows).await?;
@@ -167,11 +174,13 @@ impl Poller {
             self.feed.ledger.record(advance);
             self.next_pause = MIN_POLL_PAUSE;
         } else {
+            // Unlike `record`, this causes no write of its own.
             self.feed.ledger.record_idle(advance);
         }
 
         if is_full_round && !self.has_polled {
             self.has_polled = true;
+            // This tells the relay that reading works, which clears an earlier session's failure.
             self.feed.report_position();
         }
     }
@@ -199,13 +208,16 @@ impl Poller {
             return Ok(());
         }
         if let Some(status_column) = &status_column {
+            // Mark the rows that must not be sent: those that an operator has excluded from a backfill, and those that were
+            // locked when polling switched to the status column.
             self.mark_excluded(session, table, status_column).await?;
             self.mark_formerly_locked(session, table, status_column).await?;
         }
 
         let limits = self.prepare_page(session, table).await?;
         let ledger = &self.feed.ledger;
-        // An unfinished read by transaction continues with its own snapshot, after its last identity value.
+        // An unfinished read by transaction continues with its own snapshot, after the last value of the table's identity
+        // column that it has read. `round.listed_rows` caches the list of its next rows.
         let (to, after) = match self.tables.cursor(oid) {
             Some(ReadCursor::Round(to, after)) if status_column.is_none() => {
                 (to.clone(), Some(*after))

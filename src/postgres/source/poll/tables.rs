@@ -1,6 +1,9 @@
 //! Keeps the poller's description of the tables current, and handles failed reads.
 //!
 //! A table that cannot be read is *suspended*: it is pinned and retried with backoff, so that it delays no other table.
+//!
+//! The poller's `catalog` describes the tables, and its `tables` track their reads and failures. `feed.ledger` holds the
+//! relay's state: `record` changes `ledger.state` at once, and the stored state when all events sent so far are settled.
 
 use std::sync::Arc;
 
@@ -24,9 +27,11 @@ impl Poller {
         let source = self.polling.source.clone();
         let ledger = &mut self.feed.ledger;
         let catalog = Arc::new(Catalog::read(session, &source, ledger.state.table_oids()).await?);
+        // Fail if a table that is configured by name is missing, or if a column that assigns rows to shards has changed.
         catalog.require_named(&source)?;
         shards::verify_keys(&ledger.state, &catalog)?;
         if source.mode == SourceMode::Table {
+            // Listen for notifications only while some table has the trigger that sends them.
             self.wakeup.sync_listener(session, &self.polling).await?;
         }
 

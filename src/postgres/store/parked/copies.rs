@@ -6,7 +6,11 @@
 //!
 //! The column `fate` has an event's state. A `parked` event waits in the *queue* of its key, ordered by `commit_lsn` and
 //! `ordinal`. A `dead` or `skipped` one has been set aside. A `halted` one is stored only for operators to see, and is not
-//! settled. The methods here act on the events of the relay that the [`EpochHolder`] names.
+//! settled. A *pending dead letter* is parked on its way to a dead-letter destination, and is not part of its key's queue.
+//!
+//! An [`EpochHolder`] is a session's claim to own a relay, and the methods here act on that relay's events. Its *epoch* rises
+//! with each takeover, so a write that checks it has no effect once another session owns the relay.
+//! Table and column names are stored escaped, and `escaped_forms_sql` lists the forms that a name can have.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -39,6 +39,7 @@ pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
         lines.push(parked_line(obstacle.describe(now)).with_tone(Tone::Warning));
         lines.push(parked_line(format!("  {}", obstacle.remediation())));
     }
+    // `more_obstacles` counts those that the relay has already left out of its status.
     let more = obstacles.len().saturating_sub(MAX_LISTED_OBSTACLES) as u64 + more_obstacles;
     if more > 0 {
         lines.push(parked_line(format!("and {more} more causes: `{PARKED_LIST}`")));

@@ -2,6 +2,7 @@
 //!
 //! [`MonitorFixture`] simulates a cluster with one topic. Its `leaders` hold the broker ID of each partition's leader, and
 //! `send` and `acknowledge` take a partition number. A partition is *stalled* after 10 s without an acknowledgement.
+//! A topic is *open* while it accepts events, and `send` returns whether the event was accepted.
 //! `replacements` lists the reason for each replacement of the producers, and `take_reports` returns these labels:
 //!
 //! | Label | Report to the relay |
@@ -52,6 +53,7 @@ fn a_partition_without_a_leader_is_suspended_until_it_has_one() {
     fixture.leaders = vec![1, NO_LEADER];
     fixture.send(1);
     fixture.run_seconds(15);
+    // A planned replacement is one that no failure of the producer has caused.
     assert_eq!(fixture.replacements, [Replacement::Planned]);
     assert!(fixture.send(0) && !fixture.send(1));
 

@@ -1,4 +1,7 @@
 //! Tests on synthetic deliveries that `judge` detects each kind of violation, because the other tests rely on it to fail.
+//!
+//! `judge` compares the deliveries with a `History`, the events that were committed or rolled back. Its last argument
+//! returns the messages that an event should produce.
 
 use uuid::Uuid;
 

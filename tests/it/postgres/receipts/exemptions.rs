@@ -3,6 +3,8 @@
 //! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the type `order`, drops
 //! `audit`, and parks `unrouted`. A processed row that lacks a required receipt is *unaccounted*.
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//! `assert_exit_and_output` takes a `pgoutbox` command line, its expected exit code, and texts that it must print.
+//! `with_short_waits` limits the relay's backoff to 3 s, and makes it park held events after 1 s.
 
 use serde_json::json;
 

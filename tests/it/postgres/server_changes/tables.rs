@@ -1,4 +1,7 @@
 //! Tests that no event is lost when an outbox table or partition is renamed, recreated, detached or unpublished.
+//!
+//! The fixture has the table `outbox`, a Kafka topic, and the settings of a relay for which `init` has run. Its `insert`
+//! commits one event for each number. The publication and the relay's role are named after the database.
 
 use serde_json::json;
 
@@ -109,7 +112,8 @@ async fn the_slot_does_not_advance_while_the_publication_omits_a_table(server: S
     fixture.assert_delivered_up_to(1);
     let assert_slot_not_advanced =
         async |_| assert!(fixture.database.confirmed().await.unwrap() <= before);
-    fixture.database.check_during_status_updates(3, assert_slot_not_advanced).await;
+    let status_updates = 3;
+    fixture.database.check_during_status_updates(status_updates, assert_slot_not_advanced).await;
 
     sql.run("INSERT INTO other (aggregate_type, aggregate_id, type) VALUES ('order', 'b', 'x')")
         .await;

@@ -1,5 +1,8 @@
 //! Tests `pgoutbox parked`, which lists, retries and skips the held and parked events of a running relay.
 //! The tests identify each event by the number in its payload.
+//!
+//! The fixture has an initialized outbox, and a topic for each of the aggregate types `order` and `refund`. Events are
+//! written with their aggregate type, key and numbers. `parked_numbers` lists the stored events in the given state.
 
 use serde_json::Value;
 

@@ -43,7 +43,7 @@ fn each_alert_has_a_page_and_each_page_an_alert() {
     let mut pages = page_names();
     // The README is the index, and belongs to no alert.
     assert!(pages.remove("README"), "the page about them");
-    let rules = AlertRule::defaults("docs/runbooks");
+    let rules = AlertRule::defaults(FOLDER);
     let needed: BTreeSet<String> = rules.iter().map(page_of).collect();
     assert_eq!(pages, needed);
 
@@ -58,7 +58,7 @@ fn each_alert_has_a_page_and_each_page_an_alert() {
 #[test]
 fn built_in_and_prometheus_alerts_link_to_the_same_runbooks() {
     let prometheus = prometheus_rules();
-    for rule in AlertRule::defaults("docs/runbooks") {
+    for rule in AlertRule::defaults(FOLDER) {
         let annotations = &prometheus[&rule.name]["annotations"];
         let page = format!("{FOLDER}/{}.md", page_of(&rule));
         assert_eq!(annotations["runbook_url"], page, "{}", rule.name);

@@ -15,6 +15,7 @@ pub(super) const DEBIAN_RELEASES: [&str; 2] = ["bookworm", "trixie"];
 
 /// A Debian system whose systemd runs as PID 1 in its own namespaces. Dropping it kills all of its processes.
 pub(super) struct Machine {
+    /// The `unshare` process that created the namespaces. Its child, systemd, dies with it.
     _unshare: Process,
     /// The process ID of the machine's systemd, as the host sees it.
     systemd_pid: u32,

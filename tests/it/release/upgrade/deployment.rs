@@ -44,6 +44,7 @@ impl Deployment {
         eprintln!("{release:?}, {mode:?}, {server:?}");
         let database = Database::create(server, "upgrade").await;
         let topics = Topics::new(&kafka_brokers(), "upgrade");
+        // The arguments after a topic's name are its partition count, its replication factor and its settings.
         topics.create("order", 3, 1, &[]).await;
         topics.create("shipment", 1, 1, &[]).await;
         let size_limit = release.parks_and_resends().then_some(("max.message.bytes", "64"));
@@ -191,6 +192,7 @@ impl Deployment {
             events.iter().filter(|event| event["event_type"] == "seeded").count(),
             SEEDED_PAYMENTS
         );
+        // Restoring the topic's default settings removes its size limit.
         self.topics.configure("payment", &[]).await;
         // The relay's own retry may come first, and then the command finds no events.
         run_parked(&self.current_settings, &["retry", "--all"]);

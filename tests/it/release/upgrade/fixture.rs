@@ -1,7 +1,9 @@
 //! Saves the schema and state of a stopped release as SQL, and loads them into another server.
 //!
-//! `record` saves these fixtures in `tests/upgrade`, and `stored` loads them to test upgrades without the released
-//! binaries. The *seed* is the events that the release has processed, all of which one transaction inserted.
+//! The sibling module `record` saves these fixtures in `tests/upgrade`, and the module `stored` loads them to test upgrades
+//! without the released binaries. A [`Deployment`] is the database, topics and configuration of one such test.
+//! The *seed* is the events that the release has processed, all of which one transaction inserted. It includes numbered
+//! *shipments*, whose resend was interrupted when the release stopped.
 //!
 //! Server-specific values are stored as placeholders:
 //!

@@ -175,6 +175,7 @@ async fn every_type_is_encoded_alike_by_streaming_resending_and_polling(server: 
     sql.run(&create).await;
 
     let topics = Topics::new(&kafka_brokers(), "types");
+    // The topic has one partition, one replica and default settings.
     topics.create("all", 1, 1, &[]).await;
     let route = |options: Value| {
         let mut route = json!({
@@ -256,7 +257,7 @@ async fn every_type_is_encoded_alike_by_streaming_resending_and_polling(server: 
         for (table, record) in &streamed {
             let other = records.get(table).map(comparable_content);
             if other.as_ref() != Some(&comparable_content(record)) {
-                let column_type = VALUES[case_index(table)].0;
+                let (column_type, ..) = VALUES[case_index(table)];
                 mismatches.push(format!("{read_method}, {table} of {column_type}: {other:?}"));
             }
         }

@@ -1,6 +1,10 @@
 //! Tests upgrades and rollbacks in the middle of a resend, and with a parked dead letter.
 //!
 //! The numbered events belong to one key. The webhook accepts them with 204 or rejects them with 422.
+//!
+//! `Fixture::new` takes the source mode and DDL for the outbox, and `settings.program` selects the binary of later relays and
+//! commands. `start_and_deliver(n)` starts a relay that delivers events 1 to `n`. `assert_exit_and_output` takes the
+//! expected exit code, a `pgoutbox` command line, and a text that it must print.
 
 use std::env;
 use std::path::PathBuf;
@@ -81,6 +85,7 @@ async fn either_release_delivers_a_parked_dead_letter_of_the_other() {
         let mut fixture = Fixture::new("wal", ADD_XID_COLUMN).await;
         let Some(programs) = old_and_new_binaries(&fixture) else { return };
         fixture.set_config("routes.0.dead_letter", json!({"path": "/dead"}));
+        // The route rejects the event, and the dead-letter path answers 404, so the dead letter is parked.
         fixture.respond_with_dead_letter_status(|_| 422, 404);
         fixture.outbox.settings.program.clone_from(&programs[first]);
         let mut relay = Relay::streaming(&fixture.outbox.settings).await;
@@ -93,6 +98,7 @@ async fn either_release_delivers_a_parked_dead_letter_of_the_other() {
         fixture.outbox.settings.program.clone_from(&programs[second]);
         let _relay = fixture.start_relay();
         fixture.outbox.wait_settled_with_parked([]).await;
-        assert!(fixture.server.read(0)[0].destination.contains("/dead"));
+        let accepted_requests = fixture.server.read(/* skipped */ 0);
+        assert!(accepted_requests[0].destination.contains("/dead"));
     }
 }

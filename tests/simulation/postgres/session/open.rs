@@ -3,6 +3,9 @@
 //!
 //! After a backfill, the slot may deliver the same events again. That stretch of the WAL is the *overlap*, in which the
 //! relay recognizes backfilled events by their digests. The *epoch* rises with each takeover, and fences earlier sessions.
+//!
+//! `World` holds the simulated server and the relay's settings, and `Process` what a relay keeps between its sessions.
+//! `world.coverage` counts the situations that were reached. A *drain* empties the slot before a switch to polling.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -90,6 +93,7 @@ impl<'a, 'h> Session<'a, 'h> {
         } else {
             world.coverage.record_if(Reached::Resumed, resume.is_some());
             let resume = resume.map_or(Lsn::ZERO, |it| it.position.lsn());
+            // The relay encodes flags in a confirmed position as a small offset, which `untagged` removes.
             let start = Position::from(untagged(slot).max(resume));
             let overlap = overlap(process, &store, &state, start.lsn(), &mut session_start);
             let tables = catalog.tables.values().cloned().collect();
