@@ -111,7 +111,7 @@ async fn check_shard(
         let context = Context { config, settings, session };
         match config.source.mode {
             SourceMode::Wal => {
-                findings.extend(doctor::check_wal_mode(&context, slot.as_ref()).await)
+                findings.extend(doctor::check_wal_mode(&context, slot.as_ref()).await);
             }
             SourceMode::Table => {
                 // Check that the notifications of an insert trigger reach the poller.

@@ -156,7 +156,7 @@ impl ResendStore for ResendJobs {
             {
                 None => return Ok(None),
                 Some(Ok(job)) => {
-                    request.push((slot.clone(), ResendJob { asked_at: requested_at, ..job }))
+                    request.push((slot.clone(), ResendJob { asked_at: requested_at, ..job }));
                 }
                 Some(Err(failure)) => no_events_failure = Some(failure),
             }

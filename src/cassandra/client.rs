@@ -240,7 +240,7 @@ pub fn split_into_batches(queries: Vec<Query>) -> Vec<Vec<Query>> {
         batch_bytes += query.size();
         match batches.last_mut() {
             Some(batch) if batch_bytes <= MAX_BATCH_BYTES && batch.len() < MAX_BATCH_STATEMENTS => {
-                batch.push(query)
+                batch.push(query);
             }
             _ => {
                 batch_bytes = query.size();

@@ -128,7 +128,7 @@ impl VerifyArgs {
         };
         let mut progress = ProgressIndicator::new();
         let report = Box::pin(compare(config, request, &mut |activity, fraction_done| {
-            progress.update(activity, fraction_done)
+            progress.update(activity, fraction_done);
         }))
         .await;
         progress.clear();
@@ -141,7 +141,7 @@ impl VerifyArgs {
         let plan = verify::plan(config, since.as_deref(), until.as_deref(), topic.clone()).await?;
         let mut progress = ProgressIndicator::new();
         let report = verify(config, &plan, &mut |activity, fraction_done| {
-            progress.update(activity, fraction_done)
+            progress.update(activity, fraction_done);
         })
         .await;
         progress.clear();

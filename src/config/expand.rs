@@ -76,7 +76,7 @@ impl<'a> ParseContext<'a> {
             resolved.push_str(before);
             match value {
                 Ok(value) if !value.contains('$') && !before.ends_with('$') => {
-                    resolved.push_str(&value)
+                    resolved.push_str(&value);
                 }
                 _ => resolved.push_str(&format!("${{env:{variable}}}")),
             }

@@ -146,7 +146,7 @@ fn parse_replacement(
     for part in field.context.expand_replacement(field)? {
         match part {
             TemplatePart::Literal(text) => {
-                split_numbered_groups(&text, regex, &mut pieces).map_err(invalid)?
+                split_numbered_groups(&text, regex, &mut pieces).map_err(invalid)?;
             }
             TemplatePart::Placeholder(name, _) => {
                 pieces.push(resolve_named_group(&name, regex).map_err(invalid)?);

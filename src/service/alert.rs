@@ -163,7 +163,7 @@ fn record_in_journal(
     let summary = annotations.get("summary").map_or("", String::as_str);
     match severity {
         _ if ends_at.is_some() => {
-            journal.log_activity(Tone::Good, format!("alert {name} resolved"))
+            journal.log_activity(Tone::Good, format!("alert {name} resolved"));
         }
         Severity::Critical => journal.log_activity(Tone::Bad, format!("alert {name}: {summary}")),
         _ => journal.log_activity(Tone::Warning, format!("alert {name}: {summary}")),

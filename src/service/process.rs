@@ -118,7 +118,7 @@ impl Service {
 
             match &self.server {
                 Some(server) if config.http_listen == current_address => {
-                    server.replace_status(status)
+                    server.replace_status(status);
                 }
                 _ => {
                     if let Some(server) = self.server.take() {

@@ -16,7 +16,7 @@ fn types(source: &Source) -> Vec<&str> {
             "{" => depth += 1,
             "}" => depth -= 1,
             "struct" | "enum" | "trait" | "type" if depth == 0 => {
-                found.push(source.token_text(index + 1))
+                found.push(source.token_text(index + 1));
             }
             _ => {}
         }

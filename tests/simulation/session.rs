@@ -212,7 +212,7 @@ impl<'a, 'h> Session<'a, 'h> {
                 self.with_client(Broker::Kafka, |it| it.fail_batch(nth, error))?;
             }
             Action::Backdate(minutes) => {
-                self.change_conditions(|it| it.record_age_minutes = minutes)
+                self.change_conditions(|it| it.record_age_minutes = minutes);
             }
             Action::EvictProducer => self.with_client(Broker::Kafka, Client::evict_producer)?,
             Action::Reports => self.take_reports()?,
@@ -220,14 +220,14 @@ impl<'a, 'h> Session<'a, 'h> {
                 self.with_client(broker, |it| it.reset(Pace::SlowStart))?;
             }
             Action::BrokerDown(broker) => {
-                self.change_conditions(|it| it.is_down[broker as usize] = true)
+                self.change_conditions(|it| it.is_down[broker as usize] = true);
             }
             Action::BrokerUp(broker) => {
-                self.change_conditions(|it| it.is_down[broker as usize] = false)
+                self.change_conditions(|it| it.is_down[broker as usize] = false);
             }
             Action::Deny(topic) => self.change_conditions(|it| it.is_denied[topic] = true),
             Action::Unavailable(topic) => {
-                self.change_conditions(|it| it.is_unavailable[topic] = true)
+                self.change_conditions(|it| it.is_unavailable[topic] = true);
             }
             Action::Allow(topic) => {
                 self.change_conditions(|conditions| {
@@ -237,7 +237,7 @@ impl<'a, 'h> Session<'a, 'h> {
                 self.change_conditions(|it| it.degraded[topic] = None);
             }
             Action::Degrade(topic, how) => {
-                self.change_conditions(|it| it.degraded[topic] = Some(how))
+                self.change_conditions(|it| it.degraded[topic] = Some(how));
             }
             Action::Isolate(topic, how) => self.check_isolation(topic, how)?,
             Action::Outage(broker, events) => {
@@ -259,7 +259,7 @@ impl<'a, 'h> Session<'a, 'h> {
                 ensure!(Delivery, in_flight == count, "{in_flight} in flight instead of {count}");
             }
             Action::AcceptPoison(accepts) => {
-                self.change_conditions(|it| it.accepts_poison = accepts)
+                self.change_conditions(|it| it.accepts_poison = accepts);
             }
             Action::AddPartition => {
                 self.change_conditions(|it| it.partitions = MAX_PARTITIONS.min(it.partitions + 1));

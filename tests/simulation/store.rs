@@ -171,7 +171,7 @@ impl MemoryStore {
                 row.state = event.state;
             }
             (ParkedState::Parked, ParkedState::Dead | ParkedState::Skipped) => {
-                row.state = event.state
+                row.state = event.state;
             }
             _ => {}
         }

@@ -58,7 +58,7 @@ impl Worker {
                 );
             }
             (Execution::OmitsFirst, StoreJob::Park(events)) => {
-                missing_places.push(events.remove(0).place)
+                missing_places.push(events.remove(0).place);
             }
             _ => {}
         }

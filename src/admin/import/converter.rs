@@ -169,7 +169,7 @@ pub(super) fn converters(
 
     match encoding(connector, "value") {
         Encoding::Supported(converter) => {
-            add_value_settings(connector, router, converter, &mut converters)
+            add_value_settings(connector, router, converter, &mut converters);
         }
         Encoding::Avro(_) if router.value_is_struct() => {
             add_value_settings(connector, router, Converter::Json, &mut converters);

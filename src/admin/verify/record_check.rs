@@ -69,7 +69,7 @@ pub(super) async fn check_records(
         let offset = offset.cast_signed();
         match retained.get(partition as usize) {
             Some(span) if offset < span.start => {
-                on_result(record.event_index, RecordState::Removed)
+                on_result(record.event_index, RecordState::Removed);
             }
             Some(span) if offset < span.end => {
                 pending.entry((partition, offset)).or_default().push(record);

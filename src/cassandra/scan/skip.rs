@@ -139,7 +139,7 @@ impl Skipper {
                     return Ok((Vec::new(), period.start));
                 }
                 Err(failure) if probes <= MAX_PROBES_WITHOUT_LISTING => {
-                    debug!(%failure, "cannot list the buckets")
+                    debug!(%failure, "cannot list the buckets");
                 }
                 listed => self.inventory = listed?,
             }

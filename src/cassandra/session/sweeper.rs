@@ -84,7 +84,7 @@ impl Sweeper {
         match projection {
             Projection::Offsets if late.is_empty() => {
                 feed.update_topic_progress(&topic, |progress| {
-                    progress.sweep_mut(pass.sweep_index).done = pass.scan.cursor()
+                    progress.sweep_mut(pass.sweep_index).done = pass.scan.cursor();
                 });
                 let has_late_rows = false;
                 feed.queue_progress(SentRows::default(), has_late_rows);
@@ -106,7 +106,7 @@ impl Sweeper {
                 warn!(%topic, rows, fix = "raise `source.cassandra.delay`, or check the writers' clocks", "sent late rows out of order");
             }
             feed.update_topic_progress(&topic, |progress| {
-                progress.sweep_mut(sweep_index).done = target
+                progress.sweep_mut(sweep_index).done = target;
             });
             let has_late_rows = rows > 0;
             feed.queue_progress(late, has_late_rows);

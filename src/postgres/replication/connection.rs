@@ -265,7 +265,7 @@ impl Connection {
         loop {
             match self.read_message(action, deadline)? {
                 Message::DataRow(row) if rows.len() < MAX_RESULT_ROWS => {
-                    rows.push(text_row(&row, action)?)
+                    rows.push(text_row(&row, action)?);
                 }
                 Message::ReadyForQuery(_) => return Ok(rows),
                 Message::DataRow(_) | Message::CopyOutResponse(_) => {

@@ -137,7 +137,7 @@ pub struct Wal {
     server: Identity,
     /// The state that is shared with the reader and the guard.
     link: Arc<Link>,
-    /// The guard and the background tasks. The set is empty before [`Wal::start_guard`] and after [`Wal::close_request`].
+    /// The guard and the background tasks. The set is empty before [`Wal::start_guard`] and after [`Wal::close`].
     tasks: JoinSet<()>,
     /// Asks the guard for a clean stop, and passes it the channel on which it returns the final position.
     close_request: Option<oneshot::Sender<oneshot::Sender<Position>>>,

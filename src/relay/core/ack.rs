@@ -113,7 +113,7 @@ impl AckTracker {
             match self.pending.back_mut() {
                 // If no event lies between two positions, only the later one is needed.
                 Some(last) if last.next_event == next_event => {
-                    last.position = last.position.max(position)
+                    last.position = last.position.max(position);
                 }
                 _ => self.pending.push_back(PendingPosition { next_event, position }),
             }

@@ -268,7 +268,7 @@ impl Parker {
     fn settle(&mut self, cx: &mut Context<'_>, origin: Origin, place: Place) {
         match origin {
             Origin::Live { number } | Origin::Held { number, .. } => {
-                self.settle_source_event(cx, number)
+                self.settle_source_event(cx, number);
             }
             // The source is not waiting for a stored event. A test can crash the process here, before the row is removed.
             Origin::Stored { .. } => sabotage::abort_if_active(Fault::DieWhileDraining),
@@ -346,7 +346,7 @@ impl Parker {
             }
             StoreAnswer::Removed { events, barrier } => self.on_removed(cx, events, barrier),
             StoreAnswer::RequestApplied(result) => {
-                effects.reply = self.complete_request(cx, result)
+                effects.reply = self.complete_request(cx, result);
             }
             // The core handles these.
             StoreAnswer::Fenced(_) | StoreAnswer::Recorded | StoreAnswer::Durable(_) => return,

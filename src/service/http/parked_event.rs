@@ -49,7 +49,7 @@ async fn read_parked_events(
             drop(
                 timeout(LOOKUP_TIMEOUT / 4, status.requests.send_request(ParkedRequest::Refresh))
                     .await,
-            )
+            );
         };
         let any_outbox_table = None;
         ParkedTable::open(&status.config, refresh).await?.show(&id, any_outbox_table).await

@@ -84,7 +84,7 @@ impl Connector for NatsConnector {
             match Box::pin(self.connect_to(server)).await {
                 Ok(connection) => return Ok(connection),
                 Err(failure) if failure_to_report.class() == FailureClass::Transient => {
-                    failure_to_report = failure
+                    failure_to_report = failure;
                 }
                 Err(_) => {}
             }

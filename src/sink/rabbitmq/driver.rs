@@ -98,7 +98,7 @@ impl Driver {
                     (Action::Publish(tag, message), Some(channel)) => channel.publish(tag, message),
                     // A probe tests a doubtful destination with one message on a separate channel.
                     (Action::Probe(message, failed_probes), Some(channel)) => {
-                        channel.probe(message, failed_probes)
+                        channel.probe(message, failed_probes);
                     }
                     (Action::OpenChannel(delay), Some(channel)) => {
                         let Some(event) = handle.unless_stopped(channel.reopen(delay)).await else {

@@ -315,7 +315,7 @@ impl PublishState {
             }
             // The destination is throttled after a nack.
             PublishDecision::Publish => {
-                self.report(id, Outcome::Returned(error::nack_failure(envelope)))
+                self.report(id, Outcome::Returned(error::nack_failure(envelope)));
             }
             PublishDecision::Probe(failed_probes) => {
                 self.probe = Some((id, envelope.clone()));

@@ -89,7 +89,7 @@ impl RequestInbox {
         let unblocked = was_blocked.then_some(Report::Unblocked { destination: None });
         let reports = unblocked.into_iter().chain([Report::Room]);
         self.mailbox.put_all_numbered(reports, |last_report_number| {
-            state.required_reports = Some(last_report_number)
+            state.required_reports = Some(last_report_number);
         });
     }
 

@@ -50,7 +50,7 @@ impl Fixture {
     }
 }
 
-/// Adds columns for the insert order and the writer's transaction ID. `Fixture::with_setup_sql` supplies the first `ADD COLUMN`.
+/// Adds columns for the insert order and the writer's transaction ID. `Fixture::new` supplies the first `ADD COLUMN`.
 const SEQ_AND_XID_COLUMNS: &str =
     "seq bigserial, ADD COLUMN xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
 

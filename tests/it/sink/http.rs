@@ -328,7 +328,7 @@ async fn a_refused_tunnel_and_unusable_certificates_are_explained() {
     let endpoint = Certificates::new("own", "127.0.0.1");
     let receiver = Certificates::new("hook", "127.0.0.1");
     endpoint.reissue_server_certificate("127.0.0.1", |params| {
-        params.not_after = rcgen::date_time_ymd(2020, 1, 1)
+        params.not_after = rcgen::date_time_ymd(2020, 1, 1);
     });
     receiver.reissue_server_certificate("127.0.0.1", |params| {
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

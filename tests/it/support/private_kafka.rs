@@ -345,7 +345,7 @@ impl Broker {
                 fs::write(dir.path().join(TOKEN_KEYS_FILE), keys.to_string()).unwrap();
             }
             Some(TokenCheck::SignedUrls) => {
-                compile_signed_url_validator(&dir.path().join(CLASSES_DIR))
+                compile_signed_url_validator(&dir.path().join(CLASSES_DIR));
             }
             None => {}
         }

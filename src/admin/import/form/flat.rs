@@ -72,7 +72,7 @@ pub(super) fn add_if_recognized(
         }
         // These are the options of a Debezium Server whose connector class is set elsewhere.
         _ if names.iter().any(|name| is_debezium_server_option(name)) => {
-            contents.server_environments.push(server_options()?)
+            contents.server_environments.push(server_options()?);
         }
         _ => contents.workers.extend(Worker::from_entries(entries, image)?),
     }

@@ -21,7 +21,7 @@ impl Init<'_> {
         for table in Catalog::read(session, &config.source, Vec::new()).await?.tables.values() {
             match table.polling_status_column() {
                 Ok(status_column) => {
-                    self.ensure_index_and_update_grant(table, status_column).await?
+                    self.ensure_index_and_update_grant(table, status_column).await?;
                 }
                 // A table that cannot be polled is an error if it is configured by name, and a warning if a pattern matches it.
                 Err(failure) if table.is_named => return Err(failure),

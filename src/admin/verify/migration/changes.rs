@@ -112,12 +112,12 @@ impl SettingChange {
             (Self::ValueConverter(converter), _) => converters.value = Some(converter),
             // An expansion that is already enabled keeps its options.
             (Self::ExpandPayload(true), expansion) => {
-                *expansion = Some(expansion.unwrap_or_default())
+                *expansion = Some(expansion.unwrap_or_default());
             }
             (Self::ExpandPayload(false), expansion) => *expansion = None,
             (Self::KeepNulls(is_set), Some(expansion)) => expansion.keeps_nulls = is_set,
             (Self::KeepEmptyArrays(is_set), Some(expansion)) => {
-                expansion.keeps_empty_arrays = is_set
+                expansion.keeps_empty_arrays = is_set;
             }
             (Self::KeepNulls(_) | Self::KeepEmptyArrays(_), None) => {}
             (Self::Times(mode), _) => converters.types.time_precision = mode,

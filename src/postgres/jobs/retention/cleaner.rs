@@ -135,7 +135,7 @@ impl CleanerTask {
                 Ok(lacks_tomorrow) if lacks_tomorrow => missing_partitions += 1,
                 Ok(_) => {}
                 Err(failure) => {
-                    self.on_table_failure(&name, WarningSubject::Partitions, failure)?
+                    self.on_table_failure(&name, WarningSubject::Partitions, failure)?;
                 }
             }
             match self.clean(table).await {
@@ -250,7 +250,7 @@ impl CleanerTask {
             match subject {
                 WarningSubject::Rows => warn!(%table, %failure, fix, "cannot delete expired rows"),
                 WarningSubject::Partitions => {
-                    warn!(%table, %failure, fix, "cannot create partitions")
+                    warn!(%table, %failure, fix, "cannot create partitions");
                 }
             }
         }

@@ -266,7 +266,7 @@ fn parking_extends_the_forecast_only_if_it_can_release_the_wal() {
     });
     assert_eq!(held.seconds_to_full_disk, Some(1950.0));
     let other = without_slot_limit(|sample| {
-        sample.oldest_other_slot = Some(("other".to_owned(), Lsn::new(SLOT_LSN)))
+        sample.oldest_other_slot = Some(("other".to_owned(), Lsn::new(SLOT_LSN)));
     });
     assert_eq!(other.disk_filled_by, Some(WalHolder::OtherSlot("other".to_owned())));
 }

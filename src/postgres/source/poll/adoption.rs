@@ -78,7 +78,7 @@ impl Poller {
         let locked = locked_rows(session, table, status_column, &condition).await?;
         if self.feed.ledger.state.entry(oid).is_some_and(|it| it.unmarked != locked) {
             self.feed.ledger.record(move |state| {
-                state.edit_entry(oid, |entry| entry.unmarked.clone_from(&locked))
+                state.edit_entry(oid, |entry| entry.unmarked.clone_from(&locked));
             });
         }
         Ok(())

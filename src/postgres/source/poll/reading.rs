@@ -198,7 +198,7 @@ impl Poller {
         if self.feed.ledger.state.entry(oid).is_some_and(|entry| entry.mark != status_column) {
             match status_column {
                 Some(status_column) => {
-                    self.adopt_status_column(session, table, status_column).await?
+                    self.adopt_status_column(session, table, status_column).await?;
                 }
                 None => {
                     self.pin(oid, Repair::Backfill, "it is no longer polled by its status column");

@@ -244,7 +244,7 @@ impl Tracker {
                 match gap {
                     None => {
                         self.permit.covered_until =
-                            self.permit.covered_until.max(check.idle_position)
+                            self.permit.covered_until.max(check.idle_position);
                     }
                     Some(_) => check.settled = None,
                 }

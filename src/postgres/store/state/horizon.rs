@@ -146,7 +146,7 @@ impl State {
         for table in catalog.tables.values() {
             if self.lacks_receipt_horizon(table) {
                 self.edit_entry(table.oid, |entry| {
-                    entry.horizon = entry.bind_receipt_horizon(now, table)
+                    entry.horizon = entry.bind_receipt_horizon(now, table);
                 });
             }
         }

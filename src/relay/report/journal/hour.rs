@@ -68,7 +68,7 @@ impl HourHistory {
 
         match self.points.pop_back() {
             Some(last) if last.seconds < self.min_point_seconds => {
-                self.points.push_back(last.merge(point))
+                self.points.push_back(last.merge(point));
             }
             Some(last) => self.points.extend([last, point]),
             None => self.points.push_back(point),

@@ -170,7 +170,7 @@ impl TopicMonitor {
                 StallVerdict::Slow => {}
                 StallVerdict::Starved => is_starved = true,
                 StallVerdict::Hanging => {
-                    hanging_partitions.push(replicas.partition.cast_unsigned())
+                    hanging_partitions.push(replicas.partition.cast_unsigned());
                 }
             }
         }

@@ -69,7 +69,7 @@ async fn an_illegal_topic_name_blocks_only_its_own_events(server: Server) {
     fixture
         .database
         .check_during_status_updates(3, async |_| {
-            assert!(fixture.database.confirmed().await.unwrap() < end)
+            assert!(fixture.database.confirmed().await.unwrap() < end);
         })
         .await;
 
@@ -149,7 +149,7 @@ async fn colliding_topic_names_are_not_merged(server: Server) {
     fixture
         .database
         .check_during_status_updates(3, async |_| {
-            assert!(fixture.database.confirmed().await.unwrap() < end)
+            assert!(fixture.database.confirmed().await.unwrap() < end);
         })
         .await;
 

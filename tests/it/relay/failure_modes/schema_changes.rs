@@ -56,7 +56,7 @@ async fn each_row_is_decoded_with_the_columns_it_was_written_with(server: Server
     database.wait_confirmed(fifth_event_end).await;
     database
         .check_during_status_updates(4, async |_| {
-            assert!(database.confirmed().await.unwrap() < sixth_event_end)
+            assert!(database.confirmed().await.unwrap() < sixth_event_end);
         })
         .await;
     assert_first_five_events(reader.read_to_end());

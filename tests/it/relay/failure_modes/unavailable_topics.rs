@@ -111,7 +111,7 @@ async fn events_with_future_timestamps_block_no_other_key(server: Server) {
 
     let mut reader = Reader::new(&topics);
     // An ASCII digit has the same parity as its value.
-    let has_even_key = |record: &Record| record.key.as_deref().unwrap().last().unwrap() % 2 == 0;
+    let has_even_key = |record: &Record| record.key.as_deref().unwrap().last().unwrap().is_multiple_of(2);
     assert!(reader.read_count(20).iter().all(has_even_key));
     let waiting = list_parked(&settings, &[]);
     assert!(waiting.iter().all(|it| it["code"] == "INVALID_TIMESTAMP"), "{waiting:?}");
@@ -235,7 +235,7 @@ impl Fixture {
         let status_updates = 2;
         database
             .check_during_status_updates(status_updates, async |_| {
-                assert!(database.confirmed().await.unwrap() < first_invoice_end)
+                assert!(database.confirmed().await.unwrap() < first_invoice_end);
             })
             .await;
         assert!(records_in_topic(self.reader.read_to_end(), &topic).is_empty());

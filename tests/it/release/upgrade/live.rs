@@ -16,7 +16,7 @@ macro_rules! scenarios {
                 #[tokio::test(flavor = "multi_thread")]
                 #[ignore = "needs the released binaries: make test-upgrade"]
                 async fn $test() {
-                    for release in Release::all_supporting(Mode::$mode).filter(|it| it.supports_format($format)) {
+                    for release in Release::all_supporting(Mode::$mode).filter(|it| it.supports_state_format($format)) {
                         super::$name(super::Scenario::new(release, Mode::$mode).await).await;
                     }
                 }

@@ -99,7 +99,7 @@ async fn an_unmatched_event_halts_a_relay_that_does_not_park(server: Server) {
     fixture
         .database
         .check_during_status_updates(2, async |_| {
-            assert!(fixture.database.confirmed().await.unwrap() < commit_end)
+            assert!(fixture.database.confirmed().await.unwrap() < commit_end);
         })
         .await;
     let mut reader = Reader::new(&fixture.topics);

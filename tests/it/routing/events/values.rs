@@ -138,7 +138,7 @@ async fn a_null_aggregate_type_halts_and_names_the_row(server: Server) {
     fixture
         .database
         .check_during_status_updates(2, async |_| {
-            assert!(fixture.database.confirmed().await.unwrap() < commit_end)
+            assert!(fixture.database.confirmed().await.unwrap() < commit_end);
         })
         .await;
     assert!(Reader::new(&fixture.topics).read_to_end().is_empty());

@@ -52,7 +52,7 @@ impl Reader {
                 self.relations.on_relation_message(relation);
             }
             Message::Type { id, schema, name } => {
-                self.relations.on_type_message(id, &schema, &name)
+                self.relations.on_type_message(id, &schema, &name);
             }
             Message::Update { relation_id } => self.on_non_insert(Operation::Update, relation_id),
             Message::Delete { relation_id } => self.on_non_insert(Operation::Delete, relation_id),
