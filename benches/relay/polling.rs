@@ -90,6 +90,7 @@ async fn compare_with_loop(
             let measure = async |settings: &Settings| {
                 run(bench, fixture, Some(settings), rate, seconds).await
             };
+            // This measures the current build, and the earlier one that `BENCH_OLD` may name.
             runs.measure_each_build(&settings, measure).await;
         }
     }
@@ -174,6 +175,7 @@ async fn run(
     .await;
     sender.wait_until_delivered(bench, fixture, warm_up_events).await;
 
+    // The consumer reports the latencies of each phase separately, so a new phase excludes the warm-up.
     consumer.begin_phase();
     // Only the sender uses this role, so these process titles match only its backends. The database has the same name.
     let server = CpuMeter::for_processes_matching(format!("postgres: {role} {role}"));

@@ -1,4 +1,7 @@
 //! Measures what receipts cost, in the benchmarks `receipts/…`. Each runs with receipts, and without them as its reference.
+//!
+//! `Bench` has the shared servers and the parameters of all benchmarks. `drain` times the delivery of a backlog, and `steady`
+//! writes events at a fixed rate. An *absolute* result is one without a reference.
 
 use std::time::{Duration, Instant};
 
@@ -66,6 +69,7 @@ async fn measure_backlog(bench: &Bench, report: &mut Report) {
     let mut runs = RunsByMode::default();
     let mut old = Vec::new();
     for _ in 0..bench.runs {
+        // `BENCH_OLD` can name an earlier build of pgoutbox to compare with.
         if let Some(program) = old_build() {
             let mut settings = settings.clone();
             settings.program = program;
@@ -193,7 +197,7 @@ async fn measure_large_table(bench: &Bench, report: &mut Report) {
         }
 
         // Retention deletes only processed rows. All are processed once the snapshot in the relay's stored progress sees
-        // the table's newest transaction.
+        // the table's newest transaction. The column `polled` holds that progress as JSON.
         let all_processed_query = format!(
             "SELECT pg_visible_in_snapshot((SELECT max(xid) FROM {table}), (polled::jsonb #>> '{{progress,snapshot}}')::pg_snapshot)
              FROM pgoutbox.relay WHERE slot = '{}/state'",

@@ -76,11 +76,11 @@ async fn check_postgres(
     let mut findings = Vec::new();
     let mut session = None;
     for shard in config.selected_shards() {
-        let (mut found, connected) = Box::pin(check_shard(&shard, &settings)).await?;
+        let (mut found, shard_session) = Box::pin(check_shard(&shard, &settings)).await?;
         // Most findings are the same for all shards.
         found.retain(|finding| !findings.contains(finding));
         findings.extend(found);
-        session = connected;
+        session = shard_session;
         if session.is_none() {
             break;
         }
@@ -94,10 +94,11 @@ async fn check_shard(
     config: &Config<PostgresConfig>,
     settings: &Settings,
 ) -> Result<(Vec<Finding>, Option<SqlSession>), Failure> {
-    // Check for a relay that reads new rows, as `run` does, rather than old ones from the WAL.
+    // `Validate` checks the setup for future rows, so a missing column is an error even if rows in the WAL still have it.
     let (preflight, session) = preflight(config, settings, PreflightPurpose::Validate).await?;
     let Preflight { mut findings, slot, members, is_outside_set, .. } = preflight;
     findings.extend(unverified_server_warning(settings));
+    // `members` describes the shards of the relay's set.
     let set_status = members.status().unwrap_or_default();
     for advice in
         set_status.inactive_shards_advice().into_iter().chain(set_status.unfinished_reshard())

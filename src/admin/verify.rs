@@ -206,6 +206,7 @@ impl Comparison<'_> {
             for topic in topics {
                 self.read_topic(&topic, on_progress).await?;
             }
+            // Judge the events that no topic had by their receipts.
             Box::pin(self.consult_receipts(on_progress)).await?;
 
             let report = &mut self.report;
@@ -287,8 +288,9 @@ impl Comparison<'_> {
 
     /// Routes a row and adds its event to the comparison. A row that has no record to look for is at most counted.
     fn add_row(&mut self, table_index: usize, row: &ComparedRow) -> Result<(), Failure> {
-        let placed = self.router.locate(&row.event, &Transaction::default());
-        let (location, topic) = match placed {
+        // A scanned row has no commit details, so an empty transaction stands in for them.
+        let located = self.router.locate(&row.event, &Transaction::default());
+        let (location, topic) = match located {
             Located::At(location) => match self.topic_to_compare(&location) {
                 Some(topic) => (location, topic),
                 None => return Ok(()),
@@ -299,7 +301,7 @@ impl Comparison<'_> {
                 }
                 return Ok(());
             }
-            // The event cannot be routed.
+            // The event cannot be routed, so it counts as one absent event with the row's status.
             Located::Undeliverable => {
                 if self.is_first_pass {
                     self.report.absent.add(row.status, 1);
@@ -325,6 +327,7 @@ impl Comparison<'_> {
             receipt: ReceiptKey::new(&id, created),
             id_hash: id_hash(&normalize_id_header(&header_id)),
             group: self.groups.get_or_insert(table_index, &row.event),
+            // This says whether the row seems to predate the relay, in case it has neither a record nor a receipt.
             evidence: row.evidence,
             ..ComparedEvent::new(identity, ordering_key, partition_index)
         };

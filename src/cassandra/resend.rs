@@ -5,6 +5,9 @@
 //!
 //! A request can also name *stray* rows, which are in a partition or bucket where the relay does not look. A row's
 //! *offset* is a time-based UUID, which is also its event ID.
+//!
+//! A request's `from` maps each of its topics to the *cursor*, or position, at which to start. Its `extension` has the
+//! stray rows and the flag `--only`.
 
 use std::sync::Arc;
 
@@ -47,7 +50,7 @@ impl Selection {
     ) -> bool {
         let key = outbox.key(row);
         let time = row.id.offset.time();
-        // A request that names stray rows selects no others.
+        // A request that names stray rows selects no others. `convert` turns the sortable offset back into the column's UUID.
         let is_selected = may_select
             && (request.extension.strays.is_empty() || row.bucket.is_stray)
             && (request.ids.is_empty()
@@ -111,6 +114,7 @@ pub async fn count(
 ) -> Result<ResendCount, Failure> {
     let GroupConnection { outbox, registry, group } = connected;
     let mut count = ResendCount::default();
+    // The group is the set of relays that share the outbox. Each stores its progress in its lease row.
     for (shard, relay) in Shard::all(group.shards).zip(registry.relay_states(group)) {
         let progress = connected.read_lease(&relay).await?.progress;
         for topic in request.from.keys() {

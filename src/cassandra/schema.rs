@@ -10,6 +10,9 @@ use crate::config::{Buckets, CassandraConfig, MinuteFormat, did_you_mean, most_s
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
+/// The `setting` of a column whose name is not configurable.
+const NO_SETTING: &str = "";
+
 /// A family of CQL types that the relay treats alike.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TypeFamily {
@@ -134,30 +137,30 @@ pub fn locks(config: &CassandraConfig) -> TableSpec {
 
 /// Specifies `pgoutbox_state`, which holds the relay's state as JSON documents in `meta`.
 pub fn state(config: &CassandraConfig) -> TableSpec {
-    let text = |name, part| column(name, "", "text", &[TypeFamily::Text], part);
+    let text = |name, part| column(name, NO_SETTING, "text", &[TypeFamily::Text], part);
     let columns = vec![
         text("relay", KeyPart::Partition),
         text("kind", KeyPart::Clustering),
         text("name", KeyPart::Clustering),
         text("owner", KeyPart::Regular),
-        column("version", "", "bigint", &[TypeFamily::Integer], KeyPart::Regular),
+        column("version", NO_SETTING, "bigint", &[TypeFamily::Integer], KeyPart::Regular),
         text("meta", KeyPart::Regular),
-        column("body", "", "blob", &[TypeFamily::Blob], KeyPart::Regular),
+        column("body", NO_SETTING, "blob", &[TypeFamily::Blob], KeyPart::Regular),
     ];
     TableSpec { name: TableName::new(&config.keyspace, "pgoutbox_state"), settings: None, columns }
 }
 
 /// Specifies `pgoutbox_sent`, which records the offsets of settled outbox rows.
 pub fn sent(config: &CassandraConfig) -> TableSpec {
-    let text = |name| column(name, "", "text", &[TypeFamily::Text], KeyPart::Partition);
-    let number = |name, part| column(name, "", "bigint", &[TypeFamily::Integer], part);
+    let text = |name| column(name, NO_SETTING, "text", &[TypeFamily::Text], KeyPart::Partition);
+    let number = |name, part| column(name, NO_SETTING, "bigint", &[TypeFamily::Integer], part);
     let columns = vec![
         text("relay"),
         text("topic"),
         number("minute", KeyPart::Partition),
         number("second", KeyPart::Clustering),
         number("page", KeyPart::Clustering),
-        column("offsets", "", "blob", &[TypeFamily::Blob], KeyPart::Regular),
+        column("offsets", NO_SETTING, "blob", &[TypeFamily::Blob], KeyPart::Regular),
     ];
     TableSpec { name: TableName::new(&config.keyspace, "pgoutbox_sent"), settings: None, columns }
 }

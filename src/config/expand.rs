@@ -349,7 +349,8 @@ mod tests {
         let expander = new_context(&env, Path::new(""));
         let template = yaml::parse("$$${env:X}.${event_type}$.$", &expander).unwrap().template();
         let literal = |text: &str| TemplatePart::Literal(text.to_owned());
-        let placeholder = TemplatePart::Placeholder("event_type".to_owned(), Vec::new());
+        let filters = Vec::new();
+        let placeholder = TemplatePart::Placeholder("event_type".to_owned(), filters);
         assert_eq!(template.unwrap().parts, [literal("$${id}."), placeholder, literal("$.$")]);
     }
 }

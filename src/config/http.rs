@@ -112,7 +112,8 @@ mod tests {
     use crate::config::{Config, ConfigError};
 
     fn parse_config(http: &str) -> Result<Config, ConfigError> {
-        Config::parse(&format!("source: {{postgres: {{url: x}}}}\n{http}\n"), None, &|_| None)
+        let file = None;
+        Config::parse(&format!("source: {{postgres: {{url: x}}}}\n{http}\n"), file, &|_| None)
     }
 
     #[test]
@@ -136,7 +137,8 @@ mod tests {
         let listen = |http: &str, ip: &str| {
             let text = format!("source: {{postgres: {{url: x}}}}\n{http}\n");
             let env = |name: &str| (name == super::POD_IP_VARIABLE).then(|| ip.to_owned());
-            Config::parse(&text, None, &env)
+            let file = None;
+            Config::parse(&text, file, &env)
                 .map(|config| config.http_listen.map(|it| it.to_string()))
         };
         assert_eq!(listen("", "10.0.0.7").unwrap().unwrap(), "0.0.0.0:7432");

@@ -111,7 +111,8 @@ pub(super) fn parse_target(
                 reject_keys_of_other_sinks(fields, sink_name, &[destination_setting], &[])?;
             }
             let default_topic = rules.default.unwrap_or(default_destination);
-            let topic = fields.read_or(destination_setting, default_topic, rules.read)?;
+            let parse_destination = rules.read;
+            let topic = fields.read_or(destination_setting, default_topic, parse_destination)?;
             let key = if rules.has_key {
                 fields.read_or("key", "${aggregate_id}", parse_message_key)?
             } else {

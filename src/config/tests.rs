@@ -1,5 +1,7 @@
 //! Tests the parsing of whole configuration files: the values that valid files yield, and the exact error, with
 //! its line and column, that each invalid file gets.
+//!
+//! A parsed sink or header is a pair of its name and its definition. A placeholder has a name and a list of filters.
 
 use super::*;
 
@@ -225,8 +227,10 @@ fn http_can_be_off_in_two_ways() {
 #[test]
 fn common_mistakes_are_reported_with_their_location_and_a_correction() {
     let files = std::fs::read_dir("tests/wrong").unwrap().map(|entry| entry.unwrap().path());
-    let error =
-        |path: PathBuf| Config::load(&path, None).expect_err(&path.to_string_lossy()).to_string();
+    let shard_flag = None;
+    let error = |path: PathBuf| {
+        Config::load(&path, shard_flag).expect_err(&path.to_string_lossy()).to_string()
+    };
     let mut errors: Vec<String> = files.map(error).collect();
     errors.sort();
     insta::assert_snapshot!(errors.join("\n"), @r#"
@@ -479,7 +483,8 @@ fn no_error_shows_a_secret() {
 
 #[test]
 fn an_unreadable_file_is_named() {
-    let error = Config::load(Path::new("/nonexistent/pgoutbox.yaml"), None).unwrap_err();
+    let shard_flag = None;
+    let error = Config::load(Path::new("/nonexistent/pgoutbox.yaml"), shard_flag).unwrap_err();
     insta::assert_snapshot!(error, @"/nonexistent/pgoutbox.yaml: cannot be read: No such file or directory (os error 2)");
     assert_eq!(
         crate::primitives::failure::Failure::from(error).class(),
@@ -705,7 +710,8 @@ fn polling_or_an_explicit_gather_or_linger_disables_adaptive_batching() {
             "source: {{postgres: {{url: x, slot: s, {source}}}}}\n\
              sinks: {{k: {{kafka: {{brokers: 'b:1', properties: {{{properties}}}}}}}}}"
         );
-        let config = Config::parse(&text, None, &|_| None).unwrap();
+        let file = None;
+        let config = Config::parse(&text, file, &|_| None).unwrap();
         config.source.postgres().unwrap().batches_adaptively
             && config.sinks[0].1.batches_adaptively()
     };
@@ -722,7 +728,8 @@ fn max_delay_is_divided_among_reader_pause_sink_delay_and_client_linger() {
             "source: {{postgres: {{url: x, slot: s, gather: {gather}}}}}\n\
              sinks: {{k: {{kafka: {{brokers: 'b:1'}}}}}}\nmax_delay: {max_delay}"
         );
-        let config = Config::parse(&text, None, &|_| None).unwrap();
+        let file = None;
+        let config = Config::parse(&text, file, &|_| None).unwrap();
         let gather = config.source.postgres().unwrap().batch_delay;
         [gather, config.max_sink_delay(), config.client_linger()].map(|it| it.as_micros())
     };

@@ -231,9 +231,11 @@ async fn respond(
     let mut response = if operator::handles_path(path) {
         operator::respond(request, addresses, endpoint).await
     } else if is_get && path == trace::PATH {
-        trace::respond(&request.into_parts().0, endpoint).await
+        let (head, _body) = request.into_parts();
+        trace::respond(&head, endpoint).await
     } else if is_get && path == parked_event::PATH {
-        parked_event::respond(&request.into_parts().0, endpoint).await
+        let (head, _body) = request.into_parts();
+        parked_event::respond(&head, endpoint).await
     } else {
         respond_from_memory(&request, endpoint)
     };

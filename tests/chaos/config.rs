@@ -1,5 +1,5 @@
-//! Builds a relay's configuration from the current state of a chaos walk. If the walk also runs an earlier release
-//! (`old_binary`), the newer settings are left out.
+//! Builds a relay's configuration from the current state of a chaos walk. If the walk also runs an earlier release of
+//! pgoutbox (the option `old_binary`), the newer settings are left out.
 //!
 //! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. Each *generation*
 //! of the configuration can deliver the events that the previous one could not. A *tenant* is a table that matches the
@@ -59,6 +59,7 @@ impl Walk<'_> {
         }
 
         let destination = &self.destinations[relay.sink];
+        // A sink's name includes the number of renames so far, so that each rename gives a new name.
         let sink_name = |sink: usize| format!("sink{sink}_{}", relay.sink_renames);
         let mut sinks = json!({sink_name(relay.sink): destination.sink});
         if relay.keeps_unused_sink {
@@ -137,6 +138,7 @@ impl Walk<'_> {
         for table in &self.tables {
             let name = if table.is_tenant() { "tenant_*.outbox" } else { &table.name };
             let mut config = json!({"table": name});
+            // Each relay has a status column of its own, which the setting `mark` names.
             let column = format!("mark_{relay}");
             match table.shape.mark {
                 StatusColumn::None => {}

@@ -7,6 +7,8 @@
 //!   are in effect at a time.
 //!
 //! A key such as `t0k1` is key 1 of table 0.
+//! A process is *superseded* once another has taken over from it. In the status, an entry's *subject* is the table, key and
+//! destination that it lists. Such a subject excuses a resent record that leaves its key on an old event.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -241,6 +243,7 @@ fn an_entry_for_a_table_excuses_only_its_own_resend() {
     );
 }
 
+/// A check whose query fails may wait for the test's next step, but only after an error that a fault can cause.
 fn a_broken_query_does_not_postpone_a_check() {
     // The SQLSTATEs are `lock_not_available` (55P03), `undefined_table` (42P01) and `undefined_column` (42703).
     let error = |table: &str, code: &str| format!("SELECT x FROM {table}: SqlState(E{code})");

@@ -191,7 +191,7 @@ impl Walk<'_> {
             event.history.push(format!("committed {now}"));
             for &relay in &relays {
                 event.obligations.insert(relay, Obligation::default());
-                // A source that is not streamed normally, as during a gap, has weaker guarantees.
+                // A source that is not streamed normally, as during a gap, has an *exposure*, which exempts its events from some checks.
                 if let Some(exposure) = self.relays[relay].exposure(event.source) {
                     event.grant_exemptions(relay, exposure);
                 }

@@ -3,6 +3,8 @@
 //! A seed determines a *history*: a configuration and a list of actions, such as inserts and faults. A history that
 //! violates a guarantee is shrunk, and printed as a regression test. `SIMULATION_SEED` sets the first seed, and
 //! `SIMULATION_HISTORIES` the number of seeds. If only the seed is set, just that one runs, and a failure prints a trace.
+//!
+//! A *situation* is a case that the histories are meant to exercise, and `Coverage` counts how often each was reached.
 
 #![cfg(test)]
 
@@ -105,7 +107,8 @@ fn run_seeds<S: Situation>(run: impl Fn(u64, bool) -> Result<Coverage<S>, String
         let mut coverage = Coverage::default();
         let mut failures = BTreeMap::new();
         for seed in seeds.clone().skip(thread_index).step_by(threads) {
-            match run(seed, count == 1) {
+            let is_verbose = count == 1;
+            match run(seed, is_verbose) {
                 Ok(covered) => coverage.add(&covered),
                 Err(failure) => {
                     _ = failures.insert(seed, format!("SIMULATION_SEED={seed}: {failure}\n\n"));

@@ -17,6 +17,7 @@ use crate::relay::parked::{ParkedFilter, ParkedState};
 /// The rows to wait for: those that were written up to `time`.
 pub(in crate::admin) struct WrittenRows {
     time: Timestamp,
+    /// The connection to the outbox, and to the stored state of the *group*: the relays that share the outbox.
     connected: GroupConnection,
     /// The stored state of each shard to wait for.
     shards: Vec<StatePartition>,
@@ -45,6 +46,7 @@ impl DeliveryTarget for WrittenRows {
         let mut obstacle = None;
         let cassandra = &self.connected.outbox.config;
         for relay in &self.shards {
+            // A shard stores its cursors in its lease row.
             let topics = self.connected.read_lease(relay).await?.progress.topics;
             let is_behind =
                 |name: &&String| topics.get(*name).is_none_or(|topic| topic.cursor < end);
@@ -65,7 +67,8 @@ impl DeliveryTarget for WrittenRows {
             let stored = ParkedEvents::read_shard(relay, cassandra).await?;
             let undelivered_states = [ParkedState::Parked, ParkedState::Halted, ParkedState::Dead];
             let start_after = None;
-            let mut parked = stored.find(&all, &undelivered_states, start_after, usize::MAX);
+            let limit = usize::MAX;
+            let mut parked = stored.find(&all, &undelivered_states, start_after, limit);
             parked.retain(|it| it.committed_at <= self.time);
             if let Some(first) = parked.first() {
                 return Err(undeliverable(parked.len() as u64, &first.id, first.reason.as_deref()));

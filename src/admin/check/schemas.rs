@@ -10,6 +10,7 @@ use crate::primitives::unit::counted;
 use crate::report::finding::Finding;
 use crate::routing::{Routed, Router, SCHEMA_CODES};
 
+/// The label under which the findings are printed. It is not a subject of a schema registry.
 const SUBJECT: &str = "schemas";
 /// How many distinct schema violations are reported.
 const MAX_REPORTED_VIOLATIONS: usize = 5;
@@ -35,6 +36,7 @@ pub(super) async fn check(
     match recent {
         Some(Ok(rows)) => findings.extend(validate_rows(&config, rows)),
         Some(Err(failure)) => {
+            // The warning reads "recent rows are not checked".
             findings.push(Finding::not_checked(SUBJECT, "recent rows are", &failure));
         }
         None => {}

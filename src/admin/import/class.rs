@@ -2,6 +2,8 @@
 //!
 //! Kafka Connect accepts short aliases for a class, and Confluent Cloud has names of its own. This module replaces them
 //! with the full class names, which the rest of the import compares against.
+//!
+//! An *implied* setting is one that is not in the imported file, and so is never reported as unused.
 
 use super::options::{CONNECTOR_CLASS_OPTION, Options, Setting};
 use super::worker::{CONVERTER_OPTIONS, JSON_CONVERTER};
@@ -9,6 +11,9 @@ use super::worker::{CONVERTER_OPTIONS, JSON_CONVERTER};
 const CONNECTOR: &str = "io.debezium.connector.postgresql.PostgresConnector";
 const ROUTER: &str = "io.debezium.transforms.outbox.EventRouter";
 const STRING_CONVERTER: &str = "org.apache.kafka.connect.storage.StringConverter";
+
+/// Transforms have no suffix, such as `Converter`, that an alias may omit.
+const NO_SUFFIX: &str = "";
 
 const CONFLUENT_CLOUD_CONNECTORS: [&str; 2] = ["PostgresCdcSource", "PostgresCdcSourceV2"];
 
@@ -64,8 +69,9 @@ impl ConverterChoice {
 
 /// Whether the connector reads PostgreSQL and has an EventRouter.
 pub(super) fn is_outbox(options: &Options) -> bool {
-    let is_router =
-        |setting: &Setting| setting.name.ends_with(".type") && is_alias(&setting.value, ROUTER, "");
+    let is_router = |setting: &Setting| {
+        setting.name.ends_with(".type") && is_alias(&setting.value, ROUTER, NO_SUFFIX)
+    };
     options.value(CONNECTOR_CLASS_OPTION).is_some_and(is_postgres)
         && options.settings.iter().any(is_router)
 }
@@ -87,7 +93,7 @@ pub(super) fn expand_aliases(options: &mut Options) {
             let mut classes = CONVERTER_SHORT_NAMES.iter().map(|&(_, class, _)| class);
             classes.find(|class| is_alias(value, class, "Converter"))
         } else if name.starts_with("transforms.") && name.ends_with(".type") {
-            TRANSFORMS.into_iter().find(|class| is_alias(value, class, ""))
+            TRANSFORMS.into_iter().find(|class| is_alias(value, class, NO_SUFFIX))
         } else {
             None
         };

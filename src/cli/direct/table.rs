@@ -2,6 +2,8 @@
 //!
 //! If the columns do not have the standard names, their roles are guessed. A trial uses such a guess, or creates a missing
 //! table, only with the user's consent.
+//!
+//! The results are stored in [`DiscoveredSetup`], from which the configuration is then generated.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -81,6 +83,7 @@ impl DiscoveredSetup {
             let columns = outbox.columns.join(", ");
             print_step("found", &format!("table {name}, detected from its columns: {columns}"));
         }
+        // Reuse an existing publication if the table can be read through it as it is.
         if let Some(publication) = catalog.publication(&outbox.name).await? {
             self.publication = publication;
         }
@@ -92,6 +95,7 @@ impl DiscoveredSetup {
     fn adopt_table(&mut self, table: &FoundOutbox) {
         self.table = name_for_config(&table.name);
         self.columns = table.columns.clone();
+        // A payload column of type `oid` gets a warning, because it only refers to a large object.
         self.payload_warning = large_object_payload(table);
 
         // A table that `--table` names may lack the aggregate ID if the sink, like RabbitMQ, has no message keys.

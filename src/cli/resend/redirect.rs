@@ -56,7 +56,7 @@ impl RedirectArgs {
     }
 
     /// Returns a warning if an option was given by its old name, and diverts events into a destination of the routes.
-    /// `forecast` counts the selected events by destination.
+    /// `forecast` counts the selected events by destination. An event is *diverted* if its route would send it elsewhere.
     pub(super) fn warning(&self, config: &Config, forecast: &ResendForecast) -> Option<String> {
         let (option, target) = self.old_option()?;
         let redirect = forecast.redirect.as_ref()?;

@@ -62,6 +62,7 @@ pub(super) fn spawn(
         while let Some(batch) = next_batch(&spans) {
             let count = batch.len();
             let result = runtime.block_on(exporter.export(batch));
+            // The collector can reject some spans of a successful request, which only `client` has recorded.
             let (failed, error) = match (result, client.last_problem.lock().take()) {
                 (Ok(()), None) => (0, None),
                 (Ok(()), Some(ExportProblem { rejected, message })) => {
@@ -77,6 +78,7 @@ pub(super) fn spawn(
                     metrics.count(outcome, spans);
                 }
             }
+            // `admit` allows one warning per interval, and returns how many it has suppressed since the last.
             if let Some(error) = error
                 && let Some(suppressed) = warnings.admit(Instant::now())
             {

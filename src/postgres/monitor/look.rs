@@ -30,9 +30,10 @@ const SAMPLE_TIMEOUTS: Limits =
 ///
 /// - `wal` is the end of the WAL. Positions that are read a moment later may be past it, hence `greatest`.
 /// - `slot` restores the true confirmed position. The relay may confirm a position 1 or 2 bytes before the 8-byte
-///   aligned one, as a tag that the next process can recognize.
+///   aligned one, as a tag by which its next session can tell that no other client has moved the slot.
 /// - `shown` has the statistics of the reported slots. It reads the columns of newer servers through JSON.
 /// - `holding` omits transactions without an xid, which do not hold a slot back, and those younger than a second.
+/// - [`SlotSampler::prepare`] fills in the placeholders `$inbox_duplicates$` and `$is_busy$` (the walsender is decoding).
 const SAMPLE_SQL: &str = "\
 WITH wal AS MATERIALIZED (
     SELECT CASE WHEN pg_is_in_recovery() THEN coalesce(pg_last_wal_replay_lsn(), '0/0')

@@ -118,6 +118,7 @@ impl Baseline {
     /// Returns an SQL condition for the rows that this baseline proves processed. The condition may evaluate to NULL.
     /// Returns `None` if one of the baseline's columns is gone.
     pub(super) fn covered_rows_sql(&self, table: &Table) -> Option<String> {
+        // This holds for a row whose `xmin` is no later than the last rewrite of the table or one of its partitions.
         let was_rewritten =
             precedes_rewrite("xmin", &format!("ARRAY{:?}::oid[]", table.member_oids));
         let xid = BaselineColumns::of(table)?.xid;

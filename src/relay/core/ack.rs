@@ -193,7 +193,8 @@ mod tests {
     use super::*;
 
     fn at(offset: u64) -> Position {
-        Position::new(offset, 0)
+        let sequence = 0;
+        Position::new(offset, sequence)
     }
 
     #[test]

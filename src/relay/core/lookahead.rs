@@ -5,6 +5,7 @@
 //! the session. The next session reads again from the confirmed position, and parks what is still undeliverable.
 //!
 //! Intake starts the lookahead, and passes it each event that it reads from then on.
+//! The `Parker` knows which keys have held or parked events. `Context` gives access to the time, the sinks and the limits.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;

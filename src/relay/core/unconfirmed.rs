@@ -73,9 +73,13 @@ mod tests {
             (53, 95, false, 90, 1),
         ] {
             let now = start + Duration::from_secs(second);
-            let sample =
-                StreamSample { taken_at: now, position: Position::new(read, 0), in_transaction };
-            age.observe(sample, Position::new(confirmed, 0));
+            let sequence = 0;
+            let sample = StreamSample {
+                taken_at: now,
+                position: Position::new(read, sequence),
+                in_transaction,
+            };
+            age.observe(sample, Position::new(confirmed, sequence));
             assert_eq!(age.upper_bound(now).as_secs(), expected_age, "at {second} s");
         }
     }

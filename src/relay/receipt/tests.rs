@@ -1,4 +1,6 @@
 //! Tests the stored form of receipts: the digests that identify an event, and the batches that hold them.
+//!
+//! A *disposition* is an outcome with the details that many receipts share, such as the route that dropped the events.
 
 use proptest::prelude::*;
 
@@ -32,6 +34,7 @@ fn a_batch_has_one_table_and_a_bounded_size() {
     let accepted =
         Disposition::new(FinalOutcome::Accepted, /* by */ None, /* reason */ None);
     let created = None;
+    let settled_at = time(0);
     // The first batch of table `a` is filled, so that the table's last receipt needs a new one.
     for table in std::iter::repeat_n("a", MAX_BATCH_EVENTS).chain(["b", "a"]) {
         receipts.add_key(
@@ -39,7 +42,7 @@ fn a_batch_has_one_table_and_a_bounded_size() {
             ReceiptKey::new(b"1", created),
             created,
             &accepted,
-            time(0),
+            settled_at,
         );
     }
     let sizes: Vec<_> =
@@ -53,12 +56,13 @@ proptest! {
     #[test]
     fn receipts_read_back_as_written(entries in prop::collection::vec(any::<(u8, u32, Option<(u32, u64)>)>(), 1..50)) {
         let mut receipts = Receipts::default();
-        let batch = receipts.open_batch("public", "outbox", time(0));
+        let settled_from = time(0);
+        let batch = receipts.open_batch("public", "outbox", settled_from);
         // An entry is an event ID, a time in ms, and an optional Kafka partition and offset. The IDs are spread over
         // three routes, so that the batch has several dispositions and receipts share them.
         let receipt = |(id, millis, record): (u8, u32, Option<(u32, u64)>)| Receipt {
             key: ReceiptKey::new(&[id], Some(time(millis.into()))),
-            disposition: Disposition::new(FinalOutcome::Dropped, Some(format!("route {}", id % 3)), None),
+            disposition: Disposition::new(FinalOutcome::Dropped, Some(format!("route {}", id % 3)), /* reason */ None),
             at: time(i64::from(millis) * 1000),
             record: record.map(|(partition, offset)| RecordOffset { partition, offset }),
         };

@@ -2,6 +2,8 @@
 //!
 //! On a reload, the service calls the public methods on the new relay, so that a faulty configuration is rejected while
 //! the old relay still runs.
+//!
+//! The relay's `publisher` holds the status that operators see, and its `journal` the history that the web UI shows.
 
 use std::sync::Arc;
 
@@ -50,6 +52,7 @@ impl<B: Backend> Relay<B> {
 
     /// Keeps reporting an outage of the previous relay until this one has a status of its own.
     pub fn inherit_outage(&mut self, mut previous: RelayStatus) {
+        // *Pressure* means that the WAL budget is exceeded, so that waiting events are parked.
         self.resumes_pressure = previous.wal_budget.is_some_and(|it| it.state.is_under_pressure());
         previous.sinks.retain(|sink| self.config.sinks.iter().any(|(name, _)| *name == sink.name));
         for sink in &mut previous.sinks {
@@ -137,6 +140,7 @@ impl<B: Backend> Relay<B> {
             dispatch,
             Arc::clone(&self.metrics),
             self.journal.clone(),
+            // These are the IDs of the events to skip if they are undeliverable (`run --skip`).
             self.skip.clone(),
         );
         pipeline.startup_failure = if has_single_sink { startup_failure } else { None };
@@ -148,6 +152,7 @@ impl<B: Backend> Relay<B> {
         for (index, (name, _)) in
             self.config.sinks.iter().enumerate().skip(self.started_sinks.len())
         {
+            // The sink puts its reports in this mailbox, which wakes the driver through `sink_reports`.
             let mailbox = Mailbox::new(Arc::clone(&self.sink_reports));
             let metrics = self.metrics.sink(name).cloned();
             let metrics = metrics.ok_or_else(|| Failure::configuration("a sink has no metrics"))?;

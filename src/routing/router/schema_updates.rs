@@ -42,6 +42,7 @@ impl Router {
                 TargetConfig::Topic { topic, .. } => topic.literal(),
                 _ => None,
             };
+            // A route has one `Subjects` for each of its settings `avro.key`, `avro.value` and `json_schema`.
             for changes in route.subjects().map(Subjects::take_changes) {
                 if changes.should_retry_waiting {
                     updates.has_finished_refresh = true;

@@ -3,6 +3,8 @@
 //!
 //! `order_event` returns a row of `public.outbox` after a closure has changed its values. It starts with the ID `e1`, the
 //! aggregate type `order`, the aggregate ID `o-7`, the event type `created` and the tenant `t1`. It commits at `16/B374D848`.
+//! `router` builds a router from YAML. `expect_routed` and `expect_poison` route a row that must be deliverable or
+//! undeliverable, respectively, and return the result.
 
 use super::*;
 use crate::config::RejectionPolicy;
@@ -99,7 +101,7 @@ fn a_dead_letter_is_the_same_message_with_the_reason() {
     assert_eq!(dead.ordering_key, None, "its key goes on without it");
     assert!(matches!(router.rejection_policy(Some(dead.route)), RejectionPolicy::DeadLetter(None)));
     assert!(
-        router.dead_letter(&dead, &DeadLetterCause::new(&failure, 1)).is_none(),
+        router.dead_letter(&dead, &DeadLetterCause::new(&failure, /* attempts */ 1)).is_none(),
         "there is no second one"
     );
 }
@@ -124,7 +126,8 @@ fn a_dead_letter_for_rabbitmq_keeps_its_routing_key() {
             "source: {{postgres: {{url: x, slot: s}}}}\nsinks: {{a: {{rabbitmq: {{url: amqp://h}}}}}}\n\
              routes: [{{exchange: a, routing_key: '${{event_type}}', dead_letter: {dead_letter}}}]"
         );
-        let mut router = Router::new(&Config::parse(&text, None, &|_| None).unwrap());
+        let file = None;
+        let mut router = Router::new(&Config::parse(&text, file, &|_| None).unwrap());
         let event = expect_routed(&mut router, order_event(|_| {}));
         let dead = router.dead_letter(&event, &any_cause()).unwrap();
         dead.destination.name().into_owned()
@@ -157,7 +160,8 @@ fn hashing_the_key_parts_gives_the_routed_ordering_key() {
 
     let tables = "tables: [{table: public.outbox, order_by: [tenant, event_type]}]";
     let text = format!("source: {{postgres: {{url: x, {tables}}}}}");
-    let mut by_columns = Router::new(&Config::parse(&text, None, &|_| None).unwrap());
+    let file = None;
+    let mut by_columns = Router::new(&Config::parse(&text, file, &|_| None).unwrap());
     check(
         &mut by_columns,
         order_event(|values| values[TENANT] = None),
@@ -168,7 +172,8 @@ fn hashing_the_key_parts_gives_the_routed_ordering_key() {
 #[test]
 fn an_unreadable_logical_message_has_an_unknown_ordering_key() {
     let text = "source: {postgres: {url: x, messages: [{prefix: shop}]}}";
-    let config = Config::parse(text, None, &|_| None).unwrap();
+    let file = None;
+    let config = Config::parse(text, file, &|_| None).unwrap();
     let message = LogicalMessage {
         is_transactional: true,
         lsn: Lsn::new(7),

@@ -85,9 +85,9 @@ impl MetricDefinition {
 impl Readings {
     /// The value that rules compare with their threshold. It is `None` if unknown, and infinite if there is no limit to reach.
     pub fn rule_value(&self, metric: M) -> Option<f64> {
-        let figure = MetricDefinition::of(metric);
-        let measured = (figure.value)(self);
-        (figure.value_for_rules)(self, measured)
+        let definition = MetricDefinition::of(metric);
+        let measured = (definition.value)(self);
+        (definition.value_for_rules)(self, measured)
     }
 
     /// Whether it is too early for a healthy value to resolve a firing alert. A relay that is stopping or has just started can
@@ -101,6 +101,7 @@ impl Readings {
                 let has_just_started = self.relay.state == State::default();
                 matches!(self.relay.state, State::Stopping { .. }) || has_just_started
             }
+            // A relay is warming up while it has run too briefly to tell that its sinks work.
             M::WindowEvents
             | M::WindowBytes
             | M::WindowFull

@@ -24,6 +24,7 @@ impl ClientLimits {
     pub(super) fn of(producer: &ClientConfig) -> Self {
         let number = |name| properties::number::<usize>(producer, name);
         let max_message_bytes = number("message.max.bytes").unwrap_or(usize::MAX);
+        // Without an explicit `batch.size`, nothing is assumed to fit.
         let request_bytes = number("batch.size").unwrap_or(0).min(max_message_bytes);
         let header_bytes = REQUEST_HEADER_BYTES + producer.get("client.id").map_or(0, str::len);
         let batch = BatchLimit {

@@ -53,6 +53,7 @@ pub(super) struct Shared {
     pub(super) max_event_size: usize,
     /// Whether batches are compressed.
     pub(super) is_compressed: bool,
+    /// Carries the sink's reports and its connection state to the relay.
     pub(super) mailbox: Mailbox,
     pub(super) metrics: SinkMetrics,
     pub(super) runtime: Handle,
@@ -60,6 +61,7 @@ pub(super) struct Shared {
     pub(super) topics: Mutex<Arc<Topics>>,
     /// The events of rejected batches. They are retried one at a time, to find those that caused the rejection.
     pub(super) suspects: Mutex<Suspects>,
+    /// The throttle times that brokers have reported, which the sink's monitor collects.
     pub(super) throttle_times: Mutex<ThrottleTimes>,
     /// Whether a broker has recently throttled the sink.
     pub(super) is_throttled: AtomicBool,

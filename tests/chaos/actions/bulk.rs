@@ -20,6 +20,7 @@ pub fn bulk_job(walk: &mut Walk, _: usize) -> Result<bool> {
         return Ok(false);
     }
 
+    // A `Batch` has the SQL that writes some events, and the numbers by which the test tracks them.
     let mut maybe_events =
         || if walk.rng.random_bool(0.3) { walk.random_batch() } else { Batch::default() };
     let undone = maybe_events().sql;

@@ -26,6 +26,7 @@ pub fn register_version(registry: &MockRegistry, number: u32) -> u32 {
 /// Imitates a rolling deployment of the application, which writes events of a new version and of an earlier one.
 pub fn evolve(walk: &mut Walk, _: usize) -> Result<bool> {
     let table = walk.pick_any_table();
+    // A walk that also runs an earlier release of pgoutbox (`old_binary`) has no routes with schemas.
     if table.is_none() || walk.options.old_binary.is_some() {
         return Ok(false);
     }
@@ -36,8 +37,9 @@ pub fn evolve(walk: &mut Walk, _: usize) -> Result<bool> {
     let newest = walk.schema_versions;
     let earlier = walk.rng.random_range(1..walk.schema_versions);
     walk.log_detail(format!("versions {newest} and {earlier}"));
+    let events_per_kind = 2;
     for kind in [Kind::Versioned(newest), Kind::Versioned(earlier), Kind::Plain] {
-        walk.write_to(table, kind, 2)?;
+        walk.write_to(table, kind, events_per_kind)?;
     }
     Ok(true)
 }
@@ -53,6 +55,7 @@ pub fn registry_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
             1 => _ = processes::freeze(walk, relay)?,
             _ => {}
         }
+        // This ends the faults that are due, and restarts any killed instance.
         walk.let_relays_work()?;
     }
     walk.schema_registry.set_down(false);

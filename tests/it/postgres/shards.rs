@@ -139,7 +139,7 @@ impl Fixture {
         }
     }
 
-    /// Reads every committed event, and asserts that none is altered or out of order.
+    /// Reads every event that the workload's `history` records as committed, and asserts that none is altered or out of order.
     fn assert_delivered(&self, history: &History) {
         let mut reader = Reader::new(&self.topics);
         judge_topics(history, read_all_committed(history, &mut reader), &self.topics)

@@ -2,6 +2,9 @@
 //!
 //! Each event has a number in its payload. Unless a test gives each event its own key, event `n` has the key `n % 20`.
 //! Waiting for the outbox to settle takes the numbers of the events that must then be parked, so `[]` means that none is.
+//!
+//! `set_up_webhook` starts a receiver, and creates an outbox with the given route to it. The receiver's `read(n)` returns the
+//! requests that it has accepted after the first `n`, whereas `requests()` counts all attempts.
 
 use std::process::Command;
 
@@ -27,7 +30,8 @@ async fn a_hanging_path_is_parked_with_few_attempts_and_shown_as_an_open_breaker
     let settings = outbox.settings.clone().with("sinks.out.http.timeout", "3s");
     let mut relay = Relay::streaming(&settings).await;
 
-    outbox.insert_with_distinct_keys("report", 0..300, 0).await;
+    let padding_bytes = 0;
+    outbox.insert_with_distinct_keys("report", 0..300, padding_bytes).await;
     relay
         .wait_status("the breaker", |status| {
             status["sinks"][0]["open_breakers"][0]["destination"] == "/report"
@@ -53,9 +57,11 @@ async fn a_hanging_path_is_parked_with_few_attempts_and_shown_as_an_open_breaker
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rate_limited_receiver_is_shown_as_throttled_and_is_not_flooded() {
     let (server, outbox) = set_up_webhook(json!({})).await;
-    server.limit_rate(20);
+    let requests_per_second = 20;
+    server.limit_rate(requests_per_second);
     let mut relay = Relay::streaming(&outbox.settings).await;
-    outbox.insert_with_distinct_keys("order", 0..200, 0).await;
+    let padding_bytes = 0;
+    outbox.insert_with_distinct_keys("order", 0..200, padding_bytes).await;
     relay.wait_status("the throttling", |it| it["sinks"][0]["throttled"].is_string()).await;
     outbox.wait_settled_with_parked([]).await;
     // The relay needs fewer than two attempts per event on average.
@@ -150,7 +156,9 @@ async fn a_canceled_resend_says_so_if_it_cannot_complete_its_keys() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_kafka_quota_is_named_and_causes_no_outage_or_duplicate() {
     let topics = Topics::new(&kafka_brokers(), "quota");
-    topics.create("order", 24, 1, &[]).await;
+    let partitions = 24;
+    let replicas = 1;
+    topics.create("order", partitions, replicas, &[]).await;
     let name = topics.name("order");
 
     // Limit the relay to 30 kB/s. The topic's unique name is also its client ID, so that no other test is affected.
@@ -172,7 +180,8 @@ async fn a_kafka_quota_is_named_and_causes_no_outage_or_duplicate() {
     let outbox = SinkOutbox::create(json!({"kafka": sink}), json!({"topic": name})).await;
     let mut relay = Relay::streaming(&outbox.settings).await;
     // These 1,200 events of about 1 kB each far exceed the quota.
-    outbox.insert_with_distinct_keys("order", 0..1200, 1000).await;
+    let padding_bytes = 1000;
+    outbox.insert_with_distinct_keys("order", 0..1200, padding_bytes).await;
     relay.wait_status("the quota", |it| it["problems"].to_string().contains("Kafka quota")).await;
     outbox.wait_settled_with_parked([]).await;
     // The relay must not report the sink as blocked, replace a producer or resize the producer pool.
@@ -188,7 +197,9 @@ async fn a_kafka_quota_is_named_and_causes_no_outage_or_duplicate() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_name_that_collides_is_explained() {
     let topics = Topics::new(&kafka_brokers(), "collision");
-    topics.create("a_b", 1, 1, &[]).await;
+    let partitions = 1;
+    let replicas = 1;
+    topics.create("a_b", partitions, replicas, &[]).await;
     let sink = json!({"kafka": {"brokers": kafka_brokers()}});
     let outbox = SinkOutbox::create(sink, json!({"topic": topics.name("a.b")})).await;
     let mut relay = Relay::start(&outbox.settings);

@@ -1,6 +1,7 @@
 //! Finds connectors and Kafka Connect workers in a shell script, for `pgoutbox import`. The script is never run.
 //!
 //! A connector can be in any word or here-document, whichever command receives it, or in environment variables.
+//! `FileContents` collects what the imported file holds, with one `Candidate` for each connector that is found.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -87,6 +88,7 @@ fn name_in_url(word: &str) -> Option<&str> {
 /// `${routedByValue}`, and records the assumptions about the script's variables.
 fn apply_script_context(candidate: &mut Candidate, word: &Word, name: Option<&str>) {
     if let Some(name) = name {
+        // An implied setting is never reported as unused.
         candidate.options.set_default(Setting::implied("name", name));
     }
     if !word.substituted_variables.is_empty() {

@@ -3,6 +3,7 @@
 //! `init` calls this for a new relay and for added tables. It counts the rows, asks the operator if necessary, and adds the
 //! choice to the stored state. A `backfill` parameter is `Some` if the choice is already made, as by `--existing`.
 //! A `Progress` describes a table's processed rows by a snapshot, and its default covers no rows.
+//! `options.is_manual` says that an operator ran the command, and can be asked through `observer`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -108,8 +109,10 @@ impl Init<'_> {
         &mut self,
         backfill: Option<bool>,
     ) -> Result<ExistingRows, Failure> {
+        let extra_table_oids = Vec::new();
         let catalog =
-            Catalog::read(self.context.session, &self.context.config.source, Vec::new()).await?;
+            Catalog::read(self.context.session, &self.context.config.source, extra_table_oids)
+                .await?;
         self.decide_existing_rows_of(catalog.tables.into_values().collect(), backfill).await
     }
 
@@ -319,7 +322,8 @@ impl Init<'_> {
 
         let marking_note =
             if will_mark_rows { ", and `run` updates their status column" } else { "" };
-        let catalog = Catalog::read(session, source, Vec::new()).await?;
+        let extra_table_oids = Vec::new();
+        let catalog = Catalog::read(session, source, extra_table_oids).await?;
         let notice =
             SkipNotice::count(session, source, &catalog, &rows, &format!("{reason}{marking_note}"))
                 .await;

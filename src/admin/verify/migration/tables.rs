@@ -25,6 +25,9 @@ const SAMPLED_ROWS: usize = 1000;
 /// A longer header value is not accepted as an event ID, so that it is never printed.
 const MAX_ID_BYTES: usize = 255;
 
+/// A page can select an extra SQL expression that identifies each row, which this module does not need.
+const NO_IDENTITY_SQL: Option<&str> = None;
+
 pub(super) struct OutboxTables<'a> {
     session: &'a SqlSession,
     pub(super) all: Vec<Arc<Table>>,
@@ -38,7 +41,9 @@ impl<'a> OutboxTables<'a> {
         config: &Config<PostgresConfig>,
     ) -> Result<Self, Failure> {
         let source = &config.source;
-        let all = Catalog::read(session, source, Vec::new()).await?.readable_tables(source)?;
+        let extra_table_oids = Vec::new();
+        let all =
+            Catalog::read(session, source, extra_table_oids).await?.readable_tables(source)?;
         if all.is_empty() {
             return Err(Failure::fixable("`verify --migration` requires an outbox table"));
         }
@@ -61,7 +66,7 @@ impl<'a> OutboxTables<'a> {
         // A page needs a sort key for its rows, and any will do.
         let sql = format!(
             "{} LIMIT {SAMPLED_ROWS}",
-            select_rows_sql(table, "row_number() OVER ()", None)
+            select_rows_sql(table, "row_number() OVER ()", NO_IDENTITY_SQL)
         );
         let page = self.read_page(table, sql, SAMPLED_ROWS).await?;
         Ok(page.rows.into_iter().map(|row| row.event).collect())
@@ -83,7 +88,7 @@ impl<'a> OutboxTables<'a> {
                 format!("coalesce(array_position({trimmed}, rtrim(concat({column}))), 0)");
             let sql = format!(
                 "{} WHERE {}",
-                select_rows_sql(table, &position_in_ids, None),
+                select_rows_sql(table, &position_in_ids, NO_IDENTITY_SQL),
                 table.id_in_sql(ids)
             );
             let page = self.read_page(table, sql, ids.len()).await?;
@@ -115,6 +120,7 @@ impl<'a> OutboxTables<'a> {
             PageLimits { rows: max_rows, bytes: PAGE_BYTES, max_event_bytes: self.max_event_size };
         let statement_limits = Limits::PAGE.with_lock(Duration::from_secs(10));
         let query = PageQuery { statement_limits, ..PageQuery::new(query) };
+        // Nothing is stored, so the query need not check for a restart of the server.
         let expected_server_run = None;
         query.read(self.session, table, expected_server_run, limits).await
     }

@@ -246,7 +246,9 @@ fn errors_name_the_parameter_unless_it_may_be_part_of_a_password() {
         ("mysql://u:hush@h/d", "URL scheme"),
         ("prisma+postgres://h/?api_key=hush", "URL scheme"),
     ] {
-        let failure = Settings::parse_with_environment(text, None, &|_| None).unwrap_err();
+        let separate_password = None;
+        let failure =
+            Settings::parse_with_environment(text, separate_password, &|_| None).unwrap_err();
         assert!(failure.to_string().contains(expected), "{text}: {failure}");
         assert!(!format!("{failure:?}").contains("hush"), "{text}: {failure:?}");
     }

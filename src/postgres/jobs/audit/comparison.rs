@@ -2,6 +2,7 @@
 //!
 //! The scan proceeds in steps of bounded time and memory. It collects a batch of rows, and then looks up their receipts
 //! together. A row is *listed* once it is stored in `pgoutbox.unaccounted`, which holds up to `MAX_UNACCOUNTED` rows.
+//! A *receipt key* is the digest of a row's ID and creation time, by which a receipt identifies the row.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -41,6 +42,7 @@ pub struct Comparison {
     ids: String,
     /// The rows that await the lookup, each with its receipt key, its creation time and the range of its ID in `ids`.
     batch: Vec<(ReceiptKey, Option<Timestamp>, Range<usize>)>,
+    /// Looks up the receipts, and carries its state from one batch to the next.
     pub(super) search: ReceiptSearch,
     /// The rows that are already listed, and are therefore not reported again.
     listed: Vec<ReceiptKey>,
@@ -80,6 +82,7 @@ impl Comparison {
                 expected.rows_needing_receipt()
             )),
         ];
+        // Keep only the listed rows of this table, allowing for a rename or a restore since they were found.
         let listed = listed.iter().filter(|row| row.may_be_in(table, &expected.state));
         Ok(Self {
             listed: listed.map(|row| row.key).collect(),
@@ -175,6 +178,7 @@ impl Comparison {
                 table_oid: table.oid,
                 table: table.name.to_string(),
                 id: self.ids.get(id_range).unwrap_or_default().to_owned(),
+                // The signature changes whenever the text of the table's IDs may have changed.
                 id_column: table.id_signature(),
                 created_at,
                 found_at,

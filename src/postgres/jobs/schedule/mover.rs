@@ -104,12 +104,14 @@ async fn run(
 
 struct TableMover {
     table: ScheduleTable,
+    /// Decides where in the table's index the next scan starts, so that it can skip the entries of moved rows.
     cursor: ScanCursor,
     /// The largest batch that the server is expected to move in time.
     max_batch_rows: u64,
     /// Whether to defer a row whose move would wait for a lock, so that other keys pass it. A lock timeout turns this on.
     skips_locked: bool,
-    /// The logical replication subscription that was last logged as writing this table.
+    /// The logical replication subscription that was last logged as writing this table. The publisher's relay moves the
+    /// rows of such a table.
     logged_subscription: Option<String>,
     paused_until: Instant,
     warnings: LogLimit,

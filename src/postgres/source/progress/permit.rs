@@ -160,7 +160,7 @@ impl StreamReport {
 }
 
 impl Permit {
-    /// The barrier while such a write may be in flight. Every position precedes it.
+    /// The barrier while a write of the tables' entries and pins may be in flight. Every position precedes it.
     pub(super) const UNKNOWN_BARRIER: Lsn = Lsn::new(u64::MAX);
 
     /// The permit before the first check. With stored state, it lets no row pass.

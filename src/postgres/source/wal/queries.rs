@@ -65,6 +65,7 @@ impl Queries {
             }
             Query::Snapshot => {
                 let (owner, _) = owned?;
+                // A session that takes over raises the stored *epoch*, which fences this one.
                 let (snapshot, is_still_owner) =
                     read_snapshot(session, &owner.holder.has_epoch_sql()).await?;
                 if !is_still_owner {
@@ -73,6 +74,7 @@ impl Queries {
                 Response::Snapshot(snapshot)
             }
             Query::Catalog { current, known } => {
+                // `None` means that `current` is still valid. A new catalog also describes the tables with the `known` OIDs.
                 if current.is_stale(session, source).await? {
                     Response::Catalog(Some(Catalog::read(session, source, known).await?))
                 } else {
@@ -152,6 +154,7 @@ async fn read_coverage(
         required_columns.map(|columns| columns.cloned().unwrap_or_default()).collect();
     let filters = Catalog::shard_filters(session, source).await?;
     let mut found = coverage(session, source, &tables, &required_columns, &filters).await?;
+    // This only improves the error message for each table that does not exist.
     relays::explain_missing_tables(session, &mut found).await?;
     Ok(found)
 }

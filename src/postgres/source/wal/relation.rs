@@ -22,7 +22,8 @@ use crate::primitives::failure::Failure;
 pub(super) enum TableKind {
     /// The table is configured, and its rows are events of this shape.
     Outbox(Arc<Shape>),
-    /// The table is configured, but Kafka Connect's encodings first need its columns' declarations from the catalog.
+    /// The table is configured, but Kafka Connect's encodings first need its columns' *declarations*: details from the
+    /// catalog, such as the precision and `NOT NULL`.
     NeedsDeclarations(Arc<Shape>),
     /// The rows should be events but cannot be, for example because a column is missing. They halt the relay.
     Unusable(Failure),
@@ -34,6 +35,7 @@ pub(super) enum TableKind {
 
 #[derive(Debug)]
 pub(super) struct Relations {
+    /// The inputs of the streaming session, such as the tables to read. It is unrelated to `CREATE SUBSCRIPTION`.
     subscription: Arc<Subscription>,
     /// Maps each partition to its configured table.
     partitions: HashMap<TableName, TableName>,
@@ -133,7 +135,7 @@ impl Relations {
     fn may_be_outbox(&self, relation: &Relation) -> bool {
         // A configuration with an empty schema describes logical messages, not a table.
         let mut tables =
-            self.subscription.source.table_configs().filter(|kind| !kind.schema.is_empty());
+            self.subscription.source.table_configs().filter(|table| !table.schema.is_empty());
         // The OID is needed because old rows of a configured table may have neither its current name nor its current columns.
         self.subscription.table_names.contains_key(&relation.id)
             || tables.any(|table| Shape::resolve(table, relation.columns.clone()).is_ok())

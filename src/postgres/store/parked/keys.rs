@@ -45,6 +45,7 @@ pub async fn stored_identities<'a>(
             let (positions, ordinals) = place_arrays(places);
             // This formats an array literal, such as `'{0/10,0/28}'`.
             let positions = literal(&format!("{{{}}}", positions.join(",")));
+            // This subquery finds the rows of one slot at one place. Its arguments are aliases in the query below.
             let rows_at_place = rows_at_place_sql("relay.slot", "place");
             format!(
                 "ctid = ANY (ARRAY(
@@ -55,6 +56,7 @@ pub async fn stored_identities<'a>(
         }
     };
     // The outbox row is stored as parallel arrays. The JSON has its timestamp columns, as `creation_time` expects them.
+    // The column `fate` says whether the event is parked, skipped or a dead letter.
     let sql = format!(
         "SELECT table_schema, table_name, id, xmin,
                 to_json(ARRAY(SELECT json_build_array(name, type, column_values[n])
@@ -68,6 +70,7 @@ pub async fn stored_identities<'a>(
 
     let mut found = Vec::new();
     let add_identity = |row: &SimpleQueryRow| {
+        // The stored text has escapes for the bytes that a text column cannot hold.
         let [schema, table, id, xmin] =
             [0, 1, 2, 3].map(|column| unescape_string(row.get(column).unwrap_or_default()));
         let table = TableName { schema, table };

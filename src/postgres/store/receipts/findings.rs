@@ -2,6 +2,8 @@
 //!
 //! An outbox row is *unaccounted* if it counts as processed but has no receipt, so it may never have been delivered.
 //! Retention keeps the listed rows.
+//!
+//! Each write begins with `LOCAL_COMMIT`, which keeps its commit from waiting for a synchronous standby.
 
 use serde::{Deserialize, Serialize};
 
@@ -52,7 +54,8 @@ pub struct UnaccountedRow {
     pub table_oid: u32,
     pub table: String,
     pub id: String,
-    /// The signature that the table's ID column had when the row was found. If that changes, `id` may no longer match.
+    /// The *signature* of the table's ID column when the row was found. It changes whenever the text of an ID may have, so
+    /// that `id` may no longer match.
     #[serde(skip)]
     pub id_column: String,
     pub created_at: Option<Timestamp>,

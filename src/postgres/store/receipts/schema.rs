@@ -16,7 +16,7 @@ pub const TABLES: [&str; 3] = ["receipts", "unaccounted", "audit"];
 
 const CREATE_TABLES: &str = include_str!("../../../../migrations/0011_receipts.sql");
 
-/// Turns off compression for the packed columns, because the digests in them do not compress.
+/// Turns off compression for `keys` and `details`, which pack many receipts into a row. Their digests do not compress.
 const DISABLE_COMPRESSION: &str = "ALTER TABLE pgoutbox.receipts ALTER keys SET STORAGE EXTERNAL, ALTER details SET STORAGE EXTERNAL;\n";
 
 /// Lets the role of every relay read the tables, because each relay's retention must see the receipts of the others.

@@ -5,7 +5,8 @@
 //! so each key is still complete and in order.
 //!
 //! A shard's state consists of a `checkpoint`, with its position and the progress that its tables share, and a `registry`,
-//! with one entry per table.
+//! with one entry per table. A [`RelayView`] has that state twice: `stored` as it is in the database, and `state` with the
+//! configuration applied. It also has the shard's slot, and the `catalog` of its tables.
 
 use super::transition::{
     ERROR_CONTEXT, concurrent_change_failure, is_prepared, lock_relays, terminate_slot_holder,
@@ -53,7 +54,7 @@ impl<'a> Handover<'a> {
                 return Err(concurrent_change_failure());
             }
 
-            // The prefixes must come from the stored state, because in `state` this configuration has replaced them.
+            // The prefixes of logical messages must come from `stored`, because in `state` this configuration has replaced them.
             let prefix = stored.current_state().and_then(|it| it.registry.prefixes.first());
             if let Some(prefix) = prefix
                 && source.mode == SourceMode::Wal
@@ -171,6 +172,7 @@ impl<'a> Handover<'a> {
         let mut locked_rows = lock_relays(session, &all).await?;
         let handover = Self::read(session, old, new).await?;
         handover.check_preconditions()?;
+        // A pending shard can take over only if nothing has happened to its tables or its slot since it was prepared.
         if handover.new.iter().any(|(source, view)| !is_prepared(source, view)) {
             return Err(concurrent_change_failure());
         }
@@ -214,6 +216,7 @@ impl<'a> Handover<'a> {
                     .await?;
             }
         }
+        // `holder` proves ownership of the state, which is required to write parked events.
         let holder = transaction.take_ownership(state, catalog).await?;
 
         // Each shard takes the skipped events of its own rows. The last takes all that remain, including those whose rows are gone.
@@ -241,6 +244,7 @@ impl<'a> Handover<'a> {
             start_snapshots.reduce(|common, next| Some(common?.intersection(&next?))).flatten();
         transaction.set_start_snapshot(start_snapshot.as_ref()).await?;
 
+        // The old shards may still be sending under their polling leases, so the new one must wait for those.
         let old_slots = Vec::from_iter(self.old.iter().map(|(_, old)| &*old.stored.row.slot));
         lease::inherit(session, &stored.row.slot, &old_slots).await?;
         transaction.save(state).await

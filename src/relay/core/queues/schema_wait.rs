@@ -3,6 +3,8 @@
 //! An event that matches no loaded schema blocks its key until the schemas are refreshed from the registry. Blocked keys are
 //! grouped by the *cause* of their wait, and these groups have a special error code. A refresh is usually quick, so the events
 //! stay in memory instead of being parked.
+//!
+//! A `QueueId` identifies one ordering key in one sink, and a `RetryId` one attempt to send its waiting events again.
 
 use std::time::Duration;
 
@@ -33,6 +35,7 @@ impl Queues {
     pub fn end_schema_waits(&mut self) -> Vec<(RetryId, HeldEvent)> {
         let ids = self.in_memory_schema_waits();
         let mut released = Vec::new();
+        // Each key is on a list for its state, such as its group's `waiting`.
         self.remove_from_lists(&ids);
         for id in ids {
             let Some(group) = self.group_of(id) else { continue };

@@ -90,7 +90,8 @@ fn neither_streaming_nor_polling_is_caught_up_while_events_may_remain() {
     let is_caught_up_after = |status: &StatusSnapshot, change: fn(&mut StatusSnapshot)| {
         let mut status = status.clone();
         change(&mut status);
-        status_lines(&status, None).iter().any(|line| line.text.contains("caught up"))
+        let previous_status = None;
+        status_lines(&status, previous_status).iter().any(|line| line.text.contains("caught up"))
     };
 
     for status in [&wal, &polling] {
@@ -98,7 +99,8 @@ fn neither_streaming_nor_polling_is_caught_up_while_events_may_remain() {
         assert!(!is_caught_up_after(status, |it| it.monitor.gaps.push(gap("a.b", Some(0), None))));
         assert!(!is_caught_up_after(status, |it| it.relay.parked.events = 1));
         assert!(!is_caught_up_after(status, |it| {
-            it.relay.publication_gap = Some(PublicationGap::new(String::new(), None));
+            let fix = None;
+            it.relay.publication_gap = Some(PublicationGap::new(String::new(), fix));
         }));
     }
     assert!(!is_caught_up_after(&polling, |it| it.monitor.unsent_events = Some(1)));

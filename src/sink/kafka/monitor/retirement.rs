@@ -33,6 +33,7 @@ const MIN_TOPICS_TO_RELEASE: usize = 100;
 
 impl TopicMonitor {
     /// Starts to monitor a topic that is new, or that has an event after its retirement. Its lookup is due immediately.
+    // This set holds the topics that were retired during the life of the current producers.
     pub fn on_activated(&mut self, topic: &mut LockedTopic<'_>, now: Instant) {
         self.retired_in_producers.remove(&topic.index);
 
@@ -75,6 +76,7 @@ impl TopicMonitor {
             return;
         }
 
+        // `blocks` has the topics that are reported to the relay as blocked. The key `None` would mean the whole sink.
         let is_healthy = topic.state.tracker.gate == Gate::Open
             && !topic.state.has_problem(now)
             && !self.blocks.contains(Some(topic.name));

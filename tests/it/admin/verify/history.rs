@@ -82,6 +82,8 @@ impl History {
     }
 
     /// Asserts that `verify` succeeds, with no fix and no record that lacks a row. Returns its JSON and its text.
+    ///
+    /// `verify` requires a record only for a processed row, so all rows are first recorded as processed.
     pub(super) async fn assert_verify_passes(&self, settings: &Settings) -> (Value, String) {
         record_all_rows_as_processed(&self.database).await;
         let (passed, report) = verify(settings, &[]);

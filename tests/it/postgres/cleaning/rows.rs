@@ -2,6 +2,8 @@
 //!
 //! In the report of `clean`, `rows` counts the deleted rows, and `overdue` the expired rows that are kept, except for parked
 //! events. Each entry of `held_back` has a number of `rows`, who needs them (`by`), and a `fix`.
+//! The helper `clean` runs `pgoutbox clean` with extra arguments, and returns that report for the first table.
+//! `with_retention` keeps rows for one minute, and `code_spans` extracts the backquoted commands from a fix.
 
 use serde_json::json;
 
@@ -38,13 +40,16 @@ async fn undelivered_rows_are_not_deleted(server: Server) {
             database.sql().run(add_polling_columns).await;
         }
         let topics = Topics::new(&kafka.brokers(), "a33");
-        topics.create("order", 1, 1, &[]).await;
+        let partitions = 1;
+        let replicas = 1;
+        topics.create("order", partitions, replicas, &[]).await;
         let settings = with_retention(Settings::new(&database, &topics));
         let settings = settings.with("source.postgres.mode", mode);
         Relay::init(&settings, &database.admin_url());
         let mut relay = Relay::streaming(&settings).await;
 
-        kafka.signal(0, "STOP");
+        let broker_index = 0;
+        kafka.signal(broker_index, "STOP");
         insert_expired_rows(&database, 100).await;
         relay.wait_for_log(&["keeping expired rows", "pgoutbox status"]).await;
         assert_eq!(clean(&settings, &[])["rows"], 0);
@@ -58,7 +63,7 @@ async fn undelivered_rows_are_not_deleted(server: Server) {
         assert_eq!(outbox_row_count(&database).await, 101);
         assert_eq!(relay.log().matches("keeping expired rows").count(), 1, "{mode}");
 
-        kafka.signal(0, "CONT");
+        kafka.signal(broker_index, "CONT");
         insert_unexpired_row(&database).await;
         wait_for_row_count(&database, 1).await;
         let mut reader = Reader::new(&topics);
@@ -245,7 +250,8 @@ async fn clean_names_the_open_transaction_that_holds_rows_back(server: Server) {
     let other = database.connect().await;
     other.run("BEGIN; SELECT pg_current_xact_id()").await;
     let pid = other.value("SELECT pg_backend_pid()").await.unwrap();
-    database.insert("order", "a", 1).await;
+    let event_number = 1;
+    database.insert("order", "a", event_number).await;
     let run_clean = || clean(&settings, &["--keep", "1s"]);
     let report = wait_until("the transaction to be named", async || {
         let report = run_clean();

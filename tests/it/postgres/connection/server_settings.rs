@@ -37,6 +37,7 @@ const CONFLICTING_SETTINGS: [(&str, &str); 12] = [
 async fn settings_of_role_and_database_do_not_change_an_event(server: Server) {
     let database = Database::create(server, "pinned").await;
     database.sql().run(CREATE_OUTBOX).await;
+    // The relay's role has the same name as the database.
     let name = database.name();
     for (setting, value) in CONFLICTING_SETTINGS {
         for owner in ["ROLE", "DATABASE"] {
@@ -129,7 +130,9 @@ async fn a_transaction_timeout_does_not_end_the_stream() {
     let alter = format!("ALTER ROLE {} SET transaction_timeout = '1s'", database.name());
     database.sql().run(&alter).await;
     let topics = Topics::new(&kafka_brokers(), "timeout");
-    topics.create("order", 1, 1, &[]).await;
+    let partitions = 1;
+    let replicas = 1;
+    topics.create("order", partitions, replicas, &[]).await;
     let settings = Settings::new(&database, &topics);
     Relay::init(&settings, &database.admin_url());
     let relay = Relay::streaming(&settings).await;

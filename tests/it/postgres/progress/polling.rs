@@ -2,6 +2,8 @@
 //!
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
 //! and all numbered events belong to one aggregate.
+//! `expect_first_deliveries` requires exactly the given events in order, and ignores duplicates. `clean_until_empty` repeats
+//! `pgoutbox clean` until the table is empty, which proves that all its rows were processed.
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
 
 use std::process::Command;
@@ -211,8 +213,10 @@ async fn unprocessed_rows_come_first_after_the_fix_restores_the_polling_columns(
     fixture.admin_command(&["init"]);
     fixture.run_sql("ALTER TABLE outbox DROP seq, DROP xid").await;
     fixture.insert_event(1).await;
-    let refusal =
-        Refusal::from_run(&fixture.settings, &[]).await.assert_error(1, &["cannot be polled"]);
+    let exit_code = 1;
+    let refusal = Refusal::from_run(&fixture.settings, &[])
+        .await
+        .assert_error(exit_code, &["cannot be polled"]);
     fixture.run_sql(code_spans(&refusal.fix).first().unwrap()).await;
     fixture.insert_event(2).await;
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await?;

@@ -5,6 +5,7 @@
 //!
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
 //! and all numbered events belong to one aggregate.
+//! `expect_first_deliveries` requires exactly the given events in order. It ignores duplicates and unnumbered *filler* rows.
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
 
 use serde_json::json;
@@ -89,7 +90,8 @@ async fn undelivered_messages_survive_recover_and_a_refused_switch(
         .run_sql(&[&emit_message_sql(1), "ALTER PUBLICATION $name OWNER TO $name"].join(";"))
         .await;
     fixture.admin_command(&["recover"]);
-    Refusal::from_run(&polling, &[]).await.assert_error(1, &["must be drained"]);
+    let exit_code = 1;
+    Refusal::from_run(&polling, &[]).await.assert_error(exit_code, &["must be drained"]);
     let relay = fixture.start_relay().await;
     fixture.run_sql(&emit_message_sql(2)).await;
     expect_first_deliveries(&relay, &[1, 2]).await

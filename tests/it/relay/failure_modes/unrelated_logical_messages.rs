@@ -56,7 +56,8 @@ async fn heartbeats_retain_no_wal(server: Server) {
     Relay::init(&settings, &database.admin_url());
     let _relay = Relay::streaming(&settings).await;
 
-    // Each round uses up one 16 MiB WAL segment, and waits for one status update. A soak run takes ten minutes.
+    // Each round uses up one 16 MiB WAL segment, and waits for one of the relay's status updates to the walsender.
+    // A normal run has 12 rounds. A soak run has 600, which take ten minutes.
     for _ in 0..small_unless_soak(12, 600) {
         emit_heartbeats(&database).await;
         database.sql().value("SELECT pg_switch_wal()").await;

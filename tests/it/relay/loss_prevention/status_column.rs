@@ -1,5 +1,8 @@
 //! Tests that polling by a status column neither skips nor deletes an undelivered row. The mode `table` selects polling,
 //! and the setting `mark` names the status column.
+//!
+//! New rows are already old enough for `try_clean`, which runs `pgoutbox clean` and returns whether it succeeded.
+//! `insert` and `wait_delivered` identify an event by its payload, which is their last argument.
 
 use super::*;
 use crate::support::{Refusal, Server, code_spans};
@@ -60,6 +63,7 @@ async fn rows_with_an_unknown_status_are_not_cleaned(server: Server) {
     let _relay = init_and_start_relay(&database, &settings).await;
     // Neither status is one of the two configured values.
     sql.run("INSERT INTO outbox (status) VALUES ('NEW'), (NULL)").await;
+    // Once a later row has been delivered and deleted, `clean` has had its chance to delete these two.
     clean_until_new_row_is_deleted(&database, &settings, "outbox").await;
     assert_eq!(count_rows(&database, "outbox").await, 2);
 }

@@ -9,6 +9,7 @@ on_postgres!(a_table_without_an_aggregate_id_delivers_a_json_member_without_a_ke
 
 async fn a_table_without_an_aggregate_id_delivers_a_json_member_without_a_key(server: Server) {
     let tables = "CREATE TABLE notices (id int PRIMARY KEY, content text)";
+    // The fixture creates the table, and starts a relay with the settings that the closure returns.
     let fixture = Fixture::start(server, tables, |settings, topics| {
         let columns = json!({"payload": "content", "aggregate_id": null});
         let route = json!({
@@ -24,10 +25,13 @@ async fn a_table_without_an_aggregate_id_delivers_a_json_member_without_a_key(se
             .with("routes", json!([route]))
     })
     .await;
-    fixture.topics.create("notices", 1, 1, &[]).await;
+    let partitions = 1;
+    let replicas = 1;
+    fixture.topics.create("notices", partitions, replicas, &[]).await;
 
     let insert = r#"INSERT INTO notices VALUES (1, 'not JSON'), (2, '{"meta": {"kind": "a"}, "body": {"n": 1.10}}')"#;
-    let records = fixture.insert_and_read(insert, 1).await;
+    let expected_records = 1;
+    let records = fixture.insert_and_read(insert, expected_records).await;
     assert_eq!(records[0].key, None);
     assert_eq!(records[0].value.as_deref(), Some(&br#"{"n": 1.10}"#[..]));
     assert_eq!(records[0].header("kind"), Some("a"));

@@ -47,6 +47,7 @@ impl Reader {
     pub(super) fn reconnect(&mut self, protocol: Protocol) -> Result<(), Failure> {
         // Report the confirmed position first, because another instance may resume from it if the reconnect fails.
         drop(self.send_status(NO_REPLY));
+        // The new connection replaces this stream from this server, and resumes at the last received position.
         let previous = (&mut self.stream, &self.server, self.progress.received().into());
         let (server, stream) = start::reconnect(
             &self.subscription,
@@ -62,6 +63,7 @@ impl Reader {
         self.server = server;
         self.stream = stream;
 
+        // Restore the short read timeout, restart the wait for the server's next message, and record that the slot is held.
         self.stream.set_read_timeout(TICK)?;
         self.feedback.on_received(Instant::now());
         *self.channels.link.alive_at.lock() = Some(Now::read());

@@ -1,4 +1,6 @@
 //! Tests that the relay confirms nothing to PostgreSQL while a full RabbitMQ queue rejects its events.
+//!
+//! The fixture has an outbox, and a queue `order` that is bound to `EXCHANGE` with the routing key `order`.
 
 use serde_json::json;
 
@@ -11,16 +13,18 @@ const ROWS: u32 = 20;
 
 /// The relay reports the cause while the queue is full, and afterwards delivers every event in order.
 async fn events_that_a_full_queue_rejects_are_not_confirmed(version: RabbitVersion) {
-    let rabbit = Rabbit::create(version, "a04");
+    let name_hint = "a04";
+    let rabbit = Rabbit::create(version, name_hint);
     let fixture = Fixture::new(rabbit, version, QueueKind::Classic, |settings| {
-        // A short timeout makes status updates frequent.
+        // `halting` keeps rejected events from being parked. A short timeout makes status updates frequent.
         settings.halting().with("source.postgres.wal_sender_timeout", "2s")
     })
     .await;
     let Fixture { database, rabbit, .. } = &fixture;
 
     let reject_all = json!({"max-length": 0, "overflow": "reject-publish"});
-    rabbit.set_policy("full", "order", reject_all);
+    let policy_name = "full";
+    rabbit.set_policy(policy_name, "order", reject_all);
     let mut relay = Relay::streaming(&fixture.settings).await;
     for n in 0..ROWS {
         database.insert("order", "a", n).await;
@@ -38,6 +42,7 @@ async fn events_that_a_full_queue_rejects_are_not_confirmed(version: RabbitVersi
         }
     }
 
+    // The check must keep holding while the relay sends three more status updates to the walsender.
     database
         .check_during_status_updates(3, async |_| {
             let confirmed = database.confirmed().await.unwrap();
@@ -47,7 +52,7 @@ async fn events_that_a_full_queue_rejects_are_not_confirmed(version: RabbitVersi
         .await;
     assert_eq!(rabbit.depth("order"), 0);
 
-    rabbit.delete_policy("full");
+    rabbit.delete_policy(policy_name);
     database.wait_confirmed(ends[ends.len() - 1]).await;
     relay.wait_state("streaming").await;
     let mut reader = RabbitReader::new(rabbit, &["order"]).await;
