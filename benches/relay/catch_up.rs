@@ -4,8 +4,8 @@
 //! relay delivers the same backlog from the WAL, with `wal_budget: off`. Both runs have the same live traffic, and both
 //! end by checking that no event was lost or overtaken.
 //!
-//! A `BENCH_ROWS` below its default of a million shrinks every backlog in proportion. With `BENCH_OLD`, the older build runs each
-//! catch-up too.
+//! A `BENCH_ROWS` below its default of a million shrinks every backlog in proportion. If `BENCH_OLD` selects an older
+//! build to compare with, that build runs each catch-up too.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,5 +1,8 @@
 //! Measures how fast the relay parks many events of one key, and how fast it delivers them while new events of that key
 //! arrive. This is the benchmark `parking/key`. The reference is the direct delivery of the same number of events.
+//!
+//! All events go to the topic `FAULTY_DESTINATION`. They are *rejectable*: that topic accepts them until the fixture
+//! starts rejecting.
 
 use std::time::{Duration, Instant};
 
@@ -46,7 +49,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     let parked = fixture.parked_count().await;
     let parking_peak_mib = peak_memory_mib(&relay);
 
-    // Deliver the parked events under live traffic.
+    // End the fault, and time the delivery of the parked events under live traffic.
     let sql = bench.database.connect().await;
     let insert = fixture.insert_rejectable_sql(KEY_SQL, LIVE_EVENTS_PER_TRANSACTION);
     let drain_time = drain_parked(&fixture, &mut relay, async || {

@@ -168,6 +168,7 @@ impl Scenario {
                 self.recreate_queue(rabbit);
                 self.run_relay(bench, settings, &table).await
             };
+            // This runs the build under test and, if `BENCH_OLD` names one, an older build.
             runs.measure_each_build(&settings, relay).await;
         }
         if !self.is_backlog() {
@@ -230,6 +231,7 @@ impl Scenario {
         let numbers =
             [self.keys, self.max_unconfirmed_per_key, self.rate, self.routes_by_id.into()];
         let [keys, limit, rate, routes_by_id] = &numbers.map(|it| it.to_string());
+        // The plain client runs in a child process, and reports its measurements as JSON.
         let result =
             ChildProcess::start("publish", &[url, keys, limit, rate, routes_by_id]).finish().await;
         let [per_second, cpu, latency_millis] =

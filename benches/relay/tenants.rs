@@ -69,6 +69,7 @@ async fn measure(mode: &str, is_busy: bool, run_count: usize) -> Runs<Run> {
         .with("source.postgres.tables", json!(["tenant_*.outbox"]));
     let mut runs = Runs::empty();
     for _ in 0..run_count {
+        // This runs the build under test and, if `BENCH_OLD` names one, an older build.
         runs.measure_each_build(&settings, async |settings| {
             run(&database, settings, is_busy).await
         })
@@ -90,7 +91,8 @@ async fn run(database: &Database, settings: &Settings, is_busy: bool) -> Run {
     let next_xid = async || -> f64 {
         sql.value("SELECT pg_snapshot_xmax(pg_current_snapshot())").await.unwrap().parse().unwrap()
     };
-    // A backend's process title has its role and database, which have the same name. A walsender's has that word and its role.
+    // An ordinary backend's process title is `postgres: ROLE DATABASE`, and both have the same name here. A walsender's
+    // is `postgres: walsender ROLE`.
     let meters = [role, "walsender"]
         .map(|prefix| CpuMeter::for_processes_matching(format!("postgres: {prefix} {role}")));
     let mut expected_xid = next_xid().await;

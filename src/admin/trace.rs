@@ -338,6 +338,7 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
                 None => period.horizon.time,
             })
             .max();
+        // `events` counts the matching events in flight, and `waiting` the held ones.
         let is_in_memory = in_memory.is_some_and(|counts| counts.events + counts.waiting > 0);
         if is_in_memory {
             let gap_reason = None;
@@ -357,9 +358,16 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         for slot in self.views.iter().map(|view| &view.stored.row.slot) {
             let states =
                 [ParkedState::Parked, ParkedState::Halted, ParkedState::Dead, ParkedState::Skipped];
-            for parked_event in
-                parked::find(&self.session, slot, filter, &states, None, MAX_PARKED_EVENTS_PER_ID)
-                    .await?
+            let after_place = None;
+            for parked_event in parked::find(
+                &self.session,
+                slot,
+                filter,
+                &states,
+                after_place,
+                MAX_PARKED_EVENTS_PER_ID,
+            )
+            .await?
             {
                 if let Some(row) = row
                     && !self.is_parked_from_row(slot, parked_event.place(), row).await?
@@ -386,6 +394,7 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
     ) -> Result<bool, Failure> {
         let slots = [slot.to_owned()];
         let config = &row.table.config;
+        // The closure supplies the table's configuration. An identity is the receipt key and `xmin` of an event's row.
         let stored =
             parked::stored_identities(&self.session, &slots, Some(&[place]), |_| Some(config))
                 .await?;

@@ -189,6 +189,7 @@ routes:
             let text = format!(
                 "{{source: {{postgres: {{url: x}}}}, http: {{show_payloads: true, {http}}}}}"
             );
+            // The configuration has no file path, no environment variables and no known columns.
             assert_eq!(
                 warnings(&Config::parse(&text, None, &|_| None).unwrap(), &[]).len(),
                 expected_warnings,

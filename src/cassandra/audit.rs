@@ -6,6 +6,8 @@
 //!
 //! A *listing* returns each bucket's first row in a range of offsets, its *head*. The audit lists the table, examines
 //! every bucket whose head is misplaced, and stores those with unread rows in the state of shard 0.
+//!
+//! A [`GroupConnection`] gives access to the outbox and to the stored state of the relay's consumer group.
 
 mod rows;
 
@@ -132,7 +134,10 @@ pub async fn run(
         updated.listed_at = None;
     }
     updated.buckets = audit.found.keys().take(MAX_STORED_BUCKETS).cloned().collect();
-    updated.store(&connected.registry.relay_state(&connected.group, 0), previous.as_ref()).await?;
+    let first_shard = 0;
+    updated
+        .store(&connected.registry.relay_state(&connected.group, first_shard), previous.as_ref())
+        .await?;
     Ok(audit.found)
 }
 
@@ -150,7 +155,10 @@ pub async fn count_unread(
     let previous = connected.last_audit_result().await?;
     let mut updated = previous.clone().unwrap_or_default();
     updated.buckets.extend(audit.found.keys().cloned());
-    updated.store(&connected.registry.relay_state(&connected.group, 0), previous.as_ref()).await?;
+    let first_shard = 0;
+    updated
+        .store(&connected.registry.relay_state(&connected.group, first_shard), previous.as_ref())
+        .await?;
     Ok(audit.found.values().map(|rows| rows.offsets.len() as u64).sum())
 }
 

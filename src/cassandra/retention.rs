@@ -47,6 +47,7 @@ pub struct CleanedTopic {
 }
 
 /// Deletes the consumed rows of the configured topics that are older than `keep`. A dry run only counts them.
+/// `connected` gives access to the outbox and to the stored state of the relay's consumer group.
 pub async fn clean(
     connected: &GroupConnection,
     keep: Duration,

@@ -124,6 +124,7 @@ pub async fn init(
         }
     }
 
+    // Each shard has a lease row, through which one instance at a time gets the right to run it.
     for relay in registry.relay_states(&group) {
         LeaseRow::create(&relay).await?;
     }

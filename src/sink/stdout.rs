@@ -98,7 +98,7 @@ impl SinkClient for StdoutSink {
             return false;
         }
         if self.is_terminal {
-            let columns = terminal_size().0;
+            let (columns, _rows) = terminal_size();
             self.batch.text.extend_from_slice(summary_line(event, columns).as_bytes());
             self.batch.deliveries.push(id);
         } else if let Err(failure) = self.batch.push_json(id, event) {

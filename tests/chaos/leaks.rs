@@ -79,7 +79,9 @@ pub fn quote_rows(walk: &mut Walk, _: usize) -> Result<bool> {
         return Ok(false);
     }
 
-    walk.write_to(Some(0), Kind::Plain, 2)?;
+    let first_table = Some(0);
+    let event_count = 2;
+    walk.write_to(first_table, Kind::Plain, event_count)?;
     let ignored_relay = 0;
     super::actions::scheduling::schedule(walk, ignored_relay)?;
     walk.make_scheduled_events_due()?;

@@ -214,6 +214,7 @@ impl Server {
 
     /// Runs `pg_upgrade` into `target`, which then replaces the server.
     pub fn upgrade_into(&mut self, target: Cluster) -> Result {
+        // PostgreSQL 15.20 sets a column option that 19rc1 refuses to restore.
         self.connect()?.execute(CLEAR_COLUMN_OPTIONS)?;
         self.stop(Signal::INT);
         target.upgrade_from(&self.cluster)?;

@@ -10,6 +10,8 @@
 //! - `Takeover` freezes the relay, which is *superseded* by another, and resumes when that one exits.
 //! - `LoseStandby` makes new commits invisible to queries, although the slot streams them.
 //! - `ReadTable(n)` starts a backfill of n events, and `DeleteRow(n)` deletes the row that has n newer ones.
+//! - `SavePosition` passes the confirmed position to the slot, and `LoseSource` ends the source's stream.
+//! - `AcceptPoison` sets whether the sinks accept the events of the kind `Poison`.
 //!
 //! A resend *lists* a key or a table as incomplete, which *excuses* it from ending on its newest event.
 
@@ -59,6 +61,7 @@ fn isolating_a_degraded_destination_needs_breakers_adaptive_concurrency_and_back
         (Fault::NeverOpenBreaker, Degradation::Hangs),
         (Fault::FixedConcurrency, Degradation::Hangs),
         (Fault::FixedConcurrency, Degradation::Throttles),
+        // The destination fails key 0 and all higher keys.
         (Fault::ShareBackoff, Degradation::FailsKeys(0)),
     ] {
         assert_caught(
@@ -283,6 +286,7 @@ fn a_resend_does_not_overtake_the_backlog() {
 /// Kafka forgets a producer whose records have old timestamps, and then no longer keeps its batches in order.
 #[test]
 fn old_records_need_a_single_batch_in_flight() {
+    // In both scripts, the first of two batches in flight fails. The records are backdated, or age during an outage.
     for parts in [producer_expiry::OLD_RECORDS, producer_expiry::LONG_OUTAGE] {
         assert_caught(Fault::PipelineOldRecords, Check::Order, Setting::KafkaBatches, parts);
     }
@@ -301,6 +305,7 @@ fn generated_histories_catch_pipelined_old_records() {
 
 #[test]
 fn a_report_without_an_offset_proves_no_delivery() {
+    // In this script, Kafka forgets the producer while two batches are in flight, and the first of them fails.
     assert_caught(
         Fault::TrustMissingOffset,
         Check::Confirmation,

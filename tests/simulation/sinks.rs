@@ -500,6 +500,7 @@ impl Client {
             Failure::fixable("not authorized").code("denied")
         };
         if self.broker == Broker::RabbitMq {
+            // For a webhook, the failure does not say whether it affects other events too.
             self.complete(index, Outcome::Returned(self.with_sink_scope(failure)));
             return;
         }
@@ -523,6 +524,7 @@ impl Client {
         {
             self.store_at_broker(next);
         }
+        // With one event in flight per lane, the next rejection identifies the event that caused it.
         self.reset(if next.is_some() { Pace::OneByOne } else { Pace::SlowStart });
     }
 

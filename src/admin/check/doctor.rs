@@ -64,7 +64,8 @@ pub(super) async fn check_wal_mode(context: &Context<'_>, slot: Option<&SlotInfo
 /// Runs those checks of WAL mode that also apply to a polling relay, which has no slot.
 pub(super) async fn check_polling_mode(context: &Context<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    run_check(&mut findings, "failover", failover::check(context, None)).await;
+    let slot = None;
+    run_check(&mut findings, "failover", failover::check(context, slot)).await;
     run_check(&mut findings, "other slots", abandoned_slots::check(context)).await;
     findings
 }

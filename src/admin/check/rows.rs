@@ -39,7 +39,8 @@ const MAX_RECENT_TABLES: usize = 10;
 pub(super) async fn sample(config: &Config<PostgresConfig>, session: &SqlSession) -> RowSample {
     let mut sample = RowSample::default();
     // The columns are needed only to refine the warnings about routes that split an ordering key.
-    let has_order_warnings = !split_key_warnings(&config.to_generic(), &[]).is_empty();
+    let known_shapes = &[];
+    let has_order_warnings = !split_key_warnings(&config.to_generic(), known_shapes).is_empty();
     if has_order_warnings {
         sample.shapes =
             with_timeout(TIMEOUT, read_shapes(config, session)).await.unwrap_or_default();
@@ -61,7 +62,8 @@ async fn read_recent_rows(
     source: &PostgresConfig,
     session: &SqlSession,
 ) -> Result<Vec<OutboxEvent>, Failure> {
-    let tables = Catalog::read(session, source, Vec::new()).await?.readable_tables(source)?;
+    let additional_oids = Vec::new();
+    let tables = Catalog::read(session, source, additional_oids).await?.readable_tables(source)?;
     let mut events = Vec::new();
     for table in tables.iter().take(MAX_RECENT_TABLES) {
         let read = async |order_by: String| {
@@ -104,7 +106,8 @@ async fn read_shapes(
 ) -> Result<Vec<Shape>, Failure> {
     let mut shapes = Vec::new();
     let tables = publication::configured_tables(session, &config.source).await?;
-    let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
+    let additional_oids = Vec::new();
+    let catalog = Catalog::read(session, &config.source, additional_oids).await?;
     for table in &tables {
         shapes.push(Shape::resolve_lenient(table, catalog.declared_columns(table)));
     }
@@ -119,7 +122,8 @@ async fn sample_destinations(
     let mut router = Router::new(config);
     let mut destinations = Vec::new();
     let tables = publication::configured_tables(session, &config.source).await?;
-    let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
+    let additional_oids = Vec::new();
+    let catalog = Catalog::read(session, &config.source, additional_oids).await?;
     for table in &tables {
         let columns = catalog.declared_columns(table);
         let shape = Arc::new(Shape::resolve(table, columns)?);

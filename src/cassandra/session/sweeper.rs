@@ -1,13 +1,16 @@
 //! Finds and sends *late* rows, which were inserted behind the *live cursor* that reads a Cassandra topic's new rows.
 //!
 //! A *sweep* searches a period, from its `done` cursor to its `target`, for rows that are missing from the *sent log*
-//! (`pgoutbox_sent`). Each topic has one sweep per configured age, and an extra one for requests. The session's reader
-//! drives one run of a sweep, called a *pass*, at a time:
+//! (`pgoutbox_sent`). Each topic has one sweep per configured age, and an extra, unscheduled one, which retention can
+//! request. The session's reader drives one run of a sweep, called a *pass*, at a time:
 //!
 //! 1. The pass reads only the rows' offsets, which identify them, and compares those with the sent log.
 //! 2. From the first chunk with a late row on, it reads whole rows. It sends the late rows, and repeats the later rows of
 //!    their keys up to the live cursor, so that each key ends on its newest event.
 //! 3. Only then does it record the late rows, so a crash in between repeats both kinds of rows.
+//!
+//! The [`Feed`] passes rows on to the relay, and holds each topic's current progress. That progress waits in the feed's
+//! *ledger*, and is stored only after those rows are settled.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -158,6 +161,7 @@ impl Sweeper {
 
         // A partition's floor is the offset up to which its rows were consumed or skipped before the group began.
         let partitions = start.partition_floors(feed.outbox.own_partitions());
+        // `with_late_rows` keeps the scan from skipping a minute that a cached listing of the table shows as empty.
         let scan = Scan::new(&feed.outbox, topic, partitions, Projection::Offsets, sweep.done)
             .with_late_rows();
         Some(Pass {

@@ -74,7 +74,8 @@ async fn send_request(url: &str, token: Option<&str>, method: Method) -> Result<
     let content =
         if method == Method::POST { RequestBody::Json(&json) } else { RequestBody::Nothing };
     let may_use_proxy = false;
-    let answer = peer.request("", content, may_use_proxy, is_temporary).await;
+    let extra_path = "";
+    let answer = peer.request(extra_path, content, may_use_proxy, is_temporary).await;
     answer.map(|it| it.status().as_u16()).map_err(|error| format!("{error} {error:?}"))
 }
 

@@ -25,6 +25,7 @@ pub(super) async fn skipped_rows(
 ) -> Result<Option<SkipNotice>, Failure> {
     let source = &config.source;
     // `report.view` is the relay's stored state with its tables, or `None` if it has no state yet.
+    // A deployment says whether a relay is configured or a trial, and which sinks it has.
     if let Some(view) = &report.view
         && view.stored.recorded_deployment().is_some_and(Deployment::is_printing_trial)
         && Deployment::of(config).delivers()
@@ -34,7 +35,7 @@ pub(super) async fn skipped_rows(
     }
 
     let is_first_session = match &report.view {
-        // Each session raises the epoch.
+        // Each session raises the epoch, the fencing token in the stored state.
         Some(RelayView { stored, .. }) => stored.row.epoch == 0,
         None => matches!(report.decision, Some(Decision::Adopt)),
     };
@@ -45,7 +46,8 @@ pub(super) async fn skipped_rows(
     let session = &client::connect(settings, APPLICATION_NAME).await?;
     Ok(match &report.view {
         None => {
-            let catalog = Catalog::read(session, source, Vec::new()).await?;
+            let registered_oids = Vec::new();
+            let catalog = Catalog::read(session, source, registered_oids).await?;
             SkipNotice::of_adopted_slot(session, source, &catalog).await
         }
         // The oldest state format has no epoch, so this need not be the first session.

@@ -74,7 +74,8 @@ impl Settings {
     /// Builds the settings from the relay's configuration.
     pub fn from_config(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
         let url = config.source.url.expose();
-        let settings = Self::parse(url, None).map_err(|failure| {
+        let separate_password = None;
+        let settings = Self::parse(url, separate_password).map_err(|failure| {
             if url.starts_with('$') {
                 return failure.fix("write `${env:NAME}` for an environment variable");
             }

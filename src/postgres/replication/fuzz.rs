@@ -32,7 +32,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Fuzzes the login and `IDENTIFY_SYSTEM`, and asserts that no error reveals the password.
 pub fn login(bytes: &[u8]) {
-    let settings = Settings::parse("host=db user=relay password=hush-hush", None);
+    let separate_password = None;
+    let settings = Settings::parse("host=db user=relay password=hush-hush", separate_password);
     let settings = settings.expect("a connection string");
     let (_server, transport) = fake_server(bytes);
     let identity = Connection::from_transport(
@@ -94,9 +95,11 @@ pub fn replication(bytes: &[u8]) {
 fn read_stream_until_error(bytes: &[u8], max_message_bytes: usize) -> Result<(), Failure> {
     let (_server, transport) = fake_server(bytes);
     let connection = Connection { transport, inbound: BytesMut::new(), timeout: READ_TIMEOUT };
+    // The fake server ignores the START_REPLICATION command.
+    let start_sql = "";
     let mut stream = Stream::start(
         connection,
-        "",
+        start_sql,
         READ_TIMEOUT,
         Window::new(MAX_INPUT_BYTES),
         max_message_bytes,

@@ -95,10 +95,12 @@ pub struct Tracker {
     covered_signature: Option<String>,
     /// The end of the WAL after the last write.
     written_to: Lsn,
+    /// The snapshot that waits to become a checkpoint, and the evidence by which the next one is chosen.
     checkpoints: Checkpoints,
     pinned: PinnedTables,
     /// The periods in which the reader has fallen back from pgoutput protocol 2 to protocol 1.
     fallbacks: Fallbacks,
+    /// The timing of the next check.
     schedule: Schedule,
     /// The check in progress, if any.
     check: Option<Check>,
@@ -148,6 +150,7 @@ impl Tracker {
             !matches!(input, Input::Report(_) | Input::Confirmed(_) | Input::CheckRequested(_));
         match input {
             Input::Report(mut report) => {
+                // These are hashes of the streamed rows of pinned tables, which may show that no backfill is needed.
                 self.pinned.record_streamed(std::mem::take(&mut report.watched_digests));
                 self.report = report;
             }
@@ -191,6 +194,7 @@ impl Tracker {
 
     fn on_tick(&mut self, now: Instant, effects: &mut Effects) {
         match self.closing {
+            // The idle position is that of the latest keepalive that arrived between transactions.
             Some(Closing::AwaitingStream { end }) if self.report.idle_position >= end => {
                 self.closing = Some(Closing::Verifying { end, stored: self.permit.stored });
                 self.begin_check(now, effects);

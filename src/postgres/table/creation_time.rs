@@ -78,6 +78,7 @@ impl Table {
     }
 
     fn creation_column(&self) -> Option<&TableColumn> {
+        // `receipt_time` is the index of the timestamp column whose value the receipts store.
         self.columns.get(self.shape.receipt_time?)
     }
 }

@@ -30,6 +30,7 @@ impl RepeatedKeys {
         }
     }
 
+    /// Records that `key` is repeated. The sabotage records nothing, so that the key's later events stay suppressed.
     pub(super) fn insert(&mut self, key: Option<u64>) {
         if self.0.len() < MAX_KEYS
             && !sabotage::active(Fault::SuppressPerEvent)

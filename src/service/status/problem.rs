@@ -93,6 +93,7 @@ impl ProblemTracker {
     /// Returns the problems in `status`, the most severe first. A problem that persists keeps its earliest start time.
     pub fn update(&self, status: &StatusSnapshot) -> Vec<Problem> {
         let diagnosis = Diagnosis::of(&status.relay, &status.monitor);
+        // Each firing alert is attached to the problem that causes it, or else becomes a problem of its own.
         let mut problems = diagnosis.group_alerts(&status.alerts);
         problems.extend(causes::retention_problem(status));
         problems.sort_by_key(|problem| (Reverse(problem.severity), problem.kind));

@@ -2,7 +2,8 @@
 //! resize it during leader changes and while partitions are added.
 //!
 //! With *forced resizes*, the pool changes its size every second, to 2, 4, 8 and 1 producers in turn. Each event has a
-//! number, and waiting for the outbox to settle takes the numbers of the events that must then be parked.
+//! number. `wait_settled_with_parked` waits until everything is confirmed, and exactly the given events are parked.
+//! `Topics::create` takes a name, the partition count, the replication factor and the topic's settings.
 
 use std::time::Duration;
 
@@ -66,7 +67,8 @@ async fn the_pool_grows_for_a_distant_broker_and_shrinks_when_idle_without_dupli
         (relay.metric("pgoutbox_kafka_producers", &[]).await == Some(size)).then_some(())
     };
     wait_until("three producers", async || {
-        outbox.insert_with_distinct_keys("order", written..written + 100, 0).await;
+        let padding_bytes = 0;
+        outbox.insert_with_distinct_keys("order", written..written + 100, padding_bytes).await;
         written += 100;
         has_size(3.0).await
     })

@@ -1,4 +1,7 @@
 //! Tests the NATS JetStream sink by running the relay against private NATS servers. Events carry a number in their payload.
+//!
+//! `SinkOutbox::create` takes the settings of the sink `out` and of its route, and initializes an empty outbox.
+//! `wait_settled_with_parked` waits until everything is confirmed, and exactly the events with the given numbers are parked.
 
 use serde_json::json;
 
@@ -7,6 +10,9 @@ use crate::admin::setup::check;
 use crate::common::nats::NatsServer;
 use crate::common::nginx::Nginx;
 use crate::support::{Browser, Certificates, Relay, free_port, run_parked_ok, wait_until};
+
+/// The number of messages to skip in order to read a whole stream.
+const FROM_START: usize = 0;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_lost_or_reordered_when_the_stream_leader_is_killed() {
@@ -38,7 +44,7 @@ async fn nothing_is_lost_or_reordered_when_the_stream_leader_is_killed() {
     outbox.insert_many(4000..4200).await;
     outbox.wait_settled_with_parked([]).await;
 
-    let stored = nodes[1].streams().await.read("S", 0).await;
+    let stored = nodes[1].streams().await.read("S", FROM_START).await;
     assert_complete_and_ordered(
         &Vec::from_iter(stored.iter().map(|it| event_number_in(&it.body))),
         4200,
@@ -68,6 +74,7 @@ async fn unsafe_denied_and_unbound_subjects_are_parked() {
     {
         outbox.database.insert("order", subject, n).await;
     }
+    // The arguments are the key, the event's number, the bytes of padding and the headers.
     outbox.insert_with_padding_and_headers("a.7", 7, 0, json!({"Nats-Rollup": "all"})).await;
     outbox.insert_with_padding_and_headers("a.8", 8, 10_000, json!({})).await;
     outbox.database.insert("order", "B", 9).await;
@@ -86,7 +93,7 @@ async fn unsafe_denied_and_unbound_subjects_are_parked() {
     }
 
     let streams = server.streams().await;
-    let [message] = &*streams.read("OUTBOX", 0).await else { panic!("one message") };
+    let [message] = &*streams.read("OUTBOX", FROM_START).await else { panic!("one message") };
     assert_eq!(
         ["ce-subject", "ce-datacontenttype"].map(|it| &message.headers[it]),
         ["a.%C3%A9", "application/json"]
@@ -122,7 +129,7 @@ async fn a_redelivery_is_deduplicated_but_a_reused_id_is_not() {
     }
 
     outbox.wait_settled_with_parked([]).await;
-    let stored = server.streams().await.read("OUTBOX", 0).await;
+    let stored = server.streams().await.read("OUTBOX", FROM_START).await;
     assert_eq!(Vec::from_iter(stored.iter().map(|it| event_number_in(&it.body))), [0, 1]);
 }
 
@@ -220,7 +227,8 @@ async fn dead_letters_tail_and_the_web_ui_work_beside_a_webhook() {
 
     // Event 3 is padded beyond the stream's `max_msg_size`.
     outbox.insert_with_padding_and_headers("a", 3, 1000, json!({})).await;
-    let letter = wait_until("the dead letter", async || streams.read("dead", 0).await.pop()).await;
+    let letter =
+        wait_until("the dead letter", async || streams.read("dead", FROM_START).await.pop()).await;
     assert_eq!(event_number_in(&letter.body), 3);
     outbox.wait_settled_with_parked([]).await;
 }
@@ -265,10 +273,13 @@ async fn a_recovery_is_not_discarded_as_a_duplicate() {
     streams.create("S", json!({"subjects": ["outbox.>"]})).await;
     let outbox = SinkOutbox::create(json!({"nats": {"servers": server.url()}}), json!({})).await;
     outbox.insert_many(0..1).await;
+    // Each recovery makes the next relay send the event again, so the stream gains one message per round.
     for round in 1..=3 {
         let mut relay = Relay::streaming(&outbox.settings).await;
-        wait_until("the event", async || (streams.read("S", 0).await.len() == round).then_some(()))
-            .await;
+        wait_until("the event", async || {
+            (streams.read("S", FROM_START).await.len() == round).then_some(())
+        })
+        .await;
         relay.terminate().await;
         Relay::run_command_line(&outbox.settings, "pgoutbox recover --all");
     }

@@ -146,6 +146,7 @@ impl Settings {
 
     /// Configures a set of `count` shards, with a free HTTP port for each. A count of 1 gives an ordinary relay.
     #[must_use]
+    // `free_ports` returns the first of `count` consecutive ports.
     pub(crate) fn with_shards(self, count: u16) -> Self {
         let this = self.with("http.listen", format!("127.0.0.1:{}", free_ports(count)));
         if count == 1 { this } else { this.with("source.postgres.shard.of", count) }

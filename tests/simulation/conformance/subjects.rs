@@ -39,6 +39,7 @@ pub trait StoreUnderTest {
 #[derive(Default)]
 pub struct Memory {
     store: MemoryStore,
+    /// The simulated WAL, in which the store's writes get their positions.
     wal: Wal,
     /// The current session's right to write. It is `None` only during construction.
     lease: Option<Lease>,
@@ -55,7 +56,9 @@ impl Memory {
 
 impl StoreUnderTest for Memory {
     async fn open(&mut self, start: u64) -> StoreContent {
-        let (lease, content) = self.store.open(Position::new(start, 0), &mut self.wal);
+        // A position counts rows only when polling or backfilling.
+        let rows_read = 0;
+        let (lease, content) = self.store.open(Position::new(start, rows_read), &mut self.wal);
         self.lease = Some(lease);
         content
     }
@@ -91,7 +94,9 @@ pub struct Postgres {
 /// Runs `case` in a temporary database on the server at `POSTGRES_URL`.
 pub async fn with_postgres(case: impl AsyncFnOnce(&mut Postgres)) {
     let url = crate::shared_servers::address("postgres", "POSTGRES_URL");
-    let admin = postgres::connect(&Settings::parse(&url, None).unwrap(), NAME).await.unwrap();
+    let separate_password = None;
+    let admin =
+        postgres::connect(&Settings::parse(&url, separate_password).unwrap(), NAME).await.unwrap();
     let database = format!("{NAME}_{}", uuid::Uuid::new_v4().simple());
     admin.batch(NAME, &format!("CREATE DATABASE {database}")).await.unwrap();
 

@@ -7,6 +7,7 @@
 //! - `Write(table, key, kind)` commits a row. `Insert(connection, table, key, kind)` leaves its transaction open.
 //! - `Delete(n)` deletes the nth row from the end, and `Rewrite` gives all rows a new `xmin`. A second `Rename` undoes the first.
 //! - `Check` runs a round of the guard's queries, and `Query` a single one. `Survey` advances the surveys by a step.
+//! - `CheckUntilWrite` runs such a round, but stops before it writes the state.
 //! - `Read(n)` reads up to n messages or rows, `Flush` stores the position, and `Run` lets every component work.
 //! - `Wait` takes milliseconds. `Failover(n, has_slot)` promotes a standby that lacks n WAL records.
 

@@ -2,8 +2,8 @@
 //!
 //! Throughout, `name` is the slot's name, which also identifies the stored state. *Existing rows* are those that a table
 //! has before the relay first reads it, and the operator chooses whether they are backfilled or skipped. The state's
-//! *registry* lists the relay's tables, and a `View` combines the state with the current catalog. Taking ownership of the
-//! state raises its *epoch*, which fences any running session.
+//! *registry* lists the relay's tables, and a `RelayView` combines the state with the current catalog. Taking ownership of
+//! the state raises its *epoch*, which fences any running session.
 
 use std::sync::Arc;
 
@@ -49,6 +49,7 @@ impl Init<'_> {
         if StateFormat::read(session, name).await? == StateFormat::V0 {
             return Ok(());
         }
+        // A trial that only prints must not use another relay's state, but a real relay takes over the state of such a trial.
         self.resolve_trial_ownership().await?;
         // State that was restored from a dump is not trusted, and is left for `recover`.
         let Some(RelayView { stored, catalog, .. }) =
@@ -124,7 +125,7 @@ impl Init<'_> {
         let mut lines = Vec::new();
         let is_removed = |oid: &u32| self.options.prune && !catalog.tables.contains_key(oid);
         for (oid, entry) in state.registry.tables.iter().filter(|(oid, _)| is_removed(oid)) {
-            // `others` has the registered tables that are no longer configured. The list is empty if the table was dropped.
+            // `unconfigured` has the registered tables that are no longer configured. The list is empty if the table was dropped.
             let table = Vec::from_iter(catalog.unconfigured.get(oid).cloned());
             let unprocessed =
                 UnprocessedRows::count_in(session, &config.source, state, table).await;
@@ -171,6 +172,7 @@ impl Init<'_> {
         let Context { config, session, .. } = self.context;
         let existing_slot = slot::describe(session, name).await?;
         let view = RelayView::read(session, &config.source).await?;
+        // `untagged` removes the tag that a relay may have added to the position, which leaves the aligned LSN.
         let confirmed_position = existing_slot
             .as_ref()
             .and_then(|slot| slot.confirmed_flush_lsn)
@@ -188,10 +190,11 @@ impl Init<'_> {
                 &format!("slot {name}: `run` creates it once the backfill has caught up"),
             ),
             (Decision::Adopt, _) => {
+                let registered_oids = Vec::new();
                 let existing = match self.options.backfill {
                     Some(true) => self.decide_existing_rows().await?,
                     _ => ExistingRows::for_adopted_slot(
-                        Catalog::read(session, &config.source, Vec::new()).await?,
+                        Catalog::read(session, &config.source, registered_oids).await?,
                     ),
                 };
                 self.create_state(name, &existing, StartingPoint::AdoptedSlot(confirmed_position))
@@ -287,7 +290,8 @@ impl Init<'_> {
 
         if matches!(start, StartingPoint::AdoptedSlot(_)) && !existing.should_backfill {
             let Context { config, session, .. } = self.context;
-            let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
+            let registered_oids = Vec::new();
+            let catalog = Catalog::read(session, &config.source, registered_oids).await?;
             let notice = SkipNotice::of_adopted_slot(session, &config.source, &catalog).await;
             return match notice {
                 Some(notice) => self.observer.report_skipped_rows(&notice),

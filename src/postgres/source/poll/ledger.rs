@@ -44,7 +44,7 @@ enum Step {
 pub(super) struct Ledger {
     /// The session's exclusive right to write the stored state. It also holds the state as it was last written.
     pub(super) owner: StateOwner,
-    /// The state with all queued changes applied. It becomes true once every dispatched event is settled.
+    /// The state with all queued changes applied. It may be stored only once every dispatched event is settled.
     pub(super) state: State,
     /// The position at the end of the last dispatched page.
     pub(super) position: Position,
@@ -106,11 +106,11 @@ impl Ledger {
     pub(super) fn record_page(
         &mut self,
         position: Position,
-        marked: Option<RowsToMark>,
+        rows_to_mark: Option<RowsToMark>,
         digests: Vec<u64>,
     ) {
         self.position = position;
-        self.steps.push_back((position, Step::Page { rows_to_mark: marked, digests }));
+        self.steps.push_back((position, Step::Page { rows_to_mark, digests }));
         self.record(move |state| {
             state.checkpoint.position = state.checkpoint.position.max(position.lsn());
         });
@@ -119,12 +119,12 @@ impl Ledger {
     /// Returns the identifying texts of the table's rows that were read but are not marked yet. The next read omits them.
     pub(super) fn in_flight(&self, oid: u32) -> Vec<&str> {
         let unsettled = self.steps.iter().filter_map(|(_, step)| match step {
-            Step::Page { rows_to_mark: marked, .. } => marked.as_ref(),
+            Step::Page { rows_to_mark, .. } => rows_to_mark.as_ref(),
             Step::Change(_) | Step::Idle(_) => None,
         });
         let all =
-            unsettled.chain(self.mark_queue.waiting()).filter(|marked| marked.table.oid == oid);
-        all.flat_map(|marked| &marked.rows).map(|row| &*row.identity).collect()
+            unsettled.chain(self.mark_queue.waiting()).filter(|unmarked| unmarked.table.oid == oid);
+        all.flat_map(|unmarked| &unmarked.rows).map(|row| &*row.identity).collect()
     }
 
     /// Whether every dispatched event is settled.
@@ -163,8 +163,8 @@ impl Ledger {
         let settled_count = self.settled_steps().count();
 
         for (_, step) in self.steps.iter_mut().take(settled_count) {
-            let Step::Page { rows_to_mark: marked, digests } = step else { continue };
-            if let Some(rows) = marked.take() {
+            let Step::Page { rows_to_mark, digests } = step else { continue };
+            if let Some(rows) = rows_to_mark.take() {
                 self.mark_queue.add(rows);
             }
             if let Some(mut overlap) = self.overlap.as_ref().map(|it| it.lock()) {

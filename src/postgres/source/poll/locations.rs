@@ -157,14 +157,14 @@ impl SortedRows<'_> {
 
     /// Scans the table for the keys and locations of the next rows.
     async fn locate(&self, after: Option<i128>) -> Result<RowLocations, Failure> {
-        let Self { session, server_run: incarnation, table, key, .. } = self;
+        let Self { session, server_run, table, key, .. } = self;
         // The second statement returns one row, which says whether the server run and the table are still the same.
         let sql = format!(
             "SELECT {key}, ctid FROM {} WHERE {} ORDER BY 1 FETCH FIRST {MAX_LISTED_ROWS} ROWS WITH TIES;
              SELECT {}, {}",
             table.name.sql(),
             self.condition_after(after),
-            incarnation.condition(),
+            server_run.condition(),
             table.has_same_oid_sql()
         );
 

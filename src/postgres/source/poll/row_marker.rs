@@ -90,6 +90,7 @@ impl RowMarker {
         rows_processed: &Notify,
     ) -> Result<(), Failure> {
         let (session, mut catalog_generation) = connection.get_with_generation().await?;
+        // Only the configured tables are needed, so the list of additional OIDs is empty.
         let mut catalog = Catalog::read(session, &self.source, Vec::new()).await?;
         loop {
             let (session, generation) = connection.get_with_generation().await?;

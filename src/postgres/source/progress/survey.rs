@@ -122,6 +122,7 @@ impl SurveyRequest {
 
     /// Whether the backfill may also send the later, processed rows of each key. It does so if an update may have made an
     /// old row look unprocessed, so that the key still ends on its newest event. That needs a reliable order column.
+    /// The sabotage backfills the updated row without those later rows.
     pub fn may_repeat_keys(&self) -> bool {
         !self.uses_status_column
             && self.table.order_column.is_some()
@@ -184,7 +185,9 @@ impl Survey {
         let lowest = found.range.map_or(i64::MAX, |(first, _)| first);
         SurveyOutcome::Target(BackfillTarget {
             range: target.range.map(|(first, last)| (first.min(lowest), last)),
+            // This says whether some rows to send have no value in the order column.
             has_unordered: found.has_unordered || target.has_unordered,
+            // This transaction ID follows those of all transactions that can have inserted a row within the range.
             writers_before: found.writers_before,
             ..target
         })

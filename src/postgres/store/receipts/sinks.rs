@@ -20,6 +20,7 @@ pub async fn latest_sink_names(
     relay: &str,
 ) -> Result<BTreeSet<String>, Failure> {
     let mut names = BTreeSet::new();
+    // A receipt source is the OID and name of a table, under which its receipts are stored.
     for table in ReceiptSource::all(session, relay).await? {
         let sql = format!(
             "SELECT DISTINCT outcomes FROM (

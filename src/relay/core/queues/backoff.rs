@@ -160,9 +160,10 @@ mod tests {
         // at tick 5010.
         let backoff_of = |key| if key == 999 { backoff(0, 5000) } else { backoff(9999, 0) };
         let mut waiting = WaitingKeys::default();
+        let sink = None;
         for key in 0..1000 {
             waiting.list_for(backoff_of(key)).push_back(QueueId::new(
-                None,
+                sink,
                 Some(key),
                 Place::default(),
             ));

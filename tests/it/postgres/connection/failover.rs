@@ -22,7 +22,8 @@ const PORT_QUERY: &str = "SELECT current_setting('port')";
 
 /// Opens an SQL connection and a replication connection. Returns the port of the server that each reached, or its error.
 async fn connected_ports(url: &str) -> [Result<u16, String>; 2] {
-    let settings = ConnectionSettings::parse(url, None).unwrap();
+    let separate_password = None;
+    let settings = ConnectionSettings::parse(url, separate_password).unwrap();
     let sql_port = async {
         let session = postgres::connect(&settings, "pgoutbox tests").await?;
         let row = session.query_one("asking for the port", PORT_QUERY, &[]).await?;
@@ -30,7 +31,8 @@ async fn connected_ports(url: &str) -> [Result<u16, String>; 2] {
     };
     let sql_port = sql_port.await;
     let replication_port = tokio::task::spawn_blocking(move || {
-        let mut connection = Connection::connect(&settings, "pgoutbox tests", None)?;
+        let wal_sender_timeout = None;
+        let mut connection = Connection::connect(&settings, "pgoutbox tests", wal_sender_timeout)?;
         let rows = connection.query("ask for the port", PORT_QUERY)?;
         Ok::<u16, Failure>(rows[0][0].as_deref().unwrap().parse().unwrap())
     });
@@ -109,6 +111,7 @@ async fn a_relay_continues_on_the_new_primary_and_reports_lost_transactions() {
     database.sql().alter_system("synchronized_standby_slots", "").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "follows");
+    // The topic has one partition and one replica.
     topics.create("order", 1, 1, &[]).await;
     let name = database.name();
     let primary_port = primary.cluster().port();

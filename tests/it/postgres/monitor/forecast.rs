@@ -1,4 +1,6 @@
 //! Tests the monitor's forecast, `seconds_to_exhaustion`, of when a stalled slot will exceed `max_slot_wal_keep_size`.
+//!
+//! The fixture `StalledSlot` is a private server with a relay whose broker is unreachable, so its slot never advances.
 
 use serde_json::Value;
 use time::OffsetDateTime;

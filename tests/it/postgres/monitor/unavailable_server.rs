@@ -1,6 +1,7 @@
 //! Tests the slot monitor while the server is down or refuses new connections.
 //!
 //! In the monitor's report, `looked_at` is the time of the last successful sample, and `failure` is the latest error.
+//! The fixture `StalledSlot` is a private server with a relay whose broker is unreachable, so its slot never advances.
 
 use serde_json::json;
 

@@ -1,4 +1,6 @@
 //! Tests polling with a lot of data: one large transaction, a backlog of many transactions, and an oversized event.
+//!
+//! A `PolledOutbox` is an empty outbox with Kafka topics and the settings of a polling relay.
 
 use super::PolledOutbox;
 use crate::checker::{Workload, judge_topics, read_all_committed};
@@ -15,7 +17,9 @@ const MIB: u64 = 1 << 20;
 /// The events arrive in order, and the relay's memory stays bounded.
 async fn a_large_transaction_is_read_in_pages(server: Server) {
     let outbox = PolledOutbox::create(server, "polllarge").await;
+    // The topic has one partition and one replica.
     outbox.topics.create("order", 1, 1, &[]).await;
+    // Only a soak run, the long form of the test suite, uses the larger number.
     let rows = small_unless_soak(120_000, 1_000_000);
     let sql = outbox.database.sql();
     sql.run(&format!(
@@ -39,6 +43,7 @@ async fn a_backlog_is_read_in_order_and_resumed(server: Server) {
     let outbox = PolledOutbox::create(server, "pollback").await;
     // `big` gives each writer one transaction of 4,000 rows per aggregate.
     let workload = Workload { transactions: 30, big: 4000, ..Workload::default() };
+    // The history lists the events that the workload wrote, against which the topics are checked at the end.
     let history = workload.run(&outbox.database).await;
     let mut reader = Reader::new(&outbox.topics);
     for _ in 0..4 {

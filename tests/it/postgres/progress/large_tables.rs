@@ -91,6 +91,7 @@ async fn final_statistic(fixture: &Fixture, expression: &str) -> u32 {
 
 async fn rows_that_move_during_a_backfill_are_sent_in_order(fixture: Fixture) -> ScenarioResult {
     request_backfill(&fixture, 90, "true").await;
+    // At 20 events per second and five per page, the backfill is still running when the rows move.
     let relay = Relay::start(&fixture.throttled_settings());
     // Each statement moves rows physically, and runs once the event with the given number has been delivered.
     let changes = [

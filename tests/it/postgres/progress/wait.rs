@@ -1,4 +1,7 @@
 //! Tests that `pgoutbox wait` never succeeds before the rows are processed, and names the cause of a timeout.
+//!
+//! The fixture has an empty outbox, for which `init` has not run yet. `UNPUBLISH_OUTBOX` is the SQL that removes it from
+//! the publication, and `PUBLISH_OUTBOX` adds it again.
 
 use serde_json::json;
 

@@ -1,6 +1,8 @@
 //! Tests which events the options of `pgoutbox resend` select, and to which topic those events go.
 //!
 //! Event `n` has the payload `{"n": n}`, and is inserted with an aggregate type, which selects its topic, and a key.
+//! A `Fixture` is an initialized, empty outbox with the topics `order` and `payment`, of three partitions each. A record's
+//! timestamp is its row's creation time. `Reader::read_count` waits until that many records have arrived in total.
 
 use super::{Fixture, RESENT_HEADER, resend, try_resend, wait_resend_done};
 use crate::postgres::polling::PolledOutbox;

@@ -66,6 +66,7 @@ async fn an_illegal_topic_name_blocks_only_its_own_events(server: Server) {
         fixture.assert_delivered(suffix, &[n]);
     }
     let end = fixture.database.commit_end_lsns().await[0];
+    // The check is repeated until the relay has sent three more status updates to the server.
     fixture
         .database
         .check_during_status_updates(3, async |_| {

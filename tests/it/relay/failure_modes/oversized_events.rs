@@ -213,6 +213,7 @@ impl Fixture {
 
     async fn assert_first_commit_stays_unconfirmed(&self) {
         let end = self.database.commit_end_lsns().await[0];
+        // The check is repeated until the relay has sent three more status updates to the server.
         self.database
             .check_during_status_updates(3, async |_| {
                 let confirmed = self.database.confirmed().await.unwrap();

@@ -15,6 +15,7 @@ const MAX_BURST_EVENTS: f64 = 3.0;
 /// limit, and all events arrive in order.
 async fn a_backlog_is_delivered_no_faster_than_max_rate(server: Server) {
     let fixture = Fixture::new(server, "rate").await;
+    // All events have the same key, and each has its own transaction and its number as its payload.
     fixture.write_events(1..=200).await;
     let started_at = Instant::now();
     let relay = Relay::start(&fixture.settings.clone().with("max_rate", json!(40)));

@@ -13,6 +13,7 @@ fn configuration_keys_match_the_list() {
     let mut observed = Entries::new();
     for document in include_str!("../../../surface/every-key.yaml").split("\n---\n") {
         let file: Value = serde_saphyr::from_str(document).unwrap();
+        // Collect the path of each key, such as `.source.postgres.url`, without any further prefix.
         observed.extend(member_paths("", &file));
         let output = Relay::subcommand(&Settings::from(file), "config", &["show"]);
         assert!(

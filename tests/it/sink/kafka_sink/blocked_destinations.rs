@@ -1,5 +1,8 @@
 //! Tests the Kafka sink with partitions and topics that accept no events. A `SinkDriver` takes the relay's place. Its
 //! `resets` count how often the sink has returned all events in flight.
+//!
+//! The driver's `policy` says whether it drops or parks a rejected event, and `poison` lists the rejections with their
+//! failures. `blocked_code` returns the error code with which the sink has reported a topic as blocked.
 
 use pgoutbox::internals::failure::FailureClass;
 use pgoutbox::internals::routing::RoutedEvent;
@@ -18,6 +21,7 @@ fn numbered_event(topic: &Topic, number: u64) -> RoutedEvent {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unavailable_partition_returns_its_events_and_blocks_no_other() {
     let mut broker = Broker::pair().await;
+    // This topic is not replicated, and has one partition on each of the two brokers.
     let topic = broker.create_topic_across_brokers().await;
     let replicated = broker.create_replicated_topic(&[("min.insync.replicas", "2")]).await;
     let mut driver = setup::start(&broker, &[&topic, &replicated]).await;
@@ -68,7 +72,8 @@ async fn an_unavailable_partition_returns_its_events_and_blocks_no_other() {
 #[tokio::test(flavor = "multi_thread")]
 async fn consecutive_rejections_are_attributed_to_the_topic() {
     let broker = Broker::shared();
-    let topic = broker.create_topic(1, &[("cleanup.policy", "compact")]).await;
+    let partitions = 1;
+    let topic = broker.create_topic(partitions, &[("cleanup.policy", "compact")]).await;
     let mut driver = setup::start(&broker, &[&topic]).await;
     driver.policy = Policy::Drop;
     driver.push((0..5).map(|number| RoutedEvent { key: None, ..numbered_event(&topic, number) }));
@@ -83,7 +88,8 @@ async fn consecutive_rejections_are_attributed_to_the_topic() {
     driver.run_until_settled().await;
     driver.push([RoutedEvent { key: None, ..numbered_event(&topic, 6) }]);
     driver.run_until_settled().await;
-    assert_eq!(driver.poison[5].1.class(), FailureClass::Poison, "it has taken one");
+    let (_, sixth_rejection) = &driver.poison[5];
+    assert_eq!(sixth_rejection.class(), FailureClass::Poison, "it has taken one");
     driver.stop().await;
 }
 
@@ -91,6 +97,7 @@ async fn consecutive_rejections_are_attributed_to_the_topic() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_raised_size_limit_is_tried_immediately_on_request() {
     let broker = Broker::shared();
+    // The topic has one partition and accepts 2,000 bytes, which is less than `OVERSIZED_BYTES`.
     let topic = size_limited_topic(&broker, 1).await;
     let mut other_sink = setup::start(&broker, &[&topic]).await;
     let mut driver = setup::start(&broker, &[&topic]).await;

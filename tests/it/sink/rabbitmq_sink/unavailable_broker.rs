@@ -2,6 +2,8 @@
 //! an outage. A `SinkDriver` takes the relay's place, and the sink reports the return to it as a *reset*.
 //!
 //! An event's ordering key is its number modulo the number of keys. The destination `None` means the whole sink.
+//! `numbered_event` takes a routing key, the event's number and its key. `assert_all_in_order` takes the queues, the number of
+//! events and the number of keys.
 
 use std::time::Duration;
 

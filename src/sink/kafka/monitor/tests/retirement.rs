@@ -12,6 +12,9 @@
 //! | `announced` | The topic accepts events, and all its lanes are announced |
 //! | `changed` | The partition count has changed |
 //! | `room` | The relay may offer events again |
+//!
+//! `fixture.replacements` has the reason for each replacement of the producers, where `Planned` means that nothing has
+//! failed. A topic's `pending_count` is a changed partition count that waits for the relay's next session.
 
 use std::time::Duration;
 

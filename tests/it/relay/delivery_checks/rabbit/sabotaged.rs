@@ -1,5 +1,7 @@
 //! Tests that the checker, which compares the committed events with those in the queues, detects each sabotage of the
 //! relay's handling of RabbitMQ's returns and nacks.
+//!
+//! A `Fixture` is an initialized outbox, a virtual host with bound queues, and the settings of a relay between them.
 
 use serde_json::json;
 
@@ -25,6 +27,7 @@ async fn a_relay_that_ignores_returns_loses_events() {
 async fn a_relay_that_takes_nacks_for_acks_loses_events() {
     let fixture = Fixture::new(RabbitVersion::Newest, "nack").await;
     let reject_all = json!({"max-length": 0, "overflow": "reject-publish"});
+    // The policy is named `refuse`, and applies to the queue `order`.
     fixture.rabbit.set_policy("refuse", "order", reject_all);
     let _relay = fixture.start_sabotaged_relay("accept_nack").await;
     let history = small_workload().run(&fixture.database).await;
