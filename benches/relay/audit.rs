@@ -1,5 +1,8 @@
 //! Measures what the background audit and `pgoutbox trace` cost once there are many old rows and receipts. These are the
 //! benchmarks `audit/…`.
+//!
+//! A result can have a *reference*, a second value with which the report compares it. `insert_rows_sql` takes a table, a
+//! number of rows, the rows per transaction, and an SQL expression for the payload.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +24,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
         measure_partitioned_audit(bench, report).await;
     }
     if report.selects_any_in("audit/trace") {
-        measure_trace(bench, report, "timed", "").await;
+        let keep_created_at = "";
+        measure_trace(bench, report, "timed", keep_created_at).await;
         measure_trace(bench, report, "timeless", "ALTER TABLE timeless DROP created_at").await;
     }
 }

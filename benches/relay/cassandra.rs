@@ -109,6 +109,7 @@ async fn measure_backlog(
 
     let mut bare_rates = Vec::new();
     let mut runs = Runs::empty();
+    // These settings only name an executable. Each round measures the current build, and the one in `BENCH_OLD` if that is set.
     let (build, _) = init_new_group(&keyspace).await;
     for round in 0..=RUNS {
         bare_rates.push(f64::from(ROWS) / time_bare_reader(&keyspace, &buckets).await);
@@ -158,6 +159,7 @@ async fn measure_expired_history(report: &mut Report) {
     );
     rows.sort_by_key(|row| row.partition);
     keyspace.insert_expired(&rows).await;
+    // Store an offset for each of the four partitions.
     keyspace.commit_offsets("migrated", ["minTimeuuid(0)"; 4]).await;
 
     let time_command = |report: &mut Report, command: &str, arguments: &[&str]| {
@@ -173,6 +175,7 @@ async fn measure_expired_history(report: &mut Report) {
     time_command(report, "init", &[]);
     time_command(report, "check", &[]);
 
+    // The only live row has number 0 and key 0.
     keyspace.insert(OutboxRow::new(0, 0)).await;
     let started_at = Instant::now();
     let relay = Relay::start(&settings);
@@ -237,7 +240,10 @@ async fn measure_paxos_writes(rate: u32) -> (f64, f64) {
     let (settings, _) = init_new_group(&keyspace).await;
     let mut relay = Relay::streaming(&settings).await;
     let query = "SELECT count FROM system_views.local_write_latency WHERE keyspace_name = 'system' AND table_name = 'paxos'";
-    let paxos_write_count = async || keyspace.rows::<(i64,)>(query).await[0].0;
+    let paxos_write_count = async || {
+        let (count,) = keyspace.rows::<(i64,)>(query).await[0];
+        count
+    };
 
     let before = paxos_write_count().await;
     let started_at = Instant::now();

@@ -57,10 +57,13 @@ impl ChildProcess {
 pub(crate) fn run(subcommand: &str, arguments: &[String]) -> Option<()> {
     let result = match subcommand {
         "consume" => consumer::run(arguments),
+        // This and `feed` send generated events to Kafka without a relay, as baselines.
         "produce" => bare_kafka::run(arguments),
         "feed" => compare::producer::run(arguments),
+        // These two read from RabbitMQ and send to it.
         "receive" => receiver::run(arguments),
         "publish" => bare_rabbitmq::run(arguments),
+        // This is a typical handwritten outbox poller, with which the relay is compared.
         "loop" => usual_loop::run(arguments),
         _ => return None,
     };

@@ -99,9 +99,10 @@ impl CleanPlan<'_> {
         for (table, retention) in tables {
             let described =
                 CleanedTable::describe(session, &config.source, table, retention).await?;
-            let table =
-                // `None` says that the missing table is not known under a new name.
-                described.ok_or_else(|| publication::missing_table_failure(&TableName::from(table), None))?;
+            let renamed_to = None;
+            let table = described.ok_or_else(|| {
+                publication::missing_table_failure(&TableName::from(table), renamed_to)
+            })?;
             // A missing privilege fails the command, but a preview only reports it.
             match table.require_privileges(settings) {
                 Err(failure) if dry_run => observe(CleanEvent::Denied(failure))?,

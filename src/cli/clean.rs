@@ -59,7 +59,8 @@ pub(super) fn run(arguments: CleanArgs) -> Result<ExitCode, Failure> {
     }
     warnings.extend(arguments.keep.and_then(|keep| retention_warning(&config, keep)));
     if !warnings.is_empty() {
-        prompt::warn_and_count_down(&warnings.join("; "), arguments.yes || arguments.dry_run);
+        let skips_countdown = arguments.yes || arguments.dry_run;
+        prompt::warn_and_count_down(&warnings.join("; "), skips_countdown);
     }
     let done = runtime()?.block_on(arguments.clean(&config));
     done.map(|()| ExitCode::SUCCESS)

@@ -131,6 +131,7 @@ pub(super) struct ResendArgs {
     /// URL of the relay's HTTP endpoint, used only to wake it; repeat it for several shards [default: from `http.listen`]
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     url: Vec<String>,
+    // The options that send the events to another destination, such as `--to-topic`.
     #[command(flatten)]
     redirect: RedirectArgs,
     #[arg(skip)]
@@ -228,7 +229,8 @@ impl ResendArgs {
         Screen::scrolling().show(&lines).map_err(output_failure)?;
 
         if let Some(warning) = self.redirect.warning(config, &plan.forecast) {
-            warn_and_count_down(&warning, self.yes || self.dry_run);
+            let skips_countdown = self.yes || self.dry_run;
+            warn_and_count_down(&warning, skips_countdown);
         }
         // Only a dry run and a plan that sends nothing are checked in advance. A plan that omits only some events is carried
         // out, and `--strict` then fails on its result.
@@ -282,7 +284,8 @@ impl ResendArgs {
             // The URL is not repeated, because a database URL can contain a password.
             let warning = "`--url` is ignored, because it is not the relay's HTTP address. This \
                            command uses the database of the configuration, which `-c FILE` selects";
-            warn_and_count_down(warning, self.yes || self.dry_run);
+            let skips_countdown = self.yes || self.dry_run;
+            warn_and_count_down(warning, skips_countdown);
         }
     }
 

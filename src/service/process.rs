@@ -98,6 +98,7 @@ impl Service {
             };
 
             relay = next;
+            // The new relay keeps reporting an outage of the previous one until it has a status of its own.
             relay.inherit_outage(previous_status.borrow().clone());
             // The new relay has new metrics, so carry the reload counters over, and count this reload.
             for (outcome, increment) in [("applied", 1), ("refused", 0)] {
@@ -205,6 +206,7 @@ async fn run_until_stop_or_reload(
 ) -> Result<Option<PreparedRelay>, Failure> {
     let metrics = Arc::clone(&relay.metrics);
     let journal = relay.journal.clone();
+    // `skip` has the event IDs of `run --skip`, which also apply to the next relay.
     let options = Options { is_reload: true, journal: journal.clone(), skip: relay.skip.clone() };
     let _tasks = relay.backend.start_background_jobs(config, Arc::clone(&metrics), relay.status());
     let start_reload =

@@ -123,6 +123,7 @@ impl Status {
     /// Returns the body of `/status`.
     pub fn json(&self) -> serde_json::Result<String> {
         let snapshot = self.snapshot();
+        // Only a Cassandra relay has a consumer group.
         let is_postgres = snapshot.relay.group.is_none();
         if is_postgres {
             let source = SourceIdentity::of(&self.config);
@@ -144,6 +145,7 @@ impl Status {
         let relay = self.relay();
         let monitor = self.monitor_report();
         let now = Timestamp::now();
+        // Only a Cassandra relay has a consumer group.
         let is_cassandra = relay.group.is_some();
         let alerts = self.alerts.borrow();
         let snapshot = StatusSnapshot {

@@ -44,8 +44,10 @@ impl Walk<'_> {
             return Ok(false);
         }
 
+        // A source is an outbox table, or `None` for logical messages.
+        let events_per_source = 1;
         for source in self.sources() {
-            self.write_to(source, Kind::Plain, 1)?;
+            self.write_to(source, Kind::Plain, events_per_source)?;
         }
         self.await_delivery_without_operator(name)?;
         self.check_no_mass_redelivery(name, &deliveries_before)?;

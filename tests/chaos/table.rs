@@ -34,6 +34,7 @@ pub enum IdKind {
     Serial,
 }
 
+/// The columns and layout that vary between outbox tables. This is unrelated to the relay's own type `Shape`.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
     /// Whether the table has the column `xid`, with the ID of the inserting transaction.
@@ -50,12 +51,12 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// Draws a shape, which is pollable if `polled` is set. With `for_old_binary`, it avoids the shapes on which released
-    /// versions lose events.
+    /// Draws a shape, which is pollable if `polled` is set. `for_old_binary` says that the walk also runs an earlier release
+    /// of pgoutbox, so the shapes on which released versions lose events are avoided.
     pub fn random(rng: &mut StdRng, polled: bool, for_old_binary: bool) -> Self {
         // A choice that is listed several times is that much more likely.
         let layouts = [Layout::Plain, Layout::Plain, Layout::Partitioned, Layout::Inherited];
-        // The old binary does not get the last layout, which is inheritance.
+        // An earlier release does not get the last layout, which is inheritance.
         let layout_count: usize = if for_old_binary { 3 } else { 4 };
         let mark = [
             StatusColumn::None,

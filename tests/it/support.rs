@@ -2,6 +2,7 @@
 //! that simulate network faults, and functions that wait for a condition. The macros below register test functions.
 //!
 //! Tests share the servers of `dev/services`. A *private* server is started for a test that must configure or stop it.
+//! A *soak run* is a longer run of the suite, with larger workloads.
 
 mod versions;
 mod wait;

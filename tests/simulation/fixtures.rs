@@ -28,7 +28,8 @@ thread_local! {
     /// A configuration whose only purpose is its compiled JSON Schema, which all others share. It accepts only strings.
     static SCHEMA_CONFIG: Config = {
         let text = "source: {postgres: {url: unused}}\nroutes: [{json_schema: {file: tests/schemas/string.json}}]";
-        Config::parse(text, None, &|_| None).unwrap()
+        let file = None;
+        Config::parse(text, file, /* env */ &|_| None).unwrap()
     };
     static SHAPE: Arc<Shape> = {
         let names = ["id", "aggregate_type", "aggregate_id", "type", "payload"];
@@ -42,6 +43,7 @@ pub fn config(settings: &[Setting]) -> Rc<Config> {
     config_with_routing(settings, Routing::default())
 }
 
+/// Returns the configuration with these settings. `routing` says how the simulation has changed the routes, sinks and key.
 pub fn config_with_routing(settings: &[Setting], routing: Routing) -> Rc<Config> {
     CONFIGS.with_borrow_mut(|cache| {
         Rc::clone(
@@ -101,7 +103,8 @@ routes:
 {top_level_yaml}"
     );
 
-    let mut config = Config::parse(&text, None, &|_| None).unwrap();
+    let file = None;
+    let mut config = Config::parse(&text, file, /* env */ &|_| None).unwrap();
     for route in &mut config.routes {
         route.json_schema = SCHEMA_CONFIG.with(|it| it.routes[0].json_schema.clone());
     }
@@ -120,6 +123,7 @@ pub fn payload(kind: Kind) -> &'static [u8] {
     match kind {
         Kind::Poison => b"\"poison\"",
         Kind::Unsendable => b"\"unsendable\"",
+        // Only the second version of the registry's schema accepts this payload.
         Kind::Evolved => b"2",
         _ => b"\"valid\"",
     }

@@ -30,6 +30,7 @@ pub(super) async fn run_selected(fixture: &Fixture, report: &Report, results: &m
             continue;
         }
         let takes_part = |contender: &Contender| match contender {
+            // `StreamsLargeTransactions` is pgoutbox with `large_transactions: stream`.
             Contender::Pgoutbox | Contender::StreamsLargeTransactions => true,
             Contender::Debezium(Tuning::Tuned) => events == 0,
             _ => false,
@@ -51,6 +52,7 @@ async fn run(
     let bench = &fixture.bench;
     let sql = fixture.bench.database.connect().await;
     sql.run(&format!("CREATE TABLE other AS SELECT n, repeat(md5(n::text), 4) AS text FROM generate_series(1, {unrelated_rows}) AS n")).await;
+    // The job names the empty table, the slot and the topic that the contender uses.
     let job = create_live_job(fixture, contender, LOCAL_KAFKA).await;
     let mut consumer = ChildProcess::start(
         "consume",
@@ -74,6 +76,7 @@ async fn run(
         fixture.wait_for_records(&job, written).await;
     }
 
+    // The consumer reports its latencies per phase, so a new phase excludes the warm-up.
     consumer.begin_phase();
     usage::reset_peak_memory_and_read_cpu(running.pid());
     let walsender = CpuMeter::for_processes_matching(contender.server_process_pattern(fixture));

@@ -19,6 +19,7 @@ pub(super) fn reject_masked_columns(
     router: &EventRouter<'_>,
     tables: &Tables,
 ) -> Result<(), ConfigError> {
+    // A placement adds a further column to the message, for example as a header.
     let additional_columns: Vec<&str> =
         router.placements.iter().map(|it| it.column.as_str()).collect();
     let mut sent_columns = additional_columns.clone();
@@ -71,6 +72,7 @@ fn matcher<'a>(
     setting: &'a Setting,
     tables: &Tables,
 ) -> Result<impl Fn(&str) -> bool + 'a, String> {
+    // Only the variant of the regex that must match the whole text is needed.
     let [full_match, _] =
         compile_regex(&format!("(?i){}", setting.items().collect::<Vec<_>>().join("|")))?;
     // If a table name is guessed, or has a wildcard or a variable, any mention of the column counts as a match.

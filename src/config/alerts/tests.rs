@@ -268,7 +268,8 @@ fn an_invalid_receiver_is_reported_without_its_secrets() {
 fn the_defaults_setting_accepts_booleans_as_well_as_on_and_off() {
     for (word, has_rules) in [("off", false), ("false", false), ("on", true), ("true", true)] {
         let text = format!("{{source: {{postgres: {{url: x}}}}, alerts: {{defaults: {word}}}}}");
-        let config = crate::config::Config::parse(&text, None, &|_| None).unwrap();
+        let file = None;
+        let config = crate::config::Config::parse(&text, file, /* env */ &|_| None).unwrap();
         assert_eq!(config.alerts.rules.is_empty(), !has_rules, "{word}");
     }
 }

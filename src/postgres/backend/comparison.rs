@@ -6,6 +6,8 @@
 //!
 //! If the comparison fails for a table, the session neither reads it nor retries its parked events, because either could
 //! overtake the other.
+//!
+//! An [`EpochHolder`] is the session's claim to own the relay. It runs the statements on the parked events.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -40,6 +42,7 @@ pub struct UncomparedTables {
     /// The kept copies, by table OID. They are read during the comparison, because the
     /// core may deliver some copies before the backfill starts.
     pub(super) kept_copies: HashMap<u32, CopyFilter>,
+    /// The probing task sets this once one of the tables can be compared.
     has_recovered: Arc<AtomicBool>,
     probe: JoinSet<()>,
 }
@@ -174,6 +177,7 @@ async fn remove_copies_of_table(
         }
         _ => return Ok(None),
     };
+    // This fails if events can no longer be built from the table's columns.
     table.check_shape().map_err(|failure| failure.code(CHANGED))?;
 
     // The slot streams the events from this position on again. Without a slot, no position is repeated.
@@ -190,6 +194,7 @@ async fn remove_copies_of_table(
     };
     let condition = format!("{} AND {will_be_read} AND {is_unmarked}", state.pending_sql(table));
 
+    // While a backfill replaces a lost slot, the copies before this LSN are kept. Otherwise it is `None`.
     let kept_before = state.parked_kept_before(source, table);
     holder
         .remove_copies(session, table, &condition, repeated_from, kept_before, is_dry_run)

@@ -1,7 +1,10 @@
 //! Opens a session that reads rows directly from the outbox tables. The backend does this for two actions:
 //!
-//! - `Action::Poll` reads all tables. In WAL mode, it does so only until a new slot exists.
-//! - `Action::Backfill` reads the pinned tables, while the slot retains all later changes.
+//! - `SessionAction::Poll` reads all tables. In WAL mode, it does so only until a new slot exists.
+//! - `SessionAction::Backfill` reads the pinned tables, while the slot retains all later changes.
+//!
+//! The session writes the stored state through a [`StateOwner`], whose `holder` has the slot's name and the *epoch*: the
+//! number that the session set when it took over, and that every write checks.
 
 use std::sync::Arc;
 
@@ -41,12 +44,14 @@ impl Postgres {
         }
 
         let walsender = None;
+        // `uncompared` has the tables for which the session could not determine which rows are already parked.
         let Takeover { mut owner, catalog, mut uncompared, start: session_start } =
             self.take_over_state(context, &session, action, walsender).await?;
         if action == SessionAction::Poll {
             dispose_of_slot(&session, &mut owner, mode).await?;
         }
         let (start, repeated_from) = start_positions(&session, &owner, action).await?;
+        // `storage` tells the core whether it can park and what is parked already. `store` runs the core's store jobs.
         let (storage, store, resender) =
             self.open_store(config, &session, &owner, repeated_from, session_start).await?;
 
@@ -77,7 +82,7 @@ impl Postgres {
 }
 
 /// Returns the position from which the session numbers its events, and the LSN from which the slot will stream parked events
-/// again. That LSN is the maximum for `Action::Poll`, where no slot repeats anything.
+/// again. That LSN is the maximum for `SessionAction::Poll`, where no slot repeats anything.
 ///
 /// The session's events are numbered after the parked events that will not be repeated, and before the slot's next commit.
 async fn start_positions(

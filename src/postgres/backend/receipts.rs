@@ -1,5 +1,7 @@
 //! Manages receipts across the backend's sessions. It stores those that a failed session left behind, decides whether the
 //! next session writes receipts, and records in the stored state which rows need one.
+//!
+//! In that state, `registry.receipts` is the period in which the relay has stored receipts, or `None` while no row needs one.
 
 use tracing::{info, warn};
 

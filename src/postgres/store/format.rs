@@ -30,8 +30,8 @@ pub const CREATE_TABLES_SQL: &str = concat!(
 pub const ADD_VERSION_SQL: &str = include_str!("../../../migrations/0010_format.sql");
 
 /// Selects a [`VersionedRow`] for each row of the relay `$1`. The first row has its version in the column `format`, and
-/// the second in the JSON of `polled`. An `epoch` of 0 without `published_to` means that the relay has not run since
-/// the migration. Rows are converted to JSON, because older formats lack some of these columns.
+/// the second in the JSON of the column `polled`. A relay has not run since the migration if its `epoch`, which each takeover
+/// sets, is 0 and it has no progress (`published_to`). Rows are converted to JSON, because older formats lack some columns.
 const ROW_VERSIONS_SQL: &str = "\
 SELECT CASE WHEN slot = $1 THEN coalesce((state ->> 'format')::integer, 1)
             ELSE coalesce(((state ->> 'polled')::json ->> 'version')::integer, 1) END AS format,

@@ -8,6 +8,10 @@
 //! - To *recall* or *evict* an event is to take it back from its sink before it is sent.
 //! - The *replay* is the start of a session, during which the source redelivers events that are already stored.
 //! - A *copy* is a stored row of an event that also stays in memory, such as one that halts the relay.
+//! - A *barrier* is a position that must be durable on the standbys before a stored event may be confirmed.
+//!
+//! The [`Context`] has the rest of the core's state. Its `acks` track which numbers are settled, and its `pipeline` has the
+//! routes, sinks and limits. `cx.shutdown.is_connected()` says whether the session still has its source.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -205,6 +209,7 @@ impl Parker {
         let Some(barrier) = self.queues.replay.on_event(place, id) else { return false };
         cx.acks.add_barrier(number, barrier);
         cx.acks.settle(number);
+        // If the row was a copy, it now stands for the event itself, and must no longer be deleted as a copy.
         self.queues.keep_stored_row(number);
         true
     }
@@ -288,6 +293,7 @@ impl Parker {
 
     /// Drains the sinks' outcomes: settles the delivered events, and holds the rejected ones and those behind them.
     pub(super) fn on_outcomes(&mut self, cx: &mut Context<'_>, outcomes: &mut Outcomes) {
+        // These entries tell a resend which events have been settled.
         for (origin, key, sink, destination) in outcomes.acks.drain(..) {
             resent::on_ack(cx, origin, key, sink, &destination);
         }
@@ -328,7 +334,7 @@ impl Parker {
     ) {
         self.queues.catch_up.on_store_answer();
         match answer {
-            StoreAnswer::Parked(Ok(receipt)) => self.on_parked(cx, &receipt),
+            StoreAnswer::Parked(Ok(outcome)) => self.on_parked(cx, &outcome),
             StoreAnswer::Parked(Err(failure)) => {
                 if self.queues.write_failure().is_none() {
                     warn!(%failure, "cannot store parked events; undeliverable events stay in memory");
@@ -356,11 +362,12 @@ impl Parker {
     }
 
     /// Settles the events that the store has written, behind the write's barrier, and starts the next write.
-    fn on_parked(&mut self, cx: &mut Context<'_>, receipt: &ParkOutcome) {
-        let (settled, bytes) = self.queues.on_written(&receipt.missing, cx.now.instant);
+    fn on_parked(&mut self, cx: &mut Context<'_>, outcome: &ParkOutcome) {
+        // The `missing` events are those that the store could not take. They stay unsettled.
+        let (settled, bytes) = self.queues.on_written(&outcome.missing, cx.now.instant);
         cx.pipeline.pressure.on_parked(ParkedTotals { events: settled.len() as u64, bytes });
         if let Some(first) = settled.iter().min()
-            && let Some(barrier) = receipt.barrier
+            && let Some(barrier) = outcome.barrier
         {
             cx.acks.add_barrier(*first, barrier);
         }
@@ -417,6 +424,7 @@ impl Parker {
         if !self.may_write() {
             return;
         }
+        // During a total outage, only this many bytes may be parked for unavailable destinations.
         let allowance_bytes = self.outage_allowance(cx);
         let events = self.queues.begin_write(flush, allowance_bytes, cx.now.instant);
         if !events.is_empty() {

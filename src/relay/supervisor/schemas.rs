@@ -19,6 +19,7 @@ impl<B> Relay<B> {
         let publisher = self.publisher.clone();
         let mut last_reported: Option<StaleSchemas> = None;
         let publish = move |RefreshReport { failures, fallbacks }| {
+            // A fallback is an event that was encoded with an older schema version than the latest at startup.
             metrics.schema_fallbacks.inc_by(fallbacks);
             let stale = failures.first().map(|(subject, failure)| StaleSchemas {
                 subjects: failures.len() as u64,

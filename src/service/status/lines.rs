@@ -65,6 +65,7 @@ fn relay_line(status: &StatusSnapshot) -> StatusLine {
     let reconnects = match relay.reconnects {
         0 => String::new(),
         count => {
+            // Only a Cassandra relay has a consumer group.
             let source = if relay.group.is_some() { "Cassandra" } else { "PostgreSQL" };
             format!(", {} to {source}", counted(count, "reconnect"))
         }
@@ -169,6 +170,7 @@ fn unsettled_line(status: &StatusSnapshot) -> StatusLine {
 fn describe_caught_up(status: &StatusSnapshot) -> Option<String> {
     let StatusSnapshot { relay, monitor, .. } = status;
     let parked = &relay.parked;
+    // `waiting` counts the events that are held in memory, and an obstacle is a destination that rejects events.
     let has_parked = parked.events > 0 || parked.waiting > 0 || !parked.obstacles.is_empty();
     if has_parked || !monitor.gaps.is_empty() || relay.publication_gap.is_some() {
         return None;

@@ -14,7 +14,7 @@
 //! [`Gates`] keeps a *gate* per name. A gate is open by default, needs a probe while it is suspected, and is closed after a
 //! failed probe. The messages of a closed gate go back to the relay, except for one probe per backoff.
 //!
-//! This module does no I/O, and the caller supplies the time.
+//! An [`Envelope`] is a message's exchange, routing key and ID. This module does no I/O, and the caller supplies the time.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -371,7 +371,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_message_is_a_probe_until_its_exchange_is_known_to_exist() {
         let text = "{source: {postgres: {url: x, slot: s}}, sinks: {s: {rabbitmq: {url: amqp://h, create: {}}}}}";
-        let mut config = Config::parse(text, None, &|_| None).unwrap();
+        let file = None;
+        let mut config = Config::parse(text, file, /* env */ &|_| None).unwrap();
         let (_, SinkConfig::RabbitMq(sink)) = config.sinks.remove(0) else { panic!() };
         let mut destinations = Destinations::new("s", sink.create);
         let now = Instant::now();

@@ -168,8 +168,8 @@ impl Driver {
         };
         self.handle.mailbox.set_connected(true);
         self.metrics.reconnects.inc();
-        let limits = link.broker.limits;
+        let message_size_limits = link.broker.limits;
         *channel = Some(PublishChannel::new(link));
-        BrokerEvent::Connected(limits)
+        BrokerEvent::Connected(message_size_limits)
     }
 }

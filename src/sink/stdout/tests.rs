@@ -129,7 +129,7 @@ fn a_json_line_has_every_field_in_the_documented_order() {
 
 #[test]
 fn a_terminal_summary_is_truncated_and_escapes_control_characters() {
-    let shown = |event, columns| summary_line(&event, columns);
+    let shown = |event, terminal_width| summary_line(&event, terminal_width);
     let whole = shown(event(JSONB, Some(br#"{"total": 1}"#)), 200);
     assert_eq!(whole, "03:04:05.000                     order/42           {\"total\": 1}\n");
     let cut = shown(event(JSONB, Some(br#"{"total": 1}"#)), 58);
@@ -184,6 +184,7 @@ async fn a_blocked_pipe_applies_backpressure_until_it_is_read() {
     let large = event(JSONB, Some(&[b'x'; 100_000]));
     let mut enqueue_until_full =
         || (0..100).take_while(|id| sink.enqueue(DeliveryId(*id), Lane(0), &large)).count();
+    // The sink sends this report when its full queue accepts events again.
     let is_room = |report: &Report| matches!(report, Report::Room);
 
     // Eleven events of 100 kB reach the limit of 1 MiB. The writer takes the first eleven and blocks in its write, so the

@@ -65,8 +65,9 @@ impl Fixture {
         database.create_outbox().await;
         let topics = Topics::new(brokers, name_hint);
         for topic_suffix in topic_suffixes {
-            // The topic has 1 partition and a replication factor of 1.
-            topics.create(topic_suffix, 1, 1, &[]).await;
+            let partitions = 1;
+            let replication_factor = 1;
+            topics.create(topic_suffix, partitions, replication_factor, &[]).await;
         }
         let settings = Settings::new(&database, &topics);
         Relay::init(&settings, &database.admin_url());
@@ -76,12 +77,14 @@ impl Fixture {
 
     /// Commits events of one key in one transaction.
     async fn write_events(&self, aggregate_type: &str, key: &str, numbers: RangeInclusive<u32>) {
-        self.write_padded_events(aggregate_type, key, numbers, 0).await;
+        let padding_bytes = 0;
+        self.write_padded_events(aggregate_type, key, numbers, padding_bytes).await;
     }
 
     /// Commits event number `n`, with a payload that exceeds the limit of [`REJECT_LARGE_EVENTS`].
     async fn write_large_event(&self, aggregate_type: &str, key: &str, n: u32) {
-        self.write_padded_events(aggregate_type, key, n..=n, 3000).await;
+        let padding_bytes = 3000;
+        self.write_padded_events(aggregate_type, key, n..=n, padding_bytes).await;
     }
 
     async fn write_padded_events(

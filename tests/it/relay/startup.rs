@@ -3,6 +3,9 @@
 //!
 //! The *state row* in `pgoutbox.relay` records that the slot was created, at which LSN and on which server. It lets the
 //! relay distinguish a lost slot from a first start.
+//!
+//! `Refusal::from_run` runs a relay that must exit with an error. `assert_error` takes the expected exit code, and words that
+//! the error must contain. `Relay::start_with` takes additional arguments and environment variables.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -106,7 +109,6 @@ fn run_with_config_file(command: &[&str], file: &str) -> (Option<i32>, String) {
 async fn a_url_alone_prints_events_from_now_on(server: Server) {
     let database = Database::create(server, "bare").await;
     let settings = Settings::bare(&database);
-    // The relay must exit with code 1, and with an error that contains the given words.
     let refusal =
         Refusal::from_run(&settings, &[]).await.assert_error(1, &["`pgoutbox`", "does not exist"]);
     assert!(refusal.fix.contains("`pgoutbox init"), "{refusal:?}");

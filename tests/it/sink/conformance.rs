@@ -3,6 +3,7 @@
 //!
 //! Each event has a number in its payload. Waiting for the outbox to settle takes the numbers of the events that must
 //! then be parked, so `[]` means that none is.
+//! `database.insert` takes an event's aggregate type, aggregate ID and number.
 
 use std::time::Duration;
 
@@ -49,6 +50,7 @@ enum Receiver {
 impl Receiver {
     /// Returns the number of every event received so far, in order of arrival.
     async fn received_numbers(&mut self) -> Vec<u32> {
+        let skipped_messages = 0;
         match self {
             Self::Kafka(topics) => Reader::new(topics)
                 .read_to_end()
@@ -59,10 +61,10 @@ impl Receiver {
                 reader.read_to_end().await.iter().map(|it| event_number_in(&it.body)).collect()
             }
             Self::Http(server) => {
-                server.read(0).iter().map(|it| event_number_in(&it.body)).collect()
+                server.read(skipped_messages).iter().map(|it| event_number_in(&it.body)).collect()
             }
             Self::Nats(server) => {
-                let messages = server.streams().await.read("S", 0).await;
+                let messages = server.streams().await.read("S", skipped_messages).await;
                 messages.iter().map(|it| event_number_in(&it.body)).collect()
             }
         }
@@ -79,7 +81,16 @@ fn port_of_url(url: &str) -> u16 {
 async fn kafka() -> Setup {
     let topics = Topics::new(&kafka_brokers(), "conformance");
     let proxy = Proxy::start_for_broker(port_of_url(&kafka_brokers())).await;
-    topics.create("order", 1, 1, &[("max.message.bytes", &MAX_MESSAGE_BYTES.to_string())]).await;
+    let partitions = 1;
+    let replication_factor = 1;
+    topics
+        .create(
+            "order",
+            partitions,
+            replication_factor,
+            &[("max.message.bytes", &MAX_MESSAGE_BYTES.to_string())],
+        )
+        .await;
     // The topic's limit applies to a compressed batch, so keep batches below it and padded events above it.
     let properties = json!({"compression.type": "none", "batch.size": MAX_MESSAGE_BYTES / 2});
     let sink = json!({"brokers": format!("127.0.0.1:{}", proxy.port()), "properties": properties});
@@ -118,7 +129,8 @@ async fn http() -> Setup {
 }
 
 async fn nats() -> Setup {
-    let server = NatsServer::start("");
+    let extra_config = "";
+    let server = NatsServer::start(extra_config);
     // The JetStream stream `S` stores the subjects of the default route.
     server
         .streams()

@@ -1,6 +1,7 @@
 //! Locates the servers that all tests share, and the programs with which a test starts servers of its own.
 //!
 //! The script `dev/services` installs them, and `dev/services env` prints the environment variables that are read here.
+//! `address(service, variable)` returns one of those that exist only while that service runs.
 
 use std::env;
 use std::path::PathBuf;

@@ -95,7 +95,8 @@ impl Settings {
 sinks: {{rabbitmq: {{kafka: {{brokers: 'unused:1'}}}}}}
 routes: [{{sink: rabbitmq, topic: t0}}]"
             );
-            Rc::new(Config::parse(&text, None, &|_| None).unwrap())
+            let file = None;
+            Rc::new(Config::parse(&text, file, /* env */ &|_| None).unwrap())
         };
         CONFIGS.with_borrow_mut(|cache| Rc::clone(cache.entry(self).or_insert_with(parse)))
     }
@@ -126,6 +127,8 @@ routes: [{{sink: rabbitmq, topic: t0}}]"
             };
 
             let mut table = Table::clone(&id.describe(definition));
+            // The fingerprint changes whenever the publication may have omitted rows. `coverage_xids` are the transactions
+            // that wrote the catalog rows behind it.
             table.coverage_xids = vec![definition.publication_xid as u32];
             table.fingerprint = definition.published_by.map(|it| it.to_string());
             list.insert(id.oid(), Arc::new(table));

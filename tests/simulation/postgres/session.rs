@@ -2,6 +2,10 @@
 //!
 //! A session applies the simulation's actions one at a time, and checks the stored progress whenever the database changes.
 //! After the last action comes the *drain*: rounds without faults, until the relay has finished all its work.
+//!
+//! The [`World`] has the modeled server, the clock and the remaining actions. Its `coverage` records which noteworthy
+//! situations the run has reached. The [`Process`] has what the relay keeps in memory between sessions. A [`Checked`] result
+//! fails if a check is violated.
 
 mod open;
 
@@ -37,6 +41,9 @@ const MAX_BACKFILL_PAGE_ROWS: usize = 3;
 const CLOSE_ROUNDS: usize = 4;
 
 /// One round of work for every component. [`Action::Run`] performs three.
+///
+/// `Survey` advances the measurement of each pinned table, and `Wait` advances the clock by milliseconds. `Check` lets the
+/// guard complete a check. `Flush` reports the position to the slot, or stores a backfill's cursor.
 const RUN_ROUND: [Action; 7] = [
     Action::Read(LARGE_READ_MESSAGES),
     Action::RunSink,
@@ -69,6 +76,7 @@ struct Barrier(Position);
 
 pub struct Session<'a, 'h> {
     world: &'a mut World<'h>,
+    /// The simulated sink client, behind a mutex.
     process: &'a mut Process,
     client: &'a SharedClient,
     core: Core<'a>,
@@ -156,6 +164,7 @@ impl Session<'_, '_> {
             (Action::Survey, Source::Stream(stream)) => stream.guard.step_surveys(world),
             (Action::RunSink, _) => self.run_sink()?,
             (Action::RunStore, _) => self.run_store()?,
+            // `is_synchronized` says that the walsender sends only what the standby has.
             (Action::ReportDurable, Source::Stream(_))
                 if world.is_synchronized && self.fence.permits_writes(&world.server) =>
             {
@@ -166,7 +175,8 @@ impl Session<'_, '_> {
             (Action::Wait(_), _) => self.tick()?,
             (Action::LoseSource, _) => self.lose_source()?,
             (Action::Stop, _) if self.core.accepts_stop() => self.step(Input::Stop)?,
-            // The operator restarts a relay that has halted at a table which is configured now.
+            // `Heal` ends all faults and repairs the configuration. The operator then restarts a relay that has halted at a
+            // table which is configured now.
             (Action::Heal, Source::Stream(stream)) if stream.is_halted => {
                 return Ok(Some(Exit::Process));
             }
@@ -273,9 +283,10 @@ impl Session<'_, '_> {
     fn run_sink(&mut self) -> Checked {
         let mut client = self.client.0.lock();
         client.update(self.world.conditions);
+        let oldest = 0;
         for _ in 0..client.in_flight() {
-            client.write(0);
-            client.ack(0);
+            client.write(oldest);
+            client.ack(oldest);
         }
         client.poll();
         let has_reports = client.has_reports();
@@ -358,6 +369,7 @@ impl Session<'_, '_> {
             ),
             (self.core.unsettled() > 0 || !server.data.parked.rows.is_empty(), "events remain"),
             (
+                // The relay *tags* a confirmed position by subtracting a few bytes, which `untagged` adds back.
                 server.slot_positions.last().copied().map(untagged) != Some(server.wal_end()),
                 "the slot does not advance",
             ),
@@ -373,6 +385,7 @@ impl Session<'_, '_> {
             let at = checkpoint.at.as_ref().map(|time| time.parse::<Lsn>().unwrap());
             let is_current =
                 stream.last_event_end.is_none_or(|end| at.is_some_and(|time| time >= end));
+            // `Published` names the check that a failure is reported under.
             ensure!(Published, is_current, "the checkpoint's time {at:?} precedes the last event");
         }
         self.world.check_complete()

@@ -69,6 +69,7 @@ impl PublishedTable {
         [Role::Id, Role::AggregateId, Role::Payload].into_iter().all(|role| {
             match configured.columns.get(role.name()) {
                 Some(ColumnConfig::Name(name)) => has_column(name),
+                // The role has a constant value or none, so it needs no column.
                 Some(ColumnConfig::Value(_) | ColumnConfig::Null) => true,
                 None => role.default_columns().into_iter().any(has_column),
             }

@@ -11,6 +11,7 @@ const MAX_LISTED: usize = 20;
 
 /// Returns a finding for each problem, and a summary of the bound routing keys. `destinations` are `(exchange, routing key)`
 /// pairs. Those in `optional` need no queue, because their routes drop unroutable events.
+/// `subject` names the sink in each finding.
 pub(super) fn check(
     subject: &str,
     topology: &Topology,
@@ -168,11 +169,12 @@ mod tests {
         let bindings: Vec<Value> = bindings
             .map(|triple| queue_binding(&triple[0], triple[2].as_str().unwrap(), &triple[1]))
             .collect();
+        let policies = Vec::new();
         Topology::new(
             from_value(exchanges).unwrap(),
             from_value(queues).unwrap(),
             from_value(Value::from(bindings)).unwrap(),
-            Vec::new(),
+            policies,
         )
     }
 

@@ -6,6 +6,9 @@
 //! Receipts are stored under a *receipt source*: the OID and name that their table had at the time. The *owners* of a
 //! source are the relay's current tables to which its receipts may belong. The stored state's *registry* has an entry
 //! for each current table, and remembers a dropped or removed table as *retired*.
+//!
+//! The [`AuditScope`] has the relay's tables and the stored state of each shard. An *unaccounted* row counts as processed, but
+//! has no receipt.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;

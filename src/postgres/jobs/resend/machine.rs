@@ -104,6 +104,7 @@ impl ResendMachine {
     }
 
     /// Prepares to run the stored job, unless there is none or it has ended.
+    /// `origin` says whether the job was inherited from an earlier session, or submitted during this one.
     fn run_if_open(
         &self,
         job: Option<ResendJob>,

@@ -67,6 +67,7 @@ const FRAGMENTS: [(&str, &str); 10] = [
 /// The parameters of one round.
 pub(super) struct MoveRound<'a> {
     pub(super) table: &'a ScheduleTable,
+    /// The position at which the scan starts, and the keys that are blocked before it. Those are `None` if there are too many.
     pub(super) start: &'a ScanStart,
     /// The most rows to move.
     pub(super) batch_rows: u64,

@@ -150,6 +150,7 @@ impl<'a> NewRows<'a> {
             *list = self.list_places(session, server_run, after).await?;
         }
 
+        // The list's `keys` are places, and its `locators` are their transaction IDs.
         let listed = list.next_page(limits.rows);
         let last = listed.keys.last().copied().unwrap_or(after.into());
         let rows = format!(
@@ -178,6 +179,7 @@ impl<'a> NewRows<'a> {
             limits,
             key: format!("{}::bigint", self.order),
             condition: format!("({}) AND {}", self.xid_condition(), self.filter),
+            // The rows need no identity, which only serves to mark them, and no extra value is read with a page.
             identity: None,
             extra: "NULL".to_owned(),
         }
@@ -187,7 +189,8 @@ impl<'a> NewRows<'a> {
     fn select_sql(&self) -> String {
         // A NULL sorts first. Using an expression also keeps the planner from scanning an index on the order column.
         let place = format!("coalesce({}::bigint + 0, '{}')", self.order, i64::MIN);
-        select_rows_sql(self.table, &place, None)
+        let identity_for_marking = None;
+        select_rows_sql(self.table, &place, identity_for_marking)
     }
 
     /// Lists the places after `after` with their transaction IDs. It ignores `filter`, so that an index-only scan suffices.

@@ -99,7 +99,7 @@ async fn find_idle_in_chunk(
 ) -> Result<Vec<u32>, Failure> {
     // This expression yields the OID if the name still refers to the table, and no row is from transaction `$1` or later.
     let oid_if_idle = |table: &&Table| {
-        let (xid, _) = table.xid_and_order_sql()?;
+        let (xid, _order_column) = table.xid_and_order_sql()?;
         let name = table.name.sql();
         Some(format!(
             "CASE WHEN {} AND NOT EXISTS (SELECT FROM {name} WHERE {xid} >= $1) THEN {} END",

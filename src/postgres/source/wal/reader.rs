@@ -61,10 +61,14 @@ pub(super) struct Channels {
 
 #[derive(Debug)]
 pub(super) struct Reader {
+    /// The session's inputs: the server, the slot and the tables to read.
     subscription: Arc<Subscription>,
     stream: Stream,
+    /// The result of `IDENTIFY_SYSTEM`, with details of this connection's walsender.
     server: Identity,
+    /// The tables that the stream has described, which determine whether a row is an event.
     relations: Relations,
+    /// Applies the guard's permit to each message.
     progress: StreamState,
     /// Converts logical messages into events.
     logical_messages: LogicalMessages,
@@ -77,6 +81,7 @@ pub(super) struct Reader {
     feedback: Feedback,
     /// The commit time of the last transaction. A keepalive between transactions clears it.
     last_commit_micros: Option<i64>,
+    /// Chooses how long a read between transactions may wait to batch more data.
     commit_rate: CommitRate,
     /// Whether the server has asked for a status update since the last one.
     is_status_requested: bool,
@@ -201,13 +206,14 @@ impl Reader {
             }
 
             is_awaiting_commit = false;
+            // The pgoutput protocol version can change only between transactions, and needs a new connection.
             if let (None, Some(protocol)) = (self.transaction, self.progress.next_protocol()) {
                 self.reconnect(protocol)?;
                 continue;
             }
             match self.stream.fill()? {
                 FillOutcome::Received => {
-                    // A table may have become held while the read was waiting.
+                    // While the read was waiting, the guard may have decided that a table's rows must be held back.
                     self.refresh_permit();
                     self.read_frames()?;
                     is_awaiting_commit = self.should_await_commit();
@@ -226,7 +232,7 @@ impl Reader {
     fn sync_and_check_stop(&mut self) -> Result<Option<ReaderStop>, Failure> {
         self.share_report();
         self.refresh_permit();
-        let Channels { stop_request: ending, link, .. } = &self.channels;
+        let Channels { stop_request, link, .. } = &self.channels;
         link.reader_iterations.fetch_add(1, Ordering::Relaxed);
         if link.is_synchronous.load(Ordering::Relaxed) {
             return Err(Failure::transient(
@@ -235,10 +241,10 @@ impl Reader {
         }
 
         // A closed channel means that the source was dropped without a stop request.
-        let stop = if ending.has_changed().is_err() {
+        let stop = if stop_request.has_changed().is_err() {
             Some(ReaderStop::Abandon)
         } else {
-            *ending.borrow()
+            *stop_request.borrow()
         };
         match &self.progress.permit().fenced {
             Some(failure) => Err(failure.clone()),
@@ -294,6 +300,7 @@ impl Reader {
     fn read_frames(&mut self) -> Result<(), Failure> {
         self.feedback.on_received(Instant::now());
         self.paused_since = None;
+        // A fallback to protocol 1 means that nothing more may be read from this connection.
         while !self.halted && !self.progress.needs_fallback() {
             match self.stream.next_frame() {
                 Ok(Some(frame)) => self.handle_frame(frame)?,

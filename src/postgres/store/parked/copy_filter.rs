@@ -3,6 +3,7 @@
 //! The row of a dead or skipped event is always omitted. The row of a parked event is omitted unless its key is *rewound*,
 //! which means that an older event of the key is queued behind the copy. The row must then be sent again, or the key would
 //! end on that older event. Rows and copies are matched by a *digest*, which is a hash of the event.
+//! [`Digests`] is a multiset of them, whose `remove_event` removes one occurrence and returns whether there was one.
 
 use std::collections::{HashMap, HashSet};
 
@@ -20,6 +21,7 @@ pub struct CopyFilter {
     parked: Digests,
     /// For the hash of each ordering key in `parked`, the highest value of the order column among its copies.
     newest_copies: HashMap<u64, i64>,
+    /// The hashes of the ordering keys that are rewound.
     rewound_keys: HashSet<u64>,
 }
 

@@ -189,7 +189,8 @@ pub async fn load(
     Ok(add_pages_for_removed_queues(page_starts, pages))
 }
 
-/// Adds the catalog's column declarations to the events, so that Kafka Connect's encodings treat them like live events.
+/// Adds the catalog's *declarations* to the events: the details of each column, such as its default. Kafka Connect's
+/// encodings need them to treat these events like live ones.
 async fn add_declarations(
     session: &SqlSession,
     source: &PostgresConfig,

@@ -92,6 +92,7 @@ impl Queues {
         }
 
         let samples = &mut self.catch_up.samples;
+        // A group is the blocked keys that wait for one destination for the same reason.
         if self.groups.all.values().any(FailureGroup::is_catching_up) {
             samples.retain(|(at, _)| now - *at <= RATE_WINDOW);
             samples.push_back((now, self.store.parked_events));

@@ -6,6 +6,10 @@
 //!
 //! `readings.sample()` is the latest report of the task that monitors the database. It is `None` before the first report, and
 //! while that task fails. `parked.table()` is `None` while the totals of `pgoutbox.parked` are unknown.
+//!
+//! Three helpers are shared by all metrics. `measured_value` leaves the value unchanged, `no_symptom` gives an alert no wording of
+//! its own, and `one_if` converts a condition to 1 or 0.
+//! `latent` says where an alert looks for a cause if none of the listed problems is present.
 
 use super::relation::{EVENTS_DELAYED, LatentCauses, Relation};
 use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};

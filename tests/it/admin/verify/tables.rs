@@ -1,4 +1,7 @@
 //! Tests `verify` on different kinds of outbox tables: with quoted names, polled, and without a transaction ID column.
+//!
+//! The helper `verify` returns whether the command succeeded, and its JSON report. `record_all_rows_as_processed` edits a
+//! stopped relay's stored progress, which the open transactions of other tests could otherwise hold back.
 
 use serde_json::json;
 

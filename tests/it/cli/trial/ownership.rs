@@ -3,6 +3,8 @@
 //! A *printing trial* writes events to stdout, and a *broker trial* sends them. A *configured relay* has a configuration
 //! file. A relay's *name* here is its slot name, which identifies its stored state even if it polls. A *preview* is a trial
 //! that only runs `SELECT` queries and stores nothing.
+//!
+//! `database.insert` takes an event's aggregate type, aggregate ID and number. The assertions compare these numbers.
 
 use super::{
     OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, READING_STARTED_LINE, count_rows, database_with,
@@ -133,7 +135,8 @@ async fn a_broker_trial_takes_a_configured_relay_over_only_after_a_warning(serve
     let state_before = database.sql().value(state).await;
 
     // Ctrl-C during the pause after the warning leaves the state unchanged.
-    let mut cancelled = Relay::start_on_terminal(&line, "");
+    let no_input = "";
+    let mut cancelled = Relay::start_on_terminal(&line, no_input);
     cancelled.wait_for_log(&["warning", "has a configuration file", "takes over"]).await;
     cancelled.interrupt();
     cancelled.wait_exit().await;
@@ -141,7 +144,7 @@ async fn a_broker_trial_takes_a_configured_relay_over_only_after_a_warning(serve
     assert_eq!(database.sql().value(state).await, state_before);
 
     // `--yes` skips the pause. The trial must not suggest dropping the configured relay's state.
-    let mut confirmed = Relay::start_on_terminal(&format!("{line} --yes"), "");
+    let mut confirmed = Relay::start_on_terminal(&format!("{line} --yes"), no_input);
     confirmed.wait_for_log(&["sent", "1 event"]).await;
     confirmed.interrupt();
     confirmed.wait_exit().await;

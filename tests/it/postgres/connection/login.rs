@@ -1,6 +1,7 @@
 //! Tests the forms of a connection string, the sources of its defaults, and that a failed login never reveals a password.
 //!
 //! A test's role is named after its database, and has the password `relay`. SQLSTATE 28P01 is `invalid_password`.
+//! `connect_both` and `connection_failures` each try an SQL session and a replication connection, in that order.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -122,7 +123,8 @@ async fn omitted_parameters_come_from_the_same_sources_as_in_libpq(server: Serve
 
     // Point `PGPASSFILE` at a file with a wrong password.
     let wrong = write_private_file("wrong", "*:*:*:*:hush-hush\n");
-    environment[3].1 = &wrong;
+    let [.., (_, password_file)] = &mut environment;
+    *password_file = wrong.as_str();
     let mut relay = Relay::start_with(&settings, &[], &environment);
     assert_eq!(relay.wait_exit().await.code(), Some(1));
     let log = relay.whole_log();

@@ -1,6 +1,9 @@
 //! Tests that changing `source.postgres.mode` between `wal` (streaming) and `table` (polling) loses and reorders no event.
 //!
 //! A relay that switches to streaming keeps polling until it has created its slot. A switch to polling drops the slot.
+//!
+//! A [`Workload`] runs concurrent writers and returns the *history* of their commits, with which `judge_topics` compares the
+//! records. `small_unless_soak` returns its first argument, or its second in a long soak run.
 
 use rand::Rng;
 
@@ -285,7 +288,9 @@ async fn a_parked_event_outlives_every_switch(server: Server) {
     let fixture = Fixture::new(server, "switchparked").await;
     let database = &fixture.outbox.database;
     let topics = &fixture.outbox.topics;
-    topics.create("order", 1, 1, &REJECT_ALL_RECORDS).await;
+    let partitions = 1;
+    let replication_factor = 1;
+    topics.create("order", partitions, replication_factor, &REJECT_ALL_RECORDS).await;
     let open = database.connect().await;
     open.run(&format!("BEGIN; {INSERT} ('order', 'a', 't', '{{\"n\": 1}}')")).await;
     let mut relay = fixture.start(Mode::Wal);
@@ -301,6 +306,7 @@ async fn a_parked_event_outlives_every_switch(server: Server) {
         relay.kill();
     }
 
+    // Restore the topic's default settings, so that it accepts the event.
     topics.configure("order", &[]).await;
     let _relay = fixture.start(Mode::Wal);
     Reader::new(topics).read_count(1);

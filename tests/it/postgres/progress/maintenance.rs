@@ -22,6 +22,7 @@ on_each_postgres!(
     a_locked_tenant_delays_neither_the_start_of_shards_nor_other_tenants
 );
 on_postgres!(a_restore_into_the_same_tables_is_detected);
+// This macro registers tests that receive a new fixture.
 scenarios!(
     a_scratch_copy_is_ignored,
     a_dropped_child_table_halts_with_a_fix_that_works,
@@ -95,7 +96,10 @@ async fn a_restore_into_the_same_tables_is_detected(server: Server) {
     // psql truncates and restores in one transaction (`-1`), which resembles how an online repack copies rows.
     let truncate = ["-Xq1vON_ERROR_STOP=1", "-d", &url, "-c", "TRUNCATE pgoutbox.relay", "-f"];
     run_to_end(postgres_client("psql").args(truncate).arg(dump.path()));
-    Refusal::from_run(&fixture.settings, &[]).await.assert_error(1, &["a copy of the database"]);
+    let exit_code = 1;
+    Refusal::from_run(&fixture.settings, &[])
+        .await
+        .assert_error(exit_code, &["a copy of the database"]);
 }
 
 async fn a_scratch_copy_is_ignored(fixture: Fixture) -> ScenarioResult {

@@ -2,6 +2,7 @@
 //!
 //! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its number of shards.
 //! They identify a shard by its index and that number, so `(1, 2)` is shard 1 of 2. An event number may follow.
+//! `run_command` returns a command's output, as an `Err` if the command has failed.
 
 use serde_json::Value;
 
@@ -44,6 +45,7 @@ async fn check_finds_a_fault_in_any_shard(server: Server) {
     let set = fixture.init_set(2);
     run_command(&set.settings, "check", &[]).unwrap();
 
+    // A shard's publication has the same name as its slot.
     let publication = fixture.slot_name(1, 2);
     fixture.database.sql().run(&format!("DROP PUBLICATION {publication}")).await;
     let output = run_command(&set.settings, "check", &[]).unwrap_err();

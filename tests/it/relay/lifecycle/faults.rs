@@ -1,4 +1,7 @@
 //! Tests that a relay recovers from failures of Kafka and PostgreSQL without being restarted, and loses no events.
+//!
+//! The fixture has an initialized outbox and a topic with one partition, and writes events by their numbers. A [`Workload`]
+//! runs concurrent writers and returns the *history* of their commits, with which `judge_topics` compares the records.
 
 use super::{Fixture, assert_state_and_readiness, payloads, wait_metric};
 use crate::checker::{Workload, judge_topics, read_all_committed};
@@ -16,6 +19,9 @@ on_postgres!(
 #[cfg(feature = "sabotage")]
 on_postgres!(a_producer_that_has_forgotten_its_brokers_is_replaced);
 
+/// The index of a private Kafka cluster's only broker.
+const ONLY_BROKER: usize = 0;
+
 /// The only broker is killed and restarted. All events arrive in order, and the replication connection stays open.
 async fn a_broker_outage_needs_no_restart_or_reconnect(server: Server) {
     let mut kafka = PrivateKafka::from_pool().await;
@@ -28,7 +34,7 @@ async fn a_broker_outage_needs_no_restart_or_reconnect(server: Server) {
     wait_metric(&relay, "pgoutbox_sink_connected", &["sink=\"events\""], 1.0).await;
     let walsender_pid = fixture.database.walsender().await.unwrap().pid;
 
-    kafka.kill(0);
+    kafka.kill(ONLY_BROKER);
     fixture.write_events(4..=6).await;
     relay.wait_state("blocked").await;
     assert_state_and_readiness(&relay, "blocked", 503).await;
@@ -36,7 +42,7 @@ async fn a_broker_outage_needs_no_restart_or_reconnect(server: Server) {
     wait_metric(&relay, "pgoutbox_sink_blocked", &["sink=\"events\""], 1.0).await;
     wait_metric(&relay, "pgoutbox_window_events", &[], 3.0).await;
 
-    kafka.start_again(0).await;
+    kafka.start_again(ONLY_BROKER).await;
     fixture.write_events(7..=9).await;
     let mut reader = Reader::new(&fixture.topics);
     reader.read_until("all events", |all| deduplicated_texts(all).len() == 9);
@@ -128,7 +134,7 @@ async fn a_lost_connection_is_noticed_while_nothing_is_read(server: Server) {
     fixture.settings = fixture.settings.with("source.postgres.window.events", 100);
     let relay = Relay::streaming(&fixture.settings).await;
 
-    kafka.signal(0, "STOP");
+    kafka.signal(ONLY_BROKER, "STOP");
     fixture.write_events(1..=300).await;
     // The window admits whole batches, so it may exceed its limit slightly.
     wait_until("a full window", async || {
@@ -143,7 +149,7 @@ async fn a_lost_connection_is_noticed_while_nothing_is_read(server: Server) {
     })
     .await;
 
-    kafka.signal(0, "CONT");
+    kafka.signal(ONLY_BROKER, "CONT");
     let mut reader = Reader::new(&fixture.topics);
     reader.read_until("all events", |all| deduplicated_texts(all).len() == 300);
     assert_eq!(deduplicated_texts(reader.records()), payloads(1..=300));

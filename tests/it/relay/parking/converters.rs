@@ -1,5 +1,8 @@
 //! Tests that a parked event gets the same Kafka key and ordering key as one that is delivered directly, also if a Kafka
 //! Connect converter encodes the key or if it comes from a member of a JSON column.
+//!
+//! The fixture has an initialized outbox, and a topic for the aggregate type `order`. Its methods write events by aggregate
+//! type, key and number, and identify delivered and parked events by that number.
 
 use serde_json::json;
 

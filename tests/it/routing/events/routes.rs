@@ -1,4 +1,7 @@
 //! Tests how routes choose an event's topic, key and headers, and what happens to an event that matches no route.
+//!
+//! `Fixture::start` creates the tables, and starts a relay with adapted settings. `insert_and_read` runs an insert, expects
+//! the given number of records, and returns them sorted by topic and event ID.
 
 use serde_json::json;
 
@@ -68,8 +71,8 @@ async fn the_first_route_that_matches_gives_topic_key_and_headers(server: Server
         assert_eq!(paid.header(name), value, "{name}");
     }
     assert!(paid.header("lsn").unwrap().contains('/'));
-    let tenant = without_tenant.headers.iter().find(|(name, _)| name == "tenant").unwrap();
-    assert_eq!(tenant.1, None, "a NULL column is a null header");
+    let (_, tenant) = without_tenant.headers.iter().find(|(name, _)| name == "tenant").unwrap();
+    assert_eq!(*tenant, None, "a NULL column is a null header");
     // A route that sets no headers gives a record only `id` and `eventType`.
     assert_eq!(records[3].headers.len(), 2, "{:?}", records[3]);
 }

@@ -6,6 +6,7 @@
 use crate::release::upgrade::release::Release;
 use crate::support::{Database, Reader, Relay, Server, Topics, deduplicated_texts, kafka_brokers};
 
+/// The release is identified by its commit hash.
 const VERSION_0_6_0: Release = Release("3f6b1437");
 
 /// Each case has the options of `run`, in which `NAME` stands for the database name, and the columns to add to the
@@ -95,6 +96,7 @@ impl Pipeline {
 
     /// Inserts event `n`. The database name is its aggregate type, which gives each test its own Kafka topic.
     async fn insert(&self, n: u32) {
-        self.database.insert(self.database.name(), "a", n).await;
+        let aggregate_id = "a";
+        self.database.insert(self.database.name(), aggregate_id, n).await;
     }
 }

@@ -6,6 +6,7 @@
 //!
 //! A *replay* is the resend of one key. Keys are resent in the order of their *number*, which is a hash, and the rows of
 //! a key in the order of their *place*. The job's *layout* stores the table, routes and key that its cursor refers to.
+//! `self.tables` has the current table first, and then those that the job has yet to resend.
 
 use super::super::cursor::JobCursor;
 use super::super::key::KeyReplay;
