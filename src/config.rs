@@ -299,13 +299,13 @@ impl Config {
         read: &dyn Fn(&Path) -> io::Result<String>,
     ) -> Result<Self, ConfigError> {
         let base_dir = file.as_deref().and_then(Path::parent).unwrap_or(Path::new("")).to_owned();
-        let expander = ParseContext::new(env, read, base_dir);
-        let config = yaml::parse(text, &expander).and_then(|root| root::parse_config(&root));
+        let context = ParseContext::new(env, read, base_dir);
+        let config = yaml::parse(text, &context).and_then(|root| root::parse_config(&root));
         // If the invalid value looks like a common mistake, the error includes its correction.
         let config = config
-            .map_err(|error| expander.mistakes.append_correction(error).in_file(file.as_deref()))?;
-        let likely_mistakes = expander.mistakes.take_warnings();
-        Ok(Self { file, likely_mistakes, watched_files: expander.watched_files.take(), ..config })
+            .map_err(|error| context.mistakes.append_correction(error).in_file(file.as_deref()))?;
+        let likely_mistakes = context.mistakes.take_warnings();
+        Ok(Self { file, likely_mistakes, watched_files: context.watched_files.take(), ..config })
     }
 }
 

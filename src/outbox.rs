@@ -139,7 +139,8 @@ impl OutboxEvent {
         Self { shape: Arc::clone(&self.shape), tuple: self.tuple.deep_copy() }
     }
 
-    /// Returns the row's value for `role`. Returns `None` if it is NULL, was omitted or not sent, or has no column.
+    /// Returns the row's value for `role`. Returns `None` if it is NULL, has no column, was too large to be kept, or is an
+    /// unchanged TOAST value, which pgoutput does not send.
     pub fn text(&self, role: Role) -> Option<&[u8]> {
         match self.shape.role(role) {
             RoleSource::Literal(text) => Some(text),

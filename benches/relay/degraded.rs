@@ -102,13 +102,13 @@ async fn measure_hanging(kind: &str) -> [f64; 3] {
             (proxy, sink, json!({"exchange": "", "routing_key": "q"}))
         }
         "nats" => {
-            nats = NatsServer::start("");
+            nats = NatsServer::start(/* extra_config */ "");
             let proxy = Proxy::start(nats.port).await;
             let sink = json!({"nats": {"servers": address(&proxy), "create_stream": {}}});
             (proxy, sink, json!({}))
         }
         _ => {
-            other_webhook = WebhookServer::start("").await;
+            other_webhook = WebhookServer::start(/* nginx_directives */ "").await;
             let proxy = Proxy::start(other_webhook.nginx.port).await;
             let sink = webhook_sink_config(proxy.port());
             (proxy, sink, json!({"path": "/ill"}))
@@ -163,7 +163,7 @@ impl Deployment {
     async fn new() -> Self {
         let database = Database::create(Server::Newest, "degraded").await;
         database.create_outbox().await;
-        let healthy = WebhookServer::start("").await;
+        let healthy = WebhookServer::start(/* nginx_directives */ "").await;
         let settings = Settings::stdout(&database)
             .with("sinks.out", webhook_sink_config(healthy.nginx.port))
             .with("routes", json!([{}]));

@@ -82,6 +82,7 @@ async fn plan_with_session(
     let set = requested_slot.or(source.sharding.set_name.as_deref());
     let members = match requested_slot {
         Some(set) => Members::read(&session, set).await?,
+        // This reads the members too, and fails if the configured number of shards is neither the stored nor the pending one.
         None => shards::verify_count(&session, source).await?,
     };
     let mut relays = find_relays_to_drop(&session, source, requested_slot, &members).await?;
@@ -111,6 +112,7 @@ async fn plan_with_session(
             continue;
         }
 
+        // A running relay is always a reason to refuse. Undelivered events are one too, unless they would only be printed.
         let found = if options.trial.as_ref().is_some_and(|trial| trial.only_prints) {
             relay.refusal_while_running(&session).await
         } else {
@@ -184,9 +186,11 @@ async fn find_relays_to_drop(
         requested_slot.is_none() || requested_slot == source.sharding.set_name.as_deref();
 
     // During a reshard, the set exists with several shard counts. The configured count matters only if nothing is stored.
-    let has_stored_shards = !members.0.is_empty();
+    let Members(stored_shards) = members;
+    let has_stored_shards = !stored_shards.is_empty();
     let configured_count =
         (is_configured && !has_stored_shards).then_some(source.sharding.own_shard.count);
+    // The field `of` is the number of shards in a set.
     let replaced_count = members.replaced().map(|replaced| replaced.of);
     let counts = [members.count(), members.pending_count(), replaced_count, configured_count];
     let counts: BTreeSet<u32> = counts.into_iter().flatten().collect();

@@ -104,7 +104,9 @@ impl ParkedTable {
                 for slot in slots {
                     rows.extend(parked::show(session, slot, id).await?);
                 }
-                rows.retain(|row| filter.includes_table(&row.line.schema, &row.line.table));
+                rows.retain(|ParkedRow { line: summary, .. }| {
+                    filter.includes_table(&summary.schema, &summary.table)
+                });
                 Ok(rows)
             }
             #[cfg(feature = "cassandra")]

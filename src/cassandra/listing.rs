@@ -52,6 +52,7 @@ pub struct Listing<'a> {
     regions: Vec<Region>,
     /// The open query for that region, once it has started.
     pages: Option<Pager<'a>>,
+    /// Decides whether a failed read is retried in smaller parts. It counts timeouts, because repeated ones mean an outage.
     splitter: ReadSplitter,
     /// Whether queries may use `ALLOW FILTERING`, which a range of offsets requires. A server guardrail can forbid it.
     may_filter: bool,
@@ -93,6 +94,7 @@ pub async fn inventory(
     }
 
     let listed_at = Instant::now();
+    // Rows may be written up to `delay` late, so this minute and later ones can still receive some.
     let complete_before = minute_of(ago(config.delay));
     let mut listing = Listing::new(&outbox, ALL_OFFSETS, outbox.consistency);
     let mut minutes = BTreeMap::<_, BTreeSet<_>>::new();
@@ -176,6 +178,7 @@ impl<'a> Listing<'a> {
                 .collect());
         }
 
+        // Nothing is known about the minute in which the rows are concentrated.
         let likely_minute = None;
         let points =
             if self.may_filter { split_points(offsets, likely_minute) } else { Vec::new() };
@@ -201,12 +204,14 @@ impl Region {
         let key =
             [&names.topic, &names.partition, &names.bucket].map(|it| identifier(it)).join(", ");
         let offset = identifier(&names.offset);
+        // This is the CQL expression for a row's token.
         let token = &outbox.token;
+        let (start_token, end_token) = tokens;
 
-        // Each bound that restricts the region is a condition with its value.
+        // Each bound that restricts the region is a condition with its value. `convert` turns an offset into its stored UUID.
         let bounds = [
-            (tokens != ALL_TOKENS).then(|| (format!("{token} > ?"), Param::from(tokens.0))),
-            (tokens != ALL_TOKENS).then(|| (format!("{token} <= ?"), tokens.1.into())),
+            (tokens != ALL_TOKENS).then(|| (format!("{token} > ?"), Param::from(start_token))),
+            (tokens != ALL_TOKENS).then(|| (format!("{token} <= ?"), end_token.into())),
             (after != Offset::MIN)
                 .then(|| (format!("{offset} > ?"), outbox.offset_order.convert(after).into())),
             (until != Offset::MAX)

@@ -119,6 +119,7 @@ impl AuditArgs {
         if remaining == 0 {
             return Ok(());
         }
+        // The stored list holds at most `MAX_UNACCOUNTED` rows.
         let bound = if remaining >= MAX_UNACCOUNTED { "at least " } else { "" };
         let message = format!(
             "{bound}{} without a receipt may be undelivered",
@@ -183,6 +184,7 @@ impl AuditArgs {
         let mut ids: Vec<_> = ids.map(str::to_owned).collect();
         ids.dedup();
 
+        // Identify the rows under the current names of their tables.
         let rows = audit.select_for_resend(&selected).await?;
         ResendArgs::for_audit(ids, self.only, self.url.clone())
             .with_rows(rows)

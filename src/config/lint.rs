@@ -130,26 +130,26 @@ fn template_warning(
         |message: String, fix: String| ConfigWarning { location: template.location, message, fix };
 
     template.parts.iter().find_map(|part| match part {
-    // The whole template is a bare column name.
-    TemplatePart::Literal(text) if template.parts.len() == 1 && is_column(text) => {
-    let message = format!("`{setting}` is the constant text `{text}` for every event, not that column's value");
-    Some(warning(message, format!("write `${{{text}}}`")))
-    }
-    // A column name is in braces without a `$`, as in `{aggregate_id}`.
-    TemplatePart::Literal(text) => {
-    let after_braces = text.split('{').skip(1);
-    let name = after_braces.filter_map(leading_identifier).find(|name| is_column(name))?;
-    let message = format!("`{setting}` has `{name}` as literal text, because a placeholder needs both `$` and braces");
-    Some(warning(message, format!("write `${{{name}}}`")))
-    }
-    // A placeholder such as `${TOPIC}` probably lacks `env:`.
-    TemplatePart::Placeholder(name, _) => {
-    if !is_variable_name(name) || known_columns.contains(&name.as_str()) {
-    return None;
-    }
-    let message = format!("`{setting}` refers to a column `{name}`");
-    Some(warning(message, format!("for the environment variable, write `${{env:{name}}}`")))
-    }
+        // The whole template is a bare column name.
+        TemplatePart::Literal(text) if template.parts.len() == 1 && is_column(text) => {
+            let message = format!("`{setting}` is the constant text `{text}` for every event, not that column's value");
+            Some(warning(message, format!("write `${{{text}}}`")))
+        }
+        // A column name is in braces without a `$`, as in `{aggregate_id}`.
+        TemplatePart::Literal(text) => {
+            let after_braces = text.split('{').skip(1);
+            let name = after_braces.filter_map(leading_identifier).find(|name| is_column(name))?;
+            let message = format!("`{setting}` has `{name}` as literal text, because a placeholder needs both `$` and braces");
+            Some(warning(message, format!("write `${{{name}}}`")))
+        }
+        // A placeholder such as `${TOPIC}` probably lacks `env:`.
+        TemplatePart::Placeholder(name, _) => {
+            if !is_variable_name(name) || known_columns.contains(&name.as_str()) {
+                return None;
+            }
+            let message = format!("`{setting}` refers to a column `{name}`");
+            Some(warning(message, format!("for the environment variable, write `${{env:{name}}}`")))
+        }
     })
 }
 

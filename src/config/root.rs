@@ -1,5 +1,7 @@
 //! Parses the top level of the configuration file into a [`Config`]. It calls the parser of each section, and then
 //! derives the settings that depend on several sections.
+//!
+//! `fields.read_or(key, default, parser)` parses the YAML text `default` if the key is absent.
 
 use std::time::Duration;
 

@@ -44,7 +44,9 @@ pub(crate) enum TreeContent {
 /// refer to that file. Unlike in a pgoutbox configuration, tags and duplicate keys are allowed.
 pub(crate) fn parse_documents(text: &str, first_line: u32) -> Result<Vec<Tree>, ConfigError> {
     let no_files = |_: &Path| Err(io::ErrorKind::NotFound.into());
-    let context = ParseContext::new(&|_| None, &no_files, PathBuf::new());
+    let no_env = |_: &str| None;
+    let base_dir = PathBuf::new();
+    let context = ParseContext::new(&no_env, &no_files, base_dir);
     let fields =
         yaml::parse_foreign(text, &context).map_err(|error| error.shifted_to_line(first_line))?;
     Ok(fields.into_iter().map(|field| Tree::from_field(field, first_line)).collect())
@@ -55,7 +57,9 @@ pub(crate) fn parse_documents(text: &str, first_line: u32) -> Result<Vec<Tree>, 
 #[cfg(any(test, feature = "internals"))]
 pub(crate) fn scalars(text: &str) -> Result<Vec<Scalar>, ConfigError> {
     let no_files = |_: &Path| Err(io::ErrorKind::NotFound.into());
-    let context = ParseContext::new(&|_| None, &no_files, PathBuf::new());
+    let no_env = |_: &str| None;
+    let base_dir = PathBuf::new();
+    let context = ParseContext::new(&no_env, &no_files, base_dir);
     let first_line = 1;
     Ok(Tree::from_field(yaml::parse(text, &context)?, first_line).scalars())
 }

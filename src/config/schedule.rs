@@ -123,9 +123,11 @@ mod tests {
             ),
             ("cassandra: {schedule: true}", "requires PostgreSQL"),
         ] {
-            let found = Config::parse(&format!("source: {{{source}}}"), None, &|_| None)
-                .unwrap_err()
-                .to_string();
+            let no_env = |_: &str| None;
+            let found =
+                Config::parse(&format!("source: {{{source}}}"), /* file */ None, &no_env)
+                    .unwrap_err()
+                    .to_string();
             assert!(found.contains(error), "{found}");
         }
     }

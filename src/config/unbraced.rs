@@ -26,6 +26,7 @@ struct DollarName<'a> {
 /// Looks for a `$NAME` that was probably meant as an environment variable, in a value that is not a template.
 pub(super) fn find_in_text(field: &Field<'_>) -> Option<LikelyMistake> {
     let is_reference = |found: &DollarName<'_>| {
+        // A variable name is in upper case, as in `DB_HOST`.
         let is_variable = found.starts_word() && is_variable_name(found.name);
         (is_variable || found.stands_alone()) && found.name != EVENT_HUBS_USER
     };
@@ -47,6 +48,7 @@ pub(super) fn find_in_template(field: &Field<'_>) -> Option<LikelyMistake> {
     let names = dollar_names(&written);
     let if_literal = Some("write `$$` for a literal `$`".to_owned());
 
+    // A name looks like a column if it is a default column, or ends in `_id`, `_key` or `_type`.
     if let Some(DollarName { name, .. }) = names.iter().find(|it| looks_like_column(it.name)) {
         let message = format!(
             "`{}` has `{name}` as literal text, because a placeholder needs both `$` and braces",

@@ -36,9 +36,11 @@ impl Shape {
         let roles = Role::ALL.map(source_of_role);
 
         let created_at = super::created::created_at_column(&columns);
+        // Receipts store this timestamp column, to distinguish rows with the same ID.
         let receipt_time = super::receipt_time_column(config, &columns);
         let schema = config.schema.clone();
         let table = config.table.clone();
+        // The columns' declarations, such as their defaults, are only known from the catalog.
         Self { schema, table, columns, roles, created_at, receipt_time, declarations: Vec::new() }
     }
 }
@@ -137,7 +139,8 @@ mod tests {
             let columns = format!("columns: {{{}: x}}", role.name());
             let tables = format!("[{{table: public.outbox, {columns}}}]");
             let text = format!("source: {{postgres: {{url: x, tables: {tables}}}}}");
-            let config = Config::parse(&text, None, &|_| None).unwrap();
+            let no_env = |_: &str| None;
+            let config = Config::parse(&text, /* file */ None, &no_env).unwrap();
             let column = config.source.postgres().unwrap().tables[0].columns.get(role.name());
             assert_eq!(column, Some(&ColumnConfig::Name("x".to_owned())));
         }

@@ -10,6 +10,7 @@
 //! - A *catalog check* verifies that the publication still covers the outbox tables.
 //! - An *in-progress transaction* is a large one that pgoutput protocol 2 sends before it commits.
 //! - A *live event* comes from the source's stream, and not from a resend or from the store of parked events.
+//! - An *order column* is an identity or serial column, by which rows that are read from a table are sorted.
 
 /// A deliberate bug or crash. `PGOUTBOX_SABOTAGE` names it in snake case, as in `confirm_early`.
 ///

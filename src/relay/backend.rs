@@ -93,22 +93,8 @@ impl<S> Clone for OpenContext<'_, S> {
 impl<'a> OpenContext<'a> {
     /// Replaces the configuration with one that has a particular backend's source type.
     pub fn with_config<S>(self, config: &'a Config<S>) -> OpenContext<'a, S> {
-        let Self {
-            window,
-            metrics,
-            journal,
-            has_recurring_failure: has_setback,
-            waiting_state: waiting,
-            ..
-        } = self;
-        OpenContext {
-            config,
-            window,
-            metrics,
-            journal,
-            has_recurring_failure: has_setback,
-            waiting_state: waiting,
-        }
+        let Self { window, metrics, journal, has_recurring_failure, waiting_state, .. } = self;
+        OpenContext { config, window, metrics, journal, has_recurring_failure, waiting_state }
     }
 }
 
@@ -149,6 +135,7 @@ pub struct Stream<S> {
     pub start: Position,
     /// The handle for jobs on parked events and receipts. It is present if `storage` is [`Storage::Ready`].
     pub store: Option<Store>,
+    /// Says whether this stream can park events, and either what `store` initially holds or why it is absent.
     pub storage: Storage,
     /// The handle for resends, or `None` if this stream does not support them.
     pub resender: Option<Resender>,

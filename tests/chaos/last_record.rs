@@ -5,6 +5,7 @@
 //! the walk's own list of the events that it has written. At a *settle point*, all faults end, the current
 //! configuration is deployed, and every event must be delivered or skipped. An *exposure* records that events may be
 //! read from a table or miss the slot, which exempts some from the checks of order or delivery.
+//! An event's *obligation* records, for one relay, the sinks that have received it and its exemptions from the checks.
 
 use time::OffsetDateTime;
 use tokio::time::Instant;
@@ -50,6 +51,7 @@ impl Walk<'_> {
         self.await_resends()?;
         let deadline = Instant::now() + self.options.timeout;
         let exempt_keys = loop {
+            // This fails if a relay lists a key or a table as incomplete although no fault has disturbed its resend.
             self.check_incomplete_lists()?;
             let stale_keys = self.stale_keys()?;
             let Some(stale) = stale_keys.iter().find(|key| key.exemption.is_none()) else {
@@ -116,7 +118,8 @@ impl Walk<'_> {
             return Ok(Some("the newest row was deleted"));
         }
 
-        // A resend may leave a key on an old event if the relay reports it as incomplete.
+        // A resend may leave a key on an old event if the relay reports it as incomplete. The *subject* of such a report is
+        // either one key or a whole table.
         let Some(asked_at) = record.resent_at else { return Ok(None) };
         let destination = &self.destinations[sink].name_in_status();
         let resent = ResentRecord { table, key: &last.key, destination, asked_at };
@@ -130,6 +133,7 @@ impl Walk<'_> {
     }
 
     fn exemption_of_relay(&self, relay: usize) -> Option<&'static str> {
+        // `old_binary` is an earlier release, which the walk upgrades from and rolls back to.
         if self.options.old_binary.is_some() {
             Some("earlier releases lack this guarantee")
         } else if self.relays[relay].dropped {
@@ -193,6 +197,7 @@ fn exemption_of_events(relay: usize, last: &Event, newest: &Event) -> Option<&'s
     {
         return Some(reason);
     }
+    // A sequence with a `CACHE` does not follow the insertion order.
     let is_ordered = |event: &Event| event.has_sequence && !event.has_cached_sequence;
     if newest.source.is_some() && !(is_ordered(last) && is_ordered(newest)) {
         return Some("the table has no reliable order column");

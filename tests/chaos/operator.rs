@@ -5,6 +5,9 @@
 //! *exposure* records that events may be read from a table or miss the slot, which exempts some from the checks of
 //! order or delivery. Without a table, it applies to all events. Each *generation* of the configuration can deliver the
 //! events that the previous one could not.
+//!
+//! An event's *obligation* records that one relay must deliver it, and any exemption from that. The *old binary* is an
+//! earlier release, which the walk may upgrade from and roll back to.
 
 use std::time::Duration;
 
@@ -56,7 +59,7 @@ impl Walk<'_> {
         let mut output = self.run_command(relay, &args, timeout_ms)?;
         for attempt in 0..5 {
             if output.code == Some(0) {
-                // An interrupted `init` can also leave the slot to `run`, which polls until then.
+                // `init` can defer the creation of the slot to `run`, which polls until then. An interrupted `init` can too.
                 if output.text.contains("deferred slot") {
                     self.record_exposure(relay, None, Exposure::Gap);
                 }
@@ -250,7 +253,8 @@ impl Walk<'_> {
         self.end_faults_and_update_relays()?;
         self.make_scheduled_events_due()?;
         for source in self.sources() {
-            self.write_to(source, Kind::Plain, 1)?;
+            let event_count = 1;
+            self.write_to(source, Kind::Plain, event_count)?;
         }
 
         self.await_delivery()?;

@@ -59,6 +59,7 @@ impl Brokers for Kafka {
         Ok(cluster)
     }
 
+    /// Returns the relays' sink and route for the topic, with a running consumer and a way to read the topic again.
     fn destination(&self) -> Result<Destination> {
         let sink = json!({"kafka": {"brokers": self.bootstrap_servers}});
         let route = json!({"topic": TOPIC});
@@ -113,7 +114,7 @@ impl Kafka {
     }
 }
 
-/// Reads the topic from its first offset.
+/// Starts a task that reads the topic from its first offset. Returns the shared record of its messages, and the task.
 fn consume(mut config: ClientConfig) -> Result<(Deliveries, Task)> {
     config.set("group.id", TOPIC).set("enable.auto.commit", "false");
     let consumer: BaseConsumer = config.set("auto.offset.reset", "earliest").create()?;

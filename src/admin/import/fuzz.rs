@@ -14,6 +14,7 @@ pub fn debezium(bytes: &[u8]) {
     // Listing the scalar values parses the whole document.
     scalars(&yaml).unwrap_or_else(|error| panic!("{error}:\n{yaml}"));
 
+    // Parse the input again, to get the Debezium connector's settings.
     let connector = request.connector().expect("what was read before");
     let password = connector.get("database.password").map_or("", |setting| &setting.value);
     // A variable reference is not a secret, and text that also occurs elsewhere in the input may be copied from there.

@@ -4,6 +4,8 @@
 //! event is looked up in the tables by its ID, and is reported as *unknown* if that finds no row either.
 //!
 //! If the events do not fit in memory, the topic is read in several *passes*, each of which compares some of the keys.
+//! A [`Comparison`] holds the state of the command: the events of the current pass, a reader for each Kafka sink (`logs`),
+//! and the report. A *span* is the range of offsets to read in one partition.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -171,6 +173,7 @@ impl Comparison<'_> {
         let mut identities_with_row = HashSet::new();
         for table in &self.tables {
             for row in table.rows_with_ids(self.session, &self.relay_state, &ids).await? {
+                // Route the row to find its topic and key. A row from a table has no known transaction.
                 if let Located::At(location) =
                     self.router.locate(&row.event, &Transaction::default())
                 {

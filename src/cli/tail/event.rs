@@ -75,6 +75,7 @@ impl<'a> TailedEvent<'a> {
     ) -> Self {
         let routed = match router.route(row.clone(), &transaction) {
             Routed::Deliver(event) => {
+                // `event.sink` wraps an index into the configuration's list of sink names and settings.
                 let sink = config.sinks.get(usize::from(event.sink.0));
                 Ok((sink.map_or("", |(name, _)| name), event))
             }
@@ -224,6 +225,7 @@ fn dropped_by_config(reason: &str) -> NotSent {
 }
 
 /// Describes what the relay does, under the route's `policy`, with an event that is undeliverable for `reason`.
+/// Only a poison event is dropped or dead-lettered. Under those policies, any other event is parked.
 fn describe_outcome(policy: &RejectionPolicy, reason: &Failure) -> OutcomeText {
     match policy {
         RejectionPolicy::Halt => OutcomeText {
@@ -258,6 +260,7 @@ fn format_destination(
             format!("topic {topic}, key {}", String::from_utf8_lossy(key))
         }
         (Destination::Topic(topic), None) => format!("topic {topic}, no key"),
+        // This shows RabbitMQ's exchange and routing key. `label` omits an empty routing key.
         (exchange, _) => Destination::label(&exchange.name()).to_owned(),
     }
 }

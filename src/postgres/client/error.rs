@@ -105,6 +105,7 @@ pub(super) fn statement_failure(
     }
 
     let failure = Failure::new(class_without_sqlstate(error), text);
+    // A rejected TLS version or client certificate has a known fix.
     match tls::rejection_fix(error) {
         Some(fix) => failure.fix(fix),
         None => failure,

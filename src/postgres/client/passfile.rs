@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     fn password_for(text: &str, url: &str) -> Option<String> {
-        let settings = Settings::parse(url, None).unwrap();
+        let settings = Settings::parse(url, /* password */ None).unwrap();
         find(text, &settings).map(|password| password.expose().to_owned())
     }
 
@@ -119,7 +119,7 @@ mod tests {
         let file = dir.path().join("passwords");
         fs::write(&file, "*:*:*:*:hush").unwrap();
         let url = format!("host=a user=u passfile={}", file.display());
-        let settings = Settings::parse(&url, None).unwrap();
+        let settings = Settings::parse(&url, /* password */ None).unwrap();
         for (mode, is_used) in [(0o600, true), (0o640, false), (0o604, false)] {
             fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
             assert_eq!(password(&settings).is_some(), is_used, "{mode:o}");

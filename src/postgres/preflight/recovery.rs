@@ -1,7 +1,7 @@
 //! Implements `on_slot_lost: recover`, which replaces an invalidated slot as `pgoutbox recover` would.
 //!
 //! The preflight looks for an *obstacle*: a reason why that is unsafe without an operator. If there is none, the backend
-//! calls [`recover`]. A [`View`] is the relay's stored state together with its slot and table descriptions.
+//! calls [`recover`]. A [`RelayView`] is the relay's stored state together with its slot and table descriptions.
 
 use crate::config::PostgresConfig;
 use crate::postgres::client::{Settings, SqlSession, functions};
@@ -17,7 +17,8 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
 /// Whether the relay reads from a slot that exists but is invalidated. A missing slot does not count, because it may
-/// have been dropped on purpose. Nor does untrusted state, which was restored from a dump.
+/// have been dropped on purpose. Nor does state that was restored from a dump (*untrusted*), or that is no longer current
+/// because an earlier release has run without updating it.
 pub fn is_invalidated(view: &RelayView) -> bool {
     view.stored.is_trusted
         && view.stored.current_state().is_some()
@@ -47,7 +48,7 @@ pub fn table_obstacle(table: &Table, role: &str) -> Option<Advice> {
 pub fn first_table_obstacle(view: &RelayView, role: &str) -> Option<String> {
     view.catalog.tables.values().find_map(|table| {
         // Adding an identity or transaction ID column rewrites the table, after which every old row can count as
-        // unprocessed. A new column is recognized by its attribute number.
+        // unprocessed. A new column is recognized by its attribute number. `order` is that of the identity column.
         let stored_entry = view.stored.current_state().and_then(|state| state.entry(table.oid));
         let has_new_columns = stored_entry.is_some_and(|entry| {
             let has_new_identity_column = entry.order != table.order_attnum();

@@ -80,6 +80,7 @@ pub struct Subscription {
     pub check_interval: Duration,
     /// The version of the stored state. With the legacy `V0`, no progress is stored.
     pub format: StateFormat,
+    /// Determines the slot lag beyond which waiting events are parked, so that PostgreSQL can free the WAL.
     pub budget: SlotBudget,
     /// If this is set, the session streams only up to this snapshot, and the relay then switches to polling.
     pub drain: Option<WalSnapshot>,
@@ -137,7 +138,7 @@ pub struct Wal {
     server: Identity,
     /// The state that is shared with the reader and the guard.
     link: Arc<Link>,
-    /// The guard and the background tasks. The set is empty before [`Wal::start_guard`] and after [`Wal::close_request`].
+    /// The guard and the background tasks. The set is empty before [`Wal::start_guard`] and after [`Wal::close`].
     tasks: JoinSet<()>,
     /// Asks the guard for a clean stop, and passes it the channel on which it returns the final position.
     close_request: Option<oneshot::Sender<oneshot::Sender<Position>>>,
@@ -165,8 +166,8 @@ impl Wal {
         let (started_sender, started) = oneshot::channel();
         let (ended_sender, ended) = oneshot::channel();
         let drain_end = subscription.drain.as_ref().map(|drain| drain.wal_end);
-        let link =
-            Arc::new(Link::new(Permit::new(subscription.checkpointed_slot().is_some(), drain_end)));
+        let has_stored_state = subscription.checkpointed_slot().is_some();
+        let link = Arc::new(Link::new(Permit::new(has_stored_state, drain_end)));
         let channels = Channels {
             changes: changes_sender,
             confirmed: confirmed_receiver,
@@ -191,6 +192,7 @@ impl Wal {
                 reader_subscription.protocol,
                 Arc::clone(&channels.permit.borrow()),
             );
+            // Give the guard the reader's initial positions.
             channels.link.share_report(&mut progress);
             // The send fails if the caller has stopped waiting, and then nobody needs the changes.
             if started_sender.send(Ok((server.clone(), start))).is_ok() {
@@ -238,6 +240,7 @@ impl Wal {
     ) {
         self.epoch = owned.as_ref().map(|(owner, ..)| owner.holder.epoch);
         if let Some((owner, ..)) = &owned {
+            // Share the record of receipts that could not be stored, whose rows must be exempted from the audit.
             self.link.discarded_receipts.get_or_init(|| owner.discarded_receipts.clone());
         }
 

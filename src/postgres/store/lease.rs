@@ -37,6 +37,7 @@ pub async fn other_holder(session: &SqlSession, name: &str) -> Result<Option<Str
     let row = session.query_opt("reading the polling lease", sql, &[&name]).await?;
     let mut holders = row.iter().flat_map(|row| row.get::<_, &str>(0).split(HOLDER_SEPARATOR));
     let holder = holders.find(|process| *process != me.name && !me.can_prove_exit_of(process));
+    // Show only the readable part of the process's name, without the unique identifier that follows it.
     Ok(holder.and_then(|process| process.split(IDENTITY_SEPARATOR).next()).map(str::to_owned))
 }
 
@@ -59,13 +60,14 @@ pub async fn inherit(
 /// Dropping it ends the task and moves `owned_until` to the present, which stops all sending.
 #[derive(Debug)]
 pub struct LeaseRenewal {
-    /// The deadline after which the relay must stop sending.
+    /// The deadline after which the relay must stop sending. A [`Now`] is any time on both the monotonic and the wall clock.
     pub(super) owned_until: watch::Sender<Now>,
     _task: JoinSet<()>,
 }
 
 impl LeaseRenewal {
     /// Starts the task for a lease that was taken at `leased_at`. It opens a connection for each renewal.
+    /// `holder` has the relay's name, its epoch, and the run of the server during which it took the lease.
     pub(super) fn start(
         settings: Settings,
         application_name: String,

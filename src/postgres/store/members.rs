@@ -28,7 +28,7 @@ ORDER BY relay.slot";
 #[derive(Clone, Debug, Deserialize)]
 pub struct Member {
     pub slot: String,
-    /// This is `None` for a relay that has never been sharded.
+    /// The relay's index in its set, and the set's size (`of`). It is `None` for a relay that has never been sharded.
     shard: Option<Membership>,
     /// Whether a process holds the member's slot or polling lease.
     pub is_running: bool,

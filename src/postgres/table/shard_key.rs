@@ -26,6 +26,7 @@ pub struct ShardKey {
 
 impl ShardKey {
     /// Determines a table's shard key. Fails unless the column is part of the ordering key, and a row filter can hash it.
+    /// `columns` has the catalog's details of the columns of `shape`, in the same order.
     pub(super) fn of(
         sharding: &Sharding,
         config: &TableConfig,
@@ -76,6 +77,7 @@ impl ShardKey {
     pub fn predicate(&self, Shard { index, count: shard_count }: Shard) -> String {
         let function = &self.function;
         let column = escape_identifier(&self.column);
+        // The inner 0 is the hash function's seed.
         format!("(COALESCE({function}({column}, 0), 0) & 2147483647) % {shard_count} = {index}")
     }
 
@@ -104,7 +106,7 @@ mod tests {
         let printed = "((COALESCE(hashtextextended((key)::text, (0)::bigint), (0)::bigint) & \
                        (2147483647)::bigint) % (4)::bigint) = 1";
         let matches =
-            |index, of| is_same_filter(printed, &key.predicate(Shard { index, count: of }));
+            |index, count| is_same_filter(printed, &key.predicate(Shard { index, count }));
         assert_eq!([matches(1, 4), matches(2, 4), matches(1, 3)], [true, false, false]);
     }
 }

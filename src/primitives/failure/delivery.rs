@@ -85,11 +85,17 @@ impl Failure {
     }
 
     pub fn scope(&self) -> FailureScope {
-        self.parts.delivery.scope.unwrap_or_else(|| self.default_scope_and_kind().0)
+        self.parts.delivery.scope.unwrap_or_else(|| {
+            let (scope, _) = self.default_scope_and_kind();
+            scope
+        })
     }
 
     pub fn kind(&self) -> FailureKind {
-        self.parts.delivery.kind.unwrap_or_else(|| self.default_scope_and_kind().1)
+        self.parts.delivery.kind.unwrap_or_else(|| {
+            let (_, kind) = self.default_scope_and_kind();
+            kind
+        })
     }
 
     pub fn is_in_doubt(&self) -> bool {

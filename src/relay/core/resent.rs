@@ -4,6 +4,7 @@
 //! A *ticket* identifies one attempt to resend an event. An outcome can *pause* the event's ordering key, whose later
 //! resent events are then withheld until the resender resumes it. A failed attempt carries `healthy_at`, the last time
 //! at which the destination was known to work, so that the resender can tell a failing key from an outage.
+//! It `is_blocked` if it was never sent, because its key has held or parked events.
 
 use super::context::Context;
 use super::parking::Parker;
@@ -25,6 +26,7 @@ pub(super) fn on_ack(
     destination: &Destination,
 ) {
     if let Some(ticket) = origin.ticket() {
+        // Tell the resender how many requests the destination takes at once.
         let concurrency = cx.pipeline.dispatch.sink_mut(sink).concurrency(destination);
         let outcome = ResendOutcome {
             result: ResendResult::Acknowledged { concurrency },
@@ -77,7 +79,8 @@ pub(super) fn on_blocked(
     }
 
     let sink = cx.pipeline.dispatch.sink_mut(event.event.sink);
-    let is_healthy = !sink.is_unreachable() && sink.breakers.why_open(&event.event, None).is_none();
+    let lane = None;
+    let is_healthy = !sink.is_unreachable() && sink.breakers.why_open(&event.event, lane).is_none();
     let failure = Failure::transient(
         "an ordering key being resent has parked events, which must be delivered first",
     )
@@ -122,7 +125,7 @@ pub(super) fn report_undelivered(
     let Unsettled { event, place, .. } = event;
     let outcome = ResendOutcome {
         destination: Some(event.destination.name().into_owned()),
-        // A sink's doubts are the events that it has transmitted without learning the outcome.
+        // `in_doubt` has the events that the sink has transmitted without learning the outcome.
         may_have_arrived: cx.pipeline.dispatch.sink_mut(event.sink).in_doubt.contains(*place),
         // A key continues past a rejected event, unless the receiver deduplicates. The rejection must then be stored
         // first: after a restart, the receiver could accept this event, and discard its successors as duplicates.

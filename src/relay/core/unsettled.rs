@@ -70,6 +70,7 @@ impl Unsettled {
     }
 
     /// Returns the parking queue that the event joins if it has to wait: that of its sink and ordering key.
+    /// An event without an ordering key has a queue of its own, which its place identifies.
     pub fn queue(&self) -> QueueId {
         QueueId::new(Some(self.event.sink), self.event.ordering_key, self.place)
     }

@@ -1,5 +1,7 @@
 //! Gives a route's template a Kafka Connect type, default and schema, and reads its typed value from each row. The
 //! encoder builds keys, values and headers from such fields.
+//!
+//! A [`Datum`] is a typed Kafka Connect value. A [`Declaration`] has a column's catalog details, such as its default.
 
 use std::borrow::Cow;
 
@@ -50,7 +52,8 @@ impl Field {
             declaration.default.as_ref().and_then(|it| default::from_expression(it, &kind));
         let default = default.filter(|text| Datum::parse(&kind, text).is_some());
 
-        let mut schema = kind.schema(!declaration.is_required);
+        let is_optional = !declaration.is_required;
+        let mut schema = kind.schema(is_optional);
         if let Some(datum) = default.as_ref().and_then(|text| Datum::parse(&kind, text)) {
             schema.push_str(r#","default":"#);
             datum.write_json(&mut schema);

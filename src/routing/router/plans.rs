@@ -56,6 +56,7 @@ struct Layout {
     columns: Vec<Column>,
     /// The columns' catalog details, such as defaults. It is empty if no route needs them, so that more tables are equal.
     declarations: Vec<Declaration>,
+    /// Where the value of each of the five roles comes from, such as a column or a configured literal.
     roles: [RoleSource; 5],
     /// The routes that accept the table.
     routes: Vec<RouteIndex>,
@@ -146,7 +147,9 @@ mod tests {
     }
 
     fn plan_all(plans: &mut PlanCache, shapes: impl IntoIterator<Item = Arc<Shape>>) {
-        let config = Config::parse("source: {postgres: {url: x}}", None, &|_| None).unwrap();
+        let no_env = |_: &str| None;
+        let config =
+            Config::parse("source: {postgres: {url: x}}", /* file */ None, &no_env).unwrap();
         for shape in shapes {
             plans.get_or_bind(&shape, &config.routes, &config.source);
         }

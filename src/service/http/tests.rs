@@ -134,7 +134,8 @@ async fn every_file_that_the_web_ui_references_is_served() {
 #[tokio::test]
 async fn unknown_paths_wrong_methods_and_oversized_headers_are_refused() {
     let (_state, server) = start_server(State::Streaming).await;
-    assert_eq!(get_path(&server, "/secrets").await.0, 404);
+    let (code, _, _) = get_path(&server, "/secrets").await;
+    assert_eq!(code, 404);
 
     let answer = exchange(&server, b"DELETE /status HTTP/1.1\r\nHost: x\r\n\r\n").await;
     assert!(answer.starts_with("HTTP/1.1 405"), "{answer}");
@@ -228,7 +229,8 @@ async fn only_a_valid_operator_request_reaches_the_relay() {
         ("localhost", &"x".repeat(70_000), 413, "body exceeds"),
     ] {
         let answer = post(&server, host, body).await;
-        assert!(answer.0 == code && answer.1.contains(expected_text), "{answer:?}");
+        let (actual_code, actual_body) = &answer;
+        assert!(*actual_code == code && actual_body.contains(expected_text), "{answer:?}");
     }
 
     let get = get_path(&server, "/parked").await;

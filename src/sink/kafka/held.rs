@@ -21,6 +21,7 @@ pub(super) struct HeldRecord {
 
 impl HeldRecord {
     /// Describes this event as a failed delivery. It was never transmitted, so the broker cannot have written it.
+    /// `record` has the event's ID within the sink and its size, and `code` is the error to report.
     pub(super) fn failure(&self, lane: Lane, record: RecordSummary, code: Code) -> FailedDelivery {
         let has_key = self.event.key.is_some();
         FailedDelivery {

@@ -67,6 +67,7 @@ pub(super) struct Observation {
     pub(super) replacement: Option<Replacement>,
     /// Whether the sink may accept events. It is false from a [`Command::Withdraw`] until a broker answers.
     pub(super) accepts_events: bool,
+    /// Whether the cluster is healthy, throttled or degraded, which decides whether the pool may be resized.
     pub(super) cluster: ClusterState,
     /// How the relay sends. It is `OneByOne` while the sink searches for the event that got a batch rejected.
     pub(super) pace: Pace,
@@ -135,6 +136,7 @@ impl Pool {
     pub(super) fn new(max_size: usize, now: Instant) -> Self {
         Self {
             phase: Phase::Running,
+            // The pool starts open, without a report to wait for.
             opening_report: Some(0),
             commands: Vec::new(),
             is_withdrawn: false,

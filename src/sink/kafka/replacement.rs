@@ -56,7 +56,9 @@ const MIN_ESTIMATED_LIMIT_BYTES: u32 = 1024;
 
 /// The parts of the driver's state that closing the producers updates.
 pub(super) struct Replacer<'a> {
+    /// The state that the sink's threads share, including its topics and metrics.
     pub(super) shared: &'a Shared,
+    /// Tracks whether the cluster and each topic accept events.
     pub(super) monitor: &'a mut MonitorShell,
 }
 
@@ -236,6 +238,7 @@ impl Replacer<'_> {
     /// the failure has an error `code`, and has repeated or needs an operator, the sink is reported as blocked until its next
     /// acknowledgement.
     fn record_unexplained_failure(&mut self, code: Option<Code>) -> Duration {
+        // This is the total of acknowledged events, whose growth shows that the sink has worked in between.
         let acked = self.shared.topics().acked();
         let earlier_failures = self.monitor.health().on_unexplained_failure(acked);
         if let Some(code) = code {

@@ -1,4 +1,4 @@
-//! Keeps messages away from the RabbitMQ exchanges or destinations that currently fail. `destinations` consults it for
+//! Keeps messages away from the RabbitMQ exchanges or destinations that currently fail. The sink consults this module for
 //! every message, and supplies the time.
 //!
 //! A publish to a missing exchange closes the shared channel, and fails all other messages on it. One to a quorum queue

@@ -21,6 +21,7 @@ use super::message::Envelope;
 pub(super) struct Tap {
     greeting: OnceLock<Greeting>,
     /// The returned messages that the sink has not taken yet, by channel number.
+    /// An [`Envelope`] identifies a message by its destination and ID.
     returns: Mutex<HashMap<u16, Vec<(Envelope, basic::Return)>>>,
 }
 
@@ -127,7 +128,8 @@ mod tests {
 
     fn encode_frames(frames: &[AMQPFrame]) -> Vec<u8> {
         let write = |bytes, frame| gen_frame(frame)(bytes).unwrap();
-        frames.iter().fold(Vec::new().into(), write).into_inner().0
+        let (bytes, _position) = frames.iter().fold(Vec::new().into(), write).into_inner();
+        bytes
     }
 
     fn connection_start() -> AMQPFrame {

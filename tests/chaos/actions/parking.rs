@@ -11,6 +11,7 @@ impl Walk<'_> {
     /// Runs `parked skip` for the event `number`, and returns whether the command succeeded within `timeout_ms`.
     pub fn skip_event(&mut self, relay: usize, number: usize, timeout_ms: u64) -> Result<bool> {
         let event = &mut self.events[number];
+        // Record the request, so that the checks allow this relay to skip the event.
         event.obligations.entry(relay).or_default().skip_requested = true;
         let id = event.id.clone();
         let key = event.key.clone();
@@ -21,7 +22,8 @@ impl Walk<'_> {
 
 fn write_one_event(walk: &mut Walk, kind: Kind) -> Result<bool> {
     let table = walk.pick_any_table();
-    Ok(table.is_some() && walk.write_to(table, kind, 1)?)
+    let event_count = 1;
+    Ok(table.is_some() && walk.write_to(table, kind, event_count)?)
 }
 
 /// Writes an event that no route matches.
@@ -62,8 +64,8 @@ pub fn skip(walk: &mut Walk, relay: usize) -> Result<bool> {
 
     // `parked list` makes the relay park the events that it still holds in memory.
     walk.run_interruptible_command(relay, &["parked", "list"])?;
-    let limit = walk.random_command_timeout_ms();
-    walk.skip_event(relay, number, limit)?;
+    let timeout_ms = walk.random_command_timeout_ms();
+    walk.skip_event(relay, number, timeout_ms)?;
     Ok(true)
 }
 

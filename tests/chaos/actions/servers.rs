@@ -29,12 +29,14 @@ impl Walk<'_> {
     /// Replaces the server, which loses all slots, and recreates some of them. The relays keep running, but are cut off until then.
     fn replace_server(&mut self, replace: impl FnOnce(&mut Server) -> Result) -> Result<bool> {
         let previous_slots = self.sql.rows("SELECT slot_name FROM pg_replication_slots")?.concat();
+        // Stop all traffic between the relays and the server, and close their connections.
         self.postgres_proxy.freeze();
         self.postgres_proxy.reset();
         self.abort_transactions();
         replace(&mut self.server)?;
         self.reconnect()?;
 
+        // Tell the checks that every table has a gap, and that events which existed only in a slot may be lost.
         for relay in self.live_relays() {
             self.record_slot_loss(relay);
         }
@@ -94,7 +96,8 @@ pub fn recreate_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
 /// Promotes a standby that lacks the last few commits.
 pub fn failover(walk: &mut Walk, _: usize) -> Result<bool> {
     let standby = walk.server.create_standby()?;
-    // Stop changing the scheduled events that are due: the old primary may move a row that the standby has as pending.
+    // Later actions may change the events in `scheduled`. Remove those that become due during the walk, because the old
+    // primary may move a row to the outbox that the standby still has as pending.
     walk.scheduled.retain(|&number| walk.events[number].due.is_none());
 
     let replicated_events = walk.events.len();
@@ -118,6 +121,7 @@ pub fn restore(walk: &mut Walk, _: usize) -> Result<bool> {
         Cluster::initdb(version)?
     } else {
         walk.log_detail("into a cluster with the template's system identifier");
+        // A template is the empty cluster of one version, of which the walk's first server was a copy too.
         walk.templates.copy(version)?
     };
     walk.replace_server(|server| server.restore_into(target))

@@ -31,6 +31,7 @@ const SENTINEL_EVENT: u32 = FIRST_OTHER_KEY_EVENT - 1;
 
 struct Fixture {
     server: WebhookServer,
+    /// The database with the outbox table, and the settings of a relay from it to the webhook.
     outbox: SinkOutbox,
     /// The numbers of the events that the webhook has accepted, in order. Dead letters are not included.
     accepted: Arc<Mutex<Vec<u32>>>,
@@ -41,7 +42,7 @@ impl Fixture {
     /// Creates an outbox, alters it with `ddl` and runs `init`. The source `mode` is `wal`, or `table` for polling.
     async fn new(mode: &str, ddl: &str) -> Self {
         let database = Database::create(Server::Newest, "sink").await;
-        Self::in_database(database, mode, ddl, None).await
+        Self::in_database(database, mode, ddl, /* sabotage */ None).await
     }
 
     /// Creates the fixture for a test that holds a lock for long. On the shared server, its transaction would delay the
@@ -59,7 +60,8 @@ impl Fixture {
         ddl: &str,
         sabotage: Option<&'static str>,
     ) -> Self {
-        let server = WebhookServer::start("").await;
+        let nginx_directives = "";
+        let server = WebhookServer::start(nginx_directives).await;
         let route = json!({"path": "/events"});
         let mut outbox = SinkOutbox::create_in(database, webhook_sink(&server), route).await;
 
@@ -395,6 +397,7 @@ async fn a_dead_letter_is_parked_alone_and_stays_a_dead_letter_after_a_restart()
     let _relay = fixture.start_relay();
     fixture.outbox.wait_settled_with_parked([]).await;
     assert_eq!(fixture.delivery_history().await, [2]);
+    // The dead letter is the second accepted request, and `read(1)` skips the first.
     assert!(fixture.server.read(1)[0].headers["pgoutbox-reason"].contains("422"));
 }
 

@@ -57,7 +57,8 @@ impl OutageSink {
     }
 
     pub(crate) async fn webhook() -> Self {
-        Self::Webhook(WebhookServer::start("").await)
+        let nginx_directives = "";
+        Self::Webhook(WebhookServer::start(nginx_directives).await)
     }
 
     /// Begins the outage. The private Kafka cluster has a single broker, whose index is 0.
@@ -211,7 +212,8 @@ impl OutageFixture {
             }
             OutageSink::Webhook(server) => {
                 wait_while_progressing("all events", async || {
-                    let all_requests = server.read(0);
+                    let skipped_requests = 0;
+                    let all_requests = server.read(skipped_requests);
                     let count = arrivals.check_and_count(&all_requests, |request| &request.body);
                     if count == written { Ok(()) } else { Err(count) }
                 })

@@ -31,8 +31,9 @@ impl PrivateRabbit {
     /// Borrows the pooled node of this version. A test that raises a resource alarm must clear it, because the next test
     /// reuses the node.
     pub(crate) async fn from_pool(version: RabbitVersion) -> Lent<Self> {
-        static OLDEST: Pool<PrivateRabbit> = Pool::new(1);
-        static NEWEST: Pool<PrivateRabbit> = Pool::new(1);
+        const MAX_NODES_PER_VERSION: usize = 1;
+        static OLDEST: Pool<PrivateRabbit> = Pool::new(MAX_NODES_PER_VERSION);
+        static NEWEST: Pool<PrivateRabbit> = Pool::new(MAX_NODES_PER_VERSION);
         let pool = match version {
             RabbitVersion::Oldest => &OLDEST,
             RabbitVersion::Newest => &NEWEST,

@@ -23,6 +23,7 @@ impl PrivateRegistry {
     pub(crate) async fn start() -> Self {
         let dir = server_directory();
         let port = free_port();
+        // `registry_arguments` is the path of a Java argument file that starts the registry.
         let mut command = server_command(java());
         command
             .arg(format!("-Dquarkus.http.port={port}"))

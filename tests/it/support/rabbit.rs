@@ -81,7 +81,9 @@ impl Rabbit {
 
     /// Returns the AMQP URL of the relay's user through a proxy on `port`.
     pub(crate) fn relay_url_through(&self, port: u16) -> String {
-        url(port, &self.name, PASSWORD, &self.name)
+        let user = &self.name;
+        let vhost = &self.name;
+        url(port, user, PASSWORD, vhost)
     }
 
     /// Returns the AMQP URL of the administrator.

@@ -22,12 +22,14 @@ type Choice = (u32, f64, fn(&mut Generator) -> Action);
 
 const CHOICES: &[Choice] = &[
     (10, 0.7, |it| Action::Insert(it.connection(), it.table(), it.key(), it.kind())),
+    // This writes so many unrelated rows that pgoutput streams the transaction before its commit.
     (5, 0.4, |it| Action::Bulk(it.connection())),
     (1, 0.1, |_| Action::MoveSlotAtReconnect),
     (8, 1.0, |it| Action::Commit(it.connection())),
     (2, 0.3, |it| Action::StartCommit(it.connection())),
     (1, 0.3, |it| Action::Rollback(it.connection())),
     (10, 1.0, |it| Action::Write(it.table(), it.key(), it.kind())),
+    // The number selects a row, counting backwards from the newest.
     (2, 0.3, |it| Action::Delete(it.rng.random_range(0..4))),
     (2, 0.5, |_| Action::Unrelated),
     (6, 0.9, |it| Action::Publish(it.table())),
@@ -36,19 +38,24 @@ const CHOICES: &[Choice] = &[
     (2, 0.25, |it| Action::Rename(it.table())),
     (2, 0.15, |it| Action::RenameColumn(it.table())),
     (1, 0.15, |it| Action::Rewrite(it.table())),
+    // The slot loses this many of its updates.
     (1, 0.2, |it| Action::CrashServer(it.rng.random_range(0..3))),
     (1, 0.15, |_| Action::ToggleReceipts),
     (1, 0.15, |_| Action::FailReceipts),
+    // The values are the number of WAL records that the standby lacks, and whether it has the slot.
     (1, 0.35, |it| Action::Failover(it.rng.random_range(0..6), it.rng.random_bool(0.8))),
     (1, 0.05, |_| Action::Restore),
     (1, 0.15, |_| Action::ReplaceSlot),
     (1, 0.15, |_| Action::InvalidateSlot),
+    // These two restart the relay: with the table `Legacy` removed or added again, and with a table's new name.
     (1, 0.25, |_| Action::ToggleLegacy),
     (2, 0.5, |_| Action::FollowRename),
     (1, 0.15, |_| Action::SwitchToPolling),
     (1, 0.15, |_| Action::Recover),
+    // The reader takes up to this many messages, and `Flush` reports its position to the slot.
     (12, 1.0, |it| Action::Read(pick(&mut it.rng, &[1, 2, 5, 50]))),
     (5, 1.0, |_| Action::Flush),
+    // The guard runs a single query, or a whole check. A survey measures the unprocessed rows of a pinned table.
     (12, 0.7, |_| Action::Query(Execution::Complete)),
     (2, 0.3, |_| Action::Query(Execution::Failed)),
     (4, 0.5, |_| Action::Query(Execution::Uncertain)),
@@ -59,6 +66,7 @@ const CHOICES: &[Choice] = &[
     (4, 1.0, |_| Action::RunStore),
     (3, 0.5, |_| Action::ReportDurable),
     (5, 0.7, |_| Action::Run),
+    // The clock advances by this many milliseconds.
     (12, 1.0, |it| Action::Wait(pick(&mut it.rng, &[10, 300, 300, 1100, 2500, 6000, 11_000]))),
     (2, 0.5, |it| Action::AcceptPoison(it.rng.random())),
     (1, 0.3, |_| Action::LoseSource),

@@ -49,6 +49,7 @@ impl Session<'_, '_> {
             // Backfilled rows have this ID, which never becomes visible. A simulated backfill ends anyway, but a real
             // polling session would wait forever.
             let is_endless = xids.contains(&FOREIGN_XID);
+            // `Drain` is the kind of violation in which the relay never finishes its work.
             ensure!(Drain, !is_endless, "the resender waits for a transaction of another server");
         }
         self.continue_wait(PendingStep { awaited, deadline: self.world.now.instant + TIMEOUT })
@@ -70,6 +71,7 @@ impl Session<'_, '_> {
             Awaited::Visibility { .. } => Reached::ResendAwaitedVisibility,
             Awaited::Backlog { .. } => Reached::ResendAwaitedBacklog,
         };
+        // Count the situation, so that the simulation can show that its histories reach it.
         self.world.coverage.record(situation);
 
         if now < pending.deadline {
@@ -86,6 +88,7 @@ impl Session<'_, '_> {
         result: Listing,
         awaits_backlog: bool,
     ) -> Checked<bool> {
+        // Handwritten histories use this setting to skip the wait, so that live and resent events mix.
         if !awaits_backlog || self.world.has_setting(Setting::ResendDuringBacklog) {
             self.return_listing(result);
             return Ok(true);

@@ -23,7 +23,8 @@ impl Session<'_, '_> {
     pub(super) fn expect_steady_catch_up(&mut self) -> Checked {
         let mut rounds_without_delivery = BTreeMap::<Key, usize>::new();
         let mut rounds_without_confirmation = 0;
-        // `world.facts` has one entry for each committed event.
+        // `world.facts` has one entry for each committed event, and `world.messages` has what the brokers have written.
+        // `effects.confirm` is the position that the core has confirmed.
         while self.world.facts.iter().any(|facts| !facts.is_written) {
             let earlier_message_count = self.world.messages.len();
             let earlier_position = self.effects.confirm;
@@ -58,6 +59,7 @@ impl Session<'_, '_> {
         Ok(())
     }
 
+    /// Advances the clock by one tick, reports the store's writes as durable, and lets the source, sinks and store work.
     fn run_round(&mut self) -> Checked {
         self.wait(TICK_INTERVAL)?;
         self.apply(Action::ReportDurable)?;
@@ -68,6 +70,7 @@ impl Session<'_, '_> {
     /// window, and is not starving.
     fn keys_with_undelivered_events(&self) -> BTreeSet<Key> {
         let events = self.world.wal.events.iter().zip(&self.world.facts);
+        // `stream.events` is the range of events that this session has read.
         let read = events.take(self.stream.events.end);
         read.filter(|(_, facts)| !facts.is_written).map(|(event, _)| event.key).collect()
     }

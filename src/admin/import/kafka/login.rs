@@ -2,6 +2,7 @@
 //!
 //! Secrets are never copied. Each value is translated together with the name of an environment variable, such as
 //! `KAFKA_PASSWORD`, which replaces the value if it is a secret or cannot be resolved.
+//! The result has the `text` to write into the YAML, and `notes` that become comments on it.
 
 use super::Producer;
 use crate::admin::import::connector::Setting;
@@ -118,7 +119,8 @@ fn add_oidc_client(properties: &mut Mapping, url: &Setting, jaas: &str) {
 
     let extensions = jaas.split("extension_").skip(1).filter_map(|rest| {
         let (name, rest) = rest.split_once("=\"")?;
-        Some(format!("{name}={}", rest.split_once('"')?.0))
+        let (value, _) = rest.split_once('"')?;
+        Some(format!("{name}={value}"))
     });
     let extensions: Vec<String> = extensions.collect();
     if !extensions.is_empty() {

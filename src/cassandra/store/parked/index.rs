@@ -1,7 +1,8 @@
 //! Keeps the metadata of a relay's parked events in memory, and loads their column values from Cassandra on demand.
 //!
 //! The store's worker and the commands use this index. Only the active instance writes parked events, so its copy stays
-//! current. A *queue* is the events of one ordering key and sink, in order. A record's `fate` is its [`ParkedState`].
+//! current. A *queue* is the events of one ordering key and sink, in order. A record's `fate` is its [`ParkedState`], such
+//! as parked or skipped, and its `refusal` is the history of its failed deliveries.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

@@ -19,7 +19,9 @@ pub(super) struct AuditScope {
     pub(super) relay: String,
     /// The stored states of all relays in the database.
     relays: Vec<StoredState>,
+    /// The descriptions of the configured outbox tables.
     pub(super) catalog: Catalog,
+    /// How far earlier audits have got, and the time before which receipts may have expired.
     pub(super) stored_progress: AuditProgress,
 }
 
@@ -31,15 +33,17 @@ impl AuditScope {
         source: &PostgresConfig,
     ) -> Result<Self, Failure> {
         let relay = source.sharding.set_name.clone().unwrap_or_default();
+        let additional_table_oids = Vec::new();
         Ok(Self {
             relays: StoredState::all(session).await?,
-            catalog: Catalog::read(session, source, Vec::new()).await?,
+            catalog: Catalog::read(session, source, additional_table_oids).await?,
             stored_progress: AuditStore { session, relay: &relay }.progress().await?,
             relay,
         })
     }
 
-    /// Returns the relay's shards, except those whose state is untrusted, in an old format, or still pending activation.
+    /// Returns the stored record and the state of each of the relay's shards. It omits a shard whose state was copied from
+    /// another database (is *untrusted*) or is in an old format, and one that `reshard` has not activated yet.
     pub(super) fn shards(&self) -> impl Iterator<Item = (&StoredState, &State)> {
         let own = self.relays.iter().filter(|it| it.set_name() == self.relay && it.is_trusted);
         own.filter_map(|stored| {
@@ -82,6 +86,7 @@ pub fn omission_reason(state: &State, table: &Table) -> Option<String> {
     } else if table.creation_time().is_none() {
         "it has no `created_at` column, which tells new rows from updated ones"
     } else if table.receipt_signature().is_none() {
+        // Rows are matched by their ID, and `pgoutbox.parked` formats a timestamp differently.
         "its ID is a timestamp"
     } else if state.receipt_horizon(table.oid, table).is_none() {
         "the relay has not started to expect receipts for it"

@@ -23,6 +23,7 @@ pub(super) async fn until_delivered(
     slot: &str,
     table: &Table,
 ) -> Result<(), Failure> {
+    // `rows` stands for the rows that are committed in the server's current snapshot.
     let mut rows = CommittedRows::new(Progress::now(session).await?);
     let mut last_position = None;
     let mut deadline = Instant::now() + STALL_TIMEOUT;
@@ -32,6 +33,7 @@ pub(super) async fn until_delivered(
             break;
         }
         let stored = StoredState::read(session, slot).await?;
+        // Give up if there is no state, or if an earlier release has run without updating it.
         let Some(state) = stored.as_ref().and_then(StoredState::current_state) else { break };
         if !rows.has_pending(session, state, table).await? {
             return Ok(());

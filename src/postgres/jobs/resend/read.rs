@@ -25,6 +25,7 @@ impl ResendTable {
         wanted: &[ResendRow],
         max_event_size: usize,
     ) -> Result<Vec<Option<ReadRow>>, Failure> {
+        // `key` and `place` are the SQL expressions for a row's key hash and place.
         let Self { table, key, place, .. } = self;
         let ids: Vec<String> = wanted.iter().map(|row| row.id.clone()).collect();
         if ids.is_empty() || !table.has_column(&table.id_column) {

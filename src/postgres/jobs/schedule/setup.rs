@@ -2,6 +2,8 @@
 //!
 //! A schedule table holds the events of an outbox that are not due yet. The statements are templates, whose `$name$`
 //! placeholders [`ScheduleTable::sql`] fills in.
+//! `$outbox$`, `$schedule$` and `$grantee$` are the two tables and the relay's role as identifiers. `$outbox_name$`,
+//! `$schedule_name$` and `$role$` are the same as string literals.
 
 use serde::Deserialize;
 

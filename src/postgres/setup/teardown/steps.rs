@@ -2,6 +2,8 @@
 //!
 //! Each [`DropStep`] describes an object, and has either the SQL that removes it or the reason why it is kept. An object
 //! that another relay or client may need is always kept.
+//!
+//! A `DropLocking` step locks one of the application's tables. A *wakeup trigger* notifies a polling relay of new rows.
 
 use std::time::Duration;
 
@@ -137,6 +139,7 @@ pub async fn plan_steps(
             target.add_row_deletion_steps(session, &target_names, &mut steps).await?;
     }
 
+    // `None` checks the access of the connected role.
     let current_role = None;
     let has_receipts = ReceiptAccess::read(session, current_role).await? != ReceiptAccess::Missing;
     if has_receipts && let Some(first) = targets.first() {
@@ -161,6 +164,7 @@ pub async fn plan_steps(
     }
 
     steps.extend(targets.iter().flat_map(DropTarget::slot_steps));
+    // Finally, list the other objects and privileges that the relay leaves behind.
     steps.extend(LeftoverSearch { session, targets, role, drops_schema }.steps().await);
     Ok(steps)
 }
@@ -324,6 +328,7 @@ impl DropTarget {
         let (Some(name), Some(slot)) = (&self.name, &self.slot) else { return Vec::new() };
         let what = format!("slot {name}");
         let drop = format!("SELECT pg_drop_replication_slot({})", literal(name));
+        // `is_here` says that the slot belongs to the connected database.
         if !slot.is_here
             && let Some(database) = &slot.database
         {

@@ -32,12 +32,14 @@ const LEDGER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The poller's channels to and from the relay, with the ledger of the pages that it has sent.
 pub(super) struct Feed {
+    /// Remembers each page until its events are settled, and then records its rows as processed in the stored state.
     pub(super) ledger: Ledger,
     pub(super) window: Window,
     pub(super) router: Router,
     pub(super) batches: mpsc::Sender<Batch>,
     /// The position up to which the relay has settled all events.
     pub(super) confirmed: watch::Receiver<Position>,
+    /// The source's position and problems, which the relay reads for its status.
     pub(super) health: Arc<Mutex<Health>>,
 }
 
@@ -139,6 +141,7 @@ impl Feed {
     }
 
     /// Collects what is needed to mark `rows` once they are settled, and takes their identities out of them.
+    /// A row's *identity* is the text by which it is found again, such as its primary key.
     /// Returns `None` if the table is not read by its status column.
     fn rows_to_mark(&mut self, table: &Arc<Table>, rows: &mut [PolledRow]) -> Option<RowsToMark> {
         let mark = self.ledger.state.polled_status_column(table)?.clone();
@@ -149,6 +152,7 @@ impl Feed {
                 identity: row.identity.take()?,
                 ordering_key: ordering.event_key_hash(&row.event),
                 destination: FixedState::default().hash_one(self.router.destination(&row.event)),
+                // A row is superseded later if a newer row of its key stays unmarked in its place.
                 is_superseded: false,
             })
         };

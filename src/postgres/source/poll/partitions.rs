@@ -17,6 +17,7 @@ impl Poller {
             .flat_map(|table| table.matching_partitions.iter().map(|&member| (table.oid, member)))
             .unzip();
         let attached = attached_partitions(session, &roots, &members).await?;
+        // The ledger collects changes to the stored state, in which each table's entry lists its partitions.
         let ledger = &mut self.feed.ledger;
         for (&oid, table) in &self.catalog.tables {
             if let Some(partitions) = ledger.state.changed_partitions(table, &attached) {

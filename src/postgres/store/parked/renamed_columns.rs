@@ -34,6 +34,7 @@ pub(super) struct ColumnCache(HashMap<(String, String), Vec<Column>>);
 
 impl ColumnCache {
     /// Updates the column names in `stored`, and returns whether any changed.
+    /// Stored names are escaped, so the new ones are escaped too, as the database's `encoding` requires.
     pub(super) async fn update_column_names(
         &mut self,
         session: &SqlSession,

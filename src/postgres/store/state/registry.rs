@@ -3,6 +3,7 @@
 //!
 //! The *shared progress* is stored separately, and holds for every table that is not pinned. A table's *order column* is its
 //! identity or serial column, by which reads sort its rows. Its `xid` column has the transaction that inserted each row.
+//! A [`Progress`] says which rows are processed, by a snapshot of transaction IDs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -110,7 +111,7 @@ pub struct TableEntry {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recoveries: Option<u32>,
     /// Records of the rows that were not sent because of a status such as `failed`. If one of them is later reset to the
-    /// `unsent` value, it must be neither marked nor deleted.
+    /// status that is configured as `unsent`, it must be neither marked nor deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leftovers: Vec<Leftovers>,
     /// The table's receipt horizon, or `None` while none of its rows needs a receipt.

@@ -1,8 +1,8 @@
 //! Adapts a limit on requests to the receiver's capacity, by additive increase and multiplicative decrease.
 //!
-//! [`slots`](super::slots) keeps one limit per sink and one per destination. An overload halves the number of requests in
-//! flight, down to a floor. With a short round trip, even one request at a time can exceed the receiver's rate limit. At
-//! the floor, further overloads therefore add *spacing*, a minimum time between the starts of two requests.
+//! The dispatcher keeps one limit per HTTP or NATS sink, and one per destination. An overload halves the number of requests
+//! in flight, down to a floor. With a short round trip, even one request at a time can exceed the receiver's rate limit.
+//! At the floor, further overloads therefore add *spacing*, a minimum time between the starts of two requests.
 
 use std::time::Duration;
 

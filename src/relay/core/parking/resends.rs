@@ -5,6 +5,7 @@
 //!
 //! A *group* is the blocked keys that wait for one destination for the same reason, which is its *cause*. A *catch-up* is the
 //! delivery of a group's parked events after its destination has recovered, during which its keys take turns.
+//! A *queue* holds the waiting events of one key at one sink.
 
 use std::collections::HashSet;
 
@@ -15,7 +16,7 @@ use crate::relay::core::queues::{Cause, GroupId, QueueId, Queues};
 use crate::relay::core::unsettled::Unsettled;
 
 impl Parker {
-    /// The ordering keys that are blocked for a reason other than an outage.
+    /// Returns the hashes of the ordering keys that are blocked for a reason other than an outage.
     pub(in crate::relay::core) fn keys_to_omit(&self, cx: &Context<'_>) -> HashSet<u64> {
         let blocked = self.queues.blocked_keys();
         let is_down = |cause: &Cause| is_destination_down(cx, cause);
@@ -44,7 +45,8 @@ fn is_blocked_by_outage(
     group: GroupId,
     is_down: impl Fn(&Cause) -> bool,
 ) -> bool {
-    // A deferred key is not retried in this session even if its destination recovers, because unread rows may precede it.
+    // A key is *deferred* if a read of its table may yet find rows that precede its parked events. It is not retried in
+    // this session, even if its destination recovers.
     if queues.deferred.contains(&queue) {
         return false;
     }
@@ -58,7 +60,8 @@ fn is_blocked_by_outage(
     if is_untried || queues.groups.is_catching_up(group) {
         return true;
     }
-    // A webhook's 503 can concern a single key. It counts as an outage only once a circuit breaker has opened.
+    // With an unknown scope, as for a webhook's 503, the failure may concern a single key. It then counts as an outage only
+    // once a circuit breaker has opened.
     let affects_all_keys = cause.failure.scope() != FailureScope::Unknown || is_down(cause);
     cause.failure.is_unavailability() && affects_all_keys
 }
@@ -80,6 +83,7 @@ mod tests {
     #[test]
     fn a_resend_does_not_wait_for_a_deferred_key() {
         let now = Instant::now();
+        // Each fixture has one parked key. Its destination is still failing in the first, and has recovered in the second.
         let during_outage = ParkedKey::failing(Failure::transient("connection refused"), now);
         for ParkedKey { mut queues, queue, group } in [during_outage, ParkedKey::after_outage(now)]
         {

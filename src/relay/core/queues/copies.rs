@@ -1,9 +1,10 @@
 //! Remembers which events in memory also have a copy in the store.
 //!
-//! Under `refused: halt`, a key's events stay in memory, and are copied to the store so that an operator's request finds
-//! them. Copies also arise if the store cannot take an event but writes later ones of its key. A copy that outlived its
-//! event would be listed as waiting, or even be sent again. The copies are therefore tracked by the
-//! event's sequence number, which stays the same while the event is retried, held again or dead-lettered.
+//! With the route setting `refused: halt`, a rejected event and the later events of its key stay in memory. They are copied
+//! to the store, so that an operator's request such as `parked list` finds them. Copies also arise if the store cannot take
+//! an event but writes later ones of its key. A copy that outlived its event would be listed as waiting, or even be sent
+//! again. The copies are therefore tracked by the event's sequence number, which stays the same while the event is retried,
+//! held again or dead-lettered.
 
 use super::{HeldEvent, HeldEvents, Queues};
 use crate::outbox::Place;

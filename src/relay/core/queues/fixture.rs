@@ -36,7 +36,8 @@ impl ParkedKey {
         let ordering_key = Some(1);
         let queue = QueueId::new(sink, ordering_key, first);
 
-        let mut queues = Queues::new(ParkedTotals::default(), LoadCapacity::default(), now);
+        let store_limits = ParkedTotals::default();
+        let mut queues = Queues::new(store_limits, LoadCapacity::default(), now);
         // Block the key as the start of a session does, when it finds parked events in the store.
         let stored = StoredQueue { id: queue, first, event_count: 3, cause };
         let is_skipped = |_: &HeldEvent| false;

@@ -52,6 +52,7 @@ pub(super) fn find(relay: &RelayStatus, monitor: &SlotReport) -> Vec<Problem> {
 }
 
 fn lost_slot(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
+    // `danger` describes a slot that has lost WAL or is about to, and has a remedy.
     let danger = monitor.wal_status_danger()?;
     if !monitor.slot.as_ref().is_some_and(SlotStatistics::is_lost) {
         return None;
@@ -238,6 +239,7 @@ fn parked_events(relay: &RelayStatus) -> Option<Problem> {
     if parked.obstacles.len() < relay.parked.obstacles.len() {
         parked = ParkedStatus {
             events: parked.obstacles.iter().map(|it| it.parked).sum(),
+            // `waiting` counts the events that are held in memory.
             waiting: 0,
             ..parked
         };
@@ -253,6 +255,7 @@ fn parked_events(relay: &RelayStatus) -> Option<Problem> {
 }
 
 fn most_urgent_gap(monitor: &SlotReport) -> Option<Problem> {
+    // Take the most urgent of the gaps that no running backfill is closing.
     let gaps = RankedGaps::outside_backfill(monitor);
     let gap = gaps.headline()?;
     // A gap without a table concerns the slot as a whole.
@@ -266,7 +269,8 @@ fn most_urgent_gap(monitor: &SlotReport) -> Option<Problem> {
         None => (Warning, "these rows are delayed; the relay repairs this automatically"),
     };
     // The detail is the reason for the most urgent gap.
-    let detail = gaps.causes(1).next();
+    let max_gaps = 1;
+    let detail = gaps.causes(max_gaps).next();
     let fix = gap.fix.unwrap_or(NO_ACTION.to_owned());
     Some(Problem { detail, fix, ..Problem::new(Kind::Gap, severity, gap.text, effect) })
 }

@@ -3,6 +3,9 @@
 //! The pool's *size* is its number of producers. A resize connects new producers, and *drains* the old ones by waiting for
 //! their events in flight. A *renewal* is a resize to the same size. New producers are announced by a *reset* report,
 //! which the relay must take from the sink's mailbox before it sends again.
+//!
+//! `run_load(2000, 60, …)` keeps 60 partitions busy for 2,000 ticks, which is 20 s. `Assignment::new(n)` is the part of a pool
+//! that maps partitions to its `n` producers.
 
 mod slow_broker;
 
@@ -87,7 +90,8 @@ impl Model {
 
     /// Offers one event to the pool, as the relay would.
     fn send(&mut self, partition: u32, leader: i32) {
-        let lane = lane(0, partition);
+        let topic_index = 0;
+        let lane = lane(topic_index, partition);
         let Some(producer) = self.pool.admit(lane, leader, self.reports_taken) else {
             self.is_relay_waiting = true;
             return;
@@ -302,6 +306,7 @@ fn only_a_limited_number_of_topics_get_extra_producers() {
             topic_producer_pairs.insert((topic, producer));
         }
     }
+    // Every topic uses one producer, and the constant limits the further producers of all topics together.
     assert_eq!(topic_producer_pairs.len(), 1000 + MAX_EXTRA_TOPIC_PRODUCERS);
 }
 

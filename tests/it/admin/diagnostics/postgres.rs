@@ -1,4 +1,8 @@
 //! Tests that `check` warns about problems with PostgreSQL's settings, the relay's role and the outbox table.
+//!
+//! `HealthySetup` is a private server on which `check` finds no problem. Its outbox has one event, and no relay is running.
+//! `provoke_warning` runs SQL, waits for the warning with the given words, and returns its fix. `provoke_and_fix_warning`
+//! also runs that fix, and waits for a clean check. `code_spans` returns the parts of a fix between backticks.
 
 use super::*;
 use crate::admin::verify::record_all_rows_as_processed;
@@ -128,6 +132,7 @@ async fn a_server_that_keeps_too_much_or_too_little_wal_is_found(server: Server)
 async fn an_invalid_index_is_reported(server: Server) {
     let healthy = HealthySetup::new(server).await;
     let sql = healthy.database.sql();
+    // Event 2 has the same aggregate ID as the setup's event, so the unique index fails and is left invalid.
     healthy.database.insert("order", "1", 2).await;
     let create = "CREATE UNIQUE INDEX CONCURRENTLY half ON outbox (aggregate_id)";
     assert!(sql.try_run(create).await.is_err(), "two events have one aggregate id");

@@ -1,4 +1,7 @@
 //! Tests that `check` warns about RabbitMQ's message size limit, its queues' delivery limits and its resource alarms.
+//!
+//! `HealthySetup` is a database in which `check` finds no problem, and `Rabbit` is a fresh virtual host. `wait_for_warning`
+//! returns the fix of the warning that has all the given words, and `code_spans` the parts of a fix between backticks.
 
 use super::*;
 use crate::support::PrivateRabbit;

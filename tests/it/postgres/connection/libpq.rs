@@ -13,6 +13,9 @@
 //! | `certified` | `cert` |
 //! | `twofold` | `scram-sha-256` with TLS, and `trust` without it |
 //! | `exposed` | `password`, only without TLS |
+//!
+//! The first argument of `expect_psql_and_relay` has environment variables. Unexpected verdicts are collected, and fail the
+//! test in `assert_no_mismatches`. A `Leaf` describes a server certificate, which by default is issued by `$/ca.pem`.
 
 mod files;
 mod fixture;

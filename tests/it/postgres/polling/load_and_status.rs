@@ -1,4 +1,7 @@
 //! Tests how much a polling relay reads from its table, and the backlog that it reports in its status.
+//!
+//! `PolledOutbox` is an initialized outbox that is polled by its transaction ID column `xid`, in the order of its identity
+//! column `seq`. `small_unless_soak` chooses its second number only in a long soak run.
 
 use super::PolledOutbox;
 use crate::admin::verify::record_all_rows_as_processed;
@@ -100,6 +103,7 @@ async fn the_status_counts_unprocessed_rows(server: Server) {
     assert!(status["monitor"]["lag_seconds"].as_f64().unwrap() > 0.0, "{status}");
     assert_eq!(status["monitor"]["slot"], serde_json::Value::Null, "{status}");
 
+    // Restore the topic's default settings, so that it accepts the events.
     outbox.topics.configure("order", &[]).await;
     relay.wait_status("none", |status| status["monitor"]["unsent_events"] == 0).await;
     let (_, alerts) = relay.get("/alerts").await.unwrap();

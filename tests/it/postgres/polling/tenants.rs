@@ -1,4 +1,7 @@
 //! Tests polling with one outbox table per tenant, selected by a pattern. An unreadable table must not delay the others.
+//!
+//! `PolledOutbox` has a database with `public.outbox`, Kafka topics and the settings of a polling relay. `read_count(n)`
+//! waits for `n` records in total, and `code_spans` returns the statements that a fix has between backticks.
 
 use serde_json::json;
 
@@ -113,7 +116,7 @@ async fn an_explicitly_listed_table_without_a_grant_halts_until_it_is_granted(se
     let sql = outbox.database.sql();
     let mut relay = Relay::streaming(&outbox.settings).await;
     sql.run(&format!("REVOKE SELECT ON outbox FROM {name}")).await;
-    outbox.database.insert("order", "a", 1).await;
+    outbox.database.insert("order", "a", /* event number */ 1).await;
     let status = relay.wait_status("a halt", |status| status["state"] == "halted").await;
     for grant in code_spans(status["fix"].as_str().unwrap()) {
         assert!(grant.starts_with("GRANT"), "{status}");

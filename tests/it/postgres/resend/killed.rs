@@ -1,6 +1,9 @@
 //! Tests relays that are killed during a resend, under live traffic of the same keys.
 //!
 //! The next relay must resume the resend, and the last record of each key must be its newest event.
+//!
+//! The `Fixture` is an initialized outbox with Kafka topics. A *load* writes events in the background, and stopping it
+//! returns their history. `small_unless_soak` chooses its second number only in a long soak run.
 
 use rand::Rng;
 
@@ -62,6 +65,7 @@ async fn a_killed_resend_resumes_and_ends_each_key_on_its_newest_event(server: S
 async fn a_killed_resend_resumes_over_rabbitmq(version: RabbitVersion) {
     let database = create_outbox_with_order_column(version.postgres(), "again").await;
     let rabbit = Rabbit::create(version, "again");
+    // This creates a classic queue, a quorum queue and a stream, one for each aggregate type.
     rabbit.create_mixed_layout();
     let settings = with_row_timestamps(Settings::rabbit(&database, &rabbit));
     Relay::init(&settings, &database.admin_url());

@@ -2,6 +2,8 @@
 //!
 //! Each event is identified by its event type, and is scheduled with a delay, which is negative if it is already
 //! overdue. `add_events` takes comma-separated types and uses the key `k`.
+//! `fixture.init` and `run_command` return the command's output, or its error text. `wait_for_event_types` waits until
+//! the relay has printed the given number of events, and returns their types.
 
 use super::{Fixture, wait_for_event_types};
 use crate::support::{Relay, Server};

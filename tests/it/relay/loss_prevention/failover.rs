@@ -1,5 +1,7 @@
 //! Tests polling across a failover to a lagging standby. The new primary reuses transaction IDs that the relay has already
 //! passed on the old one, and the relay must not skip the rows that get those IDs.
+//!
+//! The source mode `table` is polling. `insert(sql, table, payload)` commits an event, which its payload then identifies.
 
 use super::*;
 use crate::support::{PrivatePostgres, Server};

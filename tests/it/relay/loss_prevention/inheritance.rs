@@ -1,4 +1,7 @@
 //! Tests that in WAL mode, the rows of tables that inherit from an outbox table are delivered before they are deleted.
+//!
+//! `insert(sql, table, payload)` commits an event, which its payload then identifies. `try_clean` runs `pgoutbox clean`, and
+//! returns whether it succeeded. `POLLING_COLUMNS` are the `seq` and `xid` columns, which allow an ordered backfill.
 
 use super::*;
 use crate::support::{Server, code_spans};
@@ -26,7 +29,7 @@ async fn rows_of_published_children_are_delivered(server: Server) {
     wait_delivered(&relay, "root").await;
     assert!(is_delivered(&relay, "child") && is_delivered(&relay, "grandchild"));
 
-    // Retention covers the descendants too.
+    // Retention covers the descendants too: a new row in `grandchild` is eventually deleted.
     clean_until_new_row_is_deleted(&database, &settings, "grandchild").await;
 }
 

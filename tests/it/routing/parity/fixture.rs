@@ -100,6 +100,7 @@ impl Fixture {
         let sql = self.database.sql();
         sql.run(&format!("CREATE SCHEMA {name}; SET search_path = {name}; {CREATE_OUTBOX}")).await;
         sql.run(&format!("CREATE PUBLICATION {name} FOR TABLE outbox")).await;
+        // `case.tables` has the case's own DDL, and `case.rows` the statements that write its events.
         for statement in &case.tables {
             sql.run(statement).await;
         }
@@ -149,6 +150,7 @@ async fn start_kafka() -> PrivateKafka {
 }
 
 /// Returns the normalized and sorted records of those topics whose names have `case` as a dot-separated part.
+/// Heartbeats are omitted. Normalizing replaces the values that differ between runs, such as Debezium's run ID.
 fn records_of_case(case: &str, records: &[Record], run_start_ms: i64) -> Vec<NormalizedRecord> {
     let matching = records.iter().filter(|record| record.topic.split('.').any(|part| part == case));
     let mut normalized: Vec<NormalizedRecord> =

@@ -18,6 +18,7 @@ pub(super) async fn run_debezium(fixture: &Fixture, cases: &[PreparedCase]) -> V
     let connectors: Vec<&Value> = cases.iter().map(|case| &case.connector).collect();
     let connect = KafkaConnect::start(&fixture.brokers(), &connectors).await;
     let mut failures = Vec::new();
+    // A connector is done once it has passed the WAL position before its case's last statement.
     for case in cases {
         failures
             .push(connect.wait_until_sent_or_failed(&case.name, case.last_statement_start).await);

@@ -10,6 +10,7 @@ pub(super) fn key() -> ResendKey {
     ResendKey {
         key: KEY,
         ordering_key: Some(70),
+        // These are the values of the key's columns.
         parts: vec![Some("a".to_owned())],
         first_place: 1,
     }

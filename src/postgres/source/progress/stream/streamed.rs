@@ -129,6 +129,8 @@ impl StreamState {
             Streamed::Commit { xid, .. } => (xid, true),
         };
 
+        // `stable` is the period in which the catalog has not changed. The transactions from its `first_xid` on began within
+        // it. It `can_hide_changes` if a table or partition could be created and dropped between two checks.
         let (Some(stable), Some((snapshot, checked_at))) =
             (self.permit.stable_catalog, &self.permit.catalog_check)
         else {

@@ -1,11 +1,15 @@
 //! Tests that pending scheduled events survive upgrades and rollbacks, including a rollback to a release that does not
 //! support scheduling.
+//!
+//! `released_settings` runs an earlier release, and `current_settings` this build. `scenario.expected` maps the number of each
+//! event that must arrive to its key, and `scenario.delivered` lists the numbers that the stopped relays have printed.
 
 use serde_json::json;
 
 use crate::release::upgrade::scenario::Scenario;
 use crate::support::Relay;
 
+// Each test runs in both source modes, for every release whose stored state has format version 2 or later.
 scenarios! {
     pending_events_wait_for_the_next_upgrade: min_state_format = 2, wal = Wal, polling = Polling;
     a_schedule_table_created_by_a_release_keeps_working: min_state_format = 2, wal = Wal, polling = Polling;
@@ -32,7 +36,8 @@ async fn pending_events_wait_for_the_next_upgrade(mut scenario: Scenario) {
          VALUES ('2', 'order', 'k', 'live', now()), ('3', 'order', 'k', 'live', now() + '1 day')"
         ))
         .await;
-    scenario.insert_events("outbox", "live", 1..=1).await;
+    let event_type = "live";
+    scenario.insert_events("outbox", event_type, 1..=1).await;
     scenario.wait_delivered(&mut relay).await;
     scenario.stop(relay, "TERM").await;
     assert_eq!(scenario.delivered, [1]);
