@@ -28,10 +28,12 @@ async fn report_peak_memory(
     table: &str,
     broker_hang: Duration,
 ) {
+    // This also creates a publication and a slot with the table's name.
     let (_topics, settings) = set_up_outbox(bench, table).await;
     let mut runs = Runs::empty();
     let run =
         async |settings: &Settings| measure_peak_mib(bench, settings, table, broker_hang).await;
+    // `measure_each_build` calls `run` once for each pgoutbox executable that the benchmark compares.
     runs.measure_each_build(&settings, run).await;
     report.record_absolute_median(name, "MiB", &runs, |peak| *peak);
     let sql = bench.database.sql();

@@ -147,6 +147,7 @@ impl CommittedEvents {
             lagging_shard: 0,
             schedules: ScheduleTable::all(&config.source),
             cutoff_progress: progress,
+            // Only the server's current time is needed from this query, whether or not receipts are enabled.
             cutoff_time: current_receipt_horizon(&session).await?.time,
             wal_end: match config.source.mode {
                 SourceMode::Wal => Some(flushed_wal_end(&session).await?),
@@ -198,6 +199,7 @@ impl CommittedEvents {
         let session = self.session.get().await?;
         let mut obstacle = None;
         for (index, (source, rows)) in self.shards.iter_mut().enumerate() {
+            // The view combines the shard's stored state with the descriptions of its slot and tables.
             let view = RelayView::require(session, source).await?;
             if view.state.checkpoint.source == Source::Slot && self.wal_end.is_none() {
                 self.wal_end = Some(flushed_wal_end(session).await?);
@@ -247,7 +249,9 @@ impl CommittedEvents {
             }
 
             // Fail if the audit has found a problem, provided that the current database role may read its findings.
-            if obstacle.is_none() && ReceiptAccess::read(session, None).await?.may_read() {
+            let connected_role = None;
+            if obstacle.is_none() && ReceiptAccess::read(session, connected_role).await?.may_read()
+            {
                 let status = AuditStore { session, relay: view.stored.set_name() }
                     .status(&view.state)
                     .await?;

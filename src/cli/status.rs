@@ -74,7 +74,7 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
         }
         // A relay that `run --url` started has no configuration file, and listens on the default address.
         None if arguments.config.is_default_file_missing() => {
-            (relay_at_url(DEFAULT_RELAY_URL, None)?, None)
+            (relay_at_url(DEFAULT_RELAY_URL, /* config */ None)?, None)
         }
         None => {
             let config = arguments.config.load()?;

@@ -142,7 +142,8 @@ pub(super) fn parse_cassandra(field: &Field<'_>) -> Result<CassandraConfig, Conf
     }
 
     let fields = &field.map_with_keys(&KEYS)?;
-    // The second argument of `require` is a placeholder, with which `config validate` continues after an error.
+    // The second argument of `require` is a placeholder, with which `config validate` continues after an error. That of
+    // `read_or` is the default, as YAML.
     let keyspace = fields.require("keyspace", "unset", parse_identifier)?;
     let table = fields.read_or("table", "outbox_events", parse_identifier)?;
     let partitions =

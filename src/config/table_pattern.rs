@@ -70,7 +70,9 @@ mod tests {
     #[test]
     fn a_star_outside_quotes_stands_for_any_characters() {
         let text = r#"source: {postgres: {url: x, tables: [public.outbox, 'tenant_*.outbox', '"a*".b$*']}}"#;
-        let source = Config::parse(text, None, &|_| None).unwrap().postgres().unwrap().source;
+        let file_path = None;
+        let source =
+            Config::parse(text, file_path, /* env */ &|_| None).unwrap().postgres().unwrap().source;
         for (schema, table, should_match) in [
             ("public", "outbox", true),
             ("tenant_", "outbox", true),

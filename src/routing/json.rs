@@ -120,6 +120,7 @@ impl JsonEncoding {
             }
             _ => return Self::Text,
         };
+        // `BYTES` (raw binary data) and `PAIRS` (a list of names and values) are the relay's own pseudo-types.
         match type_oid {
             types::BYTEA | types::BYTES => Self::Binary,
             types::BOOL => Self::Boolean,

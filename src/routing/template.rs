@@ -1,5 +1,7 @@
 //! Renders a route's templates, such as `orders.${tenant}`, into destination names, keys and header values. A template is a
 //! sequence of *parts*, each of which is literal text or a placeholder.
+//!
+//! A placeholder can have *filters*, which transform its value, as in `${amount|text}`.
 
 use bytes::Bytes;
 

@@ -113,6 +113,8 @@ impl Mailbox {
 mod tests {
     use super::*;
 
+    // `Report::Room`, which says that a sink accepts events again, stands for any report in these tests.
+
     #[tokio::test]
     async fn reports_come_out_in_the_order_they_went_in() {
         let mailbox = Mailbox::default();

@@ -128,7 +128,8 @@ impl Destination {
     }
 
     fn start_webhook(name: String) -> Self {
-        let server = RUNTIME.block_on(WebhookServer::start("client_max_body_size 0;"));
+        let nginx_directives = "client_max_body_size 0;";
+        let server = RUNTIME.block_on(WebhookServer::start(nginx_directives));
         let proxy = RUNTIME.block_on(Proxy::start(server.nginx.port));
         let url = format!("http://127.0.0.1:{}", proxy.port());
         let sink = json!({"http": {"url": url, "signing_secrets": SIGNING_SECRET}});

@@ -134,6 +134,7 @@ impl Walk<'_> {
             let stored: Vec<Value> =
                 if json.is_empty() { Vec::new() } else { serde_json::from_str(&json)? };
             let entries = stored.iter().map(parse_entry).collect::<Result<_>>()?;
+            // `incomplete` is the walk's record of the relay's disturbances. It rejects an entry that none of them explains.
             let new_entries = self.relays[relay].incomplete.update(entries).map_err(|entry| {
                 format!(
                     "unjustified: r{relay} lists an incomplete entry without a reason: {entry:?}"
@@ -200,6 +201,7 @@ impl Walk<'_> {
             if event.kind == Kind::Deleted || event.outcome == Outcome::LostInFailover {
                 disturbances.insert(Disturbance::Deletion(event.key.clone()));
             }
+            // An obligation is the ledger's record of one relay's delivery of the event.
             if event.obligations.get(&relay).is_some_and(|obligation| obligation.was_parked) {
                 disturbances.insert(Disturbance::Parking(event.key.clone()));
             }

@@ -2,6 +2,8 @@
 //!
 //! Histories are generated from a seed, or scripted in a test. Items marked "Never generated" occur only in scripts.
 //! An action that does not apply does nothing, so a failing history can be shrunk by removing any of its actions.
+//!
+//! The *standby* here is the database's synchronous standby server.
 
 use std::fmt;
 

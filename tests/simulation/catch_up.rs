@@ -4,6 +4,7 @@
 //!
 //! - `Insert` takes a key, a topic and a kind. Topic 0 is a healthy Kafka topic, and 2 and 3 are RabbitMQ exchanges.
 //! - `RunSource`, `RunSink` and `RunStore` let one component do its pending work, and `Run` lets all of them.
+//! - `Deny` makes the broker deny access to a topic, until `Allow`.
 //! - `Wait` takes milliseconds. Rejected events are parked within 11 s, and retried within 60 s.
 //! - `ExpectSteadyCatchUp` delivers everything, and checks that each key and the confirmed position keep advancing.
 

@@ -99,7 +99,7 @@ impl Scenario {
             Contender::StreamsLargeTransactions => false,
             // Only pgoutbox is measured with a distant database.
             _ if self.database_latency.is_some() => false,
-            // A distant broker makes no difference to a contender that sends nothing.
+            // A broker behind a delaying `link` makes no difference to a contender that sends nothing.
             _ => contender.sends_to_kafka() || self.broker.link.is_none(),
         }
     }

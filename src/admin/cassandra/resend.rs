@@ -34,6 +34,7 @@ use crate::routing::{Router, ordering_hash};
 
 /// Plans, requests, reports and cancels the resends of one group.
 pub struct GroupResends {
+    /// The connection to Cassandra, with the outbox table, the group, and the registry that holds its stored state.
     pub(super) connected: GroupConnection,
     config: Config,
 }
@@ -133,6 +134,7 @@ impl ResendStore for GroupResends {
 
         let mut request = ResendRequest {
             asked_at: Timestamp::now(),
+            // Each topic's starting cursor is added below.
             from: BTreeMap::new(),
             ids: ids
                 .iter()
@@ -146,6 +148,7 @@ impl ResendStore for GroupResends {
             extension: ResendExtension {
                 only: options.only,
                 to: options.validated_redirect(&self.config)?,
+                // Only `audit --resend` selects strays, which are rows outside the configured buckets.
                 strays: Vec::new(),
             },
             ..ResendRequest::default()

@@ -59,7 +59,7 @@ pub(super) async fn check(config: &Config, sample: RowSample) -> Result<Vec<Find
     for (index, (name, sink)) in config.sinks.iter().enumerate() {
         let probe_result = probes.iter().find(|probe| probe.sink == *name);
         let probe_result = probe_result.and_then(|probe| probe.outcome.as_ref().ok());
-        let of_rows = destinations_of_sink(&sampled, index);
+        let sampled_destinations = destinations_of_sink(&sampled, index);
         let optional = destinations_of_sink(&optional, index);
         let subject = format!("sink `{name}`");
         if let Some(result) = probe_result {
@@ -70,7 +70,7 @@ pub(super) async fn check(config: &Config, sample: RowSample) -> Result<Vec<Find
             config,
             index,
             subject,
-            sampled_destinations: of_rows,
+            sampled_destinations,
             optional_destinations: optional,
         };
         match sink {

@@ -83,7 +83,10 @@ fn infer_tables(
         return Ok(Tables::default());
     }
     let outbox = match connector.first_of(&["schema.include.list", "schema.whitelist"]) {
-        Some(schemas) => expand_table_list(connector, schemas, r"\.outbox")?,
+        Some(schemas) => {
+            let item_suffix = r"\.outbox";
+            expand_table_list(connector, schemas, item_suffix)?
+        }
         None => vec!["public.outbox".to_owned()],
     };
     connector.record_assumption(format!(
@@ -142,7 +145,7 @@ impl<'a> Predicate<'a> {
         };
 
         // Case is ignored, because the table list may spell a name differently than the database does.
-        let [topics, _] =
+        let [topics, _unanchored] =
             compile_regex(&format!("(?i){text}")).map_err(|it| pattern.invalid(&it))?;
         let is_negated = router.is_true("negate");
         let selected = if is_negated { None } else { enumerate_tables(&pattern.value, prefix) };
@@ -180,7 +183,8 @@ impl<'a> Predicate<'a> {
                 }
             };
             let glob = regex::escape(&unquoted_lowercase(&name)).replace(r"\*", ".*");
-            let [glob, _] = compile_regex(&glob).map_err(|problem| list.invalid(&problem))?;
+            let [glob, _unanchored] =
+                compile_regex(&glob).map_err(|problem| list.invalid(&problem))?;
             for table in
                 routed.into_iter().filter(|table| glob.is_match(&unquoted_lowercase(table)))
             {

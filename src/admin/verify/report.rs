@@ -160,6 +160,7 @@ impl VerifyReport {
     }
 
     /// Completes the report once its identities are resolved. `tables` are the names of the compared tables.
+    /// `groups` are the combinations of table and aggregate type by which the fixes select events.
     pub(super) fn finish(&mut self, groups: &EventGroups, tables: &[String]) {
         self.unknown.count = self.unknown.count.saturating_sub(self.retracted_unknown);
         if self.unknown.count == 0 {
@@ -249,7 +250,8 @@ impl VerifyReport {
             Verdict::Missing => {
                 self.missing_causes.add(event.evidence);
                 self.events += 1;
-                self.missing.add_event(event, None, partitions);
+                let record_offset = None;
+                self.missing.add_event(event, record_offset, partitions);
             }
             Verdict::OutOfOrder => {
                 self.events += 1;

@@ -5,6 +5,8 @@
 //!
 //! That order matters. A row behind the stored cursor that is not in the sent log counts as *late*, meaning inserted after
 //! the cursor had passed, and would be sent again.
+//!
+//! The reader numbers the *pages* of rows that it reads, and all pages below `Progress::position` are settled.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +26,7 @@ pub(super) struct Keeper {
     lease: Arc<Mutex<Lease>>,
     sent_log: SentLog,
     ledger: SharedLedger,
+    /// The position up to which the relay has settled all events.
     confirmed: watch::Receiver<Position>,
     checkpoint_interval: Duration,
     /// The latest settled progress, with the settled rows that are not in the sent log yet.

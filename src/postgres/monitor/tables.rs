@@ -32,11 +32,13 @@ pub(super) struct TableMonitor {
     catalog: Option<(Catalog, Vec<u32>)>,
     backlog_counter: BacklogCounter,
     cached_gaps: Option<CachedGaps>,
+    /// The audit's results. `None` while receipts are disabled and no row is known to lack one.
     pub(super) receipts: Option<ReceiptStatus>,
     pub(super) incomplete_keys: IncompleteStatus,
     pub(super) schedules: Vec<ScheduleStatus>,
     /// Determines the lag beyond which the relay parks waiting events.
     pub(super) budget: Option<SlotBudget>,
+    /// Combines the progress of the tables into that of the whole backfill.
     backfill_meter: BackfillMeter,
     pub(super) backfill: Option<BackfillProgress>,
 }

@@ -1,7 +1,7 @@
 //! Checks the configured slot, the relay's stored state, and the *state tables* in the schema `pgoutbox` that hold it.
 //!
 //! The preflight and `init` use this module. Slot and state together yield a [`Decision`]: whether and how the relay can
-//! start. A [`View`] is the stored state together with the descriptions of the outbox tables.
+//! start. A [`RelayView`] is the stored state together with the descriptions of the outbox tables.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -30,6 +30,7 @@ pub async fn check(
     let Preflight { findings, slot, view, decision, recovers_slot, .. } = preflight;
     *slot = slot::describe(context.session, name).await?;
     let state_table_error = match StateFormat::read(context.session, name).await? {
+        // The oldest format records only that the slot existed. The relay can stream with it, but not park or clean.
         StateFormat::V0 => {
             let finding =
                 Finding::from_failure_with_leading_subject(&StateFormat::migration_needed());

@@ -144,6 +144,7 @@ impl StoredState {
         if let Some(state) = self.current_state() {
             return state.clone();
         }
+        // Convert the mirror to the current format.
         let mut state = self.row.import(catalog, config);
         let Some(before_downgrade) = &self.saved_state else { return state };
 
@@ -235,6 +236,7 @@ impl JoinedRows {
             Some(_) => self.is_original,
             None => row.system_identifier == self.system,
         };
+        // `State::is_trusted` returns its argument, unless a sabotage is active.
         let is_trusted = State::is_trusted(is_original && self.is_home);
         Ok(StoredState {
             row,

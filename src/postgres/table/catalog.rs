@@ -117,7 +117,7 @@ impl Catalog {
     ) -> Result<Option<Arc<Table>>, Failure> {
         let source =
             PostgresConfig { tables: vec![table.clone()], patterns: Vec::new(), ..source.clone() };
-        Ok(Self::read(session, &source, Vec::new()).await?.tables.into_values().next())
+        Ok(Self::read(session, &source, /* known */ Vec::new()).await?.tables.into_values().next())
     }
 
     /// Returns `shape` with the column declarations (type modifier, `NOT NULL`, default and enum labels) that its table
@@ -133,7 +133,8 @@ impl Catalog {
         let mut current = Self::read_table(session, source, &name).await?;
         // An empty schema name stands for a logical message, which never had a table.
         if current.is_none() && !shape.schema.is_empty() {
-            let mut tables = Self::read(session, source, Vec::new()).await?.tables.into_values();
+            let mut tables =
+                Self::read(session, source, /* known */ Vec::new()).await?.tables.into_values();
             current = tables.find(|table| table.shape.columns == shape.columns);
             tracing::warn!(
                 table = %TableName::from(&name),
@@ -165,7 +166,7 @@ impl Catalog {
         if !source.sharding.has_multiple_shards() {
             return Ok(publication::RowFilters::new());
         }
-        Ok(Self::read(session, source, Vec::new()).await?.shard_predicates())
+        Ok(Self::read(session, source, /* known */ Vec::new()).await?.shard_predicates())
     }
 
     /// Like [`Self::shard_filters`], for a catalog that has already been read.
@@ -196,7 +197,8 @@ impl Catalog {
     pub fn require_named(&self, source: &PostgresConfig) -> Result<(), Failure> {
         let exists = |name: &TableName| self.tables.values().any(|table| table.name == *name);
         let missing = source.tables.iter().map(TableName::from).find(|name| !exists(name));
-        missing.map_or(Ok(()), |name| Err(publication::missing_table_failure(&name, None)))
+        let renamed_to = None;
+        missing.map_or(Ok(()), |name| Err(publication::missing_table_failure(&name, renamed_to)))
     }
 
     /// Returns the configured tables, sorted by name, for a command that must read all of them. A table that lacks the
@@ -236,7 +238,8 @@ impl TableDescription {
             ..
         } = self;
 
-        // The fingerprint is present only while the publication covers the table.
+        // The fingerprint identifies the catalog rows by which the publication covers the table, and is `None` if it does not.
+        // `covered_by` lists the transactions that wrote such rows.
         let mut fingerprint = family.as_ref().and_then(Family::fingerprint);
         let covered_by = family.as_ref().map(Family::catalog_writer_xids).unwrap_or_default();
         let mut filter = family.and_then(|family| family.row_filter);

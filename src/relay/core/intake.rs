@@ -6,6 +6,9 @@
 //! During an outage, a [`Lookahead`] can take over the rest of the session. It only searches the changes for a destination
 //! that accepts events. Changes that it sees, or that arrive after intake has stopped, are *discarded*: no later position is
 //! confirmed, so the next session reads them again.
+//!
+//! To *note* an event is to tell a running resend that a live event of its key has arrived. A batch's `share` is its
+//! reservation of window memory.
 
 use std::time::Duration;
 
@@ -48,6 +51,7 @@ pub(super) struct Intake {
     lookahead: Option<Lookahead>,
     /// When the latest transaction arrived, if it was late by more than [`BACKLOG_THRESHOLD`].
     late_at: Option<Instant>,
+    /// Tampers with events if a test has enabled a sabotage.
     saboteur: Saboteur,
 }
 
@@ -220,7 +224,7 @@ impl Intake {
             }
             Routed::Unmatched(event) => {
                 pipeline.metrics.events_unmatched.inc();
-                settle_dropped(cx, &event, None);
+                settle_dropped(cx, &event, /* route */ None);
             }
             Routed::Undeliverable(event) => {
                 let number = cx.acks.register_event();

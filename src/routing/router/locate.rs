@@ -1,5 +1,8 @@
 //! Determines where an event is sent, without building its message value. Commands such as `verify` and `resend` use this
 //! to examine many rows without having to read their payloads.
+//!
+//! A *plan* holds the routes and the ordering key, resolved to the columns of one shape. A route without a `target` drops
+//! its events.
 
 use std::sync::Arc;
 

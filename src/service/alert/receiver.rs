@@ -203,6 +203,9 @@ mod tests {
     use super::*;
     use crate::config::ReceiverKind::{Alertmanager, Webhook};
 
+    // `config()` names the relay `orders`. A `firing_alert` starts 1 µs after the epoch, and has the value 11 and the
+    // summary `eleven`.
+
     // These are the values of `is_repeat_due`.
     const REPEAT: bool = true;
     const NO_REPEAT: bool = false;

@@ -21,7 +21,7 @@ const ROUNDS_WITH_KILLS: u64 = 3;
 const NO_WAIT_MS: u64 = 0;
 
 impl Walk<'_> {
-    /// Returns whether relays may have shards. Neither logical messages nor the old binary support them.
+    /// Returns whether relays may have shards. They cannot with logical messages, or while the walk runs an earlier release.
     pub fn may_shard(&self) -> bool {
         let is_enabled = self.options.enabled_actions.iter().any(|action| action.group == "shards");
         is_enabled && !self.scenario.messages && !self.runs_old_binary
@@ -94,6 +94,7 @@ impl Walk<'_> {
     }
 }
 
+/// Changes the relay to a random other number of shards, while writing events and interrupting the command.
 pub fn reshard(walk: &mut Walk, relay: usize) -> Result<bool> {
     let from = walk.relays[relay].shards;
     let others = Vec::from_iter((1..=MAX_SHARDS).filter(|&count| count != from));

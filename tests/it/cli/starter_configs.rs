@@ -85,5 +85,6 @@ fn output_of(arguments: &[&str]) -> String {
 
 fn text_between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
     let (_, rest) = text.split_once(start).unwrap();
-    rest.split_once(end).unwrap().0
+    let (between, _) = rest.split_once(end).unwrap();
+    between
 }

@@ -165,7 +165,8 @@ async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpr
     wait_until("parked events", async || (fixture.parked_count().await == 8).then_some(())).await;
     relay.terminate().await;
 
-    // Restore the saved progress, as if the slot had been lost before the relay stored a newer one.
+    // Restore the saved progress, as if the slot had been lost before the relay stored a newer one. The relay trusts the
+    // state row only if its `epoch` is the ID of the transaction that wrote it.
     sql.run(&format!(
         "UPDATE pgoutbox.relay SET epoch = txid_current(), polled = jsonb_set(polled::jsonb, '{{progress}}', (TABLE earlier)) WHERE {is_state_row}"
     ))

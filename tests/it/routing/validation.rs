@@ -1,4 +1,6 @@
 //! Tests the validation of payloads against local schema files, in a running relay and in `pgoutbox config test`.
+//!
+//! Event `n` has the payload `{"n": n}`, and the tests identify it by that number.
 
 use std::fs;
 

@@ -3,6 +3,9 @@
 //! Production does much of this in SQL, which the functions here imitate. A row's ID is also the value of its order
 //! column. A table's *target* is the range of rows that a survey has chosen for its backfill. A *copy* is a parked event
 //! whose row the backfill will read again, and a *queue* is the parked events of one key.
+//!
+//! A *digest* is a hash of an event. `world.facts` holds what the checks know about each row, and `world.coverage` records
+//! which situations the simulation has reached.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -120,6 +123,7 @@ impl Backfill {
         {
             let phase = BackfillPhase::Ordered;
             let after = Some(*last as i128);
+            // `files` only matters to a cursor by `ctid`, and `rows` only to progress reports.
             self.state.checkpoint.backfill =
                 Some(BackfillCursor { oid, phase, after, files: String::new(), rows: None });
         } else {

@@ -48,6 +48,7 @@ pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result
             };
             let scalar = Scalar { path: name.to_owned(), text: unquoted(value), location };
             settings.push(Setting::from_scalar(name, &scalar));
+            // Each option and each connector counts as one item towards the limits on an imported file's size.
             contents.count_towards_limits(1)?;
         }
         contents.add_connector(Options::of(settings)?);
@@ -69,7 +70,8 @@ impl<'a> Cursor<'a> {
         let (read, rest) = self.rest.split_at(captures.get(0)?.end());
         self.rest = rest;
         self.line = line_after(read, self.line);
-        Some(captures.extract().1)
+        let (_whole_match, groups) = captures.extract();
+        Some(groups)
     }
 }
 

@@ -40,18 +40,24 @@ impl Init<'_> {
         }
 
         let transaction = StateTransaction::begin(session, shard_name(config)).await?;
-        for (shard, existing) in &new_shards {
+        for (shard, existing_rows) in &new_shards {
             // This locks the shard's row in the same transaction.
             let mut locked_shard = transaction.lock_other_relay(shard_name(shard)).await?;
             self.for_shard(shard)
-                .write_state(&mut locked_shard, shard_name(shard), existing, StartingPoint::Tables)
+                .write_state(
+                    &mut locked_shard,
+                    shard_name(shard),
+                    existing_rows,
+                    StartingPoint::Tables,
+                )
                 .await?;
         }
+        // Each shard's state is written already, so the transaction has none of its own to save.
         transaction.commit_without_saving().await?;
 
         // `result` keeps the first failure, after which no further slots are created.
         let mut result = Ok(());
-        for (shard, existing) in &new_shards {
+        for (shard, existing_rows) in &new_shards {
             self.report("created", &format!("relay state for shard {}", shard_name(shard)))?;
             // The relay takes over a slot that exists, and backfills what precedes it.
             let needs_slot = result.is_ok()
@@ -59,11 +65,11 @@ impl Init<'_> {
                 && slot::describe(session, shard_name(shard)).await?.is_none();
             let mut init = self.for_shard(shard);
             if needs_slot {
-                result = init.create_or_defer_slot(shard_name(shard), existing).await;
+                result = init.create_or_defer_slot(shard_name(shard), existing_rows).await;
             }
             // Skipped rows are reported even after a failure: the choice is stored, so the next `init` would not report them.
             let has_new_slot = needs_slot && result.is_ok();
-            let reported = init.report_skipped(existing, has_new_slot).await;
+            let reported = init.report_skipped(existing_rows, has_new_slot).await;
             result = result.and(reported);
         }
         result?;
@@ -95,7 +101,8 @@ impl Init<'_> {
             let is_new =
                 store::create_relay(session, shard_name(shard), Lsn::ZERO, is_own_slot).await?;
             if is_new {
-                let catalog = Catalog::read(session, &shard.source, Vec::new()).await?;
+                let extra_table_oids = Vec::new();
+                let catalog = Catalog::read(session, &shard.source, extra_table_oids).await?;
                 let mut state = State::of_pending_shard(&shard.source, &catalog);
                 // Take ownership with a fencing epoch above that of any earlier shard of this name, which may still run.
                 locked_shard.skip_earlier_epochs().await?;
@@ -136,7 +143,8 @@ impl Init<'_> {
             return shards::restart_pending(session, source, &view.catalog, slot_position).await;
         }
         self.ensure_publication().await?;
-        let catalog = Catalog::read(session, source, Vec::new()).await?;
+        let extra_table_oids = Vec::new();
+        let catalog = Catalog::read(session, source, extra_table_oids).await?;
         shards::drop_pending_slot(session, &view).await?;
         // The handover drops slots as the administrator, so one without that privilege must fail here.
         let creator = connect(self.admin, APPLICATION_NAME).await?;

@@ -51,6 +51,7 @@ pub(super) async fn until_visible(session: &SqlSession, xids: &[u32]) -> Result<
     if xids.is_empty() {
         return Ok(());
     }
+    // Tests can shorten the timeout through `max_wait`.
     let deadline = Instant::now() + VISIBILITY_TIMEOUT.min(sabotage::max_wait());
     let mut attempts = 0;
     loop {

@@ -2,6 +2,9 @@
 //!
 //! `init` does not record what it has built or granted, and the application may have come to rely on it. So `drop`
 //! only prints the statements that remove these things. It does drop an index whose comment says that a trial built it.
+//!
+//! `DropStep::Keep` holds an object's description and the reason to keep it. `DropStep::DropLocking` holds a description and
+//! a statement that locks one of the application's tables.
 
 use serde::Deserialize;
 
@@ -69,6 +72,7 @@ impl LeftoverSearch<'_> {
     async fn try_steps(&self) -> Result<Vec<DropStep>, Failure> {
         let Some(relay) = self.targets.first() else { return Ok(Vec::new()) };
         let Some(source) = &relay.source else { return Ok(Vec::new()) };
+        // `relays` holds the stored state of every relay in the database.
         let (dropped, remaining): (Vec<_>, Vec<_>) =
             relay.relays.iter().partition(|stored| self.is_target(stored));
 

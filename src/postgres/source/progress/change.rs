@@ -1,6 +1,8 @@
 //! Describes one write of the stored state, which the tracker builds and its driver applies.
 //!
 //! After a backfill, the slot may stream some of the same rows again. That part of the stream is the *overlap*.
+//!
+//! A *survey* measures the rows that a pinned table's backfill must read.
 
 use std::sync::Arc;
 

@@ -58,6 +58,7 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
+    /// `drain` is the snapshot up to which the slot must be read before a switch to polling, if this session does that.
     pub(super) fn new(drain: Option<WalSnapshot>) -> Self {
         Self { is_drain: drain.is_some(), pending: drain, ..Self::default() }
     }
@@ -93,6 +94,7 @@ impl Checkpoints {
     ///
     /// The check's snapshot becomes pending if it covers more rows, unless an earlier one still waits: under load, the stream
     /// would never reach a snapshot that is always replaced. `is_final` waives [`SNAPSHOT_INTERVAL`] for a clean stop.
+    /// `stored` is the progress that is stored now. `own_transactions` are the relay's own commits, which add no events.
     pub(super) fn snapshot_to_store(
         &mut self,
         now: Instant,

@@ -36,6 +36,7 @@ pub(super) struct SurveyRunner {
 struct RunningSurvey {
     /// The request and its latest outcome, shared with the requester.
     job: Arc<SurveyJob>,
+    /// The state machine that decides the survey's next step.
     survey: Survey,
 }
 
@@ -96,6 +97,7 @@ impl RunningSurvey {
             SurveyStep::Measure => {
                 Ok(self.survey.on_measured(request.measure_target(session, server_run).await?))
             }
+            // For a table that cannot be backfilled automatically, this lists the hashes of its unprocessed rows.
             SurveyStep::Inventory => request.take_inventory(session, server_run).await,
         }
     }

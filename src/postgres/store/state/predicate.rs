@@ -13,6 +13,8 @@
 //!
 //! If a table's entry has a `mark`, the table is polled by that status column, which then decides which rows are processed.
 //! Its `leftovers` record the rows that were not sent because they had another status, such as `failed`.
+//!
+//! A backfill has three *phases*. `Stable` and `Recent` read the rows without an order value, and `Ordered` the others.
 
 use super::{
     BackfillCursor, BackfillPhase, BackfillTarget, InheritedProgress, RoundCursor, Selection,
@@ -186,6 +188,7 @@ impl State {
     /// Returns a selection that excludes the rows that the table's backfill has settled, or `None` without a valid cursor by the
     /// order column. It tests `tableoid`, so it can be applied to a table of which this one has become a partition.
     pub(super) fn selection_after_cursor(&self, table: &Table) -> Option<Selection> {
+        // The cursor is valid only if the table still has the order column that its entry records.
         let entry = self.entry(table.oid).filter(|it| it.order == table.order_attnum())?;
         let cursor = self.checkpoint.backfill.as_ref();
         let cursor = cursor

@@ -23,6 +23,7 @@ use crate::routing::{RouteIndex, Routed, Undeliverable};
 impl Parker {
     /// Sends the queues whose backoff has expired, and loads those that are stored.
     pub(in crate::relay::core) fn retry_due(&mut self, cx: &mut Context<'_>) {
+        // The flag is set whenever something changes that may allow a retry.
         let may_retry = std::mem::take(&mut self.may_retry);
         if !may_retry || !cx.shutdown.is_running() {
             return;
@@ -171,6 +172,7 @@ impl Parker {
     /// If a queue other than `current_queue` has an event that must precede this one, returns why that queue is blocked.
     /// An example is an earlier event of the same key that has no route.
     fn predecessor_cause(&self, current_queue: QueueId, event: &Unsettled) -> Option<Cause> {
+        // A logical message must also wait behind unreadable messages with its prefix, whose keys are unknown.
         let prefix = convert::message_prefix_key(&event.event);
         let group =
             self.queues.predecessor_group(current_queue, event.queue(), prefix, event.place)?;
@@ -193,6 +195,7 @@ impl Parker {
             Some(_) => (&metrics.events_dropped, "its route"),
         };
         counter.inc();
+        // The warning is rate-limited, and `suppressed` counts those that were left out.
         if let Some(suppressed) = self.drop_log.admit(cx.now.instant) {
             warn!(
                 event = event_id,

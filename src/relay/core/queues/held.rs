@@ -18,6 +18,7 @@ pub struct HeldEvent {
     pub place: Place,
     pub event: OutboxEvent,
     pub transaction: Transaction,
+    /// The event's ID as text.
     pub id: String,
     /// The name of the destination that it was last routed to, which is empty if it is unknown.
     pub destination: String,

@@ -11,6 +11,8 @@
 //!
 //! A *group* is the keys that share a failure, which is its *cause*, and a backoff. A change is *uncertain* if an operator's
 //! request has failed, but may have been applied.
+//!
+//! A *queue* is the waiting events of one blocked key, so a `QueueId` identifies both.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -110,6 +112,7 @@ impl Queues {
         let is_selected =
             |id: &QueueId| self.first_place(*id).is_some_and(|first| first_places.contains(&first));
         let selected: HashSet<_> = self.keys.keys().copied().filter(is_selected).collect();
+        // `is_copied` tells whether the store has an up-to-date copy of each held event.
         let unstored =
             self.held.iter().filter(|(_, held)| !self.is_copied(held)).map(|(id, _)| *id);
         let unstored: Vec<QueueId> = unstored.collect();
@@ -126,9 +129,10 @@ impl Queues {
         now: Instant,
     ) {
         let mut backoff = self.backoff(&cause, now);
-        backoff.due = 0; // This is the start of the session, so the backoff has ended.
+        backoff.due = 0; // `due` counts from the start of the session, so the backoff has already ended.
 
         // A queue that waits behind events of its key that have no route joins their group.
+        // Only a logical message has a prefix key. The queue is both the event's current queue and its target.
         let prefix_key = None;
         let predecessor = self.predecessor_group(id, id, prefix_key, first);
         let group = predecessor.unwrap_or_else(|| self.groups.restore(cause, now));
@@ -174,6 +178,7 @@ impl Queues {
     ) -> (Vec<HeldEvent>, Vec<QueueId>) {
         let mut events = Vec::new();
         let mut ids = Vec::new();
+        // `replay` knows the stored events that the source sends again in this session.
         let is_settled = |event: &HeldEvent| {
             is_skipped(event)
                 || self.replay.barrier_if_stored(event.place, event.id.as_bytes()).is_some()

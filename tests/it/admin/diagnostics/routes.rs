@@ -1,4 +1,6 @@
 //! Tests that `check` warns about routes and message keys that would break the order of an aggregate's events.
+//!
+//! `HealthySetup` has a topic `order` and an outbox with one event, and `check` finds no problem in it.
 
 use super::*;
 

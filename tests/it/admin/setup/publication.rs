@@ -1,6 +1,7 @@
 //! Tests the publication that `init` creates, and how `init` and `check` treat an existing one that is unsuitable.
 //!
 //! The relay's publication and slot have the name of the test's database.
+//! `code_spans(&fix)[0]` is the first statement that a fix quotes in backticks.
 
 use super::*;
 

@@ -1,4 +1,6 @@
 //! Tests what `check` reports about RabbitMQ's exchanges, bindings and queues before any event is sent.
+//!
+//! The RabbitMQ sink is named `tasks`, and `EXCHANGE` is the exchange of its catch-all route.
 
 use serde_json::json;
 

@@ -3,6 +3,7 @@
 //!
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
 //! and all numbered events belong to one aggregate.
+//! The source mode `table` means polling.
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
 //! Conditions on the stored state read two JSON values: `checkpoint` holds the progress and the read cursors, and
 //! `registry` holds one entry per table, which has a `pin` until the table's gap is backfilled.

@@ -6,6 +6,7 @@
 //! and all numbered events belong to one aggregate.
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
 //! In the stored state, `registry` has one entry per table, which has a `pin` until the table's gap is backfilled.
+//! `UNPUBLISH_OUTBOX` removes the outbox from the publication, and `PUBLISH_OUTBOX` adds it again.
 
 use std::time::Duration;
 
@@ -143,6 +144,7 @@ async fn a_table_added_during_a_rollout_is_sent_from_the_time_of_init(
     fixture.set_source_option("tables", json!(["public.outbox", "public.outbox_2"]));
     fixture.admin_command(&["init"]);
     fixture.run_sql(&insert_event_sql("outbox_2", 2)).await;
+    // An unnumbered event in `outbox` gives the old relay something to confirm after event 2.
     fixture.insert_filler_rows(1).await;
     fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
     assert!(old_relay.terminate().await.success());

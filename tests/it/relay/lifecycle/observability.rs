@@ -1,4 +1,6 @@
 //! Tests what the relay reports about its events in its metrics, its status and its trace-level log.
+//!
+//! The fixture writes numbered events of the type `happened`, which the Kafka sink `events` sends to the topic `order`.
 
 use serde_json::json;
 
@@ -71,7 +73,8 @@ async fn the_status_names_the_event_that_holds_the_position_back() {
     })
     .await;
 
-    kafka.signal(0, "STOP");
+    let broker_index = 0;
+    kafka.signal(broker_index, "STOP");
     fixture.write_events(2..=3).await;
     relay.wait_state("blocked").await;
     let second_event_id = fixture.database.event_id(2).await;
@@ -84,5 +87,5 @@ async fn the_status_names_the_event_that_holds_the_position_back() {
             .then_some(())
     })
     .await;
-    kafka.signal(0, "CONT");
+    kafka.signal(broker_index, "CONT");
 }

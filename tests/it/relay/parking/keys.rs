@@ -1,5 +1,6 @@
 //! Tests that a rejected event holds back only its own ordering key, while other keys continue even in the same partition.
 //! The tests identify each event by the number in its payload.
+//! The fixture's `write_…` methods take an aggregate type, which also names the topic, a key, and the event numbers.
 
 use serde_json::json;
 
@@ -29,7 +30,8 @@ async fn a_rejected_event_holds_back_only_its_key(server: Server) {
     // The confirmed position advances, because the events are stored in `pgoutbox.parked`.
     fixture.wait_all_confirmed().await;
     assert_eq!(fixture.database.parked_numbers("parked").await, [2, 3]);
-    assert_eq!(relay.get("/readyz").await.unwrap().0, 200);
+    let (status_code, _body) = relay.get("/readyz").await.unwrap();
+    assert_eq!(status_code, 200);
     let status = relay.wait_status("what is parked", |it| it["parked"]["events"] == 2).await;
     assert_eq!(status["state"], "streaming");
     // An obstacle is a group of events that wait for the same cause.

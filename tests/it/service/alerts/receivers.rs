@@ -116,7 +116,8 @@ async fn secrets_of_a_receiver_are_sent_and_never_shown() {
 
     let mut outputs = vec![relay.log()];
     for path in ["/status", "/alerts", "/metrics"] {
-        outputs.push(relay.get(path).await.unwrap().1);
+        let (_status_code, body) = relay.get(path).await.unwrap();
+        outputs.push(body);
     }
     for command in [["list", "--json"].as_slice(), &["list"], &["test"]] {
         let output = run_alerts_command(&settings, command);
@@ -206,6 +207,7 @@ fn run_alerts_command(settings: &Settings, arguments: &[&str]) -> std::process::
 
 /// An initialized outbox, and the settings of a relay that sends its alerts to both an Alertmanager and a webhook.
 struct Fixture {
+    /// The test's own Alertmanager, with methods that wait for alerts to fire and resolve there.
     watcher: AlertWatcher,
     webhook: Webhook,
     settings: Settings,

@@ -48,7 +48,8 @@ async fn tokens_authenticate_the_sink_and_are_renewed_while_it_is_idle() {
     // The broker accepts only tokens for the audience `kafka`.
     assert_delivers(&broker, &command_config(&format!("echo {}", server.token("kafka")))).await;
 
-    let topic = broker.create_topic(1, &[]).await;
+    let partitions = 1;
+    let topic = broker.create_topic(partitions, &[]).await;
     let mut driver = setup::start_with_config(&oidc_config("hush hush"), &[&topic])
         .await
         .expect("the sink starts");
@@ -62,11 +63,13 @@ async fn tokens_authenticate_the_sink_and_are_renewed_while_it_is_idle() {
     .await;
     driver.push([event(&topic, "k", vec![2])]);
     driver.run_until_settled().await;
+    // Both events have arrived, and the sink never had to discard its events in flight.
     assert_eq!((broker.read(&topic).len(), driver.resets), (2, 0));
     driver.stop().await;
 
     // The reader behind `verify` and `trace` authenticates with tokens too.
     let logs = TopicLogs::connect(&oidc_config("hush hush"), "reader").await.unwrap();
+    // A span is the range of offsets to read in one partition.
     let spans = logs.spans(&topic, /* since */ None).await.unwrap();
     let headers = WantedHeaders { ids: vec![], extra: vec![] };
     let records = logs.read(&topic, &spans, &headers).recv().await.unwrap().unwrap();
@@ -90,7 +93,9 @@ async fn a_url_signed_with_aws_credentials_authenticates_the_relay() {
     let tokens = Some(TokenCheck::SignedUrls);
     let kafka = PrivateKafka::start(&KafkaOptions { tokens, ..KafkaOptions::default() }).await;
     let topics = Topics::new(&kafka.brokers(), "msk");
-    topics.create("order", 1, 1, &[]).await;
+    let partitions = 1;
+    let replicas = 1;
+    topics.create("order", partitions, replicas, &[]).await;
     let database = Database::create(Server::Newest, "msk").await;
     database.create_outbox().await;
     let settings = Settings::new(&database, &topics);

@@ -70,7 +70,8 @@ fn a_healthy_topic_has_no_problems() {
         in_sync: (0, 1),
         ..topic_with("min.insync.replicas", "1")
     };
-    assert_eq!(problems(vec![single], 1, MIB), NO_PROBLEMS);
+    let broker_count = 1;
+    assert_eq!(problems(vec![single], broker_count, MIB), NO_PROBLEMS);
     // A retention of -1 is unlimited.
     assert_eq!(problems(vec![topic_with("retention.ms", "-1")], BROKER_COUNT, MIB), NO_PROBLEMS);
 }

@@ -48,6 +48,7 @@ pub(super) struct JobRange {
     must_save: bool,
     /// The failure that kept a canceled job from completing its begun keys.
     cancellation_failure: Option<String>,
+    /// The slot of the relay that runs the job. It identifies that relay's entries in the list of incomplete keys.
     slot: String,
     /// The current table, and those that follow it.
     tables: VecDeque<SelectedTable>,

@@ -32,6 +32,7 @@ const EVENT_BYTES: usize = 100;
 pub(super) struct MonitorFixture {
     pub(super) monitor: TopicMonitor,
     pub(super) topic: Arc<Topic>,
+    /// What the monitor is told about the producers.
     pub(super) client: ClientState,
     pub(super) now: Instant,
     /// Whether the simulated cluster answers lookups.
@@ -167,6 +168,7 @@ impl MonitorFixture {
 
         let state = self.topic.lock();
         TopicAnswer {
+            // The gate says whether the topic accepts events.
             gate: state.tracker.gate,
             was_stalled: state.tracker.stall.is_some(),
             found,

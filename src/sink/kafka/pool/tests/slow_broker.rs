@@ -136,6 +136,7 @@ impl SlowBrokerModel {
             while !partition.in_relay.is_empty()
                 && (partition.has_ended_slow_start || partition.unacknowledged == 0)
             {
+                // The same broker, `LEADER`, leads every partition.
                 let Some(producer) = self.pool.admit(lane_of(index), LEADER, NO_REPORTS) else {
                     return;
                 };
@@ -176,6 +177,7 @@ impl SlowBrokerModel {
 
     fn step_pool(&mut self) {
         let is_connected = self.connecting.is_some_and(|(_, at)| self.now > at);
+        // `HEALTHY` describes a cluster that accepts events. `Some(true)` says that the new producers have connected.
         let observed = Observation { has_connected: is_connected.then_some(true), ..HEALTHY };
         match self.pool.step(observed, self.now) {
             Action::Wait(_) => {}
@@ -199,7 +201,8 @@ impl SlowBrokerModel {
 }
 
 fn lane_of(partition: usize) -> Lane {
-    lane(0, u32::try_from(partition).unwrap())
+    let topic_index = 0;
+    lane(topic_index, u32::try_from(partition).unwrap())
 }
 
 #[test]

@@ -2,6 +2,8 @@
 //!
 //! The event types say when a row is delivered. To interrupt a backfill at a known point, a relay gets a route only for
 //! `early` events, and so halts at the first `late` one. `live` events are written after the backfill has begun.
+//!
+//! `scenario.expected` holds the events that must arrive, by number. In SQL, `$name` stands for the relay's role.
 
 use serde_json::json;
 
@@ -9,6 +11,7 @@ use crate::release::upgrade::deployment::run_successfully;
 use crate::release::upgrade::scenario::Scenario;
 use crate::support::{Relay, Settings};
 
+// Each scenario runs in the listed source modes, against every release whose stored state has at least that format.
 scenarios! {
     a_backfill_of_existing_rows_resumes: min_state_format = 1, wal = Wal, polling = Polling;
     a_filtered_backfill_resumes: min_state_format = 1, wal = Wal, polling = Polling;
@@ -51,9 +54,14 @@ async fn the_backfill_filter_does_not_apply_to_later_rows(mut scenario: Scenario
         &["--existing", "send", "--existing-where", "seq % 5 <> 0"],
     );
     // The filter selects 8 of the 10 early events. All 8 may be sent again.
-    scenario.stop(run_until_halted(scenario.released_settings(), 8).await, "TERM").await;
+    let selected_early = 8;
+    scenario
+        .stop(run_until_halted(scenario.released_settings(), selected_early).await, "TERM")
+        .await;
     scenario.insert_events("outbox", "live", 21..=30).await;
-    scenario.finish_allowing_duplicates(Relay::start(&scenario.current_settings()), 8).await;
+    scenario
+        .finish_allowing_duplicates(Relay::start(&scenario.current_settings()), selected_early)
+        .await;
 }
 
 async fn the_backfill_after_a_lost_slot_resumes(mut scenario: Scenario) {
@@ -104,6 +112,7 @@ async fn a_pinned_table_survives_a_rollback(mut scenario: Scenario) {
         left == "10" || (1..=10).all(|n| scenario.delivered.contains(&n)),
         "{left} rows are left"
     );
+    // Each of the 20 events may be sent again.
     scenario.finish_allowing_duplicates(Relay::start(&scenario.current_settings()), 20).await;
 }
 

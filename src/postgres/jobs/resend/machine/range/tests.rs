@@ -27,7 +27,8 @@ fn restarted(table_after_restart: SelectedTable, list: &mut IncompleteList) -> J
     let mut before = JobRange::new(ResendJob::default(), "slot".to_owned(), JobOrigin::Submitted);
     before.on_tables("database".to_owned(), vec![table("outbox")], list);
     before.reserve(KEY);
-    before.checkpoint(&replay(), 1);
+    let first_row_place = 1;
+    before.checkpoint(&replay(), first_row_place);
 
     let mut after = JobRange::new(before.stored_form(), "slot".to_owned(), JobOrigin::Inherited);
     after.on_tables("database".to_owned(), vec![table_after_restart], list);
