@@ -4,6 +4,7 @@
 //! A *bucket* is one Cassandra partition of the table. It holds one minute of a topic's partition, or belongs to a fixed
 //! *pool* that is used for all minutes. Its rows are ordered by *offset*, a time-based UUID. A partition's *floor* is the
 //! offset up to which its rows are ignored. Minutes are counted from the Unix epoch.
+//! A *cursor* is a minute, and the offset `after` which that minute's rows are still unread.
 
 mod skip;
 
@@ -21,6 +22,7 @@ use crate::primitives::failure::Failure;
 
 #[derive(Debug)]
 pub struct Scan {
+    /// Reads several buckets, and merges their rows in offset order.
     pub reader: MergeReader,
     /// Ranges of misplaced rows to merge in, which are outside the configured buckets, by the minute of their offsets.
     pub strays: BTreeMap<i64, Vec<BucketRange>>,
@@ -41,7 +43,7 @@ pub struct Chunk {
 }
 
 impl Scan {
-    /// Creates a scan that starts after `cursor`. Each of the `partitions` is given with its floor.
+    /// Creates a scan of the columns in `projection` that starts after `cursor`. Each of the `partitions` is given with its floor.
     pub fn new(
         outbox: &Arc<Outbox>,
         topic: &str,
@@ -103,6 +105,7 @@ impl Scan {
             None => self.open_minute(to),
         };
 
+        // All rows up to the offset `complete_to` have now been returned.
         let (rows, complete_to) = self.reader.next().await?;
         // After an empty read, start to probe for the next minute that has rows.
         self.skipper.stride = if rows.is_empty() { 1 } else { 0 };
@@ -132,7 +135,8 @@ impl Scan {
             until: range.until.min(until),
             ..range
         };
-        self.reader.open(minute_ranges.map(unread_part), Some(minute));
+        let likely_minute_of_offsets = Some(minute);
+        self.reader.open(minute_ranges.map(unread_part), likely_minute_of_offsets);
         self.open_to = Some(end);
         end
     }

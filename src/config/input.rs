@@ -60,6 +60,7 @@ routes: [{{sink: tasks}}]
             folder.path().display()
         );
         let file = folder.path().join("relay.yaml");
+        // The closure stands for an environment without variables.
         let config = Config::parse(&text, Some(file), &|_| None).unwrap();
 
         let file_name = |file: &WatchedFile| file.path().file_name().unwrap().to_owned();

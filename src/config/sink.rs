@@ -2,6 +2,9 @@
 //!
 //! The methods of [`SinkConfig`] describe how the kinds differ, so that other code need not match on them. The parser
 //! rejects the librdkafka properties that would break the relay's guarantees on delivery and order.
+//!
+//! A [`Field`] is a YAML value with its location. Its methods that *record* an error do so only under `config validate`,
+//! which continues in order to list every mistake. Otherwise they return the error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

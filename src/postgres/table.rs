@@ -117,6 +117,7 @@ impl Table {
     /// Fails if the table cannot be polled in either way.
     pub fn polling_status_column(&self) -> Result<Option<StatusColumn>, Failure> {
         self.check_shape()?;
+        // A status column that the setting `mark` names takes precedence over polling by transaction.
         if self.config.mark.is_none() && self.xid_and_order_sql().is_some() {
             return Ok(None);
         }

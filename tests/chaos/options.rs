@@ -20,6 +20,7 @@ pub struct Options {
     pub enabled_actions: Vec<&'static Action>,
     /// The database settings of all walks. `None` lets each seed choose.
     pub database: Option<Database>,
+    /// The pgoutbox executable under test.
     pub binary: PathBuf,
     /// An earlier release to upgrade from and roll back to.
     pub old_binary: Option<PathBuf>,
@@ -33,7 +34,7 @@ impl Options {
         let seeds = required_env("CHAOS_SEED").or_else(|_| required_env("CHAOS_SEEDS"));
         let faults = env_or("CHAOS_FAULTS", "all");
         let old_binary = required_env("CHAOS_OLD_BIN").ok().map(absolute).transpose()?;
-        // Released versions are known to fail with other settings.
+        // Earlier releases are known to fail unless the database has its default settings.
         let database =
             env_or("CHAOS_DATABASE", if old_binary.is_some() { "default" } else { "random" });
         Ok(Self {

@@ -6,6 +6,9 @@
 //! configuration is deployed, and every event must be delivered or skipped. An *exposure* records that events may be
 //! read from a table or miss the slot, which exempts some from the checks of order or delivery. Without a table, it
 //! applies to all events.
+//!
+//! An event's *obligation* records what one relay has done to deliver it, and its *source* is its table, if it has one.
+//! `delays` has the recent faults that can explain a late record, and `totals` the counters of the final report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,6 +75,7 @@ impl Walk<'_> {
     pub fn check_invariants(&mut self) -> Result {
         self.read_available_deliveries()?;
         self.check_deleted_rows()?;
+        // No relay may list a key or a table as incomplete unless something has disturbed its resend.
         self.check_incomplete_lists()
     }
 
@@ -295,6 +299,7 @@ impl Walk<'_> {
             return Ok(None);
         }
 
+        // An event is late if it first arrives after a later event of its key.
         let newest = self.newest_delivered.entry((relay, sink, event.key.clone())).or_default();
         *newest = number.max(*newest);
         let is_late = is_first && *newest > number;

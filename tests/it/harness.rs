@@ -20,6 +20,7 @@ on_postgres!(
     a_private_postgres_can_be_restarted_killed_and_failed_over,
 );
 
+/// A *workload* runs concurrent writers on the outbox. Its *history* lists the events that they have committed.
 async fn the_history_of_a_workload_matches_the_table(server: Server) {
     let database = Database::create(server, "history").await;
     database.create_outbox().await;
@@ -91,6 +92,7 @@ async fn a_private_postgres_can_be_restarted_killed_and_failed_over(server: Serv
 #[tokio::test(flavor = "multi_thread")]
 async fn the_kafka_reader_distinguishes_null_from_empty() {
     let topics = Topics::new(&kafka_brokers(), "reader");
+    // The arguments are the topic's suffix, partition count, replication factor and settings.
     topics.create("order", 2, 1, &[]).await;
     let mut reader = Reader::new(&topics);
     assert!(reader.read_to_end().is_empty());

@@ -5,6 +5,7 @@
 //!
 //! An event's ID is its index in commit order. A message without a topic went to the dead-letter topic. A relay is
 //! *superseded* once another process has taken over. `coverage` only counts which situations the simulation has reached.
+//! [`World`] is the whole simulation: the committed events in `wal`, the `store`, and the `messages` that the brokers hold.
 
 use std::fmt;
 use std::ops::Range;
@@ -128,6 +129,7 @@ impl World<'_> {
         self.wal.commit();
         let first = self.facts.len();
         for event in &self.wal.events[first..] {
+            // Only two kinds are decided at once: the router rejects an `Oversized` event, and a route drops a `Filtered` one.
             let is_abandoned = match event.kind {
                 Kind::Valid | Kind::Evolved | Kind::Poison | Kind::Unsendable | Kind::Unmatched => {
                     false
@@ -211,7 +213,9 @@ impl World<'_> {
             Observation::Written(message) => {
                 self.trace(&message);
                 self.check_message(&message)?;
-                if self.check_and_deduplicate(&message)? {
+                // The webhook discards an event that the same resend has already delivered.
+                let is_kept = self.check_and_deduplicate(&message)?;
+                if is_kept {
                     self.messages.push(message);
                 }
             }
@@ -251,12 +255,13 @@ impl World<'_> {
     pub fn observe_store(&mut self) {
         let barrier = self.wal.barrier().unwrap_or_default();
         for (event, facts) in self.wal.events.iter().zip(&mut self.facts) {
-            let fate = self.store.rows.get(&event.place).map(|row| row.state);
-            if fate != Some(ParkedState::Skipped) {
+            let parked_state = self.store.rows.get(&event.place).map(|row| row.state);
+            if parked_state != Some(ParkedState::Skipped) {
                 facts.is_retracted = false;
             }
             // The row of a halted event is only a copy for the operator to inspect, and does not settle it.
-            let is_stored = fate.is_some_and(|fate| fate != ParkedState::Halted);
+            let is_stored =
+                parked_state.is_some_and(|parked_state| parked_state != ParkedState::Halted);
             if is_stored {
                 facts.was_stored = true;
                 facts.stored_at.get_or_insert(barrier);
@@ -264,7 +269,7 @@ impl World<'_> {
                 facts.stored_at = None;
             }
 
-            self.coverage.record(match fate {
+            self.coverage.record(match parked_state {
                 None => continue,
                 Some(ParkedState::Parked) if event.kind == Kind::Unmatched => {
                     Reached::ParkedUnroutable
@@ -394,6 +399,8 @@ impl World<'_> {
     /// Checks that a resent event does not arrive before an earlier one of its key that the relay has yet to process.
     fn check_backlog(&self, message: &Message) -> Checked {
         let id = message.event;
+        // This applies only to rows that existed when the latest resend was requested, and only if that resend waits for the
+        // table's backlog.
         if message.key == NO_KEY
             || !self.precedes_its_resend(message)
             || self.has_setting(Setting::ResendDuringBacklog)
@@ -531,6 +538,7 @@ impl World<'_> {
     /// `held` is the core's own count of its events. Up to `extra` of them are outside the window, because they come from
     /// the store, a resend or the lookahead. `read_ids` are the events that it has read, without those of the lookahead.
     pub fn check_memory(&self, read_ids: Range<usize>, held: usize, extra: usize) -> Checked {
+        // The source's last batch, of up to `MAX_BATCH` changes, may exceed the window.
         let limit = self.config.source.limits().window_events + MAX_BATCH;
         ensure!(Memory, held < limit + extra, "the core holds {held} events");
         if read_ids.len() >= limit {

@@ -73,7 +73,8 @@ fn parameters(connector: &DebeziumConnector) -> Vec<(&'static str, ImportedValue
     if let Some(mode) = mode {
         // A variable reference must keep its case.
         let mode = if mode.contains('$') { mode.to_owned() } else { mode.to_ascii_lowercase() };
-        parameters.push(("sslmode", translate_for_url(&mode, "PGSSLMODE", "")));
+        let unescaped_chars = "";
+        parameters.push(("sslmode", translate_for_url(&mode, "PGSSLMODE", unescaped_chars)));
     }
 
     for (jdbc_name, libpq_name) in PARAMETERS {

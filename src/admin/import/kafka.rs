@@ -54,6 +54,7 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
     let producer = Producer { connector };
     let mut kafka = Mapping::default();
     let mut properties = Mapping::default();
+    // An imported value has its `text`, and `notes` that become YAML comments above it.
     let brokers = brokers(producer);
     kafka.set_with_comments(brokers.notes, "brokers", brokers.text);
 

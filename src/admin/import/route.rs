@@ -3,6 +3,7 @@
 //!
 //! A *placement* adds a column to the record: as a header, as the partition, or as a field of the *envelope*, the object
 //! that wraps the payload.
+//! Its *alias* is the name of that header or field.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::converter::{Encoding, converters, encoding};
@@ -133,6 +134,7 @@ impl ImportedRoute {
     fn set_cloudevents(&mut self, connector: &DebeziumConnector) {
         let server = connector.first_of(&["topic.prefix", "database.server.name"]);
         let server = server.map_or("", |server| server.value.as_str());
+        // The environment variable `TOPIC_PREFIX` replaces a server name that cannot be translated.
         let mut event = Mapping::of("mode", "structured");
         event.set(
             "source",

@@ -2,6 +2,9 @@
 //!
 //! Each batch is a *page*, whose number takes the place of a commit LSN. The progress that results from a page waits in
 //! the *ledger*, and is stored only after the page is settled.
+//!
+//! The *live scan* reads new rows in order of their *offset*, a time-based UUID. A *sweep* reads an earlier period again, to
+//! find rows that were inserted late.
 
 use std::sync::Arc;
 
@@ -18,6 +21,7 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::window::Window;
 use crate::relay::source::{Batch, Change, ReadFrom};
 
+/// The sending end of a session's stream, with the progress of the pages that it has sent.
 pub(super) struct Feed {
     pub(super) outbox: Arc<Outbox>,
     pub(super) window: Window,
@@ -71,7 +75,8 @@ impl Feed {
         }
         let count = changes.len() / 2;
         self.progress.position += 1;
-        changes.push(Change::Commit(Position::new(self.progress.position, 0)));
+        let sequence = 0;
+        changes.push(Change::Commit(Position::new(self.progress.position, sequence)));
 
         let reservation = loop {
             match self.window.try_reserve(bytes) {

@@ -75,15 +75,16 @@ impl Handover {
         topic: &str,
     ) -> Result<(), Failure> {
         let mut rewinds = BTreeMap::new();
-        for (shard, relay) in (0..).zip(Registry::new(client, config).relay_states(group)) {
+        // Each shard has its own partition of the state table, whose lease row holds its progress.
+        for (shard, shard_state) in (0..).zip(Registry::new(client, config).relay_states(group)) {
             let progress =
-                LeaseRow::read(&relay).await?.map(|row| row.progress).unwrap_or_default();
+                LeaseRow::read(&shard_state).await?.map(|row| row.progress).unwrap_or_default();
             let Some((progress, start)) = progress.topics.get(topic).zip(group.topics.get(topic))
             else {
                 continue;
             };
             let committed = progress.cursor.offset();
-            let swept = unswept_from(&relay, topic, progress).await?.offset();
+            let swept = unswept_from(&shard_state, topic, progress).await?.offset();
             let shard_partitions =
                 (0..config.partitions).filter(|partition| partition % group.shards == shard);
             for (partition, floor) in start.partition_floors(shard_partitions) {

@@ -23,12 +23,13 @@ where
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
+        let Self(inner) = self;
         if event.metadata().fields().field("fix").is_none() {
-            return self.0.format_event(context, writer, event);
+            return inner.format_event(context, writer, event);
         }
 
         let mut line = String::new();
-        self.0.format_event(context, Writer::new(&mut line), event)?;
+        inner.format_event(context, Writer::new(&mut line), event)?;
         let fields: Value = serde_json::from_str(&line).unwrap_or_default();
         // Insert the field as text before the closing brace, which leaves the rest of the line unchanged.
         match (line.trim_end().strip_suffix('}'), fields.get("fix")) {

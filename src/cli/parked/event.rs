@@ -62,6 +62,7 @@ fn type_and_id(ParkedEventSummary { event_type, id, .. }: &ParkedEventSummary) -
 fn describe_destination(
     ParkedEventSummary { sink, destination, .. }: &ParkedEventSummary,
 ) -> String {
+    // The label is the destination's name, without the mention of an empty routing key.
     match (sink, Destination::label(destination)) {
         (None, "") => "no destination".to_owned(),
         // A dead event belongs to no sink any more.

@@ -45,6 +45,7 @@ impl Identity {
     }
 
     async fn load_with_sdk(iam: &AwsIam, host_region: Option<&str>) -> Result<Self, Failure> {
+        // The connector is the SDK's HTTP client. It remembers whether its last request had a transient failure.
         let connector = Connector::default();
         let mut loader =
             aws_config::defaults(BehaviorVersion::latest()).http_client(connector.clone());
@@ -56,6 +57,7 @@ impl Identity {
             aws_config::profile::load(&file_system, &environment, &files, profile_override).await
         {
             check_profile(&profiles)?;
+            // This adds a session name to the profiles that lack one.
             loader = loader.profile_files(session_name::profile_files(&profiles));
         }
         if let Some(region) = host_region.or(iam.region.as_deref()) {

@@ -27,6 +27,7 @@ pub async fn listen(
 ) -> Result<Option<SqlSession>, Failure> {
     let settings = &password::with_current_password(settings).await?;
     let mut servers = Servers::new(settings);
+    // The loop ends with an error once no server is left, or at a failure that an operator must fix.
     loop {
         let server = servers.try_next()?;
         match listen_on(&server, application_name, channel, Arc::clone(&notified)).await {
@@ -59,6 +60,7 @@ async fn listen_on(
             Ok(())
         });
 
+        // The server must match `target_session_attrs`.
         session.check_server_role(&doing, settings).await?;
         let channel = escape_identifier(channel);
         let listen =

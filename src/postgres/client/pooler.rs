@@ -105,14 +105,16 @@ mod tests {
             ("postgres:///d?host=/run/pgbouncer&user=u", "the PostgreSQL host and port"),
         ] {
             let refused = Failure::transient("refused").code("08P01");
-            let failure = Settings::parse(url, None).unwrap().explain_if_pooler(refused);
+            let password = None;
+            let failure = Settings::parse(url, password).unwrap().explain_if_pooler(refused);
             assert!(failure.known_fix().unwrap().contains(fix), "{failure:?}");
         }
     }
 
     #[test]
     fn an_error_from_postgres_itself_is_unchanged() {
-        let settings = Settings::parse("postgres://u@h/d", None).unwrap();
+        let password = None;
+        let settings = Settings::parse("postgres://u@h/d", password).unwrap();
         let failure = settings.explain_if_pooler(Failure::fixable("wrong password").code("28P01"));
         assert_eq!(failure.to_string(), "wrong password (28P01)");
     }

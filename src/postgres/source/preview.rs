@@ -37,6 +37,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// A running preview. Dropping it ends the task and closes its connection.
 #[derive(Debug)]
 pub struct Preview {
+    /// The source's state, which the tasks update for the relay's status and liveness probe.
     health: Arc<Mutex<Health>>,
     /// The reader and the liveness heartbeat.
     tasks: JoinSet<Failure>,
@@ -55,10 +56,10 @@ impl Preview {
         let output = Output::new(sender, window, Arc::clone(&health));
         let reader = Box::pin(PreviewReader::open(config, start, output)).await?;
 
-        let mut task = JoinSet::new();
-        task.spawn(Box::pin(reader.run()));
-        task.spawn(report_liveness(Arc::clone(&health)));
-        Ok((Self { health, tasks: task }, batches))
+        let mut tasks = JoinSet::new();
+        tasks.spawn(Box::pin(reader.run()));
+        tasks.spawn(report_liveness(Arc::clone(&health)));
+        Ok((Self { health, tasks }, batches))
     }
 
     pub fn health(&self) -> Health {

@@ -82,7 +82,7 @@ pub struct ResendJob {
 }
 
 /// The table, routes and unfinished key that a job's cursor refers to, so that a resumed job can detect changes to them.
-/// Earlier releases preserve the layout without updating it.
+/// After a rollback, an earlier release of pgoutbox advances the job, but preserves the layout without updating it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ResendLayout {
@@ -276,8 +276,8 @@ pub async fn save(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<J
     Ok(JobState::from_canceled_flag(saved.map(|row| row.get(0))))
 }
 
-/// Saves `job`, if one is given, and applies `edits` to the incomplete keys of `set`, in one transaction. Fails if `holder`
-/// no longer owns the relay. After a failure, drop the SQL session to roll back.
+/// Saves `job`, if one is given, and applies `edits` to the incomplete keys of the shard set `set`, in one transaction.
+/// Fails if `holder`, the session's claim to the relay, is outdated. After a failure, drop the SQL session to roll back.
 pub async fn save_fenced(
     session: &SqlSession,
     holder: &EpochHolder,
@@ -297,6 +297,7 @@ pub async fn save_fenced(
         None => JobState::Ended,
     };
     incomplete::apply_edits(session, set, edits).await?;
+    // This commits the statements above, without writing the relay's state.
     transaction.commit_without_saving().await?;
     Ok(state)
 }

@@ -86,6 +86,7 @@ impl Encoder {
             Self::Converted(converter, ConverterInput(FieldTree::Field(field)))
                 if !converter.is_json() =>
             {
+                // The datum is the field's typed value, or `None` for a NULL.
                 field.with_datum(row, |datum| {
                     let text = datum?.into_text(*converter);
                     Some(Bytes::from(text.into_owned()))
@@ -119,11 +120,13 @@ impl FieldTree {
         match value {
             JsonConfig::Value(text) => {
                 let field = Field::bind(text, shape, config);
+                // `expand_payload` turns a JSON payload into a struct, instead of sending it as a string.
                 Self::Field(field.with_expansion(config.expand_payload, shape).into())
             }
             JsonConfig::Object(members) => {
                 let bind_member = |(name, value): &(String, JsonConfig)| {
-                    (name.clone(), Self::bind(value, None, config, shape))
+                    let no_schema_name = None;
+                    (name.clone(), Self::bind(value, no_schema_name, config, shape))
                 };
                 // A row may have been written before a column was added. A member that uses the column is then omitted.
                 let is_missing =

@@ -20,6 +20,7 @@ fn compile(documents: &[Value]) -> Result<AvroSchema, String> {
 }
 
 impl AvroSchema {
+    /// Encodes `json` without a prefix, and without skipping any of its members.
     fn encode(&self, json: &[u8]) -> Result<Vec<u8>, Violation> {
         self.encode_json(&[], json, OptionalMembers::default())
     }
@@ -208,8 +209,11 @@ fn dates_and_times_count_whole_units() {
         ("long", "timestamp-millis", "1970-01-01T02:00:00.001999+02:00", 1),
         ("long", "local-timestamp-nanos", "1970-01-01 00:00:01", 1_000_000_000),
     ] {
-        let data =
-            compile(&[logical(base, name)]).unwrap().encode_text(&[], text.as_bytes()).unwrap();
+        let no_prefix = &[];
+        let data = compile(&[logical(base, name)])
+            .unwrap()
+            .encode_text(no_prefix, text.as_bytes())
+            .unwrap();
         assert_eq!(binary::read_long(&mut &data[..]), Some(count), "{name}");
     }
 }
@@ -336,7 +340,9 @@ fn a_null_or_empty_array_is_skipped_only_if_no_field_can_hold_it() {
     ]);
     let schema = compile(&[record("R", fields)]).unwrap();
     let json = br#"{"lines": [], "limit": null, "count": null, "other": null, "more": []}"#;
-    let data = schema.encode_json(&[], json, OptionalMembers { nulls: true, empty_arrays: true });
+    let no_prefix = &[];
+    let skippable = OptionalMembers { nulls: true, empty_arrays: true };
+    let data = schema.encode_json(no_prefix, json, skippable);
     assert_eq!(
         schema.decode(&data.unwrap()).unwrap(),
         r#"{"lines":[],"limit":null,"count":7,"id":""}"#
@@ -374,7 +380,7 @@ fn resolution_follows_the_specification() {
         |name: &str, field_type: Value| with_field(json!({"name": name, "type": field_type}));
     let with_field_a = |field_type: Value| with_named_field("a", field_type);
     let symbols = |symbols: Value| json!({"type": "enum", "name": "E", "symbols": symbols});
-    for (reader, writer, expected) in [
+    for (reader, writer, is_readable) in [
         (with_field_a(json!("long")), with_field_a(json!("int")), true),
         (with_field_a(json!("int")), with_field_a(json!("long")), false),
         (with_field_a(json!(["null", "R"])), with_field_a(json!(["R", "null"])), true),
@@ -398,6 +404,10 @@ fn resolution_follows_the_specification() {
     ] {
         let [reader_schema, writer_schema] =
             [&reader, &writer].map(|it| compile(std::slice::from_ref(it)).unwrap());
-        assert_eq!(reader_schema.can_read(&writer_schema), expected, "{reader} reading {writer}");
+        assert_eq!(
+            reader_schema.can_read(&writer_schema),
+            is_readable,
+            "{reader} reading {writer}"
+        );
     }
 }

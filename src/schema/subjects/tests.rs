@@ -2,6 +2,10 @@
 //!
 //! An event that no version accepts waits for a refresh. The tests play both the router and the refresh task. Their
 //! events are plain numbers, and all times are milliseconds since the start of the test.
+//!
+//! A rejection is *provisional* if a refresh could load a version that accepts the event. A *fallback* is a version older
+//! than the initial one. `refresh_rank_if_due(loaded_at, now)` returns a priority if a refresh is due, and `end_refresh`
+//! takes the time at which the refresh began, and the versions that it found.
 
 use std::time::Duration;
 

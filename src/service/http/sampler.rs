@@ -33,6 +33,7 @@ pub(super) async fn sample_forever(endpoint: &EndpointState) {
     let mut totals = Totals::default();
     loop {
         ticks.tick().await;
+        // The status is a handle to the running relay, and a snapshot holds its values at one moment.
         let status = endpoint.status.borrow().clone();
         let snapshot = status.snapshot();
         if let Some(point) = totals.advance(&status, &snapshot) {

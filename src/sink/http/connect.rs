@@ -58,6 +58,7 @@ impl Connector for HttpConnector {
                 .connect_timeout(CONNECT_TIMEOUT);
             if is_direct { client.no_proxy().build() } else { client.build() }
         };
+        // The pool keeps `build`, so that it can replace the client and thereby its connections.
         let pool = RenewedPool::new(Box::new(build))
             .map_err(|error| cannot_connect(address, &root_cause_message(&error)))?;
         Ok(HttpConnection { pool, config: self.0.clone() })

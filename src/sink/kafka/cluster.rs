@@ -232,7 +232,8 @@ fn discover_brokers(
     let deadline = Instant::now() + CONNECT_TIMEOUT;
     loop {
         client.poll(Duration::from_millis(50));
-        let learned = std::mem::take(&mut *client.context().0.lock());
+        let DiscoveryContext(latest_brokers) = &**client.context();
+        let learned = std::mem::take(&mut *latest_brokers.lock());
         if !learned.is_empty() || Instant::now() >= deadline {
             return Ok(learned);
         }

@@ -91,6 +91,7 @@ impl ExpiryReader {
         }
 
         let shared = self.sink.upgrade()?;
+        // This sets `shared.cluster` from the metadata that the client has just received.
         shared.identify_cluster(admin.client.inner());
         // Redpanda evicts producers beyond `max_concurrent_producer_ids`, and then accepts any sequence number (see its `rm_stm.cc`).
         if shared.cluster.get().is_some_and(properties::is_redpanda) {
@@ -107,6 +108,7 @@ impl ExpiryReader {
 
     /// Passes the expiry to the sink. Returns the delay before the next reading.
     fn on_reading(&mut self, shared: &Shared, reading: &ExpiryReading) -> Duration {
+        // The sink keeps the strictest expiry that it has learned so far, and returns that.
         let known = shared.learn_producer_expiry(reading.shortest);
         if known == ProducerExpiry::Unknown && !self.has_logged_advice {
             self.has_logged_advice = true;

@@ -39,6 +39,7 @@ const MAX_BATCH_RECORDS: usize = 1000;
 /// How many batches may be read ahead of the caller.
 const MAX_QUEUED_BATCHES: usize = 4;
 
+// `QuietContext` logs librdkafka's messages only at debug level.
 impl ConsumerContext for QuietContext {}
 
 /// A reader for the topics of one cluster, with the metadata that it fetched when it connected.
@@ -47,6 +48,7 @@ pub struct TopicLogs {
     properties: ClientConfig,
     /// Supplies the login tokens, if the sink uses them.
     login: Option<Arc<LoginRenewal>>,
+    /// The bootstrap servers and the principal, for error messages and their fixes.
     error_context: ErrorContext,
     cluster: Option<ClusterIdentity>,
     /// How many partitions each topic has.
@@ -112,7 +114,8 @@ impl TopicLogs {
         let login = start_token_renewal(config, client_id).await?;
         run_blocking(move || {
             let client = consumer(&properties, login.as_deref())?;
-            let metadata = client.fetch_metadata(None, REQUEST_TIMEOUT);
+            let all_topics = None;
+            let metadata = client.fetch_metadata(all_topics, REQUEST_TIMEOUT);
             let metadata = metadata.map_err(|error| no_response(&error_context, &error))?;
             let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
             let topics = metadata.topics().iter();

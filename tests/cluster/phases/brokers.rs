@@ -1,6 +1,7 @@
 //! Tests the loss of one and of two nodes in a broker cluster of three.
 //!
 //! The numeric arguments of the functions that wait for a condition are timeouts in seconds.
+//! `brokers.kill(count)` and `brokers.restart(count)` act on the first `count` nodes.
 
 use std::fs;
 use std::time::Duration;

@@ -5,6 +5,8 @@
 //!
 //! A row is built from an event number and a key number, and its partition is the key number modulo 4.
 //! `OutboxRow::aged` adds an age in seconds.
+//!
+//! `Fixture::new` creates the tables and runs `init` for the topic `orders`. `Fixture::without_group` omits `init`.
 
 use serde_json::json;
 

@@ -1,4 +1,6 @@
 //! Tests that the harness replaces broken servers, saves the logs of failed tests, and does not hide failed requests.
+//!
+//! A `Pool` lends servers to tests, and takes each back for reuse when it is dropped. The pools here hold one server.
 
 use std::process::Command;
 use std::{fs, panic};
@@ -20,7 +22,9 @@ async fn a_pooled_kafka_that_cannot_restart_is_replaced() {
 
     let next = PrivateKafka::lend(&POOL, two_brokers).await;
     assert_ne!(next.brokers(), address);
-    Topics::new(&next.brokers(), "replaced").create("order", 1, 1, &[]).await;
+    let partitions = 1;
+    let replicas = 1;
+    Topics::new(&next.brokers(), "replaced").create("order", partitions, replicas, &[]).await;
     let shown = log::excerpt(&take_saved_logs());
     assert!(shown.contains("No readable meta.properties"), "{shown}");
 }

@@ -43,6 +43,7 @@ impl Fixture {
         stdout
     }
 
+    /// Commits one event for each number, all with the same key. Event N has the payload `{"n": N}`.
     async fn insert(&self, numbers: std::ops::RangeInclusive<u32>) {
         for n in numbers {
             self.database.insert("order", "a", n).await;
@@ -50,7 +51,7 @@ impl Fixture {
     }
 }
 
-/// Adds columns for the insert order and the writer's transaction ID. `Fixture::with_setup_sql` supplies the first `ADD COLUMN`.
+/// Adds columns for the insert order and the writer's transaction ID. `Fixture::new` supplies the first `ADD COLUMN`.
 const SEQ_AND_XID_COLUMNS: &str =
     "seq bigserial, ADD COLUMN xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
 
@@ -58,6 +59,7 @@ const SEQ_AND_XID_COLUMNS: &str =
 async fn existing_rows_come_first_under_load(server: Server) {
     for columns in [SEQ_AND_XID_COLUMNS, "seq bigserial"] {
         let fixture = Fixture::new(server, columns).await;
+        // This workload writes without pauses. Its history lists the committed events, with which the topics are compared.
         let existing_rows = Workload { transactions: 100, pace: None, ..Workload::endless() };
         let mut history = existing_rows.run(&fixture.database).await;
         let load = Workload::endless().start(&fixture.database).await;
@@ -65,7 +67,9 @@ async fn existing_rows_come_first_under_load(server: Server) {
         assert!(stdout.contains("backfill ") && stdout.contains("deferred slot"), "{stdout}");
 
         let mut reader = Reader::new(&fixture.topics);
-        kill_during_switch_to_slot(&fixture.settings, &mut reader, small_unless_soak(5, 12)).await;
+        // The kills are spread over the phases from the backfill to the start of streaming.
+        let kills = small_unless_soak(5, 12);
+        kill_during_switch_to_slot(&fixture.settings, &mut reader, kills).await;
         let _relay = Relay::streaming(&fixture.settings).await;
         history.merge(load.stop().await);
         let report =
@@ -97,7 +101,12 @@ async fn no_wal_is_retained_during_the_initial_backfill(server: Server) {
     fixture.init(&["--existing", "send"]);
 
     // The topic rejects every record with a past timestamp, so the relay halts in the middle of the backfill.
-    fixture.topics.create("order", 1, 1, &[("message.timestamp.before.max.ms", "0")]).await;
+    let partitions = 1;
+    let replicas = 1;
+    fixture
+        .topics
+        .create("order", partitions, replicas, &[("message.timestamp.before.max.ms", "0")])
+        .await;
     let settings = fixture.settings.with("source.postgres.window.events", 10).halting();
     let mut relay = Relay::start(&settings);
     relay.wait_state("halted").await;

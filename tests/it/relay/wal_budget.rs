@@ -106,6 +106,7 @@ async fn capped_parking_resumes_after_unrelated_wal_is_written() {
         fixture.write(100, 50, 0).await;
     }
     wait_budget_state(&mut relay, "capped").await;
+    // With a full window, the relay reads ahead to look for a destination that accepts events.
     relay.wait_for_log(&["reading ahead"]).await;
     assert!(fixture.parked_count().await < 200);
 

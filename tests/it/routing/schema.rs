@@ -1,5 +1,7 @@
 //! Tests a route's `schema` setting with a real registry. The relay looks up the schema's ID, and puts it before the
 //! unchanged payload in Confluent's wire format.
+//!
+//! `database.insert(aggregate_type, aggregate_id, N)` commits an event with the payload `{"n": N}`.
 
 use serde_json::{Value, json};
 

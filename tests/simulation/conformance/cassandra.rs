@@ -66,10 +66,12 @@ impl Cassandra {
 impl StoreUnderTest for Cassandra {
     async fn open(&mut self, start: u64) -> StoreContent {
         let lease = Arc::new(Mutex::new(self.take_lease().await));
-        let config = fixtures::config(&[]);
+        let extra_settings = &[];
+        let config = fixtures::config(extra_settings);
         let table_config = config.source.table_configs()[0];
         let store = ParkedStore::open(&lease, table_config).await.unwrap();
-        let (worker, content) = store.start(Position::new(start, 0));
+        let sequence = 0;
+        let (worker, content) = store.start(Position::new(start, sequence));
         self.worker = Some(worker);
         content
     }

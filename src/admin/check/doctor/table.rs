@@ -43,7 +43,8 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     let role = &context.settings.user;
     findings.extend(check_immediate_deletion(context).await?);
 
-    let catalog = Catalog::read(context.session, &context.config.source, Vec::new()).await?;
+    let extra_table_oids = Vec::new();
+    let catalog = Catalog::read(context.session, &context.config.source, extra_table_oids).await?;
     for table in catalog.tables.values() {
         let name = &table.name;
         let doing = format!("reading catalog entries for `{name}`");
@@ -58,6 +59,7 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
         let needs_serial: bool = row.get(2);
         let writers: Vec<String> = row.get(3);
 
+        // The order column's sequence must follow the order of the inserts. The text names the affected events in the warning.
         findings.extend(polling::check_sequence_order(table, "backfilled events"));
         let mut warn = |message: String, fix: String| {
             let subject = format!("table `{}`", table.name);

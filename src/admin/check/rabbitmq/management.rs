@@ -73,7 +73,8 @@ pub(super) async fn read_topology(
         Err(failure) if matches!(failure.error_code(), Some("401" | "403")) => Vec::new(),
         Err(failure) => return Err(failure),
     };
-    let mut topology = Topology::new(exchanges, queues, Vec::new(), policies);
+    let bindings = Vec::new();
+    let mut topology = Topology::new(exchanges, queues, bindings, policies);
 
     // Bindings are read per exchange. The API does not page them, and the full list has at least one for each queue.
     let mut seen = BTreeSet::new();
@@ -89,6 +90,7 @@ pub(super) async fn read_topology(
         let path =
             format!("/api/exchanges/{vhost}/{}/bindings/source", encode_url_component(&name));
         topology.add_bindings(api.get(&path).await?);
+        // Continue with the exchanges that are bound to this one, and with its alternate exchange.
         to_visit.extend(topology.next_exchanges(&name));
     }
     Ok(topology)

@@ -10,7 +10,10 @@ const EVENT_ROUTER_PREFIX: &str = "transforms.outbox.";
 
 /// Imports the connector, checks that the generated YAML loads, and returns it followed by the summary.
 fn import_output(extra_options: &[(&str, &str)]) -> String {
-    let Imported { yaml, summary } = import_text(&connector_json(extra_options), None).unwrap();
+    let file_path = None;
+    let Imported { yaml, summary } =
+        import_text(&connector_json(extra_options), file_path).unwrap();
+    // The generated configuration has no file either, and gets dummy values for its environment variables.
     Config::parse(&yaml, None, &dummy_env).unwrap_or_else(|error| panic!("{error}\n{yaml}"));
     format!("{yaml}{summary}")
 }
@@ -83,7 +86,8 @@ fn the_last_of_two_values_wins() {
     let extra_options = [(TABLE_LIST, "a.x"), (TABLE_LIST, "a.x,b.x")];
     let properties =
         format_base_options_with(&extra_options, "\n", |name, value| format!("{name}={value}"));
-    assert_contains(&import_text(&properties, None).unwrap().yaml, "table: b.x\n");
+    let file_path = None;
+    assert_contains(&import_text(&properties, file_path).unwrap().yaml, "table: b.x\n");
     assert_contains(&import_output(&extra_options), "table: b.x\n");
     assert_contains(&import_output(&extra_options), "`table.include.list` is set more than once");
 }

@@ -23,11 +23,12 @@ impl Init<'_> {
             return Ok(());
         }
 
-        let undelivered_rows =
+        let undelivered_rows_notice =
             deployment::rows_passed_by_trial(session, &config.source, &view).await;
         let should_backfill = match self.options.backfill {
             Some(choice) => choice,
-            None if undelivered_rows.is_some() && self.options.is_manual => {
+            // `is_manual` means that an operator ran the command, unlike with an unattended `run --init`.
+            None if undelivered_rows_notice.is_some() && self.options.is_manual => {
                 self.observer.confirm_backfill("rows that a trial has printed or skipped")?
             }
             None => false,
@@ -39,7 +40,7 @@ impl Init<'_> {
                 .await;
         }
         deployment::claim_from_printing_trial(session, config, TrialPosition::Keep).await?;
-        match undelivered_rows {
+        match undelivered_rows_notice {
             Some(notice) => self.observer.report_skipped_rows(&notice),
             None => Ok(()),
         }

@@ -14,6 +14,7 @@ pub(super) fn source_column<'r>(row: &'r OutboxEvent, bytes: &[u8]) -> Option<&'
         _ if **text == *content => true,
         types::BOOL => matches!((*text, &*content), (b"t", b"true") | (b"f", b"false")),
         types::JSON | types::JSONB => {
+            // The documents are compared without whitespace.
             with_json_spacing(text, b"") == with_json_spacing(&content, b"")
         }
         types::TIMESTAMP | types::TIMESTAMPTZ => is_same_time(text, &content),

@@ -53,10 +53,11 @@ impl<'a> Matcher<'a> {
         let mut topics = BTreeSet::new();
         for table in &self.tables.all {
             for row in self.tables.sample(table).await? {
-                if let Located::At(place) = self.router.locate(&row, &Transaction::default())
-                    && cluster.sinks.contains(&usize::from(place.sink.0))
+                // `locate` finds the row's sink and destination. `cluster.sinks` has the indexes of the sinks that send to this cluster.
+                if let Located::At(target) = self.router.locate(&row, &Transaction::default())
+                    && cluster.sinks.contains(&usize::from(target.sink.0))
                 {
-                    topics.insert(place.destination.name().into_owned());
+                    topics.insert(target.destination.name().into_owned());
                 }
             }
         }
@@ -131,6 +132,7 @@ impl<'a> Matcher<'a> {
         row: &OutboxEvent,
     ) -> bool {
         let value = record.value.as_deref();
+        // The value matches if it encodes one of the row's columns, or is a JSON object that is built from them.
         let value_matches = value.is_some_and(|value| {
             advice::source_column(row, value).is_some()
                 || advice::envelope_setting(row, value).is_some()
@@ -215,10 +217,13 @@ impl<'a> Matcher<'a> {
                 tables.iter().filter(|table| route.matches_table(&table.name.to_string()));
             for shape in distinct_shapes(matching_tables.copied()) {
                 let row = stand_in::row(shape, route, record.value.as_deref());
-                let no_changes = &[];
-                if let Some(ours) =
-                    self.routers.route(route_index, no_changes, &row, &Transaction::default())
-                {
+                let no_setting_overrides = &[];
+                if let Some(ours) = self.routers.route(
+                    route_index,
+                    no_setting_overrides,
+                    &row,
+                    &Transaction::default(),
+                ) {
                     let has_row = false;
                     outcomes.push(self.compare_content(sampled, route_index, &ours, has_row));
                 }

@@ -27,6 +27,7 @@ const IGNORED: &str = "\
 pub(super) fn parse_pairs(rest: &str) -> Result<Pairs, ConninfoError> {
     // Without `//`, the URL names only a database on the local host.
     let rest = rest.strip_prefix("//").map_or_else(|| format!("localhost/{rest}"), str::to_owned);
+    // `pairs` starts with the settings before the query. The predicate helps to tell the query from an unescaped password.
     let Url { mut pairs, query } = Url::split(&rest, is_known_parameter)?;
     for parameter in query {
         // A bare `ssl` is `ssl=true`.

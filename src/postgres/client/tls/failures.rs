@@ -70,6 +70,7 @@ fn handshake_rejected(settings: &Settings, cause: io::Error, fix: Option<&str>) 
 pub fn handshake_interrupted(settings: &Settings, cause: io::Error) -> Failure {
     let failure =
         Failure::transient(handshake_failure_message(settings)).code(TLS_FAILURE_CODE).cause(cause);
+    // A direct handshake starts without an SSLRequest (`sslnegotiation=direct`).
     match settings.encryption.is_direct {
         true => failure.fix("before PostgreSQL 17, use `sslnegotiation=postgres`"),
         false => failure,

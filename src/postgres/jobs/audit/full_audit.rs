@@ -2,6 +2,7 @@
 //!
 //! A processed row without a receipt is *unaccounted*, and is *listed* in `pgoutbox.unaccounted`. The background audit
 //! also uses [`Audit`], for its connection and to keep that list up to date.
+//! A table's [`Expectation`] says which of its rows must have a receipt.
 
 use super::scope::{AuditScope, omission_reason, postponement_reason};
 use super::search::{ReceiptSearch, WantedKeys};
@@ -41,10 +42,12 @@ impl Audit {
         let mut all_accounted = listed.is_empty();
 
         for expected in scope.catalog.tables.values().filter_map(|it| scope.expectation(it)) {
+            // If no row of the table needs a receipt, there is nothing to compare.
             if expected.receipts_needed_since.is_none() {
                 omitted.extend(omission_reason(&expected.state, &expected.table));
                 continue;
             }
+            // If creation times have no time zone, the rows of the first hours after the receipt horizon are left out.
             omitted.extend(postponement_reason(&expected.state, &expected.table));
             match self.compare(expected, &listed).await {
                 Ok(comparison) => {
@@ -131,6 +134,7 @@ impl Audit {
         listed: &[UnaccountedRow],
     ) -> Result<Comparison, Failure> {
         let session = self.session.get().await?;
+        // The files are those of the table itself, or of its partitions.
         let files = TableFile::all(session, &expected.table, expected.table.oid).await?;
         let all_rows = |_: &TableFile| Some(Condition::all([]));
         let mut comparison = Comparison::begin(session, expected, &files, all_rows, listed).await?;

@@ -35,10 +35,12 @@ pub(super) fn filter_condition(
     let mut conditions = vec![is_event.to_owned()];
     let ResendFilter { ids, key, event_type, aggregate_type, since, until, table: name, rows } =
         filter;
+    // The filter may name its table with or without the schema.
     if name.as_ref().is_some_and(|it| *it != table.name.table && *it != table.name.to_string()) {
         return "false".to_owned();
     }
 
+    // `rows` narrows the IDs down to exact rows, by their table and creation time.
     if let Some(rows) = rows {
         conditions.push(SelectedRow::condition(rows, table));
     }

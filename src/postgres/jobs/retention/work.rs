@@ -4,6 +4,10 @@
 //! The pass first compares the expired rows with their receipts. It then *sweeps* each *part*, which is a daily partition
 //! or the whole table, by scanning it in ranges of blocks. A sweep either deletes rows, or only counts them to find out
 //! whether their partition can be dropped. Finally, the pass reports why any expired rows were kept.
+//!
+//! An expired row is kept if a relay, a parked event or a resend still *needs* it, or if it has an *other status*, which is
+//! neither the configured `unsent` nor `sent`. It is also kept if it is *unaccounted*, which means processed without a
+//! receipt, or *uncompared*, which means not yet compared with the receipts.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -54,6 +58,7 @@ pub struct Cleaning {
 #[derive(Debug)]
 struct PlannedPart {
     rows: Condition,
+    /// The heaps of the tables or partitions to scan.
     files: Vec<TableFile>,
     /// The partition to drop after the sweep, or `None` if the sweep deletes the rows.
     partition_to_drop: Option<CleanablePartition>,
@@ -181,6 +186,7 @@ impl Cleaning {
 
         if !part.sweep.is_over() {
             let deletes_rows = part.partition_to_drop.is_none() && !self.is_dry_run;
+            // With a guard, the sweep deletes rows while that SQL condition holds. Without one, it only counts them.
             let delete_guard = deletes_rows.then_some(&*self.is_current);
             let Some(found) = part.sweep.step(session, delete_guard).await? else {
                 return self.restart_if_stale(session).await;

@@ -22,6 +22,7 @@ const OWN_ERRORS: [&str; 2] = [
 ];
 
 /// Lists the names of the constraints, indexes and columns of the outbox and its partitions, in that order.
+/// `ScheduleTable::sql` replaces the placeholder `$outbox_name$`.
 const OBJECTS: &str = "
 WITH tables AS (SELECT to_regclass($outbox_name$) AS oid UNION SELECT relid FROM pg_partition_tree(to_regclass($outbox_name$)))
 SELECT 1 AS rank, conname AS name FROM pg_constraint JOIN tables ON conrelid = tables.oid

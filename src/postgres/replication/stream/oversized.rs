@@ -74,7 +74,7 @@ impl OversizedMessageReader {
     }
 
     /// Consumes as much of `bytes` as possible. Returns the number of bytes consumed and, once the message has ended, its
-    /// shortened form. The caller must pass the unconsumed bytes again.
+    /// shortened form, or `Frame::Other` if it was discarded. The caller must pass the unconsumed bytes again.
     pub(super) fn feed(&mut self, bytes: &[u8]) -> Result<(usize, Option<Frame>), Malformed> {
         let available = bytes.get(..self.remaining_bytes).unwrap_or(bytes);
         let mut rest = available;
@@ -272,6 +272,7 @@ mod tests {
         for size in [1, 7, 4096, message.len()] {
             let Ok(Frame::Data(short)) = read_in_pieces(&message, size) else { panic!("dropped") };
             let Ok(Message::Logical(logical)) = Message::decode(short) else { panic!("not one") };
+            // An omitted content is an `Err` with its length.
             assert_eq!((&*logical.prefix, logical.content), (&b"outbox"[..], Err(50_000)));
         }
     }

@@ -7,6 +7,8 @@
 //! - For an unprocessed row, it schedules a backfill.
 //! - It adds a processed row to the table's *baseline*, a stored bound on the identity values and creation times of such
 //!   rows. That keeps the row processed when an update gives it a new `xmin`.
+//!
+//! The poller's `feed` connects it to the relay. The feed's `ledger` holds the relay's state, and stores changes to it.
 
 use std::time::Duration;
 
@@ -68,8 +70,8 @@ impl Poller {
             if state.pin_of(table.oid).is_some() {
                 return None;
             }
-            // A *recent* row's `xmin` is not older than the oldest running transaction. A backfill could not record such a row
-            // as processed yet, so it would be repeated.
+            // The last term excludes rows whose `xmin` is not older than the oldest running transaction. A backfill could not
+            // record such a row as processed yet, so it would be repeated.
             Some(format!(
                 "({xid} IS NULL OR {xid} >= '{}') AND {} AND NOT {}",
                 current.snapshot.xmax,
@@ -131,6 +133,7 @@ impl Poller {
     ) -> Result<Vec<u32>, Failure> {
         let state = &self.feed.ledger.state;
         let probed = self.catalog.tables.values().filter_map(|table| {
+            // A table with a `mark` is polled by its status column. A pin with `Repair::Poll` needs no backfill.
             let entry = state.entry(table.oid).filter(|entry| entry.mark.is_none())?;
             let awaits_backfill = entry.pin.as_ref().is_some_and(|pin| pin.repair != Repair::Poll);
             if awaits_backfill {

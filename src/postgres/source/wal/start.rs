@@ -2,6 +2,8 @@
 //!
 //! The functions block, and run on the WAL reader's thread. They resume at a remembered position only on the same server
 //! and timeline, because it could skip events anywhere else.
+//!
+//! A [`Subscription`] says which server, slot and tables to read. An [`Identity`] is the server's answer to `IDENTIFY_SYSTEM`.
 
 use std::time::Duration;
 
@@ -67,7 +69,7 @@ fn read_confirmed_position(connection: &mut Connection, slot: &str) -> Result<Ls
     );
     let rows = connection.query("read the slot", &sql)?;
     let only_value = rows.concat().pop().flatten();
-    // The relay may confirm a position a byte or two short, which `untagged` undoes.
+    // The relay may confirm a position a byte or two short, to recognize it later as its own. `untagged` undoes that.
     Ok(only_value.and_then(|text| text.parse().ok()).map(untagged).unwrap_or_default())
 }
 
@@ -174,12 +176,14 @@ fn create_temporary_slot(
         ),
         None => format!("CREATE_REPLICATION_SLOT {slot} TEMPORARY LOGICAL {PLUGIN}"),
     };
+    // The last argument is for a second connection, which logs the transactions that block the creation.
     create_on_replication_connection(
         connection,
         &slot,
         &sql,
         (settings, &format!("{application_name} slot"), runtime),
     )?;
+    // The creation has set this timeout.
     connection.query("reset a setting", "RESET lock_timeout")?;
     info!(%slot, "reading through a temporary slot, which retains WAL until the process exits");
     Ok(slot)
@@ -193,6 +197,7 @@ mod tests {
     #[test]
     fn a_publication_name_is_quoted_as_an_identifier_within_a_literal() {
         let text = r#"source: {postgres: {url: x, publication: "it's \"mine\"", origin: none}}"#;
+        // The configuration has no file, and uses no environment variables.
         let source = Config::parse(text, None, &|_| None).unwrap().postgres().unwrap().source;
         let sql = start_replication_sql("s", Position::from(Lsn::new(1)), &source, Protocol::V1);
         assert_eq!(

@@ -207,7 +207,8 @@ mod tests {
                     waiting.entry(lane).or_insert(ms);
                 }
             }
-            batching.forget_finished_requests(|_| false, now);
+            let is_unsettled = |_: DeliveryId| false;
+            batching.forget_finished_requests(is_unsettled, now);
             if (has_events || batching.next_due().is_some_and(|due| due <= now))
                 && batching.release(load, now)
             {

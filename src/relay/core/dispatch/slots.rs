@@ -389,8 +389,9 @@ impl RequestSlots {
 
 impl DestinationSlots {
     fn new(concurrency: usize) -> Self {
+        let floor = 1;
         Self {
-            limit: AdaptiveLimit::new(1, concurrency),
+            limit: AdaptiveLimit::new(floor, concurrency),
             first_attempts: SlotQueue::default(),
             probes: SlotQueue::default(),
             last_was_probe: false,

@@ -3,6 +3,7 @@
 //! With *slow start*, a lane has one event in flight until its first acknowledgement, and then any number. Other sinks have
 //! a *fixed* limit per lane, and *return* a failed delivery, which pauses its lane. In a *reset*, the sink drops everything
 //! in flight, and `reset` returns how many deliveries that were. A lane is *closed* while the sink cannot send there.
+//! Its `Pace` says how the lanes continue: with slow start, or with only one event in flight each.
 //!
 //! The events are numbers. Most tests push them from 0 upwards, so that each equals its delivery ID.
 
@@ -166,6 +167,7 @@ fn one_delivery_that_takes_long_does_not_make_the_queue_grow() {
         order.push(id, LANE, OPEN, now);
         send_ready(&mut order);
         order.settle(DeliveryId(id), ACKNOWLEDGED, now);
+        // `deliveries` has an entry for each ID in a range. Event 0 must be moved out, so that this range stays bounded.
         assert!(order.deliveries.len() <= MAX_ID_SPAN);
     }
     assert_eq!(order.events().collect::<Vec<_>>(), [&0]);
@@ -251,6 +253,7 @@ fn reports_about_an_earlier_session_are_ignored() {
     let (mut order, now) = slow_start_queue();
     let earlier = order.push(3, LANE, OPEN, now);
     order.reset(Pace::OneByOne, now);
+    // Clearing the queue ends the session. Delivery IDs are not reused, so event 3 gets the ID 1 next.
     order.clear();
     for event in 3..5 {
         order.push(event, LANE, OPEN, now);

@@ -11,6 +11,8 @@
 //!
 //! A *cause* describes one failure, and a *rejection record* sums up all failed attempts of one event. An event has a sequence
 //! `number` if the confirmed position waits for it: if it is *live*, that is, straight from the source, or held in memory.
+//! A rejection record has the type [`Refusal`], and its `letter` is set while the event awaits delivery as a dead letter.
+//! A `RetryId` identifies one retry of a queue's waiting events. The `journal` is the relay's history in memory, for the web UI.
 
 use std::time::Duration;
 
@@ -84,6 +86,7 @@ impl Parker {
         );
         let number = unsettled.origin.number();
         if let Some(number) = number {
+            // If the event belongs to a retry, that retry must learn that it has left the sink undelivered.
             self.queues.on_recalled(unsettled.origin, unsettled.place);
             // The store already has the event if an operator skipped it while it was in flight.
             if self.settle_if_stored(cx, number, unsettled.place, &unsettled.event.id) {
@@ -157,6 +160,7 @@ impl Parker {
     /// of its own, so that no restart can send the original after the later events of its key.
     fn send_dead_letter(&mut self, cx: &mut Context<'_>, letter: Unsettled, rejection: Refusal) {
         if let Some(number) = letter.origin.number() {
+            // Any copy in the store does not show that the event has become a dead letter.
             self.queues.invalidate_stored_copy(number);
             return cx.send(
                 Unsettled { origin: Origin::Live { number }, ..letter }
@@ -391,7 +395,8 @@ fn record_receipt_if_dead(
     if state == Some(ParkedState::Dead) {
         let reason = cause.failure.error_code().map(str::to_owned);
         cx.receipts.add_discarded(row, cx.now, || {
-            Disposition::new(FinalOutcome::DeadLettered, None, reason)
+            let decided_by = None;
+            Disposition::new(FinalOutcome::DeadLettered, decided_by, reason)
         });
     }
 }

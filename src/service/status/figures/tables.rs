@@ -4,6 +4,7 @@
 //! In each definition, `value` measures the metric, and `value_for_rules` adjusts that value for the alert rules. `None`
 //! means unknown, and neither fires nor resolves an alert. `symptom` words the alert, and `relation` lists the problems
 //! that can cause it, and its effect on delivery.
+//! `measured_value` leaves the value unchanged, and `no_symptom` is for an alert that its cause describes fully.
 //!
 //! `readings.sample()` is the latest report of the task that monitors the database. It is `None` before the first report, and
 //! while that task fails.

@@ -65,6 +65,7 @@ pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
 
     let mut lines =
         vec![lag_line(status), time_left_line(monitor), slot_line(status), wal_line(status)];
+    // The budget is how much WAL the slot may retain during an outage before events are parked.
     let budget = status.relay.wal_budget.filter(|budget| budget.state != BudgetState::Idle);
     lines.extend(
         budget.map(|budget| StatusLine::new("WAL", budget.to_string()).with_tone(Tone::Warning)),
@@ -97,8 +98,8 @@ fn show_size(bytes: Option<u64>) -> String {
     show_or_unknown(bytes, |bytes| show_bytes(bytes as f64))
 }
 
-/// Formats a lag, and shows up to 2 bytes as 0. The relay may confirm a position 1 or 2 bytes short, to leave a flag in
-/// the slot for its next session, and that is no real lag.
+/// Formats a lag, and shows up to 2 bytes as 0. WAL records are aligned, so the relay may confirm a position 1 or 2 bytes
+/// short, which tells its next session that no other client has moved the slot. That is no real lag.
 fn show_lag_bytes(bytes: Option<u64>) -> String {
     show_size(bytes.map(|lag| if lag <= 2 { 0 } else { lag }))
 }
@@ -238,6 +239,7 @@ fn walsender_line(walsender: &Walsender, monitor: &SlotReport) -> StatusLine {
     StatusLine::new("walsender", text).with_tone(tone)
 }
 
+/// Names the protocol in use, and says how often the relay has fallen back from protocol 2 to 1.
 fn pgoutput_line(PgoutputStatus { protocol, fallbacks }: PgoutputStatus) -> StatusLine {
     let verb = if protocol == 1 { "spills" } else { "streams" };
     let fallbacks = counted(fallbacks, "fallback");

@@ -180,7 +180,7 @@ impl Scaling {
     }
 
     /// Adds the time since the last sample to the current period, and takes a new sample. `acknowledged` has the lane of each
-    /// event that was acknowledged meanwhile.
+    /// event that was acknowledged meanwhile. `assignment` knows each partition's producer and its events in flight.
     pub(super) fn record(&mut self, assignment: &Assignment, acknowledged: &[Lane], now: Instant) {
         let (busy_partitions, in_flight) = self.sample;
         self.sample = (assignment.max_busy_partitions(), assignment.in_flight());

@@ -1,4 +1,7 @@
 //! Tests that `check` warns about a slot that a promoted standby would lack, or that can get ahead of the standby.
+//!
+//! A `HealthySetup` has an outbox with one row, and settings in which `check` finds no problem. `wait_for_warning` repeats
+//! `check` until a warning has the given words, and returns its fix. `code_spans` extracts the text between backticks.
 
 use std::process::Command;
 

@@ -1,5 +1,7 @@
 //! Runs every `pgoutbox run --url` variant in the README, on a terminal and in a pipe, under each `wal_level`.
 //! None of these trials may change a row, or take an event from the outbox's existing reader.
+//!
+//! `database.insert(aggregate_type, aggregate_id, N)` commits an event of the type `happened` with the payload `{"n": N}`.
 
 use super::{
     OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, READING_STARTED_LINE, count_rows, event_number_in,

@@ -39,7 +39,8 @@ const SEQUENCES: [&str; 9] = [
     "BEGIN; BULK; >EVENT; BULK; PREPARE TRANSACTION 'a'; >EVENT; COMMIT PREPARED 'a'",
 ];
 
-/// The abbreviations that a sequence may use, and their SQL.
+/// The abbreviations that a sequence may use, and their SQL. The table `other` is no outbox, and `BULK` writes enough to it
+/// to make its transaction large.
 const ABBREVIATIONS: [(&str, &str); 10] = [
     ("BULK", BULK_INSERT),
     ("WRITE", "INSERT INTO other VALUES (1)"),
@@ -169,8 +170,8 @@ async fn run_round(
 
     assert_same_records(sql, relays, sequence).await;
 
-    // Wait until every slot is within one byte of the end of the WAL. Then restart the relays that have fallen back, so
-    // that they begin the next round with protocol 2.
+    // Wait until every slot is at the end of the WAL, which a relay may confirm one byte short. Then restart the relays that
+    // have fallen back, so that they begin the next round with protocol 2.
     let confirmed = format!(
         "SELECT 1 FROM pg_replication_slots HAVING min(confirmed_flush_lsn) + 1 >= '{}'",
         database.wal_end().await

@@ -2,6 +2,9 @@
 //!
 //! In the report, `missing` lists what the monitor cannot see and why, and `holding` lists the transactions that keep the
 //! slot from advancing.
+//!
+//! A `StalledSlot` is a private server with a relay whose broker is unreachable, so that its slot never advances. It is
+//! started with the server's extra settings and the monitor's interval. The relay's role and slot are named after the database.
 
 use serde_json::{Value, json};
 use tokio::time::Instant;

@@ -1,4 +1,7 @@
 //! Follows the procedures in docs/moving.md for moving to another server, and checks that no event is lost or duplicated.
+//!
+//! A `Fixture` has an outbox with the serial column `seq`, a topic with one partition, and a relay's settings, for which
+//! `init` has run. Event N has the payload `{"n": N}`.
 
 use super::*;
 use crate::support::{postgres_client, run_to_end};

@@ -30,6 +30,7 @@ async fn a_silently_dropped_connection_is_replaced(server: Server) {
     let relay = Relay::streaming(&settings).await;
 
     let mut reader = Reader::new(&topics);
+    // The arguments are the aggregate's type and ID, and the event's number.
     database.insert("order", "1", 1).await;
     reader.read_count(1);
     // The existing connections stay open but carry no more data. New connections work.
@@ -46,6 +47,7 @@ async fn a_hanging_replica_causes_no_loss_or_redelivery(server: Server) {
     database.create_outbox().await;
     let topics = Topics::new(&kafka.brokers(), "hangs");
     let workload = Workload { types: &["order"], ..Workload::endless() };
+    // The topic has one partition, which broker 0 leads.
     topics.create_led_by_first("order").await;
     // With this timeout, the producer retries twice a second. The leader takes longer than that to drop the replica.
     let settings =
@@ -54,15 +56,16 @@ async fn a_hanging_replica_causes_no_loss_or_redelivery(server: Server) {
     let relay = Relay::streaming(&settings).await;
 
     let load = workload.start(&database).await;
-    let mut seen = 0;
-    wait_for_more_records(&topics, &mut seen);
+    let mut records_seen = 0;
+    wait_for_more_records(&topics, &mut records_seen);
 
     // Suspend broker 1, the follower, and wait until the cluster has only one broker.
     kafka.signal(1, "STOP");
     kafka.wait_ready(1).await;
-    wait_for_more_records(&topics, &mut seen);
+    wait_for_more_records(&topics, &mut records_seen);
     kafka.signal(1, "CONT");
 
+    // The topic must have every event that the workload has committed, in order.
     let history = load.stop().await;
     judge_topics(&history, read_all_committed(&history, &mut Reader::new(&topics)), &topics)
         .assert_clean();

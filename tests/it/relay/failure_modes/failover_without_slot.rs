@@ -14,6 +14,7 @@ on_postgres!(a_failover_without_the_slot_halts_until_it_is_recovered);
 async fn a_failover_without_the_slot_halts_until_it_is_recovered(server: Server) {
     let mut primary = PrivatePostgres::start(server, &[]).await;
     let standby = primary.start_standby(&[]).await;
+    // `a08` is only a label in the names of this test's database and topics.
     let database = Database::create_on(&primary.cluster(), "a08").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "a08");
@@ -59,12 +60,14 @@ async fn a_failover_without_the_slot_halts_until_it_is_recovered(server: Server)
         "current timeline is 2",
         &slot_created_lsn,
     ];
-    let refusal = Refusal::from_run(&settings, &[]).await.assert_error(1, &words);
+    let exit_code = 1;
+    let refusal = Refusal::from_run(&settings, &[]).await.assert_error(exit_code, &words);
     // Not even `--init` creates a new slot.
-    Refusal::from_run(&settings, &["--init"]).await.assert_error(1, &["no longer exists"]);
+    Refusal::from_run(&settings, &["--init"]).await.assert_error(exit_code, &["no longer exists"]);
     let slots = "SELECT count(*) FROM pg_replication_slots";
     assert_eq!(promoted.value(slots).await.as_deref(), Some("0"));
 
+    // Run the command that the fix has between backticks.
     let [recover] = &code_spans(&refusal.fix)[..] else { panic!("{refusal:?}") };
     let answer = Relay::run_command_line(&settings, recover);
     assert!(answer.contains("rows are not known to be published"), "{answer}");

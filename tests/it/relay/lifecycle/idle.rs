@@ -18,6 +18,7 @@ async fn an_idle_outbox_is_confirmed_while_others_write_without_a_pause(server: 
         }
     });
 
+    // Each round waits until the slot has reached the current end of the WAL.
     for _ in 0..3 {
         fixture.wait_all_confirmed().await;
     }

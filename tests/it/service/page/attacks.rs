@@ -30,7 +30,7 @@ async fn send(settings: &Settings, method_and_path: &str, headers: &[&str], body
 async fn cross_site_requests_can_neither_read_nor_change_anything() {
     let (database, settings) = set_up_outbox("attacks").await;
     let _relay = Relay::streaming(&settings).await;
-    // No route matches an invoice, so it is parked. It must still be parked at the end.
+    // No route matches an invoice, so this event, number 1, is parked. It must still be parked at the end.
     database.insert("invoice", "a", 1).await;
     database.wait_parked([1]).await;
 
@@ -104,6 +104,7 @@ async fn a_configured_token_is_required_to_view_the_page() {
         );
     }
 
+    // In the web UI, `#question` is the dialog, and `#happened` lists the recent activity.
     let mut browser = Browser::start().await;
     browser.open(&web_ui_url(&settings)).await;
     browser.wait_for("#question", &["Token required"]).await;

@@ -1,4 +1,7 @@
 //! Tests how the Kafka sink authenticates with TLS and SCRAM, and how it explains a failed login.
+//!
+//! Starting a sink returns a *driver*, which takes the relay's place. `create_topic` takes the partition count and the
+//! topic's settings. An `event` is built from its topic, key and value.
 
 use std::fs;
 use std::time::Duration;

@@ -1,6 +1,8 @@
 //! Tests how the Kafka sink returns its events in flight, which the relay requests so that it can park them during
 //! an outage. A `SinkDriver` takes the relay's place. The sink reports the return as a *reset*, and lists the events
 //! that it never transmitted as *withdrawn*.
+//!
+//! `create_topic` takes the partition count and the topic's settings. An `event` is built from its topic, key and value.
 
 use std::time::Duration;
 
@@ -46,9 +48,9 @@ async fn events_in_flight_are_returned_while_the_broker_hangs() {
     let records = broker.read_keyed(&topic);
     for (key, numbers) in deduplicated_numbers_by_key(records.clone()) {
         assert!(numbers.is_sorted(), "{key}: {numbers:?}");
-        let last =
+        let (_, last_value) =
             records.iter().rfind(|(record_key, _)| *record_key == key).expect("there are some");
-        assert_eq!(last.1, format!("{}|", numbers[numbers.len() - 1]).into_bytes(), "{key}");
+        assert_eq!(*last_value, format!("{}|", numbers[numbers.len() - 1]).into_bytes(), "{key}");
     }
     driver.stop().await;
 }

@@ -1,4 +1,8 @@
 //! Tests how the RabbitMQ sink chooses a host and authenticates, and how it explains a failed login.
+//!
+//! A `Rabbit` is a virtual host and a user of the same name, and its *layout* is the tests' standard exchange and queues.
+//! `setup::start_with_config(config, exchanges)` starts a sink, and returns a *driver* that takes the relay's place.
+//! `numbered_event` takes a routing key, the event's number and its ordering key.
 
 use std::fs;
 
@@ -27,6 +31,7 @@ async fn expect_start_failure(config: &RabbitMqConfig) -> (FailureClass, String,
 async fn a_rejected_login_fails_the_start(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "login");
     let node = rabbit.node();
+    // A URL is built from the user, the password and the virtual host.
     let wrong_password = config(&[node.url(rabbit.name(), "wrong", rabbit.name())]);
     let (class, code, failure) = expect_start_failure(&wrong_password).await;
     assert_eq!((class, code.as_str()), (FailureClass::Fixable, "403"), "{failure}");
@@ -88,6 +93,7 @@ async fn a_new_password_in_its_file_is_used_by_the_next_connection(version: Rabb
     rotate("second");
     driver.push((0..10).map(|number| numbered_event("order", number, number)));
     driver.run_until_settled().await;
+    // A lost connection would have made the sink report a reset.
     assert_eq!(driver.resets, 0, "the connection stays");
 
     rabbit.close_connections();

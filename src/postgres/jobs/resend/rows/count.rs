@@ -39,6 +39,7 @@ impl ResendTable {
         mut on_group: impl FnMut(&OutboxEvent, u64),
     ) -> Result<ResendTotals, Failure> {
         let operation = format!("counting events in `{}`", self.table.name);
+        // `KeyColumns` only rebuilds the sample events here. Its `sufficient_parts`, which say whether a row has a key, do not matter.
         let columns = KeyColumns { parts: self.readable_parts(parts), sufficient_parts: None };
         // If whole JSON documents are read, each row is returned as a group of one. Grouping by the documents would make the
         // server copy all of them to temporary files.

@@ -77,6 +77,7 @@ impl RelationFacts {
     /// Derives what the publication streams of this table.
     pub(super) fn coverage(&self) -> TableCoverage {
         let family = &self.family;
+        // A table is *included* if the publication has it or an ancestor, and *published* if it streams under its own name.
         let is_published = family.is_published();
         let is_streamed = |column: &AttributeRow| is_published && self.includes_column(column);
         let leaves = self.partition_tree.iter().filter(|node| node.kind == RelationKind::Ordinary);

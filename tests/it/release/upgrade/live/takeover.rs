@@ -1,5 +1,8 @@
-//! Tests that the current binary takes over from a release that is stopped, killed or still running, without losing or
-//! reordering events. Each scenario's name says under which circumstances.
+//! Tests that the current binary takes over from an earlier release that is stopped, killed or still running, without
+//! losing or reordering events. Each scenario's name says under which circumstances.
+//!
+//! A `Scenario` has the tables `app.outbox` and `app.outbox2`, with the columns `seq` and `xid`. In its SQL, `$name` is the
+//! name of the relay's role, slot and publication.
 //!
 //! Events are numbered, and `live` is their event type. The final check of a scenario takes the maximum number of
 //! duplicates that it allows.
@@ -9,6 +12,7 @@ use serde_json::json;
 use crate::release::upgrade::scenario::Scenario;
 use crate::support::{Relay, postgres_client, run_to_end};
 
+// Each function runs in the listed source modes, against every release whose stored state has at least that format version.
 scenarios! {
     after_a_kill: min_state_format = 0, wal = Wal, polling = Polling;
     in_a_rolling_update: min_state_format = 0, wal = Wal, polling = Polling;
