@@ -117,6 +117,7 @@ fn change_write_acl(kafka: &PrivateKafka, change: &str, topic: &str) {
 
 /// An outbox table, its destination, and the settings of an initialized relay between them.
 pub(crate) struct ParkingFixture<'a> {
+    /// The servers and parameters that all benchmarks share.
     pub(crate) bench: &'a Bench,
     pub(crate) settings: Settings,
     destination: RejectingDestination<'a>,
@@ -230,8 +231,8 @@ impl<'a> ParkingFixture<'a> {
     pub(crate) async fn wait_until_confirmed(&self) {
         let sql = self.bench.database.sql();
         let end = sql.lsn("SELECT pg_current_wal_insert_lsn()").await;
-        // The relay confirms a position one byte short if it has not stored it. WAL records are aligned to 8 bytes, so the query
-        // recognizes such a position by its remainder of 7, and rounds it up.
+        // The relay confirms a position one byte short unless its stored state has it too. WAL records are aligned to
+        // 8 bytes, so the query recognizes such a position by its remainder of 7, and rounds it up.
         let confirmed = format!(
             "SELECT confirmed_flush_lsn + ((confirmed_flush_lsn - '0/0') % 8 = 7)::int
              FROM pg_replication_slots WHERE slot_name = '{}'",

@@ -51,7 +51,7 @@ pub async fn accept(
     }
 
     // Store the receipts, and then take the rows off the stored list of unaccounted rows.
-    let unaccounted = audit.findings().await?;
-    receipts::insert(unaccounted.session, unaccounted.relay, accepted.batches()).await?;
-    unaccounted.remove_unaccounted(rows).await
+    let audit_store = audit.findings().await?;
+    receipts::insert(audit_store.session, audit_store.relay, accepted.batches()).await?;
+    audit_store.remove_unaccounted(rows).await
 }

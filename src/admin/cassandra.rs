@@ -123,6 +123,7 @@ async fn sample_rows(
         let bucket = Arc::new(Bucket {
             partition: head.partition,
             name: head.bucket.clone(),
+            // Stray rows lie outside the buckets that the relay is configured to read.
             is_stray: false,
         });
         let offset_range = (Offset::before(offset.time()), offset);

@@ -15,6 +15,7 @@ use crate::primitives::failure::Failure;
 
 /// The row limit of the first statements, before the size of the rows is known.
 const INITIAL_ROW_LIMIT: usize = 8;
+/// The most bytes that one call of [`MergeReader::next`] aims to read by default.
 const PAGE_BYTES: usize = 4 << 20;
 /// The row limit grows by one for every this many rows in results that reached it. It grows slowly, because Cassandra
 /// cannot limit a result by bytes, and the next rows may be much larger.
@@ -32,6 +33,7 @@ pub struct BucketRange {
 pub struct MergeReader {
     pub outbox: Arc<Outbox>,
     pub topic: Arc<str>,
+    /// Whether to read whole rows or only their offsets.
     pub projection: Projection,
     pub consistency: Consistency,
     /// How many rows one call of `next` reads across all buckets. It may always read one row per bucket.
@@ -40,6 +42,7 @@ pub struct MergeReader {
     pub max_bytes: usize,
     /// The `LIMIT` for the next statements.
     row_limit: usize,
+    /// Decides whether a failed read is retried in smaller parts. It counts timeouts, and is reset after a success.
     splitter: ReadSplitter,
     /// The minute since the Unix epoch in which most offsets are expected, if known. It guides the splitting of a range.
     likely_minute: Option<i64>,

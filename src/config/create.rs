@@ -140,8 +140,10 @@ mod tests {
 
     fn parse_sink(sink: &str) -> Result<SinkConfig, String> {
         let text = format!("source: {{postgres: {{url: x, slot: s}}}}\nsinks:\n  s: {sink}\n");
-        let config = Config::parse(&text, None, &|_| None).map_err(|error| error.to_string())?;
-        Ok(config.sinks[0].1.clone())
+        let config = Config::parse(&text, /* file */ None, /* env */ &|_| None)
+            .map_err(|error| error.to_string())?;
+        let (_name, parsed_sink) = &config.sinks[0];
+        Ok(parsed_sink.clone())
     }
 
     #[test]

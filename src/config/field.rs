@@ -182,7 +182,8 @@ impl<'a> Field<'a> {
         // Names such as `@table` refer to an event's metadata instead of a column.
         let is_column = |name: &str| !name.is_empty() && !name.starts_with('@');
         let name = self.valid_text("must be the name of a column", is_column)?;
-        let parts = vec![TemplatePart::Placeholder(name, Vec::new())];
+        let filters = Vec::new();
+        let parts = vec![TemplatePart::Placeholder(name, filters)];
         Ok(TemplateText { parts, location: self.location, ..TemplateText::default() })
     }
 

@@ -103,6 +103,7 @@ impl MemberValue<'_> {
 
 /// Splits the content of `message` into columns, according to the configured `format`.
 fn split_content(format: LogicalContent, message: &LogicalMessage) -> Vec<Member<'_>> {
+    // Content that was too large to be kept is an `Err` with its length.
     let text = match &message.content {
         Ok(text) => MemberValue::Text(Cow::Borrowed(text)),
         Err(length) => MemberValue::Omitted(*length),
@@ -191,6 +192,7 @@ fn cached_shape(
         name: member.name.clone().into_owned(),
         type_oid: member.type_oid,
     };
+    // A lenient shape may lack required roles, such as the payload.
     let shape =
         Arc::new(Shape::resolve_lenient(&config.table, members.iter().map(column).collect()));
     if shapes.len() >= MAX_CACHED_SHAPES {
@@ -239,7 +241,7 @@ mod tests {
     /// of `messages` in the configuration.
     fn convert(prefix_yaml: &str, content: &'static str) -> (OutboxEvent, Vec<String>) {
         let text = format!("source: {{postgres: {{url: x, messages: [{prefix_yaml}]}}}}");
-        let config = Config::parse(&text, None, &|_| None).unwrap();
+        let config = Config::parse(&text, /* file */ None, /* env */ &|_| None).unwrap();
         let transaction =
             Transaction { commit_time_micros: 1_796_029_500_000_250, ..Transaction::default() };
         let message = LogicalMessage {

@@ -24,7 +24,7 @@ pub enum Change {
     /// The transaction is complete; everything before this position may be confirmed once settled.
     Commit(Position),
     /// The stream has reached this position without further events, and is not inside a transaction. The source sends
-    /// this only while it knows that its stream covers every configured table (guarantee 2).
+    /// this only while it knows that its stream covers every configured table, because confirming it could otherwise skip events.
     Progress(Position),
     /// The stream cannot be decoded any further until an operator acts. This is the last item. The source keeps its
     /// connection alive until it is stopped.

@@ -47,6 +47,7 @@ pub(super) fn dead_letter(
     cause: &DeadLetterCause,
 ) -> Option<RoutedEvent> {
     let row = Row::new(&event.event, &event.transaction);
+    // Binding resolves the placeholders of the destination's template to the row's columns.
     let target = Target::bind(config, &ConvertersConfig::default(), &event.event.shape)?;
     let destination = target.destination(&row, name_cache).ok()?;
 

@@ -26,7 +26,9 @@ const PUBLISH_ERRORS_ALERT: &str = "PgoutboxPublishErrors";
 
 pub struct Deployment<'a> {
     pub relays: [Relay; 2],
+    /// The writer that keeps inserting numbered events.
     pub load: Load,
+    /// The relays' sink and route, and the events that have arrived there.
     pub destination: Destination,
     pub cluster: &'a mut Patroni,
     /// Events below this number belong to an earlier phase.

@@ -2,6 +2,7 @@
 //!
 //! A *phase* is one scenario: it injects a fault while two relays deliver events, and checks their response.
 //! A broker cluster runs only during its own phases.
+//! A [`Deployment`] is those relays with their write load. `step` runs a part of the test, and prints its result.
 
 mod brokers;
 mod catch_up;

@@ -3,6 +3,9 @@
 //!
 //! Event IDs ascend in commit order. An event is *abandoned* if its key may continue without it, as after a skip.
 //! It *may be late* if a relay had it in flight when another took over. A message without a topic is a dead letter.
+//!
+//! `facts` has what the checks know about each event, by ID. `coverage` counts the situations that were reached, and
+//! `coverage.exempt(reason, n)` counts `n` events that a check has excused.
 
 use std::collections::BTreeMap;
 
@@ -43,6 +46,7 @@ impl World<'_> {
         if is_retry || self.facts[id].may_be_late || earlier().all(|it| it.event < id) {
             return Ok(true);
         }
+        // Disorder is excused only if the list of incomplete keys has an entry for the whole table that covers this key.
         ensure!(Resend, self.is_listed_as_table(message), "resent event {id} was overtaken");
         self.coverage.exempt(Exemption::TableListedAsIncomplete, 1);
         Ok(true)
@@ -51,7 +55,7 @@ impl World<'_> {
     /// Checks each key's last record in each topic, once all faults have ended and the relay is idle.
     pub fn check_last_records(&mut self) -> Checked {
         // A key need not end on an event that was abandoned or discarded, or whose row was deleted where a resend could
-        // not notice that.
+        // not notice that: before the resend listed the key, or in the middle of a key that continues from an earlier batch.
         let is_required = |id: usize| {
             !self.facts[id].is_abandoned
                 && !self.facts[id].is_discarded

@@ -291,7 +291,8 @@ mod tests {
     #[test]
     fn literal_text_is_escaped_for_templates_and_urls() {
         assert_eq!(translate_for_template("$${id}.${A}.a$", "V").text, "$${id}.${env:A}.a$$");
-        assert_eq!(translate_for_url("a/${A:/}", "V", "").text, "a%2F${env:A:-%2F}");
+        let unescaped_chars = "";
+        assert_eq!(translate_for_url("a/${A:/}", "V", unescaped_chars).text, "a%2F${env:A:-%2F}");
     }
 
     #[test]

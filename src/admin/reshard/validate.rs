@@ -1,7 +1,7 @@
 //! Checks that `pgoutbox reshard` can succeed, before it creates anything.
 //!
-//! The *handover* is the transaction that switches from the old shards to the new ones. `Shard { index: 0, of: n }` is the
-//! first of `n` shards, and represents its whole set in these checks.
+//! The *handover* is the transaction that switches from the old shards to the new ones. `Shard { index: 0, count: n }` is
+//! the first of `n` shards, and represents its whole set in these checks.
 
 use super::ReshardPlan;
 use crate::config::{PostgresConfig, Shard, SourceMode};
@@ -64,7 +64,8 @@ impl ReshardPlan<'_> {
 
     /// Checks the tables and the publication for `new`, the configuration of one of the new shards.
     async fn validate_tables(&self, new: &PostgresConfig) -> Result<(), Failure> {
-        let catalog = Catalog::read(&self.session, new, Vec::new()).await?;
+        let extra_table_oids = Vec::new();
+        let catalog = Catalog::read(&self.session, new, extra_table_oids).await?;
         let publication = &new.publication;
         // Every table that is configured by name must exist.
         catalog.require_named(new)?;
@@ -102,6 +103,7 @@ impl ReshardPlan<'_> {
     async fn validate_slots(&self) -> Result<(), Failure> {
         let target_count = self.options.target_count;
         // An earlier reshard away from this count may have left its slots, which the command drops first.
+        // `replaced.of` is the number of shards before that reshard.
         if let Some(replaced) = self.stored_shards.replaced()
             && replaced.of == target_count
             && replaced.has_slots

@@ -51,7 +51,7 @@ pub(super) async fn before_setup_sql(
         before.push(format!("NOT {is_recent}"));
     }
     if let Some(column) = table.creation_time() {
-        // A column without a time zone can be off by its largest zone offset, `lead`, in either direction.
+        // A column without a time zone can be off by the largest zone offset, `max_lead_micros`, in either direction.
         let created_before = |shift_micros: i64| {
             let time = literal(&setup_time.plus_micros(shift_micros).to_string());
             format!("{} < {time}::timestamptz", column.sql)
@@ -116,10 +116,12 @@ async fn horizon_of_added_table(
     }
 
     // A recovery or a new row filter moves the receipt horizon too, but then the table has earlier receipts.
+    // `written` is a range of times, which has no lower bound here.
     let written_before_horizon =
         ReceiptFilter { written: (None, Some(table_horizon.time)), created: None };
     for source in ReceiptSource::of_table(sources, table, state) {
-        let first_page = source.read_keys(session, written_before_horizon, None).await?;
+        let after = None;
+        let first_page = source.read_keys(session, written_before_horizon, after).await?;
         if !first_page.is_empty() {
             return Ok(None);
         }

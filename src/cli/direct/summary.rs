@@ -1,6 +1,7 @@
 //! Composes the messages that `pgoutbox run --url` prints when its trial starts to read, and when it ends.
 //!
 //! They explain which events the trial can miss, what it leaves in the database and the broker, and how to remove that.
+//! A [`DiscoveredSetup`] holds the command's options, and what it has found in the database.
 
 use std::net::SocketAddr;
 
@@ -53,7 +54,7 @@ impl DiscoveredSetup {
     /// Explains how to remove the publication or relay that a failed trial may have created. Returns `None` if it needed neither.
     pub(in crate::cli) fn leftovers_after_failure(&self, plan: &TrialPlan) -> Option<String> {
         let command = match &plan.effect {
-            TrialEffect::TemporarySlotAndPublication => self.drop_command(None),
+            TrialEffect::TemporarySlotAndPublication => self.drop_command(/* relay */ None),
             TrialEffect::OwnRelay(name) => self.drop_command(Some(name)),
             _ => return None,
         };
@@ -70,7 +71,7 @@ impl DiscoveredSetup {
             TrialEffect::TemporarySlotAndPublication => format!(
                 "\nThis trial leaves publication {} in the database. To remove it:\n  {}\n",
                 source.publication,
-                self.drop_command(None)
+                self.drop_command(/* relay */ None)
             ),
             TrialEffect::OwnRelay(name) => {
                 let cost = match source.mode {
@@ -104,6 +105,7 @@ impl DiscoveredSetup {
         if let Some(name) = relay {
             words.extend(["--slot", name]);
         }
+        // If the URL had a password, the command begins with the placeholder `PGPASSWORD=… `.
         self.database.password_assignment() + &shell::command(words)
     }
 }

@@ -188,6 +188,7 @@ pub async fn wait_for_handover(
     let source = &context.config.source;
     let set = source.sharding.set_name.as_deref().unwrap_or_default();
     let wait = StandbyWait::begin(context.config, settings).await?;
+    // The stored state lists a new shard as a pending member of its set until the handover.
     while let Some(session) = wait.session()
         && Members::read(session, set)
             .await?

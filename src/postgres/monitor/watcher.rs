@@ -92,6 +92,7 @@ impl Watcher {
                         && now >= previous.measured_at + MIN_WAL_LISTING_INTERVAL
                 })
         });
+        // `lists_wal` says that the server is a primary, and that the role may list `pg_wal`.
         let should_list_wal = sample.lists_wal && (needs_wal_size || needs_file_age);
         should_list_wal.then(|| confirmed.unwrap_or_default())
     }
@@ -125,6 +126,7 @@ impl Watcher {
 
         report.missing = [missing.metrics, missing.forecast.clone()].concat();
         report.forecast_omissions = missing.forecast;
+        // A danger is a condition that threatens the slot or the server. `managed` is the hosting service, such as RDS.
         report.warnings = report
             .dangers()
             .map(|danger| danger.describe_with_fix(report.managed.as_ref()))
@@ -212,6 +214,7 @@ impl Watcher {
     ) -> ReportOmissions {
         let mut lines = Vec::new();
         let grant = format!("GRANT pg_monitor TO {}", escape_identifier(&self.role));
+        // `sees_others` says that the role may see the activity of other roles.
         if !sample.report.sees_others {
             lines.push(format!(
                 "the walsender's positions and `sync_state`, and the open transactions of other \

@@ -50,6 +50,7 @@ const VARIABLE_DECIMAL_FIELDS: &str = r#""fields":[{"type":"int32","optional":fa
 
 impl ConnectType {
     /// Returns the type of a column. `modes` corresponds to Debezium's `time.precision.mode` and `decimal.handling.mode`.
+    /// `declaration` has the column's type modifier and enum labels from the catalog.
     pub(super) fn for_column(type_oid: u32, declaration: &Declaration, modes: TypeModes) -> Self {
         let fractional_digits = declaration.modifier.unwrap_or(DEFAULT_FRACTIONAL_DIGITS);
         let unit = match modes.time_precision {
@@ -63,6 +64,7 @@ impl ConnectType {
         match type_oid {
             types::UUID => Self::Uuid,
             types::JSON | types::JSONB => Self::Json,
+            // `BYTES` is the relay's own pseudo-type for raw binary data.
             types::BYTEA | types::BYTES => Self::Bytes,
             types::BOOL => Self::Boolean,
             types::INT2 => Self::Integer(16),

@@ -93,6 +93,7 @@ fn routing_stays_correct_when_values_overflow_the_index_cache() {
     let long = "x".repeat(1000);
     for number in (0..10_000).filter(|number| number % 10 != 9) {
         let tenant = if number % 100 == 0 { format!("{long}{number}") } else { number.to_string() };
+        // `order_event` builds a sample event, whose column values the closure can change.
         let routed =
             expect_routed(&mut router, order_event(|values| values[TENANT] = Some(&tenant)));
         assert_eq!(routed.destination.name(), format!("t{}", number % 10));

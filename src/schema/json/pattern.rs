@@ -80,6 +80,7 @@ impl<'i> Keyword<'i, MeteredJson> for Pattern {
             }
         }
         // Even the highest limit was reached. Exhaust the budget, so that the validation is inconclusive.
+        // `spend` returns `false` once the budget is exceeded.
         value.spend(usize::MAX)
     }
 }

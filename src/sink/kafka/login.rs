@@ -145,7 +145,8 @@ async fn watch_password_file(
     loop {
         sleep(PASSWORD_CHECK_INTERVAL).await;
         // A file that cannot be read is probably being replaced, so the current password stays in use.
-        let Ok(password) = password::look_up_async(&source, "sasl").await else { continue };
+        let config_section = "sasl";
+        let Ok(password) = password::look_up_async(&source, config_section).await else { continue };
         if last.as_ref() != Some(&password) {
             tracing::info!(%sink, "the Kafka password changed; new connections will use it");
             last = Some(password.clone());

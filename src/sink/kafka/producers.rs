@@ -35,6 +35,7 @@ const FATAL_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Producers {
+    /// The state that the whole sink shares, such as its client properties and its known topics.
     shared: Arc<Shared>,
     /// The first producer, which the monitor also uses to request the metadata of topics.
     pub(super) first: Arc<Producer>,

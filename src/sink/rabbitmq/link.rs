@@ -48,6 +48,7 @@ pub(super) struct Link {
 pub(super) struct BrokerConnection {
     /// Builds failures that name this connection's server, virtual host and user.
     pub(super) error_context: AmqpErrorContext,
+    /// The size limits for messages on this connection.
     pub(super) limits: MessageLimits,
     /// Parses the incoming bytes for the server's properties, and for the messages that it returns as unroutable.
     pub(super) tap: Arc<Tap>,
@@ -108,7 +109,8 @@ impl BrokerConnection {
         self.connection.status().connected()
     }
 
-    /// Takes the messages that the broker has returned on `channel` since the last call, each with the reason as a failure.
+    /// Takes the messages that the broker has returned on `channel` since the last call. Each pair has the message's
+    /// destination and ID, and the reason for its return.
     pub(super) fn take_returns(
         &self,
         channel: &Channel,

@@ -3,7 +3,8 @@
 //! One full queue nacks a message that the other bound queues have stored, so each retry gives those a duplicate. After a
 //! nack, the destination's events are therefore returned without being published, except for one per backoff interval.
 //!
-//! `Destinations` consults this module for each message on the shared channel. It does no I/O and reads no clock.
+//! The RabbitMQ sink consults this module for each message on the channel that its destinations share. It does no I/O
+//! and reads no clock. An [`Envelope`] is a message's exchange, routing key and ID.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -23,13 +23,15 @@ pub fn restart_identity(walk: &mut Walk, relay: usize) -> Result<bool> {
             return Ok(false);
         }
         walk.tables[table].events_before_creation_or_truncation = walk.events.len();
-        walk.write_to(Some(table), Kind::Plain, 3)
+        let event_count = 3;
+        walk.write_to(Some(table), Kind::Plain, event_count)
     })
 }
 
 /// Drops a tenant and creates another.
 pub fn replace_tenant(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // After a crash, the slot could repeat rows of a dropped child, which halts the relay.
+    // The table must have no partitions or children. After a crash, the slot could repeat rows of a dropped one,
+    // which halts the relay.
     let suits = |table: &Table| {
         table.is_tenant()
             && table.shape.ids == IdKind::Serial

@@ -18,6 +18,7 @@ pub fn run_trial_under_relay_name(walk: &mut Walk, relay: usize) -> Result {
     let name = format!("r{relay}");
     // Under a name that has no state, the trial would create a relay of its own.
     let state_query = format!("SELECT 1 FROM pgoutbox.relay WHERE slot = '{name}/state'");
+    // The trial is also left out if the walk uses an earlier release (`old_binary`) to test upgrades.
     if walk.options.old_binary.is_some()
         || walk.sql.rows(&state_query).unwrap_or_default().is_empty()
     {
@@ -25,6 +26,7 @@ pub fn run_trial_under_relay_name(walk: &mut Walk, relay: usize) -> Result {
     }
     let Some(table) = walk.tables.first().map(|table| table.name.clone()) else { return Ok(()) };
 
+    // The launcher is a wrapper that kills the program when this thread ends.
     let mut command = launcher();
     command.arg(&walk.options.binary);
     command.args(["run", "--url", &walk.server.url(), "--slot", &name, "--table", &table]);

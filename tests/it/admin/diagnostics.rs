@@ -56,7 +56,8 @@ impl HealthySetup {
             Settings::new(&database, &topics).with("source.postgres.max_event_size", "1MiB");
 
         init(&database, &settings, &[]).await;
-        database.insert("order", "1", 1).await;
+        let event_number = 1;
+        database.insert("order", "1", event_number).await;
         Self { _postgres: postgres, database, topics, settings }
     }
 
@@ -69,6 +70,7 @@ impl HealthySetup {
     /// Like [`Self::provoke_warning`], but also runs the SQL of the fix, and waits until `check` finds no problem.
     async fn provoke_and_fix_warning(&self, statements: &str, words: &[&str]) {
         let fix = self.provoke_warning(statements, words).await;
+        // The fix has each of its statements between backticks.
         for statement in code_spans(&fix) {
             self.database.sql().run(&statement).await;
         }

@@ -171,9 +171,10 @@ async fn a_guessed_table_is_not_polled_through_its_status_column(server: Server)
 async fn connection_strings_of_jdbc_sqlalchemy_prisma_and_npgsql_are_accepted(server: Server) {
     let database = Database::create(server, "direct").await;
     let url = database.admin_url();
-    let (login, host_and_path) = url.split_once("://").unwrap().1.split_once('@').unwrap();
+    let (_scheme, address) = url.split_once("://").unwrap();
+    let (login, host_and_path) = address.split_once('@').unwrap();
     let (user, password) = login.split_once(':').unwrap();
-    let host = host_and_path.split_once('/').unwrap().0;
+    let (host, _path) = host_and_path.split_once('/').unwrap();
     let name = database.name();
     for text in [
         format!("jdbc:postgresql://{host}/{name}?user={user}&password={password}&currentSchema=a"),
@@ -251,7 +252,9 @@ async fn insert(database: &Database, event_type: &str) {
 }
 
 fn password_in_url(url: &str) -> &str {
-    url.split_once('@').unwrap().0.rsplit_once(':').unwrap().1
+    let (scheme_and_login, _host) = url.split_once('@').unwrap();
+    let (_scheme_and_user, password) = scheme_and_login.rsplit_once(':').unwrap();
+    password
 }
 
 /// Replaces the password placeholder in a suggested command with the administrator's password.

@@ -40,7 +40,8 @@ async fn start_relay_and_deliver_one_event(database: &Database, settings: &Setti
     database.create_outbox().await;
     Relay::init(settings, &database.admin_url());
     let mut relay = Relay::streaming(settings).await;
-    database.insert("order", "a", 0).await;
+    let event_number = 0;
+    database.insert("order", "a", event_number).await;
     relay.wait_printed(1).await;
     database.wait_confirmed(database.wal_end().await).await;
     relay

@@ -1,6 +1,10 @@
 //! Tests stored state whose format is older or newer than the binary's.
 //!
 //! The binary writes format 2, and must refuse format 3. Format 0 is the oldest, and has no table for parked events.
+//! Format 2 adds a second row per relay to `pgoutbox.relay`, whose `slot` ends in `/state`.
+//!
+//! Events are identified by their number, the last argument of `insert`. `Refusal::from_run` runs a relay that must exit
+//! with an error.
 
 use serde_json::{Value, json};
 
@@ -46,7 +50,8 @@ async fn every_command_refuses_a_newer_checkpoint(server: Server) {
 /// Edits the state with `sql`, and asserts that every command then fails and names format 3.
 async fn assert_refused(server: Server, sql: &str) {
     let (database, settings) = init_and_edit_state(server, sql).await;
-    Refusal::from_run(&settings, &[]).await.assert_error(1, &["state format 3"]);
+    let exit_code = 1;
+    Refusal::from_run(&settings, &[]).await.assert_error(exit_code, &["state format 3"]);
 
     let commands: [&[&str]; 8] = [
         &["init"],
@@ -70,7 +75,7 @@ async fn assert_refused(server: Server, sql: &str) {
 
 async fn format_0_halts_at_an_undeliverable_event_until_init_enables_parking(server: Server) {
     let (database, settings) = init_and_edit_state(server, TO_FORMAT_0).await;
-    let mut relay = Relay::start_with(&settings, &["--init"], &[]);
+    let mut relay = Relay::start_with(&settings, &["--init"], /* environment */ &[]);
     database.insert("unrouted", "a", 1).await;
     let status = relay.wait_status("a halt", |status| status["state"] == "halted").await;
     assert_eq!(status["halted_events"][0]["id"], database.event_id(1).await);
@@ -99,8 +104,8 @@ async fn run_skip_skips_only_undeliverable_events(server: Server) {
     let parked = database.event_id(1).await;
     let live = database.event_id(3).await;
     let valid = database.event_id(4).await;
-    let mut relay =
-        Relay::start_with(&settings, &["--skip", &parked, "--skip", &live, "--skip", &valid], &[]);
+    let arguments = ["--skip", parked.as_str(), "--skip", live.as_str(), "--skip", valid.as_str()];
+    let mut relay = Relay::start_with(&settings, &arguments, /* environment */ &[]);
     assert_eq!(relay.wait_printed(1).await[0]["id"], valid);
     database.wait_parked([2]).await;
     assert_eq!(relay.metric("pgoutbox_events_skipped_total", &[]).await, Some(2.0));

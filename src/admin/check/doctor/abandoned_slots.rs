@@ -14,7 +14,7 @@ use crate::report::finding::Finding;
 pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Context { config, session, .. } = context;
     // Without the table `pgoutbox.relay`, no slot is known to belong to a relay.
-    let [(_, relay_table), _] = store::table_states(session).await?;
+    let [(_name, relay_table), _] = store::table_states(session).await?;
     if relay_table == TableState::Missing {
         return Ok(Vec::new());
     }
@@ -26,7 +26,7 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
 
     // The other shards of this relay's set are reported by another check.
     let set_name = config.source.sharding.set_name.as_deref().unwrap_or_default();
-    let shards = Members::read(session, set_name).await?.0;
+    let Members(shards) = Members::read(session, set_name).await?;
     abandoned_slots.retain(|abandoned| {
         let is_own = config.source.slot.as_ref() == Some(&abandoned.slot);
         is_own || shards.iter().all(|shard| shard.slot != abandoned.slot)
@@ -42,10 +42,10 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
 impl InactiveSlot {
     /// Builds the warning for this slot. `owner` describes the relay that it belongs to.
     fn finding(&self, owner: &str) -> Finding {
-        let Self { slot, kept, since, may_drop } = self;
+        let Self { slot, kept: retained_bytes, since, may_drop } = self;
         let message = format!(
             "belongs to {owner}, has been inactive since {since}, and retains {} of WAL",
-            show_bytes(*kept as f64)
+            show_bytes(*retained_bytes as f64)
         );
         // The fix names an administrator, unless the relay's role may remove the slot's stored state too.
         let admin: &[&str] = if *may_drop { &[] } else { &["--url", "ADMIN"] };

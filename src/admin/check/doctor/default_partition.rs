@@ -20,14 +20,16 @@ WHERE partrelid = to_regclass($1) AND partdefid <> 0";
 
 /// Returns a warning if rows in the default partition keep `init` from creating tomorrow's partition, or if the role lacks
 /// the privilege to rule that out. Call it only if that partition is missing.
+/// `subject` is the text by which the finding names the table.
 pub(super) async fn blocked_by_default_partition(
     context: &Context<'_>,
     table: &TableName,
     subject: &str,
 ) -> Result<Option<Finding>, Failure> {
     let session = context.session;
-    let doing = format!("inspecting the default partition of `{table}`");
-    let Some(row) = session.query_opt(&doing, DEFAULT_PARTITION, &[&table.sql()]).await? else {
+    let error_context = format!("inspecting the default partition of `{table}`");
+    let Some(row) = session.query_opt(&error_context, DEFAULT_PARTITION, &[&table.sql()]).await?
+    else {
         return Ok(None);
     };
     let [partition, key, since, until] = [0_usize, 1, 2, 3].map(|index| row.get::<_, &str>(index));
@@ -36,7 +38,8 @@ pub(super) async fn blocked_by_default_partition(
     let since = literal(since);
     let until = literal(until);
     let from_where = format!("FROM {} WHERE {key} >= {since} AND {key} < {until}", table.sql());
-    let count = session.query_one(&doing, &format!("SELECT count(*) {from_where}"), &[]).await;
+    let count =
+        session.query_one(&error_context, &format!("SELECT count(*) {from_where}"), &[]).await;
     let cause = match count.map(|row| row.get::<_, i64>(0).unsigned_abs()) {
         Ok(0) => return Ok(None),
         Ok(count) => {

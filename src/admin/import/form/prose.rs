@@ -1,6 +1,7 @@
 //! Finds connectors in Markdown files and in the `.http` files of REST clients, for `pgoutbox import`.
 //!
 //! Each reader takes a `text` that begins on `line` of the imported file, and adds the connectors to `contents`.
+//! It only cuts out the embedded documents. `FileContents::read_embedded` parses each of them.
 
 use super::{FileContents, line_after};
 use crate::config::ConfigError;

@@ -18,7 +18,9 @@ impl Init<'_> {
     pub(super) async fn set_up_polling(&mut self) -> Result<(), Failure> {
         let config = self.context.config;
         let session = self.context.session;
-        for table in Catalog::read(session, &config.source, Vec::new()).await?.tables.values() {
+        let extra_table_oids = Vec::new();
+        for table in Catalog::read(session, &config.source, extra_table_oids).await?.tables.values()
+        {
             match table.polling_status_column() {
                 Ok(status_column) => {
                     self.ensure_index_and_update_grant(table, status_column).await?
@@ -43,6 +45,7 @@ impl Init<'_> {
         }
         let is_new = StoredState::read(session, name).await?.is_none();
         if is_new {
+            // This decides whether the rows that the tables already have are sent or skipped.
             let existing = self.decide_existing_rows().await?;
             self.create_state(name, &existing, StartingPoint::Tables).await?;
         } else {
@@ -59,7 +62,8 @@ impl Init<'_> {
     pub(super) async fn prepare_status_columns(&mut self) -> Result<(), Failure> {
         let config = self.context.config;
         let session = self.context.session;
-        let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
+        let extra_table_oids = Vec::new();
+        let catalog = Catalog::read(session, &config.source, extra_table_oids).await?;
         for table in catalog.tables.values().filter(|it| it.config.mark.is_some()) {
             self.ensure_index_and_update_grant(table, StatusColumn::of(table)?).await?;
         }

@@ -16,7 +16,7 @@ use crate::primitives::failure::Failure;
 
 /// Fails if `sslmode` requires a trusted chain and the server has none. In weaker modes, a chain that the configured CA file
 /// does not verify causes only a warning.
-pub(super) fn verify(settings: &Settings, session: &SslRef) -> Result<(), Failure> {
+pub(super) fn verify(settings: &Settings, tls: &SslRef) -> Result<(), Failure> {
     let encryption = &settings.encryption;
     let is_required = matches!(encryption.mode, SslMode::VerifyCa | SslMode::VerifyFull);
     if !is_required && encryption.root_cert.is_none() {
@@ -24,8 +24,8 @@ pub(super) fn verify(settings: &Settings, session: &SslRef) -> Result<(), Failur
     }
 
     // OpenSSL also reports success if the server sent no certificate.
-    let result = match session.peer_certificate() {
-        Some(_) => session.verify_result(),
+    let result = match tls.peer_certificate() {
+        Some(_) => tls.verify_result(),
         None => X509VerifyResult::APPLICATION_VERIFICATION,
     };
     if result == X509VerifyResult::OK {
@@ -36,7 +36,7 @@ pub(super) fn verify(settings: &Settings, session: &SslRef) -> Result<(), Failur
     if !is_required {
         // libpq would fall back to plaintext here, which protects less than unverified TLS.
         warn!(%error, fix = error.known_fix(), "using TLS without verification, as `sslmode` allows");
-    } else if !encryption.checks_revocation() && verify_with_webpki(encryption, session).is_some() {
+    } else if !encryption.checks_revocation() && verify_with_webpki(encryption, tls).is_some() {
         warn!(
             server = %settings,
             reason = result.error_string(),
@@ -53,12 +53,12 @@ pub(super) fn verify(settings: &Settings, session: &SslRef) -> Result<(), Failur
 ///
 /// Releases before 0.3.0 used webpki, and the certificates that they accepted must keep working. Unlike OpenSSL, it does not
 /// treat a certificate that has its CA's subject as self-signed. This check ignores revocation lists.
-fn verify_with_webpki(encryption: &Encryption, session: &SslRef) -> Option<()> {
+fn verify_with_webpki(encryption: &Encryption, tls: &SslRef) -> Option<()> {
     let roots = match &encryption.root_cert {
         Some(path) => file_roots("sslrootcert", path),
         None => system_roots("sslrootcert"),
     };
-    let chain = session
+    let chain = tls
         .peer_cert_chain()?
         .iter()
         .map(|certificate| certificate.to_der().map(CertificateDer::from));

@@ -26,6 +26,7 @@ use crate::relay::resend::{
 use crate::routing::Router;
 
 /// Starts the worker, which resumes an unfinished job. `holder` has the slot and the epoch that fences its writes.
+/// The *epoch* is a stored counter that each takeover increments, so that the writes of a replaced instance fail.
 pub async fn start(
     session: &SqlSession,
     connector: &Connector,
@@ -162,6 +163,7 @@ impl ResendWorker {
                 // The slot can stream a commit before queries see it, while the commit waits for a synchronous standby.
                 xids.extend(possibly_waiting_writers(session, oid).await?);
                 until_visible(session, &xids).await?;
+                // `has_all_rows` is `false` if the list was cut off at its size limit.
                 let (rows, has_all_rows) = table(oid)?.list_rows(session, &keys).await?;
                 if awaits_backlog {
                     until_delivered(session, &holder.slot, &table(oid)?.table).await?;

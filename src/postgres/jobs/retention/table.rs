@@ -52,6 +52,7 @@ pub struct CleanedTable {
     /// The retention period.
     pub keep: Duration,
     pub method: CleaningMethod,
+    /// Whether the relay's role may delete rows and, if the table has daily partitions, drop those.
     may_delete: bool,
     /// The quoted name of the column that says when a row was written.
     pub(super) time_column: String,

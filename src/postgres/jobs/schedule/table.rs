@@ -21,9 +21,11 @@ const COMMENT_PREFIX: &str = "Scheduled events for ";
 const FRAGMENTS: [(&str, &str); 6] = [
     // This query compares the two tables. Its first two columns are a problem that prevents any move, and its fix.
     ("$layout$", include_str!("layout.sql")),
+    // These bookkeeping columns belong to the schedule table itself.
     ("$own_columns$", "'error', 'schedule_id', 'schedule_created_at', 'schedule_retry_at'"),
     // This holds for an outbox column that gets a fresh value at the move, instead of a copied one. Polling would skip a
     // row with an old `xid` or sequence value, and the audit would skip a backdated row.
+    // `$mark$` names the status column, and `$times$` lists the columns that can hold the creation time.
     ("$is_fresh$", "(attidentity <> '' OR attgenerated <> '' OR attname = $mark$
             OR attname = ANY ($times$) AND atttypid IN ('timestamptz'::regtype, 'timestamp'::regtype)
             OR EXISTS (SELECT FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum

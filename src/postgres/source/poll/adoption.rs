@@ -3,6 +3,10 @@
 //! From then on, the poller sends every unmarked row. The rows that are already processed, and those that an operator
 //! has excluded, must therefore be marked first. A processed row that another transaction has locked cannot be marked,
 //! so the stored state lists it until a later attempt succeeds.
+//!
+//! The poller's `feed` holds its channels to the relay and its *ledger*, which queues each state change until the earlier
+//! events are settled. `ledger.state` includes the queued changes, and `ledger.owner` has the state as last written.
+//! The owner's `holder` identifies this session, so that its writes fail after a takeover.
 
 use super::marks::mark_where;
 use super::poller::Poller;
@@ -35,11 +39,12 @@ impl Poller {
             filter,
             &status_column,
         ) {
+            // This is the error code for a table that no longer matches the relay's description of it.
             return Err(conflict.code(CHANGED));
         }
 
         // Use the state as it was last written, because the ledger's state also counts events that are not settled yet.
-        // Rows that were reset from another status to `unsent` stay unmarked, so that polling sends them.
+        // Rows whose status was reset to the configured `unsent` value stay unmarked, so that polling sends them.
         let stored = self.feed.ledger.owner.state();
         let is_processed = format!(
             "{} AND {} AND NOT {}",
@@ -96,7 +101,7 @@ impl Poller {
         if state.pin_of(table.oid).is_none_or(|pin| pin.selections.is_empty()) {
             return Ok(());
         }
-        // `is_same` guards against another table having taken this one's name.
+        // The OID comparison guards against another table having taken this one's name.
         let excluded = format!(
             "{} AND {} AND {} IS NOT TRUE",
             table.has_same_oid_sql(),
@@ -106,7 +111,8 @@ impl Poller {
         self.mark_all(session, table, status_column, &excluded).await
     }
 
-    /// Marks every unlocked row that meets the SQL `condition`. It works in batches, and renews the lease between them.
+    /// Marks every unlocked row that meets the SQL `condition`. It works in batches. Between them, it writes the ledger,
+    /// which renews the lease that keeps other instances from polling.
     async fn mark_all(
         &mut self,
         session: &SqlSession,

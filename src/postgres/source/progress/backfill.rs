@@ -76,7 +76,7 @@ impl PinnedTables {
         let mut to_survey = Vec::new();
         let mut obstacle = None;
 
-        // A table's `members` are its own OID and those of its partitions.
+        // A table's `member_oids` are its own OID and those of its partitions.
         for table in catalog.tables.values().filter(|table| state.pin_of(table.oid).is_some()) {
             if state.will_backfill(source, table) {
                 held.extend(&table.member_oids);
@@ -115,6 +115,7 @@ impl PinnedTables {
         held.extend(renamed.flat_map(|table| &table.member_oids));
 
         // While the overlap lasts, the reader must notice if it sends a backfilled table's rows again.
+        // `closed_gaps` gives it each table's latest backfill for that purpose.
         permit.closed_gaps.clear();
         if permit.overlap.is_some() {
             for table in catalog.tables.values().chain(catalog.unconfigured.values()) {
@@ -168,6 +169,7 @@ impl PinnedTables {
             SurveyOutcome::Target(target) => {
                 Some(PinChange::Target(Arc::clone(table), target.clone()))
             }
+            // The unprocessed rows were all committed before the position `end`.
             SurveyOutcome::Inventory { progress, end, digests }
                 if *end <= settled && self.has_streamed(digests) =>
             {
@@ -247,8 +249,8 @@ impl PinnedTables {
 
     /// Whether the stream has brought a row for each of `digests`. A digest that occurs twice needs two rows.
     fn has_streamed(&self, digests: &[u64]) -> bool {
-        let mut witnessed = self.streamed_digests.clone();
-        digests.iter().all(|digest| witnessed.remove(*digest))
+        let mut unmatched = self.streamed_digests.clone();
+        digests.iter().all(|digest| unmatched.remove(*digest))
     }
 }
 

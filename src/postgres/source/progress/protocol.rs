@@ -83,8 +83,10 @@ impl Tracker {
         (self.config.source.streams_large_transactions && is_needed).then_some(Query::Slot)
     }
 
-    /// Applies the three rules to a sample. `reconnects` is the reader's count when the check began. The check has verified
-    /// since then that no other session has taken over, which is not known for any later reconnect.
+    /// Uses a sample to start a stable period, verify a reconnect and end a fallback, as needed.
+    ///
+    /// `reconnects` is the reader's count when the check began. The check has verified since then that no other session
+    /// has taken over, which is not known for any later reconnect.
     pub(super) fn on_slot_sample(&mut self, now: Instant, sample: SlotSample, reconnects: u32) {
         // A table has several members if it has partitions or inheritance children.
         let can_hide_changes = !self.config.source.patterns.is_empty()
@@ -98,17 +100,20 @@ impl Tracker {
             .get_or_insert(StableCatalog { first_xid: sample.next_xid, can_hide_changes });
 
         if self.permit.verified_reconnects != reconnects {
+            // `report` is the reader's latest report, and `permit.stored` is the position in the stored state.
             let furthest_read = self.report.received.max(self.permit.stored);
-            // The relay may confirm a position a byte or two short, which `untagged` undoes.
+            // The relay may tag a position by confirming it a byte or two short. `untagged` returns the real position.
             let is_unchanged =
                 sample.confirmed.is_some_and(|position| slot::untagged(position) <= furthest_read);
             if is_unchanged || sabotage::active(Fault::TrustReconnect) {
                 self.permit.verified_reconnects = reconnects;
             } else {
+                // Setting `fenced` ends the session.
                 self.permit.fenced = Some(Failure::transient("the slot moved during a reconnect"));
             }
         }
 
+        // The permit lets the reader return to protocol 2 only while its count of reconnects has the given value.
         if self.report.protocol == Protocol::V1
             && self.permit.end_fallback_at_reconnects != Some(reconnects)
             && self.fallbacks.try_end(now, sample, self.report.received)
@@ -120,6 +125,7 @@ impl Tracker {
 
 impl Fallbacks {
     /// Records a sample that was taken on protocol 1, and returns `true` if the fallback ends with it.
+    /// `received` is the position up to which the reader has received the stream.
     fn try_end(&mut self, now: Instant, sample: SlotSample, received: Lsn) -> bool {
         let SlotSample { wal_end, restart, spills, .. } = sample;
         let fallback = self.current.get_or_insert_with(|| {

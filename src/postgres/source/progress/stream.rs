@@ -9,6 +9,7 @@
 //! | Overlap | The events that a backfill has settled, and that the slot may stream again |
 //! | Rewind | Sending an old row after its table's backfill. The state must first store a *stage*, which says whether to repeat the backfill |
 //! | Drain | A session that streams up to a fixed position, after which the relay switches to polling |
+//! | Digest | A hash of an event, by which a streamed row is matched with one that was read from the table |
 
 mod streamed;
 
@@ -34,6 +35,7 @@ const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct StreamState {
     permit: Arc<Permit>,
+    /// The reader's positions and findings, which it shares with the tracker.
     report: StreamReport,
     /// The most urgent check that was requested since the last report.
     request: Option<Urgency>,
@@ -142,6 +144,7 @@ impl StreamState {
         event: &OutboxEvent,
         transaction: &Transaction,
     ) -> Option<(u32, GapStage)> {
+        // `closed_gaps` has each relation's latest backfill, for as long as the slot may stream its rows again.
         let gap = self.permit.closed_gaps.get(&relation)?;
         let (snapshot, _) = self.permit.catalog_check.as_ref()?;
         let stage = gap.next_stage(snapshot.widen_xid(transaction.xid))?;
@@ -259,7 +262,9 @@ mod tests {
 
     /// Returns the stream of a session that stores its state and is not a drain.
     fn stream() -> StreamState {
-        StreamState::new(Lsn::ZERO, Protocol::V1, Arc::new(Permit::new(true, None)))
+        let has_state = true;
+        let drain_end = None;
+        StreamState::new(Lsn::ZERO, Protocol::V1, Arc::new(Permit::new(has_state, drain_end)))
     }
 
     fn permit(stream: &mut StreamState) -> &mut Permit {

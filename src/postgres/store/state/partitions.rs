@@ -40,20 +40,21 @@ impl State {
     /// Returns `None` if it was no such partition, or if its former parent's progress does not apply to it.
     pub(super) fn entry_for_detached_partition(&self, table: &Table) -> Option<TableEntry> {
         let mut entries = self.registry.tables.iter();
-        let (&root_oid, root) =
+        let (&parent_oid, parent) =
             entries.find(|(_, entry)| entry.partitions.contains_key(&table.oid))?;
-        if root.mark.is_some() || root.filter != table.filter {
+        // `filter` is the SQL condition for the rows that are this relay's events.
+        if parent.mark.is_some() || parent.filter != table.filter {
             return None;
         }
-        let own_progress = root.partitions.get(&table.oid)?.clone();
+        let own_progress = parent.partitions.get(&table.oid)?.clone();
         Some(TableEntry {
             name: table.name.clone(),
-            progress: own_progress.unwrap_or_else(|| self.progress(root_oid)),
+            progress: own_progress.unwrap_or_else(|| self.progress(parent_oid)),
             pin: Some(Pin::new(Repair::Backfill, "it was detached from another table")),
             key: table.valid_shard_key().cloned(),
             partitions: Partitions::new(),
-            detached_from: Some((root_oid, root.name.clone())),
-            ..root.clone()
+            detached_from: Some((parent_oid, parent.name.clone())),
+            ..parent.clone()
         })
     }
 

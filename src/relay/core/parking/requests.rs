@@ -8,6 +8,9 @@
 //!
 //! The parker also requests a refresh itself when its queues may be out of date. A skipped event is *in doubt* if a broker
 //! may have received it anyway, and the reply counts those events.
+//!
+//! The [`Parker`] is the part of the core that holds, parks and retries events. To *recall* an event is to take it back
+//! from its sink before it is sent.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -61,6 +64,7 @@ impl Parker {
     }
 
     /// Starts a request, or replies at once if it needs no store job or there is no store.
+    /// `self.storage` says whether the backend has a usable store, and if not, why.
     pub(in crate::relay::core) fn on_request(
         &mut self,
         cx: &mut Context<'_>,
@@ -275,7 +279,9 @@ impl Parker {
 
     /// Updates the queues to match the store's content, when no event has just been skipped.
     pub(super) fn reconcile_without_skips(&mut self, cx: &mut Context<'_>, content: StoreContent) {
-        self.reconcile(cx, content, &HashSet::new(), &[]);
+        let skipped = HashSet::new();
+        let skipped_held = &[];
+        self.reconcile(cx, content, &skipped, skipped_held);
     }
 
     /// Updates the queues to match the store's content, after the rows in `skipped` and the held events in `skipped_held`
@@ -310,6 +316,7 @@ impl Parker {
         for event in self.queues.reconcile(stored, is_skipped, cx.now.instant) {
             if !self.settle_if_stored(cx, event.number, event.place, event.id.as_bytes()) {
                 cx.acks.settle(event.number);
+                // If the event has a stored copy, that row now records the skip and must not be deleted.
                 self.queues.keep_stored_row(event.number);
                 convert::update_in_doubt_place(cx, &event);
                 unstored.push(event.place);

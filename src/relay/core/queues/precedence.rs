@@ -43,7 +43,7 @@ impl Queues {
 
     /// Whether an event that is queued for its sink must be taken back, because an earlier one of its key has failed.
     pub fn must_recall(&self, id: QueueId, origin: Origin, place: Place) -> bool {
-        // An event of a page may be sent only while its key is still sending that page.
+        // An event of a page may be sent only while its key is still sending that page, which `retry` identifies.
         if let Origin::Stored { retry } = origin {
             return self
                 .key_of_retry(retry)

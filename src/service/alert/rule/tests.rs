@@ -14,7 +14,7 @@ use crate::report::lag::LagReport;
 pub(in crate::service::alert) fn config() -> Config {
     let text =
         "{name: orders, source: {postgres: {url: postgres://localhost/shop, slot: orders_slot}}}";
-    Config::parse(text, None, &|_| None).unwrap()
+    Config::parse(text, /* file */ None, /* env */ &|_| None).unwrap()
 }
 
 /// Returns a firing alert with this name, and with arbitrary other fields.
@@ -71,6 +71,7 @@ impl Fixture {
     /// Evaluates the rule with a sample of this lag, where `None` means that the lag is unknown. Returns the alert if
     /// it has just fired or been resolved.
     fn evaluate_lag(&mut self, second: f64, lag_seconds: Option<f64>) -> Option<Alert> {
+        // This is the time of the monitor's sample. Its value is arbitrary.
         let looked_at = Some(Timestamp::from_micros(1));
         self.evaluate_slot(
             second,

@@ -41,6 +41,7 @@ async fn local_time_is_reported_until_the_fix_is_applied(server: Server) {
             "warning",
             &[WARNING, column, feature, "America/Los_Angeles"],
         );
+        // The fix's first text between backticks is the SQL statement to run.
         sql.run(&code_spans(&fix)[0]).await;
     }
     assert_no_warning(&settings, WARNING).await;

@@ -1,6 +1,7 @@
 //! Tests what `pgoutbox init` creates, and what it reports while an open transaction delays the slot's creation.
 //!
 //! The relay's role, slot and publication have the name of the test's database.
+//! The helper `init` runs that command as the administrator, asserts that it succeeds, and returns its output.
 
 use super::*;
 use crate::support::{postgres_client, run_to_end};

@@ -3,6 +3,9 @@
 //!
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
 //! and all numbered events belong to one aggregate.
+//!
+//! `advance_xid_sql(n)` uses up transaction IDs until the server reaches `n`. `Refusal::from_run` runs a relay that must
+//! exit with an error, and `assert_error` checks its exit code and the words of its message.
 
 use super::fixture::{
     Fixture, ScenarioResult, advance_xid_sql, expect_equal, expect_first_deliveries,

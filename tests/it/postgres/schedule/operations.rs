@@ -16,37 +16,39 @@ on_postgres!(a_subscriber_takes_over_once_its_subscription_is_dropped);
 /// While a subscription fills the schedule table, the subscriber's relay must leave the due rows to the publisher's relay.
 async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server) {
     let cluster = PrivatePostgres::start(server, &[]).await;
-    let old = Fixture::uninitialized_on(&cluster).await;
-    let new = Fixture::uninitialized_on(&cluster).await;
-    old.init().unwrap();
-    new.init().unwrap();
-    old.add_events("cancelled,due", "0").await;
-    old.run_sql(&format!("CREATE PUBLICATION move FOR TABLE {SCHEDULE_TABLE}")).await;
-    old.query_value("SELECT pg_create_logical_replication_slot('move', 'pgoutput')").await;
-    let url = old.database.admin_url();
-    new.run_sql(&format!(
+    let publisher = Fixture::uninitialized_on(&cluster).await;
+    let subscriber = Fixture::uninitialized_on(&cluster).await;
+    publisher.init().unwrap();
+    subscriber.init().unwrap();
+    publisher.add_events("cancelled,due", "0").await;
+    publisher.run_sql(&format!("CREATE PUBLICATION move FOR TABLE {SCHEDULE_TABLE}")).await;
+    publisher.query_value("SELECT pg_create_logical_replication_slot('move', 'pgoutput')").await;
+    let url = publisher.database.admin_url();
+    subscriber.run_sql(&format!(
         "CREATE SUBSCRIPTION move CONNECTION '{url}' PUBLICATION move WITH (create_slot = false)"
     ))
     .await;
-    new.wait_for_scheduled_row("event_type = 'due'").await;
+    subscriber.wait_for_scheduled_row("event_type = 'due'").await;
 
-    let mut relay = Relay::start(&new.settings);
+    let mut relay = Relay::start(&subscriber.settings);
     relay.wait_for_log(&["subscription `move`", "only the publisher's relay"]).await;
     relay
         .wait_status("it", |status| status["monitor"]["schedules"][0]["subscription"] == "move")
         .await;
 
-    old.run_sql(&format!("DELETE FROM {SCHEDULE_TABLE} WHERE event_type = 'cancelled'")).await;
-    old.add_events("pending", "1 day").await;
-    new.wait_for_scheduled_row("event_type = 'pending'").await;
-    new.run_sql("DROP SUBSCRIPTION move").await;
+    publisher
+        .run_sql(&format!("DELETE FROM {SCHEDULE_TABLE} WHERE event_type = 'cancelled'"))
+        .await;
+    publisher.add_events("pending", "1 day").await;
+    subscriber.wait_for_scheduled_row("event_type = 'pending'").await;
+    subscriber.run_sql("DROP SUBSCRIPTION move").await;
     assert_eq!(wait_for_event_types(&mut relay, 1).await, ["due"]);
 
     // Logical replication does not copy sequences, so `check` warns and `init` advances the sequence of `schedule_id`.
-    let findings = check(&new.settings.clone().with_free_http_port()).await;
+    let findings = check(&subscriber.settings.clone().with_free_http_port()).await;
     assert!(findings.expect_finding_and_get_fix("warning", &["`schedule_id`"]).contains("setval"));
-    assert!(new.init().unwrap().contains("advanced"));
-    new.add_events("a,b,c", "0").await;
+    assert!(subscriber.init().unwrap().contains("advanced"));
+    subscriber.add_events("a,b,c", "0").await;
     assert_eq!(wait_for_event_types(&mut relay, 4).await, ["due", "a", "b", "c"]);
 }
 
@@ -100,7 +102,8 @@ async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
         "f"
     );
 
-    // An earlier release left the administrator as the schedule table's owner. `check` reports that, and `init` repairs it.
+    // Make the administrator the schedule table's owner, as earlier releases did. `check` reports that, and `init`
+    // repairs it.
     fixture.run_sql(&format!("ALTER TABLE {SCHEDULE_TABLE} OWNER TO admin")).await;
     assert!(
         check(&fixture.settings)

@@ -91,6 +91,7 @@ async fn a_missing_update_privilege_is_logged_with_a_fix_and_stops_no_event(serv
     database.insert("order", "a", 1).await;
     let line = relay.wait_for_log(&["WARN", "public.outbox", "GRANT UPDATE"]).await;
     let line: serde_json::Value = serde_json::from_str(&line).unwrap();
+    // The fix's first text between backticks is the `GRANT` statement.
     let grant = code_spans(line["fix"].as_str().unwrap()).remove(0);
     assert!(String::from_utf8_lossy(&checked.stdout).contains(&grant), "{checked:?}");
 

@@ -19,6 +19,7 @@ async fn adding_a_partition_keeps_the_order_within_each_partition(server: Server
     // The topic has 3 partitions and a replication factor of 1.
     topics.create("order", 3, 1, &[]).await;
     // The short refresh interval makes the relay notice the new partition quickly.
+    // `halting` disables parking, and `with_forced_resizes` resizes the producer pool every second.
     let settings = Settings::new(&database, &topics)
         .halting()
         .with_forced_resizes()

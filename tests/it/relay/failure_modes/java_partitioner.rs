@@ -33,6 +33,7 @@ async fn keys_go_to_the_same_partitions_as_with_the_java_client(server: Server) 
     let _relay = Relay::streaming(&settings).await;
     for (suffix, _) in TOPICS {
         for (key, _) in EXPECTED_PARTITIONS {
+            // The aggregate type selects the topic. The event's number, 1, only fills the payload.
             database.insert(suffix, key, 1).await;
         }
     }

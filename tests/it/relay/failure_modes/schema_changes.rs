@@ -21,6 +21,7 @@ async fn each_row_is_decoded_with_the_columns_it_was_written_with(server: Server
     // The witness slot is a second slot, from which the test reads the end LSN of each transaction.
     database.create_witness_slot().await;
     let sql = database.sql();
+    // The last argument of `insert` is the event's number, which becomes `n` in its payload.
     database.insert("order", "a", 1).await;
     sql.run("ALTER TABLE outbox ADD COLUMN tenant text DEFAULT 't0'").await;
     database.insert("order", "a", 2).await;
@@ -54,8 +55,9 @@ async fn each_row_is_decoded_with_the_columns_it_was_written_with(server: Server
 
     // The halted relay keeps its replication connection, and confirms nothing past the fifth event.
     database.wait_confirmed(fifth_event_end).await;
+    let status_updates = 4;
     database
-        .check_during_status_updates(4, async |_| {
+        .check_during_status_updates(status_updates, async |_| {
             assert!(database.confirmed().await.unwrap() < sixth_event_end)
         })
         .await;

@@ -1,5 +1,8 @@
 //! Tests that a failing topic or queue does not block a healthy one. Its events are parked, and arrive in order after it
 //! recovers, while new events keep being written. Other parking tests share the two wait helpers near the end.
+//!
+//! A workload's *history* lists its committed events. The `judge_` functions compare it with what has arrived.
+//! `assert_newest_last` fails if a guarantee is violated, or if a key's last record is not its newest event.
 
 use serde_json::{Value, json};
 
@@ -88,7 +91,9 @@ async fn scattered_oversized_events_block_no_other_key(server: Server) {
     database.create_outbox().await;
     let topics = Topics::new(&crate::support::kafka_brokers(), "scattered");
     // About a tenth of the workload's events exceed this size limit.
-    topics.create(HEALTHY, 2, 1, &[("max.message.bytes", "650")]).await;
+    let partitions = 2;
+    let replicas = 1;
+    topics.create(HEALTHY, partitions, replicas, &[("max.message.bytes", "650")]).await;
     let settings = Settings::new(&database, &topics);
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
@@ -155,7 +160,8 @@ async fn an_outage_parks_nothing_until_a_queue_behind_the_full_window_accepts(
     }
     relay.wait_for_log(&["reading ahead"]).await;
     relay.wait_state("blocked").await;
-    assert_eq!(relay.get("/readyz").await.unwrap().0, 503);
+    let (http_status, _body) = relay.get("/readyz").await.unwrap();
+    assert_eq!(http_status, 503);
     assert!(database.parked_numbers("parked").await.is_empty());
 
     // The lookahead finds an event for the healthy queue, so the relay parks the others.
@@ -176,7 +182,8 @@ async fn a_rejected_probe_is_retried(version: RabbitVersion) {
         rabbit.set_policy(queue, queue, json!({"max-length": 0, "overflow": "reject-publish"}));
     }
     let log_level = [("PGOUTBOX_LOG", "info,pgoutbox::relay::core::lookahead=debug")];
-    let mut relay = Relay::start_with(&settings.with_short_waits(), &[], &log_level);
+    let arguments = &[];
+    let mut relay = Relay::start_with(&settings.with_short_waits(), arguments, &log_level);
     relay.wait_state("streaming").await;
 
     for n in 0..30 {

@@ -116,7 +116,9 @@ async fn kafka_tls_uses_the_ca_bundle_of_each_distribution() {
     let database = Database::create(Server::Newest, "trusted").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka.brokers(), "trusted");
-    topics.create("order", 1, 1, &[]).await;
+    let partitions = 1;
+    let replicas = 1;
+    topics.create("order", partitions, replicas, &[]).await;
     let settings = Settings::new(&database, &topics);
     Relay::init(&settings, &database.admin_url());
     let settings = settings

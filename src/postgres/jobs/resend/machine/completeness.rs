@@ -175,6 +175,7 @@ impl DestinationState {
 
 #[cfg(test)]
 mod tests {
+    // `row(n)` returns the row at place `n` of an example key.
     use super::super::fixture::row;
     use super::*;
 

@@ -15,7 +15,8 @@ use crate::report::resend::ResendCursor;
 /// The most keys in one batch.
 pub const MAX_BATCH_KEYS: usize = 5000;
 
-/// What the worker must do next. Each step names the machine's method that takes its result. That method, or `on_error`, must be the next call.
+/// What the worker must do next. Each step names the machine's method that takes its result. That method, or `on_error`,
+/// must be the next call.
 ///
 /// A step with `xids` waits before its query until those transactions are visible. A step with `awaits_backlog` waits
 /// after its query until the relay has delivered the table's current rows. A wait that takes too long fails the step.
@@ -85,7 +86,8 @@ impl ResendKey {
 pub struct ResendRow {
     /// The number of the row's key.
     pub key: i64,
-    /// The value of the table's order column, or else the row's creation time in microseconds, or else 0. Rows can share a place.
+    /// The value of the table's identity or serial column, or else the row's creation time in microseconds, or else 0.
+    /// Rows can share a place.
     pub place: i64,
     pub id: String,
 }

@@ -16,6 +16,9 @@
 //!
 //! *Live* events are those that the relay delivers normally during the resend. While the core *watches* a key, it *notes*
 //! the IDs of its live events, so that the job can repeat them after the old ones.
+//!
+//! The parameter `incomplete_list` is the stored list of incomplete keys, with the edits that are not saved yet.
+//! The field `key` of a key or row is the key's hash, by which the job orders the keys.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -46,6 +49,7 @@ pub(super) struct JobRun {
     /// The job itself, with its cursor and its reserved keys.
     range: JobRange,
     phase: JobPhase,
+    /// Limits how many events the job may read, and when.
     pacing: Pacing,
     max_batch_keys: usize,
     save_at: Instant,
@@ -223,7 +227,7 @@ impl JobRun {
             self.range.finish_table(incomplete_list);
             return;
         };
-        // If an earlier release has run this job, it may have begun these keys without reserving them.
+        // Earlier releases of pgoutbox did not reserve keys. If one has run this job, it may have begun these keys.
         self.range.extend_inherited_range(last.key);
 
         let batch_keys = self.leading_keys_for_batch(keys);
@@ -260,6 +264,7 @@ impl JobRun {
         }
     }
 
+    /// Starts a batch with the listed rows. `has_all_rows` is `false` if the list was cut off at its size limit.
     pub(super) fn on_rows(
         &mut self,
         rows: Vec<ResendRow>,

@@ -19,8 +19,9 @@ fn push(slots: &mut RequestSlots, ids: Range<u64>, path: &str, is_probe: bool) {
 /// Starts every request that gets a slot, and returns their IDs in order.
 fn start_all(slots: &mut RequestSlots, now: Instant) -> Vec<u64> {
     let mut started = Vec::new();
-    let mut send = |id: DeliveryId| {
-        started.push(id.0);
+    // Returning `true` tells `start_next` that the request was sent, so that it takes a slot.
+    let mut send = |DeliveryId(id)| {
+        started.push(id);
         true
     };
     while slots.start_next(now, &mut send) {}

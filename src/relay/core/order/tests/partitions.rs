@@ -2,6 +2,7 @@
 //!
 //! In the generated histories, the relay can lose its producer, its source or its process at any moment. Events are
 //! numbered in commit order, and a position is the number of the first event that is not confirmed.
+//! Every lane is `OPEN`, which means that its partition accepts events.
 
 use std::collections::{BTreeMap, BTreeSet};
 

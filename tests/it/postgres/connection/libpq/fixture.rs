@@ -78,7 +78,7 @@ impl Fixture {
         this
     }
 
-    /// Gives the server a new certificate.
+    /// Issues the certificate that `leaf` describes, and makes the server use it.
     pub(super) async fn install_server_certificate(&mut self, leaf: &Leaf) {
         self.files.issue("server", leaf);
         self.write_server_file("server.crt", &self.files.read("server.pem"));
