@@ -1,4 +1,7 @@
 //! Measures the relay's CPU time per event with 1,000 tables and 200 routes, relative to one table and one route.
+//!
+//! Each run drains a `Workload`, a backlog in a slot, into the `null` sink, which discards the events. `Runs` collects the
+//! results of the current build, and of an older one if `BENCH_OLD` names it.
 
 use serde_json::{Value, json};
 

@@ -278,7 +278,8 @@ impl Planner<'_> {
         stored: Option<&StoredState>,
     ) -> Result<TrialPlan, Failure> {
         let Context { config, session, .. } = self.context;
-        let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
+        let extra_table_oids = Vec::new();
+        let catalog = Catalog::read(session, &config.source, extra_table_oids).await?;
         let Some((table, status_column)) = first_new_status_column(&catalog, stored)? else {
             return Ok(plan);
         };
@@ -376,6 +377,7 @@ fn first_new_status_column<'a>(
             Err(failure) if table.is_named => return Err(failure),
             Ok(None) | Err(_) => continue,
         };
+        // A table's stored entry has a `mark` once the relay polls it by its status column.
         let entry = stored.and_then(|stored| stored.entry(table));
         if entry.is_none_or(|entry| entry.mark.is_none()) {
             return Ok(Some((table, status_column)));

@@ -156,6 +156,7 @@ impl GroupConnection {
         client.run(name, &read, *consistency).await?;
 
         // Delete a nonexistent entry of the state table, then write to the lock table and the table of sent rows.
+        // The entry has the kind "check" and an empty name.
         self.own_state().remove("check", "").await?;
         LockTable::new(&self.outbox).check_writable().await?;
         let sent = schema::sent(config).name;
@@ -170,6 +171,7 @@ impl GroupConnection {
             let offset = identifier(&config.columns.offset);
             let text =
                 format!("DELETE FROM {} WHERE {in_bucket} AND {offset} = ? IF EXISTS", name.cql());
+            // These are the topic, the partition, the bucket and the offset.
             let values = ["/".into(), 0_u32.into(), (*bucket.name).into(), Offset::MIN.into()];
             client.run(name, &Query::new(text, values), Consistency::Quorum).await?;
         }

@@ -53,6 +53,7 @@ fn parse_entry(item: &Field<'_>) -> Result<LogicalConfig, ConfigError> {
     let prefix = prefix
         .valid_text(requirement, |prefix| (1..=MAX_MESSAGE_PREFIX_BYTES).contains(&prefix.len()))?;
     let contents = [("columns", LogicalContent::Columns), ("payload", LogicalContent::Payload)];
+    // The key `content` defaults to "columns".
     let content = fields.read_or("content", "columns", |field| field.choice(&contents))?;
     let columns = fields.read("columns", table::parse_columns)?.unwrap_or_default();
     let order_by = fields.read("order_by", Field::texts)?.unwrap_or_default();

@@ -1,5 +1,8 @@
 //! Parses the settings of a route that determine the timestamp, partition, value and encoding of its messages.
 //! `config::route` calls this module, and handles the destination, the key and the headers.
+//!
+//! A `Field` is one YAML value, and `Fields` are the entries of a map. Their method `read` parses an optional key,
+//! `read_or` also takes a default as YAML text, and `need` returns a key that must be present.
 
 use super::cloudevents::{self, CloudEventsConfig, CloudEventsMode};
 use super::converters::{self, ConvertersConfig};

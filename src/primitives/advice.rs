@@ -39,7 +39,7 @@ pub struct Advice {
 }
 
 impl Advice {
-    /// Converts the advice into a [fixable](Failure::fixable) failure.
+    /// Converts the advice into a [fixable](Failure::fixable) failure, which is one that an operator can resolve.
     pub fn into_failure(self) -> Failure {
         Failure::fixable(self.cause).fix(self.fix)
     }

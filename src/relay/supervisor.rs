@@ -65,10 +65,13 @@ pub struct Relay<B> {
     pub config: Config,
     pub backend: B,
     pub metrics: Arc<Metrics>,
+    /// The heartbeat that shows that the relay is not stuck. Its `beat_while` keeps it going during a long wait.
     pub liveness: Liveness,
+    /// See [`Options::journal`].
     pub journal: Journal,
     /// See [`Options::skip`].
     pub skip: Vec<String>,
+    /// Publishes the relay's state and status to the receivers from [`Relay::status`].
     publisher: Publisher,
     /// The queue for OpenTelemetry spans. To record spans, set it before [`Relay::run`].
     pub spans: Option<SpanQueue>,
@@ -239,6 +242,7 @@ impl<B: Backend> Relay<B> {
         }
 
         let Self { config, backend, metrics, journal, publisher, readiness, .. } = self;
+        // While it waits, the backend reports its state on this channel. `readiness` decides what is published of that.
         let (waiting, states) = watch::channel(State::default());
         let window = pipeline.window();
         let has_setback = pipeline.setback.is_some();

@@ -3,6 +3,7 @@
 //! A *link* is the proxy between the relays and a server. Links 0 and 1 lead to the sinks with those indexes.
 //!
 //! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index.
+//! Its `delays` record when a fault could hold up a request, which can explain a delivery that is out of order.
 
 use rand::Rng;
 use rustix::process::Signal;
@@ -121,6 +122,7 @@ impl Walk<'_> {
     /// Undoes a fault. Returns false if a lock prevented that.
     fn end_fault(&mut self, fault: &Fault) -> Result<bool> {
         if let Some(cause) = fault.delay_cause() {
+            // The fault cannot have held up a later event, or a request of a later process.
             let end = FaultEnd {
                 time: Instant::now(),
                 events: self.events.len(),

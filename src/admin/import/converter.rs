@@ -3,6 +3,7 @@
 //! A *part* of a record is `key`, `value` or `header`, and each has its own converter. The *envelope* is the object that
 //! the EventRouter wraps around the payload to add further columns. Encodings that pgoutbox cannot reproduce are
 //! recorded as differences for the import's summary.
+//! The router's *placements* list those further columns, each with its target: the envelope, a header or the partition.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::difference::DifferenceKind;

@@ -71,6 +71,7 @@ pub(super) async fn run_steps(
     let context = Context { config, settings, session };
     let mut init = Init { context, admin, options, observer, backfill_choice: &Cell::default() };
     // The configuration must divide the rows among shards in the same way as the stored state.
+    // A *pending* shard belongs to a new set, to which `reshard` has not yet handed over.
     let stored_shards = shards::verify(session, &config.source).await?;
     if stored_shards.get(config.source.sharding.own_shard).is_some_and(Member::is_pending) {
         return init
@@ -179,7 +180,8 @@ impl Init<'_> {
     /// Checks that the outbox tables exist, and creates the missing ones if `--create-table` is set.
     async fn ensure_outbox_tables(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
-        let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
+        let extra_table_oids = Vec::new();
+        let catalog = Catalog::read(session, &config.source, extra_table_oids).await?;
         for table in &publication::configured_tables(session, &config.source).await? {
             let name = TableName::from(table);
             if let Some(found) = catalog.tables.values().find(|it| it.name == name) {
@@ -216,8 +218,8 @@ impl Init<'_> {
 
     /// Creates or repairs the publication, and fails if it still does not cover the outbox tables.
     ///
-    /// `live::publish` rejects a change that would break the application's updates and deletes on a table without a replica
-    /// identity. Its last argument lists the tables on which they fail already.
+    /// `live::change_publication` rejects a change that would break the application's updates and deletes on a table without
+    /// a replica identity. Its last argument lists the tables on which they fail already.
     async fn ensure_publication(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let source = &config.source;

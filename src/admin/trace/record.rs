@@ -76,6 +76,7 @@ pub async fn read_record(
                 "offset {offset} of partition {partition} holds another event: topic `{topic}` was recreated or truncated after this delivery"
             ));
             let mut options = vec!["--id", event.id.as_str()];
+            // If the relay has several tables, they can share IDs, so the command must name the table.
             if event.has_other_tables
                 && let Some(table) = &event.table
             {
@@ -174,6 +175,7 @@ async fn decode_avro_with_route(
     let bytes = if avro.part == RecordPart::Key { &record.key } else { &record.value };
     let [schema_id_header, _encoding_header] = avro.part.header_names(avro.id_type);
     let header_value = record.header(&schema_id_header).flatten();
+    // The framing says where the schema ID is, if there is one: in front of the Avro data, or in that header.
     let Some((schema_id, data)) =
         bytes.as_ref().and_then(|bytes| avro.framing.split(bytes, header_value))
     else {

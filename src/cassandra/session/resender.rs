@@ -5,6 +5,9 @@
 //!
 //! A key is *started* by its first selected row, and its later rows then follow, even if the resend is canceled. After a
 //! restart, the scan therefore repeats from the request's start, without sending, to learn which keys it had started.
+//!
+//! The *feed* is the session's channel to the relay, together with the outbox, the live cursors and the progress to store.
+//! A *chunk* is the rows that one step of the scan returns.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +36,7 @@ pub(super) struct Resender {
     current_scan: Option<(Scan, Selection)>,
     /// When the rate limit permits the next page, or `None` if there is no need to wait.
     resume_at: Option<Instant>,
+    /// Submits the rows of a resend to another destination to the core, and tracks the outcome for each of their keys.
     redirect: Redirect,
     /// The page that is being delivered to another destination. No more rows are read until it is finished.
     in_flight: Option<RedirectedPage>,
@@ -116,6 +120,7 @@ impl Resender {
         self.resume_at =
             request.rate.map(|rate| Instant::now() + Duration::from_secs(rows.len() as u64) / rate);
 
+        // `extension` has the options that earlier releases lack, and `to` is the other destination.
         let is_redirected = request.extension.to.is_some();
         if is_redirected && !rows.is_empty() {
             let event = |row: &Row| {
@@ -146,6 +151,7 @@ impl Resender {
         feed: &Feed,
     ) -> Result<Vec<Row>, Failure> {
         let (scan, selection) = self.current_scan.get_or_insert_with(|| {
+            // Late rows are those that were inserted into a minute that had already passed.
             let mut scan = resend::scan(&feed.outbox, request, topic, feed.outbox.config.shard())
                 .with_late_rows();
             // A chunk has at most one second's worth of rows.
@@ -203,7 +209,7 @@ fn current_progress(request: &ResendRequest, feed: &Feed) -> ResendProgress {
 /// Queues `progress`, to be stored once the rows that were sent so far are settled.
 fn queue_resend_progress(feed: &mut Feed, progress: ResendProgress) {
     feed.progress.resend = Some(progress);
-    // Only the progress changes, because a resend records no rows in `pgoutbox_sent`.
+    // Only the progress changes: a resend adds nothing to `pgoutbox_sent`, the table that lists the delivered rows.
     let has_late_rows = false;
     feed.queue_progress(SentRows::default(), has_late_rows);
 }

@@ -25,6 +25,7 @@ pub struct LeaseRow {
     /// The process that holds the lease, or `None` before the first start and after a clean stop.
     pub owner: Option<String>,
     pub version: i64,
+    /// How far the relay has read each topic. It also has the holder's lease period, in its field `lease`.
     pub progress: Progress,
 }
 
@@ -50,7 +51,7 @@ pub struct LeaseExpiry(Option<(i64, Instant)>);
 
 impl LeaseRow {
     pub async fn read(partition: &StatePartition) -> Result<Option<Self>, Failure> {
-        let query = partition.select("owner, version, meta", KIND, "");
+        let query = partition.select("owner, version, meta", KIND, /* name */ "");
         let found = partition.client.run(&partition.table, &query, Consistency::Quorum).await?;
         let Some(row) = found.rows.first() else { return Ok(None) };
         let owner = row.text(0).map(str::to_owned);
@@ -118,8 +119,9 @@ impl Lease {
 
     /// Stores the progress, which also renews the lease.
     pub async fn save(&mut self, progress: &Progress) -> Result<(), Failure> {
+        // The progress is stored in `meta`, so the row's `body` column is not needed.
         let body = None;
-        self.write(vec![self.partition.upsert_statement(KIND, "", progress, body)]).await
+        self.write(vec![self.partition.upsert_statement(KIND, /* name */ "", progress, body)]).await
     }
 
     /// Clears the owner, so that a standby can take over immediately.

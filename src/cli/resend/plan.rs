@@ -84,8 +84,9 @@ fn describe_destination(count: &DestinationCount<'_>, config: &Config) -> String
         Some(target) => format!("{events} to {} instead of {routed}", quoted(target)),
         None => format!("{events} to {routed}"),
     };
+    let sink_index = usize::from(count.sink.0);
     if config.sinks.len() > 1
-        && let Some((sink, _)) = config.sinks.get(usize::from(count.sink.0))
+        && let Some((sink, _)) = config.sinks.get(sink_index)
     {
         text.push_str(&format!(", through sink `{sink}`"));
     }

@@ -2,6 +2,8 @@
 //!
 //! The supervisor runs [`refresh`] as a background task. Each [`Subject`] decides when its refresh is due, and this
 //! module makes the requests at a limited rate.
+//!
+//! Each schema setting of a route has a [`VersionSource`], which fetches versions, and [`Subjects`], which has the loaded ones.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,6 +53,7 @@ pub async fn refresh(routes: &[RouteConfig], mut on_report: impl FnMut(RefreshRe
         for &(source, subjects) in &sources {
             report.fallbacks += subjects.take_fallback_count();
             for subject in subjects.in_use() {
+                // If the registry has not answered in time, this releases the events that wait for the refresh.
                 subjects.check_timeout(&subject, now);
                 if let Some(failure) = subject.refresh_failure() {
                     report.failures.push((subject.name.clone(), failure));
@@ -69,7 +72,7 @@ pub async fn refresh(routes: &[RouteConfig], mut on_report: impl FnMut(RefreshRe
             running.push(refresh_subject(source.with_verified_url(), subjects, subject, now));
         }
 
-        report.failures.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        report.failures.sort_unstable_by(|(name, _), (other_name, _)| name.cmp(other_name));
         on_report(report);
     }
 }
@@ -85,6 +88,7 @@ async fn refresh_subject(
     let source = source.reporting_progress_to(&subject);
     let added = Box::pin(source.fetch_new_versions(&subject.name, &subject.versions())).await;
     if let Ok(versions) = &added {
+        // A fallback is not new: it is an earlier version that was loaded because the latest one can read its data.
         for version in versions.iter().filter(|version| !version.is_fallback) {
             info!(version = describe_version(version), "loaded a new schema version");
         }

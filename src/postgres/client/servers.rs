@@ -2,6 +2,8 @@
 //!
 //! [`Servers`] yields them in the order in which to try them, and combines their failures. A server is suitable if its role,
 //! primary or standby, matches `target_session_attrs`.
+//! The settings' *login history*, which their clones share, records the server of the last successful login, and since when
+//! the password has been rejected.
 
 use super::history::LoginHistory;
 use super::passfile;
@@ -136,6 +138,7 @@ impl Servers {
     /// Records that `server` has failed. Returns an error if the search must end: as in libpq, a failure that an operator must
     /// fix, such as a wrong password, is not hidden by trying the next server.
     pub fn record_failure(&mut self, server: &Settings, failure: Failure) -> Result<(), Failure> {
+        // A password that has worked before may be rejected briefly while it is rotated, so that failure is retried.
         let can_password_change = server
             .password_source
             .as_ref()
@@ -190,7 +193,7 @@ mod tests {
     use super::*;
 
     fn servers(text: &str) -> Servers {
-        Servers::new(&Settings::parse(text, None).unwrap())
+        Servers::new(&Settings::parse(text, /* password */ None).unwrap())
     }
 
     #[test]
@@ -210,7 +213,7 @@ mod tests {
 
     #[test]
     fn only_the_last_used_server_can_report_a_shutdown() {
-        let settings = Settings::parse("postgres://u@a:1,b:2/d", None).unwrap();
+        let settings = Settings::parse("postgres://u@a:1,b:2/d", /* password */ None).unwrap();
         settings.history.record_login((Host::Tcp("a".into()), 1));
         let stopping = Failure::transient("stopping").code("57P03");
         let full = Failure::transient("full").code("53300");
@@ -228,7 +231,7 @@ mod tests {
 
     #[test]
     fn the_last_primary_is_tried_first() {
-        let settings = Settings::parse("postgres://u@a:1,b:2,c:3/d", None).unwrap();
+        let settings = Settings::parse("postgres://u@a:1,b:2,c:3/d", /* password */ None).unwrap();
         settings.history.record_login((Host::Tcp("b".into()), 2));
         let mut servers = Servers::new(&settings.clone());
         let ports: [u16; 3] = std::array::from_fn(|_| servers.try_next().unwrap().port);
@@ -238,7 +241,7 @@ mod tests {
 
     #[test]
     fn a_rejected_password_from_a_file_is_retried_once_it_has_worked() {
-        let settings = Settings::parse("postgres://u@a/d", None).unwrap();
+        let settings = Settings::parse("postgres://u@a/d", /* password */ None).unwrap();
         let settings =
             Settings { password_source: Some(PasswordSource::File("f".into())), ..settings };
         let class_of_rejection = || {

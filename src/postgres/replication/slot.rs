@@ -29,7 +29,7 @@ use crate::primitives::lsn::Lsn;
 /// The only output plugin that the relay reads.
 pub const PLUGIN: &str = "pgoutput";
 
-/// Returns the [`SlotInfo`] of the slot `$1`.
+/// Returns the [`SlotInfo`] of the slot `$1`. [`describe`] replaces `$is_busy$` with the expression for [`Holder::is_busy`].
 const DESCRIBE_SQL: &str = "\
 SELECT slot.*, coalesce(slot.database = current_database(), false) AS is_here,
        CASE WHEN slot.active_pid IS NOT NULL THEN json_build_object(
@@ -199,6 +199,7 @@ pub async fn create(
     let version: i32 = backend.get(1);
 
     // The server enforces the timeout, so that a half-created slot cannot outlive the relay. Zero disables a timeout.
+    // `Limits::INHERITED` keeps the SQL session's values for all other timeouts.
     let nonzero_timeout = timeout.max(Duration::from_millis(1));
     let limits = Limits::INHERITED.with_statement(nonzero_timeout).with_lock(Duration::ZERO);
     session.set_limits(&error_context, limits).await?;

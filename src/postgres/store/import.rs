@@ -7,6 +7,7 @@
 //! - A table's *order column* is its identity or serial column, and its `xid` column has the inserting transaction.
 //! - A *fingerprint* summarizes the catalog rows that put a table in the publication. If it has changed, the slot may have
 //!   omitted rows. Format 1 stored it as `<table OID>/<publication OID>/…`, with a final `?` if it suspected that.
+//! - The new state has a *checkpoint*, which all tables share, and a *registry* with an entry for each table.
 
 use std::collections::BTreeMap;
 
@@ -156,20 +157,26 @@ impl RelayRow {
 
     /// Converts the part of the state that all tables share: the source, its position and the progress.
     fn checkpoint(&self) -> Checkpoint {
-        let at = self.published_at.clone();
+        let committed_before = self.published_at.clone();
         let progress = self.progress(self.published_to.clone().unwrap_or_default());
         let Some(polled) = &self.polled else {
             let confirmed = self.confirmed.unwrap_or_default();
             let position = self.slot_limit.map_or(confirmed, |limit| limit.min(confirmed));
-            return Checkpoint { position, progress, at, ..Checkpoint::default() };
+            return Checkpoint {
+                position,
+                progress,
+                at: committed_before,
+                ..Checkpoint::default()
+            };
         };
         Checkpoint {
             source: Source::Tables,
             position: polled.lsn,
             owns_slot: polled.slot.is_some(),
+            // The relay may replace its slot if the server cannot decode the WAL before this position.
             replace_before: polled.lsn,
             progress,
-            at,
+            at: committed_before,
             ..Checkpoint::default()
         }
     }
@@ -282,6 +289,7 @@ impl RelayRow {
         let selections: Vec<_> = requested_rows.into_iter().chain(unread_rows).collect();
 
         let is_behind = table_snapshot.is_some() || backfill.is_some() || !selections.is_empty();
+        // A requested backfill starts even if it cannot preserve the order of events.
         let pin = Pin {
             selections,
             ..Pin::new(Repair::Requested, "an earlier release had not finished reading it")

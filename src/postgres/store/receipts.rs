@@ -1,6 +1,6 @@
 //! Reads and writes the tables behind receipts and their audit (docs/audit.md).
 //!
-//! - `pgoutbox.receipts` has the outcome of each event, packed into batches. Its *source* is the table that it came from.
+//! - `pgoutbox.receipts` has the outcome of each event, packed into batches. A receipt's *source* is its event's table.
 //! - `pgoutbox.unaccounted` lists the *unaccounted* rows: processed outbox rows for which the audit found no receipt.
 //! - `pgoutbox.audit` records how far the audit has come.
 //!

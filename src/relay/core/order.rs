@@ -44,6 +44,7 @@ pub struct DeliveryQueue<E> {
     /// Old deliveries, by ID. They are kept apart so that a stuck one cannot make `deliveries` grow without limit.
     stragglers: BTreeMap<u64, Delivery<E>>,
     unsettled_count: usize,
+    /// Each lane's waiting deliveries, and its count of *admitted* ones, which are ready or in flight.
     lanes: HashMap<Lane, LaneState, FixedState>,
     /// Lanes that are paused, by the end of their pause.
     pauses: BTreeSet<(Instant, Lane)>,
@@ -273,13 +274,13 @@ impl<E> DeliveryQueue<E> {
                 continue;
             };
             let lane = delivery.lane;
-            let stage = delivery.state;
+            let delivery_state = delivery.state;
             let is_closed = self.lanes.get(&lane).is_some_and(|lane| lane.is_closed);
             if !is_selected(&delivery.event, is_closed) {
                 continue;
             }
             taken.extend(self.remove(id).map(|delivery| delivery.event));
-            if stage == DeliveryState::Ready
+            if delivery_state == DeliveryState::Ready
                 && let Some(state) = self.lanes.get_mut(&lane)
             {
                 state.admitted -= 1;

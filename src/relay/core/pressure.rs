@@ -10,7 +10,8 @@
 //!   └──────────── the event is settled ──────────────┴────── the destination recovers ──────┘
 //! ```
 //!
-//! The parker updates this state on every tick. It outlives a session.
+//! The core's `parking` module updates this state on every tick. It outlives a session. A [`RetainedLog`] gives the end of
+//! the log and the budget. The *lookahead* reads past a full window during an outage, to find a healthy destination.
 
 use std::time::Duration;
 

@@ -5,10 +5,11 @@
 //! |---|---|---|
 //! | Inactive | Pending | Is past `threshold` |
 //! | Pending | Inactive | Is no longer past `threshold`, or is unknown |
-//! | Pending | Firing | Has been past `threshold` for the duration `wait` |
-//! | Firing | Inactive (*resolved*) | Has been back at the value `clear` for the duration `clear_after` |
+//! | Pending | Firing | Has been past `threshold` for the duration `fire_after` |
+//! | Firing | Inactive (*resolved*) | Has been back at `clear_threshold` for the duration `clear_after` |
 //!
-//! Between `clear` and `threshold`, an alert neither fires nor is resolved, so it does not flap when the metric hovers
+//! The rule's `bound` says whether *past* means above or below.
+//! Between the two thresholds, an alert neither fires nor is resolved, so it does not flap when the metric hovers
 //! around one of them. An unknown metric keeps an alert firing.
 
 use std::collections::BTreeMap;
@@ -50,7 +51,7 @@ pub(super) struct RuleState {
     /// A one-line description of the problem. It is `None` unless the alert is firing and its condition holds now.
     condition: Option<String>,
     /// Since when the metric has called for the next transition: past `threshold` for a pending rule, or back at
-    /// `clear` for a firing one.
+    /// `clear_threshold` for a firing one.
     transition_pending_since: Option<Moment>,
     /// The alert began before the last reload.
     predates_reload: bool,
@@ -140,18 +141,12 @@ impl RuleState {
     /// Evaluates the rule. Returns the alert if it has just begun to fire or has just been resolved.
     pub(super) fn evaluate(&mut self, readings: &Readings, now: Moment) -> Option<Alert> {
         let AlertRule {
-            metric,
-            bound,
-            threshold,
-            clear_threshold: clear,
-            fire_after: wait,
-            clear_after,
-            ..
+            metric, bound, threshold, clear_threshold, fire_after, clear_after, ..
         } = self.rule;
         let firing_since = self.alert.as_ref().map(|alert| alert.starts_at);
         let (limit, duration) = match firing_since {
-            None => (threshold, wait),
-            Some(_) => (clear, clear_after),
+            None => (threshold, fire_after),
+            Some(_) => (clear_threshold, clear_after),
         };
         self.value = readings.rule_value(metric);
         self.condition = None;
@@ -226,15 +221,13 @@ impl RuleState {
 
     /// Describes the rule's limits, as in "above 10s for 2s, clear at 5s".
     fn rule_in_words(&self) -> String {
-        let AlertRule {
-            metric, bound, threshold, clear_threshold: clear, fire_after: wait, ..
-        } = &self.rule;
+        let AlertRule { metric, bound, threshold, clear_threshold, fire_after, .. } = &self.rule;
         let mut text = format!("{} {}", bound.name(), metric.format_value(*threshold));
-        if !wait.is_zero() {
-            text.push_str(&format!(" for {}", show_duration(*wait)));
+        if !fire_after.is_zero() {
+            text.push_str(&format!(" for {}", show_duration(*fire_after)));
         }
-        if clear != threshold {
-            text.push_str(&format!(", clear at {}", metric.format_value(*clear)));
+        if clear_threshold != threshold {
+            text.push_str(&format!(", clear at {}", metric.format_value(*clear_threshold)));
         }
         text
     }

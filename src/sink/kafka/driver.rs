@@ -7,6 +7,9 @@
 //!
 //! The pool, a topic or a lane is *closed* while it accepts no events. A *lookup* requests a topic's metadata. The events
 //! of a rejected batch are *suspects*, and *isolation* sends them one at a time to find the one that caused the rejection.
+//!
+//! The monitor's *health* tracks whether the sink accepts events, at which pace, and whether it needs a replacement.
+//! Reports reach the relay through the *mailbox*, which numbers them, so that the pool can reopen once a given one is taken.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
@@ -47,8 +50,10 @@ enum NextProducers {
 }
 
 pub(super) struct Driver {
+    /// The state that all of the sink's threads use: its topics, suspects, mailbox and metrics.
     shared: Arc<Shared>,
     active: Arc<Mutex<ActivePool>>,
+    /// Runs the monitor, which decides whether the cluster, a topic or a partition accepts events.
     monitor: MonitorShell,
     next: Option<NextProducers>,
     /// The reports about the events of closed producers. They are sent with the next `Report::Reset`.

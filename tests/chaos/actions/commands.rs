@@ -76,6 +76,7 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
 
     walk.stop(relay);
     walk.read_all_deliveries()?;
+    // Each entry has the index of a relay, and the number of an event that it has yet to deliver.
     let mut undelivered = walk.pending_deliveries();
     undelivered.retain(|&(owner, _)| owner == relay);
     // `drop` keeps the schedule table, so those events wait there for the next relay.
@@ -95,6 +96,7 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
     // An instance that was still running may have recreated its slot.
     walk.run_command(relay, &["drop", "--force"], LONG_TIMEOUT_MS)?;
     walk.relays[relay].dropped = true;
+    // `second_relay` adds a new relay for the same tables, so that the walk can continue.
     if walk.live_relays().is_empty() { second_relay(walk, relay) } else { Ok(true) }
 }
 

@@ -38,6 +38,7 @@ impl Walk<'_> {
             ))?;
         }
         self.init_new_tables(relay, &Vec::from_iter(0..self.tables.len()), sends_existing)?;
+        // Commit a random batch of events before the relay starts.
         self.write()?;
         self.start_missing_instances(relay)
     }
@@ -70,6 +71,7 @@ pub fn rename_sink(walk: &mut Walk, relay: usize) -> Result<bool> {
 /// Routes the relay's events to the other of the two sinks.
 pub fn move_route(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.relays[relay].sink = 1 - walk.relays[relay].sink;
+    // The previous sink either stays in the configuration without a route, or is removed from it.
     walk.relays[relay].keeps_unused_sink = walk.rng.random();
     walk.deploy_config(relay)
 }
@@ -81,7 +83,7 @@ pub fn switch_mode(walk: &mut Walk, relay: usize) -> Result<bool> {
     }
     walk.relays[relay].polls = !walk.relays[relay].polls;
     walk.relays[relay].has_only_polled = false;
-    walk.record_exposure(relay, None, Exposure::Gap);
+    walk.record_exposure(relay, /* table */ None, Exposure::Gap);
     if !walk.relays[relay].polls || walk.rng.random() {
         walk.init(relay, &[])?;
     }
@@ -111,7 +113,8 @@ pub fn reload(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(signalled)
 }
 
-/// Toggles the standby instances. The walk starts new ones after this action; to remove them, it kills each older instance.
+/// Toggles whether the relay has standby instances. If they are turned on, the walk starts them after this action.
+/// Otherwise the older instance of each shard is dropped here, which kills it.
 pub fn standby(walk: &mut Walk, relay: usize) -> Result<bool> {
     let relay = &mut walk.relays[relay];
     relay.has_standby = !relay.has_standby;

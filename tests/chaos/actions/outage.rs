@@ -22,6 +22,7 @@ const OUTAGE_EVENTS: usize = 16;
 /// Writes events during an outage, and checks that they arrive afterwards, most of them only once.
 pub fn sink_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
+    // The second sink has no route, but stays available. Without it, the outage would be total, and nothing would be parked.
     walk.relays[relay].keeps_unused_sink = true;
     walk.relays[relay].window = Some(WINDOW_EVENTS / usize::from(walk.relays[relay].shards));
     // This deploys the configuration, and leaves nothing in flight that the broker could have received.
@@ -34,11 +35,12 @@ pub fn sink_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     RUNTIME.block_on(walk.destinations[sink].proxy.listen());
 
     walk.relays[relay].window = None;
+    // Each entry identifies an event of this relay, and gives the number of deliveries that it is allowed.
     let one_delivery_each =
         written.into_iter().map(|number| ((relay, number), 1)).collect::<Vec<_>>();
     // The default window is not deployed until the events have arrived: a restart would discard what the Kafka client holds.
     walk.await_delivery()?;
-    walk.write_to(Some(table), Kind::Plain, 1)?;
+    walk.write_to(Some(table), Kind::Plain, /* count */ 1)?;
     walk.await_delivery()?;
     walk.read_all_deliveries()?;
     walk.check_no_mass_redelivery("sink_outage", &one_delivery_each)?;

@@ -1,7 +1,8 @@
 //! Tests `pgoutbox resend` on the Cassandra backend.
 //!
 //! A row is built from an event number, which is its payload, and a key number. `OutboxRow::aged` adds an age in seconds.
-//! `$k` in CQL expands to the test's keyspace.
+//! `$k` in CQL expands to the test's keyspace. `Fixture::without_group` creates the tables, but leaves it to the test's
+//! `init` to register the relay. `topics.create` takes a name, a partition count, a replication factor and settings.
 
 use super::fixture::{
     Fixture, assert_contains_all, assert_fails_with, event_number_of, run_successfully,

@@ -1,4 +1,7 @@
 //! Tests that `pgoutbox tail` shows the messages that a relay would send, without changing its slot or stored state.
+//!
+//! `database.insert` takes an aggregate type, an aggregate ID, and the number `n` for the payload `{"n": n}`.
+//! The only sink of `Settings::stdout` is named `out`.
 
 use std::process::Output;
 

@@ -7,6 +7,7 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::show_bytes;
 use crate::report::finding::Finding;
 
+/// Returns how many bytes the slot `$1` has spilled, or no row if it has spilled nothing.
 const SPILLED: &str = "SELECT spill_bytes::float8 FROM pg_stat_replication_slots WHERE slot_name = $1::text AND spill_bytes > 0";
 
 pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
@@ -18,6 +19,7 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
 
     let row = context.session.query_opt("reading the slot's statistics", SPILLED, &[slot]).await?;
     let Some(row) = row else { return Ok(Vec::new()) };
+    // `STREAM_LARGE_TRANSACTIONS` is the text that recommends the setting.
     let message =
         format!("has spilled {} to disk; {STREAM_LARGE_TRANSACTIONS}", show_bytes(row.get(0)));
     // This is only a note, because a warning for one past spill would be repeated until the statistics are reset.

@@ -2,6 +2,7 @@
 //!
 //! Any node can be a connector, a container's environment, or a string that embeds another format, such as a script.
 //! An environment variable is represented as a `Scalar`, whose `path` is the variable's name.
+//! [`FileContents`] collects the connectors and workers that are found, and limits how much nested content is read.
 
 use super::{FileContents, NO_LOCATION, flat, resource};
 use crate::admin::import::options::{CONNECTOR_CLASS_OPTION, Options, Setting};
@@ -63,7 +64,7 @@ impl DocumentVisitor<'_> {
                 let mut others = items.iter().filter(|item| !is_assignment(item));
                 others.try_for_each(|item| self.visit(item, ParentFields::default()))
             }
-            // The guard itself adds a Kubernetes resource, if the map is one.
+            // If the map is a known Kubernetes resource, the call in this match guard has already added it to `contents`.
             TreeContent::Map(_)
                 if resource::read_if_recognized(self.contents, tree, parent.name)? =>
             {
@@ -84,9 +85,9 @@ impl DocumentVisitor<'_> {
                     variables.filter_map(variable_from_map_entry).collect(),
                     image,
                 )?;
-                let context =
+                let parent_fields =
                     ParentFields { name: resource::name(tree), image: tree.text_at("image") };
-                entries.iter().try_for_each(|(_, value)| self.visit(value, context))
+                entries.iter().try_for_each(|(_, value)| self.visit(value, parent_fields))
             }
         }
     }

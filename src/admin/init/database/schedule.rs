@@ -18,9 +18,12 @@ impl Init<'_> {
     pub(super) async fn ensure_schedule_tables(&mut self) -> Result<(), Failure> {
         let Context { config, settings, session } = self.context;
         for table in ScheduleTable::all(&config.source) {
+            // Check and grant the privileges of the relay's user, who may differ from the user who runs `init`.
             let table = table.for_role(&settings.user);
             let exists = existing_tables(session).await?.contains(&table.name);
             if !exists {
+                // The SQL's guard fails if a publication with subscribers would include the new table. `live::migrate` runs it
+                // under the advisory lock that serializes concurrent runs of `init`.
                 live::migrate(session, &table.guarded_create_sql(&config.source)).await?;
             }
             self.report(

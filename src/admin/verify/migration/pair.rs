@@ -49,11 +49,13 @@ enum Part<'a> {
 type Cause = (String, Option<String>);
 
 impl<'p> RecordPair<'p, '_> {
+    /// Returns the differences between the records, and notes on what could not be verified.
     pub(super) fn compare(mut self) -> Outcome {
         let has_row = self.has_row;
         let route = Some(self.route_index);
         let mut outcome = Outcome { is_compared: true, has_row, route, ..Outcome::default() };
 
+        // Debezium's context headers only describe its connector, so they are not compared.
         let their_names = self.theirs.headers.iter().map(|(name, _)| name.as_str());
         let names: BTreeSet<&'p str> =
             their_names.chain(self.ours.headers.iter().map(|(name, _)| name)).collect();
@@ -101,6 +103,7 @@ impl<'p> RecordPair<'p, '_> {
         let theirs = self.theirs.headers.iter().filter(|(other, _)| other == name).count();
         let ours = self.ours.headers.iter().filter(|(other, _)| *other == name).count();
         let route = self.route;
+        // `headers_from` takes headers from a column, so it can produce any name.
         let may_be_sent =
             route.headers_from.is_some() || route.headers.iter().any(|(header, _)| *header == name);
         let (message, fix) = match (theirs, ours) {

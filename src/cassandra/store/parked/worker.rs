@@ -5,6 +5,7 @@
 //!
 //! A *queue* is the events of one ordering key and sink. A record's `fate` is its [`ParkedState`], and it is *waiting* if
 //! that is parked or halted. The source reads rows in numbered *pages*, and a place's `commit_lsn` is its page number.
+//! A `ParkedPage` is unrelated to those: it has consecutive events of one queue. A `Refusal` records why an event was rejected.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -40,7 +41,9 @@ const REROUTE_BATCH_SIZE: usize = 1000;
 
 #[derive(Debug)]
 pub struct ParkedStore {
+    /// This instance's exclusive right to write the relay's partition of the state table.
     lease: Arc<Mutex<Lease>>,
+    /// The in-memory copy of every stored record, by place. It lacks the events' column values.
     index: ParkedIndex,
     abandoned: AbandonedRows,
 }
@@ -75,8 +78,8 @@ impl AbandonedRows {
 impl ParkedStore {
     /// Reads the index, and removes the copies of events that halted an earlier session.
     pub async fn open(lease: &Arc<Mutex<Lease>>, table: &TableConfig) -> Result<Self, Failure> {
-        let rows = lease.lock().await.partition.clone();
-        let index = ParkedIndex::read(&rows, table).await?;
+        let state_partition = lease.lock().await.partition.clone();
+        let index = ParkedIndex::read(&state_partition, table).await?;
         let mut store =
             Self { lease: Arc::clone(lease), index, abandoned: AbandonedRows::default() };
         store.remove_where(|_, record| record.fate == ParkedState::Halted).await?;
@@ -364,6 +367,7 @@ impl ParkedStore {
     /// Writes the changes to Cassandra, retrying transient failures, and then applies them to the index. Deletions come last
     /// and in order, so a partial write removes no later event of a queue before an earlier one.
     async fn write(&mut self, Changes { written, removed }: Changes) -> Result<(), WriteError> {
+        // `KIND` is the value of the state table's `kind` column for parked events.
         let put = |(place, record, body): &RecordWrite| {
             self.index.partition.upsert_statement(
                 KIND,

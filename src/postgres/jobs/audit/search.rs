@@ -72,6 +72,9 @@ impl WantedKeys {
 
 impl ReceiptSearch {
     /// Leaves in `wanted` only the events that have neither a receipt nor a row in `pgoutbox.parked`.
+    ///
+    /// `expected` names the audited table and relay. It also has the slots of the relay's shards, under which events are
+    /// parked, and the relay's stored state, which shows to which table a receipt belongs.
     pub(super) async fn run(
         &mut self,
         session: &SqlSession,
@@ -105,6 +108,7 @@ impl ReceiptSearch {
         // Search the parked events. One is removed only after its receipt is stored, so reading them before the final
         // search of the receipts misses no event.
         let any_place = None;
+        // The closure makes every parked row be read with the column settings of the audited table.
         for event in stored_identities(session, slots, any_place, |_| Some(&table.config)).await? {
             if !may_be_table(UNKNOWN_OID, &event.table.to_string(), table, state) {
                 continue;
@@ -141,6 +145,7 @@ async fn scan(
     let mut after = None;
     let mut first_match = None;
     while !wanted.is_empty() {
+        // Each entry is one stored batch: its position, which starts with its write time, and its packed receipt keys.
         let page = source.read_keys(session, filter, after).await?;
         let Some((last, _)) = page.last() else { break };
         after = Some(*last);

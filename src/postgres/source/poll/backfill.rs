@@ -9,6 +9,10 @@
 //! | `Stable` | Unordered rows written before the oldest transaction that was running at the survey | `ctid` |
 //! | `Recent` | The other unordered rows. An update moves a row here, even from behind the cursor | Row version (`xmin`) |
 //! | `Ordered` | The rows within the target's range | The order column |
+//!
+//! The poller's *feed* sends pages to the relay. The feed's *ledger* has the relay's state, and stores each recorded change
+//! once the events before it are settled. A table is *suspended* while it cannot be read. A *selection* limits a backfill to
+//! the rows that meet a condition.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -151,13 +155,14 @@ impl Poller {
     ) -> Result<(), Failure> {
         let oid = table.oid;
         let limits = self.prepare_page(session, table).await?;
+        // Before a table is read again, the parked copies of its events must be removed, which takes a new session.
         if self.must_reopen {
             return Ok(());
         }
 
         let state = &self.feed.ledger.state;
-        let incarnation = &self.feed.ledger.owner.holder.server_run;
-        let scan = Scan { session, server_run: incarnation, table, target: &target, limits, state };
+        let server_run = &self.feed.ledger.owner.holder.server_run;
+        let scan = Scan { session, server_run, table, target: &target, limits, state };
         let cursor = match self.tables.cursor(oid) {
             Some(ReadCursor::Backfill(cursor)) => Some(cursor.clone()),
             _ => None,
@@ -182,6 +187,7 @@ impl Poller {
             info!(table = %table.name, "the backfill has read all rows");
             self.next_pause = MIN_POLL_PAUSE;
             self.backfills.locations = RowLocations::default();
+            // The next round also searches for rows that polling cannot find, such as those with a NULL transaction ID.
             self.audit_schedule.search_in_next_round();
         }
 
@@ -222,6 +228,7 @@ impl Poller {
 /// The inputs for reading one page of a backfill.
 struct Scan<'a> {
     session: &'a SqlSession,
+    /// Identifies the server's current run, so that a read fails if the server has restarted.
     server_run: &'a ServerRun,
     state: &'a State,
     table: &'a Table,
@@ -251,7 +258,7 @@ impl Scan<'_> {
                 self.state.unprocessed_sql(self.table)
             );
             let (page, continue_after) =
-                self.rows(sort_key, &unordered_if_few).page_by_scan(None).await?;
+                self.rows(sort_key, &unordered_if_few).page_by_scan(/* after */ None).await?;
             if !page.rows.is_empty() && continue_after.is_none() {
                 return Ok((page, Some(self.start_of(BackfillPhase::Ordered))));
             }
@@ -310,7 +317,7 @@ impl Scan<'_> {
         let rows = SortedRows { extra, ..self.rows(key, &condition) };
         let (page, continue_after) = match phase {
             // The condition already excludes the rows before the cursor.
-            BackfillPhase::Stable => rows.page_by_scan(None).await?,
+            BackfillPhase::Stable => rows.page_by_scan(/* after */ None).await?,
             _ => rows.page_by_version(cursor.after, locations).await?,
         };
 
@@ -333,8 +340,9 @@ impl Scan<'_> {
 
     /// Builds the query for the backfill's rows that meet `condition`, sorted by the SQL expression `key`.
     fn rows(&self, key: String, condition: &str) -> SortedRows<'_> {
-        let Self { session, server_run: incarnation, state, table, target, limits } = *self;
-        // The next round reads the rows that were committed after the target's snapshot.
+        let Self { session, server_run, state, table, target, limits } = *self;
+        // The next round reads the rows that were committed after the target's snapshot. `writers_before` is a transaction ID
+        // above all those that can have inserted a row within the target's range.
         let is_polling = state.checkpoint.source == Source::Tables;
         let is_left_to_polling = match table.xid_and_order_sql() {
             Some((xid, _)) if is_polling => format!(
@@ -346,7 +354,7 @@ impl Scan<'_> {
         };
         SortedRows {
             session,
-            server_run: incarnation,
+            server_run,
             table,
             limits,
             key,
@@ -356,6 +364,7 @@ impl Scan<'_> {
             ),
             // A row needs its identity only if it must be found again to be marked.
             identity: state.polled_status_column(table).map(|_| table.row_identity_sql()),
+            // No additional SQL expression is read along with the page.
             extra: "NULL".to_owned(),
         }
     }

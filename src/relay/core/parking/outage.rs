@@ -4,6 +4,9 @@
 //! instead of being copied to the database, until the [WAL budget](crate::relay::core::pressure) is exceeded.
 //! Meanwhile the [`lookahead`](crate::relay::core::lookahead) reads past the full window, and sends a few events as
 //! *probes* to find a healthy destination.
+//!
+//! The [`Parker`] is the part of the core that holds and parks events. Its [`Context`] has the current time and the
+//! *pipeline*: the state that outlives a session, such as the sinks' dispatchers.
 
 use std::time::Duration;
 
@@ -37,6 +40,7 @@ impl Parker {
     }
 
     /// Why a sink accepts no events, or `None` if it may. A sink that is neither unreachable nor stalled is presumed to work.
+    /// It is *stalled* if it has acknowledged nothing for a while, since one of its destinations began to fail.
     pub(in crate::relay::core) fn why_unavailable<'a>(
         &'a self,
         cx: &'a Context<'_>,
@@ -90,6 +94,7 @@ impl Parker {
         let is_suspended = (self.outage.is_active || is_recovering || self.is_outage(cx))
             && !self.outage.is_starved
             && !self.has_skip_request();
+        // The allowance is 0 until the WAL budget is exceeded, and then depends on how much WAL parking releases.
         if is_suspended { cx.pipeline.pressure.allowance } else { u64::MAX }
     }
 }

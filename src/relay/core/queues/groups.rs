@@ -9,6 +9,9 @@
 //! While a group is *failing*, one of its keys is retried after each backoff, as a *probe* for all of them. Once it has
 //! *recovered*, all its keys are retried. If the failure may be specific to an event, a probe says little about the other keys,
 //! so each also has its own backoff. The [scheduler](super::schedule) asks each group how many keys it may retry.
+//!
+//! A failure's *scope* says what is at fault: the event, which is then *invalid*, its destination or its sink. The scope is
+//! `Unknown` if it could be either the event or the destination.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;

@@ -2,6 +2,10 @@
 //!
 //! A *group* is the blocked keys that share a failure. A *retry* sends a key's held events, or one *page* of its stored events.
 //! An event is *loaded* while it is with a sink after being read from the store, and has a *cost* in memory during that time.
+//!
+//! A key without a running retry is *waiting* during its backoff, *due* if it is to be retried at once, or *stale* if the
+//! store must be read again. During a retry, it is *loading* a page, *sending* it, *recalling* the rest from the sink after a
+//! failure, or *removing* the delivered rows. An event's *origin* says where it came from, and which retry sent it, if any.
 
 use super::retries::RetryKind;
 use super::{KeyState, Queues};

@@ -2,6 +2,7 @@
 //!
 //! Each test builds `Readings` from a relay's status and a report of the *monitor*, the task that samples the slot. `M` is
 //! `AlertMetric`. An *obstacle* is a destination that rejects events for one reason.
+//! A `History` remembers earlier readings, from which it derives durations and rates.
 
 use super::super::readings::{History, Moment};
 use super::*;
@@ -24,6 +25,7 @@ use crate::service::status::{ProblemTracker, StatusSnapshot};
 
 /// Tells `History` that the relay holds the slot.
 const IS_ACTIVE: bool = true;
+const NO_FAILURES: Vec<FailureCount> = Vec::new();
 
 const GIB: f64 = 1_073_741_824.0;
 
@@ -67,7 +69,7 @@ fn monitor_report() -> SlotReport {
 
 /// Returns the readings of an active relay without earlier samples or delivery failures.
 fn readings_of(relay: RelayStatus, slot: SlotReport) -> Readings {
-    History::default().take_readings(relay, slot, IS_ACTIVE, Vec::new(), Moment::now())
+    History::default().take_readings(relay, slot, IS_ACTIVE, NO_FAILURES, Moment::now())
 }
 
 fn after(begin: Moment, seconds: f64) -> Moment {
@@ -105,7 +107,7 @@ fn the_time_since_a_delivery_grows_only_while_events_wait() {
     let mut read_at = |second, delivered, window_events| {
         let relay =
             RelayStatus { window_events, sinks: vec![sink(delivered)], ..streaming_relay() };
-        history.take_readings(relay, monitor_report(), IS_ACTIVE, Vec::new(), after(begin, second))
+        history.take_readings(relay, monitor_report(), IS_ACTIVE, NO_FAILURES, after(begin, second))
     };
 
     // Three events start to wait at second 100.
@@ -128,7 +130,7 @@ fn parked_events_count_as_undelivered() {
     let begin = Moment::now();
     let mut read_at = |second| {
         let relay = RelayStatus { parked: parked(43), sinks: vec![sink(7)], ..streaming_relay() };
-        history.take_readings(relay, monitor_report(), IS_ACTIVE, Vec::new(), after(begin, second))
+        history.take_readings(relay, monitor_report(), IS_ACTIVE, NO_FAILURES, after(begin, second))
     };
     read_at(0.0);
     let readings = read_at(60.0);
@@ -143,7 +145,7 @@ fn a_position_is_stuck_only_while_there_is_wal_past_it() {
     let begin = Moment::now();
     let mut read_at = |second, received| {
         let relay = RelayStatus { received: Lsn::new(received).into(), ..streaming_relay() };
-        history.take_readings(relay, monitor_report(), IS_ACTIVE, Vec::new(), after(begin, second))
+        history.take_readings(relay, monitor_report(), IS_ACTIVE, NO_FAILURES, after(begin, second))
     };
     // The confirmed position stays at 1000, and the WAL passes it at second 901.
     assert_value(&read_at(0.0, 1000), M::SecondsSinceConfirm, 0.0);
@@ -160,10 +162,8 @@ fn topics_with_new_partitions_are_named() {
         monitor_report(),
     );
     assert_value(&readings, M::PartitionsChanged, 1.0);
-    assert_eq!(
-        value_and_explanation(&readings, M::PartitionsChanged).1.headline,
-        "the partition count of `orders` changed, which remaps keys"
-    );
+    let (_, explanation) = value_and_explanation(&readings, M::PartitionsChanged);
+    assert_eq!(explanation.headline, "the partition count of `orders` changed, which remaps keys");
 }
 
 #[test]
@@ -471,7 +471,8 @@ fn the_fix_is_worded_for_the_managed_service() {
     let managed = Some(ManagedServer { platform: HostingPlatform::Rds, cluster: String::new() });
     let readings =
         readings_of(streaming_relay(), SlotReport { managed, ..report_with_open_transaction() });
-    let fix = value_and_explanation(&readings, M::SlotUnlimitedWalBytes).1.fix.unwrap();
+    let (_, explanation) = value_and_explanation(&readings, M::SlotUnlimitedWalBytes);
+    let fix = explanation.fix.unwrap();
     assert!(fix.contains("DB parameter group") && !fix.contains("ALTER SYSTEM"), "{fix}");
 }
 
@@ -500,7 +501,8 @@ fn a_failing_monitor_makes_its_metrics_unknown() {
     };
     let readings = readings_of(streaming_relay(), failing);
     assert_value(&readings, M::MonitorUp, 0.0);
-    assert_eq!(value_and_explanation(&readings, M::MonitorUp).1.details, ["connection refused"]);
+    let (_, explanation) = value_and_explanation(&readings, M::MonitorUp);
+    assert_eq!(explanation.details, ["connection refused"]);
     for metric in [M::SlotWalStatus, M::SlotActive, M::SlotSecondsToExhaustion] {
         assert_eq!(readings.rule_value(metric), None);
     }
@@ -557,16 +559,10 @@ fn faults_of_the_slot_walsender_and_publication_are_reported() {
     assert_value(&readings, M::WalsenderSynchronous, 1.0);
     assert_value(&readings, M::PublicationGap, 1.0);
     assert_value(&readings, M::SlotUnlimitedWalBytes, 5.0 * GIB);
-    assert!(
-        value_and_explanation(&readings, M::WalsenderSynchronous)
-            .1
-            .headline
-            .contains("matches the relay")
-    );
-    assert_eq!(
-        value_and_explanation(&readings, M::PublicationGap).1.fix.as_deref(),
-        Some("ALTER …")
-    );
+    let (_, explanation) = value_and_explanation(&readings, M::WalsenderSynchronous);
+    assert!(explanation.headline.contains("matches the relay"));
+    let (_, explanation) = value_and_explanation(&readings, M::PublicationGap);
+    assert_eq!(explanation.fix.as_deref(), Some("ALTER …"));
 }
 
 #[test]
@@ -616,7 +612,7 @@ fn every_metric_has_a_specific_explanation() {
         Some(Walsender { pid: 9, sync_state: Some("sync".to_owned()), ..Walsender::default() });
     let relay = RelayStatus {
         state: State::Halted { reason: "no grant".to_owned(), fix: None },
-        publication_gap: Some(PublicationGap::new("no table".to_owned(), None)),
+        publication_gap: Some(PublicationGap::new("no table".to_owned(), /* fix */ None)),
         window_full: true,
         sinks: vec![SinkStatus {
             connected: false,

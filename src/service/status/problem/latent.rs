@@ -16,7 +16,7 @@ const STANDBY_WAIT: &str = "WaitForStandbyConfirmation";
 /// Creates a problem of which only the cause and the fix matter, because the alert has its own severity and effect.
 /// With a `fix` of `None`, the problem refers to `pgoutbox check`.
 fn latent_problem(cause: String, fix: impl Into<Option<String>>) -> Problem {
-    Problem::new(Kind::Alert, Warning, cause, "").with_fix(fix)
+    Problem::new(Kind::Alert, Warning, cause, /* effect */ "").with_fix(fix)
 }
 
 /// Describes an open or prepared transaction that holds the slot back, and how to end it.
@@ -52,7 +52,8 @@ pub(super) fn awaited_standby(monitor: &SlotReport) -> Option<Problem> {
     let cause = format!(
         "walsender {pid} is waiting ({STANDBY_WAIT}) for a standby in `synchronized_standby_slots`"
     );
-    // The monitor does not know which slots are listed, so the statement suits only a single standby.
+    // The fix sets `synchronized_standby_slots` to the remaining slots. The monitor does not know which slots are listed,
+    // so the statement empties the list. It is rendered for the managed service that hosts the server, if any.
     let remaining_slots = "";
     let steps = stop_waiting_for_standby(remaining_slots).render(monitor.managed.as_ref());
     let fix = format!("{steps}; if other standbys are listed, keep their slots in the new value");
@@ -83,7 +84,7 @@ pub(super) fn failing_sink(sink: &SinkStatus) -> Option<Problem> {
     if !sink.connected {
         return Some(latent_problem(
             format!("sink `{}` is not connected to its broker", sink.name),
-            None,
+            /* fix */ None,
         ));
     }
     let blocked = sink.blocked.first()?;

@@ -150,6 +150,7 @@ impl TopicLogs {
     ) -> Result<Vec<PartitionSpan>, KafkaError> {
         let mut spans = self.fetch_spans(client, topic, range.since)?;
         if let Some(until) = range.until {
+            // Each span ends at its first record at or after `until`.
             let ends = first_offsets(client, topic, &spans, until)?;
             for (span, end) in spans.iter_mut().zip(ends) {
                 span.end = end;

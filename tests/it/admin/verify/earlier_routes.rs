@@ -2,6 +2,8 @@
 //!
 //! `verify` learns this from their receipts, and lists them under `elsewhere`. Each test relays ranges of numbered events
 //! under one configuration after another, and then verifies with the last one.
+//! The fixture `History` creates an outbox and the named topics. Its `route_to` returns settings that send every event to
+//! one of them, and its assertions return the output of `verify` as JSON and as text.
 
 use rdkafka::admin::AdminOptions;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
@@ -55,7 +57,7 @@ async fn an_earlier_topic_may_have_expired_or_be_gone(server: Server) {
 
     // Deleting the first two records simulates topic retention.
     let mut expired = TopicPartitionList::new();
-    expired.add_partition_offset(&topic, 0, Offset::Offset(2)).unwrap();
+    expired.add_partition_offset(&topic, /* partition */ 0, Offset::Offset(2)).unwrap();
     history.topics.admin().delete_records(&expired, &AdminOptions::new()).await.unwrap();
     let (report, _) = history.assert_verify_passes(&new).await;
     assert_eq!(destinations(&report), json!([["removed", topic, 2], ["found", topic, 1]]));
@@ -97,6 +99,7 @@ async fn events_that_a_route_dropped_are_not_missing(server: Server) {
 async fn events_that_rabbitmq_received_are_not_missing(server: Server) {
     let history = History::new(server, &["order"]).await;
     let rabbit = Rabbit::create(RabbitVersion::Newest, "history");
+    // Create the exchange and queues that the sink `tasks` of `Settings::rabbit` sends to.
     rabbit.create_layout(QueueKind::Classic);
     let to_rabbit = Settings::rabbit(&history.database, &rabbit);
     let to_kafka = history.route_to("order");

@@ -91,13 +91,13 @@ async fn the_printed_command_fails_once_a_configured_relay_uses_the_trials_slot_
     let (has_succeeded, output) =
         run_printed_command(&database, &format!("{command} --force")).await;
     assert!(!has_succeeded && output.contains("has a configuration file"), "{output}");
-    // A relay has two rows in this table, and both must remain.
+    // A relay has one row under its slot name, and another with the suffix `/state`. Both must remain.
     assert_eq!(count_rows(&database, "pgoutbox.relay").await, 2);
 }
 
 async fn the_printed_command_keeps_a_slot_and_a_publication_that_no_trial_created(server: Server) {
     let database = database_with(server, OUTBOX_WITH_XID).await;
-    // A configured relay without `slot` has nothing but its publication.
+    // These settings have no `slot`, so `init` creates nothing but the relay's publication.
     Relay::init(&Settings::bare(&database), &database.admin_url());
     let (has_succeeded, output) = run_printed_command(
         &database,

@@ -21,6 +21,7 @@ async fn a_busy_walsender_keeps_its_connection(server: Server) {
     wait_for_output(&settings, "status", "the walsender has been busy").await;
 
     // The relay requests a reply within 2 s and would time out 10 s later, so 14 s is safely past its deadline.
+    // The wait continues while the closure returns `Err` with a changing value, and fails if that value stalls.
     wait_while_progressing("the timeout to pass", async || {
         assert!(!relay.log().contains("stopped responding"));
         let seconds =

@@ -2,6 +2,9 @@
 //!
 //! The table is nearly empty until an outage fills it, so its statistics are usually missing or outdated when it is largest. A plan
 //! that scans the table for each event or page then takes quadratic time.
+//!
+//! No relay runs. The fixture calls the store's functions directly, and its `holder` identifies it as the relay's current
+//! owner, which writes require.
 
 use pgoutbox::internals::parked::{self, ParkedEvent};
 
@@ -72,7 +75,7 @@ async fn park_and_drain(server: Server, statistics: Statistics) -> Vec<String> {
     assert_eq!(loaded_events.len(), 300);
     meter.end_step("loading the busy key", 300).await;
 
-    // The next 100 keys have two events each.
+    // The next 100 keys have two events each, so a limit of 10 per key loads them all.
     let first_places: Vec<_> = queues[1..=100].iter().map(|queue| queue.first).collect();
     assert_eq!(fixture.load_pages(&first_places, 10, usize::MAX).await.len(), 100);
     meter.end_step("loading 100 keys", 200).await;
@@ -85,7 +88,9 @@ async fn park_and_drain(server: Server, statistics: Statistics) -> Vec<String> {
 /// Builds one event of the backlog. Every second event belongs to one busy key, and each other key has two events.
 fn backlog_event(fixture: &Fixture, number: u32) -> ParkedEvent {
     let key = if number.is_multiple_of(2) { "busy".to_owned() } else { (number / 4).to_string() };
-    fixture.event(place_at(u64::from(number) + 1, 0), Some(&key))
+    let commit_lsn = u64::from(number) + 1;
+    let index_in_transaction = 0;
+    fixture.event(place_at(commit_lsn, index_in_transaction), Some(&key))
 }
 
 /// Follows PostgreSQL's counts of the blocks and rows that were read from the table and its indexes.

@@ -77,6 +77,7 @@ async fn a_table_without_a_status_or_transaction_id_column_is_refused(server: Se
     database.insert("order", "a", 1).await;
     let topics = Topics::new(&kafka_brokers(), "nomark");
     let settings = Settings::new(&database, &topics).with("source.postgres.mode", "table");
+    // `pgoutbox run` must exit with code 1. The commands in its fix are an SQL statement and then `init`.
     let refusal = Refusal::from_run(&settings, &[]).await;
     let refusal = refusal.assert_error(1, &["public.outbox", "cannot be polled"]);
     let fix = code_spans(&refusal.fix);

@@ -1,7 +1,8 @@
 //! Tests that `init --existing` and `--existing-where` send exactly the selected rows that precede the relay's setup.
 //!
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
-//! and all numbered events belong to one aggregate.
+//! and all numbered events belong to one aggregate. Each test starts before `init` has run. `expect_first_deliveries`
+//! checks the exact sequence of delivered events, ignoring duplicates.
 
 use serde_json::json;
 
@@ -98,7 +99,7 @@ async fn logical_messages_written_before_the_first_run_are_kept(
 }
 
 async fn a_lock_does_not_restart_the_backfill(mut fixture: Fixture) -> ScenarioResult {
-    // The backfill takes 10 s, and must still be running when the lock is granted.
+    // At the throttled rate of 20 events per second, the backfill takes 10 s. It must still run when the lock is granted.
     let expected: Vec<_> = (1..=200).collect();
     fixture
         .run_sql(

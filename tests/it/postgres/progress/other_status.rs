@@ -8,6 +8,7 @@
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
 //! and all numbered events belong to one aggregate.
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//! Each test starts before `init` has run. `expect_first_deliveries` checks the delivered events, ignoring duplicates.
 
 use serde_json::json;
 

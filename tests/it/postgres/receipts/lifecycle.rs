@@ -3,6 +3,9 @@
 //!
 //! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the type `order`, drops
 //! `audit`, and parks `unrouted`. A processed row that lacks a required receipt is *unaccounted*.
+//!
+//! `assert_exit_and_output` takes a command, its expected exit code, and texts that it must print.
+//! `clean_until_remaining_ids` repeats `clean` until only the listed rows are left, so "" means an empty table.
 
 use super::Outbox;
 use crate::support::{Database, Relay, Server, wait_until};
@@ -65,7 +68,8 @@ async fn receipts_expire_after_their_audit(server: Server) {
 
 /// A new table would break a subscriber of all tables that lacks it, so `init` creates it only with `receipts: on`.
 async fn init_creates_no_receipt_table_by_default_if_all_tables_are_published(server: Server) {
-    let mut outbox = Outbox::create_with_ddl(server, ", PRIMARY KEY (id)", "").await;
+    let mut outbox =
+        Outbox::create_with_ddl(server, ", PRIMARY KEY (id)", /* table_options */ "").await;
     outbox.run_sql("CREATE PUBLICATION everything FOR ALL TABLES").await;
     let init = format!("init --url {}", outbox.database.admin_url());
     let exists = "SELECT to_regclass('pgoutbox.receipts') IS NOT NULL";

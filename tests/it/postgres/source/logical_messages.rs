@@ -1,4 +1,6 @@
 //! Tests events that the application writes with `pg_logical_emit_message`, alongside an outbox table or without one.
+//!
+//! `database.insert` writes an outbox row, from an aggregate type, an aggregate ID and the `n` of its payload `{"n": n}`.
 
 use serde_json::{Value, json};
 
@@ -57,6 +59,7 @@ async fn logical_messages_need_no_table(server: Server) {
         .with("source.postgres.max_event_size", "1KiB")
         .with("source.postgres.messages", json!([{"prefix": "outbox"}]))
         .with("routes", json!([{"sink": "out"}]))
+        // The relay halts on an event that it cannot deliver, instead of parking it.
         .halting();
     Relay::init(&settings, &database.admin_url());
     assert_eq!(check(&settings).await.findings("error"), [""; 0]);

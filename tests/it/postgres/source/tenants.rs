@@ -57,6 +57,7 @@ async fn a_new_tenant_is_discovered_while_the_relay_runs(server: Server) {
     relay.wait_state("halted").await;
     let status = relay.status().await.unwrap();
     assert!(status["reason"].as_str().unwrap().contains("`tenant_3.outbox`"), "{status}");
+    // `code_spans` returns the parts of a text that are in backticks. The first one is the command to run.
     sql.run(&code_spans(status["fix"].as_str().unwrap())[0]).await;
 
     // The slot has missed the tenant's first row. A second fix backfills it, and the relay prints the event.

@@ -1,5 +1,7 @@
 //! Tests that the checker, which compares the committed events with those in Kafka, detects each sabotage of the relay.
 //! A checker that never fails would prove nothing.
+//!
+//! Running a `Workload` returns the *history* of its events, and `judge_topics` runs the checker on it.
 
 use crate::checker::{Report, Workload, judge_topics};
 use crate::support::{
@@ -14,12 +16,13 @@ async fn a_relay_that_confirms_early_loses_events() {
     // The topic has 3 partitions and a replication factor of 1.
     fixture.topics.create("order", 3, 1, &[]).await;
     let mut relay = fixture.start_sabotaged_relay("confirm_early").await;
-    kafka.signal(0, "STOP");
+    let broker_index = 0;
+    kafka.signal(broker_index, "STOP");
     let history = Workload { types: &["order"], ..small_workload() }.run(&fixture.database).await;
     let end = fixture.database.wal_end().await;
     fixture.database.wait_confirmed(end).await;
     relay.kill();
-    kafka.signal(0, "CONT");
+    kafka.signal(broker_index, "CONT");
 
     // Once a correct relay has delivered a later event, it has had its chance to redeliver the earlier ones.
     let _relay = Relay::streaming(&fixture.settings).await;
@@ -100,7 +103,7 @@ impl Fixture {
     /// Starts a relay with the sabotage named `fault`, and waits until it streams.
     async fn start_sabotaged_relay(&self, fault: &str) -> Relay {
         let environment = [("PGOUTBOX_SABOTAGE", fault)];
-        let mut relay = Relay::start_with(&self.settings, &[], &environment);
+        let mut relay = Relay::start_with(&self.settings, /* arguments */ &[], &environment);
         relay.wait_state("streaming").await;
         relay
     }

@@ -19,6 +19,7 @@ on_postgres!(
 
 /// The relay also resumes after the server restarts.
 async fn a_fast_shutdown_completes_when_every_event_is_acknowledged(server: Server) {
+    // Here and below, a string such as "a29a" is only a label for the names of the test's topics or database.
     let topics = Topics::new(&kafka_brokers(), "a29a");
     let mut fixture = Fixture::start(server, topics).await;
     fixture.write_event(1).await;
@@ -64,8 +65,8 @@ async fn a_terminated_guard_connection_is_not_mistaken_for_a_shutdown(server: Se
     // A relay that assumed a shutdown would disconnect within these eight status updates.
     fixture
         .database
-        .check_during_status_updates(8, async |seen| {
-            assert_eq!(seen.pid, walsender_pid, "the stream was given up")
+        .check_during_status_updates(8, async |walsender| {
+            assert_eq!(walsender.pid, walsender_pid, "the stream was given up")
         })
         .await;
     fixture.assert_delivered_through(3).await;
@@ -80,8 +81,9 @@ async fn a_fast_shutdown_completes_while_the_broker_hangs(server: Server) {
     // The witness slot is a second slot, from which the test reads the end LSN of each transaction.
     fixture.database.create_witness_slot().await;
 
+    let broker_index = 0;
     // Suspend the only broker, and shut down with one unacknowledged event.
-    kafka.signal(0, "STOP");
+    kafka.signal(broker_index, "STOP");
     fixture.write_event(1).await;
     let end = fixture.database.commit_end_lsns().await[0];
     fixture.wait_received(1.0).await;
@@ -96,7 +98,7 @@ async fn a_fast_shutdown_completes_while_the_broker_hangs(server: Server) {
     fixture.start_again().await;
     fixture.assert_not_confirmed(end).await;
 
-    kafka.signal(0, "CONT");
+    kafka.signal(broker_index, "CONT");
     fixture.assert_delivered_through(1 + BACKLOG_EVENTS).await;
     let wal_end = fixture.database.wal_end().await;
     fixture.database.wait_confirmed(wal_end).await;

@@ -53,6 +53,7 @@ async fn observe_kafka_relay(fields: &mut ObservedFields) {
     let sql = database.sql();
     let name = database.name();
     let topics = Topics::new(&kafka_brokers(), "surface");
+    // The topic has one partition and one replica.
     topics.create("order", 1, 1, &[]).await;
     let webhook = Webhook::start().await;
     let settings = Settings::new(&database, &topics)

@@ -17,6 +17,7 @@ async fn record(mode: Mode) {
     for release in Release::all_supporting(mode) {
         // Every supported server can load a dump of the oldest.
         let deployment = Deployment::new(Server::Oldest, release, mode).await;
+        // The webhook fails some requests, so that the release also leaves a resend and a dead letter undelivered.
         let deployment =
             deployment.with_unfinished_work(UnfinishedWork::with_failing_webhook().await);
         let relay = deployment.install_release().await;

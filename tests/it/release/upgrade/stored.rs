@@ -2,6 +2,10 @@
 //!
 //! In a recorded state, the release has delivered the *seeded* orders and shipments. If it has those features, it has
 //! also parked the seeded payments, and was stopped in the middle of resending the shipments.
+//!
+//! A `Deployment` has the test's database, topics and settings. `fixture::load` restores the recorded state into it, and
+//! `migrate` runs the current binary's `init`. Its `workload(n)` writes `n` transactions, and returns the *history* of their
+//! events.
 
 use serde_json::Value;
 
@@ -93,11 +97,13 @@ async fn advance_slot(database: &Database) {
 /// Loads the recorded state of `release`, and checks that the current binary resumes before and after the migration.
 async fn assert_resumes_from_recorded_state(server: Server, release: Release, mode: Mode) {
     let deployment = Deployment::new(server, release, mode).await;
+    // The release may also have left events undelivered because a webhook failed. That webhook now accepts them.
     let mut deployment =
         deployment.with_unfinished_work(UnfinishedWork::with_accepting_webhook().await);
     // The recorded receipts date from yesterday, and must not expire during the test.
     deployment.current_settings =
         deployment.current_settings.with("source.postgres.receipt_retention", "7d");
+    // These are the shipments that the release had already resent when it was stopped.
     let resent_before = fixture::load(&deployment).await;
     let write_events = async || Deployment::workload(5).run(&deployment.database).await;
 
@@ -112,8 +118,8 @@ async fn assert_resumes_from_recorded_state(server: Server, release: Release, mo
         assert_eq!(resent.union(&resent_before).count(), SEEDED_SHIPMENTS);
         assert!(resent.len() < SEEDED_SHIPMENTS, "the resend restarted from the beginning");
     }
-    if let Some(leftovers) = &deployment.unfinished_work {
-        leftovers.assert_finished(&deployment.current_settings).await;
+    if let Some(unfinished_work) = &deployment.unfinished_work {
+        unfinished_work.assert_finished(&deployment.current_settings).await;
     }
 
     // Migrate the schema while the relay runs. Only the first release's schema has caused a warning to run `init`.

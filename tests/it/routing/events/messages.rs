@@ -1,5 +1,8 @@
 //! Tests that a payload arrives unchanged wherever a route puts it in a message, and that a route can set a message's
 //! partition, timestamp and CloudEvents attributes.
+//!
+//! `Fixture::start` runs the given SQL, publishes all tables, and starts a Kafka relay whose settings its last argument
+//! adapts. `topics.create` takes a name, a partition count, a replication factor and topic settings.
 
 use std::collections::HashMap;
 

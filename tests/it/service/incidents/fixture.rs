@@ -47,6 +47,7 @@ impl Fixture {
 
         let topics = Topics::named(&kafka_brokers(), database.name());
         let broker = Rabbit::create(RabbitVersion::Newest, "incident");
+        // The topic has one partition and one replica.
         topics.create("order", 1, 1, &[]).await;
         broker.create_exchange(EXCHANGE, "fanout", json!({}));
         broker.create_queue("tasks", QueueKind::Classic, json!({}));
@@ -65,7 +66,7 @@ impl Fixture {
             .with("source.postgres.publication", "orders")
             .with("source.postgres.window.events", 50)
             // The low `max_slot_wal_keep_size` that invalidates the slot would also shrink the WAL budget. The relay could
-            // then park the event that waits for an unavailable broker, which would be a third incident.
+            // then park the event that waits for an unavailable broker, which is an incident that the test did not request.
             .with("source.postgres.wal_budget", "off")
             .with("sinks.events.kafka.brokers", format!("127.0.0.1:{}", kafka_proxy.port()))
             .with("sinks.tasks.rabbitmq.url", broker.relay_url_through(rabbit_proxy.port()))
@@ -76,6 +77,7 @@ impl Fixture {
             .with("monitor.interval", "500ms")
             .with("alerts.rules", rules)
             .with_shards(if has_shards { 2 } else { 1 })
+            // This shortens the relay's backoff, and the time until it parks held events.
             .with_short_waits();
 
         // The rate limit keeps the backfill running until `resolve` reloads the settings without it.

@@ -162,6 +162,7 @@ async fn a_broker_that_returns_no_offsets_gets_each_event_once() {
 
         for numbers in [0..1, 1..50, 50..51, 51..100] {
             driver.push(fixture.events(numbers));
+            // A reset makes the driver enqueue its unacknowledged events again.
             // A sink that redelivers these events would never finish.
             let is_done = |driver: &SinkDriver| driver.unsettled_count() == 0 || driver.resets > 3;
             driver.run_until("the acknowledgements", is_done).await;
@@ -216,6 +217,7 @@ async fn topics_are_checked_on_a_service_without_describe_configs() {
     assert!(found.lacks_describe_configs);
 }
 
+/// A probe is a sink that is started only to check its configuration.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_probe_waits_out_the_connection_rate_limit_of_msk() {
     let fixture = Fixture::new(1, Duration::ZERO).await;
@@ -316,7 +318,8 @@ impl Fixture {
     }
 
     fn events(&self, numbers: Range<u32>) -> Vec<RoutedEvent> {
-        numbers.map(|number| self.event(number, 10)).collect()
+        let value_bytes = 10;
+        numbers.map(|number| self.event(number, value_bytes)).collect()
     }
 
     /// Builds an event whose value is its number, padded to `size` bytes. Events go to the partitions in turn.

@@ -2,6 +2,10 @@
 //!
 //! The broker would close the channel for such an event, so the sink rejects it beforehand if it knows the limit.
 //! A `SinkDriver` takes the relay's place, and counts the closed channels in `resets`.
+//!
+//! `event` takes an exchange, a routing key, a message ID, an optional ordering key and a body. `numbered_event` takes a
+//! routing key, a number that is both the ID and the body, and an ordering key. `create_layout` declares `EXCHANGE` and its
+//! queues.
 
 use std::sync::Arc;
 
@@ -28,7 +32,8 @@ on_each_rabbitmq!(an_event_above_a_known_limit_is_poison_and_affects_no_other);
 fn event_with_header(number: u64, name: &str, value: Vec<u8>) -> RoutedEvent {
     let mut event = numbered_event("order", number, number);
     event.headers.names = Arc::new([Box::from(name)]);
-    event.headers.values = [(0, Some(Bytes::from(value)))].into_iter().collect();
+    let name_index = 0;
+    event.headers.values = [(name_index, Some(Bytes::from(value)))].into_iter().collect();
     event
 }
 
@@ -112,7 +117,8 @@ async fn a_message_that_the_broker_rejects_is_identified_among_those_in_flight(
     let rabbit = Rabbit::create_on(node.node(), "size");
     rabbit.create_layout(QueueKind::Quorum);
     let mut config = config(&[rabbit.relay_url()]);
-    let mut driver = setup::start_with_config(&config, &[]).await.expect("the sink starts");
+    let mut driver =
+        setup::start_with_config(&config, /* exchanges */ &[]).await.expect("the sink starts");
     let large = |number: u64| {
         event(EXCHANGE, "order", &number.to_string(), Some(number), vec![b'x'; 10_001])
     };
@@ -128,7 +134,8 @@ async fn a_message_that_the_broker_rejects_is_identified_among_those_in_flight(
 
     // With the limit in its configuration, the sink rejects the event itself.
     config.max_message_size = Some(10_000);
-    let mut driver = setup::start_with_config(&config, &[]).await.expect("the sink starts");
+    let mut driver =
+        setup::start_with_config(&config, /* exchanges */ &[]).await.expect("the sink starts");
     driver.push([large(0), numbered_event("order", 1, 1)]);
     driver.run_until_settled().await;
     assert_eq!((driver.acked.len(), driver.poison.len(), driver.resets), (1, 1, 0));

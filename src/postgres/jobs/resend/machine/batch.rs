@@ -8,6 +8,9 @@
 //! one of its events may have been sent, and must then be finished or recorded as incomplete. It *catches up* by asking
 //! the core for its noted events. The job's [`JobRange`] holds the begun keys and the *cursor*, from which a restart
 //! resumes. *Paced* rows are those that count against the rate limit.
+//!
+//! [`Pacing`] limits the job's rate and the rows in flight, and a [`PageBudget`] is what it allows for one page. The
+//! [`IncompleteList`] records the incomplete keys.
 
 mod listing;
 
@@ -189,6 +192,7 @@ impl KeyBatch {
     }
 
     /// Builds the page for the core. `rows` has as many of the requested rows as fit into a page, with `None` for a deleted one.
+    /// `last_ticket` is the sequence number of the last submitted event, and is incremented for each event of the page.
     pub(super) fn on_read(
         &mut self,
         rows: Vec<Option<ReadRow>>,

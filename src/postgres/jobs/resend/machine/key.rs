@@ -36,6 +36,7 @@ use crate::report::resend::ResendProgress;
 /// The rows of one key, and how far they have been resent.
 #[derive(Debug)]
 pub(super) struct KeyReplay {
+    /// The key's number, the core's hash of its ordering key if it has one, and the place of its first selected row.
     key: ResendKey,
     scope: ReplayScope,
     /// The rows that were listed from the table, followed by the noted live events.
@@ -163,7 +164,7 @@ impl KeyReplay {
         &self.key
     }
 
-    /// The key's number, by which a table's keys are ordered.
+    /// The key's number: a hash that SQL computes, by which a table's keys are ordered.
     pub(super) fn number(&self) -> i64 {
         self.key.key
     }
@@ -229,7 +230,7 @@ impl KeyReplay {
         self.catch_up == CatchUp::Requested
     }
 
-    /// Returns the rows to send now, and deducts them from `budget`.
+    /// Returns the rows to send now, and deducts them from `budget`, which limits the rows of the page being built.
     pub(super) fn select_rows(&self, budget: &mut PageBudget, now: Instant) -> &[ResendRow] {
         if self.awaits_live_events() {
             return &[];

@@ -1,5 +1,8 @@
 //! Tests that receipts stay valid, and receipt horizons stay unchanged, across an upgrade, a rollback and a second
 //! upgrade.
+//!
+//! A `Scenario` runs an earlier release with `released_settings`, and this build with `current_settings`. It tracks the
+//! inserted events in `expected`, and those that its stopped relays have printed in `delivered`.
 
 use serde_json::{Value, json};
 
@@ -7,6 +10,7 @@ use crate::release::upgrade::deployment::{json_output, traced_state};
 use crate::release::upgrade::scenario::Scenario;
 use crate::support::{Relay, wait_until};
 
+// The test runs in both modes, for each release whose stored state has format 2 or later.
 scenarios! {
     receipts_stay_valid_and_required: min_state_format = 2, wal = Wal, polling = Polling;
 }
