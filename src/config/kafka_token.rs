@@ -130,7 +130,7 @@ pub(super) fn extract_token_settings(
     let extensions = parse_extensions(&optional_property("extensions").unwrap_or_default())
         .ok_or_else(|| {
             field.invalid(&format!(
-            "needs `NAME=VALUE,…` in its property `{PREFIX}extensions`: names are letters only and \
+                "needs `NAME=VALUE,…` in its property `{PREFIX}extensions`: names are letters only and \
              not `auth`, and values are ASCII"
         ))
         })?;

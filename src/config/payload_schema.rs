@@ -177,7 +177,11 @@ pub(super) fn parse_avro(
         match registry {
             Some(_) => reject_keys(&part_fields, &["id"], "cannot be combined with `registry`")?,
             None => {
-                reject_keys(&part_fields, &["subject", "version", "shared"], "requires `registry`")?;
+                reject_keys(
+                    &part_fields,
+                    &["subject", "version", "shared"],
+                    "requires `registry`",
+                )?;
             }
         }
 

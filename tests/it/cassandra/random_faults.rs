@@ -110,7 +110,10 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
             )),
             6 => drop(exit_code_and_output(&settings[victim], "resend --cancel --force --no-wait")),
             8 => {
-                drop(exit_code_and_output(&settings[victim], "resend --no-wait --since 10s --only"));
+                drop(exit_code_and_output(
+                    &settings[victim],
+                    "resend --no-wait --since 10s --only",
+                ));
             }
             9 => {
                 let (_exit_code, text) = exit_code_and_output(&settings[victim], "audit");

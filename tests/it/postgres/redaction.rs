@@ -87,7 +87,7 @@ async fn a_failed_mark_is_not_quoted(server: Server) {
     database
         .sql()
         .run(&format!(
-        "CREATE TRIGGER quoting BEFORE UPDATE ON outbox FOR EACH ROW EXECUTE FUNCTION quote_row();
+            "CREATE TRIGGER quoting BEFORE UPDATE ON outbox FOR EACH ROW EXECUTE FUNCTION quote_row();
          INSERT INTO outbox {OPEN_COLUMN_LIST}) {OPEN_VALUES_LIST})"
     ))
         .await;
@@ -124,7 +124,7 @@ async fn a_failed_deletion_is_not_quoted(server: Server) {
     database
         .sql()
         .run(&format!(
-        "CREATE TRIGGER quoting BEFORE DELETE ON outbox FOR EACH ROW EXECUTE FUNCTION quote_row();
+            "CREATE TRIGGER quoting BEFORE DELETE ON outbox FOR EACH ROW EXECUTE FUNCTION quote_row();
          INSERT INTO outbox {OPEN_COLUMN_LIST}) {OPEN_VALUES_LIST})"
     ))
         .await;

@@ -312,10 +312,10 @@ impl EpochHolder {
         // This finds a column in a stored event's arrays, and hashes its unescaped value. An omitted value has only its length.
         let hashed_stored_value = |name: &str| {
             format!(
-            "(SELECT coalesce(length, {}) FROM unnest(column_names, column_values, column_lengths) AS stored (name, raw, length),
+                "(SELECT coalesce(length, {}) FROM unnest(column_names, column_values, column_lengths) AS stored (name, raw, length),
                   concat(CASE WHEN is_escaped THEN convert_from(decode(raw, 'escape'), {VALUE_ENCODING_SQL}) ELSE raw END) AS value
               WHERE name IN ({}))",
-            hash_sql("value"), escaped_forms_sql(name)
+                hash_sql("value"), escaped_forms_sql(name)
         )
         };
         let digest_list = |hash_column: &dyn Fn(&str) -> String| {

@@ -111,7 +111,8 @@ async fn events_with_future_timestamps_block_no_other_key(server: Server) {
 
     let mut reader = Reader::new(&topics);
     // An ASCII digit has the same parity as its value.
-    let has_even_key = |record: &Record| record.key.as_deref().unwrap().last().unwrap().is_multiple_of(2);
+    let has_even_key =
+        |record: &Record| record.key.as_deref().unwrap().last().unwrap().is_multiple_of(2);
     assert!(reader.read_count(20).iter().all(has_even_key));
     let waiting = list_parked(&settings, &[]);
     assert!(waiting.iter().all(|it| it["code"] == "INVALID_TIMESTAMP"), "{waiting:?}");
