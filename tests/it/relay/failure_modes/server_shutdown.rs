@@ -66,7 +66,7 @@ async fn a_terminated_guard_connection_is_not_mistaken_for_a_shutdown(server: Se
     fixture
         .database
         .check_during_status_updates(8, async |walsender| {
-            assert_eq!(walsender.pid, walsender_pid, "the stream was given up")
+            assert_eq!(walsender.pid, walsender_pid, "the stream was given up");
         })
         .await;
     fixture.assert_delivered_through(3).await;
