@@ -81,7 +81,7 @@ pub(crate) use crate::common::{http, log};
 
 /// Registers each function as the test `name::quick`, which `make test` runs. Every other test of this binary belongs to
 /// `make test-slow`. The function takes a [`Server`], a [`RabbitVersion`] or nothing.
-macro_rules! quick {
+macro_rules! in_fast_suite {
     ($($name:ident),+ $(,)?) => {
         $(mod $name {
             #[tokio::test(flavor = "multi_thread")]

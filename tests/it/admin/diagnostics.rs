@@ -11,7 +11,7 @@ use crate::support::{
     Topics, code_spans, kafka_brokers, wait_until,
 };
 
-quick!(a_healthy_kafka_setup_has_no_warnings, a_healthy_rabbitmq_setup_has_no_warnings);
+in_fast_suite!(a_healthy_kafka_setup_has_no_warnings, a_healthy_rabbitmq_setup_has_no_warnings);
 
 mod created_objects;
 mod failover;

@@ -14,7 +14,7 @@ use crate::support::{
     Cluster, Database, PrivatePostgres, Relay, Server, Settings, Sql, run_to_end, wait_until,
 };
 
-quick!(a_service_gets_its_inbox_from_an_administrator);
+in_fast_suite!(a_service_gets_its_inbox_from_an_administrator);
 on_postgres!(the_documented_queries_report_when_a_row_is_visible);
 on_each_postgres!(the_documented_consumers_handle_each_message_once);
 

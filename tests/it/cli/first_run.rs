@@ -7,7 +7,7 @@ use crate::support::{
     Settings, Topics, code_spans, kafka_brokers, wait_until,
 };
 
-quick!(run_with_a_url_finds_the_table_prints_its_events_and_suggests_a_kafka_command);
+in_fast_suite!(run_with_a_url_finds_the_table_prints_its_events_and_suggests_a_kafka_command);
 on_postgres!(
     a_missing_table_is_created_by_the_suggested_command,
     a_terminal_gets_a_prompt_to_create_the_table_and_human_readable_events,

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-quick!(flags_select_a_connector_and_supply_its_missing_settings);
+in_fast_suite!(flags_select_a_connector_and_supply_its_missing_settings);
 
 /// A connector's JSON, with the placeholder `NAME`. Its password, `hush`, must never be printed.
 const CONNECTOR: &str = r#"{"name": "NAME", "config": {"connector.class": "PostgresConnector",

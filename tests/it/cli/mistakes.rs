@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use crate::support::{Relay, Settings, code_spans};
 
-quick!(
+in_fast_suite!(
     a_wildcard_or_comma_in_match_gets_a_fix_for_the_pattern_and_for_the_literal,
     a_variable_without_braces_is_reported_without_quoting_the_value,
     a_literal_dollar_sign_is_not_reported,

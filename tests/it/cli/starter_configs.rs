@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use crate::release::deploy::read_repo_file;
 use crate::support::{Database, Server, Settings};
 
-quick!(shipped_files_suggest_retention, generated_files_suggest_retention);
+in_fast_suite!(shipped_files_suggest_retention, generated_files_suggest_retention);
 
 /// These files in `connectors/` cannot have the comment. The first sets `retention`, the second reads no table, and the
 /// third has no slot.

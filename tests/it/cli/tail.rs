@@ -11,7 +11,7 @@ use tokio::task::spawn_blocking;
 
 use crate::support::{Database, Relay, Server, Settings, wait_until};
 
-quick!(tail_shows_new_events_and_needs_no_broker);
+in_fast_suite!(tail_shows_new_events_and_needs_no_broker);
 on_postgres!(tail_shows_what_a_relay_has_not_confirmed_and_leaves_its_slot_alone);
 
 /// Counts the temporary slots that are ready to stream.

@@ -7,7 +7,7 @@ use crate::support::{
     small_unless_soak,
 };
 
-quick!(existing_rows_are_sent_once);
+in_fast_suite!(existing_rows_are_sent_once);
 on_postgres!(
     existing_rows_come_first_under_load,
     no_wal_is_retained_during_the_initial_backfill,

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::support::{Database, PrivatePostgres, Relay, Server, Settings, wait_until};
 
-quick!(an_event_is_sent_when_due_unless_it_was_cancelled);
+in_fast_suite!(an_event_is_sent_when_due_unless_it_was_cancelled);
 on_postgres!(
     a_moved_row_gets_fresh_values_so_that_polling_finds_it,
     rows_behind_dead_index_entries_are_found,

@@ -13,7 +13,7 @@ use crate::support::{
     code_spans, deduplicated_texts, kafka_brokers, wait_until,
 };
 
-quick!(a_slot_recreated_between_runs_is_backfilled);
+in_fast_suite!(a_slot_recreated_between_runs_is_backfilled);
 on_postgres!(
     a_slot_recreated_under_a_running_relay_is_backfilled,
     a_server_restored_from_a_snapshot_is_read_from_its_restored_position,

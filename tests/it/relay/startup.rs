@@ -18,7 +18,7 @@ use crate::support::{
     Database, PrivatePostgres, Refusal, Relay, Server, Settings, Topics, kafka_brokers, wait_until,
 };
 
-quick!(run_with_init_creates_everything_only_on_the_first_start);
+in_fast_suite!(run_with_init_creates_everything_only_on_the_first_start);
 on_postgres!(
     a_url_alone_prints_events_from_now_on,
     a_relay_with_its_slot_and_state_row_starts,

@@ -22,7 +22,7 @@ use crate::support::{
     Database, Reader, Relay, Server, Settings, Topics, kafka_brokers, wait_until,
 };
 
-quick!(the_writer_the_relay_and_the_consumer_share_one_trace);
+in_fast_suite!(the_writer_the_relay_and_the_consumer_share_one_trace);
 on_postgres!(
     a_hanging_collector_drops_spans_but_no_events,
     a_span_is_named_after_the_topic_template_and_counted_if_rejected

@@ -10,7 +10,7 @@ use tempfile::NamedTempFile;
 use crate::admin::setup::check;
 use crate::support::{Database, Relay, Server, Settings};
 
-quick!(
+in_fast_suite!(
     an_invalid_event_is_delivered_in_order_after_the_schema_is_corrected,
     config_test_applies_local_schemas_offline
 );

@@ -1,6 +1,6 @@
 //! Tests the output and exit code of `pgoutbox status`, with and without `--watch`, against real relays in various states.
 //!
-//! `quick!` and `on_postgres!` register functions as tests. `Database::insert` commits an event from its aggregate type,
+//! `in_fast_suite!` and `on_postgres!` register functions as tests. `Database::insert` commits an event from its aggregate type,
 //! aggregate ID and event number, by which `event_id` and `wait_parked` find it. The relay is `orders`, and its sink `out`.
 
 use std::io::{BufRead, BufReader};
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::support::{Database, Process, Relay, Server, Settings, wait_until};
 
-quick!(a_relay_that_streams_is_shown_and_ready);
+in_fast_suite!(a_relay_that_streams_is_shown_and_ready);
 on_postgres!(
     a_halted_relay_is_shown_with_the_event_and_the_fix,
     a_parked_event_is_shown_and_the_relay_stays_ready,

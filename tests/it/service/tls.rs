@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::support::{Certificates, Database, Relay, Server, Settings};
 
-quick!(the_endpoint_follows_a_certificate_rotation);
+in_fast_suite!(the_endpoint_follows_a_certificate_rotation);
 
 async fn the_endpoint_follows_a_certificate_rotation(server: Server) {
     let database = Database::create(server, "https").await;

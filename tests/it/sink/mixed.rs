@@ -11,7 +11,7 @@ use crate::support::{
     Settings, Topics, kafka_brokers, wait_until,
 };
 
-quick!(each_event_goes_to_its_broker_and_the_position_waits_for_both);
+in_fast_suite!(each_event_goes_to_its_broker_and_the_position_waits_for_both);
 on_rabbitmq!(
     an_unroutable_event_halts_only_its_own_key,
     a_full_queue_is_reported_as_blocked_and_resumes_when_drained

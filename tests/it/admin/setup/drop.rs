@@ -5,8 +5,8 @@
 
 use super::*;
 
-// These macros register the functions as tests. `quick!` also includes one in `make test`.
-quick!(drop_refuses_while_something_would_be_lost);
+// These macros register the functions as tests. `in_fast_suite!` also includes one in `make test`.
+in_fast_suite!(drop_refuses_while_something_would_be_lost);
 on_each_postgres!(drop_removes_what_init_created_and_is_idempotent);
 on_postgres!(
     drop_finds_undelivered_logical_messages_behind_unrelated_ones,

@@ -6,7 +6,7 @@
 use super::*;
 use crate::support::{postgres_client, run_to_end};
 
-quick!(a_second_init_changes_nothing, the_printed_sql_does_what_init_does);
+in_fast_suite!(a_second_init_changes_nothing, the_printed_sql_does_what_init_does);
 on_postgres!(
     an_unprivileged_role_is_advised_to_use_an_admin_url_or_print,
     an_existing_slot_is_adopted,

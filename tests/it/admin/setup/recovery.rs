@@ -8,7 +8,7 @@
 use super::*;
 use crate::support::{self, Refusal, Sql};
 
-quick!(a_lost_slot_is_named_with_its_recovery);
+in_fast_suite!(a_lost_slot_is_named_with_its_recovery);
 on_each_postgres!(the_printed_fix_recovers_from_a_dropped_slot);
 on_postgres!(
     state_from_another_server_is_an_error_until_recovery,

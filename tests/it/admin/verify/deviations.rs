@@ -22,7 +22,7 @@ use crate::support::{
     wait_while_progressing,
 };
 
-quick!(each_deviation_is_named_with_its_events);
+in_fast_suite!(each_deviation_is_named_with_its_events);
 on_postgres!(
     the_advised_resend_delivers_the_missing_events,
     parked_dropped_and_unprocessed_events_are_not_missing,

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::history::History;
 use crate::support::{PrivateKafka, QueueKind, Rabbit, RabbitVersion, Server, Settings, Topics};
 
-quick!(events_are_found_in_the_topic_that_their_receipts_name);
+in_fast_suite!(events_are_found_in_the_topic_that_their_receipts_name);
 on_postgres!(
     an_earlier_topic_may_have_expired_or_be_gone,
     events_with_an_earlier_key_are_found,

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::{record_all_rows_as_processed, verify, verify_as_text};
 use crate::support::{Database, Reader, Relay, Server, Settings, Topics, kafka_brokers};
 
-quick!(equal_records_pass_and_nothing_is_created);
+in_fast_suite!(equal_records_pass_and_nothing_is_created);
 on_postgres!(
     each_difference_names_a_fix_that_removes_it,
     encodings_and_header_names_are_compared_without_rows,

@@ -17,7 +17,7 @@ use crate::support::{
     kafka_brokers, small_unless_soak,
 };
 
-quick!(a_role_with_only_select_sees_the_unprocessed_rows_and_then_the_new_ones);
+in_fast_suite!(a_role_with_only_select_sees_the_unprocessed_rows_and_then_the_new_ones);
 on_postgres!(
     a_broker_gets_only_new_rows,
     the_preview_works_through_a_pooler_and_follows_a_migration,

@@ -17,7 +17,7 @@ use crate::support::{
     kafka_brokers, wait_until,
 };
 
-quick!(another_relay_that_lags_holds_rows_back_until_it_is_dropped);
+in_fast_suite!(another_relay_that_lags_holds_rows_back_until_it_is_dropped);
 on_each_postgres!(undelivered_rows_are_not_deleted);
 on_postgres!(
     a_relay_that_polls_holds_back_only_the_tables_that_it_reads,

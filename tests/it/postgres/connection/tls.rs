@@ -13,7 +13,7 @@ use rcgen::{CertificateParams, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, P
 use super::{connect_both, connection_failures, settings_for_url, tls_use_per_connection};
 use crate::support::{Certificates, Database, PrivatePostgres, Relay, Server, wait_until};
 
-quick!(certificates_are_verified_on_both_connections);
+in_fast_suite!(certificates_are_verified_on_both_connections);
 on_postgres!(
     every_sslmode_encrypts_both_connections_or_neither,
     a_server_without_tls_is_refused_if_tls_is_required,

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::{MIB, SAMPLE_INTERVAL, StalledSlot, has_entry_containing, wait_report};
 use crate::support::{Database, Relay, Server, Settings};
 
-quick!(the_lag_includes_unread_wal);
+in_fast_suite!(the_lag_includes_unread_wal);
 on_postgres!(
     a_role_without_pg_monitor_gets_a_partial_report_and_the_grant_statement,
     transactions_that_hold_the_slot_back_are_named,

@@ -5,7 +5,7 @@ use crate::support::{
     Reader, Relay, Server, Settings, Topics, deduplicated_texts, kafka_brokers, wait_until,
 };
 
-quick!(both_modes_agree_on_the_order_if_writers_lock_the_aggregate);
+in_fast_suite!(both_modes_agree_on_the_order_if_writers_lock_the_aggregate);
 
 /// Polling delivers events in insert order, and streaming in commit order. The two agree if the writers lock the aggregate.
 ///

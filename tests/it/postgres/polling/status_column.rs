@@ -8,7 +8,7 @@ use crate::support::{
     small_unless_soak, wait_until,
 };
 
-quick!(rows_are_marked_once_they_are_delivered);
+in_fast_suite!(rows_are_marked_once_they_are_delivered);
 on_postgres!(
     a_table_without_a_status_or_transaction_id_column_is_refused,
     updating_a_row_in_flight_without_a_primary_key_leaves_the_newest_event_last,

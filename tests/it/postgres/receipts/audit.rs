@@ -13,7 +13,7 @@ use serde_json::json;
 use super::{COLUMNS_WITHOUT_ID, Outbox, delivered_payloads, insert_row_sql};
 use crate::support::{Relay, Server, skip_parked, wait_until};
 
-quick!(an_attached_partition_is_kept_reported_and_resent);
+in_fast_suite!(an_attached_partition_is_kept_reported_and_resent);
 on_postgres!(
     a_polled_row_with_an_old_xid_is_kept_until_it_is_accepted,
     a_receipt_of_another_tenant_proves_nothing,

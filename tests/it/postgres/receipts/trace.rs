@@ -13,7 +13,7 @@ use crate::support::{
     PrivateKafka, Reader, Relay, Server, Settings, Topics, skip_parked, wait_until,
 };
 
-quick!(an_event_is_traced_from_its_insert_to_its_outcome);
+in_fast_suite!(an_event_is_traced_from_its_insert_to_its_outcome);
 on_postgres!(
     a_kafka_event_is_traced_in_flight_and_read_back,
     wait_covers_a_polled_row_without_a_transaction_id,

@@ -8,7 +8,7 @@ use super::{Fixture, RESENT_HEADER, resend, try_resend, wait_resend_done};
 use crate::postgres::polling::PolledOutbox;
 use crate::support::{Reader, Record, Relay, Server, list_parked, wait_while_progressing};
 
-quick!(the_later_events_of_a_key_follow_the_chosen_one);
+in_fast_suite!(the_later_events_of_a_key_follow_the_chosen_one);
 on_postgres!(
     the_only_option_is_refused_for_a_compacted_topic,
     events_are_chosen_by_time_and_sent_to_another_topic,

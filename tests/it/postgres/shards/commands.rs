@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{Fixture, run_command};
 use crate::support::{Reader, Server, list_parked, skip_parked, wait_until};
 
-quick!(resend_reaches_every_shard);
+in_fast_suite!(resend_reaches_every_shard);
 on_postgres!(
     status_succeeds_only_if_every_shard_runs,
     check_finds_a_fault_in_any_shard,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::admin::setup::check;
 use crate::support::{Database, Relay, Server, Settings, list_parked, skip_parked, wait_until};
 
-quick!(logical_messages_and_rows_come_in_commit_order);
+in_fast_suite!(logical_messages_and_rows_come_in_commit_order);
 on_postgres!(logical_messages_need_no_table);
 
 async fn logical_messages_and_rows_come_in_commit_order(server: Server) {

@@ -6,7 +6,7 @@ use crate::support::{
     Database, PrivateKafka, Reader, Relay, Server, Settings, Sql, Topics, kafka_brokers, wait_until,
 };
 
-quick!(the_slot_advances_while_another_table_is_busy);
+in_fast_suite!(the_slot_advances_while_another_table_is_busy);
 on_postgres!(
     the_slot_advances_while_another_database_is_busy,
     the_slot_advances_without_a_wal_sender_timeout,

@@ -3,7 +3,7 @@
 
 use crate::support::{Database, Reader, Relay, Server, Settings, Topics, kafka_brokers};
 
-quick!(keys_go_to_the_same_partitions_as_with_the_java_client);
+in_fast_suite!(keys_go_to_the_same_partitions_as_with_the_java_client);
 
 /// Each key, with the partition that Java's murmur2 partitioner chooses for it in each of [`TOPICS`].
 const EXPECTED_PARTITIONS: [(&str, [i32; 3]); 7] = [

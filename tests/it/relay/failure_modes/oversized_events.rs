@@ -10,7 +10,7 @@ use crate::support::{
     skip_parked,
 };
 
-quick!(an_oversized_event_holds_its_key_until_it_is_skipped);
+in_fast_suite!(an_oversized_event_holds_its_key_until_it_is_skipped);
 on_postgres!(
     an_oversized_first_event_of_a_producer_holds_its_key,
     oversized_events_are_singled_out_from_their_batch,

@@ -5,7 +5,7 @@ use crate::support::{
     kafka_brokers,
 };
 
-quick!(rows_of_every_partition_are_delivered_once);
+in_fast_suite!(rows_of_every_partition_are_delivered_once);
 on_postgres!(a_publication_without_the_root_option_is_refused_and_loses_nothing);
 
 const CREATE_OUTBOX_SQL: &str = "

@@ -10,7 +10,7 @@ use crate::support::{
 };
 
 // This registers the test in the quick suite, which `make test` runs.
-quick!(crashes_lose_nothing_and_cause_only_bounded_identical_duplicates);
+in_fast_suite!(crashes_lose_nothing_and_cause_only_bounded_identical_duplicates);
 
 fn kill_count() -> usize {
     small_unless_soak(8, 20)

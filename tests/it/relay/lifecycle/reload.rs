@@ -14,7 +14,7 @@ use super::{Fixture, assert_state_and_readiness, payloads, wait_metric};
 use crate::checker::{Workload, judge_topics, read_all_committed};
 use crate::support::{Reader, Relay, Server, deduplicated_texts};
 
-quick!(a_reload_that_adds_a_missing_route_ends_the_halt);
+in_fast_suite!(a_reload_that_adds_a_missing_route_ends_the_halt);
 on_postgres!(
     a_reload_under_load_loses_and_repeats_nothing,
     a_wrong_configuration_changes_nothing_and_says_why,

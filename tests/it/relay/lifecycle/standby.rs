@@ -7,7 +7,7 @@ use super::{Fixture, assert_state_and_readiness, payloads, wait_metric};
 use crate::support::{Reader, Relay, Server, deduplicated_texts};
 
 // This registers the test in the quick suite, which `make test` runs.
-quick!(a_relay_in_standby_takes_over_from_one_that_stops);
+in_fast_suite!(a_relay_in_standby_takes_over_from_one_that_stops);
 
 /// The second instance is ready but idle until the first one stops. The restarted first instance then becomes the standby.
 async fn a_relay_in_standby_takes_over_from_one_that_stops(server: Server) {

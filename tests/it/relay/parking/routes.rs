@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{Fixture, REJECT_ALL_EVENTS, REJECT_LARGE_EVENTS, event_number};
 use crate::support::{Relay, Server, list_parked, run_parked_ok};
 
-quick!(a_dead_letter_says_why_and_where_it_should_have_gone);
+in_fast_suite!(a_dead_letter_says_why_and_where_it_should_have_gone);
 on_postgres!(
     a_halting_route_confirms_nothing_until_the_event_is_skipped,
     a_dropping_route_continues_past_a_poison_event,

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::Fixture;
 use crate::support::{Reader, Server, Settings, Topics};
 
-quick!(the_first_route_that_matches_gives_topic_key_and_headers);
+in_fast_suite!(the_first_route_that_matches_gives_topic_key_and_headers);
 on_postgres!(
     an_unmatched_event_halts_a_relay_that_does_not_park,
     on_unmatched_drop_drops_and_counts_an_unmatched_event,

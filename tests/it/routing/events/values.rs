@@ -10,7 +10,7 @@ use crate::support::{
     Database, Reader, Relay, Server, Settings, Topics, kafka_brokers, skip_parked,
 };
 
-quick!(ids_and_payloads_of_every_type_arrive_as_postgres_prints_them);
+in_fast_suite!(ids_and_payloads_of_every_type_arrive_as_postgres_prints_them);
 on_postgres!(
     domains_use_their_base_type_padding_is_trimmed_and_times_are_iso_8601,
     null_and_empty_values_stay_distinct,

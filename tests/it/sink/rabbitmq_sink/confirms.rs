@@ -17,7 +17,7 @@ use crate::support::{
     EXCHANGE, Message, QueueKind, Rabbit, RabbitReader, RabbitVersion, small_unless_soak,
 };
 
-quick!(
+in_fast_suite!(
     an_unroutable_event_is_not_acknowledged_until_a_queue_is_bound,
     events_of_a_key_that_are_in_flight_together_keep_their_order
 );

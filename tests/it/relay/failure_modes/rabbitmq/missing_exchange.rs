@@ -6,7 +6,7 @@ use serde_json::json;
 use super::{Fixture, deduplicated};
 use crate::support::{EXCHANGE, QueueKind, Rabbit, RabbitReader, RabbitVersion, Relay};
 
-quick!(a_missing_exchange_blocks_only_its_own_events);
+in_fast_suite!(a_missing_exchange_blocks_only_its_own_events);
 
 async fn a_missing_exchange_blocks_only_its_own_events(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "a16");

@@ -10,7 +10,7 @@ use regex::Regex;
 use crate::release::deploy::{read_repo_file, repo_path};
 use crate::support::run_to_end;
 
-quick!(the_page_matches_the_help);
+in_fast_suite!(the_page_matches_the_help);
 
 const PAGE: &str = "docs/cli.md";
 const REGENERATE_COMMAND: &str =

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::markdown::code_blocks;
 use super::markdown_pages;
 
-quick!(yaml_examples_load);
+in_fast_suite!(yaml_examples_load);
 
 /// One of these top-level keys distinguishes a relay configuration from other YAML.
 const SECTIONS: [&str; 7] = ["source", "sinks", "routes", "parking", "monitor", "alerts", "http"];

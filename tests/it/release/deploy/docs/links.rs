@@ -10,7 +10,7 @@ use super::markdown::{anchors, links};
 use super::{files_below, is_markdown, markdown_pages};
 use crate::release::deploy::{read_repo_file, repo_path};
 
-quick!(internal_links_and_anchors_resolve);
+in_fast_suite!(internal_links_and_anchors_resolve);
 
 fn internal_links_and_anchors_resolve() {
     let mut checked = 0;

@@ -13,7 +13,7 @@ use crate::support::{Database, Server, kafka_brokers, postgres_client};
 
 const PAGE: &str = include_str!("../../../../../docs/testing.md");
 
-quick!(the_commands_of_the_testing_page_work_as_printed);
+in_fast_suite!(the_commands_of_the_testing_page_work_as_printed);
 on_postgres!(a_database_is_reset_as_printed);
 
 /// Runs `script` in `directory`. Its environment has only `variables`, and a `PATH` that includes pgoutbox and psql.
