@@ -58,7 +58,7 @@ async fn each_row_is_decoded_with_the_columns_it_was_written_with(server: Server
     let status_updates = 4;
     database
         .check_during_status_updates(status_updates, async |_| {
-            assert!(database.confirmed().await.unwrap() < sixth_event_end)
+            assert!(database.confirmed().await.unwrap() < sixth_event_end);
         })
         .await;
     assert_first_five_events(reader.read_to_end());
