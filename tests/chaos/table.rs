@@ -148,7 +148,7 @@ impl Table {
                 StatusColumn::None => {}
                 StatusColumn::Timestamp => sql += &format!("mark_{relay} timestamptz, "),
                 StatusColumn::Status => {
-                    sql += &format!("mark_{relay} text NOT NULL DEFAULT 'new', ")
+                    sql += &format!("mark_{relay} text NOT NULL DEFAULT 'new', ");
                 }
             }
         }
