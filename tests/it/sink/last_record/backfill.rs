@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::{ADD_XID_COLUMN, Fixture, run_without_and_with_sabotage};
 use crate::common::webhook_server::HANG;
-use crate::support::{Relay, run_parked_ok, wait_until};
+use crate::support::{Relay, run_parked, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_streamed_event_is_followed_by_the_backfilled_rest_of_its_key() {
@@ -165,7 +165,9 @@ async fn a_parked_row_is_backfilled_again_after_an_earlier_row_of_its_key() {
     fixture.wait_for_row("SELECT 1 FROM pgoutbox.parked HAVING count(*) > 2").await;
 
     fixture.respond_by_event_number(|_| 204);
-    run_parked_ok(&fixture.outbox.settings, &["retry", "--all"]);
+    // The relay cannot take the request between the backfill's session and the next one.
+    let retry = || run_parked(&fixture.outbox.settings, &["retry", "--all"]);
+    wait_until("an accepted retry", async || retry().status.success().then_some(())).await;
     assert_eq!(fixture.delivery_history().await, [1, 2, 3, 1, 2]);
 }
 
