@@ -318,10 +318,11 @@ async fn parked_events_wait_until_their_table_can_be_compared() {
         fixture.respond_by_event_number(|_| 204);
         fixture.delivery_history().await
     };
+    // Without the comparison, event 1 queues behind the parked event 2, which must then be sent twice.
     assert_eq!(
         run_without_and_with_sabotage("ignore_failed_comparison", "table", ADD_XID_COLUMN, run)
             .await,
-        (vec![1, 1, 2], vec![1, 2, 1])
+        (vec![1, 1, 2], vec![1, 2, 1, 2])
     );
 }
 
