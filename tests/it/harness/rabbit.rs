@@ -20,6 +20,7 @@ on_rabbitmq!(
     the_reader_drains_each_queue_in_order,
     the_checker_detects_changed_duplicates_and_unexpected_rabbitmq_messages,
     the_relays_user_may_only_publish,
+    a_queue_keeps_its_messages_when_a_policy_makes_it_full,
     a_full_queue_nacks_until_a_reader_drains_it,
 );
 
@@ -127,6 +128,21 @@ async fn a_full_queue_nacks_until_a_reader_drains_it(version: RabbitVersion) {
     let mut reader = RabbitReader::new(&rabbit, &["small"]).await;
     assert!(reader.read_to_end().await.len() >= 2);
     assert!(publisher.publish("small", "x").await.is_ack());
+}
+
+/// If the broker dropped them, the tests that fill a queue under load would blame the relay for the loss.
+async fn a_queue_keeps_its_messages_when_a_policy_makes_it_full(version: RabbitVersion) {
+    let rabbit = Rabbit::create(version, "policy");
+    rabbit.create_layout(QueueKind::Classic);
+    let publisher = Publisher::connect(&rabbit.relay_url()).await;
+    assert!(publisher.publish("order", "kept").await.is_ack());
+
+    rabbit.set_policy("full", "order", json!({"max-length": 0, "overflow": "reject-publish"}));
+    wait_until("a nack", async || {
+        publisher.publish("order", "probe").await.is_nack().then_some(())
+    })
+    .await;
+    assert!(rabbit.depth("order") > 0);
 }
 
 /// AMQP's delivery mode for persistent messages.

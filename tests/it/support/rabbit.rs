@@ -126,7 +126,13 @@ impl Rabbit {
     pub(crate) fn create_layout_of(&self, kinds: [QueueKind; 3]) {
         self.create_exchange(EXCHANGE, "direct", json!({}));
         for (queue, kind) in QUEUES.into_iter().zip(kinds) {
-            self.create_queue(queue, kind, json!({}));
+            // Tests make a queue full with a policy. A classic queue applies a policy's `max-length` before its
+            // `overflow`, and would drop the messages that it holds in between. So it rejects on overflow from the start.
+            let arguments = match kind {
+                QueueKind::Classic => json!({"x-overflow": "reject-publish"}),
+                QueueKind::Quorum | QueueKind::Stream => json!({}),
+            };
+            self.create_queue(queue, kind, arguments);
             self.bind(EXCHANGE, queue, queue);
         }
     }

@@ -114,9 +114,7 @@ async fn scattered_oversized_events_block_no_other_key(server: Server) {
 }
 
 async fn a_full_queue_blocks_no_other_queue(version: RabbitVersion) {
-    // Set `overflow` first. If both were set together, RabbitMQ would drop the messages that are in the queue.
     let fill = |rabbit: &Rabbit| {
-        rabbit.set_policy("full", FAILING, json!({"overflow": "reject-publish"}));
         rabbit.set_policy("full", FAILING, json!({"max-length": 0, "overflow": "reject-publish"}));
     };
     // Use a classic queue, because a quorum queue keeps rejecting an open channel's messages after the policy is removed.
