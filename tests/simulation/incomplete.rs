@@ -8,8 +8,10 @@
 //! among that key's rows. A message has no `topic` if it went to the dead-letter topic.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
+use pgoutbox::internals::outbox::Position;
 use pgoutbox::internals::resend::{
     IncompleteCause, IncompleteEdit, IncompleteEntry, ResendJob, ResendRow,
 };
@@ -85,8 +87,9 @@ impl World<'_> {
         }
     }
 
-    /// Records the lasting conditions that can stop a key of the open resend. Called after each action.
-    pub fn observe_resend_obstacles(&mut self) {
+    /// Records the lasting conditions that can stop a key of the open resend. Called after each action, with the events
+    /// that the current session has read from its source, and the position that it has confirmed.
+    pub fn observe_resend_obstacles(&mut self, read_events: &Range<usize>, confirmed: Position) {
         if !self.resend.is_open() {
             return;
         }
@@ -101,7 +104,11 @@ impl World<'_> {
         }
         for (id, (event, facts)) in self.wal.events.iter().zip(&self.facts).enumerate() {
             let is_parked = self.store.rows.get(&event.place).is_some_and(store::is_waiting);
-            if is_parked || facts.was_rejected && !facts.is_settled() {
+            // An event that an earlier session delivered waits too, if it is read again after its route was removed.
+            let waits_for_route = self.routing.is_unmatched(event)
+                && read_events.contains(&id)
+                && event.transaction.commit_lsn >= confirmed.lsn();
+            if is_parked || waits_for_route || (facts.was_rejected && !facts.is_settled()) {
                 self.resend_facts.waiting_events.insert(id);
             }
         }

@@ -395,6 +395,16 @@ fn a_key_is_incomplete_if_a_route_is_removed_during_its_resend() {
 
 #[test]
 #[rustfmt::skip]
+fn a_key_is_incomplete_if_its_redelivered_event_has_lost_its_route() {
+    // The new session reads both delivered events again. The second now has no route, so its key cannot be resent.
+    replay(&[Webhook], &[
+        Insert(2, 0, Valid), Run, Insert(2, 3, Valid), Run, Resend(2), Resend(3), Reconfigure(RemoveRoute(3)),
+        Resend(3), Wait(3000), Run, Resend(2), Wait(3000), Resend(2), Wait(60000), Resend(3), Wait(11000),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
 fn a_redelivered_live_event_does_not_revive_its_rejected_resend() {
     replay(&[ResendDuringBacklog, DeadLetterTopic, SmallWindow, Webhook], &[
         Insert(1, 0, Valid), Insert(1, 3, Valid), Run, Insert(1, 3, Unsendable), Insert(1, 3, Valid), Run,

@@ -108,7 +108,7 @@ impl<'a, 'h> Session<'a, 'h> {
         self.run_resender(1)?;
         while let Some(action) = self.world.next_action() {
             self.apply(action)?;
-            self.world.observe_resend_obstacles();
+            self.world.observe_resend_obstacles(&self.stream.events, self.effects.confirm);
             if let Some(exit) = self.exit {
                 return Ok(exit);
             } else if let Some(end) = self.effects.end.take() {
