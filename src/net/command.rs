@@ -48,6 +48,9 @@ pub fn run(command: &SecretCommand, setting: &str) -> Result<Secret, Failure> {
     };
 
     let (status, printed) = ended.map_err(|error| failed(format!("failed: {error}")))?;
+    if printed.len() as u64 > MAX_SECRET_BYTES {
+        return Err(failed(format!("printed more than {} KiB", MAX_SECRET_BYTES / 1024)));
+    }
     match (status.code(), status.signal()) {
         (Some(0), _) => {}
         (Some(code), _) => return Err(failed(format!("failed with exit code {code}"))),
@@ -62,11 +65,12 @@ pub fn run(command: &SecretCommand, setting: &str) -> Result<Secret, Failure> {
     }
 }
 
-/// Reads up to [`MAX_SECRET_BYTES`] of the child's output, closes the pipe, and waits for the child to exit.
+/// Reads the child's output, closes the pipe, and waits for the child to exit. It stops reading one byte beyond
+/// [`MAX_SECRET_BYTES`], which tells the caller that the output is too long.
 fn wait_for_output(mut child: Child) -> io::Result<(ExitStatus, Vec<u8>)> {
     let mut printed = Vec::new();
     if let Some(output) = child.stdout.take() {
-        output.take(MAX_SECRET_BYTES).read_to_end(&mut printed)?;
+        output.take(MAX_SECRET_BYTES + 1).read_to_end(&mut printed)?;
     }
     Ok((child.wait()?, printed))
 }
@@ -91,8 +95,9 @@ mod tests {
             ("echo hush; echo hush >&2; exit 3", "`password_command` failed with exit code 3"),
             ("true", "`password_command` produced no output"),
             ("echo hush; kill -9 $$", "`password_command` was terminated by signal 9"),
-            // Endless output ends with SIGPIPE, because the pipe is closed at the size limit.
-            ("exec yes hush", "`password_command` was terminated by signal 13"),
+            ("exec yes hush", "`password_command` printed more than 64 KiB"),
+            // The excess fits into the pipe's buffer, so this command succeeds.
+            ("yes hush | head -c 65537", "`password_command` printed more than 64 KiB"),
         ] {
             assert_eq!(shell(line).unwrap_err().to_string(), expected, "{line}");
         }
