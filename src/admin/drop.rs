@@ -269,6 +269,21 @@ impl DropOptions {
             }
         }
         words.extend(extra_args);
+        if self.force {
+            words.push("--force");
+        }
         DROP.with_args(words)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_suggested_retry_of_a_forced_drop_is_forced_too() {
+        let options = DropOptions { url: None, slot: None, force: true, trial: None };
+        let command = options.command_line(&["--url", "ADMIN"]);
+        assert!(command.ends_with(" --url ADMIN --force"), "{command}");
     }
 }
