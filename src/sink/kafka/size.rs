@@ -1,8 +1,12 @@
 //! Computes an event's size as Kafka counts it, and predicts whether its topic will reject it.
 //!
-//! A rejection by the broker replaces the producers, which all topics share, so the sink rejects events locally where it can.
-//! Without compression, it does so for every event above the limit. With compression, only the broker can check the size. After
-//! it has rejected an event, others of at least that size are delayed briefly, so that they do not each cause a replacement.
+//! Whenever a broker rejects an event, the sink must replace its producers, which interrupts all topics. The sink
+//! therefore rejects an uncompressed event above the limit itself, without sending it. With compression, only the broker
+//! can check the size. After it has rejected an event, others of at least that size are delayed briefly, so that they do
+//! not each cause a replacement.
+//!
+//! Azure Event Hubs also limits the size of a request, and never answers one that exceeds the limit. The partition then
+//! *stalls*: its acknowledgement becomes overdue. An event is called *large* if its request may exceed that limit.
 //!
 //! Each topic has a [`SizeLimit`], which the sink consults before it sends an event. All sizes are in bytes, and the
 //! caller supplies the time.
@@ -22,7 +26,7 @@ const REJECTION_MAX_AGE: Duration = Duration::from_secs(2);
 /// How long after a rejection the limit is reread frequently, because an operator may be raising it.
 const FREQUENT_REREAD_PERIOD: Duration = Duration::from_secs(60);
 
-/// Azure Event Hubs closes the connection on a larger request, without an error.
+/// The largest request that Azure Event Hubs accepts. It closes the connection on a larger one, without an error.
 pub(super) const EVENT_HUBS_MAX_REQUEST_BYTES: usize = 1_046_528;
 
 /// An upper bound on the bytes that a produce request adds to its batch.
@@ -44,6 +48,7 @@ pub(super) fn batch_of_one(
     value: Option<usize>,
     headers: impl Iterator<Item = (usize, Option<usize>)>,
 ) -> usize {
+    // A null is encoded as the length -1, which takes one byte, like the length 0.
     let length_prefixed =
         |length: Option<usize>| varint_size(length.unwrap_or(0)) + length.unwrap_or(0);
     let mut header_count = 0;
@@ -89,12 +94,12 @@ pub(super) enum SizeVerdict {
 /// What the sink knows about a topic's size limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SizeLimit {
-    /// The topic's `max.message.bytes` and `segment.bytes`, if they are readable. A limit of 0 rejects every event, and the
-    /// sink ignores it when it chooses the producers' batch size.
+    /// The topic's `max.message.bytes` and `segment.bytes`, if they are readable. A batch must be within both.
     size_settings: SizeSettings,
     /// The setting that caused the broker's last rejection, according to its error code.
     exceeded_setting: Option<&'static str>,
-    /// An estimate of the limit, for a topic whose settings cannot be read.
+    /// An estimate of the limit, for a topic whose settings cannot be read. It is derived from the size of a rejected
+    /// batch, and makes the producers build smaller batches. No event is rejected because of it.
     estimated: Option<u32>,
     /// The size of the smallest event that a broker has rejected under this limit, and the time of the last rejection.
     smallest_rejected: Option<(usize, Instant)>,
@@ -102,12 +107,12 @@ pub(super) struct SizeLimit {
     may_be_outdated: bool,
     /// When an event was last rejected for its size, locally or by a broker.
     exceeded_at: Option<Instant>,
-    /// When a healthy partition last stalled with a large event in flight.
+    /// When a partition last stalled with a large event in flight, although its metadata showed no problem.
     large_event_stalled_at: Option<Instant>,
 }
 
 impl SizeLimit {
-    /// Returns the configured or else the estimated limit, which applies to both events and batches.
+    /// Returns the size of the largest batch that the topic accepts, according to its settings or else the estimate.
     pub(super) fn bytes(&self) -> Option<u32> {
         self.configured().or(self.estimated)
     }
@@ -118,7 +123,8 @@ impl SizeLimit {
     }
 
     /// Returns the names of the settings that an operator must raise for a rejected event of `size` bytes, and the lowest of
-    /// their values. If no known setting explains the rejection, the broker's error code decides, and the value is `None`.
+    /// their values. If the event exceeds no known setting, this returns the one that the broker's last rejection blamed,
+    /// and `None` as the value.
     pub(super) fn settings_to_raise(&self, size: usize) -> (Vec<&'static str>, Option<u32>) {
         let exceeded = self.size_settings.exceeded_by(size);
         if exceeded.is_empty() {
@@ -150,14 +156,15 @@ impl SizeLimit {
         self.estimated = Some(size);
     }
 
-    /// Lets the broker decide on the next event that the cached limit would reject, because an operator has requested a retry
-    /// and may have raised the limit.
+    /// Handles an operator's request to retry, before which the operator may have raised the limit. Events that the cached
+    /// limit would reject are sent to the broker again, and the backoff for large events ends.
     pub(super) fn distrust(&mut self) {
+        // A limit that no event has exceeded is not the reason for the retry, so it stays trusted.
         self.may_be_outdated = self.exceeded_at.is_some();
         self.large_event_stalled_at = None;
     }
 
-    /// Records that a healthy partition has stalled with a large event in flight, which starts `LARGE_EVENT_BACKOFF`.
+    /// Records that an otherwise healthy partition has stalled with a large event in flight, which starts `LARGE_EVENT_BACKOFF`.
     pub(super) fn on_large_event_stalled(&mut self, now: Instant) {
         self.large_event_stalled_at = Some(now);
     }
@@ -249,6 +256,8 @@ mod tests {
         let headers = [(2, Some(2)), (1, None)];
         let record = 3 + (1 + 1) + (2 + 64) + 1 + (1 + 2 + 1 + 2) + (1 + 1 + 1);
         assert_eq!(batch_of_one(Some(1), Some(64), headers.into_iter()), 61 + 2 + record);
+
+        // A varint of one byte holds lengths up to 63, and one of two bytes up to 8191.
         assert_eq!([0, 63, 64, 8191, 8192].map(varint_size), [1, 1, 2, 2, 3]);
     }
 
@@ -278,6 +287,7 @@ mod tests {
             "it could not be read again"
         );
 
+        // After an operator's retry, the event is sent until the settings have been read again.
         limit.distrust();
         assert_eq!(
             limit.check_event(2001, UNCOMPRESSED, now),
@@ -300,6 +310,7 @@ mod tests {
             SizeVerdict::Fits
         );
         limit.on_large_event_stalled(now);
+        // The backoff survives new settings, even if their limit allows the event.
         limit.update_settings(max_message_bytes(2_000_000));
         assert_eq!(
             limit.check_event(EVENT_HUBS_MAX_REQUEST_BYTES, UNCOMPRESSED, now),

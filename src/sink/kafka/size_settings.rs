@@ -12,6 +12,7 @@ pub const SEGMENT_BYTES: &str = "segment.bytes";
 const MIN_SEGMENT_BYTES: usize = 1 << 20;
 
 /// A topic's `max.message.bytes` and `segment.bytes`. Each is `None` if it could not be read.
+/// Kafka rejects a batch that exceeds either of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SizeSettings {
     message: Option<u32>,
@@ -19,6 +20,7 @@ pub struct SizeSettings {
 }
 
 impl SizeSettings {
+    /// Extracts the two limits from a topic's configuration.
     pub fn of(settings: &TopicSettings) -> Self {
         Self {
             message: number(settings, MAX_MESSAGE_BYTES),
@@ -26,7 +28,8 @@ impl SizeSettings {
         }
     }
 
-    /// Returns the name and value of the lowest setting, or `None` if `max.message.bytes` is unknown.
+    /// Returns the name and value of the lowest setting, which is the topic's effective limit. That limit counts as unknown
+    /// (`None`) without `max.message.bytes`, because `segment.bytes` is normally far higher.
     pub fn lowest(self) -> Option<(&'static str, u32)> {
         match self.message {
             Some(_) => self.known().min_by_key(|(_, limit)| *limit),
@@ -48,7 +51,7 @@ impl SizeSettings {
 
 /// Returns the size limit that a topic needs for records whose key and value have `size` bytes together.
 pub(super) fn required_size_limit(size: usize) -> usize {
-    // This margin is much larger than the overhead of a record.
+    // Add an eighth and 1 KiB as a margin, which is much more than Kafka's framing adds to a record.
     size + size / 8 + 1024
 }
 

@@ -1,9 +1,11 @@
 //! Starts a Kafka sink: connects its first producer, registers the topics that routes name, and spawns its driver thread.
 //!
 //! A *dry run*, which `pgoutbox check` uses, creates nothing on the brokers, and verifies those topics before it returns.
-//! A normal start leaves the topics to the driver, so that a missing one does not stop the others.
+//! A normal start does not wait for the topics, so that a missing one does not stop the others. The driver thread, which
+//! manages the producers and refreshes the metadata, finds or creates them in the background.
 //!
-//! New producers use `Pace::SlowStart`: each partition has one event in flight until its first acknowledgement.
+//! New producers use `Pace::SlowStart`: each partition has one event in flight until its first acknowledgement. A broker
+//! accepts any first sequence number from a new producer, so a second batch could otherwise overtake a rejected first one.
 
 use std::cell::LazyCell;
 use std::sync::atomic::AtomicBool;
@@ -65,6 +67,7 @@ pub struct KafkaStartOptions<'a> {
     pub is_dry_run: bool,
     /// Whether the start fails if no broker answers. Otherwise the sink keeps connecting, so that other sinks need not wait.
     pub needs_broker: bool,
+    /// Carries the sink's reports, such as acknowledgements, to the relay.
     pub mailbox: Mailbox,
     pub metrics: SinkMetrics,
 }
@@ -83,33 +86,39 @@ impl KafkaSink {
     pub async fn start(options: KafkaStartOptions<'_>) -> Result<Self, Failure> {
         // If the relay creates topics, the brokers must not create them first with their own defaults.
         let disable_auto_creation = options.is_dry_run || options.config.create_topics.is_some();
-        let client = properties::client(options.config, options.client_id, disable_auto_creation);
+        let client_properties =
+            properties::client(options.config, options.client_id, disable_auto_creation);
         // The sink shares this state with its background threads and the producers' callbacks.
         let shared = Arc::new(Shared {
             name: options.name.to_owned(),
             producer_properties: properties::producer(
-                &client,
+                &client_properties,
                 options.window_bytes,
                 options.max_event_size,
             ),
             error_context: ErrorContext::of(options.config),
+            // The cluster's identity is set when the first broker answers.
             cluster: OnceLock::new(),
+            // How long the brokers remember a producer ID is unknown until `expiry_reader`, below, finds out.
             producer_expiry: Mutex::default(),
+            // This renews the credentials in the background, if they rotate.
             login: LoginRenewal::start(options.config, options.name),
             create_topics: options.config.create_topics.clone(),
             max_event_size: options.max_event_size,
-            is_compressed: properties::is_compressed(&client),
-            client_properties: client,
+            is_compressed: properties::is_compressed(&client_properties),
+            client_properties,
             mailbox: options.mailbox,
             metrics: options.metrics,
             runtime: Handle::current(),
             topics: Mutex::default(),
-            // The suspects are the events of rejected batches whose own outcome is still unknown.
+            // This will hold the events of rejected batches, which are retried one at a time to find the one at fault.
             suspects: Mutex::default(),
             throttle_times: Mutex::default(),
             is_throttled: AtomicBool::new(false),
-            // The relay reports the age of its oldest unconfirmed event here, so that topics with possible redeliveries stay in use.
+            // The relay will store the age of its oldest unconfirmed event here. A restart would send such events again,
+            // so the sink must not yet treat their topics as idle.
             unconfirmed_age: Mutex::default(),
+            // This will hold a recent connection or authentication error, as reported by librdkafka.
             client_failure: Mutex::default(),
         });
 
@@ -127,12 +136,14 @@ impl KafkaSink {
         let thread_failure =
             |error: io::Error| Failure::transient("cannot start a thread").cause(error);
         if !is_dry_run {
-            // Find out in the background how long the brokers remember a producer ID.
+            // Find out in the background how long the brokers remember an idempotent producer's ID. They enforce the order
+            // of its batches only for that long, so this decides whether a partition may have several in flight.
             expiry_reader::spawn(&shared, options.config.producer_expiry)
                 .map_err(thread_failure)?;
         }
 
         let (exit_sender, driver_exit) = oneshot::channel();
+        // `Pool` only decides how the producers are used and resized. `ActivePool` pairs it with the actual producers.
         let pool =
             Pool::new(options.config.max_producers, Instant::now()).with_min_size(producers.size());
         let active =
@@ -149,9 +160,11 @@ impl KafkaSink {
         Ok(Self {
             shared,
             active,
+            // This is a cached copy of `shared.topics`, which is refreshed when an event names a topic that it lacks.
             topics: Arc::default(),
             driver,
-            // This is the sequence number of the last report of a rejected event, and there is none yet.
+            // After rejecting an event itself, the sink accepts no other until the relay has read the mailbox report with
+            // this number. Reports are numbered from 1, so 0 means that there is nothing to wait for.
             rejection_report: 0,
             driver_exit,
         })
@@ -172,7 +185,8 @@ fn connect(
             // Register the topic now, so that the driver fetches its metadata before its first event arrives.
             shared.add_topic(&Arc::from(name.as_str()));
         }
-        // The first producer was configured before the cluster was identified, and Redpanda needs other properties.
+        // Start over if one producer is not enough, or if the cluster has turned out to be Redpanda. Redpanda needs other
+        // producer properties, which was not known when the first producer was created.
         if min_producers > 1 || producers.has_outdated_properties() {
             drop(producers);
             return Producers::new(shared, min_producers, Pace::SlowStart);
@@ -180,6 +194,7 @@ fn connect(
         return Ok(producers);
     }
 
+    // The rest is the dry run. It asks whether the brokers create topics automatically only if a topic is missing.
     let brokers_auto_create = LazyCell::new(|| {
         let creates_topics =
             |admin: Admin| admin.metadata().is_ok_and(|metadata| admin.creates_topics(&metadata));
@@ -221,7 +236,8 @@ fn connect_first_producer(shared: &Arc<Shared>, needs_broker: bool) -> Result<Pr
             thread::park_timeout(remaining);
         }
 
-        // Stop if another attempt would have too little time for an answer, because its timeout would hide this failure.
+        // Give up if the next attempt would have no more than another `LOGIN_BACKOFF` before the deadline. It could time
+        // out, and the operator would then see that timeout instead of the refused login.
         if retry_at + LOGIN_BACKOFF >= deadline {
             return if needs_broker {
                 Err(failure)
@@ -229,6 +245,7 @@ fn connect_first_producer(shared: &Arc<Shared>, needs_broker: bool) -> Result<Pr
                 Producers::new(shared, producer_count, Pace::SlowStart)
             };
         }
+        // Forget the refusal, or `wait_for_brokers` would take it for the result of the next attempt.
         *shared.client_failure.lock() = None;
     }
 }
@@ -240,13 +257,15 @@ fn is_deferred_login(failure: &Failure) -> bool {
     is_login && failure.class() == FailureClass::Transient
 }
 
-/// Waits for the first answer. The client retries all transient failures meanwhile, except for a deferred login.
+/// Waits until a broker answers, and records the cluster's identity. A failure that an operator must fix ends the wait
+/// early, and so does a [temporarily refused login](is_deferred_login). librdkafka retries all others until `deadline`.
 fn wait_for_brokers(
     shared: &Shared,
     producers: &Producers,
     deadline: Instant,
 ) -> Result<(), Failure> {
     loop {
+        // Polling runs librdkafka's error callback, which records what `shared.client_failure()` returns below.
         producers.poll();
         if producers.first.client().fetch_cluster_id(CONNECT_POLL_INTERVAL).is_some() {
             shared.identify_cluster(producers.first.client());
@@ -294,6 +313,7 @@ fn wait_for_topic(
             Err(code) if has_timed_out => {
                 return Err(shared.error_context.client_failure(code, &code.to_string()));
             }
+            // Wait before the next lookup, and run the producer's callbacks meanwhile.
             _ => producer.poll(TOPIC_POLL_INTERVAL),
         }
     }
@@ -328,7 +348,7 @@ mod tests {
     fn only_a_transient_login_failure_closes_the_client_for_a_backoff() {
         assert!(is_deferred_login(&Failure::transient("busy").code("_AUTHENTICATION")));
         assert!(!is_deferred_login(&Failure::fixable("denied").code("_AUTHENTICATION")));
-        // Another bootstrap server may answer.
+        // A refused TCP connection needs no backoff, because the same client may still reach another bootstrap server.
         assert!(!is_deferred_login(&Failure::transient("refused").code("_TRANSPORT")));
     }
 }

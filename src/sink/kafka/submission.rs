@@ -1,14 +1,16 @@
 //! Gives events to the producers, either at once or in single batches, as [`pipelining`](super::pipelining) decides.
 //!
-//! A broker that has forgotten an idempotent producer's ID no longer enforces the order of its batches. The *producer
-//! expiry* says when that can happen. While a partition is at risk, its events are *held* outside librdkafka, and
-//! *released* one batch at a time.
+//! Kafka forgets an idempotent producer's ID once the timestamp of its last record is older than the *producer expiry*
+//! (`producer.id.expiration.ms`), and then no longer enforces the order of its batches. A backlog of old events can
+//! cause that. While a partition is at risk, its events are *held* outside librdkafka, and *released* one batch at a
+//! time. This is unrelated to the holding of events before they are parked.
 //!
 //! librdkafka cannot limit the batches in flight per partition, and sends an event as soon as it has it. To get exactly one batch, the
 //! driver's thread pauses the partition, gives the client as much as fits into a batch, and resumes the partition.
 //!
-//! `Producers` is the sink's pool of producers. Its `deliveries` collects the results of their callbacks. Once that has
-//! recorded a failure, no producer may be given another event.
+//! `Producers` is the sink's pool of producers. Its field `deliveries` collects their delivery reports, and
+//! `deliveries.pipelines` is the `pipelining` state machine, which keeps the held events. Once a delivery has failed, no
+//! producer may be given another event, which could overtake the failed one. The sink replaces the producers instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,6 +48,7 @@ impl Producers {
         let RecordToSend { id, lane, topic, producer_index, event, size } = *record;
         let producer = self.iter().nth(producer_index).ok_or(Code::State)?;
         let now_ms = now_ms();
+        // An event without a timestamp of its own gets the current time from librdkafka.
         let timestamp_ms = timestamp_millis(event).unwrap_or(now_ms);
         let summary = RecordSummary { id, timestamp_ms, size };
 
@@ -58,8 +61,8 @@ impl Producers {
             return Ok(());
         }
 
-        // Check the client's `message.max.bytes` before holding the event. On release, the same error code would be mistaken for
-        // a broker's rejection under the topic's `max.message.bytes`.
+        // Reject an event above librdkafka's own `message.max.bytes` now, as `send` would have. If it were held, it would
+        // fail only on release, where `MessageSizeTooLarge` would be mistaken for a broker's rejection under the topic's limit.
         if size > self.limits.max_message_bytes {
             return Err(Code::MessageSizeTooLarge);
         }
@@ -72,10 +75,12 @@ impl Producers {
         Ok(())
     }
 
-    /// Sets the producer expiry of both the sink and these producers to the stricter of the two. The sink gets its value from
-    /// the brokers or the configuration, and the producers get theirs from delivery reports.
+    /// Merges the two copies of the producer expiry, so that both get the value that assumes the earlier loss of an ID.
+    /// The copy in `shared` comes from the brokers' settings or the configuration. The copy of these producers is lowered
+    /// when the offsets in their delivery reports suggest that a broker has forgotten a producer early.
     pub(super) fn synchronize_expiry(&self, shared: &Shared) {
         let mut pipelines = self.deliveries.pipelines.lock();
+        // This updates the shared copy, and returns the merged value.
         let expiry = shared.learn_producer_expiry(pipelines.expiry());
         pipelines.learn_expiry(expiry, now_ms());
     }
@@ -132,7 +137,7 @@ impl Producers {
         self.deliveries.pipelines.lock().release(lane, limit, now_ms(), try_send);
     }
 
-    /// Fails the held events, as a purge fails those in the client's queue.
+    /// Fails all held events with `PurgeQueue`. A purge of the producers does that only for the events that librdkafka has.
     pub(super) fn purge_held(&self) {
         let taken = self.deliveries.pipelines.lock().take_held();
         for (lane, record, held) in taken {
@@ -140,7 +145,8 @@ impl Producers {
         }
     }
 
-    /// Whether an outage has kept several batches of a partition in flight for so long that the producers must be replaced.
+    /// Whether a partition has had several batches in flight for so long, as in an outage, that the broker may forget their
+    /// producer and write them out of order. The caller must then replace the producers.
     pub(super) fn has_stale_batches(&self) -> bool {
         self.deliveries.pipelines.lock().has_stale_batches(now_ms())
     }

@@ -22,6 +22,7 @@ pub(super) struct ThrottleTimes {
 }
 
 impl ThrottleTimes {
+    /// Records throttle times, each with the ID of the broker that imposed it.
     pub(super) fn extend(&mut self, delays: impl Iterator<Item = (i32, Duration)>) {
         self.delays.extend(delays);
     }
@@ -35,7 +36,9 @@ impl ThrottleTimes {
         self.rejected_at = Some(now);
     }
 
-    /// Describes the quota that limits the sink, if any. `is_delayed` is whether a broker has recently delayed a request.
+    /// Describes the quota that limits the sink, if any, in a clause where "it" is the sink. `is_delayed` is whether a
+    /// broker has recently delayed a request. `is_event_hubs` is whether the cluster is Azure Event Hubs, whose quota is
+    /// bought in *throughput units*.
     pub(super) fn describe(
         &self,
         is_delayed: bool,
@@ -43,6 +46,7 @@ impl ThrottleTimes {
         now: Instant,
     ) -> Option<&'static str> {
         let is_rejected = self.rejected_at.is_some_and(|at| now < at + REJECTION_REPORT_TIME);
+        // Kafka's own quotas only delay writes, so a rejected write gets the advice for Event Hubs on any cluster.
         if is_rejected || (is_delayed && is_event_hubs) {
             Some(
                 "it exceeds a throughput quota (add throughput units on Azure Event Hubs, or set \

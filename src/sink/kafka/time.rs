@@ -25,6 +25,7 @@ impl TimestampLimit {
     /// Takes the limits from a topic's settings. A setting that could not be read imposes no limit.
     pub(super) fn new(settings: &TopicSettings, now: Instant) -> Self {
         let limit = |name| {
+            // Kafka reports `i64::MAX` for "no limit", which must not hide a limit in the older setting below.
             let configured = number(settings, name).filter(|limit| *limit < i64::MAX);
             // Older brokers have one setting for both directions.
             configured.or_else(|| number(settings, "message.timestamp.difference.max.ms"))

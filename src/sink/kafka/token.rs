@@ -3,6 +3,7 @@
 //! A token comes from a configured command, an OAuth token endpoint, or AWS IAM for Amazon MSK. The `login` module decides
 //! when to renew it. No token appears in an error or a log line.
 
+/// Fetches a token from an OAuth token endpoint.
 mod oidc;
 
 use std::ffi::{CString, c_char};
@@ -28,6 +29,7 @@ const COMMAND_KEY: &str = "token_command";
 /// The assumed lifetime of a token that has neither `expires_in` nor an `exp` claim.
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(300);
 
+/// A bearer token with its expiry time.
 #[derive(Clone, Debug)]
 pub(super) struct Token {
     value: Secret,
@@ -44,6 +46,7 @@ pub(super) async fn get(config: &KafkaConfig) -> Result<Option<Token>, Failure> 
         TokenSource::Oidc(client) => oidc::fetch_token(client).await,
         TokenSource::MskIam(iam) => fetch_from_aws(iam, &config.brokers).await,
     }?;
+    // The SASL extensions come from the configuration, so each source above leaves them empty.
     token.extensions.clone_from(extensions);
     Ok(Some(token))
 }
@@ -147,8 +150,9 @@ impl Token {
             extensions.iter().map(|text| text.as_ptr()).collect();
 
         let since_epoch = self.expires.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        // librdkafka converts this to microseconds, which must not overflow.
+        // The fallback is divided by 1000 because librdkafka converts the value to microseconds, which must not overflow.
         let expires_ms = i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX / 1000);
+        // librdkafka requires a principal name, but the broker takes the client's identity from the token.
         let principal = c"pgoutbox";
         let mut error: [c_char; 256] = [0; 256];
         // SAFETY: the client outlives the call, all strings are NUL-terminated and are copied by librdkafka, and the lengths
@@ -184,6 +188,7 @@ mod tests {
 
     #[test]
     fn the_lifetime_may_be_a_number_or_a_string() {
+        // With `null`, the token gets the 300 s of `DEFAULT_LIFETIME`.
         for (lifetime, seconds) in
             [("3599", 3599), ("\"3599\"", 3599), ("3599.0", 3599), ("null", 300)]
         {
