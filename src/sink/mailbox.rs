@@ -3,8 +3,9 @@
 //! The relay is woken once, however many reports accumulate before it takes them. At full speed, one wake-up covers
 //! hundreds of deliveries.
 //!
-//! Some reports change what the relay may send, and until it has taken such a report, it acts on outdated information.
-//! Reports therefore have sequence numbers, starting at 1, which a sink can compare with [`Mailbox::reports_taken`].
+//! Some reports change what the relay may send. For example, after a sink has rejected an event, the relay keeps offering
+//! the later events of that key until it takes the report, and the sink must decline them. Reports therefore have sequence
+//! numbers, starting at 1, which a sink can compare with [`Mailbox::reports_taken`].
 
 use std::mem;
 use std::sync::Arc;
@@ -72,6 +73,7 @@ impl Mailbox {
         }
     }
 
+    /// Records whether the sink is connected to its broker. This adds no report, and does not wake the relay.
     pub fn set_connected(&self, is_connected: bool) {
         self.contents.is_connected.store(is_connected, Ordering::Relaxed);
     }
@@ -100,7 +102,7 @@ impl Mailbox {
     }
 
     /// Moves all reports into the empty vector `into`, by swapping it with the queue so that its allocation is reused. The
-    /// caller must handle all of them before it gives the sink another event, because the sink assumes that it has.
+    /// caller must handle all of them before it gives the sink another event, because the sink treats a taken report as handled.
     pub fn take(&self, into: &mut Vec<Report>) {
         debug_assert!(into.is_empty());
         let mut reports = self.contents.reports.lock();
@@ -155,6 +157,7 @@ mod tests {
         mailbox.take(&mut Vec::new());
         let other = mailbox.clone();
         let waiter = tokio::spawn(async move { other.wait_for_report().await });
+        // Let the task start to wait on the empty mailbox.
         tokio::task::yield_now().await;
         mailbox.put(Report::Room);
         waiter.await.unwrap();

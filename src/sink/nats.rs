@@ -2,6 +2,11 @@
 //!
 //! This module implements one connection. The driver in `sink::request` runs the concurrent requests, and reconnects. Each
 //! event is one NATS request, and counts as delivered only when a stream acknowledges it.
+//!
+//! - `check` inspects the streams for `pgoutbox check`.
+//! - `connect` logs in to a server, and records the disconnections and permission errors that it reports.
+//! - `message` converts an event to a publish request, and interprets the reply.
+//! - `streams` finds and creates streams through the JetStream API.
 
 mod check;
 mod connect;
@@ -37,6 +42,7 @@ pub(super) async fn start(
         config: config.clone(),
         client_name: format!("pgoutbox:{}", context.relay),
         subject_filters: targets.into_iter().filter_map(check::subject_filter).collect(),
+        // A probe is a start that only tests the settings, as for `pgoutbox check`, and must create no stream.
         is_dry_run: context.is_probe,
     };
     RequestSink::start(connector, context).await
@@ -53,6 +59,8 @@ struct NatsConnection {
 }
 
 impl Connection for NatsConnection {
+    /// Publishes the event, and waits for a stream's acknowledgement. JetStream discards a message whose `deduplication_id`
+    /// it has recently seen, so that a retry is not stored twice.
     async fn send(&self, event: &RoutedEvent, deduplication_id: &str) -> Reply {
         let subject = event.destination.name();
         let sent_at = Instant::now();
@@ -87,6 +95,7 @@ impl Connection for NatsConnection {
         Box::pin(self.diagnose_failed_publish(&subject, error)).await
     }
 
+    /// Completes when the connection is lost.
     async fn closed(&self) {
         self.server_events.disconnected.notified().await;
     }
@@ -112,10 +121,13 @@ impl NatsConnection {
             );
         }
 
-        // "No responders" does not prove that the stream is missing, because it may be electing a leader. Query the API.
+        // NATS answers "no responders" if nothing listens on the subject. That happens both if the stream is missing and
+        // while it elects a leader, so ask the JetStream API. This call also creates the stream, if that is configured.
         if let Some(failure) = self.diagnose_missing_stream(subject).await {
             return Reply::Failed(failure);
         }
+
+        // Acknowledgements arrive on subjects below `inbox_prefix`, so the user must be allowed to subscribe to those.
         let failure = Failure::transient(format!("no stream acknowledged the event for `{subject}`"))
             .fix(format!("check that JetStream is enabled, that a stream has this subject and a leader, and that the user may \
                   subscribe to `{}.>`", self.settings.config.inbox_prefix));

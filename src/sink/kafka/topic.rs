@@ -2,7 +2,14 @@
 //! sink's driver share them.
 //!
 //! A *lookup* requests a topic's metadata. The monitor *retires* an idle topic: it stops looking the topic up until its next
-//! event. To *announce* a lane is to send `Report::Relane`, which makes the relay check again where the lane's events can go.
+//! event.
+//!
+//! The relay queues events in one lane per partition, and asks the sink which lane an event belongs to and whether that
+//! lane accepts events. When the answer may have changed, the sink *announces* the lane: it puts a `Report::Relane` into
+//! its mailbox, which makes the relay ask again for the events in that lane.
+//!
+//! A new partition count moves keys to other partitions, where their events could overtake earlier ones. It therefore
+//! stays *pending*, and is *adopted* only in the relay's next session, or when a retired topic is used again.
 //!
 //! A topic accepts events only while its *gate* is `Open`. The gate is `Unknown` or `Stale` while a new or retired topic
 //! awaits a lookup, and `Closed` if it is missing or rejects all writes. A partition is *stalled* if an acknowledgement is overdue,
@@ -23,9 +30,10 @@ use super::tracker::{Gate, PartitionCounters, TopicTracker};
 use super::usage::TopicUsage;
 use crate::sink::{Lane, Report};
 
+/// The mutable state of one topic, which the lock in [`Topic`] protects.
 #[derive(Debug)]
 pub(super) struct TopicState {
-    /// The counters of each partition. Their number changes only between sessions of the relay, or after a retirement.
+    /// The totals of sent and acknowledged events of each partition. The length is the partition count in use, or 0 if unknown.
     pub(super) partition_counters: Vec<PartitionCounters>,
     /// A changed partition count, which the relay's next session adopts.
     pub(super) pending_count: Option<usize>,
@@ -40,7 +48,7 @@ pub(super) struct TopicState {
     pub(super) announcement_number: Option<u64>,
     /// What is known about the largest batch that the topic accepts.
     pub(super) size_limit: SizeLimit,
-    /// The timestamps that the topic accepts. They are read only after it has rejected one.
+    /// The range of record timestamps that the topic accepts. It is `None` until a broker has rejected a record's timestamp.
     pub(super) timestamp_limit: Option<TimestampLimit>,
     /// The partitions that accept no events although the topic is open, each with the time of its suspension.
     pub(super) suspended_partitions: BTreeMap<u32, Instant>,
@@ -48,10 +56,12 @@ pub(super) struct TopicState {
     pub(super) tracker: TopicTracker,
     /// Whether the topic is in use, idle or retired.
     pub(super) usage: TopicUsage,
-    /// Partitions beyond the known count whose lanes may hold events, and must therefore be included in the next announcement.
+    /// Partitions beyond the count in use, for which the relay may still have queued events: they were removed, or an event
+    /// asked for them before the lookup. The next announcement includes their lanes, so that those events are not stranded.
     awaited_partitions: BTreeSet<u32>,
-    /// The value of each partition's `sent` counter after its last [large](size::is_large) event, which is one that may exceed a service's
-    /// limit on the size of a request.
+    /// The value of each partition's `sent` counter after its last [large](size::is_large) event, which is in flight until
+    /// `acked` reaches that value. A large event may exceed the request size of Azure Event Hubs, which then never answers,
+    /// so it can explain a stall.
     last_large_events: BTreeMap<usize, u64>,
     /// How many events the topic has rejected without an acknowledgement in between.
     consecutive_rejections: u32,
@@ -80,8 +90,8 @@ impl TopicState {
         }
     }
 
-    /// Handles an operator's request to retry. It ends the backoff, and lets the broker decide on the next event that the cached size or
-    /// timestamp limit would reject.
+    /// Handles an operator's request to retry. A closed topic is looked up at once, instead of after its backoff. The cached
+    /// size and timestamp limits stop rejecting events, because the operator may have raised them.
     pub(super) fn on_retry_request(&mut self, now: Instant) {
         self.tracker.end_backoff(now);
         self.size_limit.distrust();
@@ -101,6 +111,7 @@ impl TopicState {
     pub(super) fn on_acknowledged(&mut self, partition: usize, offset: i64) {
         let Some(counters) = self.partition_counters.get_mut(partition) else { return };
         counters.acked += 1;
+        // A negative offset is unknown. The range excludes it, and is empty if the previous offset is unknown.
         if self.last_offsets.get(partition).is_some_and(|last| (0..=*last).contains(&offset)) {
             self.on_created();
         }
@@ -139,7 +150,7 @@ impl TopicState {
         if (partition as usize) < self.partition_counters.len() {
             return self.accepts_events(partition);
         }
-        // The partition may have been added while the topic was retired.
+        // The count is unknown or outdated, so the partition may exist. Its events must wait for the lookup.
         if self.awaits_lookup() {
             self.awaited_partitions.insert(partition);
             return false;
@@ -164,7 +175,8 @@ impl TopicState {
             || self.size_limit.was_recently_exceeded(now)
     }
 
-    /// Returns the partition count if its announcement is among the reports that the relay has taken from the mailbox.
+    /// Returns the partition count once the relay has read its announcement, and `None` before. `reports_taken` is how many
+    /// reports the relay has read from the sink's mailbox.
     pub(super) fn announced_count(&self, reports_taken: u64) -> Option<u32> {
         let is_announced = self.announcement_number.is_some_and(|number| reports_taken >= number);
         is_announced.then(|| u32::try_from(self.partition_counters.len()).unwrap_or(u32::MAX))
@@ -186,7 +198,8 @@ impl TopicState {
             self.count_changed_at = Some(Instant::now());
             let acked = self.acked();
             self.partition_counters.resize_with(count, PartitionCounters::default);
-            // The first partition inherits the counts of removed ones, because the topic's total must never decrease.
+            // The first partition inherits the counts of removed ones. The topic's total must never decrease, because the
+            // sink detects progress by comparing it with an earlier total.
             let acked_in_removed = acked - self.acked();
             if let Some(first) = self.partition_counters.first_mut() {
                 first.sent += acked_in_removed;
@@ -195,8 +208,9 @@ impl TopicState {
         }
     }
 
-    /// Adopts the pending partition count of a topic that has nothing in flight. No event is assigned to a partition until the next
-    /// announcement, which makes the relay reassign all the events that it has queued for the topic.
+    /// Adopts the pending partition count without waiting for the next session. This is for a retired topic, which has
+    /// nothing in flight. No event is assigned to a partition until the next announcement, which makes the relay reassign
+    /// all the events that it has queued for the topic.
     pub(super) fn adopt_count_within_session(&mut self) {
         // The lanes of removed partitions may still hold events, so they must be announced too.
         let old_partitions = (0_u32..).take(self.partition_counters.len());
@@ -238,7 +252,7 @@ impl TopicState {
 
 #[derive(Debug)]
 pub(super) struct Topic {
-    /// The topic's index in the table, which is also a part of its lane numbers.
+    /// The topic's index in [`Topics`]. A lane's number encodes this index and a partition.
     pub(super) index: u32,
     pub(super) name: Arc<str>,
     state: Mutex<TopicState>,
@@ -254,7 +268,8 @@ impl Topic {
         self.lock().tracker.gate
     }
 
-    /// Returns a `Report::Relane` for every lane if the gate is `Closed`, and otherwise for each suspended partition's lane.
+    /// Returns the announcements that tell the relay which lanes accept no events: all of them if the gate is `Closed`, and
+    /// otherwise those of the suspended partitions.
     pub(super) fn closed_lane_announcements(&self) -> Vec<Report> {
         if self.gate() == Gate::Closed {
             let mut state = self.lock();
@@ -283,7 +298,7 @@ pub(super) struct LockedTopic<'a> {
 impl LockedTopic<'_> {
     /// Returns a `Report::Relane` for every lane in which events of the topic may be waiting.
     pub(super) fn lane_announcements(&mut self) -> Vec<Report> {
-        // The waiting lane holds the topic's events until the relay knows the partition count.
+        // Besides one lane per partition, a topic has a "waiting lane", where its events queue until the count is announced.
         let mut reports = vec![Report::Relane(partition::waiting_lane(self.index))];
         let known = (0..).take(self.state.partition_counters.len());
         let awaited = mem::take(&mut self.state.awaited_partitions);
@@ -300,7 +315,8 @@ pub(super) struct Topics {
     /// The topics in the order of their indexes.
     pub(super) list: Vec<Arc<Topic>>,
     by_name: HashMap<Arc<str>, Arc<Topic>, foldhash::fast::RandomState>,
-    /// The topics that have become active, until the monitor takes them. All clones of the table share this list.
+    /// The topics that are new or have left retirement, until the monitor takes them and starts to look them up. All clones
+    /// of the table share this list.
     activated: Arc<Mutex<Vec<Arc<Topic>>>>,
 }
 
@@ -374,7 +390,8 @@ mod tests {
         assert_eq!(topic.partition_counters.len(), 6);
     }
 
-    /// A blocked topic is unblocked when its total rises above an earlier value, so a decrease would keep it blocked too long.
+    /// The sink reports a failing topic as blocked until its total of acknowledgements exceeds the total at the time of the
+    /// failure. If the total could decrease, the topic would stay blocked although it accepts events again.
     #[test]
     fn removing_partitions_does_not_lower_the_total_of_acknowledgements() {
         let mut topic = TopicState::new(Instant::now());
@@ -402,6 +419,7 @@ mod tests {
     fn the_partition_count_applies_once_the_relay_has_taken_its_announcement() {
         let mut topic = TopicState::new(Instant::now());
         topic.learn_partitions(3);
+        // The argument is how many reports the relay has read. Without an announcement, no number is enough.
         assert_eq!(topic.announced_count(9), None);
         topic.announcement_number = Some(5);
         assert_eq!(topic.announced_count(4), None);
@@ -411,10 +429,12 @@ mod tests {
     #[test]
     fn a_reused_offset_shows_a_recreated_topic_once() {
         let mut topic = TopicState::new(Instant::now());
+        // The first creation, before any partition is known, must not count as a recreation.
         topic.on_created();
         topic.learn_partitions(2);
-        // Each pair is a partition and an offset. The client numbers a batch without a known offset from -1, so -1 and then 0
-        // prove nothing. Only the drop from 10 to 0 does, and partition 1 must not report the same recreation again.
+        // Each pair is a partition and an offset. If a batch's offset is unknown, librdkafka reports its records at -1, 0
+        // and so on, so the third and fourth pairs prove nothing. Only the drop from 10 to 0 shows a recreation. The later
+        // drop of partition 1, from 3 to 0, has the same cause, and must not be reported again.
         let acknowledged = [(0, 7), (1, 3), (0, -1), (0, 0), (0, 10), (0, 0), (1, 0), (0, 1)];
         let was_recreated = acknowledged.map(|(partition, offset)| {
             topic.on_acknowledged(partition, offset);

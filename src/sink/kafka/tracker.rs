@@ -4,6 +4,9 @@
 //! A *sample* reads the partitions' counters, about once per second. A partition is *stalled* once its oldest event in
 //! flight has waited `STALL_TIMEOUT` for an acknowledgement.
 //!
+//! The topic's *gate* says whether it accepts events, which only an `Open` one does. A *closure* is a change to `Closed`.
+//! The monitor stops looking up an idle topic, so its gate changes to one that requires a lookup before the next event.
+//!
 //! ```text
 //!  Unknown, Stale or Closed ── a lookup finds the topic ──────▶ Open
 //!  Open ── a broker rejects a lookup or all writes ───────────▶ Closed
@@ -34,7 +37,8 @@ const MAX_CLOSURE_BACKOFF: Duration = Duration::from_secs(60);
 /// Whether a topic accepts events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Gate {
-    /// The topic awaits a lookup, or new producers, for example because the current ones' batches are too large for it.
+    /// The topic accepts no events until a lookup opens it. This is the initial state. A topic also waits here while the sink
+    /// replaces producers that do not suit it, for example because their batches exceed its size limit.
     Unknown,
     /// The topic accepts events.
     Open,
@@ -122,9 +126,11 @@ impl TopicTracker {
 
     /// Closes the topic because of `code`. `acked` is its total of acknowledged events.
     ///
-    /// The topic stays closed for a backoff, even if its metadata shows nothing wrong. Only a write shows whether writing is
-    /// allowed, and each failed write replaces the producers that all topics share.
+    /// The topic stays closed for a backoff, even if its metadata shows nothing wrong. Metadata does not reveal a missing
+    /// write permission, so the next write may fail too. Such attempts must be rare, because each failed write forces the
+    /// sink to replace the producers that all topics share.
     pub(super) fn close(&mut self, code: Code, acked: u64, now: Instant) {
+        // An acknowledgement since the last closure shows that the topic had recovered, so the backoff starts over.
         let earlier_closures =
             if self.acked_at_closure == acked { self.consecutive_closures } else { 0 };
         self.acked_at_closure = acked;
@@ -215,7 +221,8 @@ impl TopicTracker {
         }
     }
 
-    /// Deducts an outage of the cluster from the time for which each partition has waited.
+    /// Deducts an outage of the whole cluster from each partition's wait, so that the outage does not make the partitions
+    /// count as stalled.
     pub(super) fn deduct_outage(&mut self, outage: Duration, now: Instant) {
         for oldest in &mut self.oldest_deliveries {
             let deducted = oldest.age(now).min(outage);
@@ -226,6 +233,7 @@ impl TopicTracker {
         self.update_stall(now);
     }
 
+    /// Recomputes `stall` from the partitions' current waits.
     fn update_stall(&mut self, now: Instant) {
         let mut stall = Stall { partitions: Vec::new(), age: Duration::ZERO, acked: 0 };
         for (partition, oldest) in self.oldest_deliveries.iter().enumerate() {
@@ -259,6 +267,7 @@ pub(super) struct PartitionCounters {
 mod tests {
     use super::*;
 
+    /// The interval between lookups of an open topic. It has no effect here, because the tests ask only about closed ones.
     const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
     /// Closes and reopens the topic, and returns the backoff of that closure.
@@ -275,6 +284,7 @@ mod tests {
         let mut tracker = TopicTracker::new(now);
         // The topic's total of acknowledged events stays at 7. When it rises to 8, the backoff starts over.
         let first = backoff(&mut tracker, 7, now);
+        // Even the first closure needs a backoff, because each failed write replaces the producers of all topics.
         assert!(first > Duration::ZERO, "each try costs the other topics a fresh producer");
         assert_eq!(backoff(&mut tracker, 7, now), 2 * first);
         assert_eq!(backoff(&mut tracker, 7, now), 4 * first);
@@ -285,6 +295,7 @@ mod tests {
     fn a_retry_request_ends_the_backoff() {
         let now = Instant::now();
         let mut tracker = TopicTracker::new(now);
+        // The total of acknowledged events is arbitrary, because it matters only between two closures.
         let acked = 7;
         tracker.close(Code::TopicAuthorizationFailed, acked, now);
         assert!(tracker.next_lookup_at(REFRESH_INTERVAL) > now);
@@ -297,13 +308,15 @@ mod tests {
         let start = Instant::now();
         let mut tracker = TopicTracker::new(start);
         for (after, partition_counters) in samples {
-            tracker.observe(partition_counters, start + *after, drop);
+            let ignore_progress = drop;
+            tracker.observe(partition_counters, start + *after, ignore_progress);
         }
         tracker.stall
     }
 
     #[test]
     fn only_a_partition_without_progress_is_stalled() {
+        // Partition 0 stays idle, and partition 1 has the given totals.
         let partition_counters =
             |sent, acked| [PartitionCounters::default(), PartitionCounters { sent, acked }];
         let with_progress =

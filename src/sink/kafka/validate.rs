@@ -51,6 +51,7 @@ pub fn invalid_settings(config: &KafkaConfig) -> Vec<(String, Failure)> {
         else {
             continue;
         };
+        // Describe the error as a real start would, where it prevents the creation of the client.
         let mut failure = client_creation_failed(&error);
         if matches!(error, KafkaError::ClientConfig(RDKafkaConfRes::RD_KAFKA_CONF_UNKNOWN, ..)) {
             failure = failure.code(UNKNOWN_PROPERTY);

@@ -14,14 +14,16 @@ use crate::sink::ProbeDetails;
 /// is not a subject.
 ///
 /// A placeholder's value can span several dot-separated tokens, so the wildcard `>` replaces the first token that has a
-/// placeholder, and everything after it.
+/// placeholder, and everything after it. For example, `orders.` followed by a placeholder gives `orders.>`.
 pub(super) fn subject_filter(target: &TargetConfig) -> Option<String> {
+    // The configuration stores a NATS subject as a `Topic`, whose name is a template.
     let TargetConfig::Topic { topic, .. } = target else { return None };
     if let Some(subject) = topic.literal() {
         return Some(subject);
     }
 
-    // Mark each placeholder with `*`. If the route renames its subjects, any token can change, so none is fixed.
+    // Mark each placeholder with `*`. A route's `rename` is a regex replacement on the finished subject. It can change any
+    // token, so the filter is then just `>`, which matches every subject.
     let marked = topic.filled_with("*");
     let is_renamed = topic.rename.is_some();
     let mut tokens: Vec<&str> =
@@ -39,6 +41,7 @@ pub(super) async fn inspect(connection: &NatsConnection) -> ProbeDetails {
     details
 }
 
+/// Adds to `details` the configured stream if it is missing, the subjects without a stream, and each stream's risks.
 async fn inspect_streams(
     connection: &NatsConnection,
     details: &mut ProbeDetails,
@@ -57,7 +60,7 @@ async fn inspect_streams(
     let mut stream_names = BTreeSet::new();
     for filter in &connection.settings.subject_filters {
         let found = connection.stream_names(filter).await?;
-        // A stream that the relay would create may cover these subjects.
+        // Do not warn while the configured stream has yet to be created, because it may cover these subjects.
         if found.is_empty() && details.missing.is_empty() {
             details.warnings.push(no_stream_failure(filter));
         }
@@ -76,8 +79,8 @@ async fn inspect_streams(
             if is_clustered {
                 details.warnings.push(describe(risk, "use 3 replicas"));
             } else {
-                // This is only a note, because a single server cannot have more replicas, and a client cannot check whether
-                // `sync_interval` is already set.
+                // A single server cannot have more replicas. Its remedy is to fsync every write (`sync_interval: always`).
+                // A client cannot see whether that is already set, so this is a note instead of a warning.
                 let fix = "set the server's `sync_interval: always`, or use a cluster";
                 details.notes.push(describe(risk, fix));
             }
@@ -95,6 +98,7 @@ fn risks(stream: &StreamSettings) -> Vec<(&'static str, &'static str)> {
             "recreate it with file storage",
         ));
     }
+    // A `max_*` limit applies only if it is positive.
     if stream.discard == "old" && (stream.max_msgs > 0 || stream.max_bytes > 0) {
         risks.push((
             "discards its oldest events at its limit, even unread ones",

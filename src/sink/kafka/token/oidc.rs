@@ -17,9 +17,11 @@ struct EndpointRefusal {
     error: String,
 }
 
+/// Requests a new token from the endpoint, with the client's ID and secret as the credentials.
 pub(super) async fn fetch_token(client: &OidcClient) -> Result<Token, Failure> {
     let OidcClient { url, id, secret, scope, tls } = client;
     let credentials = Credentials::Password { username: id.clone(), password: secret.clone() };
+    // A `Peer` is an HTTP server to send requests to. Its `name` is how error messages refer to it.
     let endpoint = Peer { url, name: "the token endpoint", credentials: Some(&credentials), tls };
     let mut form = vec![("grant_type", "client_credentials")];
     if let Some(scope) = scope.as_deref() {
@@ -43,6 +45,7 @@ pub(super) async fn fetch_token(client: &OidcClient) -> Result<Token, Failure> {
 fn request_failure(url: &str, error: HttpError) -> Failure {
     let message = format!("cannot get a token from `{url}`");
     match error {
+        // The HTTP client has refused to follow a redirect, so an operator must correct the URL.
         HttpError::Redirect(_) => Failure::fixable(message),
         HttpError::Tls(_) => Failure::transient(message)
             .fix("if the endpoint uses a private CA, set the property `https.ca.location`"),
@@ -90,6 +93,7 @@ mod tests {
             let failure =
                 error_response_failure("u", "relay", StatusCode::from_u16(status).unwrap(), "{}");
             assert_eq!(failure.class(), class);
+            // Only the 401 comes with a fix, which tells the operator to check the credentials.
             let is_unauthorized = status == 401;
             assert_eq!(failure.known_fix().is_some(), is_unauthorized);
         }
