@@ -45,11 +45,13 @@ impl NullSink {
 }
 
 impl SinkClient for NullSink {
+    /// Returns the lane of the event's ordering key, which always accepts events. Events without a key share lane 0.
     fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
         let accepts_events = true;
         (Lane(event.ordering_key.unwrap_or(0)), accepts_events)
     }
 
+    /// Allows any number of events in flight per lane, because the order of discarded events does not matter.
     fn lane_limit(&self) -> LaneLimit {
         LaneLimit::Unlimited
     }

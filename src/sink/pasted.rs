@@ -32,7 +32,7 @@ done"#;
 #[track_caller]
 pub(super) fn run_fix_commands(failure: &Failure) -> Vec<Vec<String>> {
     let fix = failure.known_fix().unwrap();
-    // Every second piece lies between backticks. As in the web UI, such a code span is a command if it contains a space.
+    // Every second piece lies between backticks. Such a code span is a command if it contains a space, and otherwise a name.
     let code_spans = fix.split('`').skip(1).step_by(2);
     let commands = code_spans.filter(|code| code.contains(' '));
     // `unroutable: drop` also contains a space, but is a setting for the configuration file.

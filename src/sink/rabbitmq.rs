@@ -8,7 +8,22 @@
 //!
 //! [`state`] makes the decisions, and the [`driver`] task owns the connection. Messages are published in order, and only a
 //! limited number may await their publisher confirms. The driver reconnects, never lapin. [`tap`] parses the incoming
-//! bytes for what lapin does not expose: the server's properties, and which messages were returned.
+//! bytes for what lapin does not expose: the server's properties, and which messages were returned as unroutable.
+//!
+//! The other submodules are:
+//!
+//! - `channel` publishes on the AMQP channel that messages normally share, and collects the confirms.
+//! - `connect` opens the socket and logs in.
+//! - `create` declares missing exchanges, queues and bindings, if the sink has a `create` section.
+//! - `destinations` tracks which destinations accept messages, and which must be tested first.
+//! - `error` converts AMQP errors into failures with fixes.
+//! - `gates` keeps messages away from a failing exchange or destination during its backoff.
+//! - `link` wraps an open connection, and opens its channels.
+//! - `message` converts an event to an AMQP message, and checks its size.
+//! - `nacks` slows down publishing to destinations that answer with a negative confirm.
+//! - `probe` tests a destination with one message on a separate channel, where an error harms no other message.
+//! - `protocol` defines the inputs and outputs of `state`.
+//! - `runtime` adapts tokio to lapin's runtime traits.
 
 mod channel;
 mod connect;
@@ -65,6 +80,7 @@ pub struct RabbitMqSink {
     handle: Arc<StateHandle>,
     /// The messages that were accepted, but not yet passed to the driver.
     pending_batch: Vec<AmqpMessage>,
+    /// How many events of one ordering key may await their confirms at once.
     max_unsettled_per_key: usize,
     /// The driver's task. It is `None` once the sink is stopping.
     driver: Option<JoinHandle<()>>,
@@ -82,7 +98,7 @@ pub struct RabbitMqStartOptions<'a> {
     pub connection_name: &'a str,
     /// The exchanges that routes name without placeholders.
     pub exchanges: &'a [String],
-    /// The queues that routes to the default exchange name without placeholders.
+    /// The queues that routes address directly, through RabbitMQ's default exchange, and whose names have no placeholders.
     pub queues: &'a [String],
     /// Whether the sink is only being checked. A dry run creates nothing, and fails if a destination is unusable.
     pub is_dry_run: bool,
@@ -106,7 +122,7 @@ impl RabbitMqSink {
     pub async fn start(options: RabbitMqStartOptions<'_>) -> Result<Self, Failure> {
         let RabbitMqStartOptions { config, name, mailbox, metrics, .. } = options;
         let mut connector = Connector::new(config, options.connection_name);
-        // A link is a connection together with the channel on which it publishes.
+        // A link is a connection (`link.broker`) together with the channel on which it publishes.
         let link = match connector.connect().await {
             Err(failure) if options.needs_broker => return Err(failure),
             connected => connected,
@@ -121,6 +137,7 @@ impl RabbitMqSink {
                     link.broker.create_all(create, exchanges, queues, options.is_dry_run).await
                 }
                 None => {
+                    // Without `create`, the list of objects to create is empty, and a missing exchange is an error.
                     link.broker.verify_exchanges_exist(options.exchanges).await.map(|()| Vec::new())
                 }
             };
@@ -141,6 +158,7 @@ impl RabbitMqSink {
         let limits = match &link {
             Ok(link) => link.broker.limits,
             Err(_) => {
+                // No server has announced its version, so use the configured or default size limits until one connects.
                 let server_properties = None;
                 MessageLimits::new(MAX_FRAME_BYTES, server_properties, config.max_message_size)
             }
@@ -148,6 +166,7 @@ impl RabbitMqSink {
         let settings = PublishSettings {
             max_in_flight: MAX_MESSAGES_IN_FLIGHT,
             confirm_timeout: config.confirm_timeout,
+            // If a key can have several messages in flight, the state machine must keep them from overtaking each other.
             is_pipelined: config.max_unsettled_per_key > 1,
         };
 
@@ -195,7 +214,9 @@ impl SinkClient for RabbitMqSink {
     /// Accepts one event without waiting, or returns false if there is no room. An event that can never be a valid AMQP message
     /// is accepted, and immediately reported as rejected.
     fn enqueue(&mut self, id: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {
-        // After a channel has closed, nothing is admitted until the relay has taken the report that makes it send again in order.
+        // `admit` returns the broker's size limits, or `None` if too many messages are in flight. It also refuses after a
+        // channel has closed, because this event could overtake the unconfirmed ones. A report tells the relay to send
+        // those again first, and `reports_taken` shows whether the relay has read that report.
         let pending_messages = self.pending_batch.len();
         let reports_taken = self.handle.mailbox.reports_taken();
         let Some(limits) = self.handle.state.lock().admit(pending_messages, reports_taken) else {
@@ -225,6 +246,8 @@ impl SinkClient for RabbitMqSink {
     /// Passes the pending batch to the state machine, and wakes the driver to publish it.
     fn end_batch(&mut self) {
         if !self.pending_batch.is_empty() {
+            // `accept` empties the batch. It discards the messages if their channel has closed meanwhile and the relay has
+            // not yet taken the report of that, which will make it enqueue them again.
             self.handle
                 .state
                 .lock()
@@ -238,8 +261,8 @@ impl SinkClient for RabbitMqSink {
         self.handle.submit(Command::RetryNow);
     }
 
-    /// Returns all unconfirmed events to the relay. The sink then accepts no events until the broker has answered for those
-    /// that were already published, or a new connection is open.
+    /// Hands all events without a publisher confirm back to the relay, so that it can park them. The sink then accepts no
+    /// events until the broker has answered for those that were already published, or a new connection is open.
     fn withdraw_all(&mut self) {
         self.pending_batch.clear();
         self.handle.submit(Command::Withdraw);

@@ -23,9 +23,11 @@ const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// How many denied subjects are remembered. At this limit all are forgotten, which bounds the memory.
 const MAX_DENIED_SUBJECTS: usize = 4096;
 
+/// Opens the sink's connections, and holds the settings that they need.
 #[derive(Clone)]
 pub(super) struct NatsConnector {
     pub config: NatsConfig,
+    /// The name under which the server lists the connection.
     pub client_name: String,
     /// The filters that match the subjects of the sink's routes. `pgoutbox check` verifies that each has a stream.
     pub subject_filters: BTreeSet<String>,
@@ -47,6 +49,7 @@ impl ServerEvents {
         self.denials.lock().get(subject).is_some_and(|at| *at >= since)
     }
 
+    /// Signals a disconnection, or remembers the subject of a denied publish. Other events are ignored.
     fn record(&self, event: &Event) {
         match event {
             Event::Disconnected | Event::Closed => self.disconnected.notify_one(),
@@ -69,10 +72,12 @@ impl ServerEvents {
 impl Connector for NatsConnector {
     type Connection = NatsConnection;
 
-    // Events that `pgoutbox recover` sends again get new deduplication IDs. JetStream remembers only recent IDs, so it would
-    // otherwise store a key's old events again, and discard its newest.
+    // JetStream discards a message whose deduplication ID it has recently seen. `pgoutbox recover` can send processed rows
+    // again. With their original IDs, a key's old events would be stored again and its recent ones discarded, so that the
+    // key would end on an outdated event. Those events therefore get new IDs.
     const RECOVERY_CHANGES_DEDUPLICATION_IDS: bool = true;
 
+    /// Returns how many publish requests may be in flight at once.
     fn concurrency(&self) -> usize {
         self.config.concurrency
     }
@@ -94,12 +99,14 @@ impl Connector for NatsConnector {
 }
 
 impl NatsConnector {
+    /// Connects to one server. Unless this is a dry run, it also creates the configured stream if that is missing.
     async fn connect_to(&self, server: &str) -> Result<NatsConnection, Failure> {
         let events = Arc::<ServerEvents>::default();
         let recorder = Arc::clone(&events);
 
-        // Leave reconnecting to the sink's driver, because the client would send its buffered messages however late it
-        // reconnects. 1 is the lowest limit, since `max_reconnects(0)` means no limit.
+        // Leave reconnecting to the sink's driver. `async-nats` buffers messages while it is disconnected, and would still
+        // send them long after their requests have timed out. It cannot be told never to reconnect, because
+        // `max_reconnects(0)` means no limit, so 1 is the lowest value.
         let mut options = self
             .options_with_credentials()
             .await?
@@ -115,6 +122,7 @@ impl NatsConnector {
         if let Some(files) = &self.config.tls {
             options = options.require_tls(true).tls_client_config(tls::client_config(files)?);
         }
+        // NATS normally starts TLS after the server's `INFO` greeting, but a server can require it before.
         if self.config.tls_first {
             options = options.tls_first();
         }
@@ -125,6 +133,7 @@ impl NatsConnector {
             client,
             settings: self.clone(),
             server_events: events,
+            // This lock lets only one failed publish at a time ask the server whether its stream is missing.
             diagnosis_lock: Default::default(),
         };
 
@@ -159,6 +168,7 @@ impl NatsConnector {
     }
 }
 
+/// Reads the current value of a password, token or NKey seed. "NATS" names the secret's owner in error messages.
 async fn read_secret(source: &PasswordSource) -> Result<String, Failure> {
     Ok(password::look_up_async(source, "NATS").await?.expose().to_owned())
 }

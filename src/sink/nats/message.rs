@@ -24,12 +24,14 @@ const STREAM_STORE_FAILED: u32 = 10077;
 #[derive(Default, Deserialize)]
 struct PublishAck {
     stream: Option<String>,
-    /// The message's sequence number in the stream. It is 0 for a duplicate whose original is not stored.
+    /// The message's sequence number in the stream. It is 0 if the stream discards the message as a duplicate of an earlier
+    /// attempt that it never stored. NATS 2.10 does that after it has refused the earlier attempt because it was full.
     seq: Option<u64>,
     error: Option<ApiError>,
 }
 
-/// Builds the request for an event. Headers with a null value are left out, and an invalid or reserved one is an error.
+/// Builds the request for an event. Headers with a null value are left out, and an invalid or reserved (`Nats-*`) one is an
+/// error. A stream discards the message if it has seen `deduplication_id` within a period called its *duplicate window*.
 pub(super) fn publish_request(
     event: &RoutedEvent,
     deduplication_id: &str,
@@ -60,7 +62,7 @@ pub(super) fn parse_reply(subject: &str, payload: &[u8]) -> Reply {
             let (class, fix) = match err_code {
                 MESSAGE_TOO_LARGE => (FailureClass::Poison, "raise the stream's `max_msg_size`, or skip the event"),
                 HEADERS_TOO_LARGE => (FailureClass::Poison, "send less than 64 KiB of headers, or skip the event"),
-                // A full stream is backpressure. If no other destination accepts events either, the events wait in the source.
+                // The stream, account or server is full. That is no fault of the event, so it is retried until there is room.
                 ACCOUNT_RESOURCES_EXCEEDED | INSUFFICIENT_RESOURCES | STREAM_STORE_FAILED => (
                     FailureClass::Transient,
                     "consume messages, or raise the limits of the stream, account or server",

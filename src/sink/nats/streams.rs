@@ -1,7 +1,7 @@
 //! Finds and creates streams through the JetStream API.
 //!
 //! The NATS sink uses this when it connects, after a publish has failed, and for `pgoutbox check`. It creates only the
-//! stream that `create_stream` configures, and never changes an existing one.
+//! stream that the sink's `create_stream` setting describes, and never changes an existing one.
 
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ const STREAM_NOT_FOUND: &str = "JS_10059";
 /// JetStream's `err_code` while it cannot serve requests, for example during a leader election.
 const TEMPORARILY_UNAVAILABLE: u32 = 10008;
 
+/// The error object in a response of the JetStream API, or in the reply to a publish.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct ApiError {
@@ -43,14 +44,19 @@ struct ApiResponse {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct StreamSettings {
+    /// Where messages are kept: `file` or `memory`.
     pub storage: String,
+    /// When messages are removed. With `interest`, a message that matches no consumer is removed at once.
     pub retention: String,
+    /// Whether a full stream deletes its oldest messages (`old`) or rejects further ones (`new`).
     pub discard: String,
     pub num_replicas: u32,
     pub max_msgs: i64,
     pub max_bytes: i64,
     pub max_msgs_per_subject: i64,
+    /// Whether a subject at `max_msgs_per_subject` rejects further messages, instead of losing its oldest.
     pub discard_new_per_subject: bool,
+    /// Whether the stream sends no acknowledgements to publishers.
     pub no_ack: bool,
 }
 
@@ -105,7 +111,8 @@ impl NatsConnection {
 
         let mut replicas = stream.replicas.unwrap_or(DEFAULT_REPLICAS);
         let mut created = self.send_create_request(stream, replicas).await;
-        // A single server, or a cluster that is too small, refuses the default number of replicas.
+        // A single server, or a cluster that is too small, refuses the default number of replicas, so fall back to one.
+        // `call_stream_api` classifies a refusal as `Fixable`, and a timeout or temporary outage as `Transient`.
         let is_refused =
             created.as_ref().is_err_and(|failure| failure.class() == FailureClass::Fixable);
         if is_refused && stream.replicas.is_none() {
@@ -138,7 +145,7 @@ impl NatsConnection {
     /// Returns the failure to report if there is still no such stream, and `None` if there is one or the API does not answer.
     pub(super) async fn diagnose_missing_stream(&self, subject: &str) -> Option<Failure> {
         let diagnosis = async {
-            // Only one failed event at a time queries the API.
+            // Many publishes can fail at once. Let only one at a time query the API, to limit its load.
             let _guard = self.diagnosis_lock.lock().await;
             let created = self.create_stream().await;
             let is_missing = self.stream_names(subject).await.ok()?.is_empty();

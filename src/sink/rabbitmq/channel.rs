@@ -1,4 +1,4 @@
-//! Publishes on a connection's shared channel, and translates what lapin reports into [`BrokerEvent`]s.
+//! Publishes on a connection's shared channel, and translates what the AMQP client lapin reports into [`BrokerEvent`]s.
 //!
 //! The RabbitMQ sink's driver calls this, and passes the events to its state machine. All normal messages use the *shared
 //! channel*. A *probe* tests a doubtful destination with one message on a separate channel, where an error harms no other
@@ -30,11 +30,12 @@ const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for the broker's reason for closing the connection, or for its rejection of a running probe.
 const REASON_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A message's tag, and whether the broker has acked (`true`) or nacked it.
+/// The tag that a message was given in [`PublishChannel::publish`], and whether the broker has acked (`true`) or nacked it.
 type Confirm = (u64, Result<bool, Error>);
 
+/// The shared channel, with the publishes and the probe that await the broker's answer.
 pub(super) struct PublishChannel {
-    /// The connection and its shared channel.
+    /// The connection (`broker`), its shared channel (`channel`), and lapin's notifications about the connection (`events`).
     pub(super) link: Link,
     /// One future for each message that awaits its confirm.
     confirms: FuturesUnordered<BoxFuture<'static, Confirm>>,
@@ -61,7 +62,7 @@ impl PublishChannel {
         self.confirms.push(confirm);
     }
 
-    /// Starts a probe. Its timeout grows with the number of `failed_probes` of the same destination.
+    /// Starts a probe. `failed_probes` counts the earlier failed probes of the same destination, and lengthens the timeout.
     pub(super) fn probe(&mut self, message: AmqpMessage, failed_probes: u32) {
         self.probe = Some(probe(Arc::clone(&self.link.broker), message, failed_probes).boxed());
     }
@@ -125,7 +126,8 @@ impl PublishChannel {
             }
         }
 
-        // The broker also acks a returned message, which would count as delivered if its confirm came first.
+        // Insert the returns before the confirms. The broker also acks a returned message, which would count as delivered
+        // if its confirm came first. An envelope identifies the message by its exchange, routing key and ID.
         let returns = self.link.broker.take_returns(&self.link.channel);
         let returns = returns.map(|(envelope, failure)| BrokerEvent::Returned(envelope, failure));
         events.splice(first_confirm_index..first_confirm_index, returns);
@@ -133,7 +135,10 @@ impl PublishChannel {
     }
 
     /// Detects a connection that has closed without an event from lapin, or is running out of channel numbers. For a healthy
-    /// connection it returns `Tick`, on which the state machine checks its timeouts.
+    /// connection it returns `Tick`, on which the state machine checks its timeouts. The tick carries the server's address
+    /// for error messages.
+    ///
+    /// Channel numbers run out because the sink cannot reuse them: lapin fails on a number that the server has closed before.
     fn check_health(&self) -> BrokerEvent {
         let server = &self.link.broker.error_context.server;
         let (message, code) = if !self.link.is_up() {
@@ -150,6 +155,7 @@ impl PublishChannel {
     }
 
     /// Determines whether `error` has closed only the channel or the whole connection, and appends the matching event.
+    /// `sink` is the sink's name, for the log.
     pub(super) async fn on_error(
         &mut self,
         error: Error,
@@ -161,7 +167,8 @@ impl PublishChannel {
             Some(_) => error,
             None => self.close_reason(events).await.unwrap_or(error),
         };
-        // Report the confirms that arrived before the error, so that those messages are not sent again.
+        // Report the confirms that arrived before the error, so that those messages are not sent again. The errors of the
+        // other publishes are ignored, because they result from the same closure.
         self.collect_confirms(None, events).ok();
 
         let code = error::reply_code(&error);
@@ -182,9 +189,10 @@ impl PublishChannel {
 
     /// Waits for the error with which the broker closed the channel, and appends any other events that arrive meanwhile.
     ///
-    /// A publish on a closing channel fails without that reason. If it were not awaited, a closed channel would count as a lost
-    /// connection, and the message that caused it would be published again.
+    /// A publish on a closing channel fails with a generic error, and the broker's reply code arrives separately. Without
+    /// that code, the closed channel would count as a lost connection, and the message that caused it would be published again.
     async fn close_reason(&mut self, events: &mut Vec<BrokerEvent>) -> Option<Error> {
+        // A live connection gets the normal timeout for a broker's response. A closed one needs only a brief wait.
         let max_wait =
             if self.link.broker.is_connected() { RESPONSE_TIMEOUT } else { REASON_TIMEOUT };
         let reason = async {
@@ -216,9 +224,10 @@ fn translate(event: Event) -> Result<Option<BrokerEvent>, Error> {
 /// the broker also acks a message that it has returned.
 pub(super) async fn publish(channel: &Channel, message: AmqpMessage) -> Result<bool, Error> {
     let AmqpMessage { envelope, properties, body, .. } = message;
-    // `AmqpMessage::new` has checked both lengths.
+    // A `ShortString` holds at most 255 bytes. `AmqpMessage::new` has checked that both names fit.
     let exchange = ShortString::from(&*envelope.exchange);
     let routing_key = ShortString::from(&*envelope.routing_key);
+    // `mandatory` makes the broker return an unroutable message instead of dropping it. RabbitMQ does not support `immediate`.
     let options = BasicPublishOptions { mandatory: true, immediate: false };
     let confirm = channel.basic_publish(exchange, routing_key, options, &body, properties).await?;
     Ok(confirm.await?.is_ack())

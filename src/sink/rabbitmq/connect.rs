@@ -67,6 +67,7 @@ impl Connector {
         for (index, server) in self.config.servers.iter().enumerate() {
             match self.connect_to(server).await {
                 Ok(link) => {
+                    // Move this server to the front, where `rotate_servers` expects the current one.
                     self.config.servers.rotate_left(index);
                     return Ok(link);
                 }
@@ -81,8 +82,10 @@ impl Connector {
         Err(failure_to_report)
     }
 
+    /// Connects and logs in to one server, within `CONNECT_TIMEOUT`.
     async fn connect_to(&self, server: &AmqpUrl) -> Result<Link, Failure> {
         let AmqpUrl { host, port, .. } = server;
+        // These details are used only to word failures and their fixes.
         let error_context = AmqpErrorContext {
             // An IPv6 address needs brackets.
             server: if host.contains(':') {
@@ -95,7 +98,8 @@ impl Connector {
                 Sasl::Plain => server.username.clone(),
                 Sasl::External => "the client certificate".to_owned(),
             },
-            // These are the management API's URL, and the settings for creating missing exchanges and queues.
+            // A fix can be a `rabbitmqadmin` command. It needs the management API's URL, and names the queues from the
+            // sink's `create` section.
             management: self.config.management.as_ref().map(|it| it.url.clone()),
             create: self.config.create.clone(),
         };
@@ -117,6 +121,7 @@ impl Connector {
     ) -> Result<Link, Failure> {
         let tap = Arc::new(Tap::default());
         let (stream, socket_guard) = self.open_stream(server, error_context, &tap).await?;
+        // A separately configured password overrides the URL's. It is read for each connection, so that it can be rotated.
         let password = match &self.config.password {
             Some(source) => password::look_up_async(source, "rabbitmq").await?,
             None => server.password.clone(),
@@ -138,12 +143,14 @@ impl Connector {
         let max_message_size = self.config.max_message_size;
         let broker = BrokerConnection {
             error_context: error_context.clone(),
+            // Unless `max_message_size` is configured, the limit is the default of the version in the greeting.
             limits: MessageLimits::new(configuration.frame_max(), greeting, max_message_size),
             tap,
             channels_opened: AtomicU32::new(0),
             connection,
             _socket_guard: socket_guard,
         };
+        // `login_failure` suspects a wrong port if the server sent no greeting. After a successful login, it has sent one.
         let has_greeted = true;
         Link::open(broker).await.map_err(|error| error_context.login_failure(&error, has_greeted))
     }
@@ -216,6 +223,7 @@ impl Connector {
             let stream = stream.lock().take();
             let not_connected =
                 || Error::from(std::io::Error::from(std::io::ErrorKind::NotConnected));
+            // `Plain` means that lapin adds no TLS of its own.
             stream.map(AsyncTcpStream::Plain).ok_or_else(not_connected)
         };
         Connection::connector(uri, runtime::current(), connect, properties).await
