@@ -5,6 +5,7 @@
 //! Declarations are idempotent, so several relays can create the same objects. A *dry run* only lists what is missing.
 //!
 //! The *default exchange* has an empty name and always exists. It routes a message to the queue that its routing key names.
+//! An [`Envelope`] is a message's exchange, routing key and ID.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use crate::primitives::failure::{Failure, FailureClass};
 /// Remembers the destinations that are known to exist, so that they are not declared for every message.
 #[derive(Debug)]
 pub(super) struct DeclaredDestinations {
+    /// The sink's `create` section, which also lists the queues to bind to each exchange.
     config: CreateExchanges,
     /// The exchanges that exist together with their configured queues and bindings.
     exchanges: HashSet<Arc<str>, foldhash::fast::RandomState>,
@@ -63,7 +65,7 @@ impl DeclaredDestinations {
             "" => (&mut self.queues, &envelope.routing_key),
             _ => (&mut self.exchanges, &envelope.exchange),
         };
-        // This bounds the memory. A forgotten destination is only checked again.
+        // Routes can produce any number of names, so bound the memory. Forgetting a destination only costs another check.
         if known.len() >= MAX_TRACKED_NAMES {
             known.clear();
         }
@@ -103,6 +105,7 @@ impl BrokerConnection {
         routing_key: &str,
         is_dry_run: bool,
     ) -> Result<Vec<String>, Failure> {
+        // A plain channel has no publisher confirms, which declarations do not need.
         let channel = self.open_plain_channel().await?;
         let mut declarer =
             Declarer { broker: self, config, channel, is_dry_run, missing: Vec::new() };
@@ -128,7 +131,8 @@ impl BrokerConnection {
     }
 
     /// Calls [`Self::create`] for each of `exchanges`, and for each of the default exchange's `queues`. It stops at the first
-    /// failure, and returns it with the name of its exchange or queue.
+    /// failure, and returns it with the name of its exchange or queue. Otherwise it returns the descriptions of the objects
+    /// that were missing.
     pub(super) async fn create_all(
         &self,
         config: &CreateExchanges,
@@ -136,7 +140,8 @@ impl BrokerConnection {
         queues: &[String],
         is_dry_run: bool,
     ) -> Result<Vec<String>, FailureAtDestination> {
-        // Turn both lists into pairs of an exchange and a queue, of which one is empty.
+        // Turn both lists into the `exchange` and `routing_key` arguments of `create`. A named exchange needs no routing
+        // key. A queue is addressed as the default exchange (""), with its own name as the routing key.
         let exchanges = exchanges.iter().map(|exchange| (exchange.as_str(), ""));
         let queues = queues.iter().map(|queue| ("", queue.as_str()));
 
@@ -212,10 +217,11 @@ impl Declarer<'_> {
         let kind = AMQPValue::LongString(LongString::from(self.config.queue_type));
         arguments.insert(ShortString::from("x-queue-type"), kind);
 
+        // `tap` watches the connection's incoming bytes, and has recorded the greeting in which the server states its version.
+        let major_version = self.broker.tap.greeting().and_then(Greeting::major_version);
+
         // From RabbitMQ 4.0, a quorum queue drops a message after 20 redeliveries unless its limit is -1. Earlier versions
         // have no default limit, and with -1 they would drop a message at its first redelivery.
-        // The greeting is the server's first message on the connection, which `tap` has recorded.
-        let major_version = self.broker.tap.greeting().and_then(Greeting::major_version);
         if self.config.queue_type == "quorum" && major_version.is_some_and(|major| major >= 4) {
             arguments.insert(ShortString::from("x-delivery-limit"), AMQPValue::LongInt(-1));
         }

@@ -6,13 +6,15 @@
 //!   exchange is at fault. Either all unconfirmed messages become *suspects*, or all their exchanges do.
 //! - A quorum queue without a majority confirms nothing, and can delay other queues: RabbitMQ stops reading from a channel
 //!   for a minute after its first message to such a queue. When confirms time out, the destinations of all unconfirmed
-//!   messages are therefore *in doubt*. While any is, every other destination must also prove that it confirms.
+//!   messages are therefore *in doubt*. While any destination is in doubt, others may have lost their majority too, so
+//!   each must confirm a message on a separate channel before it may use the shared one.
 //!
 //! A *probe* settles these questions by publishing one message on a separate channel. Only one runs at a time. It also
 //! [creates](super::create) a missing destination, if that is configured.
 //!
-//! [`Gates`] keeps a *gate* per name. A gate is open by default, needs a probe while it is suspected, and is closed after a
-//! failed probe. The messages of a closed gate go back to the relay, except for one probe per backoff.
+//! A *gate* says whether one exchange or destination may get messages, and [`Gates`] keeps them by name. A gate is open by
+//! default, needs a probe while it is suspected, and is closed after a failed probe. The messages of a closed gate go back
+//! to the relay, except for one probe per backoff. `Outcome::Returned` likewise hands a message back for a later retry.
 //!
 //! An [`Envelope`] is a message's exchange, routing key and ID. This module does no I/O, and the caller supplies the time.
 
@@ -70,6 +72,8 @@ impl Destinations {
 
     /// Decides whether to publish a message normally, publish it as a probe, keep it waiting, or return it to the relay.
     /// `may_probe` is false while another probe is running.
+    ///
+    /// The number in `PublishDecision::Probe` counts the earlier failed probes at the gate.
     pub(super) fn decide(
         &self,
         id: DeliveryId,
@@ -78,11 +82,13 @@ impl Destinations {
         now: Instant,
     ) -> PublishDecision {
         match self.exchange_gates.decide(&envelope.exchange, may_probe, now) {
+            // A suspect message must stay off the shared channel, even if its exchange is healthy.
             PublishDecision::Publish | PublishDecision::Probe(_) if self.suspects.contains(&id) => {
                 probe_or_wait(may_probe)
             }
             PublishDecision::Publish if self.needs_probe(envelope) => probe_or_wait(may_probe),
             PublishDecision::Publish if self.in_doubt.are_all_open() => PublishDecision::Publish,
+            // The exchange is healthy, but some destination is in doubt. This one needs a probe unless it has answered one.
             PublishDecision::Publish => {
                 let name = destination_name(envelope);
                 match self.in_doubt.decide(&name, may_probe, now) {
@@ -100,15 +106,17 @@ impl Destinations {
     fn needs_probe(&self, envelope: &Envelope) -> bool {
         let may_be_missing =
             self.created.as_ref().is_some_and(|created| !created.contains(envelope));
-        // Once the set is full, a passed probe could not be recorded, and every message would become a probe.
+        // `verified_exchanges` holds at most `MAX_TRACKED_NAMES`, to bound its memory. Stop verifying once it is full,
+        // because a passed probe could not be recorded, and every message to a further exchange would become a probe.
         let must_verify_exchanges = !self.exchange_gates.are_all_open()
             && self.verified_exchanges.len() < MAX_TRACKED_NAMES;
         may_be_missing
             || (must_verify_exchanges && !self.verified_exchanges.contains(&envelope.exchange))
     }
 
-    /// Returns whether a message for the shared channel may be published now. After a nack, a destination gets only one message
-    /// per [backoff](super::nacks), and an admitted message counts as that one.
+    /// Returns whether a message that [`Self::decide`] has cleared for the shared channel is within its destination's rate
+    /// limit. After a nack, a destination gets only one message per [backoff](super::nacks), because each retry duplicates
+    /// the message in the bound queues that did accept it. Returning `true` uses up that allowance.
     pub(super) fn admit(&mut self, envelope: &Envelope, now: Instant) -> bool {
         self.nacks.admit(envelope, now)
     }
@@ -131,8 +139,9 @@ impl Destinations {
         }
     }
 
-    /// Forgets the suspect messages if the relay has stopped retrying them, because it has parked them or its session has
-    /// ended. If it sends those events later, they have new delivery IDs.
+    /// Forgets the suspect messages after `SUSPECT_TIMEOUT` without a change. By then the relay has stopped retrying them,
+    /// because it has parked them or its session has ended. No probe would ever remove these entries, since the events get
+    /// new delivery IDs if they are sent later.
     pub(super) fn expire_suspects(&mut self, now: Instant) {
         if self
             .suspects_changed_at
@@ -176,8 +185,11 @@ impl Destinations {
             self.nacks.on_nack(envelope, now);
             return outcome;
         }
+        // Any answer but a nack lifts the destination's rate limit.
         self.nacks.on_other_outcome(envelope);
 
+        // If the message was unroutable although a configured queue should have received it, `on_no_route` returns that
+        // queue's name, and forgets that the destination exists. The retry then becomes a probe, which declares it again.
         if code == Some(NO_ROUTE)
             && let Some(created) = &mut self.created
             && let Some(queue) = created.on_no_route(envelope)
@@ -196,7 +208,8 @@ impl Destinations {
         now: Instant,
     ) -> Outcome {
         let (outcome, has_timed_out) = match result {
-            // A queue could not be created. That must not close the default exchange, which serves other queues too.
+            // The empty name is the default exchange, which routes directly to queues. If one of them could not be
+            // created, the exchange's gate must stay open for the others.
             PublishProbeResult::CreationFailed(failure) if envelope.exchange.is_empty() => {
                 return Outcome::Returned(failure);
             }
@@ -206,6 +219,7 @@ impl Destinations {
                 return Outcome::Returned(failure);
             }
             PublishProbeResult::TimedOut(failure) => (Outcome::Returned(failure), true),
+            // The exchange works, but this message's own outcome can still be a failure, such as a nack.
             PublishProbeResult::ExchangeAccepts(outcome) => (outcome, false),
         };
 
@@ -225,6 +239,7 @@ impl Destinations {
             self.suspects_changed_at = Some(now);
         }
 
+        // A timeout puts this destination in doubt. Other results matter only while some destination is in doubt.
         if has_timed_out || !self.in_doubt.are_all_open() {
             match &outcome {
                 // A nack does not remove the doubt, because a queue without a majority also nacks some messages after a while.
@@ -241,6 +256,7 @@ impl Destinations {
     fn mark_responsive(&mut self, envelope: &Envelope) {
         let name = destination_name(envelope);
         self.in_doubt.open(&name);
+        // The set is obsolete once nothing is in doubt. A full set is cleared too, which only costs further probes.
         if self.in_doubt.are_all_open() || self.responsive_destinations.len() >= MAX_TRACKED_NAMES {
             self.responsive_destinations.clear();
         }
@@ -250,6 +266,7 @@ impl Destinations {
     }
 }
 
+/// Combines the exchange and the routing key into the name used in `in_doubt` and `responsive_destinations`.
 fn destination_name(envelope: &Envelope) -> Arc<str> {
     let Envelope { exchange, routing_key, .. } = envelope;
     let exchange = Arc::clone(exchange);
@@ -269,6 +286,7 @@ mod tests {
     const MAY_PROBE: bool = true;
     const PROBE_RUNNING: bool = false;
 
+    /// Returns an envelope for the exchange `x`. The message ID is empty, because no decision depends on it.
     fn envelope_to(routing_key: &str) -> Envelope {
         let exchange = Arc::from("x");
         let routing_key = Arc::from(routing_key);
@@ -352,6 +370,7 @@ mod tests {
             PublishProbeResult::ExchangeRejects(Failure::fixable("missing")),
             now,
         );
+        // The healthy exchange `x` now needs a probe too, and may use the shared channel once it has passed.
         assert!(matches!(
             destinations.decide(id, &envelope_to("k"), MAY_PROBE, now),
             PublishDecision::Probe(0)
@@ -370,6 +389,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_message_is_a_probe_until_its_exchange_is_known_to_exist() {
+        // Only `create: {}` matters, which turns on the creation of exchanges. The text has no file and needs no variables.
         let text = "{source: {postgres: {url: x, slot: s}}, sinks: {s: {rabbitmq: {url: amqp://h, create: {}}}}}";
         let file = None;
         let mut config = Config::parse(text, file, /* env */ &|_| None).unwrap();
@@ -407,7 +427,7 @@ mod tests {
             destinations.decide(DeliveryId(id), &envelope_to("k"), MAY_PROBE, now)
         };
 
-        // The reply code blames message 1 or 2. Probing message 1 resolves only that one.
+        // The reply code blames message 1 or 2, but not 3, which was not in flight. Probing message 1 resolves only that one.
         let is_about_message = true;
         destinations.on_channel_closed(is_about_message, &[sent(1), sent(2)], now);
         assert!(matches!(decision(&destinations, 1), PublishDecision::Probe(0)));

@@ -38,7 +38,9 @@ impl StateHandle {
     fn update<T>(&self, change: impl FnOnce(&mut PublishState, Instant) -> T) -> T {
         let mut state = self.state.lock();
         let result = change(&mut state, Instant::now());
-        // The state needs the last report's sequence number, to know when the relay has taken these reports.
+        // `flush` passes the new reports to the closure, which returns the mailbox's sequence number for the last one.
+        // After a channel has closed, the state machine uses that number to decline events until the relay has read
+        // the report that makes it send the unconfirmed ones again.
         state.flush(|reports| {
             let mut last_number = 0;
             self.mailbox.put_all_numbered(reports.drain(..), |number| last_number = number);
@@ -67,6 +69,7 @@ impl StateHandle {
     }
 }
 
+/// The background task that carries out the state machine's actions.
 pub(super) struct Driver {
     /// The sink's name, for the log.
     pub(super) sink: String,
@@ -95,10 +98,12 @@ impl Driver {
 
             for action in actions.drain(..) {
                 match (action, &mut channel) {
+                    // The tag is a number that identifies the message in its publisher confirm.
                     (Action::Publish(tag, message), Some(channel)) => channel.publish(tag, message),
-                    // A probe tests a doubtful destination with one message on a separate channel.
-                    (Action::Probe(message, failed_probes), Some(channel)) => {
-                        channel.probe(message, failed_probes);
+                    // A probe tests a doubtful destination with one message on a separate channel. Its timeout grows with
+                    // the number of that destination's probes that have already failed.
+                    (Action::Probe(message, failed_probe_count), Some(channel)) => {
+                        channel.probe(message, failed_probe_count);
                     }
                     (Action::OpenChannel(delay), Some(channel)) => {
                         let Some(event) = handle.unless_stopped(channel.reopen(delay)).await else {
@@ -107,9 +112,11 @@ impl Driver {
                         events.push(event);
                     }
                     (Action::Disconnect(failure), _) => {
+                        // The channel owns the connection, so this drops both.
                         channel = None;
                         handle.mailbox.set_connected(false);
                         tracing::warn!(sink = self.sink, %failure, "reconnecting to RabbitMQ");
+                        // Start the next attempt with another of the configured servers.
                         self.connector.rotate_servers();
                     }
                     (Action::Connect(delay), _) => {
@@ -125,7 +132,8 @@ impl Driver {
                 }
             }
 
-            // Wait only if the state has seen all events, and there is a channel to wait on.
+            // Pass any new events to the state machine before waiting. Without a channel there is nothing to wait on, so
+            // go back for the next action, which reconnects or exits.
             if !events.is_empty() {
                 continue;
             }
@@ -136,6 +144,7 @@ impl Driver {
                 result = channel.next_events(&mut events) => result.err(),
             };
             if let Some(error) = error {
+                // This finds out whether the channel or the whole connection has closed, and appends the matching event.
                 channel.on_error(error, &mut events, &self.sink, &self.metrics).await;
             }
         }
@@ -157,6 +166,7 @@ impl Driver {
         let connected = match timeout(SLOW_RECONNECT_THRESHOLD, &mut connecting).await {
             Ok(connected) => connected,
             Err(_) => {
+                // This makes the state machine report the outage to the relay, while the same attempt continues.
                 self.handle.update(|state, now| state.on_event(BrokerEvent::ConnectIsSlow, now));
                 connecting.await
             }

@@ -166,6 +166,7 @@ impl AmqpErrorContext {
             )
             .fix({
                 let add = shell::command(["rabbitmqctl", "add_vhost", vhost]);
+                // Let the user configure nothing (""), but write to and read from everything (".*").
                 format!("`{add}; {}`", self.set_permissions_command("", ".*", ".*"))
             }),
             _ => self.classify_disconnect(error, "did not complete the login"),
@@ -255,7 +256,8 @@ impl AmqpErrorContext {
         }
     }
 
-    /// Returns the fix for a publish that failed with `ACCESS_REFUSED`. Only the `reply` text distinguishes its three causes.
+    /// Returns the fix for a publish that failed with `ACCESS_REFUSED`. Only the `reply` text distinguishes the three causes:
+    /// the exchange is internal, a topic permission forbids the routing key, or the user may not write to the exchange.
     fn access_refused_fix(&self, exchange: &str, reply: &str) -> String {
         if reply.contains("cannot publish to internal exchange") {
             return "route the events to an exchange that is not internal".to_owned();
@@ -267,6 +269,8 @@ impl AmqpErrorContext {
             let words = ["rabbitmqctl", verb, "-p", &self.vhost, user, exchange, ".*", ""];
             return format!("`{}` (this allows every routing key)", shell::command(words));
         }
+
+        // Publishing needs only the write permission, so the patterns for configure and read are empty, and allow nothing.
         format!(
             "`{}` (this replaces all of the user's permissions in the virtual host; to allow \
              more exchanges, append `|^OTHER$` to the pattern)",
@@ -281,6 +285,7 @@ impl AmqpErrorContext {
         let list = ["rabbitmqctl", "list_queues", "-p", &self.vhost, "name", "online", "members"];
         let fix =
             format!("check whether a bound queue has lost its quorum: `{}`", shell::command(list));
+        // `unacknowledged` marks the failure as a timeout after which the broker may still have the message.
         Failure::transient(message).unacknowledged().fix(fix)
     }
 
@@ -314,6 +319,8 @@ pub(super) fn missing_queue_failure(envelope: &Envelope, queue: &str) -> Failure
 
 /// Returns the outcome of a confirmed message. `returned` is set if the broker has sent the message back. That overrides
 /// `is_ack`, because RabbitMQ also acks a returned message.
+///
+/// `Outcome::Returned` is wider than AMQP's return: it hands the event back to the relay for a retry, after a nack too.
 pub(super) fn confirm_outcome(
     envelope: &Envelope,
     returned: Option<Failure>,
@@ -326,7 +333,8 @@ pub(super) fn confirm_outcome(
     }
 }
 
-/// Describes a nack, which means that a queue has rejected the message. It is in doubt, because other queues may have it.
+/// Describes a nack, which means that a queue has rejected the message. Other bound queues may have stored it, so the
+/// failure is marked `in_doubt`: the message may have been delivered despite the failure.
 pub(super) fn nack_failure(envelope: &Envelope) -> Failure {
     Failure::transient(format!("RabbitMQ rejected a message to {}", describe_destination(envelope)))
         .code("nack").in_doubt()
@@ -375,8 +383,11 @@ mod tests {
     use regex::Regex;
 
     use super::*;
+    // `AWKWARD_NAMES` contain characters that are special to a shell or a regex. `run_fix_commands` runs the commands of a
+    // fix in a real shell, as if an operator had pasted them, and returns the words that each stubbed tool has received.
     use crate::sink::pasted::{AWKWARD_NAMES, run_fix_commands};
 
+    /// The server has begun the AMQP handshake, as it must have to send a reply code.
     const HAS_GREETED: bool = true;
 
     /// Returns a context whose virtual host and user are both called `name`.
@@ -399,12 +410,14 @@ mod tests {
     #[test]
     fn a_pasted_permission_fix_allows_exactly_the_exchange() {
         for name in AWKWARD_NAMES {
-            // The fix runs in a real shell, where stubs record the words of each command. Word 6 is the write permission.
+            // A routing key affects only the fix for a missing exchange.
+            let routing_key = None;
             let calls = run_fix_commands(&context_named(name).exchange_failure(
                 name,
-                None,
+                routing_key,
                 &broker_error(ACCESS_REFUSED),
             ));
+            // Word 6 is the pattern of the write permission, between the empty ones for configure and read.
             let pattern = &calls[0][6];
             assert_eq!(
                 calls,
@@ -422,6 +435,7 @@ mod tests {
     #[test]
     fn pasted_fixes_pass_each_name_as_one_argument() {
         for name in AWKWARD_NAMES {
+            // The same name serves as the virtual host, user, exchange, queue and routing key, to test the quoting of each.
             let context = context_named(name);
             let [vhost, named, source, destination, key] =
                 ["--vhost", "--name", "--source", "--destination", "--routing-key"]
@@ -448,6 +462,7 @@ mod tests {
                 message_id: Bytes::new(),
             };
             let unroutable = basic::Return { reply_code: UNROUTABLE, ..Default::default() };
+            // The exchange of an unroutable message exists, so the fix declares only the queue and the binding.
             assert_eq!(
                 run_fix_commands(&context.returned_message_failure(&envelope, &unroutable)),
                 declared[1..]
@@ -480,6 +495,7 @@ mod tests {
         ] {
             let context =
                 AmqpErrorContext { management: Some(url.to_owned()), ..context_named("/") };
+            // For the default exchange (""), the only command declares the queue that the routing key names.
             assert_eq!(
                 context.bind_queue_commands("", "q"),
                 format!("rabbitmqadmin {options} --vhost=/ declare queue --name=q")
