@@ -10,7 +10,8 @@ pub fn matches(pattern: &str, routing_key: &str) -> bool {
     let words = words(routing_key);
     let mut pattern_index = 0;
     let mut word_index = 0;
-    // The values of the two indexes just after the latest `#` and the words that it has consumed.
+    // Where to resume after a mismatch: the pattern index after the latest `#`, and the index of the first word that
+    // this `#` has not consumed. It is `None` until a `#` is reached.
     let mut backtrack = None;
 
     loop {

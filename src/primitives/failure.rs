@@ -3,6 +3,10 @@
 //! Every module has its own errors. Where the relay must decide whether to retry, halt or exit, they become a
 //! [`Failure`]. It has a message that names the affected object, an optional fix for the operator, and a
 //! [`FailureClass`] that determines how the relay reacts.
+//!
+//! The submodule `delivery` adds the details of a failed delivery: what is at fault ([`FailureScope`]), and whether it
+//! was a rejection, an outage, throttling or a timeout ([`FailureKind`]). It also defines [`BEHIND_EARLIER_EVENT`], the
+//! error code of an event that only waits for an earlier event of its key.
 
 mod delivery;
 
@@ -52,7 +56,7 @@ struct Parts {
     source: Option<Arc<dyn Error + Send + Sync>>,
 }
 
-/// The names under which parked events store their class.
+/// The text for each class in the database, where a parked event is stored with the class of its failure.
 pub const CLASS_NAMES: [(FailureClass, &str); 5] = [
     (FailureClass::Transient, "transient"),
     (FailureClass::Fixable, "fixable"),

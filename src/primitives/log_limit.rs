@@ -38,6 +38,7 @@ impl LogLimit {
         if self.is_within_interval(now) {
             return None;
         }
+        // The summary counts as an admitted line, which resets the count and starts the next interval.
         self.admit(now);
         Some(suppressed)
     }

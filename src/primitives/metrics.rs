@@ -3,6 +3,12 @@
 //!
 //! Each relay has one [`Metrics`] with its own registry, so two relays can exist in one process. Every series has the
 //! label `relay`. The series of the hot path are looked up once at startup, so that it only has to increment them.
+//!
+//! - `alerts` has the metrics of the alerts that the relay sends.
+//! - `cleaning` has the metrics of retention.
+//! - `delays` estimates percentiles of the delivery latency, so that they can be shown without a Prometheus server.
+//! - `families` lists all registered metrics, for the tests of dashboards, alert rules and documentation. Its Cargo
+//!   feature, `internals`, is only for tests and benchmarks.
 
 mod alerts;
 mod cleaning;
@@ -34,9 +40,10 @@ const LATENCY_BOUNDS_SECONDS: [f64; 17] = [
 /// The metrics of one relay.
 #[derive(Debug)]
 pub struct Metrics {
-    /// The names and values of the labels that every series has: `relay`, and `shard` if the relay is one.
+    /// The names and values of the labels that every series has: `relay`, and also `shard` if the relay is a shard.
     labels: HashMap<String, String>,
     registry: Registry,
+    /// Counts the events that were read from the source.
     pub events_received: IntCounter,
     /// Counts the updates, deletes and truncates of outbox tables, with the label `operation`.
     pub changes_ignored: IntCounterVec,
@@ -44,7 +51,7 @@ pub struct Metrics {
     pub events_dropped: IntCounter,
     /// Counts the events that matched no route, and were dropped under `on_unmatched: drop`.
     pub events_unmatched: IntCounter,
-    /// Counts the rejected events that were dropped under `refused: drop`.
+    /// Counts the events that a sink rejected, and that were dropped because the configuration says `refused: drop`.
     pub events_refused: IntCounter,
     /// Counts the events for which RabbitMQ had no queue, and which were dropped under `unroutable: drop`.
     pub events_unroutable: IntCounter,
@@ -54,15 +61,17 @@ pub struct Metrics {
     pub events_skipped: IntCounter,
     /// Counts the Cassandra rows that appeared only after the relay had read past their position.
     pub late_events: IntCounter,
-    /// Counts the Avro encodings with a schema version that was already superseded when the relay loaded it.
+    /// Counts the events that were encoded with an older version of their Avro schema than the version that was the
+    /// registry's latest at the relay's start or last reload.
     pub schema_fallbacks: IntCounter,
     /// The version of the pgoutput protocol, or 0 if none is in use.
     pub pgoutput_protocol: IntGauge,
-    /// Counts the fallbacks from pgoutput protocol 2 to 1.
+    /// Counts how often the relay has switched from pgoutput protocol 2, which streams large transactions before they
+    /// commit, to protocol 1, which sends only committed transactions.
     pub protocol_fallbacks: IntCounter,
-    /// How long the confirmed position has not advanced although the source has.
+    /// For how long the confirmed position has stood still while the source's own position has advanced.
     pub seconds_since_confirm: Gauge,
-    /// Is 1 while this instance is the active one, and otherwise 0.
+    /// Is 1 while this instance is reading the source, and otherwise 0, as on a standby instance.
     pub active: IntGauge,
     pub source_connected: IntGauge,
     /// Counts reconnects. The label `peer` is `source` or the name of a sink.
@@ -103,14 +112,16 @@ pub struct FailureCount {
 #[derive(Clone, Debug)]
 pub struct SinkMetrics {
     pub delivered: IntCounter,
-    /// Counts delivery retries, which are exported as `events_resent_total`.
+    /// Counts delivery retries. Despite its exported name, `events_resent_total`, it is not about an operator's resend.
     pub retries: IntCounter,
     /// The latency from an event's commit to the broker's acknowledgement.
     pub delivery_seconds: Histogram,
     /// The latency from the row's `created_at` to the broker's acknowledgement.
     pub created_delivery_seconds: Histogram,
     pub reconnects: IntCounter,
+    /// The sizes of the Kafka producer pools of all sinks. `sink_name` selects this sink's series.
     producers: GaugeVec,
+    /// The failed deliveries of all sinks, by sink and reason.
     failed: IntCounterVec,
     sink_name: String,
 }
@@ -178,6 +189,7 @@ impl Metrics {
             counter_vec("events_delivered_total", "Events acknowledged by the broker", &["sink"])?;
         let resent = counter_vec("events_resent_total", "Delivery retries", &["sink"])?;
         let failed = counter_vec("events_failed_total", "Failed deliveries", &["sink", "reason"])?;
+        // The label `by` names the setting that caused the drop.
         let dropped = counter_vec("events_dropped_total", "Events dropped as configured", &["by"])?;
         let delivery =
             latency_histogram("delivery_seconds", "Latency from commit to broker acknowledgement")?;
@@ -258,6 +270,7 @@ impl Metrics {
 
     /// Counts the failure of an event that has no route, and therefore no sink. `reason` is an error code from a bounded set.
     pub fn count_unrouted_failure(&self, reason: &str) {
+        // The label `sink` is left empty.
         self.failed.with_label_values(&["", reason]).inc();
     }
 

@@ -6,11 +6,18 @@
 //!
 //! The descriptions of the faults use these terms:
 //!
-//! - The *shared progress* is the stored snapshot that says which rows are processed, for all tables that are not pinned.
+//! - The *progress* is a stored PostgreSQL snapshot: the rows of the transactions that it sees are processed. All tables
+//!   that are not pinned use the same snapshot, the *shared progress*.
 //! - A *catalog check* verifies that the publication still covers the outbox tables.
-//! - An *in-progress transaction* is a large one that pgoutput protocol 2 sends before it commits.
-//! - A *live event* comes from the source's stream, and not from a resend or from the store of parked events.
+//! - An *in-progress transaction* is a large one that pgoutput protocol 2 sends before it commits. The relay may discard
+//!   it only if it certainly has no outbox rows. Otherwise the relay must read it again with protocol 1.
+//! - A *live event* comes from the source's stream, and not from a resend or from the store of parked events. If live
+//!   events of a key arrive during its resend, the resend repeats them, so that the key ends on its newest event.
 //! - An *order column* is an identity or serial column, by which rows that are read from a table are sorted.
+//! - The *overlap* is the rows that a backfill has sent and that the slot then streams as well. The relay tries to
+//!   suppress these duplicates.
+//! - A transaction is *visible* once queries see its rows. The slot can stream a commit before then, so a resend waits for
+//!   recently streamed transactions to become visible before it queries the table.
 
 /// A deliberate bug or crash. `PGOUTBOX_SABOTAGE` names it in snake case, as in `confirm_early`.
 ///
@@ -22,14 +29,15 @@ pub enum Fault {
     NeverPin,
     /// Applies the shared progress to a new table immediately, although its existing rows have not been read.
     TrustNewTables,
-    /// Decides whether a row is processed by its `xid` column alone. It ignores the progress horizon, which is the
-    /// transaction ID before which all rows count as processed.
+    /// Ignores the transaction ID, stored with the progress, before which all rows count as processed. (This horizon is
+    /// not the receipt horizon.) Only the transaction ID in a row's own `xid` column then decides whether it is processed.
     IgnoreHorizon,
-    /// Keeps using the progress in memory after a failover or a crash of the server.
+    /// Does not notice that the server has crashed or failed over, which starts a new *incarnation* of it, and so keeps
+    /// using the progress that it has in memory.
     IgnoreIncarnation,
     /// Trusts stored state that was restored from a dump, although its transaction IDs may be another cluster's.
     TrustCopies,
-    /// Dispatches polled rows before their commits are flushed.
+    /// Sends polled rows before the server has flushed their commits to the WAL, so a crash could still undo them.
     SkipFlush,
     /// Accepts a slot at any position, without checking it against the stored state.
     TrustSlot,
@@ -39,13 +47,14 @@ pub enum Fault {
     SkipSecondWait,
     /// Lets a backfill read beyond the range of rows that was determined for it.
     UnboundedBackfill,
-    /// Streams rows after a Relation message without a catalog check.
+    /// Streams a table's rows without waiting for a catalog check after pgoutput's Relation message, although that message
+    /// can mean that the table or its publication has changed.
     SkipGate,
-    /// Discards every streamed event that a backfill could have read.
+    /// Discards every streamed event that may be in the overlap, without checking that the backfill has really sent it.
     DiscardOverlap,
-    /// Backfills a table without an order column automatically.
+    /// Starts a backfill automatically although the table has no order column, so a key's events may be out of order.
     BackfillUnordered,
-    /// Switches to polling without first delivering the events that remain in the slot.
+    /// When the relay changes from reading a slot to polling, does not first deliver the events that remain in the slot.
     DropUndrained,
     /// Keeps the WAL positions of parked events after a restore, although they refer to another server's WAL.
     KeepForeignPositions,
@@ -55,21 +64,25 @@ pub enum Fault {
     ShareMark,
     /// Confirms a position before the record of the pinned tables is as durable as the slot, so a failover can lose it.
     SkipBarrier,
-    /// Gives a backfill's events places after those of the newer events that the slot streams later.
+    /// Gives backfilled events later places than the newer events that the slot streams afterwards, inverting their order.
     NumberBackfillLast,
-    /// Streams a table whose backfill has to wait for a repair of its publication or its columns.
+    /// Streams a table's newer rows ahead of its gap, while the backfill of that gap waits for a repair of the publication
+    /// or of the table's columns.
     StreamPastBlockedGap,
-    /// Streams the backlog of a table that was renamed before its backfill.
+    /// Does not hold back a table that was renamed while it had a gap. The rows that the slot still has under the old name
+    /// are then streamed before the backfill.
     StreamRenamedGap,
-    /// Reads the tables' write statistics after taking the snapshot, so they can count writes that the snapshot does not see.
+    /// Reads PostgreSQL's counts of the writes to the outbox tables after taking a snapshot for the progress, instead of
+    /// before. The counts can then include writes that the snapshot does not see.
     StatisticsAfterSnapshot,
-    /// Forgets the time of the last event when a progress snapshot replaces one that is not stored yet.
+    /// Loses the timestamp that is stored with the progress to say when there were last any events. This happens when a
+    /// newer snapshot replaces one that is not stored yet, and should inherit its timestamp.
     DropEventTime,
-    /// Discards an in-progress transaction although it has rows of published tables.
+    /// Discards an in-progress transaction although it has rows of tables in the publication.
     DiscardStreamedRows,
     /// Discards an in-progress transaction although the catalog changed while it was open.
     IgnoreCatalogChange,
-    /// Advances past the commit of an in-progress transaction without a later catalog check.
+    /// Discards an in-progress transaction at its commit, without waiting for a catalog check that sees the commit.
     SkipCommitCheck,
     /// Accepts a slot at any position after reconnecting with another version of the pgoutput protocol.
     TrustReconnect,
@@ -77,11 +90,13 @@ pub enum Fault {
     ConfirmBeforeReceipt,
     /// Removes delivered events from the store before their receipts are stored.
     RemoveBeforeReceipt,
-    /// Keeps the receipt horizon after a failover, although the slot may be ahead of the stored receipts.
+    /// Exempts no rows from the audit after a failover, although the new primary may lack the receipts of events that
+    /// its slot has already passed.
     KeepHorizon,
-    /// Stores progress past rows whose receipts were discarded, without exempting those rows from the audit.
+    /// Records rows as processed after giving up on storing their receipts, but does not exempt those rows from the audit.
     OmitExemption,
-    /// Ignores the tag that the previous process encoded in the slot's position to say that it had discarded receipts.
+    /// Ignores the sign that the previous process could not store some receipts, so their rows are not exempted from the
+    /// audit. A relay leaves that sign, the *tag*, in the slot, by confirming a position slightly short of the real one.
     IgnoreReceiptTag,
     /// Confirms a transaction before its events are acknowledged.
     ConfirmEarly,
@@ -118,7 +133,7 @@ pub enum Fault {
     EndStale,
     /// Sends a key's held events before its last parked event has been removed from the store.
     ReturnEarly,
-    /// Retries only one of the keys that failed for the same cause, instead of each key with its own backoff.
+    /// When several keys have failed for the same cause, retries only one of them. Each should have its own backoff.
     ShareBackoff,
     /// Never opens a circuit breaker, so that the events of a failing destination stay in the window.
     NeverOpenBreaker,
@@ -126,52 +141,57 @@ pub enum Fault {
     FixedConcurrency,
     /// Resends a key's later events although an earlier one has failed.
     ResendPastFailure,
-    /// Suppresses the streamed duplicate of a backfilled event, although the stream has repeated an earlier event of its key.
+    /// Keeps suppressing a key's duplicates in the overlap after an earlier event of that key was sent again. The key then
+    /// ends on that earlier event instead of its newest one.
     SuppressPerEvent,
     /// Reads a table even if the query that finds which of its rows are already parked has failed.
     IgnoreFailedComparison,
-    /// Forgets the cursor when the polling of a table is suspended, so that rows are read again when it resumes.
+    /// Forgets how far polling has read a table when that table is pinned, so that rows are read again when it resumes.
     DropCursor,
-    /// Backfills an updated row without the later rows of its key.
+    /// Sends an old row again in a backfill because it was updated, but does not follow it with the later rows of its key.
     BackfillRowAlone,
-    /// Marks the later rows of a key while an earlier one is locked.
+    /// Sets the status column of a key's later rows while another transaction's lock keeps an earlier row unmarked.
     MarkPastLock,
     /// Keeps sending when another process may own the stream.
     SendWithoutLease,
-    /// Retries a dead letter as the original event.
+    /// Retries a dead letter by sending the original event to its normal destination, instead of the dead-letter message.
     RerouteLetter,
-    /// Resends keys before the resend's stored progress records that they may have been started.
+    /// Resends keys without first storing that it is about to start them. After a crash, nothing then shows that those keys
+    /// may be incomplete.
     SendUnreserved,
     /// Does not record the keys that a resend leaves incomplete.
     ForgetIncomplete,
-    /// Records a table as incomplete although a resend has completed it.
+    /// Records that any key of a table may be incomplete, although the resend has finished the whole table.
     InventIncomplete,
     /// Records a key as failed although a resend has completed it.
     InventIncompleteKey,
     /// Records an incomplete key under a destination other than the one that lacks its events.
     MisnameDestination,
-    /// Lists a resend's rows before queries see the transactions that were already streamed.
+    /// Queries which rows to resend before the transactions that were already streamed are visible, and so can miss rows.
     ListBeforeVisible,
-    /// Reads the live events that a resend repeats before queries see their transactions.
+    /// Queries the rows of the live events that a resend must repeat before their transactions are visible.
     ReadBeforeVisible,
-    /// Makes a resend wait until the transaction IDs of polled and backfilled rows are visible, as if they were streamed.
+    /// Makes a resend also wait for the transactions of polled and backfilled rows. Their IDs may come from another server,
+    /// and then never become visible.
     AwaitPolledXids,
-    /// Resends rows without waiting until the table's earlier rows are delivered.
+    /// Resends a table's rows while older rows of that table still await their first delivery.
     IgnoreBacklog,
-    /// Uses a topic's new partitions without draining the session first.
+    /// Uses a topic's new partitions without waiting for the events in flight, so a key that moves to another partition
+    /// can be reordered.
     SwitchLanesEarly,
-    /// A resumed resend retries the rows that were rejected.
+    /// When an interrupted resend continues, retries the rows that it has already recorded as rejected.
     RetryRejected,
-    /// Does not repeat a backfill when the slot afterwards streams a row that is older than the backfilled ones.
+    /// Does not repeat a backfill when the slot afterwards streams a row that is older than the backfilled ones. That row's
+    /// key can then end on a stale event.
     NeverRepeatBackfill,
-    /// An outage never parks events, whatever the lag.
+    /// Never parks events during an outage, however much WAL the slot retains.
     IgnoreWalBudget,
     /// Rejects an event that violates the loaded schema versions, without waiting for a refresh from the registry.
     SkipSchemaRefresh,
     /// Leaves the first Kafka producer without a usable broker address. This imitates librdkafka after a metadata response
     /// that lists no brokers.
     ForgetBrokers,
-    /// Leaves parked events under the sink and ordering key of an earlier configuration.
+    /// Does not route parked events again after a configuration change, so they keep their old sink and ordering key.
     SkipReroute,
     /// Scans Cassandra buckets again for rows that were written late, but does not send the rows that it finds.
     #[cfg(feature = "cassandra")]
@@ -201,7 +221,10 @@ pub const fn max_wait() -> std::time::Duration {
 }
 
 /// Returns the limit that `PGOUTBOX_MAX_WAIT_MS` puts on waits, for tests that would otherwise wait up to a minute for a
-/// backoff or a periodic check. Held events are parked after a third of the limit, so that this precedes their next retry.
+/// backoff or a periodic check.
+///
+/// The core also uses it to shorten the time for which it holds a failed event in memory, to a third of this limit. The
+/// event is thus parked before its shortened backoff ends.
 #[cfg(feature = "sabotage")]
 pub fn max_wait() -> std::time::Duration {
     static LIMIT: std::sync::LazyLock<Option<u64>> =
@@ -209,8 +232,11 @@ pub fn max_wait() -> std::time::Duration {
     LIMIT.map_or(std::time::Duration::MAX, std::time::Duration::from_millis)
 }
 
-/// Returns whether `PGOUTBOX_RETIRE_TOPICS` is set. Every second, a Kafka sink then retires all healthy topics that have
-/// nothing in flight, even those that a route names literally. It is always false in a release.
+/// Returns whether `PGOUTBOX_RETIRE_TOPICS` is set. It is always false in a release.
+///
+/// A Kafka sink normally *retires* a topic after an idle minute, which means that it stops monitoring the topic until its
+/// next event. It exempts topics whose name is fixed in a route, rather than computed from a template. With this variable,
+/// it retires all healthy topics that have nothing in flight, every second and without that exemption.
 pub fn retires_topics_eagerly() -> bool {
     IS_COMPILED_IN && std::env::var_os("PGOUTBOX_RETIRE_TOPICS").is_some()
 }

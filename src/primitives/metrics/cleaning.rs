@@ -1,4 +1,5 @@
-//! Defines the metrics of retention, and of the daily partitions of outbox tables.
+//! Defines the metrics of retention, which deletes old rows. If an outbox table has one PostgreSQL partition per day,
+//! retention can drop whole partitions, and the metrics also show whether the next day's partition exists.
 
 use prometheus::{IntCounter, IntGauge, Registry};
 

@@ -15,6 +15,7 @@ impl LatencyHistogram {
     pub(super) fn from_cumulative(cumulative: impl Iterator<Item = u64>, total: u64) -> Self {
         let mut counts = [0; BUCKET_COUNT];
         let mut previous = 0;
+        // The total is the cumulative count of the overflow bucket.
         for (count, cumulative) in counts.iter_mut().zip(cumulative.chain([total])) {
             *count = cumulative.saturating_sub(previous);
             previous = cumulative;
@@ -39,8 +40,8 @@ impl LatencyHistogram {
         self
     }
 
-    /// Returns the deliveries that were counted after the snapshot `earlier`. If that has the higher total, the counters
-    /// were reset in between, and all deliveries are returned.
+    /// Returns the deliveries that were counted after `earlier`, an older copy of this histogram. If `earlier` has more
+    /// deliveries than `self`, the counters were reset in between, so all deliveries of `self` are returned.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         if earlier.count() > self.count() {

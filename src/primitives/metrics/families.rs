@@ -1,5 +1,5 @@
-//! Lists all registered metric families, for the tests of alert rules, dashboards and documentation. A scrape would not
-//! do, because it omits the families that have no samples yet.
+//! Lists all registered metric families, for the tests of alert rules, dashboards and documentation. Those tests cannot
+//! get the list from a scrape, because a scrape omits the families that have no samples yet.
 
 use std::collections::BTreeMap;
 
