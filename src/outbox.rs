@@ -6,6 +6,16 @@
 //! A streamed row remains a slice of the buffer that it was read into, and its values are found by scanning that slice, so
 //! it costs no allocation and no copy. The encoding is pgoutput's `TupleData` (PostgreSQL manual, "Logical Replication
 //! Message Formats"), extended by a marker for a value that was too large to be kept.
+//!
+//! - `change` defines what a source reports besides row values: transactions, columns and logical messages.
+//! - `place` locates one event in its source's stream, and `position` is a point in that stream that can be confirmed.
+//! - `created` finds and parses a row's creation time.
+//! - `shape` builds a [`Shape`] by assigning the roles to a table's columns.
+//! - `declaration` has a column's details from the catalog, such as `NOT NULL` and its default.
+//! - `tuple` encodes and reads a row's values.
+//! - `logical` converts *logical messages* into events. An application writes them directly to the WAL with
+//!   `pg_logical_emit_message`, instead of inserting a row.
+//! - `pairs` encodes a list of names and values, such as message headers, as the value of one column.
 
 mod change;
 mod place;
@@ -96,7 +106,9 @@ pub struct Shape {
     pub roles: [RoleSource; 5],
     /// The index of the `created_at` timestamp column, if there is one.
     pub created_at: Option<usize>,
-    /// The index of the timestamp column that receipts store to tell rows with the same ID apart. It never affects a message.
+    /// The index of the timestamp column whose value is copied into an event's receipt, so that two rows with the same ID
+    /// can be told apart. It is `created_at`, or else the column by which retention measures a row's age. The choice has no
+    /// effect on the message that is sent.
     pub receipt_time: Option<usize>,
     /// The catalog's details for each of `columns`, such as its default. It is empty if the catalog was not consulted.
     pub declarations: Vec<Declaration>,
@@ -155,7 +167,8 @@ impl OutboxEvent {
 
 /// The OIDs of the built-in PostgreSQL types that the relay distinguishes (from `pg_type.dat`), and four pseudo-types.
 pub mod types {
-    // The first four are the relay's own pseudo-types. PostgreSQL has no types with these OIDs.
+    // The first four are the relay's own pseudo-types, for the columns of rows that a source builds itself. PostgreSQL has
+    // no types with these OIDs.
     /// Raw binary data. In contrast, a `bytea` arrives in hexadecimal.
     pub const BYTES: u32 = 1;
     /// A list of names with binary values, such as headers, in the encoding of [`pairs`](super::pairs).

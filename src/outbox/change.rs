@@ -37,6 +37,6 @@ pub struct LogicalMessage {
     /// The message's position in the WAL, which is unique to it.
     pub lsn: Lsn,
     pub prefix: Bytes,
-    /// The content, or `Err` with its length in bytes if it was too large to be kept.
+    /// The content, or `Err` with its length in bytes if the source discarded it because it exceeds the size limit.
     pub content: Result<Bytes, u32>,
 }

@@ -25,6 +25,7 @@ pub fn receipt_time_column(config: &TableConfig, columns: &[Column]) -> Option<u
     created_at_column(columns).or_else(|| {
         let name = config.retention.as_ref()?.column.as_ref()?;
         let index = find_timestamp_column(columns, name)?;
+        // `mark` is the setting that names the table's status column.
         let is_status_column = config.mark.as_ref().is_some_and(|status| status.column == *name);
         if is_status_column { None } else { Some(index) }
     })
@@ -47,6 +48,8 @@ impl OutboxEvent {
         self.micros_in_column(self.shape.receipt_time?).map(Timestamp::from_micros)
     }
 
+    /// Parses the timestamp in the column with this index. Returns `None` if it is invalid, or if the row has no text for it:
+    /// the value is NULL, an unchanged TOAST value, or was omitted for its size.
     fn micros_in_column(&self, column: usize) -> Option<i64> {
         match self.tuple.value(column)? {
             Value::Text(text) => parse_timestamp_micros(text),

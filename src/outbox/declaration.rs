@@ -1,8 +1,8 @@
 //! Describes how a column is declared, beyond its name and type. Routing needs this to encode values as Debezium and Kafka
 //! Connect's converters do.
 //!
-//! Neither pgoutput nor `pgoutbox.parked` carries these details. They come from the current catalog even for an old row,
-//! as they do in Debezium.
+//! Neither pgoutput's messages nor the stored copy of a parked event has these details. They are therefore read from the
+//! current catalog, even for a row that was written before the table was altered. Debezium does the same.
 
 use super::Shape;
 
@@ -21,8 +21,8 @@ pub struct Declaration {
 }
 
 impl Shape {
-    /// Returns this shape with the declarations from `current`, the table's present shape. A column gets the default
-    /// declaration unless `current` has a column of the same name and type.
+    /// Returns this shape with the declarations from `current`, the table's present shape. A column gets an empty
+    /// `Declaration` unless `current` has a column of the same name and type.
     pub fn with_declarations_from(self, current: &Self) -> Self {
         let declarations = self.columns.iter().map(|column| {
             let index = current.columns.iter().position(|current_column| current_column == column);

@@ -1,8 +1,11 @@
 //! Converts logical messages, which applications write with `pg_logical_emit_message`, into outbox events.
 //!
-//! Each message is copied into a synthetic row, so that the rest of the relay treats messages and table rows alike. The
-//! `content` setting of the message's prefix determines the columns. With `columns`, the content is a JSON object, and
-//! each member becomes a column. With `payload`, the whole content becomes the payload column.
+//! Each message is copied into a synthetic row, so that the rest of the relay treats messages and table rows alike.
+//!
+//! The configuration has one [`LogicalConfig`] for each message prefix that the relay reads. Its `content` setting
+//! determines the row's columns. With `columns`, the content is a JSON object, and each member becomes a column. With
+//! `payload`, the whole content becomes the payload column. Its `table` field has the same settings as a real outbox
+//! table, and says which column has which role.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -16,7 +19,8 @@ use super::{Column, LogicalMessage, OutboxEvent, Role, Shape, Transaction, Tuple
 use crate::config::{ColumnConfig, LogicalConfig, LogicalContent};
 use crate::primitives::lsn::Lsn;
 
-/// The cache of a prefix is cleared at this size. It is small, because an application uses few different member orders.
+/// The most shapes that are cached for one prefix. A full cache is cleared. Each distinct sequence of JSON member names and
+/// types needs its own shape, but an application writes only a few such sequences, so the limit can be small.
 const MAX_CACHED_SHAPES: usize = 32;
 
 /// The name of the column for content that should be a JSON object, but is not one or was too large to be kept. No role
@@ -45,7 +49,7 @@ impl LogicalMessages {
             self.0.iter_mut().find(|(config, _)| config.prefix().as_bytes() == message.prefix)?;
         let mut members = split_content(config.content, message);
 
-        // Generate an ID if the message has none, or if it is null.
+        // Generate an ID if the message has none, or if it is null. The ID is the member `id`, unless another is configured.
         let id_column = match config.table.columns.get(Role::Id.name()) {
             Some(ColumnConfig::Name(member)) => member,
             _ => Role::Id.name(),
@@ -71,7 +75,9 @@ impl LogicalMessages {
 /// where the shape depends on each message.
 pub fn fixed_shape(config: &LogicalConfig) -> Option<Shape> {
     let column = |role: Role| Column { name: role.name().to_owned(), type_oid: types::TEXT };
+    // The order is that of `decode`, which appends the generated ID after the payload.
     let columns = [Role::Payload, Role::Id].map(column).into();
+    // `resolve_lenient` assigns the roles to the columns, and does not fail if a role has no column.
     (config.content == LogicalContent::Payload)
         .then(|| Shape::resolve_lenient(&config.table, columns))
 }
@@ -192,7 +198,8 @@ fn cached_shape(
         name: member.name.clone().into_owned(),
         type_oid: member.type_oid,
     };
-    // A lenient shape may lack required roles, such as the payload.
+    // `resolve_lenient` assigns the roles to the columns, and succeeds even if a required role, such as the payload, has
+    // none. A malformed message thus still becomes an event, which routing reports as undeliverable.
     let shape =
         Arc::new(Shape::resolve_lenient(&config.table, members.iter().map(column).collect()));
     if shapes.len() >= MAX_CACHED_SHAPES {
@@ -235,12 +242,14 @@ mod tests {
     use crate::config::Config;
     use crate::outbox::RoleSource;
 
+    /// The arbitrary LSN of every test message. Its digits reappear at the end of a generated ID.
     const LSN: u64 = 0x16b_3748;
 
     /// Converts a message with `content`, and returns the event and its columns as `name: value`. `prefix_yaml` is the entry
     /// of `messages` in the configuration.
     fn convert(prefix_yaml: &str, content: &'static str) -> (OutboxEvent, Vec<String>) {
         let text = format!("source: {{postgres: {{url: x, messages: [{prefix_yaml}]}}}}");
+        // The configuration comes from no file, and refers to no environment variables.
         let config = Config::parse(&text, /* file */ None, /* env */ &|_| None).unwrap();
         let transaction =
             Transaction { commit_time_micros: 1_796_029_500_000_250, ..Transaction::default() };
@@ -268,6 +277,7 @@ mod tests {
 
     #[test]
     fn members_become_columns_and_only_strings_are_unescaped() {
+        // The second `id` replaces the first. The payload's spacing, repeated name and numbers would not survive parsing.
         let content = r#"{"id": "e-1", "aggregatetype": "\u00e4", "n": null, "id": 7,
                           "payload": {"a" : 1.10, "a":1E400}}"#;
         let (event, row) = convert("{prefix: outbox}", content);
@@ -279,8 +289,10 @@ mod tests {
 
     #[test]
     fn a_missing_id_is_generated_from_the_commit_time_and_lsn() {
+        // `01a22bb3-4a60` is the commit time that `convert` sets, in milliseconds and hexadecimal.
         let (_, row) = convert("{prefix: outbox}", r#"{"payload": "x", "id": null}"#);
         assert_eq!(row, ["payload: x", "id: 01a22bb3-4a60-7000-8000-0000016b3748"]);
+        // With `content: payload`, the content does not have to be valid JSON.
         let (event, row) = convert("{prefix: outbox, content: payload}", "{");
         assert_eq!(row, ["payload: {", "id: 01a22bb3-4a60-7000-8000-0000016b3748"]);
         assert_eq!(event.shape.role(Role::Payload), &RoleSource::Column(0));
@@ -291,7 +303,7 @@ mod tests {
         for content in ["", "[1]", "{\"payload\": 1", "\"payload\""] {
             let (event, row) = convert("{prefix: outbox, columns: {id: key}}", content);
             assert_eq!(event.shape.role(Role::Payload), &RoleSource::Missing);
-            // The ID column, here `key`, still gets a generated UUID.
+            // The ID column, here `key`, still gets a generated UUID. `01` is the start of the commit time in that UUID.
             assert!(row[1].starts_with("key: 01"), "{row:?}");
         }
     }

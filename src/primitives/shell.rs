@@ -55,6 +55,7 @@ mod tests {
 
     #[test]
     fn only_words_that_need_it_are_quoted() {
+        // `\047` is the octal escape of a single quote.
         assert_eq!(
             command(["ls", "--width=3", "a b", "", "it's"]),
             r#"ls --width=3 'a b' '' "$(printf 'it\047s')""#

@@ -62,7 +62,9 @@ fn parse_lowercase_hex(digits: &[u8]) -> Option<u128> {
 /// keep the event's read buffer alive.
 #[derive(Debug)]
 pub struct SendSpan {
+    /// The application's span, which becomes the parent of this one.
     pub parent: TraceParent,
+    /// The W3C `tracestate` header that accompanies `parent`.
     pub trace_state: Option<String>,
     pub start: Timestamp,
     pub end: Timestamp,
@@ -72,6 +74,7 @@ pub struct SendSpan {
     /// The route's template for the destination. If the destination contains a key or an ID, the span is named after the
     /// template, which keeps the number of span names small.
     pub template: Option<Arc<str>>,
+    /// The RabbitMQ routing key.
     pub routing_key: Option<Arc<str>>,
     pub event_id: String,
     /// The Kafka partition and offset.

@@ -7,8 +7,8 @@ use proptest::test_runner::RngSeed;
 /// A few ordinary characters, followed by metacharacters, control characters and invisible Unicode characters.
 const CHARACTERS: &str = "aq1ü -'\"`$(){}[]\\%!*&|>@?~#;:,.=\n\r\t\u{1b}\u{7f}\u{85}\u{9b}\u{a0}\u{2028}\u{202e}\u{feff}\u{ffff}";
 
-/// Longer tokens with a special meaning: SQL's dollar quotes and comments, YAML's syntax, and the separators at which a
-/// printed fix is broken into lines.
+/// Longer tokens with a special meaning: SQL's dollar quotes and comments, and YAML's syntax. The last two are the
+/// punctuation at which pgoutbox wraps a long instruction to the operator onto the next line.
 const WORDS: [&str; 11] =
     ["$$", "$pgoutbox$", "$pgoutbox", "--", "---", "...", "null", ": ", " #", "`, ", "; "];
 

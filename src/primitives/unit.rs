@@ -66,7 +66,8 @@ fn split_while(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
 
 /// Parses `number`, multiplies it by `unit_size`, and rounds down. Returns `None` if it is invalid or overflows.
 ///
-/// At most two decimal places are accepted, because `1.000` may mean a thousand. The smallest unit accepts none.
+/// At most two decimal places are accepted, because `1.000` means a thousand in some locales. If `unit_size` is 1, the
+/// number must be whole, because the result cannot express a fraction of a byte or of a millisecond.
 fn parse_and_multiply(number: &str, unit_size: u64) -> Option<u64> {
     let (whole, hundredths) = match number.split_once('.') {
         None => (number, 0),

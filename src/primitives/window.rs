@@ -31,7 +31,8 @@ impl Window {
         Self { semaphore: Arc::new(Semaphore::new(total_permits as usize)), total_permits }
     }
 
-    /// Reserves `bytes`, or returns `None` if there is no room. A request larger than the window reserves the whole window.
+    /// Reserves `bytes`, or returns `None` if there is no room. A request larger than the window reserves the whole window,
+    /// because it could otherwise never succeed.
     pub fn try_reserve(&self, bytes: usize) -> Option<WindowReservation> {
         let semaphore = Arc::clone(&self.semaphore);
         let permit =
