@@ -12,8 +12,35 @@
 //! ```
 //!
 //! Once a destination's name is cached, routing an event to it allocates nothing, because the message shares the row's
-//! buffer. The exceptions have to build new text: Kafka Connect's converters, placeholders for JSON members, JSON envelopes
-//! around the payload, and metadata placeholders such as `${@lsn}`.
+//! buffer. Only the features that build new text allocate: Kafka Connect's converters, JSON objects that wrap the
+//! payload, and placeholders for a JSON member or for metadata, such as `${payload.id}` and `${@lsn}`.
+//!
+//! These submodules select a route and define the result:
+//!
+//! - `router` is the entry point. `routes` finds the first route that matches a row, and `route` implements one route.
+//! - `event` defines the result, a [`RoutedEvent`], and `error` the reasons why an event cannot be routed.
+//! - `ordering` extracts an event's ordering key from its row, and hashes it.
+//!
+//! These read values from a row:
+//!
+//! - `row` resolves the names that a route uses to the row's values.
+//! - `template` renders text with placeholders, such as `orders.${tenant}`.
+//! - `filter` transforms a placeholder's value, as in `${aggregate_type|lower}`.
+//! - `member` extracts a member from a JSON column, as in `${payload.customer.id}`.
+//!
+//! These build the parts of a message:
+//!
+//! - `target` computes the destination and the message key.
+//! - `message` builds the value, timestamp and partition. `time` takes that timestamp from the commit or from a column.
+//! - `json` builds a value from the JSON template in a route's `value` setting.
+//! - `headers_from` adds the headers that a column lists, and `trace_context` copies W3C tracing headers from a column.
+//! - `cloudevents` formats a message as a CloudEvent, and `connect` encodes it as Kafka Connect's converters do.
+//! - `schemas` holds a route's JSON Schema and Avro settings, and encodes keys and values in Avro.
+//!
+//! These derive another message from a routed event:
+//!
+//! - `dead_letter` addresses a rejected event to the dead-letter destination, with headers that give the reason.
+//! - `resent` adds the header that identifies an event of a resend, and can redirect it to another destination.
 
 mod cloudevents;
 mod connect;

@@ -24,6 +24,7 @@ pub fn parse(mut bytes: &[u8]) -> Option<Vec<Pair<'_>>> {
     bytes.is_empty().then_some(pairs)
 }
 
+/// Encodes `pairs` as the value of one column. It is the inverse of [`parse`].
 #[cfg(any(test, feature = "cassandra"))]
 pub fn encode(pairs: &[Pair<'_>]) -> Vec<u8> {
     use bytes::BufMut;

@@ -10,17 +10,22 @@ use crate::primitives::lsn::Lsn;
 
 /// A point in a source's stream. The relay only compares positions, and hands them back to the source.
 ///
-/// Positions are ordered by `offset` and then by `sequence`. The 128 bits can also hold a time-based UUID of Cassandra.
+/// Positions are ordered by `offset` and then by `sequence`.
 /// `Display` and JSON give only `offset`, in the notation of an LSN.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize,
 )]
 #[serde(from = "Lsn", into = "Lsn")]
 pub struct Position {
-    /// When streaming, this is the end LSN of a commit, or the end of the WAL that a keepalive reports. When polling or
-    /// backfilling, it is an LSN before the next commit that the slot would stream.
+    /// When streaming, this is the end LSN of a commit, or the end of the WAL that a keepalive reports.
+    ///
+    /// Polled and backfilled rows have no known commit. They get an LSN that precedes the next commit that the slot would
+    /// stream, so that they sort before the streamed events that follow them.
+    ///
+    /// For Cassandra, which has no LSNs, this is a counter of the pages of rows that were read.
     offset: u64,
-    /// When polling or backfilling, this counts the rows that were read. When streaming, it is 0.
+    /// Orders the polled or backfilled rows that share one `offset`, by counting the rows that were read. When streaming,
+    /// it is 0, because each commit has its own `offset`.
     sequence: u64,
 }
 
@@ -29,8 +34,8 @@ impl Position {
         Self { offset, sequence }
     }
 
-    /// Returns the position of the commit that the event at `place` belongs to. A source that is past this position has
-    /// already passed the event to the relay.
+    /// Returns the position of the commit that the event at `place` belongs to. Once a source reports a later position, it
+    /// has already handed that event to the relay.
     pub fn of_commit(place: Place) -> Self {
         place.commit_lsn.into()
     }

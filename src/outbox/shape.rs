@@ -26,6 +26,7 @@ impl Shape {
     /// Builds the shape like [`Shape::resolve`], but does not check that the required roles have columns.
     pub fn resolve_lenient(config: &TableConfig, columns: Vec<Column>) -> Self {
         let source_of_role = |role: Role| match config.columns.get(role.name()) {
+            // The configuration can give a role a fixed value, the name of a column, or `null` for a value that is always NULL.
             Some(ColumnConfig::Value(value)) => {
                 RoleSource::Literal(Bytes::copy_from_slice(value.as_bytes()))
             }
@@ -36,11 +37,13 @@ impl Shape {
         let roles = Role::ALL.map(source_of_role);
 
         let created_at = super::created::created_at_column(&columns);
-        // Receipts store this timestamp column, to distinguish rows with the same ID.
+        // This is the timestamp column, usually `created_at`, whose value is copied into an event's receipt to distinguish
+        // rows with the same ID.
         let receipt_time = super::receipt_time_column(config, &columns);
         let schema = config.schema.clone();
         let table = config.table.clone();
-        // The columns' declarations, such as their defaults, are only known from the catalog.
+        // A declaration has a column's details from the catalog, such as its default and `NOT NULL`. This function does not
+        // read the catalog, so it leaves the list empty for the caller to fill in.
         Self { schema, table, columns, roles, created_at, receipt_time, declarations: Vec::new() }
     }
 }
@@ -101,7 +104,7 @@ mod tests {
 
     #[test]
     fn default_and_debezium_column_names_need_no_configuration() {
-        // The columns are in the reverse order of `Role::ALL`.
+        // `shape.roles` is in the order ID, aggregate type, aggregate ID, event type, payload. These columns reverse it.
         let ours = ["payload", "event_type", "aggregate_id", "aggregate_type", "id"];
         let debezium = ["payload", "type", "aggregateid", "aggregatetype", "id"];
         for names in [ours, debezium] {

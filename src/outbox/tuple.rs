@@ -90,7 +90,8 @@ impl Tuple {
         Self { bytes: bytes.freeze() }
     }
 
-    /// Copies the row into a buffer of its own. In contrast, a clone keeps the whole read buffer alive.
+    /// Copies the row into a buffer of its own. A streamed row is a slice of a larger network buffer, and a mere clone would
+    /// keep all of that buffer alive.
     pub fn deep_copy(&self) -> Self {
         Self { bytes: Bytes::copy_from_slice(&self.bytes) }
     }
@@ -102,7 +103,8 @@ impl Tuple {
 
     pub fn values(&self) -> impl Iterator<Item = Value<'_>> {
         let mut rest: &[u8] = &self.bytes;
-        // The encoding is valid, so the only error is the end of the row. It is discarded, so its column index can be 0.
+        // The encoding is valid, so `take_value` fails only at the end of the row, which ends the iteration. It needs the
+        // column index only for that discarded error, so 0 is passed for every column.
         std::iter::from_fn(move || take_value(&mut rest, 0).ok())
     }
 

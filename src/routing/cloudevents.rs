@@ -4,8 +4,12 @@
 //! protocol binding. In *structured mode* (`CloudEventsMode::Value`), the message value is one JSON object with the
 //! attributes and the data.
 //!
-//! A message refers to a header's name by its index in the route's list of names. This module's names are consecutive in
-//! that list: the content type, and in binary mode also the configured attributes and `time`.
+//! Header names are stored once per route, in a list, and each header of a message is an index into that list and a value.
+//! This module's names are consecutive in the list: the content type, and in binary mode also the configured attributes
+//! and `time`.
+//!
+//! An attribute's value comes from a [`Template`], which is text with placeholders for columns, such as `${event_type}`.
+//! To *bind* a template is to resolve those column names for one shape.
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
@@ -49,14 +53,15 @@ struct Attribute {
 
 /// The source of the `data` member in structured mode.
 pub(super) enum EventData<'a> {
-    /// The row's payload, and whether it is JSON, text or binary.
+    /// The data is the row's payload. The fields say where in the row to read it, and whether it is JSON, text or binary.
     Payload(&'a ValueSource, ContentKind),
     /// The JSON that the route's `value` setting builds from the row.
     ConfiguredValue(&'a JsonTemplate),
 }
 
 impl CloudEvents {
-    /// Resolves the columns that `config` refers to in `shape`.
+    /// Resolves the columns that `config` refers to in `shape`. `first_header` is the index at which the route will add
+    /// [`Self::header_names`] to its list of header names.
     pub(super) fn bind(config: &CloudEventsConfig, shape: &Shape, first_header: u8) -> Self {
         let bind_attribute = |AttributeConfig { name, value, is_required }: &AttributeConfig| {
             let value = Template::bind(value, shape);
@@ -76,6 +81,7 @@ impl CloudEvents {
 
     /// Returns the header names that the route must add to its list, starting at the index `first_header`.
     pub(super) fn header_names(&self) -> impl Iterator<Item = Box<str>> {
+        // The protocol binding gives the prefix of the attribute headers, such as `ce_`, and the content type's header name.
         let (prefix, content_type) = match self.mode {
             CloudEventsMode::Headers(binding) => (Some(binding.prefix), binding.content_type),
             CloudEventsMode::Value => (None, CONTENT_TYPE),
@@ -90,6 +96,7 @@ impl CloudEvents {
     }
 
     /// Adds the content type to `headers`, and in binary mode also the attributes. `time_micros` is the attribute `time`.
+    /// `content` is the format of the message value, which determines the content type unless one is configured.
     pub(super) fn add_headers(
         &self,
         row: &Row<'_>,
@@ -203,7 +210,8 @@ impl EventData<'_> {
                 return value.write(row, json);
             }
         };
-        let (name, form): (&[u8], JsonEncoding) = match content {
+        // Binary data is written in Base64. Other data becomes a JSON string, unless the content type says that it is JSON.
+        let (name, encoding): (&[u8], JsonEncoding) = match content {
             ContentKind::Binary => (b",\"data_base64\":", JsonEncoding::Binary),
             _ if !is_json(content_type) => (b",\"data\":", JsonEncoding::Text),
             ContentKind::Json => (b",\"data\":", JsonEncoding::Json),
@@ -213,7 +221,7 @@ impl EventData<'_> {
 
         let member_start = json.len();
         json.extend_from_slice(name);
-        let has_payload = form.write(row, payload, json)?;
+        let has_payload = encoding.write(row, payload, json)?;
         if !has_payload {
             json.truncate(member_start);
         }

@@ -1,5 +1,9 @@
 //! Converts a column value from PostgreSQL's text format into a Kafka Connect value, and writes that as JSON or as text.
 //! The output matches that of Debezium with the corresponding converter.
+//!
+//! A date or time type has a [`TimeEncoding`]. `Millis` and `Micros` select Debezium's types, which are plain numbers.
+//! `ConnectLogical` selects Kafka Connect's own types, which are a number in JSON but ISO 8601 as text. The function
+//! `time_micros` parses a PostgreSQL timestamp into microseconds since the Unix epoch.
 
 use std::borrow::Cow;
 
@@ -31,8 +35,8 @@ impl<'a> Datum<'a> {
     /// Converts a value from PostgreSQL's text format. Returns `None` if the type `kind` cannot represent it, as with an
     /// infinite `timestamp`.
     pub(super) fn parse(kind: &ConnectType, text: &'a str) -> Option<Self> {
-        // `NaN` and `Infinity` become strings in the last arm: PostgreSQL and Java spell them alike, and Java's JSON library
-        // Jackson quotes them.
+        // A float is finite if its text ends in a digit. `NaN` and `Infinity` fall through to the last arm, and become strings.
+        // That matches Debezium: Java spells them as PostgreSQL does, and its JSON library Jackson quotes them.
         let is_finite = text.ends_with(|c: char| c.is_ascii_digit());
         Some(match kind {
             ConnectType::Boolean => {
@@ -55,7 +59,8 @@ impl<'a> Datum<'a> {
                 Self::Logical { json, text: text.to_owned() }
             }
             ConnectType::VariableDecimal => {
-                // The scale is the number of decimal places, without trailing zeros.
+                // This is a `numeric` without a declared scale, so each value carries its own: the number of its decimal places,
+                // without trailing zeros.
                 let fraction = text.split_once('.').map_or("", |(_, fraction)| fraction);
                 let fraction = fraction.trim_end_matches('0');
                 let scale = i32::try_from(fraction.len()).ok()?;
@@ -63,8 +68,10 @@ impl<'a> Datum<'a> {
                     format!(r#"{{"scale":{scale},"value":"{}"}}"#, unscaled_base64(text, scale)?);
                 Self::Logical { json, text: text.to_owned() }
             }
-            ConnectType::ZonedTimestamp(digits) => match text.strip_suffix("+00") {
-                Some(time) => Self::Text(iso_8601(time, *digits).into()),
+            // A `timestamptz` ends in `+00`, because the relay's SQL sessions use UTC. Other text, such as `infinity`, is sent
+            // unchanged.
+            ConnectType::ZonedTimestamp(fractional_digits) => match text.strip_suffix("+00") {
+                Some(time) => Self::Text(iso_8601(time, *fractional_digits).into()),
                 None => Self::Text(text.into()),
             },
             ConnectType::Timestamp(unit) => {
@@ -115,7 +122,8 @@ impl<'a> Datum<'a> {
 
     /// Returns the output of SimpleHeaderConverter if `converter` is `Simple`, and otherwise that of StringConverter.
     ///
-    /// Where StringConverter would print a Java object's identity, such as `[B@1b6d3586`, this returns the value instead.
+    /// This deliberately differs from StringConverter where that prints only a Java object's identity, such as `[B@1b6d3586`
+    /// for a byte array. Such text is useless to a consumer, so this returns the actual value.
     pub(super) fn into_text(self, converter: Converter) -> Cow<'a, [u8]> {
         let is_simple = converter == Converter::Simple;
         match self {

@@ -5,10 +5,12 @@ use super::types::ConnectType;
 
 /// Returns the value of a default expression in PostgreSQL's text format, or `None` if Debezium would report no default.
 ///
-/// Debezium evaluates nothing. For a function call such as `now()`, it takes the zero value of the type. For any other
-/// expression, it takes the first quoted literal, or else the whole text. The caller must discard a result that is not
-/// valid for the type `kind`.
+/// Debezium does not evaluate the expression. For a function call such as `now()`, it takes the type's *zero value*, such as
+/// 0, the empty string or the Unix epoch. For any other expression, it takes the first quoted literal, or else the whole
+/// text. The result may thus be invalid for the type `kind`, as `(1 + 2)` is for an integer, and the caller must then
+/// discard it.
 pub(super) fn from_expression(expression: &str, kind: &ConnectType) -> Option<String> {
+    // A binary column gets no default, whatever its expression.
     if expression.starts_with("NULL") || *kind == ConnectType::Bytes {
         return None;
     }
@@ -23,10 +25,12 @@ pub(super) fn from_expression(expression: &str, kind: &ConnectType) -> Option<St
     let first_literal = expression.split('\'').nth(1);
     let text = first_literal.unwrap_or(expression);
     match kind {
+        // An enum gets a default only from a plain literal, which was handled above.
         ConnectType::Enum(_) => None,
         _ if is_function_call(expression) => Some(zero_value(kind).to_owned()),
         ConnectType::Boolean => Some((text == "true").to_string()),
-        // The caller accepts any string for a UUID, so text of the wrong length is discarded here.
+        // The caller's validation treats a UUID as an arbitrary string, and would not discard a malformed one. Text that
+        // does not have the length of a UUID is therefore discarded here.
         ConnectType::Uuid if text.len() != zero_value(kind).len() => None,
         _ => Some(text.to_owned()),
     }
@@ -71,6 +75,7 @@ mod tests {
         for (expression, kind, expected) in [
             ("txid_current()", &number, Some("0")),
             ("(txid_current() + 1)", &number, Some("0")),
+            // These two do not begin with a function call, so their whole text is taken, which is not a valid integer.
             ("((EXTRACT(epoch FROM now()) * (1000)::numeric))::bigint", &number, None),
             ("(1 + 2)", &number, None),
             ("7", &number, Some("7")),

@@ -1,7 +1,10 @@
 //! Encodes a message's key, value or header as the route's Kafka Connect converter would.
 //!
-//! An [`Encoder`] is *bound* once per shape, which resolves its column names and types, and then encodes each row. A message
-//! value can be an *envelope*: a JSON object that the route's `value` setting builds from several templates.
+//! An [`Encoder`] is *bound* once per shape, which resolves its column names and types, and then encodes each row.
+//!
+//! Its input is a [`Template`]: text with placeholders for columns, such as `${aggregate_id}`. A [`Field`] is a template with
+//! a Kafka Connect type. A message value can also be an *envelope*: a JSON object that the route's `value` setting builds
+//! from several templates.
 
 use bytes::Bytes;
 
@@ -27,6 +30,7 @@ pub(in crate::routing) enum Encoder {
 #[derive(Debug)]
 pub(in crate::routing) struct ConverterInput(FieldTree);
 
+/// What a converter encodes: a single field, or a possibly nested object of fields.
 #[derive(Debug)]
 enum FieldTree {
     /// A single template with its Kafka Connect type.
@@ -36,7 +40,8 @@ enum FieldTree {
 }
 
 impl Encoder {
-    /// Creates the encoder of a key or header from the template `text`.
+    /// Creates the encoder of a key or header from the template `text`. `converter` is the one that is configured for this part
+    /// of the message, and `config` has the options that all converters share, such as how decimals are encoded.
     pub(in crate::routing) fn bind(
         text: &TemplateText,
         converter: Option<Converter>,
@@ -67,13 +72,14 @@ impl Encoder {
         ))
     }
 
-    /// If `is_enabled` and the input is a single binary column, makes the encoder send its bytes unchanged.
+    /// If `is_enabled` and the input is a single binary column, makes the encoder send its bytes unchanged instead of in
+    /// Base64. `is_enabled` comes from the setting `raw_bytes`, which imitates Debezium's `BinaryDataConverter`.
     pub(in crate::routing) fn with_raw_bytes(mut self, is_enabled: bool) -> Self {
         if let Self::Converted(converter, ConverterInput(FieldTree::Field(field))) = &mut self
             && is_enabled
             && field.is_bytes()
         {
-            // This implementation of StringConverter passes binary data through.
+            // Unlike Java's StringConverter, `Converter::String` leaves binary data unchanged, so it serves as a pass-through.
             *converter = Converter::String;
         }
         self
@@ -102,7 +108,7 @@ impl Encoder {
             // The remaining case is JSON without a schema.
             Self::Converted(_, ConverterInput(content)) => {
                 let mut json = String::new();
-                content.write(row, &mut json, None)?;
+                content.write(row, &mut json, /* schema */ None)?;
                 Ok(Some(json.into()))
             }
         }
