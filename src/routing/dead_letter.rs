@@ -38,6 +38,7 @@ impl DeadLetterCause {
 
 /// Returns a copy of `event` for the dead-letter destination `config`. It has the same key and value, and additional
 /// headers that describe `cause`.
+/// `name_cache` has the destination names that were already validated, so that each is checked and allocated only once.
 ///
 /// Returns `None` if the destination's template gives no valid name for this row.
 pub(super) fn dead_letter(
@@ -47,7 +48,8 @@ pub(super) fn dead_letter(
     cause: &DeadLetterCause,
 ) -> Option<RoutedEvent> {
     let row = Row::new(&event.event, &event.transaction);
-    // Binding resolves the placeholders of the destination's template to the row's columns.
+    // A `Target` has the templates for a destination and a message key, and binding resolves their placeholders to the row's
+    // columns. Kafka Connect converters would only affect the key, which is copied from `event`, so none are configured.
     let target = Target::bind(config, &ConvertersConfig::default(), &event.event.shape)?;
     let destination = target.destination(&row, name_cache).ok()?;
 
@@ -63,8 +65,9 @@ pub(super) fn dead_letter(
         headers: override_headers(&event.headers, &cause_headers),
         // The dead-letter topic may have fewer partitions than the original one.
         partition: None,
-        // The later events of its key no longer wait for it.
+        // A dead letter has no ordering key, so that the later events of the original key do not wait for its delivery.
         ordering_key: None,
+        // All dead letters share this index, which belongs to no configured route.
         route: RouteIndex::DEAD_LETTER,
         ..event.clone()
     })

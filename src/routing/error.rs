@@ -21,7 +21,8 @@ const MAX_QUOTED_NAME_CHARS: usize = 300;
 pub(super) enum RoutingError {
     /// The event's ID is NULL.
     NoId,
-    /// The event has no payload column, which is possible only for a logical message.
+    /// The event has no payload column. A table always has one, so this concerns only an event that the application wrote
+    /// with `pg_logical_emit_message`, whose columns are the members of its JSON content.
     NoPayload,
     /// No route matches the event.
     NoRoute,
@@ -35,7 +36,7 @@ pub(super) enum RoutingError {
     },
     /// The source has discarded a value of `size` bytes, because the event exceeds `max_event_size`.
     TooLarge { column: String, size: u32 },
-    /// The sink's rules do not allow this name for a destination.
+    /// A destination's name is not valid for its sink. The fields are the sink's naming rules and the name.
     IllegalName(&'static NameRules, String),
     /// A name exceeds AMQP's limit. The fields are its kind (`exchange` or `routing key`) and its length in bytes.
     NameTooLong(&'static str, usize),
@@ -43,11 +44,13 @@ pub(super) enum RoutingError {
     NotUtf8(&'static str),
     /// The `bytea` column of this name is not in the hexadecimal format that the SQL session has requested.
     NotHex(String),
-    /// A value is not valid input for a template's filter. The fields are the names of the column and the filter.
+    /// A value is not valid input for a template's filter, as when `${note|epoch_ms}` gets text that is not a timestamp. The
+    /// fields are the names of the column and the filter.
     InvalidFilterInput(String, &'static str),
     /// The column of this name has a value that its Kafka Connect type cannot represent.
     UnrepresentableValue(String),
-    /// The column of this name should hold headers, as for `headers_from`, but its content is invalid.
+    /// The column of this name should list additional message headers, for example because the route's `headers_from` setting
+    /// names it, but its content is invalid.
     InvalidHeaders(String),
     /// The column of this name should hold JSON, but does not.
     NotJson(String),
@@ -70,14 +73,18 @@ impl RoutingError {
         Self::IllegalName(rules, name.chars().take(MAX_QUOTED_NAME_CHARS).collect())
     }
 
-    /// Returns the handle for requesting a refresh from the schema registry, if this is a rejection that a newer schema version
-    /// could reverse.
+    /// Returns `Some` if a schema from a registry has rejected the event. Such a rejection is *provisional*, because the
+    /// registry may have a newer version that accepts the event. With the result, the caller can request that the versions be
+    /// loaded again, and learn whether the event must wait for that.
     pub(super) fn provisional_verdict(&self) -> Option<ProvisionalVerdict> {
         if let Self::Schema(.., rejection) = self { rejection.provisional.clone() } else { None }
     }
 
     /// Returns the error code, which also labels metrics, and the failure to show to the operator. `shape` and `max_event_size`
-    /// are only used in the message. The failure is poison, except for a missing column and some schema errors.
+    /// are only used in the message.
+    ///
+    /// The failure is poison, except where the event itself may be valid: a column is missing, no schema version is loaded, or
+    /// the validator gave up. Those failures are *fixable*, which means that an operator must remove their cause.
     pub(super) fn to_code_and_failure(
         &self,
         shape: &Shape,
@@ -179,7 +186,7 @@ fn schema_failure(
     rejection: &Rejection,
 ) -> (&'static str, Failure) {
     match &rejection.cause {
-        // The validator reached one of its limits. The event may be valid, so it is not poison.
+        // The validator gave up at one of its limits on complexity. The event may be valid, so it is not poison.
         RejectionCause::Violation(violation) if violation.is_inconclusive => {
             let message = format!(
                 "{}: the {part} cannot be checked against its {schema_kind}: {violation}",
@@ -200,7 +207,8 @@ fn schema_failure(
             };
             ("schema_violation", Failure::new(FailureClass::Poison, message).fix(fix))
         }
-        // No version of the schema is loaded. The event is not poison, because a rejection policy must not discard it.
+        // No version of the schema is loaded, so the event was never checked and may be valid. It must not count as poison,
+        // because the relay can be configured to drop poison events or to make them dead letters.
         RejectionCause::NoVersion(reason) => {
             let fix = reason.known_fix().unwrap_or("restore access to the schema registry");
             ("no_schema", Failure::fixable(reason.to_string()).fix(fix))
@@ -208,10 +216,11 @@ fn schema_failure(
     }
 }
 
+/// Builds the failure for a route that refers to a `column` that the rows of `shape` do not have.
 fn missing_column_failure(shape: &Shape, column: &str) -> Failure {
     let route_fix =
         "correct the route that refers to it (without `key`, a route refers to `aggregate_id`)";
-    // An empty schema name means a logical message, which has no table to add the column to.
+    // `shape.schema` is the table's PostgreSQL schema. It is empty for a logical message, which has no table to alter.
     let fix = if shape.schema.is_empty() {
         route_fix.to_owned()
     } else {

@@ -34,13 +34,13 @@ pub enum Destination {
 }
 
 impl Destination {
-    /// Shortens a result of [`Self::name`] for display, by dropping the mention of an empty routing key. The full name is the
-    /// one that is stored, and sent in dead letters.
+    /// Shortens a result of [`Self::name`] for display: if the routing key is empty, `exchange orders, routing key ` becomes
+    /// `exchange orders`. The database and the headers of dead letters keep the full name.
     pub fn label(name: &str) -> &str {
         name.strip_suffix(", routing key ").unwrap_or(name)
     }
 
-    /// Returns the name by which messages and commands identify the destination. A message should put it in backticks.
+    /// Returns the name by which logs, errors and commands identify the destination. The name is not quoted.
     pub fn name(&self) -> Cow<'_, str> {
         match self {
             Self::Topic(topic) => Cow::Borrowed(topic),
@@ -105,7 +105,7 @@ impl Headers {
 /// original.
 #[derive(Clone, Debug)]
 pub struct RoutedEvent {
-    /// The row's id as text.
+    /// The row's ID as text, including the padding of a `char(n)` column, which [`Self::message_id`] removes.
     pub id: Bytes,
     /// The route that matched the event.
     pub route: RouteIndex,
@@ -115,11 +115,13 @@ pub struct RoutedEvent {
     pub key: Option<Bytes>,
     /// The message value; `None` is a null value.
     pub value: Option<Bytes>,
+    /// Whether `value` is JSON, binary data or text.
     pub content: ContentKind,
     pub headers: Headers,
     /// The message timestamp, counted from the Unix epoch. With `None`, the broker assigns it.
     pub timestamp_micros: Option<i64>,
-    /// The partition from the route's `partition` column, if any. The topic does not necessarily have that partition.
+    /// The Kafka partition that the row requests, if the route's `partition` setting names a column for that. Routing does not
+    /// check that the topic has this partition.
     pub partition: Option<u32>,
     /// The original row, for code that needs columns that are not part of the message.
     pub event: OutboxEvent,
@@ -137,14 +139,14 @@ impl RoutedEvent {
         }
     }
 
-    /// Returns the event type from the row, even if the route overrides the `eventType` header. Returns `None` if it is NULL,
-    /// or if the table has no such column.
+    /// Returns the event type, or `None` if it is NULL or the table has no such column. It is read from the row and not from the
+    /// message's `eventType` header, because a route can give that header another value.
     pub fn event_type(&self) -> Option<&[u8]> {
         self.event.text(Role::EventType).map(|text| self.without_padding(Role::EventType, text))
     }
 
-    /// Returns the event ID as text, without the padding of a `char(n)` column. Unlike in the `id` header, no converter
-    /// applies, and a `bytea` stays in hexadecimal.
+    /// Returns the event ID in PostgreSQL's text format, without the padding of a `char(n)` column. A `bytea` ID thus stays in
+    /// hexadecimal. The message's `id` header can differ, because it has the decoded bytes or a Kafka Connect converter's output.
     pub fn message_id(&self) -> Bytes {
         self.id.slice_ref(self.without_padding(Role::Id, &self.id))
     }

@@ -10,7 +10,8 @@ const MIN_TRACEPARENT_BYTES: usize = 55;
 
 /// Applies `filter` to `buffer[start..]`. Returns `None` if that text is not valid input for the filter.
 ///
-/// It works in place to avoid allocations, because a destination's name is rendered for every event, even if it is cached.
+/// It works in place to avoid an allocation per event: a template for a destination's name, with its filters, is rendered
+/// again for every event.
 pub(super) fn apply(filter: Filter, buffer: &mut Vec<u8>, start: usize) -> Option<()> {
     let text = buffer.get_mut(start..)?;
     let replacement = match filter {
@@ -26,9 +27,11 @@ pub(super) fn apply(filter: Filter, buffer: &mut Vec<u8>, start: usize) -> Optio
         Filter::Upper => std::str::from_utf8(text).ok()?.to_uppercase(),
         Filter::EpochMs => parse_epoch_micros(text)?.div_euclid(1000).to_string(),
         Filter::EpochUs => parse_epoch_micros(text)?.to_string(),
-        // These two do not change the text. They select whether a JSON value embeds it as a string or as JSON.
+        // These two do not change the text. They matter when the placeholder is part of a JSON message: `text` has it quoted
+        // as a string, and `json` has it embedded as it is, for which it must be valid JSON.
         Filter::Text => return Some(()),
         Filter::Json => return is_json(text).then_some(()),
+        // A missing or malformed trace context gives empty text, so that it does not make the event undeliverable.
         Filter::Traceparent => extract_traceparent(text).unwrap_or_default().to_owned(),
     };
     buffer.truncate(start);
@@ -108,6 +111,8 @@ mod tests {
 
     #[test]
     fn the_json_filter_passes_any_valid_json_unchanged() {
+        // A parser that built values would reject or alter these: deep nesting, huge numbers, a repeated name and a lone
+        // surrogate.
         let deep = format!("{}1e400{}", "[".repeat(10_000), "]".repeat(10_000));
         for json in
             ["{\"n\" : 18446744073709551623, \"n\":1.10}", "\"\\ud800\\u0000\"", " null", &deep]

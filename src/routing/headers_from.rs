@@ -22,6 +22,7 @@ pub(super) fn add_json_members(
 ) -> Result<(), RoutingError> {
     let Some(text) = row.text(column)? else { return Ok(()) };
     let invalid_headers = || RoutingError::InvalidHeaders(row.source_name(column));
+    // The JSON value `null` is accepted too, and counts as an empty object.
     let members: Option<BTreeMap<String, &RawValue>> =
         serde_json::from_slice(&text).map_err(|_| invalid_headers())?;
     let mut members = members.unwrap_or_default();
@@ -38,8 +39,10 @@ pub(super) fn add_json_members(
     Ok(())
 }
 
-/// Adds a header for each pair in the column with the index `column`. An existing header of the same name is overwritten
-/// only if its name's index is in `replaceable`.
+/// Adds a header for each pair in the column with the index `column`.
+///
+/// If a header of the same name exists, the pair is ignored, unless that header is `replaceable`. That list has indexes into
+/// `headers.names`. With it, a route lets the row override the headers that the relay adds by default.
 pub(super) fn add_pairs(
     row: &Row<'_>,
     column: usize,
@@ -68,6 +71,7 @@ pub(super) fn add_pairs(
     };
     for (name, value) in pairs {
         let index = next_header_index(&names, name).ok_or_else(invalid_headers)?;
+        // `slice_ref` shares the row's buffer instead of copying the value.
         headers.values.push((index, value.map(|it| row.slice_ref(it))));
         names.push(name.into());
     }
@@ -75,8 +79,8 @@ pub(super) fn add_pairs(
     Ok(())
 }
 
-/// Returns the index that `name` gets when it is appended to `names`. Returns `None` if the list is full, or if the name
-/// contains a zero byte, which no Kafka client can send.
+/// Returns the index that `name` gets when it is appended to `names`. Returns `None` if that index does not fit into a `u8`,
+/// or if the name contains a zero byte, which no Kafka client can send.
 fn next_header_index(names: &[Box<str>], name: &str) -> Option<u8> {
     if name.contains('\0') {
         return None;

@@ -1,6 +1,11 @@
 //! Builds the JSON that a route's `value` setting describes, for routes without a Kafka Connect converter.
 //!
 //! The conversion is lossless: a number keeps all its digits, and a JSON column keeps its exact text.
+//!
+//! The setting is a template, or a possibly nested object of templates. A template is text with placeholders, such as
+//! `order-${id}`, and a [`ValueSource`] says where a placeholder's value comes from, such as a column. A placeholder can
+//! have *filters*: `${created_at|epoch_ms}` converts a timestamp to a number, and `${details|json}` checks that the text is
+//! JSON.
 
 use std::io::Write as _;
 
@@ -121,6 +126,7 @@ impl JsonEncoding {
             _ => return Self::Text,
         };
         // `BYTES` (raw binary data) and `PAIRS` (a list of names and values) are the relay's own pseudo-types.
+        // A `Row` renders a column of pairs as a JSON object.
         match type_oid {
             types::BYTEA | types::BYTES => Self::Binary,
             types::BOOL => Self::Boolean,
@@ -138,6 +144,7 @@ impl JsonEncoding {
         source: &ValueSource,
         into: &mut Vec<u8>,
     ) -> Result<bool, RoutingError> {
+        // `message_bytes` has already converted PostgreSQL's text: a `bytea` is decoded, and a boolean is `true` or `false`.
         let Some(value) = row.message_bytes(source)? else { return Ok(false) };
         match self {
             Self::Text => write_json_string(require_utf8(&value)?, into),
@@ -166,7 +173,7 @@ pub(super) fn write_json_string(text: &str, into: &mut Vec<u8>) {
     serde_json::to_writer(into, text).ok();
 }
 
-/// Converts `text` to a string. If it is not UTF-8, the error says so of the event's value.
+/// Converts `text` to a string. If it is not UTF-8, the error names the message's `value` as the part that is at fault.
 pub(super) fn require_utf8(text: &[u8]) -> Result<&str, RoutingError> {
     std::str::from_utf8(text).map_err(|_| RoutingError::NotUtf8("value"))
 }

@@ -90,6 +90,7 @@ fn write_object(
         into.push(':');
         match write_value(member.get(), expansion, depth + 1, into)? {
             InferredType::Null if !expansion.keeps_nulls => into.truncate(member_start),
+            // The output ends in `:[]` exactly if the member that was just written is an empty array.
             InferredType::Array(_) if !expansion.keeps_empty_arrays && into.ends_with(":[]") => {
                 into.truncate(member_start);
             }
@@ -153,6 +154,7 @@ impl InferredType {
     /// `payload.address`, and becomes the name of a struct's schema.
     pub(super) fn write_schema(&self, path: &str, into: &mut String) {
         match self {
+            // A null reveals no type, but the schema needs one, so it is declared as optional bytes.
             Self::Null => into.push_str(r#""type":"bytes","optional":true"#),
             Self::Primitive(name) => into.extend([r#""type":""#, name, r#"","optional":true"#]),
             Self::Array(items) => {
@@ -201,6 +203,7 @@ mod tests {
 
     #[test]
     fn only_an_empty_array_is_dropped() {
+        // The default options drop a member that is an empty array. Only `e` is one; the others merely resemble it.
         let text = r#"{"e": [ ], "nested": [[]], "nulls": [null], "text": ":[]"}"#;
         let kept = r#"{"nested":[[]],"nulls":[null],"text":":[]"}"#;
         assert_eq!(expanded(text, Expansion::default()).as_deref(), Some(kept));

@@ -1,6 +1,10 @@
 //! Gives a route's template a Kafka Connect type, default and schema, and reads its typed value from each row. The
 //! encoder builds keys, values and headers from such fields.
 //!
+//! A [`Template`] is text with placeholders, such as `order-${id}`, and a [`ValueSource`] says where one of its parts comes
+//! from, such as a column. A placeholder can have *filters* that transform its value: `${created_at|epoch_ms}` converts a
+//! timestamp to Unix time, and `${details|json}` declares that the text is JSON.
+//!
 //! A [`Datum`] is a typed Kafka Connect value. A [`Declaration`] has a column's catalog details, such as its default.
 
 use std::borrow::Cow;
@@ -36,7 +40,9 @@ impl Field {
     /// Resolves the template `text` for `shape`, and derives the field's type, default and schema.
     pub(super) fn bind(text: &TemplateText, shape: &Shape, config: &ConvertersConfig) -> Self {
         let template = Template::bind(text, shape);
+        // Without details from the catalog, a field is nullable and has no default.
         let undeclared = Declaration::default();
+        // `single_source` is `Some` only if the template consists of exactly one part.
         let (type_oid, declaration) = match template.single_source() {
             Some(ValueSource::Column { index, type_oid }) => {
                 (*type_oid, shape.declarations.get(*index).unwrap_or(&undeclared))
@@ -46,8 +52,10 @@ impl Field {
                 _ => (types::TEXT, &undeclared),
             },
         };
+        // `config.types` selects how times and decimals are represented.
         let kind = ConnectType::for_column(type_oid, declaration, config.types);
 
+        // The default is extracted from its SQL expression without evaluating it, so it may be invalid for the type.
         let default =
             declaration.default.as_ref().and_then(|it| default::from_expression(it, &kind));
         let default = default.filter(|text| Datum::parse(&kind, text).is_some());
@@ -61,8 +69,10 @@ impl Field {
         Self { template, kind, default, schema, expansion: None }
     }
 
-    /// Applies the route's `expansion` options, if any, provided that the field is the payload column or ends with the filter
-    /// `json`. The struct's schema is named after the column in the first case, and `payload` in the second.
+    /// Makes the field send a JSON object as a struct instead of a string, if the route asks for that by giving `expansion`.
+    ///
+    /// Only two kinds of field are expanded. For the payload column, the struct's schema is named after that column. For a
+    /// placeholder that ends with the filter `json`, the schema is named `payload`.
     pub(super) fn with_expansion(self, expansion: Option<Expansion>, shape: &Shape) -> Self {
         let payload_index = ValueSource::resolve(Role::Payload.name(), shape).column_index();
         let column_index = self.template.single_source().and_then(ValueSource::column_index);
@@ -97,11 +107,13 @@ impl Field {
     ) -> Result<T, RoutingError> {
         let source = self.template.single_source();
         let value = match source {
+            // `message_bytes` decodes the hexadecimal text of a `bytea` into the actual bytes.
             Some(source) if self.kind == ConnectType::Bytes => {
                 return Ok(consume(row.message_bytes(source)?.map(Datum::Bytes)));
             }
-            // A single column is parsed from PostgreSQL's own text. A column of name-value pairs is binary, so the next arm
-            // renders it as JSON.
+            // `Datum::parse` expects PostgreSQL's own text, which `raw_column` returns without any reformatting. The exception
+            // is `PAIRS`, the relay's pseudo-type for a list of names and values. Its encoding is binary, so it is left to the
+            // next arm, where the template renders it as JSON.
             Some(ValueSource::Column { index, type_oid }) if *type_oid != types::PAIRS => {
                 row.raw_column(*index)?.map(Cow::Borrowed)
             }

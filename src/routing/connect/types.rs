@@ -5,6 +5,7 @@ use super::java::write_string;
 use crate::config::{Decimals, TimePrecision, TypeModes};
 use crate::outbox::{Declaration, types};
 
+/// The type that Debezium gives a column in a Kafka Connect schema.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ConnectType {
     /// A string. Every PostgreSQL type without a mapping of its own is also sent as a string, in its text format.
@@ -52,12 +53,14 @@ impl ConnectType {
     /// Returns the type of a column. `modes` corresponds to Debezium's `time.precision.mode` and `decimal.handling.mode`.
     /// `declaration` has the column's type modifier and enum labels from the catalog.
     pub(super) fn for_column(type_oid: u32, declaration: &Declaration, modes: TypeModes) -> Self {
+        // For a time or timestamp, the type modifier is the precision, as in `timestamp(3)`. Other types ignore this value.
         let fractional_digits = declaration.modifier.unwrap_or(DEFAULT_FRACTIONAL_DIGITS);
         let unit = match modes.time_precision {
             TimePrecision::Connect => TimeEncoding::ConnectLogical,
             TimePrecision::AdaptiveTimeMicroseconds if type_oid == types::TIME => {
                 TimeEncoding::Micros
             }
+            // Otherwise Debezium's adaptive modes use the coarsest unit that preserves the column's precision.
             _ if fractional_digits <= 3 => TimeEncoding::Millis,
             _ => TimeEncoding::Micros,
         };
