@@ -2,13 +2,15 @@
 //!
 //! A source can only be told "everything up to here is safe", and brokers acknowledge out of order.
 //! So events are numbered in commit order, and a position is confirmed once every event before it is
-//! settled. Positions are those of commits and of idle keepalives only, never one inside a transaction (guarantee 1).
+//! settled. Only two kinds of position are confirmed: that of a commit, and one that an idle source reports between
+//! transactions. A position inside a transaction never is, so that a restart cannot lose the rest of the transaction.
 //!
-//! An event that was settled by a write to the store is confirmed only once that write is durable (guarantee 3).
-//! The write's *barrier* is the position that must be durable for this. The barrier is met when the source's stream
-//! passes it, or when the store reports it as durable.
+//! An event that was settled by a write to the store, such as parking it, is confirmed only once that write is *durable*,
+//! which means that it would survive a database failover. The write's *barrier* is the position that must be durable for
+//! this. The barrier is met when the source's stream reaches it, or when the store reports it as durable.
 //!
-//! Intake registers events and positions here, and parking settles the events. The module has no clock and no I/O.
+//! Intake registers events and positions here, and parking settles the events. The submodule `bitmap` stores which event
+//! numbers are settled. There is no clock and no I/O.
 
 mod bitmap;
 
@@ -18,6 +20,7 @@ use self::bitmap::SettledBitmap;
 use crate::outbox::Position;
 
 /// Beyond this many pending positions, every second one is dropped. This bounds the memory while one event is stuck.
+/// Dropping a position is safe, because confirming any later position covers it too.
 const MAX_PENDING_POSITIONS: usize = 64 * 1024;
 
 /// Tracks which events of one session are settled, and derives the position that may be confirmed.
@@ -72,11 +75,13 @@ impl AckTracker {
         self.events.settle(event);
     }
 
-    /// Confirms nothing past the event with this number until `barrier` is [durable](Self::on_durable). The event, or an
-    /// earlier one of its key, depends on a write that a standby may lack until then.
+    /// Keeps the event with this number, and all later ones, from being confirmed until `barrier` is
+    /// [durable](Self::on_durable). The caller has either parked the event, or removed earlier events of its key from the
+    /// store. Until then, a failover could undo that write.
     ///
-    /// The confirmed position need not reach the barrier itself. Each event is parked after its own commit, so such a
-    /// rule would freeze the position for as long as events keep being parked.
+    /// The barrier only has to be durable: the events before it need not all be settled. A barrier lies after the commit
+    /// of its event, and further events commit in between. If those were parked too, each barrier would wait for the next
+    /// one, and the confirmed position would never move.
     pub fn add_barrier(&mut self, event: u64, barrier: Position) {
         // An entry is redundant if another one has the same or an earlier event, and the same or a later barrier.
         self.barriers.retain(|(known_event, known_barrier)| {
@@ -96,7 +101,7 @@ impl AckTracker {
         self.add_barrier(self.events.next_number(), barrier);
     }
 
-    /// Closes the open transaction, which ends before `position`.
+    /// Closes the open transaction. `position` is just after its commit, so confirming it confirms the whole transaction.
     pub fn commit(&mut self, position: Position) {
         self.in_transaction = false;
         self.on_position(position);
@@ -106,7 +111,8 @@ impl AckTracker {
     pub fn on_position(&mut self, position: Position) {
         if !self.in_transaction {
             self.received = self.received.max(position);
-            // A walsender sends nothing that the standbys in `synchronized_standby_slots` lack.
+            // Any position that the source sends is durable. PostgreSQL streams WAL to the relay only after the failover
+            // standbys, which `synchronized_standby_slots` lists, have received it.
             self.on_durable(position);
 
             let next_event = self.events.next_number();
@@ -192,7 +198,9 @@ mod tests {
 
     use super::*;
 
+    /// The position at the LSN `offset` of a streaming source.
     fn at(offset: u64) -> Position {
+        // The sequence counts the rows that polling or a backfill has read, so it is always 0 in a stream.
         let sequence = 0;
         Position::new(offset, sequence)
     }
@@ -217,6 +225,7 @@ mod tests {
         acks.begin_transaction();
         let events = [(); 3].map(|()| acks.register_event());
         acks.commit(at(10));
+        // The events settle in reverse order. Until event 0 does, a restart would redeliver all three.
         for (event, confirmed, redeliveries) in [(2, 1, 3), (1, 1, 3), (0, 10, 0)] {
             acks.settle(events[event]);
             acks.advance();
@@ -289,7 +298,7 @@ mod tests {
         assert_eq!((acks.confirmed(), acks.events_since_oldest_unsettled()), (at(1), end));
         assert!(acks.pending.len() <= MAX_PENDING_POSITIONS);
 
-        // The result is approximate, because some positions were dropped.
+        // The last commit may be among the dropped positions, so the check allows a margin of 64 commits.
         acks.settle(0);
         acks.advance();
         assert!(acks.confirmed() >= at(end - 64));
@@ -314,6 +323,7 @@ mod tests {
         let step = prop_oneof![
             (0usize..5).prop_map(Step::Transaction),
             Just(Step::Progress),
+            // This is listed twice to make deliveries twice as likely as each other step.
             any::<usize>().prop_map(Step::Settle),
             any::<usize>().prop_map(Step::Settle),
             (any::<usize>(), 0u64..30).prop_map(|(which, after)| Step::Write(which, after)),
@@ -331,6 +341,7 @@ mod tests {
             let mut settled = Vec::<Option<u64>>::new();
             // Each entry has the number of events before a position, and that position.
             let mut positions = Vec::<(usize, u64)>::new();
+            // The latest position that the source has sent.
             let mut end = 1;
             let mut confirmed = 1;
             let mut durable = 1;

@@ -38,7 +38,8 @@ impl RetryBudget {
         has_token
     }
 
-    /// Adds tokens, or a fraction of one. Callers do this for each success, so that the budget grows with the traffic.
+    /// Adds `tokens`, which may be a fraction. Callers do this for each successful delivery, so that more retries are
+    /// allowed while more events get through.
     pub(super) fn refill(&mut self, tokens: f64) {
         self.full_at =
             self.full_at.and_then(|full_at| full_at.checked_sub(self.interval.mul_f64(tokens)));
@@ -63,6 +64,7 @@ mod tests {
             }
             taken
         };
+        // The bucket starts with 5 tokens, gains 2 in two seconds, and is capped at 5 after a minute.
         assert_eq!([0, 2, 60].map(|seconds| drain(&mut budget, seconds)), [5, 2, 5]);
 
         // Eight successes of a quarter token each add two tokens, although no time passes.

@@ -22,9 +22,10 @@ pub(super) struct Context<'a> {
     pub(super) acks: AckTracker,
     /// Collects receipts until the store has them.
     pub(super) receipts: Recorder,
-    /// The state of an operator's resend, including the new events that wait for it.
+    /// The state of an operator's resend. It briefly holds back new events of a resent key, so that they follow the old ones.
     pub(super) resending: Resending,
-    /// Says whether the session is running or draining, and whether its source is still connected.
+    /// Says whether the source is still connected, and whether the session is *draining*: waiting for the events that it
+    /// has already read, before it ends.
     pub(super) shutdown: Shutdown,
 }
 
@@ -48,7 +49,7 @@ impl<'a> Context<'a> {
     }
 
     /// Whether events may be handed to a sink, which requires that this instance is connected to the stream and owns it.
-    /// An event that was sent later could arrive after newer events from the instance that took over.
+    /// Otherwise another instance may have taken over, and an event sent from here could arrive after its newer events.
     pub(super) fn may_send(&self) -> bool {
         let ownership_expired =
             self.owned_until.is_some_and(|deadline| self.now.has_reached(deadline));

@@ -3,6 +3,18 @@
 //! Every sink is wrapped in a [`SinkDispatcher`], which decides when its events are sent. The sinks are added once, at
 //! startup, and outlive a session. The core then calls [`Dispatch::flush`] to send queued events, and
 //! [`Dispatch::collect_reports`] to learn their outcomes.
+//!
+//! The submodules are the dispatcher and its parts:
+//!
+//! - `outgoing` has the [`SinkDispatcher`] itself.
+//! - `batching` briefly delays the events of a Kafka partition, so that they share one request.
+//! - `blocked` lists the destinations that the sink has reported as accepting no events.
+//! - `breakers` has the circuit breakers, which open when deliveries keep failing.
+//! - `slots` shares the concurrent requests of an HTTP or NATS sink among its destinations.
+//! - `limit` lowers the number of those requests while the receiver is overloaded.
+//! - `rate` enforces the setting `max_rate`, in events per second.
+//! - `returned` is the retry policy for events that a broker declines for now, as with a nack.
+//! - `spans` records OpenTelemetry spans for acknowledged and rejected events.
 
 mod batching;
 mod blocked;
@@ -42,7 +54,7 @@ pub struct Dispatch {
     sinks: Vec<SinkDispatcher>,
     /// The most events per second that each sink is handed, or `None` for no limit.
     max_rate: Option<usize>,
-    /// Receives the traffic statistics for the web UI.
+    /// The relay's recent history, which the web UI shows. The traffic statistics of each destination are written to it.
     journal: Journal,
     jitter: SmallRng,
 }
@@ -87,7 +99,8 @@ impl Dispatch {
     /// Enables OpenTelemetry spans for the sink that was added last. `system` is their `messaging.system` attribute.
     pub fn record_spans(&mut self, queue: SpanQueue, system: &'static str, routes: &[RouteConfig]) {
         if let Some(sink) = self.sinks.last_mut() {
-            // A span also gets the template of its destination, if that has a placeholder for a key or an ID.
+            // A destination template such as `/orders/{id}` yields countless destinations, so its spans are named after the
+            // template instead. `template_with_id` returns such a template, and `None` for any other.
             let templates = routes
                 .iter()
                 .map(|route| route.target.template_with_id().map(Into::into))
@@ -105,8 +118,10 @@ impl Dispatch {
         self.sinks().map(SinkDispatcher::status_between_sessions).collect()
     }
 
-    /// Applies changed partition counts. This moves keys to other lanes, so it may be called only after a session has
-    /// drained, and the next one must start at the stored position.
+    /// Makes the Kafka sinks use the new partition count of each topic whose count has changed. This moves keys to other lanes.
+    ///
+    /// Call it only between sessions, when all unconfirmed events are about to be read and sent again from the beginning.
+    /// Otherwise an event could reach its new partition after later events of its key.
     pub fn apply_new_lanes(&mut self) {
         self.sinks_mut().for_each(|dispatcher| dispatcher.sink.adopt_new_lanes());
     }
@@ -116,16 +131,19 @@ impl Dispatch {
         self.sinks().any(|dispatcher| dispatcher.sink.has_new_lanes())
     }
 
-    /// Tells the sinks that a restart would redeliver only the events that were read within the last `age`.
-    /// The Kafka sink does not count that period as a topic's idle time.
+    /// Tells the sinks that the oldest unconfirmed event was read at most `age` ago. The Kafka sink retires topics that
+    /// have been idle for long, and uses this to keep those to which unconfirmed events may still be redelivered.
     pub(super) fn set_unconfirmed_age(&mut self, age: Duration) {
         for dispatcher in self.sinks_mut() {
             dispatcher.sink.set_unconfirmed_age(age);
         }
     }
 
-    /// Forgets the events of the previous session, and tells the sinks how often `recover` has repeated each table's rows.
-    /// A sink includes those counts in its deduplication IDs, so that its receiver does not discard recovered events.
+    /// Forgets the events of the previous session, and passes `recoveries` to the sinks.
+    ///
+    /// An operator can have a table's processed rows sent again with `pgoutbox recover`, and `recoveries` counts per table
+    /// how often that was done. Some receivers discard a message whose deduplication ID they have seen. Their sinks
+    /// include the count in that ID, so that the rows are accepted again.
     pub(super) fn begin_session(&mut self, recoveries: &Recoveries) {
         for dispatcher in self.sinks_mut() {
             dispatcher.sink.set_recoveries(recoveries);

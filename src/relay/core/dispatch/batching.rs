@@ -1,12 +1,16 @@
-//! Adaptive batching: decides when each partition's events go to the client (docs/internals/tuning.md).
+//! Adaptive batching: decides when each Kafka partition's events are *released*, so that they may be handed to librdkafka.
 //!
-//! librdkafka sends one request per partition, and a request costs the broker far more than the events in it. This module
-//! alone depends on that, and can be removed once librdkafka combines several partitions in one request.
+//! librdkafka sends one request per partition, and a request costs the broker far more than the events in it. Delaying a
+//! partition briefly lets more events share a request. This is the only module that works around that behavior, and it can be
+//! removed once librdkafka combines several partitions in one request. See also docs/internals/tuning.md.
 //!
 //! Partitions share a *budget*, which is a rate of requests, and the one that has waited longest goes first. The budget is
 //! measured in time: *credit* accrues as time passes, and each request costs a fixed interval. While there is credit, no
-//! partition waits. Without credit, a partition is *delayed*, but never past its deadline. If the connections already have
-//! the most requests in flight, a partition also waits for its previous request, because librdkafka's queue is not fair.
+//! partition waits. Without credit, a partition is *delayed*, but never past its deadline.
+//!
+//! Each producer's connection allows `MAX_IN_FLIGHT` (5) requests in flight. Beyond that, events wait inside librdkafka,
+//! which does not serve partitions fairly. So while the connections are full, a partition also stays delayed until its
+//! previous request is answered.
 //!
 //! The sink's dispatcher keeps the events themselves, and sends those whose partition is not delayed.
 
@@ -42,7 +46,8 @@ pub enum Load {
 #[derive(Clone, Copy, Debug)]
 struct PartitionBatch {
     lane: Lane,
-    /// The request counts as answered once this delivery is settled.
+    /// The ID of the batch's first event. Outcomes are reported per event rather than per request, so the request counts
+    /// as answered once this event is settled.
     first_delivery: DeliveryId,
     /// The batch is released at this time even without credit.
     deadline: Instant,
@@ -60,10 +65,12 @@ pub struct Batching {
     queue: VecDeque<PartitionBatch>,
     /// The lanes that have a batch in `queue`.
     delayed_lanes: HashSet<Lane>,
+    /// The batches that were released under [`Load::Live`], and whose requests are not answered yet.
     in_flight: Vec<PartitionBatch>,
     /// The credit is the time that has passed since this instant. `None` means full credit.
     spent_until: Option<Instant>,
-    /// Events or acknowledgements have arrived since the last release.
+    /// Since the last check, an event has arrived or a request on a full connection has finished. The delayed partitions
+    /// are then checked again without waiting for `next_check_at`.
     has_changed: bool,
     /// When to check the delayed partitions again, or `None` if there are none.
     next_check_at: Option<Instant>,
@@ -91,7 +98,7 @@ impl Batching {
         self.request_interval = BASE_REQUEST_INTERVAL.div_f64(0.75 + 0.25 * producers as f64);
     }
 
-    /// Records an event for `lane`, which is delayed from now until it is released.
+    /// Records that the event `id` was queued for the partition `lane`. The partition is delayed until it is released.
     pub fn push(&mut self, lane: Lane, id: DeliveryId, now: Instant) {
         self.has_changed = true;
         if self.delayed_lanes.insert(lane) {
@@ -129,7 +136,8 @@ impl Batching {
         self.next_check_at
     }
 
-    /// Releases the partitions that are due. Returns false if some wait and none was released.
+    /// Releases the partitions that are due, and returns whether the caller should try to send. That is so if a partition
+    /// was released, or if none was delayed to begin with.
     pub fn release(&mut self, load: Load, now: Instant) -> bool {
         if self.queue.is_empty() {
             return true;
@@ -148,6 +156,7 @@ impl Batching {
             // A backlog is sent in the largest batches: all partitions together, once per `max_delay`.
             Load::Backlog if has_released_recently && is_before_deadline => {}
             Load::Backlog | Load::Urgent => {
+                // Release every partition, which uses up all credit.
                 self.spent_until = Some(now);
                 self.queue.clear();
                 self.delayed_lanes.clear();
@@ -191,10 +200,12 @@ mod tests {
     use super::*;
 
     /// Gives each partition an event every `every_ms` for a second, and then runs for another second without events.
+    /// No partition may be delayed for longer than `max_delay_ms`.
     /// The broker answers immediately. Returns the number of requests, and the longest wait of an event in milliseconds.
     fn simulate(partitions: u64, every_ms: u64, max_delay_ms: u64, load: Load) -> (usize, u64) {
         let mut batching = Batching::new(Duration::from_millis(max_delay_ms));
         let start = Instant::now();
+        // For each delayed partition, the millisecond in which its oldest unreleased event arrived.
         let mut waiting = HashMap::new();
         let mut requests = 0;
         let mut longest = 0;
@@ -231,10 +242,12 @@ mod tests {
 
     #[test]
     fn partitions_take_turns_beyond_the_budget() {
-        // 20 partitions get 4,000 events in a second. The budget may be exceeded by the initial credit and a last round.
+        // 20 partitions get 4,000 events in a second. The margin of 40 requests covers the 16 for which there is credit at
+        // the start, and a final one for each partition after that second.
         let budget = usize::try_from(1_000_000 / BASE_REQUEST_INTERVAL.as_micros()).unwrap();
         let (requests, longest) = simulate(20, 5, 500, Load::Live);
         assert!((budget..budget + 40).contains(&requests), "{requests}");
+        // An event waits at most for one request of each partition, and then for the next check.
         assert!(
             Duration::from_millis(longest) <= BASE_REQUEST_INTERVAL * 20 + CHECK_INTERVAL,
             "{longest}"
@@ -245,7 +258,8 @@ mod tests {
     fn on_a_full_connection_a_partition_waits_for_its_previous_request() {
         let mut batching = Batching::new(Duration::from_millis(40));
         let now = Instant::now();
-        // These requests fill the connection. Lane 3 may send twice, because the connection is not full at that point.
+        // The first five requests, two of them for lane 3, fill the connection. Lanes 4 and 5 are still released,
+        // because they have no previous request to wait for. Lanes 0 and 1 do have one, so their next events are delayed.
         for (id, lane) in (0..).zip([0, 1, 2, 3, 3, 4, 5].map(Lane)) {
             batching.push(lane, DeliveryId(id), now);
             assert!(batching.release(Load::Live, now));
@@ -264,6 +278,7 @@ mod tests {
 
     #[test]
     fn each_producer_raises_the_budget_and_the_in_flight_limit() {
+        // Counts the requests that are released for 100 events, while no time passes and no request is answered.
         let released = |producers, partitions: u64| {
             let mut batching = Batching::new(Duration::from_millis(40));
             let now = Instant::now();
@@ -284,6 +299,8 @@ mod tests {
 
     #[test]
     fn the_deadline_and_urgency_override_the_budget() {
+        // 1,000 partitions with an event every 5 ms far exceed the budget, so events wait until about their deadline. The lower
+        // bound is loose, because a batch may be released a little early.
         for (load, max_delay) in [(Load::Live, 0), (Load::Live, 33), (Load::Backlog, 33)] {
             let (_, longest_wait) = simulate(1000, 5, max_delay, load);
             assert!((max_delay / 2..=max_delay).contains(&longest_wait));

@@ -2,7 +2,10 @@
 //!
 //! A sink may repeat such a report as often as it likes, because this module limits how often it is logged. The sink's
 //! dispatcher uses the list to find the events that must wait, and for the status. Failures of individual events are
-//! tracked in [`queues`](crate::relay::core::queues) instead.
+//! tracked by parking instead.
+//!
+//! Here, a destination is *blocked* if it accepts no events, whether or not an operator has to act. It is also *unavailable* if
+//! the cause is an outage, an overload or a timeout, rather than a rejection such as a missing permission.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,6 +49,7 @@ impl BlockedDestinations {
             log_limit: LogLimit::new(LOG_INTERVAL),
         });
 
+        // A new cause is logged at once.
         if !is_same_cause(&block.failure, &failure) {
             block.log_limit = LogLimit::new(LOG_INTERVAL);
         }
@@ -103,7 +107,8 @@ impl BlockedDestinations {
             .map(Failure::to_string)
     }
 
-    /// The relay's state if the whole sink is blocked, and otherwise `None`.
+    /// The relay's state if the whole sink is blocked, and otherwise `None`. A failure that will not end by itself makes
+    /// the state `Halted`.
     pub fn state(&self) -> Option<State> {
         let failure = self.sink_failure()?;
         let reason = format!("sink `{}`: {failure}", self.sink_name);
@@ -145,6 +150,7 @@ mod tests {
     #[test]
     fn a_destination_alone_does_not_block_the_sink() {
         let mut blocked = BlockedDestinations::new("tasks".to_owned());
+        // A fixable failure is one that an operator must fix.
         add(&mut blocked, Some("a"), Failure::fixable("not allowed"));
         assert!(blocked.state().is_none() && blocked.has_destinations());
         assert_eq!(blocked.reason("a").as_deref(), Some("not allowed"));
