@@ -9,8 +9,11 @@
 //! ```
 //!
 //! Only a key's first failure counts against its destination, and only a destination's first failure counts against the
-//! sink, so one bad key or destination cannot stop the others. [Parking](crate::relay::core::parking) takes the queued
-//! events of an open breaker away. An event that is sent before that happens tests whether the destination has recovered.
+//! sink, so one bad key or destination cannot stop the others.
+//!
+//! An open breaker does not itself prevent sending. Instead, [parking](crate::relay::core::parking) regularly removes the
+//! queued events whose breaker is open, and retries them later. Any event that is sent meanwhile serves as a test: if it
+//! is acknowledged, the breaker is removed.
 
 use std::collections::{BTreeMap, HashSet};
 use std::hash::BuildHasher as _;
@@ -31,14 +34,14 @@ const FAILURE_THRESHOLD: usize = 3;
 const OPEN_AFTER: Duration = Duration::from_secs(3);
 /// A `Retry-After` that is longer than this opens the breaker at once. A shorter one is only backpressure.
 const LONG_RETRY_AFTER: Duration = Duration::from_secs(10);
-/// A failing sink counts as stalled only after this long without an acknowledgement. A busy sink would otherwise count
-/// as stalled between each failure and its next acknowledgement.
+/// A sink is *stalled* if a destination has begun to fail since its last acknowledgement, and that acknowledgement is at least
+/// this old. Without the delay, a busy sink would count as stalled between each failure and its next acknowledgement.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 /// A failure that has not recurred for this long is forgotten. Every backoff between retries is shorter than this.
 const FORGET_AFTER: Duration = Duration::from_secs(300);
 /// Limits the number of destination breakers, because routing can produce any number of destinations.
 const MAX_DESTINATIONS: usize = 4096;
-/// Limits the size of each generation of failed keys.
+/// When `Breakers::recent_failed_keys` has this many keys, it replaces `older_failed_keys` early, to bound the memory.
 const MAX_FAILED_KEYS: usize = 100_000;
 
 #[derive(Debug, Default)]
@@ -51,7 +54,8 @@ pub struct Breakers {
     destinations: BTreeMap<String, Breaker>,
     /// The partitions that the sink has reported as hanging. Their breakers are open from the start.
     partitions: BTreeMap<Lane, PartitionBreaker>,
-    /// The keys whose last attempt failed are kept in two generations, so that old ones can be dropped together.
+    /// The hashes of the keys whose last attempt failed are kept in two sets, or *generations*. Every [`FORGET_AFTER`], the
+    /// recent set replaces the older one, so keys expire without needing a timestamp each.
     recent_failed_keys: HashSet<u64, FixedState>,
     older_failed_keys: HashSet<u64, FixedState>,
     /// When the recent generation of failed keys was started.
@@ -78,13 +82,17 @@ struct Breaker {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BreakerState {
-    Closed { failures: usize, opens_at: Instant },
+    /// `opens_at` is the earliest time at which the breaker may open, provided that it has counted enough `failures`.
+    Closed {
+        failures: usize,
+        opens_at: Instant,
+    },
     Open,
 }
 
 impl Breakers {
-    /// `concurrency` is the sink's limit on requests in flight, if it has one. A low limit reduces the failure threshold
-    /// to 2, because reaching the usual one would take several timeouts in a row.
+    /// `concurrency` is the sink's limit on requests in flight, if it has one. A limit below 3 reduces the failure threshold
+    /// to 2. Such a sink cannot have three requests time out together, so it would take long to count three failures.
     pub(super) fn new(name: String, concurrency: Option<usize>) -> Self {
         Self {
             sink_name: name,
@@ -104,6 +112,7 @@ impl Breakers {
         let name = event.destination.name();
         self.recent_failed_keys.insert(key_hash(event));
         if is_first {
+            // A destination without a breaker has only now begun to fail. Create its breaker, and count it against the sink.
             if !self.destinations.contains_key(&*name) {
                 self.on_unavailable(&name, failure, now);
                 if let Some(sink_breaker) = &mut self.sink {
@@ -124,7 +133,8 @@ impl Breakers {
         is_first
     }
 
-    /// Notes that a destination fails, without counting towards its threshold.
+    /// Records that the destination `name` is failing, without counting a failure towards any threshold. If it has no breaker,
+    /// this creates a closed one, and also one for the sink if that is missing.
     pub(super) fn on_unavailable(&mut self, name: &str, failure: &Failure, now: Instant) {
         if let Some(known) = self.destinations.get_mut(name) {
             known.last_failed_at = now;
@@ -149,6 +159,7 @@ impl Breakers {
             now + OPEN_AFTER
         };
         let breaker = Breaker::new(failure, opens_at, now);
+        // A new breaker for the sink starts as a copy of the destination's.
         self.sink.get_or_insert_with(|| Breaker { failure: failure.clone(), ..breaker });
         self.destinations.insert(name.to_owned(), breaker);
     }
@@ -243,9 +254,11 @@ impl Breakers {
         generations.iter().any(|keys| !keys.is_empty() && keys.contains(&key_hash(event)))
     }
 
-    /// Whether nothing was acknowledged since a destination began to fail. An earlier acknowledgement proves nothing,
-    /// because the fault may have hit idle destinations too.
+    /// Whether the whole sink may be down: a destination has begun to fail, no destination has acknowledged anything since,
+    /// and the last acknowledgement is at least [`STALLED_AFTER`] old. Destinations that worked before the failure and have
+    /// been idle since do not count as healthy, because the same fault may have hit them unnoticed.
     pub fn is_stalled(&self, now: Instant) -> bool {
+        // Every acknowledgement removes the sink's breaker, so it exists only if the failure came later.
         self.sink.is_some() && self.acknowledged_at.is_none_or(|at| now >= at + STALLED_AFTER)
     }
 
@@ -259,7 +272,10 @@ impl Breakers {
         self.acknowledged_at
     }
 
-    /// When the sink last acknowledged anything. Returns `None` if the breaker of the sink or the event's destination is open.
+    /// The last time at which the event's destination is presumed to have worked, which is when the sink last acknowledged
+    /// anything. A resend uses it to tell a failing key from an outage.
+    ///
+    /// Returns `None` if the breaker of the sink or the destination is open. Breakers of single partitions are not consulted.
     pub fn healthy_at(&self, event: &RoutedEvent) -> Option<Instant> {
         let acknowledged_at = self.acknowledged_at?;
         if self.why_open(event, /* lane */ None).is_some() {

@@ -55,6 +55,7 @@ impl AdaptiveLimit {
         self.current_steps / STEPS_PER_REQUEST
     }
 
+    /// Whether overloads have left the limit below its ceiling, or with some spacing.
     pub(super) fn is_reduced(&self) -> bool {
         self.current_steps < self.ceiling_steps || !self.spacing.is_zero()
     }
@@ -65,10 +66,12 @@ impl AdaptiveLimit {
         (earliest_start > now).then_some(earliest_start)
     }
 
+    /// Records that a request has started, so that the next one must wait for the spacing.
     pub(super) fn on_start(&mut self, now: Instant) {
         self.next_start = Some(now + self.spacing);
     }
 
+    /// Relaxes the limit. The spacing shrinks first, and only once it is zero are more requests allowed in flight.
     pub(super) fn on_success(&mut self) {
         if self.spacing.is_zero() {
             self.current_steps = self.ceiling_steps.min(self.current_steps.saturating_add(1));
@@ -81,7 +84,8 @@ impl AdaptiveLimit {
     pub(super) fn on_overload(&mut self, failure: &Failure, now: Instant) {
         if self.current_steps == self.floor_steps && failure.kind() != FailureKind::TimedOut {
             self.scale_spacing(SPACING_GROWTH_FACTOR);
-            // A rejected request has used none of the receiver's quota, so the next one waits only a quarter as long.
+            // The spacing keeps accepted requests within the receiver's rate limit. This request was rejected and has used
+            // none of that quota, so the next one waits for only a quarter of the spacing.
             self.next_start = Some(now + self.spacing / 4);
         }
         self.current_steps = self.floor_steps.max(self.current_steps / 2);
@@ -142,7 +146,8 @@ mod tests {
 
     #[test]
     fn the_limit_converges_on_the_rate_of_a_rate_limiter() {
-        // The receiver accepts one request per 50 ms on average, so the optimum is 1,000 requests in 50 s.
+        // The receiver accepts `burst` requests in any period of `50 * burst` ms. That is one per 50 ms on average, so the
+        // optimum is 1,000 requests in 50 s. The assertion allows 40% more of each.
         for burst in [1, 20] {
             let mut accepted: Vec<u64> = Vec::new();
             let (requests, seconds) = deliver(|now| {
@@ -162,6 +167,7 @@ mod tests {
         let mut requests = 0..;
         let all_but_every_tenth = |_| requests.next().unwrap() % 10 > 0;
         let (_, seconds) = deliver(all_but_every_tenth);
+        // Spacing would allow at most one request per round trip, so the 1,000 events would take over a second.
         assert_eq!(seconds, 0);
     }
 }

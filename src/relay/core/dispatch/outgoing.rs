@@ -9,6 +9,11 @@
 //! is an event that is sent to test whether a failing key or destination has recovered. An event is *in doubt* if it was
 //! transmitted and has no outcome, so that the broker may or may not have it.
 //!
+//! The sink *closes* a lane while it cannot send there, for example because the topic is blocked. A *request slot* is the
+//! capacity for one concurrent request. To *evict* events is to remove them from here, so that parking can hold them. To
+//! *withdraw* events is to make the sink's client give up those in flight. The sink then reports a *reset*, which puts
+//! every delivery in flight back into its lane.
+//!
 //! [`reports`] handles the sink's answers, and [`status`] describes the sink to operators.
 
 mod reports;
@@ -50,6 +55,7 @@ pub struct SinkDispatcher {
     pub sink: Sink,
     pub metrics: SinkMetrics,
     mailbox: Mailbox,
+    /// Is reused for each emptying of the mailbox, to save an allocation.
     report_buffer: Vec<Report>,
     /// All deliveries, in their lanes.
     order: DeliveryQueue<Unsettled>,
@@ -67,11 +73,12 @@ pub struct SinkDispatcher {
     slots: Option<RequestSlots>,
     /// Limits how often events that keep failing are retried within their lane.
     retry_budget: RetryBudget,
-    /// Since when this sink's events have filled most of the window, if they do.
+    /// Since when this sink's events have filled most of the window, if they do. The status uses it to report a slow sink.
     saturated_since: Option<Instant>,
     /// Events that this process has transmitted without learning the outcome.
     pub(in crate::relay::core) in_doubt: InDoubtEvents,
-    /// The deliveries that the sink has reported as never reaching the broker. They are not in doubt when it resets.
+    /// The withdrawn deliveries that, according to the sink, never reached the broker. The next reset adds all other
+    /// deliveries in flight to `in_doubt`.
     withdrawn: HashSet<DeliveryId>,
     /// [`Self::evict_all`] has been called since the sink became unreachable, and it still is unreachable.
     is_evicting: bool,
@@ -117,8 +124,8 @@ impl SinkDispatcher {
         }
     }
 
-    /// Enables adaptive batching, unless the sink has a rate limit. A rate limit already sends events in bursts, and
-    /// would starve the last lanes if events were grouped by lane.
+    /// Enables adaptive batching, unless the sink has a rate limit, which already sends events in bursts. Batching also
+    /// sorts the events by lane, so the first lanes would use up each burst, and the last ones would never get a turn.
     pub fn batch_adaptively(&mut self, max_delay: Duration) {
         self.batching = self.rate_limiter.is_none().then(|| Batching::new(max_delay));
     }
@@ -142,8 +149,10 @@ impl SinkDispatcher {
         }
     }
 
-    /// Removes and returns the unsent events that have to wait. Those that `must_wait` selects come without a failure.
-    /// The others are for a blocked destination, and come with its failure.
+    /// Removes and returns the unsent events that have to wait in parking. There are two kinds:
+    ///
+    /// - Events that `must_wait` selects, for example because an earlier event of their key has failed, come with `None`.
+    /// - Other events whose lane is closed and whose destination is blocked come with that destination's failure.
     pub fn take_waiting(
         &mut self,
         must_wait: impl Fn(&Unsettled) -> bool,
@@ -189,7 +198,8 @@ impl SinkDispatcher {
         mut stays: impl FnMut(&Unsettled) -> bool,
         now: Instant,
     ) -> Vec<(Unsettled, Failure)> {
-        // New events are the best probes, so they get the free slots first.
+        // Give the free request slots to queued events before the rest are evicted. An event that has not failed yet is
+        // the best test of whether its destination has recovered.
         if !self.is_sink_full {
             self.fill_slots(now);
         }
@@ -231,6 +241,7 @@ impl SinkDispatcher {
     }
 
     /// If the sink is unreachable and has a retry in flight, withdraws all events from its client. They stay queued here.
+    /// Parking calls this when an operator wants to skip events, because it cannot take back a retry that is in flight.
     pub fn withdraw_retries(&mut self) {
         if self.is_unreachable()
             && self.order.is_any_in_flight(|event| event.origin.retry().is_some())
@@ -239,7 +250,7 @@ impl SinkDispatcher {
         }
     }
 
-    /// Removes events permanently. The outcome of one that is in flight will be ignored.
+    /// Permanently removes and returns the events that `is_cancelled` selects. If one is in flight, its outcome will be ignored.
     pub fn cancel(
         &mut self,
         is_cancelled: impl FnMut(&Unsettled) -> bool,
@@ -247,7 +258,8 @@ impl SinkDispatcher {
     ) -> Vec<Unsettled> {
         let mut cancelled = Vec::new();
         let is_acknowledged = false;
-        // The newest is removed first, so that no removal releases another cancelled event in the same lane.
+        // `order.settle` removes a delivery, which lets the next one in its lane become ready to send. Removing the newest
+        // first ensures that this next one is never a cancelled event.
         for id in self.order.find(is_cancelled).into_iter().rev() {
             let Some(delivery) = self.order.settle(id, is_acknowledged, now) else { continue };
             if delivery.is_in_flight() {
@@ -269,13 +281,15 @@ impl SinkDispatcher {
     pub fn has_deliverable_events(&self) -> bool {
         let is_deliverable = |unsettled: &Unsettled| {
             let destination = unsettled.event.destination.name();
+            // A `Live` event is a new one, directly from the source.
             matches!(unsettled.origin, Origin::Live { .. } | Origin::Resent { .. })
                 && self.blocked.reason(&destination).is_none()
         };
         self.order.events().any(is_deliverable)
     }
 
-    /// Whether all its events are for open breakers, so that no acknowledgement is expected.
+    /// Whether every queued or in-flight event has an open circuit breaker, for its destination or the whole sink. Such
+    /// events only serve as probes, so no acknowledgement is expected.
     pub fn has_only_probes(&self) -> bool {
         let lane = None; // The breakers of single partitions are ignored.
         self.events().all(|event| self.breakers.why_open(event, lane).is_some())
@@ -321,7 +335,7 @@ impl SinkDispatcher {
 
     /// The lane of the event's Kafka partition, which can fail on its own. It is `None` for other sinks.
     pub fn partition(&mut self, event: &RoutedEvent) -> Option<Lane> {
-        // Only Kafka, whose lanes are partitions, uses slow start.
+        // `LaneLimit::SlowStart` serves only to recognize the Kafka sink here: no other sink limits its lanes in that way.
         if self.sink.lane_limit() != LaneLimit::SlowStart {
             return None;
         }
@@ -339,14 +353,15 @@ impl SinkDispatcher {
         self.order.events().map(|it| it.origin)
     }
 
-    /// How many probes of the lookahead are queued or in flight.
+    /// How many of the deliveries are probes that the lookahead has read from beyond a full window during an outage.
     pub fn lookahead_probe_count(&self) -> usize {
         self.origins().filter(|it| *it == Origin::Probe).count()
     }
 
-    /// Whether a dead letter that exists only in memory is queued or in flight.
+    /// Whether an event is on its way to a dead-letter destination, and has not been parked in the store.
     pub fn has_unstored_dead_letters(&self) -> bool {
         self.order.events().any(|unsettled| {
+            // Events from the source, sent directly or after being held in memory, have a sequence number. Stored ones do not.
             let is_from_source = unsettled.origin.number().is_some();
             unsettled.event.route == RouteIndex::DEAD_LETTER && is_from_source
         })
@@ -386,22 +401,23 @@ impl SinkDispatcher {
             self.is_rate_limited = false;
         }
 
-        // Under any pace but the normal `SlowStart`, the sink sends events one by one to find out which is rejected, so there
-        // is nothing to batch.
+        // `Pace::SlowStart` is normal operation. At the other pace, `OneByOne`, each lane sends one event at a time, so that the
+        // sink can find out which event the broker rejects. There is nothing to batch then, and `Urgent` turns off the delays.
         let load = if self.order.pace() == Pace::SlowStart { load } else { Load::Urgent };
-        let is_due = match &mut self.batching {
+        let batching_allows_sending = match &mut self.batching {
             Some(batching) => {
                 batching.forget_finished_requests(|id| self.order.get(id).is_some(), now);
                 batching.release(load, now)
             }
             None => true,
         };
-        if !is_due || self.is_sink_full {
+        if !batching_allows_sending || self.is_sink_full {
             return;
         }
 
         self.fill_slots(now);
-        // The client sends as soon as it has anything, so a partition's events must reach it in one burst.
+        // librdkafka starts a request as soon as it has an event, so a partition's events must reach it back to back to
+        // share that request. Delayed lanes are sorted last, so the loop below can stop at the first of them.
         if let Some(batching) = &self.batching {
             self.order.group_ready_by_lane(|lane| batching.is_delayed(lane));
         }
@@ -419,7 +435,8 @@ impl SinkDispatcher {
         }
     }
 
-    /// Queues every released delivery for a request slot, and sends those that get one.
+    /// Moves every delivery that its lane allows to be sent into the queue for request slots, and sends those that get a
+    /// slot. Does nothing for a sink without request slots.
     fn fill_slots(&mut self, now: Instant) {
         let Some(mut slots) = self.slots.take() else { return };
         while let Some((id, _, Unsettled { event, origin, .. })) = self.order.peek_ready() {

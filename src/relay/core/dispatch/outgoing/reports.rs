@@ -6,13 +6,20 @@
 //! | Returned, such as a nack | It is retried in its lane after a backoff, and counts as rejected if it keeps failing |
 //! | Rejected | It leaves the sink, and parking decides what becomes of it |
 //! | Reset | The client has lost or dropped everything in flight, so it is sent again |
+//! | Withdrawn | The sink confirms that it never reached the broker. A reset follows |
 //!
 //! The results are collected in [`Outcomes`], which the core passes on to parking.
 //!
-//! A *slot* is room for one request, in a sink that limits its concurrent requests. A delivery is *in doubt* if the broker
-//! may or may not have it. An event's *origin* is the source, a retry by parking, or a resend. The dispatcher's `order`
-//! holds the deliveries in their lanes. A `Delivery` wraps an `Unsettled` event, which wraps a `RoutedEvent`, each in a
-//! field named `event`.
+//! A *slot* is room for one request, in a sink that limits its concurrent requests. Those limits shrink under overload, so
+//! each finished request yields a `LoadSignal` for them. A delivery is *in doubt* if the broker may or may not have it.
+//!
+//! An event's *origin* says where it came from. A `Live` event comes directly from the source. The origin has a `number()`
+//! if the event is live or was only held in memory, a `retry()` if parking is retrying it, and a `ticket()` if an operator's
+//! resend has submitted it.
+//!
+//! The dispatcher's `order` holds the deliveries in their lanes, and `order.settle` removes one, whether or not it was
+//! acknowledged. A `Delivery` wraps an `Unsettled` event, which wraps a `RoutedEvent`, which wraps the outbox row, each in
+//! a field named `event`.
 
 use rand::rngs::SmallRng;
 use tokio::time::Instant;
@@ -32,7 +39,7 @@ use crate::relay::core::unsettled::{Origin, Unsettled};
 use crate::routing::{Destination, RoutedEvent, Router, SinkIndex};
 use crate::sink::{DeliveryId, Lane, Outcome, Pace, RecordOffset, Report};
 
-/// Four successful deliveries earn one more retry within a lane.
+/// Repeated retries within a lane each take a token from the sink's `retry_budget`. Four successful deliveries earn one token.
 const RETRY_TOKENS_PER_SUCCESS: f64 = 0.25;
 
 /// What the reports of a sink mean for the rest of the relay.
@@ -40,15 +47,16 @@ const RETRY_TOKENS_PER_SUCCESS: f64 = 0.25;
 pub struct Outcomes {
     /// Events that need no further delivery.
     pub settled: Vec<(Origin, Place)>,
-    /// The destination of each settled event, which parking uses to reset its count of consecutive rejections.
+    /// The destination of each settled event. Parking counts each destination's consecutive rejections, and restarts the
+    /// count for these.
     pub accepting_destinations: Vec<(SinkIndex, Destination)>,
     /// The caller sets this to have `accepting_destinations` filled.
     pub collects_accepting_destinations: bool,
-    /// The origin, ordering key, sink and destination of each settled event, which a resend needs.
+    /// The origin, ordering key hash, sink and destination of each settled event, by which a running resend follows its progress.
     pub acks: Vec<(Origin, Option<u64>, SinkIndex, Destination)>,
     /// The caller sets this to have `acks` filled.
     pub collects_acks: bool,
-    /// How many events were dropped under `unroutable: drop`.
+    /// How many events RabbitMQ had no queue for, and were dropped because their route has the setting `unroutable: drop`.
     pub unroutable: u64,
     /// The events that the broker rejected, each with its failure and its number of attempts.
     pub rejected: Vec<(Unsettled, Failure, u32)>,
@@ -76,7 +84,8 @@ impl SinkDispatcher {
                 Report::Outcome(id, outcome) => self.record_attempt(*id, outcome, now.instant),
                 _ => false,
             };
-            // An outcome is late if a reset has already queued its delivery for a request slot again.
+            // An outcome is *late* if it arrives after a reset. Its delivery then no longer counts as in flight, and may
+            // already be waiting for a slot in order to be sent again.
             if let Report::Outcome(id, _) = &report
                 && self.slots.is_some()
                 && self.order.get(*id).is_some_and(|delivery| !delivery.is_in_flight())
@@ -103,6 +112,7 @@ impl SinkDispatcher {
                         continue;
                     };
                     outcomes.unroutable += 1;
+                    // The receipt records that the event was dropped, by which route, and for which error.
                     receipts.add_discarded(&event.event, now, || {
                         dropped_by(Some(event.route), failure.error_code())
                     });
@@ -113,6 +123,7 @@ impl SinkDispatcher {
                 }
                 Report::Reset(pace) => self.on_reset(pace, outcomes, now),
                 Report::Withdrawn(ids) => self.withdrawn.extend(ids),
+                // The sink had declined an event for lack of room, and now accepts events again.
                 Report::Room => self.is_sink_full = false,
                 Report::Relane(lane) => self.reassign_lane(lane, now.instant),
                 Report::Blocked { destination, failure } => {
@@ -123,6 +134,7 @@ impl SinkDispatcher {
                     }
                     self.blocked.add(destination, failure, now.instant);
                 }
+                // A single Kafka partition hangs, which opens the circuit breaker of that partition only.
                 Report::Stalled { lane, destination, failure } => {
                     self.breakers.open_partition(lane, destination, failure, now.instant);
                 }
@@ -147,22 +159,24 @@ impl SinkDispatcher {
         self.report_buffer = reports;
     }
 
-    /// Frees the request's slot, and tells the limits and breakers about a failure. Returns whether its key had failed before.
+    /// Frees the slot of a finished attempt, and tells the request limits and circuit breakers how it ended. Returns true
+    /// if it failed because the destination is unavailable, and the previous attempt for its ordering key did too.
     fn record_attempt(&mut self, id: DeliveryId, outcome: &Outcome, now: Instant) -> bool {
         let mut signal = LoadSignal::Answered;
         let mut key_failed_before = false;
         if let Outcome::Returned(failure) | Outcome::Rejected(failure) = outcome {
             signal = match self.order.get(id).map(|delivery| &delivery.event.event) {
-                // A lost connection says nothing about the key or the load.
+                // A failure of the whole sink, such as a lost connection, says nothing about the key or the load.
                 Some(event) if failure.scope() == FailureScope::Sink => {
                     self.breakers.on_unavailable(&event.destination.name(), failure, now);
                     LoadSignal::Inconclusive
                 }
+                // `is_unavailability` covers three kinds of failure: `Throttled`, `TimedOut` and plain `Unavailable`.
                 Some(event) if failure.is_unavailability() => {
                     let is_first_failure = self.breakers.on_failure(event, failure, now);
                     key_failed_before = !is_first_failure;
-                    // Throttling and timeouts indicate overload. Other errors do so only once the breaker of the destination or the
-                    // sink has opened.
+                    // The first two kinds indicate overload. The third does so only once the breaker of the destination or the
+                    // sink has opened. No lane is given, because a sink with slots has no partitions with breakers of their own.
                     let lane = None;
                     let is_overload = failure.kind() != FailureKind::Unavailable
                         || self.breakers.why_open(event, lane).is_some();
@@ -187,7 +201,8 @@ impl SinkDispatcher {
         key_failed_before
     }
 
-    /// Whether a returned event should block its key now, instead of being retried in its lane.
+    /// Whether a returned event should go to parking, where the later events of its key wait behind it, instead of being
+    /// retried in its lane. Allowing a retry may take a token from the retry budget.
     fn must_leave_lane(
         &mut self,
         id: DeliveryId,
@@ -195,24 +210,28 @@ impl SinkDispatcher {
         key_failed_before: bool,
         now: Instant,
     ) -> bool {
-        let Some(Delivery { event, failed_attempts: returns, .. }) = self.order.get(id) else {
+        let Some(Delivery { event, failed_attempts: earlier_failures, .. }) = self.order.get(id)
+        else {
             return false;
         };
-        let attempts = returns.saturating_add(1);
+        let attempts = earlier_failures.saturating_add(1);
 
         // A resent event that keeps failing must not delay a new event of the same key.
         let is_resent = event.origin.ticket().is_some();
         let is_new_event_of_key = |other: &Unsettled| {
             let is_from_source = other.origin.number().is_some();
+            // Two events have the same parking `queue()` if they have the same sink and ordering key.
             is_from_source && other.queue() == event.queue()
         };
         let delays_new_event =
             is_resent && attempts > 1 && self.order.events().any(is_new_event_of_key);
+        // A failure is persistent if it is a rejection or a timeout, or if the event has used up its attempts.
         if returned::is_persistent(failure, attempts) || delays_new_event {
             return true;
         }
 
-        // The remaining limits are for failures that may be the fault of either the event or its destination.
+        // The scope is `Unknown` if the sink cannot tell whether the event or its destination is at fault. Only such
+        // failures are subject to the two further limits below.
         if failure.scope() != FailureScope::Unknown {
             return false;
         }
@@ -263,6 +282,7 @@ impl SinkDispatcher {
         now: Now,
     ) {
         let Some(Unsettled { event, origin, .. }) = self.settle(id, outcomes, now) else { return };
+        // This is the creation time that the outbox row states, if any, as opposed to its commit time.
         let created = event.event.created_at_micros().map(Timestamp::from_micros);
         receipts.add_acknowledged(
             &event,
@@ -304,7 +324,7 @@ impl SinkDispatcher {
     /// Removes a delivery that an immediate retry would not help, and passes it on to parking.
     fn on_rejected(&mut self, id: DeliveryId, failure: Failure, outcomes: &mut Outcomes, now: Now) {
         let is_acknowledged = false;
-        if let Some(Delivery { event, failed_attempts: returns, .. }) =
+        if let Some(Delivery { event, failed_attempts: earlier_failures, .. }) =
             self.order.settle(id, is_acknowledged, now.instant)
         {
             self.traffic_statistics.on_failed(&event.event.destination, &failure);
@@ -315,7 +335,7 @@ impl SinkDispatcher {
             {
                 spans.record(&event.event, Err(&failure), now.wall);
             }
-            let attempts = u32::from(returns) + 1;
+            let attempts = u32::from(earlier_failures) + 1;
             outcomes.rejected.push((event, failure, attempts));
         }
     }
@@ -330,7 +350,8 @@ impl SinkDispatcher {
         now: Now,
         jitter: &mut SmallRng,
     ) {
-        let Some(Delivery { event, failed_attempts: returns, .. }) = self.order.get(id) else {
+        let Some(Delivery { event, failed_attempts: earlier_failures, .. }) = self.order.get(id)
+        else {
             return;
         };
         self.traffic_statistics.on_failed(&event.event.destination, &failure);
@@ -339,7 +360,7 @@ impl SinkDispatcher {
         }
 
         let event_id = event.event.id.clone();
-        let attempts = returns.saturating_add(1);
+        let attempts = earlier_failures.saturating_add(1);
         if sabotage::IS_COMPILED_IN && self.sabotage_returned(id, &failure, outcomes, now) {
             return;
         }
@@ -348,6 +369,7 @@ impl SinkDispatcher {
         }
 
         let pause = returned::backoff(attempts, jitter);
+        // Only one particular attempt of each event is logged, so a problem that ends sooner causes no warning.
         if attempts == returned::LOGGED_ATTEMPT
             && let Some(suppressed) = self.rejection_log.admit(now.instant)
         {
@@ -371,6 +393,7 @@ impl SinkDispatcher {
         outcomes: &mut Outcomes,
         now: Now,
     ) -> bool {
+        // Both of these bugs treat the event as delivered: one after a nack, the other after RabbitMQ found no queue for it.
         let ignore_failure = match failure.class() {
             FailureClass::Transient => Fault::AcceptNack,
             _ => Fault::IgnoreReturn,
@@ -379,6 +402,7 @@ impl SinkDispatcher {
             self.settle(id, outcomes, now);
             return true;
         }
+        // This bug retries the event at the end of its lane, so that later events of its key overtake it.
         let is_acknowledged = false;
         if sabotage::active(Fault::ResendLate)
             && let Some(delivery) = self.order.settle(id, is_acknowledged, now.instant)
@@ -391,6 +415,7 @@ impl SinkDispatcher {
 
     /// Requeues everything that was in flight. `pace` says how many events per lane the sink accepts from now on.
     fn on_reset(&mut self, pace: Pace, outcomes: &mut Outcomes, now: Now) {
+        // This deliberate bug treats the deliveries in flight as acknowledged, instead of sending them again.
         if sabotage::active(Fault::SkipResend) {
             for id in self.order.in_flight_ids() {
                 self.settle(id, outcomes, now);
@@ -404,6 +429,7 @@ impl SinkDispatcher {
         let requeued = self.order.reset(pace, now.instant);
         self.is_sink_full = false;
         if let Some(batching) = &mut self.batching {
+            // The Kafka sink also resets when it resizes its pool of producers, each of which has one connection per broker.
             batching.set_producer_count(self.sink.connections());
         }
 
