@@ -21,7 +21,8 @@ pub(super) struct InDoubtEvents {
     exact: HashSet<Place, FixedState>,
     /// Every place in this range counts as in doubt, in addition to those in `exact`.
     range: Option<RangeInclusive<Place>>,
-    /// A Bloom filter of table names and event IDs. It maps the index of each nonzero word to its 64 bits.
+    /// A Bloom filter of the table name and ID of each event in doubt, which recognizes a row that is read again at another
+    /// place. Its bit array is stored sparsely, as a map from the index of each nonzero word to its 64 bits.
     id_filter: HashMap<u16, u64, FixedState>,
 }
 
@@ -34,7 +35,7 @@ impl InDoubtEvents {
     }
 
     /// Adds `place` if an event with this table and ID is already in doubt. Polling and backfills give a row a new place
-    /// each time that they read it.
+    /// each time that they read it, so a row that was sent under its old place must count as in doubt under the new one too.
     pub(super) fn add_place_if_in_doubt(&mut self, row: &OutboxEvent, id: &str, place: Place) {
         let (word_index, mask) = filter_bit(row, id);
         if self.id_filter.get(&word_index).is_some_and(|bits| bits & mask != 0) {
@@ -77,6 +78,7 @@ mod tests {
 
     #[test]
     fn no_event_is_lost_when_the_set_overflows() {
+        // The places differ only in their ordinal, which is an event's index within its transaction.
         let place = |ordinal| Place { ordinal, ..Place::default() };
         let mut doubts = InDoubtEvents::default();
         let last = 3 * u32::try_from(MAX_EXACT_PLACES).unwrap();

@@ -1,14 +1,19 @@
 //! Takes the source's changes in order, and numbers and routes each event.
 //!
 //! The core passes every batch to [`Intake::accept`]. An event then goes to its sink, or to the [`Parker`] if it cannot be
-//! routed or must wait behind an earlier event. A running resend can also hold it back briefly.
+//! routed or must wait behind an earlier event. The parker keeps the held and parked events.
 //!
 //! During an outage, a [`Lookahead`] can take over the rest of the session. It only searches the changes for a destination
 //! that accepts events. Changes that it sees, or that arrive after intake has stopped, are *discarded*: no later position is
 //! confirmed, so the next session reads them again.
 //!
-//! To *note* an event is to tell a running resend that a live event of its key has arrived. A batch's `share` is its
-//! reservation of window memory.
+//! While an operator's resend repeats the old events of a key, consumers must still receive its newest event last.
+//! `cx.resending` therefore does one of two things with each *live* event of that key, which is one from the source. It
+//! *notes* the event's ID, to send the event once more after the old ones. Or, when the key is nearly done, it briefly
+//! *holds the event back*. `release_key` returns the events that it has held back, and `Parker::release_live` then sends
+//! each of them, or keeps it if its key or destination is blocked.
+//!
+//! A batch's `share` is its reservation of window memory.
 
 use std::time::Duration;
 
@@ -44,8 +49,9 @@ pub(super) struct Intake {
     halt_reason: Option<Failure>,
     /// Changes were left for the next session, so no later position may be confirmed.
     has_discarded: bool,
-    /// Intake has stopped at a backfilled event that an operator may have skipped. Only a new session, which reads the
-    /// store again, can tell whether to send it.
+    /// The session must be replaced by a new one. Intake was about to repeat an event that a backfill had already settled,
+    /// but an operator may have skipped that event during this session. Only a new session, which reads the store again,
+    /// can tell whether to send it.
     needs_reopen: bool,
     /// Once a lookahead has started, it takes all further changes of the session.
     lookahead: Option<Lookahead>,
@@ -76,6 +82,7 @@ impl Intake {
         self.lookahead.is_some()
     }
 
+    /// Hands the rest of the session's changes to a lookahead, unless there already is one or intake has stopped.
     pub(super) fn start_lookahead(&mut self, cx: &Context<'_>) {
         if self.lookahead.is_none() && self.halt_reason.is_none() && !self.needs_reopen {
             info!("the window is full during an outage; reading ahead to probe other destinations");
@@ -86,14 +93,15 @@ impl Intake {
 
     /// Runs the lookahead's periodic work, if there is a lookahead. Returns whether it cannot read on for lack of window memory.
     pub(super) fn tick_lookahead(&mut self, cx: &mut Context<'_>, parker: &mut Parker) -> bool {
+        // A probe is an event that the lookahead has sent to test a destination. It retries those that were rejected.
         let rejected = parker.take_rejected_probes();
         let Some(lookahead) = &mut self.lookahead else { return false };
         lookahead.on_tick(cx, parker, rejected);
         lookahead.is_starved(cx)
     }
 
-    /// Whether more changes should be read. A draining session still reads the open transaction to its end, so that the
-    /// transaction can be confirmed and is not redelivered.
+    /// Whether more changes should be read. A session that is about to end still reads the open transaction to its commit,
+    /// so that the transaction can be confirmed and is not redelivered.
     pub(super) fn wants_changes(&self, cx: &Context<'_>) -> bool {
         if let Some(lookahead) = &self.lookahead {
             return cx.shutdown.is_running() && lookahead.wants_changes();
@@ -115,6 +123,7 @@ impl Intake {
                 return;
             }
             match change {
+                // `ordinal` is the index of the first event that follows. `read_from` says whether it comes from the WAL or a table.
                 Change::Begin(transaction, ordinal, read_from) => {
                     self.transaction = transaction;
                     self.ordinal = ordinal;
@@ -122,17 +131,22 @@ impl Intake {
                     let is_late =
                         cx.now.wall.seconds_since(committed) > BACKLOG_THRESHOLD.as_secs_f64();
                     self.late_at = is_late.then_some(cx.now.instant);
+                    // A resend reads from the table, so it may have to wait until this transaction is visible to queries.
                     cx.resending.on_transaction(transaction.id(), read_from);
                     cx.acks.begin_transaction();
                 }
                 Change::Event(event) => self.route(cx, parker, event, &batch.share),
-                // A backfill has read this part of the stream too. An event that it has settled is left out, unless the stream
-                // has sent an earlier event of the same key since. It is then repeated, so that the key ends on its newest event.
+                // The stream overlaps here with what a backfill has read, and `is_backfilled` says whether the backfill has
+                // settled this event. Such an event is normally left out. But suppose that the backfill sent event 2 of a key
+                // and missed event 1. The stream now sends event 1, and must repeat event 2 so that the newest arrives last.
+                // `repeated_keys` has the keys for which the stream has sent an event from the overlap.
                 Change::Overlap { event, is_backfilled } => {
                     let key = cx.pipeline.router.ordering_key(&event);
                     if is_backfilled && !cx.pipeline.repeated_keys.contains(key) {
+                        // The event is left out, but still counted, so that later events keep their places.
                         self.ordinal += 1;
                     } else if is_backfilled && parker.has_skipped() {
+                        // An operator may have skipped events in this session, and repeating this one could undo that.
                         self.needs_reopen = true;
                         self.has_discarded = true;
                     } else {
@@ -144,6 +158,7 @@ impl Intake {
                     cx.acks.commit(position);
                     on_position_reached(cx, parker, position);
                 }
+                // The stream has advanced between transactions, without any events.
                 Change::Progress(position) => {
                     cx.acks.on_position(position);
                     on_position_reached(cx, parker, position);
@@ -166,6 +181,7 @@ impl Intake {
                     self.transaction = transaction;
                     self.ordinal = ordinal;
                 }
+                // A backfill has already settled this event, so it is only counted.
                 Change::Overlap { is_backfilled: true, .. } => self.ordinal += 1,
                 Change::Event(event) | Change::Overlap { event, .. } => {
                     let place = Place::new(&self.transaction, self.ordinal);
@@ -179,8 +195,9 @@ impl Intake {
         }
     }
 
-    /// Handles a batch that arrives after the session has ended. Only the positions before its first event may be
-    /// confirmed. Later positions merely prove that the store's writes up to there are durable.
+    /// Handles a batch that arrives after the session has ended, and discards its events. Only the positions before the
+    /// first discarded event may be confirmed. Later positions are still useful: the stream reaching a position shows that
+    /// it is durable, which can meet the barrier of an event that was parked earlier.
     pub(super) fn accept_positions(&mut self, cx: &mut Context<'_>, batch: Batch) {
         for change in batch.changes {
             match change {
@@ -226,15 +243,18 @@ impl Intake {
                 pipeline.metrics.events_unmatched.inc();
                 settle_dropped(cx, &event, /* route */ None);
             }
+            // No message can be built from the event, for example because its payload fails schema validation.
             Routed::Undeliverable(event) => {
                 let number = cx.acks.register_event();
+                // An earlier session may have parked the event without confirming it.
                 if parker.settle_if_stored(cx, number, place, event.id.as_bytes()) {
                     return;
                 }
+                // The failure is *provisional* if a newer schema version from the registry could make the event deliverable.
                 let may_match_new_schema = event.provisional.is_some();
                 if may_match_new_schema {
-                    // The event may then be delivered before a resend of its key ends. So the earlier events that the resend holds
-                    // back must go first, and the resend must know about this one.
+                    // Parking may then deliver this event while its key is still being resent. Release the earlier events that the
+                    // resend holds back, so that this one cannot overtake them. Also note this one, so that the resend repeats it.
                     let earlier = cx.resending.release_key(event.ordering_key);
                     parker.release_live(cx, earlier);
                     cx.resending.note_id(
@@ -251,8 +271,10 @@ impl Intake {
 
 /// Records that the source has sent everything up to `position`.
 fn on_position_reached(cx: &mut Context<'_>, parker: &mut Parker, position: Position) {
-    // A failure that has kept the relay halted across sessions is over once the stream passes its position.
+    // A setback is a failure at a certain position that has kept the relay halted across sessions. It is over once the
+    // stream has passed that position.
     cx.pipeline.setback.take_if(|setback| setback.position < position);
+    // A session may begin by reading events that are already parked. The position tells the parker when it is past those.
     parker.on_position(position);
 }
 
@@ -269,9 +291,10 @@ fn send_or_hold(
         return;
     }
     let event = Unsettled::new(event, place, Origin::Live { number }, reservation.clone());
-    if parker.blocking_group(&event.event, place).is_some() {
-        // The event must wait in parking, which may release it before a resend of its key ends. The earlier events that the
-        // resend holds back therefore move to parking too, or this one could overtake them.
+    let is_key_or_destination_blocked = parker.blocking_group(&event.event, place).is_some();
+    if is_key_or_destination_blocked {
+        // The event must wait in parking, which may send it while its key is still being resent. It would then overtake the
+        // earlier events that the resend holds back, so those are handed to the parker too, ahead of this one.
         let mut events = cx.resending.release_key(event.event.ordering_key);
         cx.resending.note(&event.event);
         events.push(event);
@@ -285,8 +308,10 @@ fn send_or_hold(
 /// Settles an event that the configuration drops. `route` is `None` if no route matches it.
 fn settle_dropped(cx: &mut Context<'_>, event: &OutboxEvent, route: Option<RouteIndex>) {
     let why = if route.is_some() { "by its route" } else { "no route matches it" };
+    // The receipt names the route or setting that dropped the event. Nothing has failed, so it has no error code.
     let error_code = None;
     cx.receipts.add_discarded(event, cx.now, || dropped_by(route, error_code));
+    // The journal keeps a sample of recent events for the web UI.
     let no_destination = "";
     cx.pipeline.journal.sample_event(event, no_destination, SampledOutcome::Dropped, why);
     let number = cx.acks.register_event();

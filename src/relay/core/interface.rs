@@ -1,6 +1,8 @@
 //! The interface between the driver and the core.
 //!
 //! The driver calls `Core::step` with one [`Input`] at a time, and then carries out the [`Effects`].
+//!
+//! Before a session ends in an orderly way, it *drains*: it waits until a deadline for the events that it has already read.
 
 use tokio::time::Instant;
 
@@ -16,7 +18,8 @@ use crate::relay::store::{StoreAnswer, StoreJob};
 pub enum Input<'a> {
     /// A sink's mailbox may have reports.
     SinkReports,
-    /// The store has answered a job, or reports fencing or durable writes.
+    /// The store has answered a job, or reports which writes are durable. It may also report *fencing*: the session must end,
+    /// because another process owns the stream or the outcome of a write is unknown.
     Store(StoreAnswer),
     /// The task that runs a resend has an instruction for the core, such as a page of events to send.
     Resend(ResendOrder),
@@ -31,7 +34,7 @@ pub enum Input<'a> {
     Wake,
     /// The session should drain and stop. The driver sends this only while `Core::accepts_stop` returns true.
     Stop,
-    /// The source failed. Events in flight get a grace period.
+    /// The source has failed. The session waits for a grace period, so that events in flight can be acknowledged, and then ends.
     SourceEnded(Failure),
     /// The session must end without a grace period, for example because the database is shutting down.
     Disconnect(Failure),
@@ -49,7 +52,7 @@ pub struct Effects {
     pub store_jobs: Vec<StoreJob>,
     /// The answer to the pending [`Input::Request`], once there is one.
     pub reply: Option<Result<ParkedAnswer, Failure>>,
-    /// The driver must wake the task that runs resends, because an operator may have submitted one.
+    /// The driver must wake the background task that runs resends, so that it checks whether an operator has requested a new resend.
     pub wake_resender: bool,
     /// A new snapshot for the relay's status, if this step has taken one.
     pub status: Option<SessionSnapshot>,
@@ -69,6 +72,6 @@ pub enum SessionEnd {
     Reopen,
     /// The source has failed or was disconnected.
     SourceLost(Failure),
-    /// The relay halted under `on_halt: exit`.
+    /// The relay has halted, and the setting `on_halt: exit` makes the process exit instead of waiting for an operator.
     Exit(Failure),
 }

@@ -78,6 +78,7 @@ mod tests {
                 count += 1;
             }
             let due = rate.next_due();
+            // "Hot" refers to a hot loop, in which the caller would wake again without sleeping.
             assert!(due > now, "{per_second} a second: hot");
             now = due;
         }
@@ -89,7 +90,8 @@ mod tests {
         fn a_limited_sink_gets_its_rate_and_no_more(per_second in 1_usize..100_000) {
             let seconds = 10;
             let count = count_allowed(per_second, seconds * 1000);
-            // The count may exceed the rate by a full bucket and the initial token, and must reach 95% of it.
+            // The count may exceed ten seconds at the rate by a full bucket, which holds a twentieth of a second, and by the
+            // initial token. It must reach 95% of the rate.
             let most = per_second * 10 + (per_second / 20).max(1) + 1;
             prop_assert!(count <= most, "{count} in {seconds} s at {per_second} a second");
             prop_assert!(count * 100 >= per_second * 10 * 95, "{count} at {per_second} a second");

@@ -12,12 +12,14 @@ use crate::primitives::failure::{Failure, FailureClass, FailureKind};
 use crate::relay::core::budget::RetryBudget;
 use crate::sink::NO_ROUTE;
 
-/// A warning is logged only when this attempt fails. A problem that ends sooner, such as a briefly full queue, needs no operator.
+/// A warning is logged for an event's third failed attempt, and for no other. A problem that ends sooner, such as a briefly
+/// full queue, needs no operator.
 pub const LOGGED_ATTEMPT: u16 = 3;
 /// After this many failed attempts, any failure counts as persistent.
 const MAX_ATTEMPTS: u16 = 10;
-/// Each sink may repeat retries at a rate of one per 100 ms, in bursts of up to 100. When this budget is used up, an event
-/// that fails again, and may itself be the cause, leaves its lane early.
+/// A token bucket per sink, which gains one token per 100 ms and holds up to 100. It applies when the sink cannot tell
+/// whether the event or its destination is at fault. Each retry of such an event after the first takes a token. If
+/// there is none, the event goes to parking without using up its [`MAX_ATTEMPTS`].
 pub(super) const RETRY_BUDGET: RetryBudget = RetryBudget::new(Duration::from_millis(100), 100);
 const BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(100), longest: Duration::from_secs(2) };
@@ -27,15 +29,16 @@ pub fn backoff(attempts: u16, jitter: &mut impl Rng) -> Duration {
     BACKOFF.jittered_delay_with(u32::from(attempts) - 1, jitter)
 }
 
-/// Whether the event should leave its lane and block its key. A rejection is persistent at once, and so is a timeout,
-/// because that single attempt has already taken seconds.
+/// Whether the event should leave its lane and go to parking. Two kinds of failure are persistent at once. `Rejected` means
+/// that the broker works but refuses the event, so a quick retry would not help. With `TimedOut`, the one attempt has
+/// already taken seconds.
 pub fn is_persistent(failure: &Failure, attempts: u16) -> bool {
     matches!(failure.kind(), FailureKind::Rejected | FailureKind::TimedOut)
         || attempts >= MAX_ATTEMPTS
 }
 
-/// Whether RabbitMQ has no queue bound for the message, and the sink will not declare one. If the sink were about to
-/// declare one, the failure's class would be `Transient`.
+/// Whether RabbitMQ has no queue bound for the message, and an operator must create one (the class `Fixable`). If the
+/// sink is about to declare the queue itself, it reports the same code with the class `Transient`.
 pub fn is_unroutable(failure: &Failure) -> bool {
     failure.class() == FailureClass::Fixable && failure.error_code() == Some(NO_ROUTE)
 }
@@ -55,7 +58,7 @@ mod tests {
 
     #[test]
     fn only_an_unavailable_destination_is_retried_in_its_lane() {
-        // A fixable failure has the kind `Rejected` by default.
+        // By default, a fixable failure has the kind `Rejected`, and a transient one, such as a nack, `Unavailable`.
         assert!(is_persistent(&Failure::fixable("no route"), 1));
         assert!(is_persistent(&Failure::transient("silent").with_kind(FailureKind::TimedOut), 1));
         assert!(!is_persistent(&Failure::transient("nack"), MAX_ATTEMPTS - 1));

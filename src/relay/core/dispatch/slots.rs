@@ -4,11 +4,19 @@
 //! asks which one to start next, and reports how its request ended. The destination with the fewest requests in flight
 //! goes first.
 //!
+//! The sink and each destination have a limit on requests in flight. An overload halves it, and successes raise it again.
+//! Once a limit is at its floor, further overloads add a growing delay between the starts of its requests.
+//!
 //! - A *probe* is a retry for a failing key. Probes have their own queue and half of each destination's limit, so that they
 //!   never crowd out first attempts.
 //! - A request is *risky* if it is a probe, or is for a failing destination. Such requests get half of the sink's limit.
 //! - A destination is *unproven* until it has answered a request. If URL paths contain IDs, almost every event has a new,
 //!   unproven destination, so only the limit of the whole sink can adapt to an overload.
+//!
+//! Two kinds of failure normally leave a limit unchanged, because one bad key or destination could be their cause. A
+//! repeated failure of a key does not lower its destination's limit, and the failure of a single destination does not
+//! lower the sink's. But if a probe succeeds, its event was valid, and had probably hit the receiver's rate limit. The next
+//! few such failures are then *counted*: they do lower the limit.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -26,10 +34,10 @@ use crate::sink::DeliveryId;
 const FAILING_DESTINATIONS_THRESHOLD: usize = 8;
 /// A destination that gets in line for a probe waits behind at most this many others.
 const MAX_TURNS_BEFORE_PROBE: usize = 8;
-/// Each successful probe makes this many repeated failures count against its destination's limit.
+/// After each successful probe, this many more repeated failures of keys may lower its destination's limit.
 const COUNTED_REPEATS_PER_PROBE: usize = 2;
-/// A successful probe suggests that the earlier failure came from a rate limit. Up to this many further failures that would
-/// otherwise be ignored then count against a limit.
+/// The most failures that are counted on the evidence of successful probes, until another probe succeeds. It caps both
+/// `repeated_failures_to_count` and `unproven_failures_to_count`.
 const MAX_COUNTED_FAILURES: usize = 8;
 /// If a sink has a single slot, a risky request that fails after this long or longer makes other risky requests wait.
 const SLOW_REQUEST_DURATION: Duration = Duration::from_secs(1);
@@ -53,7 +61,8 @@ pub(super) struct RequestSlots {
     risky_in_flight: usize,
     /// How many destinations have begun to fail since the last success.
     failing_destinations: usize,
-    /// How many more failures of unproven destinations count against the sink's limit.
+    /// How many more failures of unproven destinations lower the sink's limit. It is refilled when a probe to an unproven
+    /// destination succeeds, which suggests a rate limit that all destinations share.
     unproven_failures_to_count: usize,
     /// Until this time, the slot of a sink that has only one is not given to risky requests.
     reserved_until: Option<Instant>,
@@ -161,7 +170,8 @@ impl RequestSlots {
             .destinations
             .entry(destination.clone())
             .or_insert_with(|| DestinationSlots::new(self.concurrency));
-        // A probe skips most of the line. If paths contain IDs, it would otherwise wait for the whole backlog.
+        // A destination that joins `turns` for a probe is inserted near the front. If each event has its own URL path,
+        // `turns` is as long as the backlog, and the probe would otherwise wait for all of it.
         if !slots.has_queued() {
             let turn = if is_probe {
                 self.turns.len().min(MAX_TURNS_BEFORE_PROBE)
@@ -173,8 +183,8 @@ impl RequestSlots {
         slots.queue(is_probe).queued.push_back(id);
     }
 
-    /// How many parallel requests the destination is known to accept. While a limit is reduced, the answer is only one
-    /// more than are in flight now.
+    /// Estimates how many parallel requests the destination accepts, which is normally the configured number. While an
+    /// overload has reduced its limit or the sink's, the estimate is cautious: the sink's requests now in flight, plus one.
     pub(super) fn concurrency(&self, destination: &Destination) -> usize {
         let is_reduced = self.limit.is_reduced()
             || self.destinations.get(destination).is_some_and(|it| it.limit.is_reduced());
@@ -312,6 +322,7 @@ impl RequestSlots {
                 failure
             }
             LoadSignal::Answered => {
+                // A successful probe points to a rate limit, so the next few failures are counted, as described at the top.
                 if request.is_probe && slots.last_success_at.is_none() {
                     self.unproven_failures_to_count = MAX_COUNTED_FAILURES;
                 }
@@ -338,7 +349,8 @@ impl RequestSlots {
             self.unproven_failures_to_count -= 1;
             self.limit.on_overload(failure, now);
         }
-        // A repeated failure can only slow down a destination that is already limited to one request at a time.
+        // The key has failed before and may itself be at fault, so this never costs the destination a parallel request.
+        // If the destination is already down to one request, a counted failure lengthens the delay between its requests.
         if let LoadSignal::RepeatedFailure(_) = signal {
             if slots.repeated_failures_to_count > 0 && slots.limit.concurrency() == 1 {
                 slots.repeated_failures_to_count -= 1;
@@ -347,11 +359,13 @@ impl RequestSlots {
             return;
         }
 
-        // If a request that started in the second half of this one's wait has succeeded, only this key hangs.
+        // A timeout is no sign of overload if the destination has answered a much newer request, because then only this
+        // key hangs. After a timeout of 10 s, for example, that request must have started within the last 5 s.
         let has_later_success = slots.last_success_at.is_some_and(|at| at > now - elapsed / 2);
         if failure.kind() == FailureKind::TimedOut && has_later_success {
             return;
         }
+        // Each destination adds to the count only with the overload that first reduces its limit.
         let is_newly_failing = !slots.limit.is_reduced();
         if is_newly_failing {
             self.failing_destinations += 1;
@@ -375,7 +389,8 @@ impl RequestSlots {
             Some(OverloadPeriod { first_at, last_at: now, last_failure: failure.clone() });
     }
 
-    /// The failure that keeps lowering a limit while deliveries are queued.
+    /// The latest overload failure, if overloads keep recurring while deliveries wait for a slot. The status shows it as
+    /// the reason for slow delivery.
     pub(super) fn throttling(&self, now: Instant) -> Option<&Failure> {
         if self.turns.is_empty() {
             return None;
@@ -414,6 +429,7 @@ impl DestinationSlots {
     }
 
     /// The queue from which the destination's next request comes, or `None` if it may not start one.
+    /// `admits_risky` says whether the sink has room for another risky request.
     fn next_attempt(&self, admits_risky: bool) -> Option<AttemptKind> {
         let limit = self.limit.concurrency();
         let is_ready =

@@ -17,8 +17,9 @@ pub(super) struct SinkSpans {
     pub(super) queue: SpanQueue,
     /// The value of the `messaging.system` attribute, such as `kafka`.
     pub(super) system: &'static str,
-    /// The destination template of each route, by route index. It is `None` unless it has a placeholder for a key or an ID.
-    /// A template then gives spans a stable name, which the many resulting destinations would not.
+    /// For each route, by index, its destination template if that contains a key or an ID, as in `/orders/{id}`. Spans are
+    /// normally named after their destination. Such a route has countless destinations, so its spans are named after the
+    /// template instead.
     pub(super) templates: Vec<Option<Arc<str>>>,
 }
 

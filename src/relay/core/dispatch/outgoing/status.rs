@@ -53,6 +53,7 @@ impl SinkDispatcher {
             return Some(overload.to_string());
         }
 
+        // If `max_rate` is delaying events, the window fills because of that setting, and not because the sink is slow.
         let is_slow =
             !self.is_rate_limited && self.saturated_since.is_some_and(|at| now >= at + SLOW_AFTER);
         is_slow.then(|| "its unacknowledged events fill the window".to_owned())
@@ -77,6 +78,7 @@ impl SinkDispatcher {
         self.blocked.state()
     }
 
+    /// The sink's connection, blocked destinations, delivery count and topic changes. Other fields keep their defaults.
     pub fn status(&self) -> SinkStatus {
         SinkStatus {
             name: self.name.clone(),
@@ -85,6 +87,7 @@ impl SinkDispatcher {
             delivered: self.metrics.delivered.get(),
             // These are the topics whose partition count has changed recently.
             changed_topics: self.sink.changed_topics(),
+            // These topics were recently recreated or truncated, and so have lost records.
             recreated_topics: self.sink.recreated_topics(),
             ..SinkStatus::default()
         }
@@ -106,7 +109,7 @@ impl SinkDispatcher {
         status
     }
 
-    /// The traffic statistics of each destination, for the web UI.
+    /// The traffic statistics of each destination, including its queued and in-flight events, for the web UI.
     pub fn traffic(&mut self, now: Instant) -> Vec<Traffic> {
         self.traffic_statistics.traffic(&self.name, self.order.events().map(|it| &it.event), now)
     }

@@ -1,7 +1,10 @@
 //! Tests how an HTTP sink's request slots are shared among its destinations, which are URL paths.
 //!
 //! A *slot* is the capacity for one request in flight, and `RequestSlots::new` takes their number. A *probe* is a retry for
-//! a key that has failed.
+//! a key that has failed. The sink and each destination also have a limit on requests in flight, which overloads lower.
+//!
+//! `finish` frees a request's slot, and takes a `LoadSignal`: `Answered` for a success, `Overloaded` for a key's first failure,
+//! `RepeatedFailure` for its later ones, and `Inconclusive` for a failure that leaves the limits unchanged.
 
 use std::ops::Range;
 
@@ -13,6 +16,7 @@ const PROBE: bool = true;
 
 /// Queues one delivery to `path` for each of the `ids`.
 fn push(slots: &mut RequestSlots, ids: Range<u64>, path: &str, is_probe: bool) {
+    // The HTTP sink represents a URL path as a `Topic`.
     ids.for_each(|id| slots.push(DeliveryId(id), &Destination::Topic(path.into()), is_probe));
 }
 
@@ -41,6 +45,7 @@ fn destinations_take_turns_and_leave_the_last_slot_to_an_idle_one() {
     let now = Instant::now();
     push(&mut slots, 0..10, "/a", FIRST_ATTEMPT);
     push(&mut slots, 10..20, "/b", FIRST_ATTEMPT);
+    // Only four of the five slots are used. The last is kept for a destination with nothing in flight, such as `/c`.
     assert_eq!(start_all(&mut slots, now), [0, 10, 1, 11]);
     push(&mut slots, 20..30, "/c", FIRST_ATTEMPT);
     assert_eq!(start_all(&mut slots, now), [20]);
@@ -51,12 +56,13 @@ fn timeouts_lower_only_the_limit_of_their_destination() {
     let mut slots = RequestSlots::new(32);
     let now = Instant::now();
     push(&mut slots, 0..100, "/hangs", FIRST_ATTEMPT);
+    // `unacknowledged` marks the failure as a request that was sent but never answered.
     let timeout = Failure::transient("silent").unacknowledged();
     fail_all(&mut slots, &timeout, now);
     // Deliveries 0 to 31 have timed out, which limits their destination to one request.
     assert_eq!(start_all(&mut slots, now), [32]);
 
-    // Another destination gets all slots but that one and the last, which is reserved for an idle destination.
+    // Of the 32 slots, delivery 32 has one, and one is kept for an idle destination. `/works` gets all the others.
     push(&mut slots, 100..200, "/works", FIRST_ATTEMPT);
     assert_eq!(start_all(&mut slots, now).len(), 30);
 }
@@ -73,6 +79,8 @@ fn probes_leave_half_of_the_slots_to_first_attempts() {
 
 #[test]
 fn retry_after_pauses_the_sink_only_if_no_destination_succeeds() {
+    // A `Retry-After` pauses the whole sink once eight destinations have failed with no success in between. Twenty failures
+    // on one path pause only that path, whereas one failure on each of 20 paths pauses the sink.
     for (paths, is_paused) in [(1, false), (20, true)] {
         let mut slots = RequestSlots::new(32);
         let now = Instant::now();
@@ -97,6 +105,7 @@ fn memory_is_bounded_if_every_event_has_its_own_path() {
     let mut slots = RequestSlots::new(4);
     let mut now = Instant::now();
     for id in 0..3 * MAX_IDLE_DESTINATIONS as u64 {
+        // Overloads add a short delay between the sink's requests. A second outlasts it, so that each request starts.
         now += Duration::from_secs(1);
         push(&mut slots, id..id + 1, &format!("/{id}"), FIRST_ATTEMPT);
         fail_all(&mut slots, &Failure::transient("busy"), now);
@@ -112,6 +121,7 @@ fn a_hanging_probe_takes_the_only_slot_half_of_the_time() {
     push(&mut slots, 0..2, "/hangs", PROBE);
     assert_eq!(start_all(&mut slots, now), [0]);
     slots.finish(DeliveryId(0), LoadSignal::Inconclusive, now + timeout);
+    // The failed probe occupied the slot for 15 s, so the slot is now kept free for healthy events for another 15 s.
     assert!(start_all(&mut slots, now + timeout).is_empty());
     assert_eq!(start_all(&mut slots, now + 2 * timeout), [1]);
 }
@@ -134,6 +144,7 @@ fn requests_under_a_rate_limit(paths: u64) -> u32 {
 
     let mut attempts = vec![0; 1000];
     let mut accepts_at = now;
+    // `turns` lists the destinations that have deliveries waiting for a slot.
     let has_queued_deliveries = |slots: &RequestSlots| !slots.turns.is_empty();
     while has_queued_deliveries(&slots) {
         now += Duration::from_millis(1);
