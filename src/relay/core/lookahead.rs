@@ -1,8 +1,10 @@
 //! Reads past a full window during an outage, to find out whether a destination further on accepts events.
 //!
-//! Nothing that is read here is kept, numbered or confirmed. A few events per destination are sent as *probes*, each the
-//! first outstanding event of its ordering key, so they cannot overtake anything. Any acknowledgement ends the outage and
-//! the session. The next session reads again from the confirmed position, and parks what is still undeliverable.
+//! Nothing that is read here is numbered or confirmed, and most events are discarded. A few per destination are sent as
+//! *probes*. A probe is always the first undelivered event of its ordering key, so it cannot overtake anything.
+//!
+//! Any acknowledgement shows that a destination works, which ends the outage and the session. The next session reads again
+//! from the confirmed position, and parks what is still undeliverable, to make room for the events that can be delivered.
 //!
 //! Intake starts the lookahead, and passes it each event that it reads from then on.
 //! The `Parker` knows which keys have held or parked events. `Context` gives access to the time, the sinks and the limits.
@@ -25,7 +27,8 @@ use crate::sink::Lane;
 
 /// Reading pauses while this many probes are outstanding.
 const MAX_OUTSTANDING_PROBES: usize = 64;
-/// Each target gets this many probes per [`PROBE_INTERVAL`]. One is not enough, because the event itself may be invalid.
+/// Each [`ProbeTarget`] gets this many probes per [`PROBE_INTERVAL`]. One is not enough, because a working destination
+/// would also reject an invalid event.
 const PROBES_PER_TARGET: u8 = 3;
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 /// At most this many rejected probes are kept for a retry. It is below [`MAX_OUTSTANDING_PROBES`], so that retries alone
@@ -45,14 +48,15 @@ pub(super) struct Lookahead {
     seen_keys: HashSet<(Option<SinkIndex>, u64)>,
     /// How many probes each target has been sent in the current interval.
     probes_per_target: HashMap<ProbeTarget, u8>,
-    /// At most one rejected probe per target, which is sent again in the next interval. No later event of its key may be a
-    /// probe, so a target with a single key could otherwise never be probed again.
+    /// At most one rejected probe per target, which is sent again in the next interval. A later event of the same key cannot
+    /// take its place, because that would overtake it. Without retries, a target whose events all have one key could
+    /// therefore be probed only once.
     retries: Vec<(ProbeTarget, Unsettled)>,
     interval_started_at: Instant,
     /// How many probes are queued or in flight. The count is exact after a tick, and an upper bound between ticks.
     outstanding_probes: usize,
-    /// How many more events may be read. It starts at the store's capacity, because the next session can reach a healthy
-    /// destination only by parking all the events before it.
+    /// How many more events may be read. It starts at the limit on parked events. To reach a healthy destination, the next
+    /// session must park all the events before it, so finding one beyond that limit would be of no use.
     events_left: u64,
     last_read_at: Instant,
 }
@@ -111,7 +115,7 @@ impl Lookahead {
             self.retries.clear();
         }
 
-        // Tests can shorten the interval.
+        // `max_wait` is unlimited in production. Tests set it to shorten the interval.
         if cx.now.instant >= self.interval_started_at + PROBE_INTERVAL.min(sabotage::max_wait()) {
             self.probes_per_target.clear();
             self.interval_started_at = cx.now.instant;
@@ -150,6 +154,8 @@ impl Lookahead {
                 }
             }
             Routed::Undeliverable(event) => {
+                // The event cannot be sent, but later events of its key must not overtake it. `unroutable_key` is its ordering
+                // key, or the substitute for an unreadable message that `follows_seen_event` describes.
                 if let Some(key) = unroutable_key(&event) {
                     self.seen_keys.insert((event.sink, key));
                 }
@@ -158,8 +164,12 @@ impl Lookahead {
         }
     }
 
-    /// Whether an event that was read earlier must precede this one. Such an event has the same sink or no route. It also
-    /// has the same key, or is an unreadable logical message with the same prefix, whose key could be any.
+    /// Whether the lookahead has already read an event that must be delivered before this one. That is an event with the
+    /// same ordering key, and with either the same sink or, because it could not be routed, an unknown one.
+    ///
+    /// An event can also come from `pg_logical_emit_message`. If such a message cannot be parsed, its key is unknown, so all
+    /// later messages with the same prefix must wait for it. It is recorded under a substitute key, a hash of the prefix.
+    /// `message_prefix_key` returns that key for a message, and `None` for a table row.
     fn follows_seen_event(&self, event: &RoutedEvent) -> bool {
         let mut keys = [event.ordering_key, message_prefix_key(event)].into_iter().flatten();
         keys.any(|key| {
@@ -188,7 +198,10 @@ fn target_of(cx: &mut Context<'_>, event: &RoutedEvent) -> ProbeTarget {
     (event.sink, event.destination.clone(), partition)
 }
 
-/// Whether the event can be sent without overtaking one that waits in parking, or that a resend holds back.
+/// Whether the event can be sent without overtaking one that waits elsewhere in the core.
+///
+/// Parking has a `blocking_group` for the event if its key or destination is blocked. In addition, an operator's resend
+/// briefly holds back new events, so that they follow the resent ones. No probe is sent while it holds any, of whatever key.
 fn is_unblocked(cx: &Context<'_>, parker: &Parker, event: &RoutedEvent, place: Place) -> bool {
     parker.blocking_group(event, place).is_none() && cx.resending.held_count() == 0
 }

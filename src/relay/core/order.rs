@@ -12,14 +12,17 @@
 //! Events of one [`Lane`] never overtake each other, even through rejections and retries:
 //!
 //! - With *slow start*, which Kafka uses, a lane admits one event at a time until its first acknowledgement, and then any
-//!   number. A broker that has no state for a producer accepts any first sequence number, so a second event could be
-//!   written while the first is rejected.
-//! - If a sink returns failed deliveries [one by one](DeliveryQueue::requeue), its lanes have a fixed limit instead. With a
-//!   limit of one, no later event is in flight when an earlier one fails, so none can overtake it.
-//! - After a [`Report::Reset`](crate::sink::Report::Reset), every unsettled delivery is sent again, in order.
+//!   number. Kafka keeps an idempotent producer's records in order by their sequence numbers, but accepts any number from
+//!   a producer that it does not know yet. Until then, a second event could be written although the first was rejected.
+//! - Other sinks *return* an individual failed delivery, as after a nack, and it is [requeued](DeliveryQueue::requeue).
+//!   Their lanes have a fixed limit on events in flight. With a limit of one, no later event is in flight when an earlier
+//!   one fails, so none can overtake it.
+//! - In a [*reset*](crate::sink::Report::Reset), the sink's client drops everything in flight, for example after losing
+//!   its connection. Every unsettled delivery is then sent again, in order.
 //!
 //! A lane is *closed* while the sink cannot send there, and *paused* during a backoff. Other lanes continue meanwhile.
-//! The module is pure, and takes the time as an argument.
+//! The submodule `lane` has the state of one lane, and decides whether it has room. The code is pure, and takes the time
+//! as an argument.
 
 mod lane;
 
@@ -50,7 +53,8 @@ pub struct DeliveryQueue<E> {
     pauses: BTreeSet<(Instant, Lane)>,
     /// The IDs of the deliveries that may be sent, in the order in which to send them.
     ready: VecDeque<u64>,
-    /// Says whether the sink has temporarily restricted every lane to one event at a time.
+    /// `Pace::SlowStart` is normal operation for every sink, and means that `lane_limit` applies. With `Pace::OneByOne`, the
+    /// sink has temporarily restricted every lane to one event at a time, to find out which event the broker rejects.
     pace: Pace,
     /// How many events of one lane the sink normally accepts at once.
     lane_limit: LaneLimit,
@@ -97,7 +101,8 @@ impl<E> DeliveryQueue<E> {
         }
     }
 
-    /// Forgets everything but the pace. IDs are never reused, so a late report about a forgotten delivery has no effect.
+    /// Forgets all deliveries and lanes, for a new session. The pace is kept, because the sink that set it outlives the session.
+    /// IDs are never reused, so a late report about a forgotten delivery has no effect.
     pub fn clear(&mut self) {
         let first = self.first_id + self.deliveries.len() as u64;
         *self = Self { first_id: first, pace: self.pace, ..Self::new(self.lane_limit) };
@@ -126,7 +131,7 @@ impl<E> DeliveryQueue<E> {
         self.get(id).map(|delivery| (id, delivery.lane, &delivery.event))
     }
 
-    /// Groups the ready deliveries by lane, keeping each lane's order. The lanes that batching delays go last.
+    /// Groups the ready deliveries by lane, keeping each lane's order. The lanes that adaptive batching still delays go last.
     pub fn group_ready_by_lane(&mut self, is_delayed: impl Fn(Lane) -> bool) {
         let mut ready = std::mem::take(&mut self.ready);
         let sort_key = |id: u64| {
@@ -152,8 +157,10 @@ impl<E> DeliveryQueue<E> {
         }
     }
 
-    /// Removes the next delivery from the ready queue, without recording it as sent. The caller may postpone sending it
-    /// only if lanes are limited to one event, because no earlier event of its lane can then fail in the meantime.
+    /// Removes the next delivery from the ready queue. The caller must call [`Self::record_sent`] when it sends the delivery.
+    ///
+    /// Once removed, the delivery cannot be made to wait again if an earlier event of its lane fails. The caller must therefore
+    /// send it at once, unless lanes are limited to one event, in which case no earlier event is in flight.
     pub fn pop_ready(&mut self) -> Option<DeliveryId> {
         self.ready.pop_front().map(DeliveryId)
     }
@@ -234,6 +241,7 @@ impl<E> DeliveryQueue<E> {
             }
             self.pauses.insert((until, lane));
         }
+        // Later deliveries of the lane that are ready but unsent would overtake the failed one, so they must wait again.
         if state.admitted > 0 {
             self.demote_ready(lane);
         }
@@ -307,7 +315,8 @@ impl<E> DeliveryQueue<E> {
         taken
     }
 
-    /// Moves each unsent event of `lane` to the lane that `assign_lane` returns for it, along with whether that is open.
+    /// Moves each unsent event of `lane` to another lane or the same one, for example once a topic's partitions are known.
+    /// `assign_lane` returns the event's new lane, and whether that lane is open.
     /// An event that moves to another lane goes ahead of the later events that wait there.
     pub fn reassign_lane(
         &mut self,
@@ -421,7 +430,7 @@ impl<E> DeliveryQueue<E> {
     }
 
     /// Makes the waiting deliveries of `lane` ready, as far as it has room. An empty lane with a fixed limit is forgotten,
-    /// because such a sink has a lane for every ordering key.
+    /// because sinks with such a limit have a lane for every ordering key, and the map would grow without bound.
     fn admit_waiting(&mut self, lane: Lane, now: Instant) {
         let Some(state) = self.lanes.get_mut(&lane) else { return };
         while state.has_room(self.pace, self.lane_limit, now)
@@ -447,7 +456,7 @@ impl<E> DeliveryQueue<E> {
             |id: &u64| self.get(DeliveryId(*id)).is_some_and(|delivery| delivery.lane == lane);
         let (demoted, ready): (VecDeque<u64>, _) = self.ready.iter().copied().partition(is_in_lane);
         self.ready = ready;
-        // In reverse order, each is inserted at the front of the lane's queue.
+        // `requeue` inserts by ID. Going from newest to oldest keeps each insertion near the front of the queue, where it is cheap.
         for id in demoted.into_iter().rev() {
             if let Some(delivery) = self.get_mut(id)
                 && delivery.state == DeliveryState::Ready

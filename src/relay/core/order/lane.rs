@@ -1,8 +1,10 @@
 //! The queue of one lane, and the limit on its events in flight.
 //!
 //! A delivery first *waits* in its lane. The parent module *admits* it when the lane has room, and it may then be sent.
-//! With *slow start*, which Kafka uses, a lane admits one delivery at a time until it has a recent acknowledgement. A broker
-//! that does not know the producer accepts any sequence number, so a second event could otherwise overtake the first.
+//!
+//! With *slow start*, which Kafka uses, a lane admits one delivery at a time until it has a recent acknowledgement. Kafka
+//! keeps an idempotent producer's records in order by their sequence numbers, but accepts any number from a producer that
+//! it does not know. If two events were in flight then, the second could be written although the first had failed.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,8 +13,8 @@ use tokio::time::Instant;
 
 use crate::sink::{LaneLimit, Pace};
 
-/// A lane that has had no acknowledgement for this long starts with a single event again. By then, retention may have deleted the
-/// records by which a Kafka broker knows the producer.
+/// A lane that has had no acknowledgement for this long starts with a single event again. By then, the topic's retention
+/// may have deleted the producer's last records, which can make the broker forget the producer.
 pub(super) const SLOW_START_AFTER_IDLE: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Debug, Default)]
@@ -29,8 +31,10 @@ pub(super) struct LaneState {
 }
 
 impl LaneState {
-    /// Whether one more delivery may be admitted. `lane_limit` is the sink's permanent rule, which applies at the normal
-    /// pace, `Pace::SlowStart`. A sink overrides it with `Pace::OneByOne` to find out which event the broker rejects.
+    /// Whether one more delivery may be admitted.
+    ///
+    /// `lane_limit` is the sink's permanent rule, and `pace` a temporary override. Despite its name, `Pace::SlowStart` only
+    /// means that there is no override. A sink sets `Pace::OneByOne` to find out which event the broker rejects.
     pub(super) fn has_room(&self, pace: Pace, lane_limit: LaneLimit, now: Instant) -> bool {
         let has_recent_ack =
             || self.last_ack.is_some_and(|ack| now.duration_since(ack) < SLOW_START_AFTER_IDLE);

@@ -1,11 +1,18 @@
 //! Tests that a sink's delivery queue keeps each lane in order, with examples and with generated histories.
 //!
-//! With *slow start*, a lane has one event in flight until its first acknowledgement, and then any number. Other sinks have
-//! a *fixed* limit per lane, and *return* a failed delivery, which pauses its lane. In a *reset*, the sink drops everything
-//! in flight, and `reset` returns how many deliveries that were. A lane is *closed* while the sink cannot send there.
-//! Its `Pace` says how the lanes continue: with slow start, or with only one event in flight each.
+//! A *delivery* is an event in the queue. It waits in its lane, becomes *ready* when the lane has room, and is in flight
+//! once it is sent. `settle` removes it. A lane is *closed* while the sink cannot send there.
+//!
+//! With *slow start*, which Kafka uses, a lane has one event in flight until its first acknowledgement, and then any number.
+//! Other sinks have a *fixed* limit per lane, and *return* a failed delivery. `requeue` puts that delivery back, and
+//! pauses its lane until the given time. `next_due` is the end of the earliest pause.
+//!
+//! In a *reset*, the sink drops all deliveries in flight. `reset` queues them again, and returns their number. Its `Pace`
+//! says how the lanes continue: `SlowStart` selects their usual limit, even a fixed one, and `OneByOne` a limit of one.
 //!
 //! The events are numbers. Most tests push them from 0 upwards, so that each equals its delivery ID.
+//!
+//! The submodule `partitions` tests the order of a key's events when a topic's partition count changes.
 
 mod partitions;
 
@@ -127,6 +134,7 @@ fn a_lane_continues_after_some_of_its_events_are_removed() {
         order.push(id, LANE, OPEN, now);
     }
     assert_eq!(send_ready(&mut order), [0]);
+    // Event 0 is in flight, so it cannot be taken.
     assert_eq!(take(&mut order, &[0, 1, 3], now), [1, 3], "one is with the sink");
     order.settle(DeliveryId(0), ACKNOWLEDGED, now);
     assert_eq!(send_ready(&mut order), [2]);
@@ -167,7 +175,8 @@ fn one_delivery_that_takes_long_does_not_make_the_queue_grow() {
         order.push(id, LANE, OPEN, now);
         send_ready(&mut order);
         order.settle(DeliveryId(id), ACKNOWLEDGED, now);
-        // `deliveries` has an entry for each ID in a range. Event 0 must be moved out, so that this range stays bounded.
+        // `deliveries` has an entry for every ID from its oldest delivery to its newest, even for settled ones. Event 0 is
+        // never acknowledged in this loop, so the queue must store it separately once that range exceeds `MAX_ID_SPAN`.
         assert!(order.deliveries.len() <= MAX_ID_SPAN);
     }
     assert_eq!(order.events().collect::<Vec<_>>(), [&0]);
@@ -210,6 +219,7 @@ fn a_reopened_lane_resumes_in_order() {
     let (mut order, now) = slow_start_queue();
     order.push(0, LANE, CLOSED, now);
     order.push(1, LANE, CLOSED, now);
+    // Reassigning the events to the lane that they are already in is how a lane is reopened.
     order.reassign_lane(LANE, now, |_| (LANE, OPEN));
     assert_eq!(send_ready(&mut order), [0]);
 }
@@ -252,6 +262,7 @@ fn a_window_reservation_is_freed_when_its_last_event_is_settled() {
 fn reports_about_an_earlier_session_are_ignored() {
     let (mut order, now) = slow_start_queue();
     let earlier = order.push(3, LANE, OPEN, now);
+    // The sink's pace carries over into the next session, where events 3 and 4 are sent one at a time.
     order.reset(Pace::OneByOne, now);
     // Clearing the queue ends the session. Delivery IDs are not reused, so event 3 gets the ID 1 next.
     order.clear();
@@ -318,6 +329,7 @@ fn the_count_of_failed_attempts_survives_a_reset() {
     send_ready(&mut order);
     order.reset(Pace::SlowStart, now);
     assert_eq!(order.get(DeliveryId(0)).unwrap().failed_attempts, 3);
+    // No delivery was ever given the ID 7.
     assert!(order.get(DeliveryId(7)).is_none());
 }
 
@@ -369,6 +381,7 @@ fn a_skipped_delivery_leaves_no_pause_behind() {
     order.push(0, LANE, OPEN, now);
     send_ready(&mut order);
     order.requeue(DeliveryId(0), now + BACKOFF);
+    // The delivery is removed during its backoff, as when an operator skips the event.
     order.settle(DeliveryId(0), UNACKNOWLEDGED, now);
     order.resume_due_lanes(now + BACKOFF);
     assert!(order.lanes.is_empty() && order.pauses.is_empty());
@@ -429,6 +442,7 @@ proptest! {
     #[test]
     fn a_lane_never_overtakes_itself(steps in prop::collection::vec(step(), 0..200)) {
         let (mut order, now) = slow_start_queue();
+        // The number of the next event to push.
         let mut next = 0;
         let mut lane_of = BTreeMap::new();
         let mut settled = std::collections::BTreeSet::new();
@@ -470,6 +484,7 @@ proptest! {
                     prop_assert!(settled.contains(other) || in_flight.contains(other), "{other} < {id}");
                 }
                 let in_flight_in_lane = in_flight.iter().filter(|other| lane_of[other] == lane).count();
+                // A lane is "cold" until its first acknowledgement since the start or the last reset.
                 if !acknowledged_lanes.contains(&lane) {
                     prop_assert_eq!(in_flight_in_lane, 0, "a second one in a cold lane");
                 }
@@ -537,12 +552,14 @@ impl Broker {
         }
     }
 
+    /// Acknowledges the delivery at the index `which`, modulo the number in flight.
     fn ack(&mut self, which: usize) {
         let id = self.in_flight.remove(which % self.in_flight.len());
         self.settled.insert(id);
         self.order.settle(DeliveryId(id), ACKNOWLEDGED, self.now);
     }
 
+    /// Returns a delivery as failed, which pauses its lane. It is chosen as in [`Self::ack`].
     fn nack(&mut self, which: usize, pause_ms: u64) {
         let id = self.in_flight.remove(which % self.in_flight.len());
         let until = self.now + Duration::from_millis(pause_ms);
