@@ -21,7 +21,8 @@ use crate::relay::store::StoreJob;
 use crate::routing::{Destination, RouteIndex, RoutedEvent};
 use crate::sink::{ClusterIdentity, RecordOffset};
 
-/// The longest interval between two writes of receipts. It also bounds the duplicates after a crash.
+/// The longest interval between two writes of receipts. Confirmation waits for these writes, so the interval also bounds
+/// how many delivered events are sent again after a crash.
 const MAX_WRITE_INTERVAL: Duration = Duration::from_millis(250);
 /// The write interval at the start of a session. It is short, so that a relay in a crash loop still confirms what it
 /// has sent. It grows by an eighth with each write.
@@ -48,6 +49,7 @@ pub(super) struct Recorder {
 
 impl Recorder {
     pub(super) fn new(is_enabled: bool, start: Position, now: Instant) -> Self {
+        // `by` and `reason` say who decided against a delivery and why, so they are empty for acknowledged events.
         let delivery =
             Disposition::new(FinalOutcome::Delivered, /* by */ None, /* reason */ None);
         Self {
@@ -90,6 +92,8 @@ impl Recorder {
             disposition.cluster = cluster.cloned();
         }
 
+        // A receipt includes the row's creation time, to tell rows with the same ID apart. `receipt_time` reads it from the
+        // timestamp column that was chosen for that purpose.
         let created = created.or_else(|| event.event.receipt_time());
         let identity = EventIdentity { shape: &event.event.shape, id: &event.id, created };
         self.pending.add_event(identity, disposition, acknowledged_at, record);
@@ -103,6 +107,7 @@ impl Recorder {
         disposition: impl FnOnce() -> Disposition,
     ) {
         if self.is_enabled {
+            // The event was not sent, so it has no Kafka offset.
             let record_offset = None;
             self.pending.add_event(
                 EventIdentity::of(event),
@@ -114,7 +119,8 @@ impl Recorder {
     }
 
     /// Adds a write of the pending receipts to `jobs` if one is due, and returns the position that may be confirmed.
-    /// All events up to `settled` are settled. While the session drains, writes do not wait for the interval.
+    /// All events up to `settled` are settled. `is_draining` means that the session is about to end, so writes do not wait
+    /// for the interval.
     pub(super) fn advance(
         &mut self,
         settled: Position,
@@ -122,7 +128,8 @@ impl Recorder {
         now: Instant,
         jobs: &mut Vec<StoreJob>,
     ) -> Position {
-        // A parked row accounts for its event, so the receipt must be stored before the row is removed.
+        // `Remove` deletes parked events that have been delivered. Their receipts must be written first, or a crash between
+        // the two jobs would leave an event with neither a parked row nor a receipt.
         let mut first_removal = jobs.iter().position(|job| matches!(job, StoreJob::Remove(..)));
         if first_removal.is_some() && sabotage::active(Fault::RemoveBeforeReceipt) {
             first_removal = None;
@@ -143,7 +150,8 @@ impl Recorder {
             self.interval = (self.interval + self.interval / 8).min(MAX_WRITE_INTERVAL);
         }
 
-        // With no receipt pending, `settled` waits only for the newest write, if there is one.
+        // With no receipt pending, all receipts up to `settled` have been submitted. That position may therefore be confirmed
+        // when the newest write is answered, or immediately if no write is outstanding.
         if self.pending.count() == 0 {
             match self.writes.back_mut() {
                 Some((_, position)) => *position = settled,
@@ -165,10 +173,12 @@ impl Recorder {
         (self.pending.count() > 0 && self.writes.is_empty()).then_some(self.next_write)
     }
 
+    /// Whether every receipt is stored.
     pub(super) fn is_idle(&self) -> bool {
         self.pending.count() == 0 && self.writes.is_empty()
     }
 
+    /// Whether so many receipts are pending that the relay must stop reading.
     pub(super) fn is_full(&self) -> bool {
         self.pending.count() >= MAX_PENDING_RECEIPTS
     }
@@ -184,7 +194,8 @@ impl Recorder {
         id: &str,
         includes: impl Fn(&str, &str) -> bool,
     ) -> usize {
-        // A batch identifies each event by a packed `ReceiptKey`, which is unrelated to its ordering key.
+        // A batch identifies each event by a `ReceiptKey`, a digest of its ID and creation time. A key without a creation
+        // time matches every receipt with that ID.
         let wanted = ReceiptKey::new(id.as_bytes(), /* created */ None);
         let batches = self.unrecorded();
         let batches = batches.filter(|it| includes(&it.schema, &it.table));
@@ -211,6 +222,7 @@ mod tests {
         let position = Position::default();
         let is_enabled = true;
         let mut recorder = Recorder::new(is_enabled, position, start);
+        // Only the number of receipts matters, so they all have the same arbitrary content.
         let schema_and_table = ("s", "t");
         let created = None;
         let key = ReceiptKey::new(b"1", created);

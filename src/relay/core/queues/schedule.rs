@@ -1,4 +1,5 @@
-//! Chooses which blocked keys to retry. Parking calls [`Queues::begin_retries`], and carries out the resulting batch.
+//! Chooses which *blocked* keys to retry: those whose events wait, *held* in memory or *stored* as parked events.
+//! Parking calls [`Queues::begin_retries`], and carries out the resulting batch.
 //!
 //! A chosen key with stored events has its next *page* of them read. One that has only held events is unblocked, and those
 //! are sent. The pages of one batch are read in one store job, a *load*, and only one load is pending at a time.
@@ -9,6 +10,9 @@
 //! - Its group is failing, and it *probes* the destination for all of the group's keys.
 //! - Its group has recovered, and it takes a *turn* of one page, as far as the [capacity](super::capacity) allows.
 //! - Its own backoff has ended, in a group whose keys can fail independently of each other.
+//!
+//! A key is *untried* if none of its events has failed, because it was blocked without an attempt. Only a key that has
+//! failed itself has a backoff of its own.
 //!
 //! The *capacity* is the memory for events that are loaded from the store. An event's *cost* is the bytes that it takes of
 //! the capacity, and *room* is what a group may still load. A `QueueId` identifies a key and its sink.
@@ -26,7 +30,8 @@ use crate::outbox::Place;
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::core::budget::RetryBudget;
 
-/// The most events of one load. The store runs one job at a time, so a larger load would delay the removals that other keys wait for.
+/// The most events of one load. The store runs one job at a time, so a larger load would delay the deletion of delivered
+/// pages. A key cannot continue until its delivered page is deleted.
 const MAX_EVENTS_PER_LOAD: usize = 1000;
 /// One load serves up to this many keys of recovered groups, and separately up to this many keys of failing groups.
 const MAX_KEYS_PER_LOAD: usize = 100;
@@ -36,8 +41,9 @@ const MAX_PASSED_OVER_KEYS: usize = 1000;
 pub const MAX_PROBES_PER_SINK: usize = 32;
 /// No key is retried by its own backoff while its group has this many retries running.
 const MAX_PROBES_PER_GROUP: usize = 16;
-/// With more groups than this, destinations probably contain IDs, so that each group has a single key. Probes are then
-/// subject to the same budget as the retries of single keys.
+/// Up to this many groups, probes need no token from [`KeyRetryBudgets`]. More groups suggest a route that puts an ID
+/// into the destination's name, so that every key is a group of its own. Probing each group then amounts to retrying
+/// each key, and needs the same rate limit.
 const MAX_GROUPS_WITH_FREE_PROBES: usize = 100;
 
 /// Limits the rate of the retries that keys get by their own backoff, because each can cost a query and a write.
@@ -62,6 +68,7 @@ impl Default for KeyRetryBudgets {
 /// Which keys to retry.
 #[derive(Clone, Copy)]
 enum Candidates {
+    /// The keys of any group that skip every backoff, for example at an operator's request.
     Due,
     /// Any waiting keys of a group, preferably those that have not failed themselves.
     Any(GroupId),
@@ -74,8 +81,8 @@ enum Candidates {
 /// The retries that one call of [`Queues::begin_retries`] has started.
 #[derive(Debug, Default)]
 pub struct RetryBatch {
-    /// The held events to send. They are in commit order, so that an event that still has no route blocks its key again
-    /// before the later events of that key are sent.
+    /// The held events to send, each with the ID of its key's retry. They are in commit order, because the caller routes
+    /// them again one by one: an event that still has no route must block its key before that key's later events are sent.
     pub held: Vec<(RetryId, HeldEvent)>,
     /// The place at which each page to load starts.
     pub pages: Vec<Place>,
@@ -83,10 +90,12 @@ pub struct RetryBatch {
     pub page_size: usize,
     /// How many of the pages belong to recovered groups.
     turns: usize,
-    /// The planned size and memory cost of a turn.
+    /// The limits for turns: the most `events` of a page, the expected `cost` of a full page, and the room that a group
+    /// must exceed to start a load (`refill_threshold`).
     plan: PagePlan,
 }
 
+/// Whether a key's retry can start now.
 enum KeyReadiness {
     Ready,
     /// The key must wait for earlier events of its own, so other keys may go first.
@@ -96,12 +105,14 @@ enum KeyReadiness {
 }
 
 impl Queues {
+    /// Whether [`Self::begin_retries`] may find something to start: a due key, or a group that may retry a waiting key.
     pub fn has_due_retry(&self, now: Instant) -> bool {
         !self.due.is_empty() || self.groups.all.values().any(|it| it.may_retry(now))
     }
 
     /// Starts the retries of due keys and recovered groups, and of groups and keys whose backoff has ended.
     pub fn begin_retries(&mut self, now: Instant) -> RetryBatch {
+        // Plan the size of a turn, by dividing the capacity among the keys of the recovered groups.
         let recovered_groups = self.groups.all.values().filter(|group| group.has_recovered());
         let recovered_keys = recovered_groups.map(|group| group.key_count).sum();
         let plan =
@@ -118,8 +129,8 @@ impl Queues {
             }
         }
 
-        // Groups that have failed repeatedly go last. Otherwise the group with the oldest turn goes first, then the one whose
-        // backoff ended first, and then the newest.
+        // Sort the groups that may retry. Those that have failed repeatedly go last. Otherwise the group whose last turn is
+        // longest ago goes first, then the one whose backoff ended first, and then the newest, which has the highest ID.
         let ready = self.groups.all.iter().filter(|(_, group)| group.may_retry(now));
         let mut ready: Vec<_> = ready
             .map(|(id, group)| {
@@ -133,13 +144,15 @@ impl Queues {
         for (.., Reverse(id)) in ready {
             let group = self.groups.get_mut(id);
             let pages_before = batch.pages.len();
-            // The allowance is how many keys may start now despite their backoff. An untried key has not failed itself.
+            // The allowance is how many keys may start now despite their own backoff. For a failing group, it is the number
+            // of probes that are due. For a recovered group, it covers all untried keys, and some or all of the failed ones.
             let allowance = group.retry_allowance(now);
             let untried = group.waiting.untried_count();
             let probes_of_sink = probes_by_sink.entry(group.cause.sink).or_default();
             if group.has_recovered() {
-                // Keys that have failed themselves go first, because the turns of the untried ones would never leave room for
-                // them. Each uses up one of the early retries that the group's successes have earned.
+                // Failed keys go first, because the turns of the untried keys would never leave room for them. If a failure may
+                // have been the key's own fault, `early_retries` limits how many failed keys may skip their backoff. Each
+                // success of the group raises that counter, and each failed key that starts here lowers it.
                 let for_failed_keys = allowance.saturating_sub(untried);
                 let started =
                     self.retry_candidates(Candidates::Failed(id), for_failed_keys, &mut batch);
@@ -172,9 +185,12 @@ impl Queues {
         batch
     }
 
-    /// The most events of each page in this batch, which must have a page. A load takes at most half of the free capacity.
+    /// Returns the most events to read for each page, so that the load takes at most half of the free capacity. The batch
+    /// must have at least one page.
     fn page_size(&self, batch: &RetryBatch) -> usize {
-        let group_cost = 0; // The batch as a whole is limited like a group that has nothing loaded.
+        // `room` subtracts what one group has loaded from the free capacity, and halves the rest. A batch is not tied to one
+        // group, so nothing is subtracted.
+        let group_cost = 0;
         let room = self.capacity.room(group_cost, self.retries.loaded_cost);
         let events_that_fit = room / self.capacity.event_cost(self.recent_event_size);
         let events_per_page = events_that_fit.min(MAX_EVENTS_PER_LOAD) / batch.pages.len();
@@ -200,7 +216,8 @@ impl Queues {
         batch.turns < max_turns && room > batch.turns * batch.plan.cost
     }
 
-    /// Makes the waiting keys of the selected groups due, which no budget limits.
+    /// Makes the waiting keys of the selected groups due, so that neither a backoff nor a budget delays their retry. A
+    /// group's [`Cause`] has its sink, destination and failure.
     pub fn retry_groups(&mut self, is_selected: impl Fn(&Cause) -> bool) {
         let mut due = Vec::new();
         for (group_id, group) in &mut self.groups.all {
@@ -222,14 +239,17 @@ impl Queues {
             .iter()
             .flat_map(|(group_id, group)| group.waiting.iter().map(|id| (*id, *group_id)));
         let (ids, groups): (Vec<_>, Vec<_>) = waiting.filter(|(id, _)| is_selected(*id)).unzip();
+        // Take the keys off their groups' waiting lists. `transition` then adds them to the list of due keys.
         self.remove_from_lists(&ids);
         for (id, group) in ids.into_iter().zip(groups) {
             self.transition(id, group, KeyState::Due);
         }
     }
 
-    /// Reacts to the removal of events from the `advanced` queues. If one holds a key's events without a route, that key's
-    /// queues for the sinks may have been waiting behind it, and become due.
+    /// Retries the keys that may have waited behind events without a route. Events have just left the `advanced` queues.
+    ///
+    /// An event without a route has no sink, so it waits in a separate queue of its key, `id.unrouted()`. It also blocks the
+    /// key's later events in the queue of every sink. When the separate queue advances, those other queues become due.
     pub(super) fn retry_keys_waiting_behind(&mut self, advanced: &[QueueId]) {
         let unrouted: HashSet<_> = advanced.iter().filter(|id| id.sink.is_none()).collect();
         if !unrouted.is_empty() {
@@ -240,6 +260,8 @@ impl Queues {
     /// Starts the retry of one key whose own backoff has ended, if the budget allows. Returns whether it did.
     fn retry_expired_key(&mut self, id: GroupId, now: Instant, batch: &mut RetryBatch) -> bool {
         let group = self.groups.get_mut(id);
+        // `retries_each_key` is true if the keys can fail independently, and are too many for the group's probes to cover.
+        // The sabotage `ShareBackoff` disables these retries, which leaves only the probes.
         let may_retry = group.retries_each_key()
             && group.running_retries < MAX_PROBES_PER_GROUP
             && !sabotage::active(Fault::ShareBackoff)
@@ -256,6 +278,7 @@ impl Queues {
         self.budget(id).try_take_token(now)
     }
 
+    /// Returns the rate limit that applies to this group's keys.
     fn budget(&mut self, id: GroupId) -> &mut RetryBudget {
         let KeyRetryBudgets { failing_keys: failing, invalid_events: invalid } = &mut self.budgets;
         if self.groups.get_mut(id).cause.failure.is_caused_by_event() { invalid } else { failing }
@@ -293,13 +316,15 @@ impl Queues {
         started
     }
 
+    /// Takes the next candidate off its list. The caller must start its retry or put it back.
     fn pop_candidate(&mut self, candidates: Candidates) -> Option<QueueId> {
-        // Due times are in ticks, which are tenths of a second since the session began.
+        // This gives the end of a key's own backoff in ticks, which are tenths of a second since the session began.
         let due_time = |id: &QueueId| self.keys.get(id).map_or(0, |key| key.backoff.due);
         match candidates {
             Candidates::Due => self.due.pop_front(),
             Candidates::Any(id) => {
                 let group = self.groups.get_mut(id);
+                // Probes alternate between the oldest and the newest untried key, to find a healthy key behind failing ones.
                 let is_probe = !group.has_recovered();
                 group.waiting.pop(is_probe, due_time)
             }
@@ -311,7 +336,8 @@ impl Queues {
         }
     }
 
-    /// The list of a key that is waiting or due.
+    /// Returns the list in which a key belongs: its group's list for its level of backoff if it is waiting, or else the
+    /// list of due keys.
     fn list_of(&mut self, id: QueueId) -> &mut VecDeque<QueueId> {
         match self.keys.get(&id).filter(|it| it.state == KeyState::Waiting) {
             Some(key) => self.groups.get_mut(key.group).waiting.list_for(key.backoff),
@@ -321,10 +347,12 @@ impl Queues {
 
     fn readiness(&self, id: QueueId, batch: &RetryBatch) -> KeyReadiness {
         let is_busy = match self.keys.get(&id).and_then(super::BlockedKey::next_page) {
-            // The key has only held events, which cannot be sent while they are being written.
+            // The key has only held events, which cannot be sent while they are being written to the store.
             None => self.held.get(&id).is_some_and(|it| it.writing_count > 0),
-            // An earlier event may exist: the source is still redelivering stored events after a restart, a held event must be
-            // stored first, or the key's table has unread rows.
+            // The page that starts at `first` must not overtake an earlier event of its key. That is possible in three cases:
+            // - The source is still redelivering events that an earlier session has stored, which is called the replay.
+            // - An earlier event is held in memory, and must be stored first.
+            // - The key is deferred to a later session, because its table has unread rows that may be older.
             Some(first)
                 if !self.replay.is_complete()
                     || self.first_held_place(id) < first
@@ -333,6 +361,7 @@ impl Queues {
                 return KeyReadiness::AwaitsEarlierEvents;
             }
             Some(_) => {
+                // `loading` has an entry for each page of this batch. Any further entries belong to an unanswered load.
                 let awaits_earlier_load = self.retries.loading.len() > batch.pages.len();
                 awaits_earlier_load || !self.has_room_for_page(id, batch)
             }
@@ -348,7 +377,8 @@ impl Queues {
             return;
         };
 
-        // Where this page ends and the next one starts is unknown until the store answers.
+        // Until the store answers, no event of the page is in flight, and its end is unknown. So `last` is a placeholder,
+        // and `Place::MAX` says that the key has no further page to load for now.
         let page = RetryKind::Stored(StoredPage { first, last: first });
         let in_flight = 0;
         let retry = self.add_retry(id, key.group, page, in_flight);

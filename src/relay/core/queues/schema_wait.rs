@@ -15,7 +15,8 @@ use super::{Cause, HeldEvent, HeldEvents, QueueId, Queues, RetryId};
 /// The error code that identifies a schema wait.
 pub const SCHEMA_REFRESH: &str = "schema_refresh";
 
-/// Events that have waited this long are parked like any others. That can happen if hundreds of subjects need a refresh.
+/// Events that have waited this long are parked like any others. That can happen if hundreds of the registry's subjects
+/// need a refresh.
 const MAX_WAIT_IN_MEMORY: Duration = Duration::from_secs(30);
 
 impl Cause {
@@ -31,16 +32,17 @@ impl Queues {
     }
 
     /// Ends every schema wait. Keys with all their events in memory are unblocked, and those events are returned in commit
-    /// order for a retry. The other keys are scheduled for a retry without backoff.
+    /// order for a retry. Keys that also have parked events are scheduled for a retry without backoff.
     pub fn end_schema_waits(&mut self) -> Vec<(RetryId, HeldEvent)> {
         let ids = self.in_memory_schema_waits();
         let mut released = Vec::new();
-        // Each key is on a list for its state, such as its group's `waiting`.
+        // Take the keys off the lists from which retries are scheduled, because `release_held` unblocks them.
         self.remove_from_lists(&ids);
         for id in ids {
             let Some(group) = self.group_of(id) else { continue };
             released.extend(self.release_held(id, group));
         }
+        // The keys that are left in these groups have events that are parked, or being written to the store.
         self.retry_groups(Cause::is_schema_wait);
         released.sort_by_key(|(_, event)| event.number);
         released

@@ -2,13 +2,19 @@
 //!
 //! Parking calls [`Queues::begin_write`], and reports the store's answer. Only one write is pending at a time.
 //!
+//! A *queue* has the waiting events of one ordering key and sink: those that are *stored*, and those *held* in memory.
+//!
 //! - A write is *required* if stored events could never be retried without it. It is made even if the store is full.
-//! - A queue is *halted* if one of its events must stay in memory and hold back the position, as under `refused: halt`.
-//! - The *allowance* is how many bytes may be parked for unavailable destinations. It is `u64::MAX` except around an outage.
+//! - A queue is *halted* if one of its events must stay in memory and hold back the confirmed position, as the route
+//!   setting `refused: halt` demands. The store may get a *copy* of such an event, so that an operator's command can find
+//!   it. Writing a copy does not settle the event.
+//! - The *allowance* is how many bytes may be parked for unavailable destinations. It keeps an outage from moving the whole
+//!   backlog into the store. `u64::MAX` means that no such limit applies at present.
 //! - The *replay* is the start of a session, while the source redelivers events that are already stored.
-//! - A *catch-up* delivers parked events after their destination has recovered. Newer events may fill only part of the store then.
+//! - A *catch-up* delivers parked events after their destination has recovered. Newer events of the same keys are parked
+//!   behind them, but only up to the [`CatchUpLimit`], which leaves room in the store for events that really fail.
 //! - A *schema refresh* reloads a schema that an event does not match. The event briefly waits for it in memory.
-//! - A key is *deferred* if this session does not retry its stored events.
+//! - A key is *deferred* if this session does not retry its stored events, because unread rows of its table may precede them.
 
 use std::time::Duration;
 
@@ -39,7 +45,8 @@ pub enum Flush {
     Overdue,
     /// Writes events without that delay, usually because the window is filling up.
     All,
-    /// Writes all events, even beyond the [`CatchUpLimit`], because a restart repeats everything after one that stays in memory.
+    /// Writes all events before a stop, even beyond the [`CatchUpLimit`]. An event that stayed in memory would hold back the
+    /// confirmed position, so a restart would send every later event again.
     ForStop,
     /// Writes all events, and copies of halted ones, so that an operator's request finds them.
     ForRequest,
@@ -49,7 +56,8 @@ pub enum Flush {
 pub(super) enum WriteMode {
     /// Moves the events to the store, which settles them.
     Park,
-    /// Parks this many leading events of a halted queue, because they and the key's stored events would otherwise wait for each other.
+    /// Parks this many leading events of a halted queue, which would normally stay in memory. This avoids a deadlock: held
+    /// events are not sent while their key has stored ones, and the stored ones are not retried until these events are stored.
     ParkHalted(usize),
     /// Writes copies of a halted queue's events, which stay in memory and unsettled.
     Copy,
@@ -58,12 +66,13 @@ pub(super) enum WriteMode {
 /// The usage of the store, and the state of the writes to it.
 #[derive(Debug, Default)]
 pub struct StoreWrites {
+    /// The most events and bytes that the store may hold.
     pub(super) limits: ParkedTotals,
     /// How many events all blocked keys have in the store.
     pub(super) parked_events: u64,
     /// How many dead letters the store has, which count towards its limits too.
     pub(super) dead_events: u64,
-    /// The size of all stored events. It is an estimate between two reads of the store.
+    /// The size of all stored events. It is an estimate, which [`Self::set_usage`] corrects.
     pub(super) bytes: u64,
     /// The queues in the pending write. It is empty if no write is pending.
     pub(super) writing: Vec<(QueueId, WriteMode)>,
@@ -99,6 +108,7 @@ impl StoreWrites {
         }
     }
 
+    /// Returns how much more fits into the store.
     pub fn room(&self) -> ParkedTotals {
         ParkedTotals {
             events: self.limits.events.saturating_sub(self.total_events()),
@@ -138,7 +148,8 @@ impl Queues {
         // Decide which queues to write, and how.
         let plan = |(id, held): (&QueueId, &HeldEvents)| {
             let first = held.events.front()?;
-            // Tests can shorten the delay. It must stay below their longest backoff, so it gets a third of that.
+            // Tests can cap every backoff at `max_wait`, which is otherwise unlimited. The delay then shrinks to a third of
+            // that cap, so that an event is still parked before its next retry.
             let is_overdue =
                 now - first.waiting_since >= PARKING_DELAY.min(sabotage::max_wait() / 3);
             let required = self.required_write(*id, held, flush, is_overdue);
@@ -146,6 +157,7 @@ impl Queues {
                 && !held.is_halted()
                 && allowance < u64::MAX
                 && self.awaits_recovery(*id);
+            // A held event's `state` is the one that it will have in the store, so `Parked` means neither halted nor dead.
             let is_catch_up_write = required.is_none()
                 && matches!(flush, Flush::Overdue | Flush::All)
                 && first.state == ParkedState::Parked
@@ -189,6 +201,7 @@ impl Queues {
                 let fits_catch_up =
                     events < catch_up_room.events && bytes + size <= catch_up_room.bytes;
                 if is_catch_up_write && !fits_catch_up {
+                    // Reset the status's estimate of when the catch-up ends, because a backlog of unknown size is waiting.
                     self.catch_up.on_limit_reached();
                     break;
                 }
@@ -201,8 +214,10 @@ impl Queues {
                 }
                 events += 1;
                 bytes += size;
+                // `writing_count` is how many leading events of the queue belong to the pending write.
                 held.writing_count += 1;
-                // The store can take an oversized event only if its outbox row exists, and later events must not be stored without it.
+                // An event with a value that was too large to read is stored as a reference to its outbox row, which fails if
+                // that row is missing. The key's later events must not be stored without it, so they wait for another write.
                 if event.has_omitted_value {
                     break;
                 }
@@ -226,8 +241,11 @@ impl Queues {
 
     /// Returns how to write this queue, if a write is required.
     ///
-    /// Stored events are retried only after the earlier held events of their key are stored too, and after the replay has
-    /// ended. Any held event can stall the replay, by filling the window or by keeping the source from reading a table further.
+    /// A key's stored events are not retried until two conditions hold, each of which can need a write:
+    ///
+    /// - The key has no earlier event in memory. Any such event must therefore be stored.
+    /// - The replay has ended, for which the source must keep reading. Held events of any key can prevent that: they fill the
+    ///   window, and a source that reads from a table may wait for them to be settled.
     fn required_write(
         &self,
         id: QueueId,
@@ -275,8 +293,8 @@ impl Queues {
         (is_wanted && !is_withheld).then_some(WriteMode::Park)
     }
 
-    /// Completes a write, of which the store has taken all events but the `missing` ones. Returns the sequence numbers of
-    /// the events that this settles, and their total size in bytes.
+    /// Completes a write. The store has taken all events but the `missing` ones, which are oversized events whose outbox row
+    /// it did not find. Returns the sequence numbers of the events that this settles, and their total size in bytes.
     pub fn on_written(&mut self, missing: &[Place], now: Instant) -> (Vec<u64>, u64) {
         self.store.failure = None;
         let mut settled = Vec::new();
@@ -290,6 +308,7 @@ impl Queues {
                 WriteMode::Copy => 0,
                 _ => submitted.clone().take_while(is_written).count(),
             };
+            // Any other written event is now both in memory and in the store, so its row counts as a copy.
             for event in submitted.skip(moved).filter(is_written) {
                 self.record_copy(event);
             }
@@ -300,7 +319,7 @@ impl Queues {
 
             for event in held.events.drain(..moved) {
                 settled.push(event.number);
-                // If the store had a copy of the event, that row now is the event itself, and must not be deleted.
+                // Stop tracking any earlier copy of the event, without deleting its row, because that row now is the event itself.
                 self.keep_stored_row(event.number);
                 self.count_stored(id, &event);
             }
@@ -322,7 +341,8 @@ impl Queues {
         }
         self.update_stored(id, |key| {
             key.stored_count += 1;
-            // If the key's events are being loaded, the store does that after this write, and its answer accounts for the event.
+            // `next_page_start` is the place from which the next retry reads the key's stored events. If such a read is
+            // pending, the store runs it after this write, so its answer accounts for this event and sets the place.
             if !matches!(key.state, KeyState::Loading(_)) {
                 key.next_page_start = key.next_page_start.min(event.place);
             }
@@ -349,7 +369,9 @@ impl Queues {
         store_accepts_events && !self.writable(now).all(stays_in_memory)
     }
 
-    /// The queues whose held events may be written now, as far as their own state is concerned.
+    /// Returns the queues whose held events may be written now, regardless of the store's limits. This leaves out a queue that
+    /// waits for [`MISSING_ROW_DELAY`]. `accepts_writes` also leaves out a key that is retrying what may be its last stored
+    /// events, because a busy key would otherwise never leave the store.
     fn writable(&self, now: Instant) -> impl Iterator<Item = (&QueueId, &HeldEvents)> {
         self.held.iter().filter(move |(id, held)| {
             let is_delayed = held.next_write_at.is_some_and(|at| now < at);
@@ -364,13 +386,15 @@ impl Queues {
 
     /// Whether a key waits only for the delivery of its parked events: neither it nor its destination is failing.
     fn only_awaits_catch_up(&self, id: QueueId) -> bool {
+        // A group consists of the keys that wait for one destination for the same reason, which is the group's cause.
         let Some(key) = self.keys.get(&id) else { return false };
         self.groups.is_catching_up(key.group)
             && !key.backoff.has_failed()
             && !self.deferred.contains(&id)
     }
 
-    /// Whether a key waits for an unavailable destination. A dead letter does not count: it must not hold back the position.
+    /// Whether a key waits for an unavailable destination, so that the allowance applies to it. Dead letters are exempt,
+    /// because they would hold back the confirmed position if they had to stay in memory.
     fn awaits_recovery(&self, id: QueueId) -> bool {
         let cause = self.group_of(id).and_then(|group| self.groups.cause(group));
         !self.held.get(&id).is_some_and(is_dead_letter_queue)

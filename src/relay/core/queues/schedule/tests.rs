@@ -3,6 +3,9 @@
 //! A *catch-up* delivers parked events after an outage. A *load* reads one *page* of events for each of several keys, and a
 //! *removal* deletes the delivered rows. A destination first gets a single event as a *probe*, and has recovered once that
 //! is delivered.
+//!
+//! Loaded events share a memory limit, the *capacity*, which is the window's bytes and half of its events. One destination
+//! may take half of the capacity that the others leave free. `Queues` tracks the waiting keys, and schedules their loads.
 
 use std::sync::Arc;
 
@@ -18,6 +21,7 @@ use crate::routing::SinkIndex;
 
 const WINDOW_EVENTS: usize = 15_000;
 const WINDOW_BYTES: usize = 16 << 20;
+/// This is so large that no key runs out of parked events during a test.
 const EVENTS_PER_KEY: u32 = 100_000;
 
 /// The place of a key's event. Each key's events were committed in a transaction of their own, whose LSN is the key.
@@ -25,6 +29,7 @@ fn place(key: u64, ordinal: u32) -> Place {
     Place { commit_lsn: Lsn::new(key), ordinal }
 }
 
+/// Returns a parked event in which only the place and the size of the row matter. The other fields are placeholders.
 fn parked_event(place: Place, tuple: Tuple) -> ParkedEvent {
     let shape = Shape {
         schema: "public".to_owned(),
@@ -92,6 +97,7 @@ impl CatchUp {
         };
         let now = Instant::now();
         let capacity = LoadCapacity::for_window(WINDOW_EVENTS, WINDOW_BYTES);
+        // The first argument is the store's size limit. It can be zero, because these tests park nothing new.
         let mut queues = Queues::new(ParkedTotals::default(), capacity, now);
         // Build the queues from the stored events, none of which an operator has skipped.
         let is_skipped = |_: &HeldEvent| false;
@@ -134,6 +140,7 @@ impl CatchUp {
         loads.take_while(|events| !events.is_empty()).flatten().collect()
     }
 
+    /// Reports these events as delivered, and answers the removal that follows.
     fn deliver_and_remove(&mut self, events: &[LoadedEvent]) {
         for event in events {
             self.queues.on_settled(Origin::Stored { retry: event.retry }, event.place);
@@ -199,6 +206,7 @@ fn destinations_take_turns() {
     });
 }
 
+/// The capacity is divided among at most 400 keys. Up to that number, all keys have a page loaded at the same time.
 #[test]
 fn up_to_400_keys_are_active_at_once() {
     for keys in [5, 100, 400] {
@@ -219,6 +227,7 @@ fn a_slow_destination_leaves_room_for_one_that_recovers_later() {
     // The second then gets half of the remaining capacity, which is about half as much as the first has.
     catch_up.deliver_and_remove(&probes[1..]);
     let of_later_destination = catch_up.load_until_full();
+    // A key's destination is `key % 2`.
     assert!(of_later_destination.iter().all(|event| event.key % 2 == probes[1].key % 2));
     assert!(of_later_destination.len() > of_slow_destination.len() / 3);
 }
@@ -244,6 +253,7 @@ fn large_events_are_limited_by_their_size_and_spread_over_the_keys() {
     assert_eq!(keys_of(&loaded).len(), loaded.len());
 }
 
+/// Each removal costs a commit, so it normally waits for the next timer tick. An *urgent* removal starts immediately.
 #[test]
 fn a_removal_becomes_urgent_only_when_enough_keys_idle() {
     // A key idles from the delivery of its page until the removal. A sixteenth of the keys, rounded up, is enough.
