@@ -1,6 +1,8 @@
 //! Runs one session: turns channels and timers into inputs of the core, and carries out its effects.
 //!
 //! The supervisor creates a [`Driver`] for each stream that it opens. Every delivery decision is left to the core.
+//!
+//! Before a session ends, it *drains*: it waits until a deadline for the events that it has already read.
 
 use std::iter;
 use std::time::Duration;
@@ -50,7 +52,8 @@ pub(super) enum SessionOutcome<S> {
     Stopped,
     /// The session has closed cleanly, and the next one must start immediately.
     Reopen,
-    /// The source has failed. The backend gets it back, with the position up to which all events are settled.
+    /// The source has failed. It is returned so that the backend can decide where the next session resumes. `settled` has the
+    /// position up to which all events are settled, and the receipts that must be stored before a session may start there.
     SourceLost { source: S, failure: Failure, settled: SettledProgress },
     /// The relay must exit with this failure.
     Exit(Failure),
@@ -59,6 +62,7 @@ pub(super) enum SessionOutcome<S> {
 #[derive(Debug)]
 pub(super) struct Driver<'a, S> {
     core: Core<'a>,
+    /// What the core's last step asks the driver to do. The value is reused for every step.
     effects: Effects,
     channels: RelayChannels<'a>,
     source: S,
@@ -67,11 +71,12 @@ pub(super) struct Driver<'a, S> {
     store: Option<Store>,
     /// The task that runs resends. It is `None` if the backend has none, and once the session drains.
     resender: Option<Resender>,
-    /// The channel of the operator's request in progress, which receives [`Effects::reply`].
+    /// The channel on which to send the core's answer to the operator's request in progress, if there is one.
     requester: Option<oneshot::Sender<Result<ParkedAnswer, Failure>>>,
 }
 
 impl<'a, S: Source> Driver<'a, S> {
+    /// `pipeline` has the parts of the core that outlive a session, such as the sinks, the router and the window.
     pub(super) fn new(
         pipeline: &'a mut Pipeline,
         channels: RelayChannels<'a>,
@@ -92,6 +97,7 @@ impl<'a, S: Source> Driver<'a, S> {
         }
     }
 
+    /// Runs the session to its end. The source is then closed, or returned in the outcome if it has failed.
     pub(super) async fn run(mut self) -> SessionOutcome<S> {
         let end = match self.run_core().await {
             SessionEnd::Stopped => SessionOutcome::Stopped,
@@ -118,6 +124,8 @@ impl<'a, S: Source> Driver<'a, S> {
         loop {
             let wake_at = self.effects.wake_at;
             // The branches are in order of priority: inputs that free memory come before those that take it.
+            // `is_connected` means that the session has not lost its source. The core accepts a stop only once, requests one at a
+            // time, and batches only while it wants more events and has room for them.
             tokio::select! {
                 biased;
                 () = self.channels.sink_reports.notified() => self.step(Input::SinkReports),
@@ -148,11 +156,12 @@ impl<'a, S: Source> Driver<'a, S> {
     /// Updates the liveness heartbeat, passes the source's health to the core, and checks whether the source has ended.
     async fn tick(&mut self) {
         let health = self.source.health();
+        // The heartbeat also covers the source's reader thread, whose loop count stops rising if it is stuck.
         self.channels.liveness.beat_if_reader_advanced(health.reader_iterations);
         self.step(Input::Tick(health));
 
-        // While the window is full, `run_core` does not poll the batch channel, and would not notice that it has closed.
-        // Batches that the window has no room for are read again by the next session.
+        // A failed source closes the batch channel. `run_core` does not poll that channel while the window is full, so it is
+        // checked here too. Any batches that are left in it for lack of room are read again by the next session.
         let has_more = !self.batches.is_empty() && self.core.accepts_batch();
         if self.batches.is_closed()
             && !has_more
@@ -167,20 +176,24 @@ impl<'a, S: Source> Driver<'a, S> {
     async fn step_with_batches(&mut self, first: Batch) {
         let ready = iter::from_fn(|| self.batches.try_recv().ok());
         let mut batches = iter::once(first).chain(ready).take(BATCHES_PER_STEP);
+        // This repeats `Self::step`, which cannot be called while `batches` borrows a field of `self`.
         self.core.set_owned_until(self.source.owned_until());
         self.core.step(Now::read(), Input::Batches(&mut batches), &mut self.effects);
         self.apply_effects();
-        // Signals are handled by the same task, which a backlog would otherwise never release.
+        // This task also handles the process's signals. During a backlog, a batch is always ready, so the loop must yield for a
+        // signal to be noticed.
         if !self.batches.is_empty() {
             yield_now().await;
         }
     }
 
+    /// Tells the core why the source has closed its batch channel.
     async fn source_ended(&mut self) {
         let failure = self.source.ended().await;
         self.step(Input::SourceEnded(failure));
     }
 
+    /// Passes one input to the core, and carries out the effects.
     fn step(&mut self, input: Input<'_>) {
         // The core must send nothing after this deadline, because another instance may own the stream by then.
         self.core.set_owned_until(self.source.owned_until());
@@ -204,12 +217,13 @@ impl<'a, S: Source> Driver<'a, S> {
             drop(requester.send(reply));
         }
 
+        // The core sets this if an operator may have submitted a resend, which the resender must then look for.
         let must_wake_resender = std::mem::take(&mut effects.wake_resender);
         if must_wake_resender && let Some(resender) = &self.resender {
             resender.wake();
         }
         if !self.core.is_running() {
-            // Dropping the handle ends the resender's task. The next session resumes the resend.
+            // The session is draining. Dropping the handle ends the resender's task, and the next session resumes the resend.
             self.resender = None;
         }
 
@@ -221,11 +235,15 @@ impl<'a, S: Source> Driver<'a, S> {
     /// Confirms the final position, closes the source, and logs what will be redelivered. `reopens` is whether another
     /// session follows immediately.
     async fn finish(mut self, reopens: bool) {
+        // `gap` is set if the stream may be missing events, for example because the publication omits a table.
         let has_gap = self.source.health().gap.is_some();
+        // This is how many events a restart would read again.
         let redeliveries = self.core.redeliveries();
+        // The core is idle if every event that the source has sent is settled, and none was left for the next session.
         let is_idle = self.core.is_idle();
 
-        // `close` only prepares the stop, and returns the last position that the source will send. `finish` disconnects.
+        // `Source::close` only prepares the stop, and `Source::finish` below disconnects. `close` returns the last position that
+        // the source will still send. If there is none, the default of zero leaves no position to wait for.
         let final_position = self.source.close().await.unwrap_or_default();
         drop(timeout(FINAL_POSITION_TIMEOUT, self.confirm_up_to(final_position)).await);
         drop(self.batches);
@@ -257,9 +275,11 @@ impl<'a, S: Source> Driver<'a, S> {
         }
     }
 
-    /// Waits for the source's `last` position if the core can still confirm it, and for the last writes to be durable.
+    /// Confirms as much as possible after the session has ended. It waits for the source to send its `last` position, and for
+    /// the last parked events to be durable on the standbys, which is their barrier.
     async fn confirm_up_to(&mut self, last: Position) {
-        // The core is idle if everything that the source has sent is settled.
+        // Only an idle core can confirm `last`, because any unsettled event holds the position back. `FinalBatch` lets the core
+        // see the positions in a batch although it no longer delivers events.
         while (self.effects.confirm < last && self.core.is_idle()) || self.core.awaits_barrier() {
             let awaits_barrier = self.core.awaits_barrier();
             tokio::select! {

@@ -1,14 +1,16 @@
 //! Executes the resender's orders in the core, between *live* events, which are those that come from the source.
 //!
 //! The *resender* is the backend's task that reads the rows of a resend. It first has the core *watch* some ordering
-//! keys, and then submits their old events in pages. The live events of a watched key are *noted*, so that the resender
-//! can repeat them after the old ones. Near the end of a key they are held back briefly, so that it can catch up.
+//! keys, and then submits their old events in pages. The live events of a watched key are *noted*: their IDs are kept, so
+//! that the resender can repeat them after the old ones, and the key's newest event arrives last. Once few remain to be
+//! repeated, the key's further live events are briefly held back, so that the resender can catch up.
 //!
 //! Each resent event has a *ticket*, the number under which its outcome is reported. A failure *pauses* its key: the
 //! key's later resent events are withheld until the resender resumes it. [`super::resending`] holds all this state.
 //!
 //! `cx` is the core's shared state, in which `resending.reporter` sends the outcomes to the resender. The [`Parker`] manages
 //! held and parked events. Its `release_live` resumes the delivery of the live events that a watch has held back.
+//! The module [`resent`] turns what happens to a resent event into its outcome.
 
 use super::context::Context;
 use super::parking::Parker;
@@ -24,25 +26,32 @@ use crate::relay::resend::{
 };
 use crate::routing::{Routed, SCHEMA_CODES};
 
-/// Executes one order, or drops it if the session is draining.
+/// Executes one order, or drops it if the session is about to end.
 pub(super) fn execute(cx: &mut Context<'_>, parker: &mut Parker, order: ResendOrder) {
     if !cx.shutdown.is_running() {
         return;
     }
     match order {
         ResendOrder::Watch(WatchRequest { keys, incomplete, reports, reply }) => {
-            // The resend leaves out the keys that are blocked for a reason other than an outage.
+            // The reply lists the keys that have held or parked events, so that the resend leaves them out. A key that only
+            // waits for an outage to end is not listed.
             let omitted = parker.keys_to_omit(cx);
             let parked = keys.iter().copied().filter(|key| omitted.contains(key)).collect();
 
+            // `incomplete` pairs each incomplete key with a destination that lacks its newest event. The reporter announces
+            // on the channel `reports` when a live event of the key reaches that destination.
             cx.resending.reporter.watch(&keys, incomplete, reports);
-            // Resent events of the previous watch are obsolete, so those that are still queued are taken back.
+            // Resent events of the previous watch are now obsolete. `recall_blocked` takes those that are still unsent back
+            // from the sinks' queues.
             if cx.resending.reporter.in_flight() > 0 {
                 parker.recall_blocked(cx);
             }
 
+            // Start noting the live events of these keys, and release those that the previous watch held back.
             let held = cx.resending.watch(keys);
             parker.release_live(cx, held);
+            // The stream can deliver a transaction before queries see its rows. The resender gets the recent transaction IDs,
+            // so that it can wait for those rows before it reads the table.
             reply
                 .send(WatchedKeys { recent_xids: cx.resending.recent_transactions(), parked })
                 .ok();
@@ -78,6 +87,7 @@ fn send_page(cx: &mut Context<'_>, parker: &mut Parker, mut page: ResendPage) {
 fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, event: ResentEvent) {
     let ResentEvent { ticket, event, transaction, is_omitted } = event;
     let key = cx.pipeline.router.ordering_key(&event);
+    // This is the rejection of an event that the configuration drops, and that therefore has no destination.
     let discarded = || {
         let destination = None;
         (ResendRejection::Discarded, Failure::definite("no route delivers the event"), destination)
@@ -85,17 +95,20 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
 
     // The arms that do not return yield the details of a rejection.
     let (rejection, failure, destination) = match cx.pipeline.router.route(event, &transaction) {
-        // The event gets a header with the time of the resend request, and any other destination that was requested.
+        // `into_resent` adds a header with the time of the resend request, and applies the operator's redirect, if any. It
+        // returns `None` if the redirect names the wrong kind of destination for the sink.
         Routed::Deliver(event) => {
             match event.into_resent(&page.requested_at, page.redirect_to.as_ref()) {
-                // An omitted event is routed only to learn which destination lacks it.
+                // The resender has given up on this event or its key. It submits the event only to learn which destination
+                // lacks it, so nothing is sent.
                 Some(event) if is_omitted => (
                     ResendRejection::Other,
                     Failure::definite("this resend has already failed for the event or its key"),
                     Some(event.destination.name().into_owned()),
                 ),
                 Some(event) => {
-                    // A resent event has no position in the stream, and reserves no window space.
+                    // A resent event does not come from the stream. It gets an artificial place from a counter, and reserves no
+                    // window space.
                     let place = Place::new(&transaction, cx.resending.next_number());
                     let event = Unsettled::new(
                         event,
@@ -116,6 +129,7 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
                 }
             }
         }
+        // A route drops the event, or no route matches it. The receipt names that route, if any, and needs no further reason.
         Routed::Dropped(event, route) => {
             cx.receipts
                 .add_discarded(&event, cx.now, || dropped_by(Some(route), /* reason */ None));
@@ -127,15 +141,17 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
             });
             discarded()
         }
-        // The verdict is provisional if newer schemas could change it. If the schemas were last checked before this
-        // session began, the attempt fails, so that the resender retries the event after their refresh.
+        // `provisional` is set if the event violates the loaded schemas, but a newer version in the registry could accept it.
+        // Unless the schemas were checked after this session began (`opened_at`), `request_refresh` asks for a reload. The
+        // attempt then fails without a final rejection, so that the resender retries the event.
         Routed::Undeliverable(event)
             if event
                 .provisional
                 .as_ref()
                 .is_some_and(|verdict| verdict.request_refresh(parker.opened_at)) =>
         {
-            // `healthy_at` is when the destination was last known to work, which does not apply here.
+            // No destination was tried, so none is named, and there is no time at which it was known to work (`healthy_at`).
+            // `is_blocked` would mean that the event waits behind held or parked events.
             let attempt =
                 FailedAttempt { failure: event.reason, healthy_at: None, is_blocked: false };
             let result = ResendResult::Failed(attempt);
@@ -146,7 +162,8 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
             return;
         }
         Routed::Undeliverable(event) => {
-            // An earlier schema may have accepted the event, whatever the route does with it now.
+            // `classify_rejection` returns `Discarded` if the route drops or dead-letters such events. A schema violation must
+            // not count as such a deliberate discard, because the event may have been delivered under an earlier schema.
             let error_code = event.code;
             let rejection = if SCHEMA_CODES.contains(&error_code) {
                 ResendRejection::SchemaViolation
@@ -160,8 +177,9 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
     };
 
     let result = ResendResult::Rejected(rejection, failure);
-    // The resender must store the rejection before the key continues. After a restart, a deduplicating receiver could
-    // otherwise accept this event, and discard its successors as duplicates.
+    // If a receiver discards duplicates, the key pauses until the resender has stored this rejection. Otherwise a restart
+    // could send the event again, this time successfully. The receiver would discard the repeats of the key's later events,
+    // and so end on this older one. The event may have no sink, so all sinks are considered.
     let any_sink = None;
     let pauses_key = !is_omitted && resent::may_deduplicate(cx, any_sink);
     cx.resending.reporter.on_outcome(
@@ -179,12 +197,14 @@ fn send(cx: &mut Context<'_>, parker: &Parker, ticket: ResendTicket, event: Unse
     if let Some(group) = groups.group_blocking_destination(routed.sink, &routed.destination)
         && let Some(cause) = groups.cause(group)
     {
+        // The whole destination is blocked, so it is not known to work, and the event is not sent.
         let attempt =
             FailedAttempt { failure: cause.failure.clone(), healthy_at: None, is_blocked: true };
         resent::report_undelivered(cx, ticket, &event, ResendResult::Failed(attempt));
     } else if parker.blocking_group(routed, event.place).is_some()
         || cx.resending.reporter.must_withhold(ticket, routed.ordering_key)
     {
+        // The key has held or parked events, or is paused, or the event belongs to an earlier watch.
         resent::on_blocked(cx, parker, ticket, &event);
     } else {
         cx.send(event);

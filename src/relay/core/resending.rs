@@ -11,7 +11,8 @@
 //! | Watched | Are noted and sent | `end_key` finds few noted events, or the key is unwatched |
 //! | Holding | Are held | `end_key` finds no noted events, or the hold is released or times out |
 //!
-//! An [`Unsettled`] is a routed event with its *origin*, which has a live event's number or a resent event's ticket.
+//! A key is given as the `u64` hash of the ordering key. An [`Unsettled`] is a routed event. Its `origin` has either a live
+//! event's number in commit order, or a resent event's *ticket*, under which the submodule `reporter` reports its outcome.
 
 mod reporter;
 
@@ -29,8 +30,9 @@ use crate::relay::resend::NotedEvent;
 use crate::relay::source::ReadFrom;
 use crate::routing::RoutedEvent;
 
-/// How many streamed transaction IDs are remembered. The stream can deliver a transaction before queries see it, but
-/// each database connection has at most one transaction in that state.
+/// How many streamed transaction IDs are remembered. They must include every transaction that the stream has delivered
+/// but queries do not see yet. A database connection has at most one of those, so the limit is sized to exceed the
+/// number of connections.
 const MAX_RECENT_TRANSACTIONS: usize = 10_000;
 /// A key starts to hold its live events only if at most this many noted events remain to be resent.
 const MAX_NOTED_EVENTS_FOR_HOLD: usize = 500;
@@ -41,7 +43,7 @@ const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub struct Resending {
-    /// The IDs of the latest streamed transactions. A session that reads tables has none.
+    /// The IDs of the latest transactions from the replication stream. It is empty in a session that polls or backfills.
     recent_xids: VecDeque<u32>,
     /// The watched keys, by the hash of the ordering key.
     watched: HashMap<u64, WatchedKey, FixedState>,
@@ -63,8 +65,11 @@ struct WatchedKey {
 }
 
 impl Resending {
-    /// Remembers a transaction that a resend may have to wait for. Polled and backfilled rows are ignored, because their
-    /// transaction ID may come from another server and never become visible here.
+    /// Remembers a streamed transaction. The stream can deliver it before queries see its rows, so the resender must wait
+    /// until it is visible, or would miss a key's newest event.
+    ///
+    /// Polled and backfilled rows are ignored, because they are visible already. Their transaction ID may also come from a
+    /// column that was written on another server, so that a wait for it would never end.
     pub fn on_transaction(&mut self, xid: u32, read_from: ReadFrom) {
         if read_from == ReadFrom::Table && !sabotage::active(Fault::AwaitPolledXids) {
             return;
@@ -75,6 +80,7 @@ impl Resending {
         self.recent_xids.push_back(xid);
     }
 
+    /// Returns the IDs of the transactions that must be visible before the resender reads the table.
     pub fn recent_transactions(&self) -> Vec<u32> {
         self.recent_xids.iter().copied().collect()
     }
@@ -117,6 +123,7 @@ impl Resending {
             && let Some(watched) = self.watched.get_mut(&key)
         {
             let id = String::from_utf8_lossy(id).into_owned();
+            // The resender needs the transaction ID only to wait until a streamed row is visible.
             let is_streaming = !self.recent_xids.is_empty();
             let xid = is_streaming.then(|| transaction.id());
             watched.noted.push(NotedEvent { id, xid });
@@ -192,7 +199,7 @@ impl Resending {
         self.release(events)
     }
 
-    /// Notes events that were held, and returns them in commit order.
+    /// Returns formerly held events in commit order. They are about to be sent, so they are noted like other live events.
     fn release(&mut self, mut events: Vec<Unsettled>) -> Vec<Unsettled> {
         self.held_count -= events.len();
         events.sort_by_key(|event| event.origin.number());
@@ -202,7 +209,8 @@ impl Resending {
         events
     }
 
-    /// Returns a new sequence number, which gives a resent event a place of its own.
+    /// Returns a new number from which to build a resent event's place. The core tells events apart by their places, and a
+    /// resent event gets none from the stream.
     pub fn next_number(&mut self) -> u32 {
         self.sequence = self.sequence.wrapping_add(1);
         self.sequence

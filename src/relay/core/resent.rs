@@ -4,7 +4,10 @@
 //! A *ticket* identifies one attempt to resend an event. An outcome can *pause* the event's ordering key, whose later
 //! resent events are then withheld until the resender resumes it. A failed attempt carries `healthy_at`, the last time
 //! at which the destination was known to work, so that the resender can tell a failing key from an outage.
-//! It `is_blocked` if it was never sent, because its key has held or parked events.
+//! The attempt's `is_blocked` is set if the event was never sent, because its key has held or parked events.
+//!
+//! `cx` is the core's shared state, in which `resending.reporter` sends the outcomes to the resender. The [`Parker`] manages
+//! held and parked events.
 
 use super::context::Context;
 use super::parking::Parker;
@@ -16,8 +19,9 @@ use crate::relay::resend::{
 };
 use crate::routing::{Destination, RouteIndex, SinkIndex};
 
-/// Reports a broker's acknowledgement: as the outcome of a resent event, or else as that of a live event, which came
-/// from the source. `key` is the hash of the event's ordering key.
+/// Reports a broker's acknowledgement to the resender. For a resent event, that is its outcome. For a *live* event, which
+/// came from the source, it shows that the destination has a newer event of the key than the resent ones. `key` is the
+/// hash of the event's ordering key.
 pub(super) fn on_ack(
     cx: &mut Context<'_>,
     origin: Origin,
@@ -26,7 +30,7 @@ pub(super) fn on_ack(
     destination: &Destination,
 ) {
     if let Some(ticket) = origin.ticket() {
-        // Tell the resender how many requests the destination takes at once.
+        // The resender paces itself by how many requests the destination takes at once.
         let concurrency = cx.pipeline.dispatch.sink_mut(sink).concurrency(destination);
         let outcome = ResendOutcome {
             result: ResendResult::Acknowledged { concurrency },
@@ -73,12 +77,16 @@ pub(super) fn on_blocked(
             "events that an outage has delayed must be delivered first",
         )
         .fix(format!("the resend then continues automatically; `{STATUS}` shows their progress"));
-        // Without `healthy_at`, the attempt does not count against the key.
+        // The resender gives up on a key that keeps failing while its destination works. Omitting `healthy_at` makes it
+        // treat this attempt as part of an outage, and keep retrying.
         let attempt = FailedAttempt { failure, healthy_at: None, is_blocked: true };
         return report_undelivered(cx, ticket, event, ResendResult::Failed(attempt));
     }
 
+    // The key waits for a reason other than an outage. If the destination works, report that, so that the resender
+    // eventually gives up on the key.
     let sink = cx.pipeline.dispatch.sink_mut(event.event.sink);
+    // Without a lane, `why_open` checks only the circuit breakers of the sink and the destination, and not of a partition.
     let lane = None;
     let is_healthy = !sink.is_unreachable() && sink.breakers.why_open(&event.event, lane).is_none();
     let failure = Failure::transient(
@@ -107,8 +115,8 @@ pub(super) fn classify_rejection(
     }
 }
 
-/// Whether the receivers of `sink`, or with `None` of any sink, may discard a repeated event. Those of webhooks and
-/// NATS do.
+/// Whether the receivers behind `sink` may discard an event that they have seen before, as those of the HTTP and NATS
+/// sinks do. With `None`, returns whether that is true of any sink.
 pub(super) fn may_deduplicate(cx: &Context<'_>, sink: Option<SinkIndex>) -> bool {
     cx.pipeline.dispatch.sinks().any(|dispatcher| {
         sink.is_none_or(|sink| sink == dispatcher.index) && dispatcher.sink.deduplicates()
@@ -127,8 +135,10 @@ pub(super) fn report_undelivered(
         destination: Some(event.destination.name().into_owned()),
         // `in_doubt` has the events that the sink has transmitted without learning the outcome.
         may_have_arrived: cx.pipeline.dispatch.sink_mut(event.sink).in_doubt.contains(*place),
-        // A key continues past a rejected event, unless the receiver deduplicates. The rejection must then be stored
-        // first: after a restart, the receiver could accept this event, and discard its successors as duplicates.
+        // Every result but a final rejection pauses the key, because the event will be retried. A rejection pauses it only if
+        // the receiver discards duplicates, until the resender has stored the rejection. Otherwise a restart could send the
+        // event again, this time successfully. The receiver would discard the repeats of the key's later events, and so end
+        // on this older one.
         pauses_key: !matches!(result, ResendResult::Rejected(..))
             || may_deduplicate(cx, Some(event.sink)),
         result,

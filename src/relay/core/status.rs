@@ -1,4 +1,9 @@
-//! Derives the state and the status that the core publishes on each tick. This module only reads the core's parts.
+//! Derives what the core publishes on each timer tick: the relay's *state*, such as streaming, blocked or halted, and the
+//! detailed *status* for `/status`. This module only reads the core's parts.
+//!
+//! A *halting* event is an undeliverable event that stays in memory instead of being parked, as the route setting
+//! `refused: halt` demands. It holds back the confirmed position. `halted_events` lists such events, and `halted_state`
+//! returns the state that they cause.
 
 use tracing::debug;
 
@@ -17,8 +22,8 @@ use crate::relay::source::Health;
 
 /// The parts of the core that determine the status.
 pub(super) struct StatusView<'a> {
-    /// The state that the core's parts share: the time, the acks, the shutdown, and the `pipeline`, which has the sinks
-    /// and the window, and outlives a session.
+    /// The state that the core's parts share. `acks` tracks which events are settled, and `shutdown` whether the session is
+    /// ending. `pipeline` has what outlives a session, such as the sinks and the window.
     pub(super) cx: &'a Context<'a>,
     /// The owner of the held and parked events.
     pub(super) parker: &'a Parker,
@@ -32,10 +37,11 @@ pub(super) struct StatusView<'a> {
 impl StatusView<'_> {
     /// Collects the states that the source, parking, the sinks and the window imply, and returns the most severe one.
     pub(super) fn state(&self) -> State {
-        // A setback is a failure of an earlier session. It halts the relay until the stream gets past its position.
+        // A setback is a failure that ended an earlier session at some position in the stream. It may recur there, so the
+        // relay counts as halted until a session has read past that position.
         let setback = self.cx.pipeline.setback.as_ref().map(|setback| &setback.failure);
         let Health { gap, stall, state_error, .. } = self.health;
-        // The stored state counts as lost if its error stalls the source, and retrying cannot help.
+        // The stored state counts as lost if its error stalls the source, and is `Definite`, so that retrying cannot help.
         let lost_state = state_error
             .as_ref()
             .filter(|error| stall.is_some() && error.class() == FailureClass::Definite);
@@ -63,7 +69,8 @@ impl StatusView<'_> {
             return Some(combine(dispatch.sinks().filter_map(SinkDispatcher::state)));
         }
 
-        // This is why the relay's only sink could not connect at startup, until that sink reports its own state.
+        // A relay with a single sink remembers why that could not connect at startup. This failure stands in for the sink's
+        // own state until the sink first reports one.
         let startup_failure = self.cx.pipeline.startup_failure.as_ref();
         let mut reasons = Vec::new();
         for sink in dispatch.sinks() {
@@ -75,6 +82,7 @@ impl StatusView<'_> {
         Some(State::Blocked { reason })
     }
 
+    /// Returns the state together with the rest of the status that this session determines.
     pub(super) fn snapshot(&self) -> SessionSnapshot {
         let pipeline = &self.cx.pipeline;
         let queues = self.parker.queues();
@@ -146,13 +154,15 @@ impl StatusView<'_> {
     fn sink_status(&self, sink: &SinkDispatcher) -> SinkStatus {
         let mut status = sink.status();
         if let Some(failure) = &self.cx.pipeline.startup_failure {
+            // An entry without a destination stands for the whole sink.
             let whole_sink = None;
             status.blocked.push(BlockedDestination::new(whole_sink, failure));
         }
         status.throttled = sink.throttling(self.cx.now.instant);
 
-        // A circuit breaker whose events were all skipped stays open, but affects nothing. So open breakers are shown only
-        // if events wait because of a failure of this sink, or a destination is blocked.
+        // If an operator skips all the events that opened a circuit breaker, the breaker stays open although nothing waits for
+        // it. To avoid a false alarm, open breakers are shown only if events wait because of a failure of this sink, or a
+        // destination is blocked.
         let has_failing_events =
             self.parker.queues().groups.failing_causes(sink.index).next().is_some();
         if has_failing_events || !status.blocked.is_empty() {
@@ -175,8 +185,10 @@ impl StatusView<'_> {
             return None;
         }
 
+        // This is set if the store of parked events is full, or its last write has failed.
         let write_failure = queues.write_failure();
-        // In a total outage, parking may write only a capped amount of WAL, which must cover all events in memory.
+        // Parking writes to the database, so in a total outage it is capped at a fraction of the WAL that it releases.
+        // `fits_cap` says that all events in memory can be parked within that cap.
         let can_park = write_failure.is_none()
             && self.parker.has_store()
             && queues.halted_state().is_none()

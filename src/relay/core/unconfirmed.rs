@@ -1,5 +1,7 @@
-//! Computes an upper bound on the age of the unconfirmed events, which a restart would read again. The core passes it to the sinks on each
-//! tick, so that the Kafka sink does not retire a topic as idle while its events could still be redelivered.
+//! Computes an upper bound on the age of the unconfirmed events, which a restart would read again.
+//!
+//! The core passes it to the sinks on each tick. The Kafka sink *retires* a topic that has been idle for a while, to free
+//! its resources. It uses this age to avoid retiring a topic whose events could still be redelivered.
 //!
 //! Instead of a time for each event, this module keeps one *sample*: how far the stream had been read at some moment. Once that
 //! position is confirmed, it takes the next sample.
@@ -23,7 +25,8 @@ pub(super) struct StreamSample {
     pub(super) taken_at: Instant,
     /// The position of the last commit or keepalive.
     pub(super) position: Position,
-    /// Whether a transaction was being read. Only a later position covers its events.
+    /// Whether a transaction was partly read. Its commit lies after `position`, so its events are confirmed only once a
+    /// later position is.
     pub(super) in_transaction: bool,
 }
 
@@ -73,6 +76,7 @@ mod tests {
             (53, 95, false, 90, 1),
         ] {
             let now = start + Duration::from_secs(second);
+            // A position consists of an LSN and a count of polled rows, which is 0 when streaming.
             let sequence = 0;
             let sample = StreamSample {
                 taken_at: now,

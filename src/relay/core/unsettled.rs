@@ -1,5 +1,7 @@
 //! Defines [`Unsettled`], a routed event that is queued for its sink or in flight. The core's parts pass it to each
 //! other, and its [`Origin`] tells them what to do with its outcome.
+//!
+//! A *retry* is one attempt to deliver several held or parked events of one ordering key, and has a [`RetryId`].
 
 use super::queues::{QueueId, RetryId};
 use crate::outbox::Place;
@@ -15,7 +17,8 @@ pub struct Unsettled {
     pub event: RoutedEvent,
     /// The record of the event's earlier rejections, if it has one.
     pub refusal: Option<Box<Refusal>>,
-    /// The window space of the source buffer that holds the event. It stays reserved while the event is in memory.
+    /// The event's share in the window space of the buffer that the source read it into. The space stays reserved while the
+    /// event is in memory.
     pub share: WindowReservation,
 }
 
@@ -30,11 +33,13 @@ pub enum Origin {
     Stored { retry: RetryId },
     /// The event belongs to an operator's resend. The ticket is the number under which its outcome is reported.
     Resent(ResendTicket),
-    /// The lookahead sends the event to test its destination. The next session reads it again, whatever its outcome.
+    /// The event was read beyond a full window during an outage, and is sent only to test its destination. Its position is
+    /// never confirmed in this session, so the next session reads it again, whatever its outcome.
     Probe,
 }
 
 impl Origin {
+    /// Returns the ticket of a resent event, or `None` for any other event.
     pub fn ticket(self) -> Option<ResendTicket> {
         if let Self::Resent(ticket) = self { Some(ticket) } else { None }
     }
@@ -65,6 +70,8 @@ impl Unsettled {
         Self { refusal: refusal.map(Box::new), ..self }
     }
 
+    /// Whether an earlier attempt to deliver the event has failed. A `refusal` alone does not prove that: with zero
+    /// attempts, it only records why the event had to wait, for example for its schema to be reloaded.
     pub fn was_rejected(&self) -> bool {
         self.refusal.as_ref().is_some_and(|it| it.attempts > 0)
     }

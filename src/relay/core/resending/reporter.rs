@@ -15,8 +15,9 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::relay::resend::{ReportSender, ResendOutcome, ResendReport, ResendTicket};
 use crate::routing::Destination;
 
-/// The most live acks that are reported for a watched key between two outcomes. Without this limit, a route that puts
-/// the event ID into the destination's name would cause a report for every event.
+/// The most live acks that are reported for a watched key between two outcomes of its resent events. Each destination is
+/// reported once in that time. Without this limit, a route that puts the event ID into the destination's name would
+/// therefore cause a report for every event.
 const MAX_LIVE_ACKS_PER_KEY: usize = 16;
 
 #[derive(Debug, Default)]
@@ -26,12 +27,14 @@ pub struct ResendReporter {
     paused_keys: HashSet<u64, FixedState>,
     /// The first ticket of the current watch. Events with smaller tickets are obsolete.
     first_ticket: ResendTicket,
+    /// One more than the ticket of the last event that the core has taken from the resender.
     next_ticket: ResendTicket,
     /// The number of accepted resent events that have no outcome yet.
     in_flight: usize,
     /// For each watched key, the destinations whose live ack has been reported since the key's last outcome.
     reported: HashMap<u64, Vec<Destination>, FixedState>,
-    /// For each incomplete key, the names of the destinations whose next live ack the resender awaits.
+    /// For each incomplete key, the names of the destinations that lack its newest event. A live ack from such a
+    /// destination repairs that, so it is reported even if the key is not watched.
     incomplete: HashMap<u64, Vec<String>, FixedState>,
 }
 
@@ -82,7 +85,8 @@ impl ResendReporter {
                 if outcome.pauses_key {
                     self.paused_keys.insert(key);
                 }
-                // The resent event may have arrived after the reported live events, so the next live acks matter again.
+                // The destination may now have this old event as the key's last one. The resender must learn when a live event
+                // follows it, so forget which destinations have been reported.
                 if let Some(reported) = self.reported.get_mut(&key) {
                     reported.clear();
                 }
@@ -91,7 +95,8 @@ impl ResendReporter {
         }
     }
 
-    /// Reports a live ack if an incomplete key awaits it, or if it is new for a watched key.
+    /// Reports a live ack in two cases: the key is incomplete at this destination, or the key is watched and this
+    /// destination has not been reported since the key's last outcome.
     pub fn on_live_ack(&mut self, key: u64, destination: &Destination) {
         let mut is_awaited = false;
         if let Some(awaited) = self.incomplete.get_mut(&key) {
@@ -115,7 +120,7 @@ impl ResendReporter {
 
     pub fn report(&self, report: ResendReport) {
         if let Some(reports) = &self.reports {
-            // The channel may be closed, because the resender ends before a draining session does.
+            // The channel may be closed, because an ending session stops the resender before its last events are acknowledged.
             reports.try_send(report).ok();
         }
     }
