@@ -1,6 +1,11 @@
 //! Defines the types in which the core, the backends' stores and the `parked` commands exchange parked events.
 //!
 //! The parked events of one ordering key and sink form a *queue*, which is retried in order.
+//!
+//! An event is a table's row or a *logical message*, which `pg_logical_emit_message` writes. A message has an empty schema
+//! name, and its prefix serves as the table name.
+//!
+//! The submodule `rerouting` recomputes the sink, destination and key of parked events under the current configuration.
 
 mod rerouting;
 
@@ -30,6 +35,7 @@ pub struct Refusal {
 /// A dead letter that has yet to reach its dead-letter destination.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingDeadLetter {
+    /// Why the original event was set aside.
     #[serde(flatten)]
     pub cause: DeadLetterCause,
     /// The name of the dead-letter destination, as it was configured when the event was rejected.
@@ -37,7 +43,7 @@ pub struct PendingDeadLetter {
 }
 
 impl Refusal {
-    /// Returns why the event became a dead letter, if it waits as one.
+    /// Returns why the event became a dead letter, or `None` unless it is waiting for its dead-letter destination.
     pub fn dead_letter_cause(&self) -> Option<&DeadLetterCause> {
         self.letter.as_ref().map(|it| &it.cause)
     }
@@ -49,8 +55,8 @@ impl Refusal {
 pub enum ParkedState {
     /// The event is retried until it is delivered, and the later events of its ordering key wait behind it.
     Parked,
-    /// The event's route has `refused: halt`, and the stored row is only a copy. The event itself stays unsettled, and
-    /// holds back the confirmed position until an operator decides.
+    /// The event was rejected, and its route's setting `refused: halt` forbids parking it. It stays unsettled in memory, and
+    /// holds back the confirmed position until an operator decides. The stored row is only a copy for the operator's commands.
     Halted,
     /// The event is a dead letter, and its key has continued. It is sent only at an operator's request.
     Dead,
@@ -82,8 +88,9 @@ pub struct ParkedEvent {
     /// The topic, or the exchange with the routing key; empty if unknown.
     pub destination: String,
     /// The parts of the ordering key as text, each `None` if it is NULL. The field is `None` for an event without a key.
-    /// An empty list means that the key is unknown, as in an unreadable logical message, and stands for every key of the
-    /// table.
+    ///
+    /// An empty list means that the key is unknown, as in a logical message that cannot be parsed. Such an event could
+    /// belong to any key, so it is treated as belonging to every key of its table.
     pub key: Option<Vec<Option<Bytes>>>,
     /// This is `None` for an event that has not failed, and only waits behind an earlier one of its key.
     pub refusal: Option<Refusal>,
@@ -91,7 +98,7 @@ pub struct ParkedEvent {
 }
 
 impl ParkedEvent {
-    /// Returns why the event became a dead letter, if it waits as one.
+    /// Returns why the event became a dead letter, or `None` unless it is waiting for its dead-letter destination.
     pub fn dead_letter_cause(&self) -> Option<&DeadLetterCause> {
         self.refusal.as_ref()?.dead_letter_cause()
     }
@@ -145,12 +152,13 @@ pub struct ParkedFilter {
     pub to: Option<String>,
     /// The error code of the event's own failure, compared case-insensitively. Events that only wait have no code.
     pub cause: Option<String>,
-    /// A table, with or without its schema, or a logical message prefix. It is omitted if unset, because relays of
-    /// releases that do not know the field reject it.
+    /// A table, with or without its schema, or a logical message prefix. A command sends the filter to the running relay, and
+    /// older relays reject this field as unknown, so it is serialized only if it is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub table: Option<String>,
     pub all: bool,
-    /// The events in memory that `ids` and `table` select. The core adds them, so that the store can detect an ambiguous ID.
+    /// The events in the relay's memory that `ids` and `table` select. This is not a condition. The store cannot see these
+    /// events, so the core lists them here, for the store's check that an ID does not match events of several tables.
     #[serde(skip)]
     pub held: Vec<EventName>,
 }
@@ -161,6 +169,7 @@ impl ParkedFilter {
         self.ids.iter().any(|it| it == id) && self.includes_table(&shape.schema, &shape.table)
     }
 
+    /// Whether the `table` condition is unset or names this table.
     pub fn includes_table(&self, schema: &str, table: &str) -> bool {
         self.table.as_ref().is_none_or(|it| it == table || *it == qualified_name(schema, table))
     }
@@ -174,12 +183,13 @@ pub struct EventName {
     pub table: String,
 }
 
-/// Returns `schema.table`. For a logical message, `schema` is empty, and the result is its prefix in `table`.
+/// Returns `schema.table`, or only `table` if `schema` is empty, as it is for a logical message.
 pub fn qualified_name(schema: &str, table: &str) -> String {
     if schema.is_empty() { table.to_owned() } else { format!("{schema}.{table}") }
 }
 
-/// Whether a fix may suggest skipping the event: only if the event itself is at fault, or no route matches it.
+/// Whether the advice that is printed with this failure may suggest skipping the event. It may only if the event itself is
+/// at fault, or no route matches it.
 pub fn may_skip(failure: &Failure) -> bool {
     failure.is_caused_by_event() || failure.error_code() == Some(UNMATCHED_CODE)
 }

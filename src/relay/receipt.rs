@@ -32,17 +32,22 @@ pub struct ReceiptKey {
 /// The parts of an event that its receipt needs.
 #[derive(Clone, Copy, Debug)]
 pub struct EventIdentity<'a> {
+    /// The row's layout, of which only the schema and table names are needed.
     pub shape: &'a Arc<Shape>,
     pub id: &'a [u8],
+    /// The row's creation time, if it is known. It tells rows with the same ID apart.
     pub created: Option<Timestamp>,
 }
 
+/// What has become of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FinalOutcome {
     Delivered,
     DeadLettered,
+    /// The configuration has discarded the event.
     Dropped,
+    /// An operator has chosen not to send the event.
     Skipped,
     /// The audit found a processed row without a receipt, and an operator has accepted that it is not sent.
     Accepted,
@@ -63,6 +68,7 @@ pub struct Disposition {
     /// The route, setting or operator that decided not to deliver the event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
+    /// The explanation that was given for that decision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -80,7 +86,7 @@ pub struct Receipt {
 /// Receipts of one table.
 #[derive(Clone, Debug, Default)]
 pub struct ReceiptBatch {
-    /// Empty for logical messages, whose `table` is their prefix.
+    /// The table's schema. It is empty for events from `pg_logical_emit_message`, whose `table` is the message prefix.
     pub schema: String,
     pub table: String,
     /// The oldest and the newest creation time; `None` unless every event has one.
@@ -91,7 +97,7 @@ pub struct ReceiptBatch {
     pub dispositions: Vec<Disposition>,
     /// The concatenated [`ReceiptKey::to_bytes`] of the events.
     pub keys: Vec<u8>,
-    /// These unsigned LEB128 numbers for each event, in the order of `keys`:
+    /// The rest of each receipt, in the order of `keys`. An event has three or four unsigned LEB128 numbers:
     ///
     /// 1. The index of its disposition.
     /// 2. The milliseconds since `settled_from`.
@@ -116,15 +122,17 @@ pub struct Receipts {
 
 impl<'a> EventIdentity<'a> {
     pub fn of(event: &'a OutboxEvent) -> Self {
+        // Despite its name, this is the row's creation time, from the column that was chosen for receipts.
         let created = event.receipt_time();
         Self { shape: &event.shape, id: event.text(Role::Id).unwrap_or_default(), created }
     }
 }
 
 impl ReceiptKey {
+    /// The length of the stored form.
     pub const BYTES: usize = 10;
 
-    /// `id` is the column's text. Trailing spaces do not count, because `char(n)` adds them.
+    /// `id` is the text of the row's ID column. Trailing spaces do not count, because `char(n)` adds them.
     pub fn new(id: &[u8], created: Option<Timestamp>) -> Self {
         let length = id.iter().rposition(|byte| *byte != b' ').map_or(0, |last| last + 1);
         let time_digest = |created: Timestamp| {
@@ -138,7 +146,8 @@ impl ReceiptKey {
         }
     }
 
-    /// Whether both can be the same event. A stream or a table may lack the creation time.
+    /// Whether both keys can belong to the same event. An unknown creation time matches any time, because one key may come
+    /// from the stream and the other from a query of the table, and either can lack that column.
     pub fn matches(self, other: Self) -> bool {
         let is_time_unknown =
             self.time_digest == UNKNOWN_TIME_DIGEST || other.time_digest == UNKNOWN_TIME_DIGEST;
@@ -163,6 +172,7 @@ impl ReceiptKey {
 }
 
 impl Disposition {
+    /// Creates a disposition that names no sink, destination or cluster.
     pub fn new(outcome: FinalOutcome, by: Option<String>, reason: Option<String>) -> Self {
         Self { outcome, sink: None, destination: None, cluster: None, by, reason }
     }
@@ -199,6 +209,7 @@ impl Receipts {
         self.count
     }
 
+    /// Adds an event's receipt. `record` is where Kafka stored the event, if that is known.
     pub fn add_event(
         &mut self,
         EventIdentity { shape, id, created }: EventIdentity<'_>,
@@ -217,7 +228,7 @@ impl Receipts {
         self.push(batch, ReceiptKey::new(id, created), created, disposition, settled_at, record);
     }
 
-    /// Adds a receipt for an event of which only the key and the creation time are known.
+    /// Adds a receipt for an event of which only the [`ReceiptKey`] and the creation time are known, and so no Kafka offset.
     pub fn add_key(
         &mut self,
         (schema, table): (&str, &str),

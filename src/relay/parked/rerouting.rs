@@ -41,6 +41,7 @@ impl Rerouter {
         }
 
         let ParkedEvent { event, transaction, .. } = stored;
+        // An event that has become a dead letter is routed to its dead-letter destination instead of its original one.
         let (sink, destination) =
             match self.router.reroute(event.clone(), transaction, stored.dead_letter_cause()) {
                 Routed::Deliver(it) => (Some(it.sink), it.destination.name().into_owned()),
@@ -49,19 +50,21 @@ impl Rerouter {
                 Routed::Dropped(..) | Routed::Unmatched(_) => (None, String::new()),
             };
 
-        // A logical message has no schema.
+        // An event from `pg_logical_emit_message` belongs to no table, so its schema name is empty.
         let is_table_row = !event.shape.schema.is_empty();
         Assignment {
             sink: sink.and_then(|sink| self.sinks.get(usize::from(sink.0))).cloned(),
             destination: match stored.state {
+                // These events still await delivery. `Halted` is the stored copy of an event that the relay keeps in memory.
                 ParkedState::Parked | ParkedState::Halted => destination,
-                // The stored destination records where the event was rejected.
+                // These events are no longer retried, so they keep the destination at which they were rejected.
                 ParkedState::Dead | ParkedState::Skipped => stored.destination.clone(),
             },
             key: match self.router.key_parts(event, transaction) {
                 // A dead letter has no key, because the events of its original key no longer wait for it.
                 _ if stored.dead_letter_cause().is_some() => None,
-                // The configuration no longer describes the row, so the stored key is all that is known.
+                // An empty list means that the router cannot determine the key. For a table's row, that happens if the
+                // configuration no longer describes it, so the stored key is kept.
                 Some(parts) if parts.is_empty() && is_table_row => stored.key.clone(),
                 key => key,
             },

@@ -1,6 +1,7 @@
 //! Tests the stored form of receipts: the digests that identify an event, and the batches that hold them.
 //!
 //! A *disposition* is an outcome with the details that many receipts share, such as the route that dropped the events.
+//! A `ReceiptKey` has digests of an event's ID and of its creation time, if known, which tells reused IDs apart.
 
 use proptest::prelude::*;
 
@@ -31,6 +32,7 @@ fn a_reused_id_matches_only_without_a_creation_time() {
 #[test]
 fn a_batch_has_one_table_and_a_bounded_size() {
     let mut receipts = Receipts::default();
+    // Only the tables matter here. The outcome, the ID and the times are arbitrary, and optional details are left out.
     let accepted =
         Disposition::new(FinalOutcome::Accepted, /* by */ None, /* reason */ None);
     let created = None;
@@ -67,6 +69,7 @@ proptest! {
             record: record.map(|(partition, offset)| RecordOffset { partition, offset }),
         };
         let written: Vec<_> = entries.into_iter().map(receipt).collect();
+        // This argument only feeds the batch's range of creation times, which is not part of a decoded receipt.
         let created = None;
         for receipt in &written {
             receipts.push(batch, receipt.key, created, &receipt.disposition, receipt.at, receipt.record);

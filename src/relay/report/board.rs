@@ -1,6 +1,8 @@
 //! Keeps the web UI's traffic statistics for one sink: the rate, the delays and the last error of each destination.
 //!
 //! The core's dispatcher feeds it. Acknowledgements are counted only while the web UI is open, and only a bounded number
+//!
+//! The *board* is the table of these statistics, with one *row* for each destination and one for the sink's total.
 //! of destinations is listed. An event's *delay* is the time from its commit to its acknowledgement.
 
 use std::time::Duration;
@@ -62,6 +64,7 @@ impl TrafficBoard {
     pub fn on_acknowledged(&mut self, event: &RoutedEvent, delay_seconds: f64) {
         if self.journal.would_sample(SampledOutcome::Acknowledged) {
             let destination = event.destination.name();
+            // Only an undelivered event needs an explanation.
             let no_reason = "";
             self.journal.sample_event(
                 &event.event,
@@ -97,8 +100,10 @@ impl TrafficBoard {
         self.rows.get_mut(index).map(|(_, row)| row)
     }
 
-    /// Returns the sink's total, followed by the statistics of each listed destination. It also starts the counting if
-    /// that was stopped. `unsettled` are the sink's events that are not acknowledged.
+    /// Returns the sink's total, followed by the statistics of each listed destination. `unsettled` are the sink's events
+    /// that are not acknowledged.
+    ///
+    /// A call means that the web UI is open, so acknowledgements are counted from now until [`Self::stop_counting`].
     pub fn traffic<'a>(
         &mut self,
         sink: &str,
@@ -111,6 +116,7 @@ impl TrafficBoard {
             self.current_period_start = now;
         }
         if starts_counting || now - self.current_period_start >= PERIOD {
+            // When counting starts, any counts are left over from the last time that the UI was open, and are discarded.
             self.start_period(starts_counting, now);
         }
         self.recount_waiting(unsettled);
@@ -150,6 +156,7 @@ impl TrafficBoard {
         }
     }
 
+    /// Recomputes each row's number of unacknowledged events, and the commit time of the oldest.
     fn recount_waiting<'a>(&mut self, unsettled: impl Iterator<Item = &'a RoutedEvent>) {
         for row in self.rows.iter_mut().map(|(_, row)| row).chain([&mut self.total]) {
             row.waiting = 0;

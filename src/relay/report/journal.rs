@@ -5,6 +5,9 @@
 //! Once the quota is used up, an event costs only one atomic load.
 //!
 //! Sampled events and log entries share one sequence of *numbers*, so that the UI can ask for what is new.
+//!
+//! - `hour` keeps the last hour's statistics, as the points of the UI's charts.
+//! - `seen` keeps the sampled events and their quota.
 
 mod hour;
 mod seen;
@@ -46,6 +49,7 @@ pub enum Tone {
 /// An entry of the activity log, such as a change of state or a lost connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ActivityEntry {
+    /// The entry's sequence number, or 0 if it is not part of the log.
     #[serde(skip)]
     number: u64,
     pub at: Timestamp,
@@ -81,7 +85,9 @@ struct JournalState {
     next_number: AtomicU64,
     /// When the web UI last polled.
     last_poll_micros: AtomicI64,
+    /// Whether sampled events include the start of their payload.
     keeps_payloads: AtomicBool,
+    /// The sample of acknowledged events.
     delivered: EventSample,
     /// The sample of undelivered events. It is separate, so that the many delivered events do not evict them.
     undelivered: EventSample,
@@ -134,6 +140,8 @@ impl Journal {
         self.sample_for(outcome).has_quota()
     }
 
+    /// Returns the sample for this outcome. An event is undelivered if it was rejected, waits behind an earlier event of its
+    /// key, or was dropped by the configuration.
     fn sample_for(&self, outcome: SampledOutcome) -> &EventSample {
         match outcome {
             SampledOutcome::Acknowledged => &self.0.delivered,
@@ -185,6 +193,7 @@ impl Journal {
         Timestamp::now().seconds_since(looked_at) < UI_TIMEOUT_SECONDS
     }
 
+    /// Raises the quota of each sample to `events`, unless it is already higher.
     fn refill_quota(&self, events: u32) {
         self.0.delivered.refill_quota(events);
         self.0.undelivered.refill_quota(events);
@@ -219,7 +228,8 @@ impl Journal {
 }
 
 impl ActivityEntry {
-    /// Creates an entry with the current time for use outside the log, so it has no sequence number.
+    /// Creates an entry with the current time for [`Traffic::last_error`]. It is not added to the log, so it has no sequence
+    /// number.
     pub fn now(tone: Tone, text: String) -> Self {
         Self { number: 0, at: Timestamp::now(), tone, text: truncate_text(text) }
     }

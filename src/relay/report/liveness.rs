@@ -19,6 +19,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// it would only cause its unconfirmed events to be redelivered.
 #[derive(Clone, Debug)]
 pub struct Liveness {
+    /// When this heartbeat was created. Times are stored relative to it, so that they fit into an atomic integer.
     origin: Instant,
     /// The time of the last heartbeat, in milliseconds since `origin`.
     last_beat_millis: Arc<AtomicU64>,

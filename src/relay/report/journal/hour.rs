@@ -54,7 +54,7 @@ fn max_known(one: Option<f64>, other: Option<f64>) -> Option<f64> {
 #[derive(Debug, Default)]
 pub(super) struct HourHistory {
     points: VecDeque<HourPoint>,
-    /// The newest point absorbs further ones until it covers this time.
+    /// The current resolution: new points are merged into the last one until its interval is at least this long.
     min_point_seconds: f64,
 }
 

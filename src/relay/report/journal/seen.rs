@@ -61,6 +61,7 @@ pub struct SampledEvent {
 }
 
 impl SampledEvent {
+    /// Describes an event with truncated texts. Its `number` is 0 until the journal assigns one.
     pub(super) fn new(
         event: &OutboxEvent,
         destination: &str,
@@ -90,6 +91,7 @@ fn preview(bytes: &[u8], max_bytes: usize) -> String {
     let start = bytes.get(..max_bytes).unwrap_or(bytes);
 
     let is_binary = std::str::from_utf8(start).is_err_and(|error| {
+        // `error_len` is `None` if the bytes end within a character, which truncating valid text can cause.
         let has_split_character = is_truncated && error.error_len().is_none();
         !has_split_character
     });
@@ -125,6 +127,7 @@ impl EventSample {
         self.quota.fetch_max(events, Ordering::Relaxed);
     }
 
+    /// Appends an event, and evicts the oldest one if the list is full. The caller must have taken quota for it.
     pub(super) fn put(&self, event: SampledEvent) {
         push_bounded(&self.events, event, MAX_SAMPLED_EVENTS);
     }

@@ -10,7 +10,7 @@ use crate::outbox::{Column, RoleSource, Shape, Tuple, Value};
 
 const TEXT_OID: u32 = 25;
 
-/// Returns an event with this ID and the payload `secret`.
+/// Returns an event with this ID and the payload `secret`. Sampling needs none of the shape's optional details.
 fn event(id: &str) -> OutboxEvent {
     let column = |name: &str| Column { name: name.to_owned(), type_oid: TEXT_OID };
     let shape = Shape {
@@ -33,6 +33,7 @@ fn event(id: &str) -> OutboxEvent {
     OutboxEvent { shape: Arc::new(shape), tuple: Tuple::from_values(values) }
 }
 
+/// Offers an event for the destination `orders`, without an explanation of its outcome. It is kept only if there is quota.
 fn offer_event(journal: &Journal, id: &str, outcome: SampledOutcome) {
     journal.sample_event(&event(id), "orders", outcome, /* why */ "");
 }
@@ -59,6 +60,7 @@ fn event_sampling_needs_quota_and_is_bounded() {
     // Undelivered events have a quota of their own.
     offer_event(&journal, "b", SampledOutcome::Refused);
     let [event] = &journal.events_after(last)[..] else { panic!("one event") };
+    // Payloads are left out by default.
     assert_eq!((event.id.as_str(), event.payload.as_deref()), ("b", None));
 }
 
@@ -87,6 +89,8 @@ fn the_activity_log_truncates_texts_and_evicts_the_oldest_entries() {
     assert!(entries.iter().all(|it| it.text.len() < 1100));
 }
 
+/// `HourHistory` keeps the last hour for the UI's charts. A point has the number of events that were delivered in its
+/// interval, and the 99th percentile of their latency in seconds.
 #[test]
 fn merging_chart_points_preserves_the_event_count_and_the_highest_p99() {
     let point_at = |second: i64, delivered, p99| HourPoint {
