@@ -6,6 +6,8 @@
 //! 2. It submits the keys' old events in pages, and gets an outcome for each. A failure *pauses* the key: the core
 //!    withholds its later resent events until the resender resumes it.
 //! 3. It *ends* a key to get its noted events, and resends those too, so that the key's newest event arrives last.
+//!
+//! The submodule `attempts` decides when the resender stops retrying a failing event.
 
 mod attempts;
 
@@ -24,8 +26,11 @@ use crate::routing::ResendTarget;
 
 const ORDER_QUEUE_CAPACITY: usize = 4;
 
-/// The capacity of a report queue, which allocates on demand. A watched key or an event in flight causes at most 17
-/// reports before the next order (one answer and 16 live acknowledgements), so the queue never fills.
+/// The capacity of the channel for [`ResendReport`]s. The core cannot wait for room, so the channel must never fill, and
+/// unused capacity takes no memory.
+///
+/// Between two orders, each watched key or event in flight causes at most 17 reports: one `Noted` or `Outcome`, and the 16
+/// `LiveAck`s to which the core limits a key.
 pub const MAX_REPORTS: usize = 1 << 20;
 
 pub type ReportSender = mpsc::Sender<ResendReport>;
@@ -46,7 +51,7 @@ pub struct WatchRequest {
     /// The ordering keys whose live events are noted.
     pub keys: Vec<u64>,
     /// The incomplete keys, each with a destination that lacks its newest event. The core reports when that destination
-    /// next acknowledges a live event of the key.
+    /// next acknowledges a live event of the key, because the key is then up to date there.
     pub incomplete: Vec<(u64, String)>,
     pub reports: ReportSender,
     pub reply: oneshot::Sender<WatchedKeys>,
@@ -56,11 +61,14 @@ pub struct WatchRequest {
 #[derive(Debug)]
 pub struct WatchedKeys {
     /// The IDs of recently streamed transactions, whose events were sent although a query may not see their rows yet.
+    /// The resender waits until they are visible, so that it does not miss a key's newest event.
     pub recent_xids: Vec<u32>,
-    /// The watched keys that have held or parked events, unless those only wait for an outage or the backlog after it.
+    /// The watched keys that the resend must leave out, because they have held or parked events. A key is not listed if its
+    /// events only wait for an outage to end, or for their turn afterwards, because the resend can wait for that.
     pub parked: HashSet<u64>,
 }
 
+/// The next events to resend, with the changes to their keys. The core applies the lists in the order of the fields.
 #[derive(Debug, Default)]
 pub struct ResendPage {
     /// The time at which the operator requested the resend. Each event carries it in a header.
@@ -70,9 +78,9 @@ pub struct ResendPage {
     /// Keys to unpause before the events are sent.
     pub resumed: Vec<u64>,
     pub events: Vec<ResentEvent>,
-    /// Keys whose known rows have all been sent. Each gets a [`ResendReport::Noted`].
+    /// Keys whose known rows have all been sent. Each gets a [`ResendReport::Noted`], and stays watched.
     pub ended: Vec<u64>,
-    /// Keys whose live events need no longer be noted.
+    /// Keys that the resend is done with, which the core stops watching.
     pub finished: Vec<u64>,
 }
 
@@ -90,17 +98,21 @@ pub struct ResentEvent {
 #[derive(Debug)]
 pub enum ResendReport {
     Outcome(ResendTicket, ResendOutcome),
-    /// Gives an ended key and the events noted since its last such report, or `None` if there were too many to note. If
-    /// they are few, the core briefly holds back the key's further live events, so that the resender can catch up.
+    /// Answers one key of [`ResendPage::ended`] with the events that were noted since its last such report, or with `None` if
+    /// there were too many to note. If they are few, the core briefly holds back the key's further live events, so that the
+    /// resender can catch up.
     Noted(u64, Option<Vec<NotedEvent>>),
-    /// Gives a key and the name of a destination that has acknowledged a live event of that key.
+    /// Gives a key and the name of a destination that has acknowledged a live event of that key. The destination thus has a
+    /// newer event than those resent so far.
     LiveAck(u64, String),
 }
 
+/// A live event of a watched key, whose row the resender must look up and send again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotedEvent {
     pub id: String,
-    /// The transaction that a query must see to find the row. `None` if the event was read from its table.
+    /// The transaction that must be visible before a query can find the row. It is `None` for a polled or backfilled event,
+    /// whose row is visible already.
     pub xid: Option<u32>,
 }
 
@@ -111,7 +123,11 @@ pub struct ResendOutcome {
     pub destination: Option<String>,
     /// The destination has or may have received the event.
     pub may_have_arrived: bool,
-    /// Whether the event's key is now paused. A rejection pauses it only if a receiver may deduplicate events.
+    /// Whether the event's key is now paused.
+    ///
+    /// A permanent rejection pauses it only if a receiver may discard duplicates, so that the resender can store the rejection
+    /// first. Otherwise a restart could send the event again, this time successfully. The receiver would discard the repeats
+    /// of the key's later events, and so end on this older one.
     pub pauses_key: bool,
 }
 
@@ -127,10 +143,12 @@ pub enum ResendResult {
     Withheld,
 }
 
+/// Why a resent event is permanently rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResendRejection {
     /// The configuration drops or dead-letters such an event.
     Discarded,
+    /// The event does not match its current schema, although an earlier version may have accepted it.
     SchemaViolation,
     Other,
 }
@@ -138,13 +156,13 @@ pub enum ResendRejection {
 #[derive(Clone, Debug)]
 pub struct FailedAttempt {
     pub failure: Failure,
-    /// When the destination was last known to work.
+    /// When the destination was last known to work, if that is known. The resender uses it to tell a failing key from an outage.
     pub healthy_at: Option<Instant>,
     /// Whether the event was not sent at all, because its key or its destination has held or parked events.
     pub is_blocked: bool,
 }
 
-/// Logs that an event is not resent, and returns the line for the operator.
+/// Logs that the event with this ID is not resent, and returns a line that says so in the resend's report.
 pub fn log_not_sent(event: &str, reason: &Failure) -> String {
     warn!(event, %reason, "cannot resend an event");
     format!("`{event}`: {}", message_with_fix(reason))
@@ -160,6 +178,7 @@ pub fn message_with_fix(failure: &Failure) -> String {
 pub struct Resender {
     orders: mpsc::Receiver<ResendOrder>,
     wake: Arc<Notify>,
+    /// Holds the task, if there is one, and aborts it when dropped.
     worker: JoinSet<()>,
 }
 

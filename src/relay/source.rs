@@ -11,14 +11,16 @@ use crate::primitives::window::WindowReservation;
 /// One item of a source's stream. Items arrive in commit order.
 #[derive(Debug)]
 pub enum Change {
-    /// The events that follow belong to this transaction. The number is the first event's index within the transaction.
+    /// The events that follow belong to this transaction. The number is the next event's index within the transaction. It
+    /// need not be 0: after leaving out an event, for example, the source repeats `Begin` to give the next one's index.
     Begin(Transaction, u32, ReadFrom),
     Event(OutboxEvent),
-    /// An event from the part of the stream that a backfill has also read.
+    /// An event from the part of the stream that overlaps a backfill, which may already have read the same row from its table.
     Overlap {
         event: OutboxEvent,
-        /// Whether the backfill has already settled the event. If so, it is sent again only if the stream has sent an
-        /// earlier event of its key, so that the key still ends on its newest event.
+        /// Whether the backfill has already settled the event. If so, the relay normally does not send it again. But if an
+        /// earlier event of its key has since been sent from the stream, this one is repeated, so that the key's newest event
+        /// still arrives last.
         is_backfilled: bool,
     },
     /// The transaction is complete; everything before this position may be confirmed once settled.
@@ -36,7 +38,8 @@ pub enum Change {
 pub enum ReadFrom {
     /// The replication stream, which can deliver a transaction before queries see it.
     Stream,
-    /// A table, so queries already see the rows. The transaction ID can come from a column, and thus from another server.
+    /// A table, by polling or a backfill, so queries already see the rows. The transaction ID may be the value of a column
+    /// that was written on another server, so the relay must not wait for that ID to become visible.
     Table,
 }
 
@@ -66,7 +69,7 @@ pub struct Health {
     pub needs_reopen: bool,
     /// Whether the source reads nothing more until all its events are settled, as at the end of a backfill.
     pub is_exhausted: bool,
-    /// `None` unless the source retains a log for unconfirmed events, and has a budget for it.
+    /// The log that the server keeps for unconfirmed events. It is `None` if there is no such log, or no limit on its size.
     pub log: Option<RetainedLog>,
 }
 
@@ -79,7 +82,7 @@ pub struct RetainedLog {
     pub budget: u64,
 }
 
-/// The control handle of an open stream. Drop the stream's batches before `finish` or `abort`.
+/// The control handle of an open stream. Drop the receiver of the batch channel before calling `finish` or `abort`.
 pub trait Source {
     /// Tells the source that all events up to `position` are settled. This never blocks.
     fn confirm(&self, position: Position);
@@ -87,16 +90,17 @@ pub trait Source {
     fn health(&self) -> Health;
 
     /// Returns the deadline after which another process may own the stream, so that the core must stop sending. `None`
-    /// means that there is no deadline.
+    /// means that there is no deadline. Despite its name, a [`Now`] is any point in time, on both the monotonic and the wall clock.
     fn owned_until(&self) -> Option<Now> {
         None
     }
 
-    /// Waits until the server has been shutting down for `grace`. The relay must then disconnect, because the shutdown
-    /// waits for it. Safe to cancel.
+    /// Waits until the server has been shutting down for `grace`, and returns the failure with which to end the session. The
+    /// relay must then disconnect, because the server waits for its clients. Safe to cancel.
     async fn wait_for_server_shutdown(&self, grace: Duration) -> Failure;
 
-    /// Waits until the stream has failed, and returns the reason, which only one call receives. Safe to cancel.
+    /// Waits until the stream has failed, and returns the reason. Only the first call that completes gets that reason. Safe
+    /// to cancel.
     async fn ended(&mut self) -> Failure;
 
     /// Prepares a clean stop. Returns the position of a final [`Change::Progress`], if one is still to come.

@@ -1,7 +1,8 @@
 //! Publishes the state of a relay while its supervisor waits for another instance to release the stream.
 //!
-//! An orchestrator stops the active relay as soon as its successor is ready. So a relay that has never streamed tests its
-//! brokers before it reports `standby`.
+//! The state `standby` passes the readiness probe, and in a rolling update an orchestrator such as Kubernetes then stops the
+//! active instance. A successor that cannot reach its brokers would thus interrupt delivery. So a relay that has never
+//! streamed tests its brokers before it reports `standby`.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -39,6 +40,7 @@ impl Readiness {
         mut backend_states: watch::Receiver<State>,
         publish: impl Fn(State),
     ) -> Infallible {
+        // The first test has no delay, but runs only once the relay turns out to be a standby.
         let mut test = pin!(test_brokers(config, Duration::ZERO));
         // Any state other than `Starting` means that the backend waits for another instance.
         let mut is_waiting = false;
@@ -56,7 +58,7 @@ impl Readiness {
 
             let reported = backend_states.borrow().clone();
             publish(match &self.last_test {
-                // The relay owns the stream, so its readiness to take over no longer matters.
+                // The relay is not waiting for another instance, so its readiness to take over does not matter.
                 _ if !is_waiting => reported,
                 Some(Ok(())) => reported,
                 Some(Err(failure)) => not_ready(failure),
@@ -76,8 +78,9 @@ async fn test_brokers(config: &Config, delay: Duration) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the state of a standby whose broker test has failed. It would still take over, because some events may
-/// flow, but an orchestrator should not stop the active instance for it.
+/// Returns the state of a standby whose broker test has failed. `Blocked` fails the readiness probe, so that an orchestrator
+/// keeps the active instance. If that instance stops anyway, the standby still takes over, because it may be able to deliver
+/// some events.
 fn not_ready(failure: &Failure) -> State {
     let fix = failure.known_fix().map(|fix| format!("; fix: {fix}")).unwrap_or_default();
     State::Blocked { reason: format!("not ready to take over: {failure}{fix}") }

@@ -18,7 +18,8 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// `slot` names PostgreSQL's replication slot. A Cassandra source has none, and names its consumer `group` instead.
+    /// `slot` names PostgreSQL's replication slot. A Cassandra source has none, and is identified by `group` instead: the name
+    /// under which its instances share their progress, as in a Kafka consumer group.
     pub fn new(slot: Option<String>, group: Option<String>, journal: Journal) -> Self {
         let now = Timestamp::now();
         let status = RelayStatus {
@@ -68,6 +69,7 @@ impl Publisher {
             if name != old_state.name() {
                 status.state_since = Timestamp::now();
             }
+            // `Starting` counts, because a relay that reconnects has the failure as its reason.
             let is_trouble = matches!(
                 status.state,
                 State::Starting { .. } | State::Blocked { .. } | State::Halted { .. }
@@ -81,6 +83,7 @@ impl Publisher {
     /// Adds a journal entry for each sink that has connected or lost its connection.
     fn log_connection_changes(&self, before: &[SinkStatus], now: &[SinkStatus]) {
         for (before, now) in before.iter().zip(now).filter(|(a, b)| a.connected != b.connected) {
+            // The tone is the severity, by which the web UI colours the entry.
             let (tone, verb) = match now.connected {
                 true => (Tone::Good, "is connected"),
                 false => (Tone::Warning, "lost its connection"),
@@ -103,7 +106,8 @@ fn record_sink_error(before: &[SinkStatus], status: &mut RelayStatus) {
     let newly_blocked =
         blocked.find(|destination| before.iter().all(|sink| !sink.blocked.contains(destination)));
     let newly_blocked = newly_blocked.map(|it| (Timestamp::now(), &it.reason));
-    // An obstacle is a destination that rejects events for one reason.
+    // `obstacles` lists why events are held or parked: each entry is a destination, its reason for rejecting events, and
+    // the time of the first rejection.
     let rejected = status.parked.obstacles.iter().map(|it| (it.since, &it.reason));
 
     let newest = rejected.chain(newly_blocked).max();
@@ -120,12 +124,13 @@ mod tests {
 
     #[test]
     fn an_outage_is_one_entry_in_the_activity_log() {
+        // The names of the slot and the group do not appear in the activity log.
         let publisher = Publisher::new(None, None, Journal::default());
         let blocked = |reason: &str| State::Blocked { reason: reason.to_owned() };
         for state in [blocked("refused"), blocked("timed out"), State::Streaming] {
             publisher.set_state(state);
         }
-        // Every entry has a sequence number above 0.
+        // `activity_after` takes a sequence number, and returns every entry for 0.
         let texts =
             Vec::from_iter(publisher.journal.activity_after(0).into_iter().map(|it| it.text));
         assert_eq!(texts, ["blocked: refused", "streaming"]);

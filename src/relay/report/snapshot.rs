@@ -9,6 +9,7 @@ use crate::outbox::Position;
 
 #[derive(Debug)]
 pub struct SessionSnapshot {
+    /// The relay's overall state, such as streaming, blocked or halted.
     pub state: State,
     /// The position that was last confirmed to the source.
     pub confirmed: Position,
@@ -16,7 +17,7 @@ pub struct SessionSnapshot {
     pub received: Position,
     /// The number of unsettled events.
     pub window_events: u64,
-    /// The size of the source buffers that those events hold.
+    /// The size of the buffers that the source read those events into, which stay in memory until the events are settled.
     pub window_bytes: u64,
     /// Whether reading has stopped, because the window is full of events that can be neither sent nor parked.
     pub window_full: bool,
@@ -26,7 +27,8 @@ pub struct SessionSnapshot {
     pub blocked_by: Option<OldestUnsettledEvent>,
     pub sinks: Vec<SinkStatus>,
     pub parked: ParkedStatus,
-    /// Whether events are being parked to free the WAL. It is `None` without a WAL budget.
+    /// The limit on the slot's lag above which waiting events are parked to free the WAL, and whether that is happening. It
+    /// is `None` if there is no such limit.
     pub wal_budget: Option<BudgetStatus>,
     /// The oldest undeliverable events that halt the relay.
     pub halted_events: Vec<HaltedEvent>,

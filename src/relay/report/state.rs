@@ -6,6 +6,9 @@
 //!
 //! An *obstacle* is a destination that rejects events for one reason. With the route setting `refused: halt`, a rejected
 //! event stays unsettled instead of being parked, and so holds back the confirmed position.
+//!
+//! - `budget` describes the effect of `wal_budget`, the slot lag above which waiting events are parked to free the WAL.
+//! - `parked` describes the held and parked events and their obstacles.
 
 mod budget;
 mod parked;
@@ -31,8 +34,8 @@ pub enum State {
     Standby { holder: String },
     /// Events flow, or would if there were any. Some may be parked, or wait behind one that was rejected.
     Streaming,
-    /// Nothing flows until a broker accepts events again, or the confirmed position waits for a `refused: halt` event
-    /// that the broker may still accept.
+    /// The relay waits for something that can clear without an operator. For example, no broker accepts events, or a
+    /// `refused: halt` event holds back the confirmed position after a failure that is only transient.
     Blocked { reason: String },
     /// An operator must act; nothing past the cause is confirmed.
     Halted {
@@ -147,7 +150,8 @@ pub struct RelayStatus {
     pub state_since: Timestamp,
     /// The slot's name. It is `None` without a slot, and until a temporary slot has been named.
     pub slot: Option<String>,
-    /// The consumer group of a source that has a lease instead of a slot.
+    /// Cassandra's counterpart of `slot`: the name under which instances share their progress, as in a Kafka consumer group.
+    /// The active instance holds the group's *lease*, a lock that expires. It is `None` for PostgreSQL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
     /// The position last confirmed to the server.
@@ -156,7 +160,7 @@ pub struct RelayStatus {
     pub received: Position,
     /// The number of unsettled events.
     pub window_events: u64,
-    /// Bytes of source buffers that unsettled events hold.
+    /// The size of the buffers that the source read the unsettled events into.
     pub window_bytes: u64,
     /// Whether the window is full of events that cannot be delivered, so that nothing is read until `blocked_by` is
     /// settled. It is false if the window is full while events flow.
@@ -177,7 +181,8 @@ pub struct RelayStatus {
     pub wal_budget: Option<BudgetStatus>,
     /// The oldest events that halt the relay. Deprecated in favour of `parked.obstacles`.
     pub halted_events: Vec<HaltedEvent>,
-    /// What the publication leaves out. During such a gap, the relay does not confirm the positions of an idle stream.
+    /// What the publication leaves out, if it does not cover every outbox table. The relay then stops confirming the positions
+    /// that the stream reaches without events, because that could skip events which the stream has missed.
     pub publication_gap: Option<PublicationGap>,
     /// Why the stored state cannot be read or written.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -240,7 +245,7 @@ impl RelayStatus {
         self.sinks.iter().flat_map(|sink| &sink.recreated_topics)
     }
 
-    /// The cause and the fix, if topics have lost their records.
+    /// Returns a warning and its fix if Kafka topics were recently recreated or truncated, which removed delivered events.
     pub fn topic_loss(&self) -> Option<Advice> {
         let mut topics = self.recreated_topics();
         let subject = match (topics.next()?, topics.count()) {
@@ -255,7 +260,7 @@ impl RelayStatus {
         Some(Advice { cause, fix })
     }
 
-    /// Removes what only a running session keeps current.
+    /// Resets the fields that would be misleading after a session has ended, because only a running session updates them.
     pub fn clear_session(&mut self) {
         self.window_full = false;
         self.state_error = None;
@@ -289,8 +294,9 @@ impl RelayStatus {
         !sink.blocked.is_empty() || self.blocking_obstacles(sink).next().is_some()
     }
 
-    /// Returns the sink's obstacles that have `refused: halt` events, but only while the relay is `Blocked`, which means
-    /// that they may clear without an operator.
+    /// Returns the obstacles by which this sink blocks the relay: those whose `refused: halt` events hold back the confirmed
+    /// position. It returns none unless the relay's state is `Blocked`. If such events need an operator, the state is
+    /// `Halted` instead.
     pub fn blocking_obstacles(&self, sink: &SinkStatus) -> impl Iterator<Item = &ObstacleStatus> {
         let is_blocked = matches!(self.state, State::Blocked { .. });
         let name = &sink.name;
@@ -467,6 +473,7 @@ mod tests {
     fn status_shows_positions_and_times_as_text() {
         let status = RelayStatus {
             state: halted("event `1` is too large", Some("parked skip --id 1")),
+            // This is an LSN. The sequence counts polled rows, and is 0 when streaming.
             confirmed: Position::new(0x16_B374_D848, /* sequence */ 0),
             started_at: Timestamp::from_micros(1_767_323_045_000_000),
             ..RelayStatus::default()

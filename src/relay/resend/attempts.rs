@@ -14,7 +14,8 @@ use crate::primitives::sabotage;
 pub const MAX_ISOLATED_FAILING_KEYS: usize = 10;
 /// The resend gives up on a key after this many key-specific failures.
 const MAX_ATTEMPTS: u32 = 4;
-/// While the receiver seems unavailable, retries continue for at least this long. Tests shorten it through `sabotage`.
+/// While the receiver seems unavailable, retries continue for at least this long. Tests can shorten it through
+/// `sabotage::max_wait`, which is otherwise unlimited.
 const RECOVERY_TIME: Duration = Duration::from_secs(30);
 
 /// The consecutive failures of one event.
@@ -48,14 +49,18 @@ impl Attempts {
         let destination_works =
             healthy_at.is_some_and(|healthy_at| healthy_at >= self.first_failed_at);
         let is_key_specific = if *is_blocked {
-            // The event was not sent, because it waits behind parked events.
+            // The event was not sent, because it waits behind held or parked events. If the destination works meanwhile, those
+            // events are stuck for a reason of their own.
             destination_works
         } else if failure.scope() != FailureScope::Unknown {
-            // The failure is known to affect the whole destination or sink.
+            // The scope says what is at fault. A fault of the event itself is a final rejection, and is not recorded here. So any
+            // known scope is the whole destination or sink.
             false
         } else if failure.retry_after().is_some() {
-            // A rate limit is no fault of the key. But a server error, which leaves the delivery in doubt, can also carry
-            // `Retry-After`, and one key's server error must not stall the others.
+            // `Retry-After` usually means a rate limit, which is no fault of the key. But it can also come with a server error
+            // that only this key causes, and retrying that forever would stall the other keys. So the key is blamed if few keys
+            // fail, others do not, and either the destination works or the failure looks like a server error. `is_in_doubt`
+            // detects the latter, because a server error leaves it unknown whether the event was processed.
             few_keys_fail
                 && failing_keys < total_keys
                 && (destination_works || failure.is_in_doubt())

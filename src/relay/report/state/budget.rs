@@ -15,8 +15,9 @@ pub struct BudgetStatus {
     /// The budget, in bytes of lag.
     pub bytes: u64,
     pub state: BudgetState,
-    /// An estimate of how many more bytes of WAL can be written until the parking table is full, if events keep their
-    /// current fraction of the WAL. It is `None` unless parking can let the slot advance.
+    /// An estimate of how many more bytes of WAL the database can write before parking its events fills the parking table.
+    /// It assumes that events keep their current fraction of the WAL: at 10%, room for 1 GB of events lasts for 10 GB of WAL.
+    /// It is `None` unless parking can let the slot advance.
     #[serde(skip)]
     pub parking_headroom: Option<u64>,
 }
@@ -28,11 +29,13 @@ pub enum BudgetState {
     Waiting,
     /// The budget is exceeded, and waiting events are being parked.
     Parking,
-    /// The budget is exceeded, but parking writes WAL itself, and is limited to a tenth of all WAL written.
+    /// The budget is exceeded, but parking has reached its cap. Parking adds to the WAL itself, so it may write only a tenth
+    /// of all WAL written.
     Capped,
     /// The budget is exceeded, but the parking table is full, unwritable or missing.
     StoreUnavailable,
-    /// The budget is exceeded, but a rejected event whose route has `refused: halt` holds back the confirmed position.
+    /// The budget is exceeded, but parking cannot help. A rejected event holds back the confirmed position, because its
+    /// route's setting `refused: halt` forbids parking it.
     Halted,
     /// No event waits for an unavailable destination. An unknown state from a newer release is also read as this.
     #[default]

@@ -16,7 +16,8 @@ use crate::primitives::unit::counted;
 pub struct ParkedStatus {
     /// The number of events in the table that are still to be sent.
     pub events: u64,
-    /// The number of other events that count towards the table's limits: dead letters, and those just delivered.
+    /// The number of other events that count towards the table's limits: dead letters, and delivered events whose rows are
+    /// not deleted yet.
     pub settled: u64,
     /// The total size of the events that `events` and `settled` count.
     pub bytes: u64,
@@ -24,8 +25,8 @@ pub struct ParkedStatus {
     pub keys: u64,
     /// The number of events that are held in memory, because they or an earlier event of their key were rejected.
     pub waiting: u64,
-    /// The most events that the table may hold. Like `max_bytes`, it is 0 while it is unknown, and if nothing can be
-    /// parked, as with a temporary slot.
+    /// The most events that the table may hold. This and `max_bytes` are 0 if the limits are not known yet, or if the relay
+    /// cannot park events, as with a temporary slot.
     pub max_events: u64,
     pub max_bytes: u64,
     /// Why nothing can be written to the table now.
@@ -64,25 +65,27 @@ pub struct ObstacleStatus {
     pub parked: u64,
     /// The number of affected ordering keys.
     pub keys: u64,
-    /// Whether the events hold back the confirmed position, because their route has `refused: halt`.
+    /// Whether the events hold back the confirmed position, because their route's setting `refused: halt` forbids parking them.
     pub halts: bool,
     /// Whether the destination accepts events again, and the backlog is being delivered. `reason` then describes the past.
     pub catching_up: bool,
 }
 
 impl ParkedStatus {
-    /// Returns `self` if the table's totals and limits are known.
+    /// Returns `self` if its figures about the table are meaningful. They are not before the limits are known, or if the
+    /// relay cannot park events.
     pub fn table(&self) -> Option<&Self> {
         (self.max_events > 0).then_some(self)
     }
 
-    /// Returns the largest obstacle among those with the error code that affects the most events.
+    /// Returns the obstacle to name in a summary. It finds the error code that affects the most events over all obstacles,
+    /// and then the obstacle with the most events among those with that code.
     pub fn main_obstacle(&self) -> Option<&ObstacleStatus> {
         let mut events_by_code = BTreeMap::<&str, u64>::new();
         for obstacle in &self.obstacles {
             *events_by_code.entry(&obstacle.code).or_default() += obstacle.events;
         }
-        // Unlike `max_by_key`, this chooses the first, and so the oldest, of equal obstacles.
+        // Of equal obstacles, `min_by_key` with `Reverse` chooses the first, which is the oldest. `max_by_key` would choose the last.
         self.obstacles.iter().min_by_key(|obstacle| {
             let events_with_code = events_by_code.get(&*obstacle.code);
             Reverse((events_with_code, obstacle.events))
@@ -93,8 +96,8 @@ impl ParkedStatus {
     /// there is no obstacle.
     pub fn summary(&self) -> Option<String> {
         let main = self.main_obstacle()?;
-        // Either count can be too low: the list of obstacles is bounded, and the totals omit events that are being
-        // retried from memory.
+        // The events can be counted in two ways, and either can be too low, so the higher count is used. The list of obstacles
+        // may be truncated, and `events + waiting` omits held events while they are being retried.
         let listed_events: u64 = self.obstacles.iter().map(|it| it.events).sum();
         let total = listed_events.max(self.events + self.waiting);
 
@@ -109,7 +112,7 @@ impl ParkedStatus {
         Some(format!("{}: {} {are} {state}{others}", main.reason, counted(total, "event")))
     }
 
-    /// Returns the number of events that count towards `max_events`.
+    /// Returns the number of events that count towards `max_events`: those still to be sent, and the settled ones.
     pub fn stored(&self) -> u64 {
         self.events + self.settled
     }
@@ -153,8 +156,8 @@ impl ObstacleStatus {
         format!("{text} {have} {state} since {}{first}: {reason}", since.format_to_minute(now))
     }
 
-    /// Returns the obstacle's fix, after which the relay continues automatically. Only an invalid event can lack a fix,
-    /// and the result is then the commands that inspect and skip the oldest event.
+    /// Returns what an operator should do. That is normally the obstacle's fix, after which the relay continues automatically.
+    /// A fix is missing only if the event itself is invalid, and the advice is then to inspect and skip the oldest event.
     pub fn remediation(&self) -> String {
         self.fix.clone().unwrap_or_else(|| show_or_skip_fix(&self.event))
     }
@@ -191,6 +194,7 @@ mod tests {
 
     const MINUTE_MICROS: i64 = 60_000_000;
 
+    /// Returns an obstacle that began at 00:00 UTC, with `events` in total, of which `parked` are in the table.
     fn obstacle(events: u64, parked: u64, keys: u64) -> ObstacleStatus {
         let reason = "writing to topic `refund` is not allowed".to_owned();
         ObstacleStatus { events, parked, keys, reason, ..ObstacleStatus::default() }
