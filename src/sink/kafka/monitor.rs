@@ -7,6 +7,9 @@
 //! A lookup is *refused* if the broker answers with an error for the topic, for example because it is missing. A partition is *stalled*
 //! once an event has waited 10 s for its acknowledgement. A *retired* topic is not monitored until its next event.
 //!
+//! The sink's topics share a pool of librdkafka producers. To *replace* the producers is to purge their events in flight, which the
+//! relay then sends again, and to create new ones with fresh metadata and sequence numbers. The monitor only requests a replacement.
+//!
 //! A new topic's gate is `Unknown`, that of a healthy retired topic is `Stale`, and that of a failing one is `Closed`.
 //!
 //! | A topic's gate | Input | Next gate | Effect |
@@ -16,7 +19,7 @@
 //! | `Open` | A lookup or a write is refused | `Closed` | It is blocked, and the producers are replaced |
 //! | `Open` | A stalled partition lacks a leader or replicas | `Open` | It is blocked, the partition suspended, and the producers replaced |
 //! | `Open` | A stalled partition's leader is silent | `Open` | It is blocked with the error code `NO_PROGRESS` |
-//! | `Open` | A partition queues behind others of its leader | `Open` | None, so that the pool can add producers |
+//! | `Open` | A partition waits only because its leader is busy with others | `Open` | None, because the pool may relieve that by adding producers |
 //! | `Open` | A suspended partition has recovered | `Open` | Its lane is announced |
 //! | `Open` | It is healthy and idle | `Stale` | It is [retired](retirement) until its next event |
 //! | `Open` | It is missing, with nothing in flight | `Unknown` | It is retired, and the producers are replaced |
@@ -24,12 +27,19 @@
 //! | `Stale`, `Unknown` | A lookup finds another partition count | `Open`, after any replacement of the producers | The count is adopted and announced |
 //! | `Stale` | A lookup is refused | `Unknown` | The producers are replaced |
 //!
-//! A lane with events in flight closes only together with a replacement of the producers, which returns those events to the
-//! relay. A lane that opens is always announced, because the relay does not ask again otherwise.
+//! Whenever a lane with events in flight stops accepting events, the producers are replaced too, so that the relay gets those events back.
+//! Whenever a lane accepts events again, it is announced, because the relay would otherwise leave its events queued.
 //!
 //! This module is pure: the time and the state of a topic are arguments. The [shell](super::monitor_shell) supplies them,
 //! and carries out the actions in order. It also periodically *samples* each partition's progress, to detect stalls. The
 //! state of the cluster and its brokers is in [`ProducerHealth`].
+//!
+//! The submodules implement the inputs of [`TopicMonitor`]:
+//!
+//! - `reachability` decides whether the cluster as a whole answers.
+//! - `stalls` detects stalled partitions, reports the cause, and suspends and reopens them.
+//! - `lookups` schedules lookups, and applies their answers to the gate.
+//! - `retirement` decides when an idle or deleted topic is retired.
 
 mod reachability;
 mod stalls;
@@ -51,6 +61,7 @@ use super::health::ProducerHealth;
 use crate::primitives::failure::Failure;
 use crate::sink::Report;
 
+/// The monitor of all topics of one sink. The shell calls a method for each input, and then collects the results with `take_actions`.
 pub(super) struct TopicMonitor {
     /// The state of the cluster and its brokers, and any pending request to replace the producers.
     pub(super) health: ProducerHealth,
@@ -60,14 +71,16 @@ pub(super) struct TopicMonitor {
     refresh_interval: Duration,
     /// The topics that are reported as blocked, and the sink if it is, each with the condition that ends the block.
     blocks: Blocks,
-    /// Whether the relay has reported a full memory window since progress was last sampled. A hanging leader may then time out sooner.
+    /// Whether the relay has reported a full memory window since progress was last sampled. The events of a silent leader then hold up all
+    /// others, so the producers are replaced after only the socket timeout, instead of the usual 60 s of silence.
     is_window_full: bool,
     /// Whether the last sample found a stalled partition that is not merely waiting behind other partitions of a busy leader.
     has_stall: bool,
-    /// The indexes of the topics that were retired during the life of the current producers.
+    /// The topics that were retired since the current producers were created, by their index in the sink's list of topics. librdkafka
+    /// keeps its state for them, so the producers are replaced once there are too many.
     retired_in_producers: BTreeSet<u32>,
-    /// An upper bound on how long ago the relay read its oldest unconfirmed event. A restart would redeliver such events, so their topics
-    /// do not count as idle.
+    /// An upper bound on how long ago the relay read its oldest unconfirmed event. It is subtracted from each topic's idle time, so that no
+    /// topic is retired as idle, and then adopts a new partition count, while a restart could still redeliver its events.
     unconfirmed_age: Duration,
     actions: Vec<MonitorAction>,
 }
@@ -77,10 +90,10 @@ pub(super) struct TopicMonitor {
 pub(super) struct ClientState {
     /// The most that a batch holds, in bytes.
     pub(super) batch_size: u32,
-    /// Whether the pool has, or is about to have, producers besides the first. Lookups never use the additional producers, so they neither
-    /// show whether those are connected nor refresh their metadata.
+    /// Whether the pool has, or is about to have, producers besides the first. Lookups never use the additional producers. Those may
+    /// therefore be disconnected or have outdated metadata even after a successful lookup.
     pub(super) has_several_producers: bool,
-    /// A recent connection or authentication error, which explains more than a timeout does.
+    /// The producers' recent connection or authentication error, if any. It is reported in place of a timeout, because it names the cause.
     pub(super) failure: Option<Failure>,
 }
 
@@ -137,7 +150,8 @@ impl TopicMonitor {
         self.report(vec![blocked]);
     }
 
-    /// Unblocks a topic, or with `None` the whole sink. A block that waits for deliveries to make progress stays in place.
+    /// Unblocks a topic, or with `None` the whole sink, if it was blocked with `Until::Cleared`. Any other `Until` waits for acknowledgements,
+    /// and such a block stays in place.
     fn unblock(&mut self, topic: Option<&str>) {
         let unblocked = self.blocks.clear(topic);
         self.report(unblocked);

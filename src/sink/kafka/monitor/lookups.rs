@@ -2,10 +2,16 @@
 //!
 //! The *gate* says whether the topic accepts events, which it does only while `Open`. A new topic is `Unknown`, and one that went missing or
 //! rejects all writes is `Closed`. A healthy topic becomes `Stale` when it is *retired*: it is idle, and not looked up until its next event.
-//! To *block* a topic is to report to the relay why it cannot be written to. A block with `Until::Cleared` lasts until the
-//! monitor lifts it, as when the topic opens. A partition is *stalled* if an acknowledgement is overdue, and *suspended*
-//! while it lacks a leader or replicas. A `Planned` replacement of the producers is one that no failed delivery has caused.
-//! A topic's `tracker` holds its gate, its partitions' leaders and the time of its last lookup.
+//! A topic's `tracker` holds its gate, its partitions' leaders and the time of its last lookup. Its `usage` says whether it is in use,
+//! idle, deleted or retired.
+//!
+//! To *block* a topic is to report to the relay why it cannot be written to. A block with `Until::Cleared` lasts until the monitor lifts it,
+//! as when the topic opens. One with `Until::Acked(total)` lasts until the topic has acknowledged more events than that. A partition is
+//! *stalled* if an acknowledgement is overdue. It is then *suspended*, and accepts no events, while it lacks a leader or replicas.
+//!
+//! All topics share a pool of idempotent producers. A *replacement* returns their events in flight to the relay, and creates new producers
+//! with fresh metadata and sequence numbers, and a batch size that fits every topic. It is `Planned` if no failed delivery has caused it.
+//! A `ClientState` describes the current producers, and the monitor's `health` tracks the cluster and holds the request for a replacement.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,17 +47,18 @@ pub(in crate::sink::kafka) struct TopicAnswer {
     /// The topic's partitions (`Exists`), or why there are none: it is being created (`Pending`), the broker returned an error for it
     /// (`Refused`), or the sink could not create it (`CreationFailed`).
     pub found: Lookup,
-    /// Empty if the settings were not needed, or cannot be read.
+    /// The topic's configuration on the broker, such as `min.insync.replicas`. It is empty if it was not needed, or cannot be read.
     pub settings: TopicSettings,
 }
 
 impl TopicMonitor {
     /// Returns when the topic must be looked up next.
     pub fn next_lookup(&self, topic: &TopicState, is_connected: bool, now: Instant) -> Instant {
-        // While the cluster counts as unavailable, healthy topics are rechecked too, because only a lookup unblocks the
-        // sink, even if deliveries have already resumed.
+        // While the cluster counts as unavailable, even healthy topics use the short interval. A sink that is blocked as unreachable is
+        // unblocked only by an answered lookup, even if deliveries have already resumed.
         let has_problem = !self.is_cluster_available(is_connected) || topic.has_problem(now);
         let interval = if has_problem { RECHECK_INTERVAL } else { self.refresh_interval };
+        // After a lookup that no broker answered, the lookups of all topics back off.
         let end_of_backoff = self.health.next_lookup(now);
         topic.tracker.next_lookup_at(interval).max(end_of_backoff)
     }
@@ -66,7 +73,8 @@ impl TopicMonitor {
     ) {
         let since_gate_change = topic.state.tracker.on_lookup(now);
         let may_be_propagating = since_gate_change < PROPAGATION_TIME;
-        // The answer may be older than whatever changed the gate.
+        // Ignore the answer if the gate changed or the topic was retired during the lookup. For example, metadata from before a rejected write
+        // must not reopen the topic that this write has closed.
         if topic.state.tracker.gate != answer.gate || topic.state.usage == TopicUsage::Retired {
             return;
         }
@@ -79,11 +87,12 @@ impl TopicMonitor {
                 self.on_found(topic, partitions, answer, client, now);
             }
             (Gate::Open, Lookup::Refused(code)) if error::is_missing(*code) && !is_needed => {
-                // The topic will be retired instead of being reported or created again.
+                // An unused topic has been deleted. Have it retired, so that the sink neither reports it as missing nor creates it again.
                 topic.state.usage = TopicUsage::Deleted;
             }
             (Gate::Stale, Lookup::Refused(_)) => {
-                // The next lookup may create the topic, and the producers' sequence numbers would not match it.
+                // The topic may have been deleted while it was retired, and if the sink is configured to create topics, the next lookup does so.
+                // The current producers would continue with the old topic's sequence numbers, so they must be replaced.
                 topic.state.tracker.enter_gate(Gate::Unknown, now);
                 self.health.request_replacement(Replacement::Planned);
             }
@@ -134,9 +143,11 @@ impl TopicMonitor {
             return;
         }
 
+        // `size_limit` is the largest batch that the topic accepts, derived here from its `max.message.bytes` and `segment.bytes`.
         topic.state.size_limit.update_settings(SizeSettings::of(&answer.settings));
         let limit = topic.state.size_limit.bytes();
-        // A limit of 0 is ignored: no batch size would satisfy it, and all topics share the producers' batch size.
+        // A limit below the producers' batch size requires new producers. A limit of 0 is ignored: no batch could satisfy it, and shrinking the
+        // batches would affect all other topics too.
         let needs_smaller_batches = limit.is_some_and(|it| (1..client.batch_size).contains(&it));
         if needs_smaller_batches {
             self.health.request_replacement(Replacement::Planned);
@@ -145,7 +156,8 @@ impl TopicMonitor {
         if answer.gate == Gate::Open {
             let min_in_sync = number(&answer.settings, "min.insync.replicas").unwrap_or(1);
             self.reopen_partitions(topic, partitions, min_in_sync, now);
-            // A stall that began during the lookup waits for the next one, because this one may not have read `min.insync.replicas`.
+            // Report the cause of a stall, and suspend the partitions that lack a leader or replicas. If the stall began only during this lookup,
+            // `min.insync.replicas` may not have been read, so leave that to the next lookup.
             if answer.was_stalled {
                 self.explain_stall(topic, partitions, min_in_sync, client, now);
             }
@@ -162,7 +174,8 @@ impl TopicMonitor {
         count: usize,
         client: &ClientState,
     ) -> bool {
-        // A pending count means that an earlier lookup has already logged and handled a change.
+        // `learn_partitions` does not put a changed count into use, but stores it in `pending_count`. If that is already set, an earlier
+        // lookup has logged and handled the change.
         let was_logged = topic.state.pending_count.is_some();
         let is_unchanged = topic.state.learn_partitions(count);
         if is_unchanged {
@@ -178,14 +191,16 @@ impl TopicMonitor {
             to: count,
         });
 
-        // An active topic keeps its count until the relay's next session, because its keys may have events in flight.
+        // A new count moves keys to other partitions. An active topic may have events in flight, so it keeps its count until the relay's next
+        // session. A retired topic has none, and can switch now. `awaits_lookup` means that the gate is `Unknown` or `Stale`, which for a
+        // topic whose count was already known indicates a retirement.
         let was_retired = topic.state.awaits_lookup();
         if was_retired {
             topic.state.adopt_count_within_session();
         }
 
-        // The lookup has refreshed only the first producer's metadata. A topic with fewer partitions was recreated, so the
-        // producers' sequence numbers do not match it.
+        // A lookup refreshes only the first producer's metadata, so any others would not know the new count. Kafka never removes partitions,
+        // so a topic with fewer was recreated, and the producers' sequence numbers do not match it.
         let needs_new_producers =
             client.has_several_producers || (was_retired && count < old_count);
         if needs_new_producers {
@@ -194,7 +209,7 @@ impl TopicMonitor {
         was_retired && !needs_new_producers
     }
 
-    /// Opens and unblocks the topic, and announces its lanes, so that the relay sends the events that wait for it.
+    /// Opens and unblocks the topic. Also *announces* its lanes: one report per lane tells the relay to send the events that wait there.
     fn open(&mut self, topic: &mut LockedTopic<'_>, now: Instant) {
         topic.state.tracker.open(now);
         topic.state.suspended_partitions.clear();

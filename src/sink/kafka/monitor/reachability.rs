@@ -1,14 +1,18 @@
 //! Decides whether the cluster as a whole is reachable, from whether its brokers answer metadata requests.
 //!
-//! A *lookup* requests one topic's metadata. A sink without active topics sends a *probe* for the cluster's metadata instead. To
-//! *block* the sink is to report to the relay why nothing can be written to it.
+//! A *lookup* requests one topic's metadata. Idle topics are not looked up, and a sink with no topic to look up sends a *probe* for the
+//! cluster's metadata instead. To *block* the sink is to report to the relay why nothing can be written to it.
 //!
 //! `monitor_shell` passes in the result of each request, and carries out the resulting actions. A failed lookup marks the
 //! sink as disconnected. The sink is also blocked if lookups keep failing, if a partition is *stalled* (its
 //! acknowledgement is overdue), or if an operator must fix the cause.
 //!
-//! The monitor's `health` records recent lookups, acknowledgements and throttling. A [`ClientState`] describes the current
-//! producers, including their latest error.
+//! The monitor's `health` records recent lookups, acknowledgements and throttling. Its `is_available` is false from the first failed lookup,
+//! whereas `is_unreachable` is true only once lookups have failed for 10 s. A [`ClientState`] describes the current producers, including
+//! their latest error.
+//!
+//! During an outage, the relay may *withdraw* the events in flight, which means that it takes them back in order to park them. The sink
+//! then replaces its producers, so that they cannot send those events later, and accepts no events until a broker has answered.
 
 use std::time::Duration;
 
@@ -26,9 +30,10 @@ use crate::sink::kafka::pool::ClusterState;
 #[derive(Clone, Copy, Debug)]
 pub(in crate::sink::kafka) struct FailedLookup {
     pub code: Code,
-    /// Whether the lookup shared its connection with deliveries.
+    /// Whether the lookup was sent through a producer, where a throttling broker would delay it along with the deliveries.
     pub used_producer: bool,
-    /// Whether a broker answered a separate client afterwards, which suggests that only the producer is disconnected.
+    /// Whether the request was repeated with a newly created client, and a broker answered that. This suggests that the cluster is up, and
+    /// only the producer is disconnected.
     pub others_answered: bool,
 }
 
@@ -45,23 +50,24 @@ impl TopicMonitor {
         }
     }
 
-    /// Whether the sink is connected, its last lookup was answered, and it accepts events.
+    /// Whether the sink is connected, its last lookup was answered, and it is not refusing events after a withdrawal.
     pub(super) fn is_cluster_available(&self, is_connected: bool) -> bool {
         is_connected && self.health.is_available()
     }
 
     /// Records that a broker has answered a lookup or a probe, which ends any outage. Carry out the resulting actions before
-    /// passing the metadata to [`Self::on_topic_answer`], so that the outage is not mistaken for a stalled partition.
+    /// passing a topic's metadata to [`Self::on_topic_answer`]. That method reports stalls, so the outage must first be deducted from the waits.
     pub fn on_broker_answered(&mut self, now: Instant) {
         if let Some(outage) = self.outage_to_deduct(now) {
             self.actions.push(MonitorAction::DeductOutage(outage));
-            // A leader that seemed to hang may only have been cut off by the outage, so it is judged again at the next stall.
+            // `health` remembers which leaders have stopped acknowledging, in order to time them out. The outage may explain their silence, so
+            // they are judged afresh at the next stall.
             self.health.forget_hanging_leaders();
         }
 
         self.actions.push(MonitorAction::MarkConnected);
-        let was_unreachable = self.health.on_lookup_answered();
-        if was_unreachable {
+        let were_lookups_failing = self.health.on_lookup_answered();
+        if were_lookups_failing {
             // `None` stands for the whole sink.
             self.unblock(None);
         }
@@ -79,8 +85,8 @@ impl TopicMonitor {
         self.disconnect(failure, client, now);
     }
 
-    /// Whether a sink that has no topic to look up must ask for the cluster's metadata. Nothing else would show that the
-    /// brokers are back.
+    /// Whether a sink that has no topic to look up must send a probe now: the cluster is unavailable, and the backoff after the last failed
+    /// request has ended. Without probes, such a sink would never notice that the brokers are back.
     pub fn needs_probe(&self, is_connected: bool, now: Instant) -> bool {
         !self.is_cluster_available(is_connected) && now >= self.health.next_lookup(now)
     }
@@ -103,13 +109,13 @@ impl TopicMonitor {
 
     /// Records that the thread for a lookup could not be started, and marks the sink as disconnected.
     pub fn on_lookup_not_started(&mut self, failure: Failure, client: &ClientState, now: Instant) {
+        // No request was sent, so there is no sign that the brokers would answer another client.
         let others_answered = false;
         self.health.on_lookup_failed(others_answered, now);
         self.disconnect(failure, client, now);
     }
 
-    /// Accepts events again after the relay has taken back those in flight in order to park them. The producers must have been
-    /// replaced by then, and a broker must have answered.
+    /// Accepts events again after a withdrawal, provided that the producers have been replaced and a broker has answered since.
     pub fn resume_if_answered(&mut self) {
         let is_replacement_pending = self.health.replacement().is_some();
         if is_replacement_pending {
@@ -118,8 +124,8 @@ impl TopicMonitor {
 
         let has_resumed = self.health.resume();
         if has_resumed {
-            // Remove any block of the whole sink. It may be waiting for an acknowledgement, but the relay sends nothing to a
-            // blocked sink.
+            // Remove any block of the whole sink, whose topic is `None`, regardless of the condition that would end it. A block that lasts until
+            // the next acknowledgement would never end, because the relay sends nothing to a blocked sink.
             let unblocked = self.blocks.clear_if(|topic, _| topic.is_none());
             self.report(unblocked);
         }
@@ -134,8 +140,8 @@ impl TopicMonitor {
             // reconnect.
             return Some(Duration::MAX);
         }
-        // Lookups failed only briefly, perhaps because one went to a hanging broker. Deduct only their duration, so that the
-        // partitions of that broker still time out.
+        // Lookups failed only briefly, perhaps because one went to a hanging broker. Deduct only the time since the first of them was sent, which
+        // was one timeout before it failed. Deducting the entire wait each time would keep that broker's partitions from ever timing out.
         Some(now.saturating_duration_since(first_failure) + LOOKUP_TIMEOUT)
     }
 

@@ -1,10 +1,11 @@
-//! Decides when the monitor retires a topic that gets no events, so that it is no longer looked up, created or reported.
+//! Decides when the monitor *retires* a topic that gets no events. Until its next event, the sink then no longer requests the topic's
+//! metadata (a *lookup*), creates it if it is missing, or reports it to the relay as *blocked*, which means unwritable.
 //!
-//! A retired topic has nothing in flight. It keeps its lanes, its partition count and its offsets. The lanes are closed until
-//! a lookup has confirmed or replaced that count, so that no event goes to a partition that its key has left meanwhile.
+//! A topic accepts events only while its *gate* is `Open`. Retirement sets the gate to `Stale` if the topic was healthy, and to `Unknown`
+//! otherwise. A topic's `tracker` holds its gate and its lookup schedule, and its `usage` says whether it is in use, idle or retired.
 //!
-//! A *lane* is the relay's queue for one partition, and a *lookup* requests a topic's metadata. A topic accepts events only while its *gate*
-//! is `Open`. Retirement sets the gate to `Stale` if the topic was healthy, and to `Unknown` otherwise.
+//! A retired topic has nothing in flight. It keeps its lanes, its partition count and its last acknowledged offsets. Partitions may be added
+//! unnoticed meanwhile, which changes the partition of a key. The gate therefore opens again only after a lookup has checked the count.
 //!
 //! To *announce* a lane is to send `Report::Relane`, which makes the relay check again where the lane's events can go.
 //! `monitor_shell` calls [`TopicMonitor::retire_if_idle`] once per second for each topic that is not retired.
@@ -24,8 +25,8 @@ use crate::sink::kafka::usage::TopicUsage;
 /// A healthy topic is retired after this long without an event.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A topic with a problem is retired after this long. The sink sees parked events only when they are retried, so this must
-/// exceed their backoff.
+/// A topic with a problem is retired after this long without an event. The sink sees parked events only when they are retried, so this must
+/// exceed the backoff between retries, or a topic with parked events would look idle.
 const BLOCKED_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How many topics must be retired before the producers are replaced to free librdkafka's state for them.
@@ -33,8 +34,8 @@ const MIN_TOPICS_TO_RELEASE: usize = 100;
 
 impl TopicMonitor {
     /// Starts to monitor a topic that is new, or that has an event after its retirement. Its lookup is due immediately.
-    // This set holds the topics that were retired during the life of the current producers.
     pub fn on_activated(&mut self, topic: &mut LockedTopic<'_>, now: Instant) {
+        // This set holds the retired topics for which the current producers still keep state. `needs_new_producers` counts them.
         self.retired_in_producers.remove(&topic.index);
 
         // Entering the current gate again resets the topic's lookup schedule.
@@ -61,21 +62,24 @@ impl TopicMonitor {
             return;
         }
 
+        // `Deleted` means that a lookup has found the topic missing, and no event has arrived since.
         if topic.state.usage == TopicUsage::Deleted {
             self.retire(topic, Gate::Unknown, now);
-            // The producers' sequence numbers would not match a recreated topic.
+            // If the topic is created again, the current idempotent producers would continue with the old topic's sequence numbers.
             self.plan_replacement();
             return;
         }
 
-        // `sample` returns how long the topic has had no event. Only the confirmed part of that time counts, because a retired topic adopts
-        // a new partition count without rereading the stream. A key's next event could then go to a new partition, and a restart would
-        // redeliver the key's older, unconfirmed events behind it.
+        // `sample` returns how long the topic has had no event. Subtracting `unconfirmed_age` keeps the topic active until all its events are
+        // confirmed. That matters because a retired topic switches to a new partition count at once. A key's next event could go to a new
+        // partition, and a restart would then redeliver the key's older, unconfirmed events to that partition, behind the newer one.
         let idle_time = topic.state.usage.sample(now).saturating_sub(self.unconfirmed_age);
+        // Tests can disable the timeout, so that topics are retired as often as possible.
         if idle_time < IDLE_TIMEOUT && !sabotage::retires_topics_eagerly() {
             return;
         }
 
+        // `has_problem` covers a partition that is overdue or unavailable, and a recent event that was too large.
         // `blocks` has the topics that are reported to the relay as blocked. The key `None` would mean the whole sink.
         let is_healthy = topic.state.tracker.gate == Gate::Open
             && !topic.state.has_problem(now)
@@ -87,8 +91,8 @@ impl TopicMonitor {
         } else if let TopicUsage::Idle { has_asked_relay, .. } = &mut topic.state.usage
             && !*has_asked_relay
         {
-            // The topic may only look idle because its events are queued in the relay. `Report::Relane` makes the relay call
-            // `SinkClient::lane` for those events, which marks the topic as used.
+            // The unhealthy topic may only look idle because its events are queued in the relay. Find out once per idle period, by announcing its
+            // lanes. The relay then asks the sink for the lane of any queued event, and that call marks the topic as used.
             *has_asked_relay = true;
             self.report(topic.lane_announcements());
         }
@@ -109,21 +113,25 @@ impl TopicMonitor {
     fn retire(&mut self, topic: &mut LockedTopic<'_>, gate: Gate, now: Instant) {
         topic.state.usage = TopicUsage::Retired;
         topic.state.tracker.enter_gate(gate, now);
+        // Nothing is in flight, so reset the timers that measure each partition's wait for an acknowledgement.
         topic.state.tracker.clear_in_flight();
         self.retired_in_producers.insert(topic.index);
         self.actions.push(MonitorAction::Retire(topic.index));
 
-        // Any event that still waits in the relay must activate the topic again. The relay offers the events of open lanes automatically,
-        // those of closed lanes after `Report::Relane`, and parked ones after `Report::Unblocked`. Only a healthy topic becomes `Stale`.
+        // If an event for this topic still waits in the relay, the relay must offer it to the sink, because only that ends the retirement.
+        // It does so unprompted for lanes that were accepting events, which all lanes of a healthy (now `Stale`) topic were. The lanes of any
+        // other topic must be announced.
         let were_all_lanes_open = gate == Gate::Stale;
         let mut reports = if were_all_lanes_open { Vec::new() } else { topic.lane_announcements() };
         // The sink may just have declined an event because the topic is no longer open. `Report::Room` makes the relay offer it again.
         reports.push(Report::Room);
+        // Lift the topic's block, if it has one. The resulting `Report::Unblocked` makes the relay retry the topic's parked events.
         reports.extend(self.blocks.clear_if(|name, _| name == Some(topic.name)));
         self.report(reports);
     }
 
-    /// Requests a replacement of the producers, unless one is already pending, whose reason must not be overwritten.
+    /// Requests new producers with the reason `Planned`, which means that nothing has failed. Does nothing if a request is already pending,
+    /// because its reason, such as a failed delivery, would be overwritten.
     fn plan_replacement(&mut self) {
         if self.health.replacement().is_none() {
             self.health.request_replacement(Replacement::Planned);

@@ -1,7 +1,11 @@
 //! Detects stalled partitions for the monitor, reports the cause, and reopens those that have recovered.
 //!
-//! A partition is *stalled* once an event has waited `STALL_TIMEOUT` for its acknowledgement. To *block* a topic is to report to the relay
-//! why it cannot be written to. `Report::Relane` makes the relay check again whether a partition accepts its queued events.
+//! A partition is *stalled* once an event has waited `STALL_TIMEOUT` (10 s) for its acknowledgement. Its leader is *silent* if it has
+//! neither acknowledged nor throttled anything for that long. A stall normally *times out* after `PROGRESS_TIMEOUT` (60 s) of silence.
+//! The sink's producers are then *replaced* with new ones, and their events in flight are purged and returned to the relay.
+//!
+//! To *block* a topic is to report to the relay why it cannot be written to. Each block has an `Until`, the condition that ends it.
+//! `Report::Relane` makes the relay check again whether a partition accepts its queued events.
 //!
 //! Once per second, `monitor_shell` samples every topic with `observe_topic`, and passes the samples to `on_observed`.
 //! The cause of a stall is determined later, by `explain_stall`, when the topic's metadata has been fetched again.
@@ -38,7 +42,8 @@ pub(in crate::sink::kafka) struct TopicProgress {
 
 // In these methods, `min_in_sync` is the topic's `min.insync.replicas`, and a `Replicas` is one partition's metadata.
 impl TopicMonitor {
-    /// Records that the relay's memory window is full, so that the next sample applies a shorter timeout to silent leaders.
+    /// Records that the relay's memory window is full. A silent leader's events then hold up all others, so the next sample times such a
+    /// leader out after only the socket timeout.
     pub fn on_window_full(&mut self) {
         self.is_window_full = true;
     }
@@ -51,7 +56,8 @@ impl TopicMonitor {
     /// Samples one topic for [`Self::on_observed`], and records which of its leaders have acknowledged events.
     pub fn observe_topic(&mut self, topic: &mut TopicState, now: Instant) -> TopicProgress {
         topic.tracker.observe(&topic.partition_counters, now, |wait| {
-            // This runs for each partition that has had an acknowledgement since the previous sample.
+            // This runs for each partition that has had an acknowledgement since the previous sample. `health` learns from it that the leader
+            // is alive, and how long a wait for that leader can normally be.
             self.health.on_served(wait.leader, wait.age, now);
         });
 
@@ -88,8 +94,8 @@ impl TopicMonitor {
         }
         self.has_stall = !stall_ages.is_empty();
 
-        // A leader at its connection limit serves some producers and refuses the others. With several producers, a stall
-        // therefore times out even if its leader is not silent.
+        // A leader at its connection limit serves some producers and refuses the others, so it never looks silent. With several producers,
+        // `on_stall_in_pool` therefore requests a replacement once a stall has lasted too long, even if the leader is not silent.
         if client.has_several_producers
             && let Some(longest) = stall_ages.values().max()
         {
@@ -100,8 +106,10 @@ impl TopicMonitor {
             self.health.on_window_full(now);
         }
 
+        // Lift each block whose condition is met, judging by the total of acknowledged events and by what is in flight.
         let unblocked = self.blocks.clear_if(|name, until| {
-            // A block without a name covers the whole sink. It counts as sending, so that only its acknowledgements decide.
+            // A block without a topic name covers the whole sink, and must end only after a new acknowledgement. `Sending` has that effect,
+            // whereas `Idle` could end the block at once, and `Stalled` could prolong it.
             let Some(name) = name else {
                 return until.is_met(total_acked, DestinationActivity::Sending);
             };
@@ -118,8 +126,8 @@ impl TopicMonitor {
         self.report(unblocked);
     }
 
-    /// Reports why an open topic is stalled. A stalled partition without a leader or enough in-sync replicas is *suspended*: it accepts no
-    /// more events. Replacing the producers then returns its events to the relay, which frees capacity for other partitions.
+    /// Reports why a topic that still accepts events is stalled. A stalled partition without a leader or enough in-sync replicas is *suspended*:
+    /// it accepts no more events. Replacing the producers then returns its events to the relay, which frees capacity for other partitions.
     pub(super) fn explain_stall(
         &mut self,
         topic: &mut LockedTopic<'_>,
@@ -146,6 +154,7 @@ impl TopicMonitor {
             self.health.request_replacement(Replacement::Planned);
             // Attach the remediation, which tells the operator to start the brokers that are down.
             let failure = failure.fix(self.error_context.start_brokers_fix(topic.name));
+            // The block lasts until `reopen_partitions` clears it.
             self.block(Some(topic.name), failure, Until::Cleared);
         } else {
             self.report_unresponsive_leaders(topic, &stall, &stalled, client, now);
@@ -154,6 +163,8 @@ impl TopicMonitor {
 
     /// Reports stalled partitions that have a leader and enough replicas, if the leader is silent (`Hanging`) or has served only other
     /// partitions for too long (`Starved`). A leader that is merely throttling or busy (`Slow`) is not reported.
+    ///
+    /// `stall` is the tracker's record from the last sample, and `stalled` has the metadata of the partitions that it lists.
     fn report_unresponsive_leaders(
         &mut self,
         topic: &mut LockedTopic<'_>,
@@ -179,13 +190,15 @@ impl TopicMonitor {
         }
 
         if stall.partitions.iter().any(|id| topic.state.has_large_in_flight(*id)) {
-            // A large event is in flight. Azure Event Hubs closes the connection on an oversized request, which the client would retry
-            // forever. Keep large events from this topic for a while, and replace the producers to cancel the request.
+            // An event in flight is large enough that it may exceed a service's limit on requests. Azure Event Hubs closes the connection on such
+            // a request, and librdkafka would retry it forever, which looks like a stall. Stop sending large events to this topic for a while,
+            // and replace the producers to cancel the request.
             topic.state.size_limit.on_large_event_stalled(now);
             self.health.request_replacement(Replacement::Planned);
             return;
         }
 
+        // Prefer the producers' recent connection or authentication error, if there is one, because it names the cause.
         let failure = client.failure.clone().unwrap_or_else(|| no_progress_failure(topic.name));
         // If the broker is unavailable, as opposed to rejecting the client, `Report::Stalled` opens the circuit breaker of
         // each partition whose leader is silent.
@@ -199,7 +212,7 @@ impl TopicMonitor {
         }
 
         // `Until::Progressing` ends the block once no partition is stalled, and either more events are acknowledged or none is in flight.
-        // It counts from the sample that found the stall, so that an acknowledgement which has arrived since then is progress too.
+        // `stall.acked` is the topic's total at the sample that found the stall, so an acknowledgement since that sample counts as progress too.
         let until = if topic.state.suspended_partitions.is_empty() {
             Until::Progressing(stall.acked)
         } else {
@@ -226,8 +239,9 @@ impl TopicMonitor {
         for replicas in partitions {
             let id = replicas.partition.cast_unsigned();
             let Some(suspended_at) = suspended_partitions.get(&id) else { continue };
-            // Newer brokers cap `min.insync.replicas` at the replication factor. Only a write shows whether this broker does, so a
-            // partition with a lower replication factor is tried again after `PROGRESS_TIMEOUT`.
+            // If the replication factor (`replicas.count`) is below `min.insync.replicas`, older brokers reject every write, whereas newer ones
+            // require only that all replicas are in sync. Only a write shows which kind this broker is, so such a partition is reopened too, but
+            // not until it has been suspended for `PROGRESS_TIMEOUT`.
             let may_try = replicas.count >= min_in_sync || now >= *suspended_at + PROGRESS_TIMEOUT;
             let required_in_sync = min_in_sync.min(replicas.count);
             if may_try && replicas.unavailability(topic.name, required_in_sync).is_none() {

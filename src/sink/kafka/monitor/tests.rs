@@ -3,7 +3,12 @@
 //! [`MonitorFixture`] simulates a cluster with one topic. Its `leaders` hold the broker ID of each partition's leader, and
 //! `send` and `acknowledge` take a partition number. A partition is *stalled* after 10 s without an acknowledgement.
 //! A topic is *open* while it accepts events, and `send` returns whether the event was accepted.
-//! `replacements` lists the reason for each replacement of the producers, and `take_reports` returns these labels:
+//! The monitor learns about the topic from *lookups*, which are metadata requests. It repeats them at least every 5 s while the topic has a
+//! problem. `with_partitions` starts before the first lookup, and `with_open_partitions` after it.
+//!
+//! The monitor can have the producers replaced, which returns their events in flight to the relay. `replacements` lists the reason each time:
+//! `TimedOut` after a stall of 60 s or more, or `Planned` if the producers have not failed. `cluster_state` is `Degraded` during a stall.
+//! `take_reports` returns these labels:
 //!
 //! | Label | Report to the relay |
 //! |---|---|
@@ -11,7 +16,12 @@
 //! | `unblocked` | That block has ended |
 //! | `announced` | The topic accepts events, and its partitions are known |
 //! | `relane` | One partition accepts events again |
-//! | `stalled` | A partition's leader is silent |
+//! | `stalled` | A stalled partition's leader is *silent*: it acknowledges nothing for any partition |
+//!
+//! The error code `NO_PROGRESS` means a stall that the metadata does not explain, and `_TIMED_OUT` that no broker answers lookups.
+//!
+//! Of the submodules, `fixture` is the simulated cluster, `histories` tests random sequences of faults, and `retirement` tests how an idle
+//! topic stops being monitored.
 
 mod fixture;
 mod histories;
@@ -25,7 +35,7 @@ use crate::sink::kafka::pool::ClusterState;
 
 #[test]
 fn a_missing_topic_is_reported_after_the_propagation_time_until_it_exists() {
-    // A topic without partitions is missing. That is tolerated at first, because new metadata takes time to propagate.
+    // A topic without partitions is missing. That is tolerated for 5 s, because new metadata takes time to propagate.
     let mut fixture = MonitorFixture::with_partitions(0);
     fixture.run_seconds(3);
     assert!(fixture.take_reports().is_empty());
@@ -39,6 +49,7 @@ fn a_missing_topic_is_reported_after_the_propagation_time_until_it_exists() {
 #[test]
 fn metadata_fetched_before_a_topic_was_closed_does_not_reopen_it() {
     let mut fixture = MonitorFixture::with_partitions(1);
+    // A lookup finds the topic healthy, but before its answer is handled, a rejected write closes the topic.
     let answer = fixture.lookup_answer();
     fixture.topic.update(|topic| {
         fixture.monitor.close(topic, Code::TopicAuthorizationFailed, fixture.now);
@@ -47,13 +58,15 @@ fn metadata_fetched_before_a_topic_was_closed_does_not_reopen_it() {
     assert!(!fixture.send(0));
 }
 
+/// A suspended partition accepts no events, while the rest of its topic does.
 #[test]
 fn a_partition_without_a_leader_is_suspended_until_it_has_one() {
     let mut fixture = MonitorFixture::with_open_partitions(2);
     fixture.leaders = vec![1, NO_LEADER];
     fixture.send(1);
+    // Wait for the stall, and for the lookup that finds its cause.
     fixture.run_seconds(15);
-    // A planned replacement is one that no failure of the producer has caused.
+    // The replacement takes back the event that is stuck in partition 1.
     assert_eq!(fixture.replacements, [Replacement::Planned]);
     assert!(fixture.send(0) && !fixture.send(1));
 
@@ -66,6 +79,7 @@ fn a_partition_without_a_leader_is_suspended_until_it_has_one() {
 fn a_silent_leader_is_reported_until_it_acknowledges() {
     let mut fixture = MonitorFixture::with_open_partitions(1);
     fixture.send(0);
+    // Wait for the stall, and for the lookup that finds nothing wrong with the metadata.
     fixture.run_seconds(13);
     assert_eq!(fixture.cluster_state(), ClusterState::Degraded);
 
@@ -88,6 +102,7 @@ fn an_outage_does_not_count_as_a_leaders_silence() {
 
     // Only the time since the outage makes the partition stall.
     fixture.run_seconds(10);
+    // Each further lookup repeats these two reports.
     assert_eq!(fixture.take_reports()[..2], ["stalled", "NO_PROGRESS"]);
 }
 
@@ -142,7 +157,8 @@ fn a_partition_that_a_busy_leader_never_serves_is_detected() {
             fixture.run_seconds(1);
         }
 
-        // With several producers, the leader's connection limit may be the cause, so they are replaced.
+        // A leader at its connection limit serves some producers and refuses others. With several producers, that may be why the partition is
+        // never served, so they are replaced. With one, the stall is only reported.
         if has_several_producers {
             assert_eq!(fixture.replacements, [Replacement::TimedOut]);
         } else {

@@ -2,6 +2,8 @@
 //!
 //! The fixture takes the place of `monitor_shell`, the relay and the brokers, and its clock advances in whole seconds.
 //! A *lookup* requests the topic's metadata. An idle topic is *retired*: it is not monitored until its next event.
+//! A partition is *stalled* if an acknowledgement is overdue. The topic's `tracker` measures those waits and schedules its lookups.
+//! The monitor can ask for the producers to be *replaced* with new ones, which returns their events in flight to the relay.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -26,6 +28,7 @@ pub(super) const NO_LEADER: i32 = -1;
 
 /// How often a healthy topic is looked up.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(20);
+/// The producers' `socket.timeout.ms`. While the relay's window is full, a leader that is silent for this long causes a replacement.
 const SOCKET_TIMEOUT: Duration = Duration::from_secs(18);
 const EVENT_BYTES: usize = 100;
 
@@ -80,6 +83,7 @@ impl MonitorFixture {
 
     /// Offers an event, and returns whether its partition has accepted it.
     pub(super) fn send(&mut self, partition: u32) -> bool {
+        // Mark the topic as used. If that ends its retirement, tell the monitor to watch it again.
         let was_retired = self.topic.lock().usage.on_event();
         assert_eq!(was_retired, self.is_retired);
         if was_retired {
@@ -88,6 +92,8 @@ impl MonitorFixture {
         }
 
         let mut state = self.topic.lock();
+        // `request_lane` is the check that precedes sending. It also passes a partition that does not exist, so that the sink can reject its
+        // events. `accepts_events` requires in any case that the topic is open, and that the monitor has not suspended the partition.
         let is_open = state.request_lane(partition) && state.accepts_events(partition);
         if is_open {
             state.on_sent(partition as usize, EVENT_BYTES);
@@ -119,12 +125,22 @@ impl MonitorFixture {
         }
     }
 
+    /// Returns the monitor's verdict on the cluster: healthy, throttled, or degraded by a stall or an outage.
     pub(super) fn cluster_state(&self) -> ClusterState {
         self.monitor.cluster_state(self.is_connected, self.now)
     }
 
-    /// Returns a label for each report since the last call, without consecutive repeats. The label of `Report::Blocked` is
-    /// its error code. `announced` means that the topic has opened, and `changed` that its partition count has changed.
+    /// Returns a label for each report since the last call, without consecutive repeats.
+    ///
+    /// | Label | Meaning |
+    /// |---|---|
+    /// | An error code | The topic or the sink is blocked, which means unwritable, for this reason |
+    /// | `unblocked` | That block has ended |
+    /// | `announced` | The relay is told that the topic accepts events, and which partitions it has |
+    /// | `changed` | The topic's partition count has changed |
+    /// | `relane` | The relay must check again where the events of one lane can go |
+    /// | `stalled` | A stalled partition's leader acknowledges nothing |
+    /// | `room` | The relay may again offer an event that the sink has declined |
     pub(super) fn take_reports(&mut self) -> Vec<String> {
         self.reports.dedup();
         mem::take(&mut self.reports)
@@ -138,7 +154,9 @@ impl MonitorFixture {
         }
 
         if !self.is_reachable {
+            // Record the attempt, so that the next one is not due at once.
             self.topic.lock().tracker.on_lookup(now);
+            // The request times out on the producer's connection. The whole cluster is down, so no other client gets an answer either.
             let lookup = FailedLookup {
                 code: Code::OperationTimedOut,
                 used_producer: true,
@@ -150,6 +168,7 @@ impl MonitorFixture {
 
         let answer = self.lookup_answer();
         self.monitor.on_broker_answered(now);
+        // As in `monitor_shell`, deduct an outage from the partitions' waits before the answer is used to judge their stalls.
         self.perform_actions();
         self.topic.update(|topic| self.monitor.on_topic_answer(topic, &answer, &self.client, now));
     }
@@ -158,6 +177,7 @@ impl MonitorFixture {
     pub(super) fn lookup_answer(&self) -> TopicAnswer {
         let mut partitions = Vec::new();
         for (partition, leader) in (0..).zip(&self.leaders) {
+            // Each partition has a single replica, which is in sync.
             partitions.push(Replicas { partition, leader: *leader, count: 1, in_sync: 1 });
         }
         let found = if partitions.is_empty() {
@@ -168,14 +188,16 @@ impl MonitorFixture {
 
         let state = self.topic.lock();
         TopicAnswer {
-            // The gate says whether the topic accepts events.
+            // The gate says whether the topic accepts events. The monitor ignores an answer if the gate has changed since the lookup began.
             gate: state.tracker.gate,
             was_stalled: state.tracker.stall.is_some(),
             found,
+            // Without settings, the topic has no size limit, and `min.insync.replicas` counts as 1.
             settings: BTreeMap::new(),
         }
     }
 
+    /// Shows the monitor the partitions' counts of sent and acknowledged events, from which it detects stalls and recoveries.
     fn sample_progress(&mut self) {
         let progress = self.monitor.observe_topic(&mut self.topic.lock(), self.now);
         let samples = BTreeMap::from([("orders", progress)]);
@@ -189,6 +211,7 @@ impl MonitorFixture {
         self.replacements.push(reason);
         self.topic.lock().clear_in_flight();
         self.monitor.on_purged();
+        // After a rejected batch, new producers send its events one by one to find the poison event. This cluster never rejects a batch.
         let suspected_poison_events = 0;
         self.monitor.health.on_replaced(suspected_poison_events, self.now);
     }
@@ -203,6 +226,7 @@ impl MonitorFixture {
                 }
                 MonitorAction::Announce { .. } => self.reports.push("announced".to_owned()),
                 MonitorAction::DeductOutage(outage) => {
+                    // The duration of a cluster outage must not count towards a partition's stall.
                     self.topic.lock().tracker.deduct_outage(outage, self.now);
                 }
                 MonitorAction::Retire(_) => {

@@ -15,6 +15,7 @@ fn the_monitor_recovers_from_any_history_of_faults() {
     for seed in 0..100 {
         let mut random = SmallRng::seed_from_u64(seed);
         let mut fixture = MonitorFixture::with_open_partitions(2);
+        // With several producers, the monitor has an additional timeout for overdue partitions, so cover both cases.
         fixture.client.has_several_producers = random.random_bool(0.5);
 
         // Apply 30 random changes, up to 30 s apart.
@@ -49,6 +50,7 @@ fn apply_random_change(fixture: &mut MonitorFixture, random: &mut SmallRng) {
         1 => fixture.leaders.clear(),
         2 => fixture.leaders = vec![1, NO_LEADER],
         3 => fixture.leaders = vec![1, 2],
+        // A full memory window in the relay makes the monitor give up sooner on a leader that acknowledges nothing.
         4 => fixture.monitor.on_window_full(),
         5 | 6 => fixture.acknowledge(partition),
         _ => {
