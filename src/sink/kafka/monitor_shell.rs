@@ -1,12 +1,17 @@
-//! Runs the [monitor](super::monitor) in the thread of the Kafka sink's [driver](super::driver). It reads the clock and the shared state,
-//! starts lookups, and carries out the monitor's actions. No topic is locked while an action is carried out.
+//! Runs the [monitor](super::monitor), which decides whether the cluster and each topic accept events. This shell reads the clock and the
+//! shared state, requests metadata, and carries out the monitor's actions. No topic is locked while an action is carried out. It is called
+//! by the Kafka sink's [driver](super::driver), the thread that polls the producers.
 //!
 //! A *lookup* requests a topic's metadata. A *round* looks up the topics that are due, one after another, on a background thread.
 //! A sink without topics to look up sends a *probe* for the cluster's metadata instead. An idle topic is *retired*: it is
 //! not monitored until its next event *activates* it again. A topic is *stalled* if an acknowledgement is overdue.
 //!
 //! A topic's *gate* says whether it accepts events. It is `Open` if it does, and `Stale` if the topic was retired while
-//! healthy and has not been looked up since.
+//! healthy and has not been looked up since. Its `tracker` holds the gate, the schedule of its lookups, and how long each partition has waited
+//! for an acknowledgement. Its `usage` says whether it is in use, idle, deleted or retired.
+//!
+//! The monitor can request a *replacement* of the producers. The driver then purges their events in flight, for all topics, returns those
+//! events to the relay, and creates new producers.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -40,10 +45,11 @@ const DEFAULT_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the progress of partitions is sampled.
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often the active topics are searched for due lookups, unless a topic is activated or a round ends.
+/// How often the active topics are searched for due lookups. They are also searched at once when a topic is activated or a round ends.
 const SCAN_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How many healthy topics one round refreshes. The events of a newly activated topic wait for the running round.
+/// How many healthy topics one round looks up at most. This keeps rounds short, because a new topic cannot be looked up, and so accepts no
+/// events, until the running round has ended.
 const MAX_REFRESHES_PER_ROUND: usize = 8;
 
 /// Owns the monitor, and the timers and background requests that supply its inputs.
@@ -58,24 +64,25 @@ pub(super) struct MonitorShell {
     next_retirement_check: Instant,
     /// When the progress of the partitions was last sampled.
     observed_at: Instant,
-    /// Receives the result of the running probe. Without active topics, nothing else shows that the brokers are back.
+    /// Receives the result of the running probe, if there is one.
     probe: Option<Receiver<ProbeResult>>,
     /// Receives the answers of the running round of lookups, if there is one.
     answers: Option<Receiver<LookupResult>>,
     /// Receives the answers for retired topics that have events again. Those get rounds of their own, because a round with a
     /// failing topic can take many seconds.
     reactivation_answers: Option<Receiver<LookupResult>>,
-    /// Answers about stalled topics wait for the end of their round. Each may cause a replacement of the producers, which
-    /// would erase the stalls of the others.
+    /// The running round's answers about stalled topics, which are handled together when it ends. Handling one at once could cause a
+    /// replacement. The other stalled topics would then have nothing in flight, and the causes of their stalls would go unreported.
     deferred_answers: Vec<LookupResult>,
-    /// Whether the pool has, or is about to have, more than one producer. Lookups use only the first, so they say nothing
-    /// about the others. The sink's driver sets this before each poll.
+    /// Whether the pool has, or is about to have, more than one producer. The monitor needs this because a lookup refreshes the metadata and
+    /// tests the connection of only the first producer. The sink's driver sets it before each poll.
     pub(super) has_several_producers: bool,
 }
 
 impl MonitorShell {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        // Before the first event, the sink knows only the topics that routes name without placeholders. Those are never retired.
+        // Before the first event, the sink knows only the topics that routes name without placeholders. Marking them as `Literal` keeps them
+        // from ever being retired.
         for topic in &shared.topics().list {
             topic.lock().usage = TopicUsage::Literal;
         }
@@ -107,10 +114,12 @@ impl MonitorShell {
         }
     }
 
+    /// Returns the monitor's record of the brokers' reachability and throttling, which also holds any request for a replacement.
     pub(super) fn health(&mut self) -> &mut ProducerHealth {
         &mut self.monitor.health
     }
 
+    /// Returns whether the cluster is healthy, throttled or degraded, which decides whether the pool of producers may be resized.
     pub(super) fn cluster_state(&self) -> ClusterState {
         self.monitor.cluster_state(self.shared.mailbox.is_connected(), Instant::now())
     }
@@ -132,7 +141,8 @@ impl MonitorShell {
     /// Gives the monitor the brokers' throttle times and, once per `OBSERVATION_INTERVAL`, the progress of each partition.
     pub(super) fn observe(&mut self, producers: &Producers) {
         let now = Instant::now();
-        // If the relay has withdrawn its events during an outage, accept events again once a broker has answered.
+        // During an outage, the relay may take back its events in flight in order to park them. The sink then refuses all events. This call
+        // ends that once a broker has answered.
         self.monitor.resume_if_answered();
         self.read_throttle_times(now);
         if now >= self.observed_at + OBSERVATION_INTERVAL {
@@ -143,7 +153,8 @@ impl MonitorShell {
         self.perform_actions();
     }
 
-    /// Retires idle topics, once per observation interval. The caller must keep the relay from sending meanwhile.
+    /// Retires idle topics, once per observation interval. The caller must keep the relay from sending meanwhile, or a retired topic could have
+    /// an event in flight.
     pub(super) fn retire_idle_topics(&mut self) {
         let now = Instant::now();
         if now < self.next_retirement_check {
@@ -151,8 +162,8 @@ impl MonitorShell {
         }
         self.next_retirement_check = now + OBSERVATION_INTERVAL;
 
-        // A restart would redeliver the relay's unconfirmed events, so their topics do not count as idle. The monitor
-        // therefore needs the age of the oldest such event.
+        // The monitor subtracts the age of the relay's oldest unconfirmed event from each topic's idle time. A topic thus stays active for as
+        // long as a restart could redeliver its events.
         self.monitor.set_unconfirmed_age(*self.shared.unconfirmed_age.lock());
         let is_connected = self.shared.mailbox.is_connected();
         for topic in self.active_topics.values() {
@@ -170,6 +181,7 @@ impl MonitorShell {
         self.active_topics.len()
     }
 
+    /// Resets the count of retired topics behind [`Self::needs_new_producers`], because new producers have no state for them.
     pub(super) fn on_producers_created(&mut self) {
         self.monitor.on_producers_created();
     }
@@ -181,6 +193,8 @@ impl MonitorShell {
         }
     }
 
+    /// Records that the relay's window is full. The events of a hanging broker then hold up all others, so the monitor requests a replacement
+    /// after a shorter timeout than usual.
     pub(super) fn on_window_full(&mut self) {
         self.monitor.on_window_full();
     }
@@ -206,6 +220,7 @@ impl MonitorShell {
         self.perform_actions();
     }
 
+    /// Starts to monitor the topics that are new, or have had an event since their retirement, and makes their lookups due.
     fn receive_activated_topics(&mut self) {
         for topic in self.shared.topics().take_activated() {
             let now = Instant::now();
@@ -224,16 +239,19 @@ impl MonitorShell {
         }
 
         let client = self.client_state(producers);
-        // Summing the acknowledgements locks every topic, even retired ones. The total is needed only to unblock the whole sink.
+        // The monitor uses the total only to decide whether a blocked sink has made progress. Pass 0 otherwise, because summing the
+        // acknowledgements locks every topic, even retired ones.
         let total_acked =
             if self.monitor.is_sink_blocked() { self.shared.topics().acked() } else { 0 };
         self.monitor.on_observed(&samples, total_acked, &client, now);
         self.shared.is_throttled.store(self.monitor.health.is_throttled(now), Ordering::Relaxed);
     }
 
-    /// Starts rounds for the topics that are due, unless they are still running. Returns the time until the next is due.
+    /// Starts one round for the reactivated (`Stale`) topics, and one for all other topics that are due. Either is skipped while the previous
+    /// round of its kind is running. Returns the time until the next lookup is due.
     fn start_lookups(&mut self, producers: &Producers, now: Instant) -> Duration {
         let is_connected = self.shared.mailbox.is_connected();
+        // Never wait for longer than the interval between lookups of a topic with a problem.
         let mut wait = RECHECK_INTERVAL;
         let mut due = Vec::new();
         let mut refreshes = Vec::new();
@@ -248,6 +266,7 @@ impl MonitorShell {
             } else if state.tracker.gate == Gate::Open && !state.has_problem(now) {
                 refreshes.push((state.tracker.last_lookup(), Arc::clone(topic)));
             } else {
+                // The topic accepts no events, has a stalled or unavailable partition, or has recently had an event that was too large.
                 due.push(Arc::clone(topic));
             }
         }
@@ -278,7 +297,8 @@ impl MonitorShell {
         if due.is_empty() {
             return None;
         }
-        // After a long outage, a failed request is repeated with a new client, in case only the producer is disconnected.
+        // Once lookups have failed for 10 s, each failed request is repeated with a new client. If that gets an answer, the cluster is up, and
+        // only the producer is disconnected.
         let cross_check_with_new_client = self.monitor.health.is_unreachable(now);
         match spawn_lookups(&self.shared, &producers.first, due, cross_check_with_new_client) {
             Ok(answers) => Some(answers),
@@ -292,6 +312,7 @@ impl MonitorShell {
         }
     }
 
+    /// Starts a probe if the cluster is unavailable and no topic is active. No lookup would then show that the brokers are back.
     fn probe_if_needed(&mut self, producers: &Producers, now: Instant) {
         let is_idle = self.probe.is_none() && self.active_topics.is_empty();
         if is_idle && self.monitor.needs_probe(self.shared.mailbox.is_connected(), now) {
@@ -309,12 +330,14 @@ impl MonitorShell {
             Ok(ProbeResult::Answered) => self.monitor.on_broker_answered(now),
             // `others_answered` says whether a broker answered the cross-check with a new client.
             Ok(ProbeResult::Failed { code, others_answered }) if self.active_topics.is_empty() => {
+                // A probe is always sent through the first producer.
                 let failed = FailedLookup { code, used_producer: true, others_answered };
+                // A sink that has never had a topic reports no failure, because it may belong to a standby, which does not read reports.
                 let has_used_topics = !self.shared.topics().list.is_empty();
                 let client = self.client_state(producers);
                 self.monitor.on_probe_failed(failed, has_used_topics, &client, now);
             }
-            // The lookups of a topic that has appeared meanwhile are more recent.
+            // Ignore a failure if a topic has become active meanwhile, because its lookups give newer evidence. Also ignore a probe without a result.
             Ok(ProbeResult::Failed { .. }) | Err(TryRecvError::Disconnected) => {}
         }
         self.probe = None;
@@ -356,7 +379,8 @@ impl MonitorShell {
     /// Gives the result of one lookup to the monitor, and carries out the resulting actions.
     fn handle_lookup_result(&mut self, answer: LookupResult, producers: &Producers) {
         // `gate` and `was_stalled` describe the topic when the lookup began, and `found` is its metadata or an error code.
-        // `used_producer` says whether the lookup shared the connection of the deliveries.
+        // `used_producer` says whether the lookup shared the connection of the deliveries, and `others_answered` whether a broker answered
+        // the cross-check with a new client. `settings` is the topic's configuration on the broker, if the lookup has read it.
         let LookupResult {
             topic,
             gate,
@@ -370,6 +394,7 @@ impl MonitorShell {
         let now = Instant::now();
         match found {
             Ok(found) => {
+                // Carry out these actions first, so that an outage is deducted from the partitions' waits before their stalls are judged.
                 self.monitor.on_broker_answered(now);
                 self.perform_actions();
 
@@ -382,6 +407,7 @@ impl MonitorShell {
                 }
             }
             Err(code) => {
+                // Record the attempt, because the topic's next lookup is scheduled from it.
                 topic.lock().tracker.on_lookup(now);
                 let lookup = FailedLookup { code, used_producer, others_answered };
                 let client = self.client_state(producers);
@@ -391,6 +417,7 @@ impl MonitorShell {
         self.perform_actions();
     }
 
+    /// Describes the current producers to the monitor, including their recent connection or authentication error, if any.
     fn client_state(&self, producers: &Producers) -> ClientState {
         ClientState {
             batch_size: producers.batch_size,
@@ -433,8 +460,8 @@ impl MonitorShell {
         let topics = self.shared.topics();
         let Some(topic) = topics.by_index(topic_index) else { return };
         self.shared.mailbox.put_all_numbered(announcements, |number| {
-            // Remember the sequence number of the first announcement of the current partition count. Once the relay has
-            // taken that report from the mailbox, it knows the count.
+            // `number` is the sequence number of the last of these reports. The sink assigns the topic's events to partitions only once the relay
+            // has read that far. An existing number is kept, because it means that the same partition count was announced before.
             topic.lock().announcement_number.get_or_insert(number);
         });
     }

@@ -5,13 +5,16 @@
 //! first batch fails, the second is written anyway, and librdkafka reports both as delivered. The first delivery is only *inferred*, so
 //! its reports have no offset. Two rules prevent the damage:
 //!
-//! 1. While a partition's records have old timestamps, its events are *held* here, and released to the client one batch at a time.
-//!    The cluster's [`ProducerExpiry`] decides what is old. If that is unknown, very short or unpredictable, every record is.
+//! 1. A record is *old* if its timestamp is so far back that the broker might soon forget the producer. While a partition's records are old,
+//!    its events are *held* here, and released to the client one batch at a time. The age limit is a quarter of the cluster's expiration
+//!    time, its [`ProducerExpiry`], and at most 30 minutes. If the expiry is unknown, very short or unpredictable, every record counts as old.
 //! 2. A report without an offset proves nothing, and neither does any later report of its partition. Those events are sent again. This
-//!    also covers a broker that forgets a producer for another reason. If the offsets suggest that, every record counts as old from then on.
+//!    also covers a broker that forgets a producer for another reason. If the next real offset suggests that a batch was indeed lost, the
+//!    expiry becomes `Unpredictable`, so that rule 1 applies to every record from then on.
 //!
-//! `submission` applies rule 1, and the producers' delivery callback applies rule 2. The *client* is librdkafka. This module
-//! does no I/O and reads no clock. All times are in milliseconds since 1970, like the timestamps of records.
+//! The sink's `submission` module, which hands events to the producers, applies rule 1, and their delivery callback applies rule 2. The
+//! submodule `expiry` derives the age limits. The *client* is librdkafka. This module does no I/O and reads no clock. All times are in
+//! milliseconds since 1970, like the timestamps of records.
 
 mod expiry;
 
@@ -55,9 +58,10 @@ impl BatchLimit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReportVerdict {
     Delivered,
-    /// The broker omits offsets. The report's offset means nothing, because the client numbers each batch's records from -1.
+    /// The event was delivered to a broker that never reports offsets, and answers with the base offset -1. The client counts up from that, so a
+    /// batch's records are reported at -1, 0, 1 and so on. The caller must ignore those offsets.
     DeliveredAtUnknownOffset,
-    /// The client has only inferred the delivery from that of a later batch.
+    /// The report has no offset, so it proves nothing. Typically, the client has only inferred the delivery from that of a later batch.
     NoOffset,
     /// The event may have overtaken an earlier one that is not known to be delivered.
     BehindUndelivered,
@@ -87,7 +91,7 @@ struct PartitionPipeline<E> {
     /// Whether the broker acknowledged the partition's first event with `UNKNOWN_OFFSET`. No other batch was in flight, so that delivery
     /// was not inferred. Later reports with `UNKNOWN_OFFSET` are then trusted, because sending again would never yield an offset.
     broker_omits_offsets: bool,
-    /// The offset of the next report, if every reported record was written and the partition has no other producer.
+    /// The offset that the next report should have, assuming that every reported record was written and nobody else writes to the partition.
     expected_offset: i64,
     was_last_report_inferred: bool,
 }
@@ -101,13 +105,14 @@ struct SentRecord {
 }
 
 impl<E> PartitionPipelines<E> {
-    /// Returns the producer expiry, which is `Unpredictable` if the delivery reports have suggested a lost batch. The caller
-    /// must carry it over to the producers that replace these.
+    /// Returns the producer expiry, which is `Unpredictable` if the delivery reports have suggested a lost batch. New producers get a new
+    /// `PartitionPipelines`, so the caller must pass this value on to it, or they would pipeline again.
     pub fn expiry(&self) -> ProducerExpiry {
         self.expiry
     }
 
-    /// Adopts the `learned` expiry if it is the first or stricter than the known one, and decides again which records in flight are old.
+    /// Adopts the `learned` expiry if none is known yet, or if it is shorter than the known one or `Unpredictable`. Then decides again which
+    /// records in flight are old.
     pub fn learn_expiry(&mut self, learned: ProducerExpiry, now_ms: i64) {
         let expiry = self.expiry.merge(learned);
         if expiry == self.expiry {
@@ -154,8 +159,8 @@ impl<E> PartitionPipelines<E> {
         })
     }
 
-    /// Passes to `send` the held events that may go now, and stops if `send` returns false. The caller must ensure that the events
-    /// within `limit` become a single batch.
+    /// Passes held events to `send`, in order, and stops if `send` returns false. If nothing is in flight, the events within `limit` always go,
+    /// and the caller must ensure that the client makes a single batch of them. Others go only while the broker is sure to remember the producer.
     pub fn release(
         &mut self,
         lane: Lane,
@@ -201,10 +206,12 @@ impl<E> PartitionPipelines<E> {
             return ReportVerdict::BehindUndelivered;
         };
 
+        // A partition's first event is sent alone, so its delivery cannot be inferred. Its report shows whether this broker gives offsets.
         if partition.last_delivered_timestamp_ms.is_none() {
             partition.broker_omits_offsets = offset == UNKNOWN_OFFSET;
         }
         let is_omitted_by_broker = partition.broker_omits_offsets && offset == UNKNOWN_OFFSET;
+        // Tests inject the fault to disable rule 2.
         if offset < 0 && !is_omitted_by_broker && !sabotage::active(Fault::TrustMissingOffset) {
             return ReportVerdict::NoOffset;
         }
@@ -224,7 +231,8 @@ impl<E> PartitionPipelines<E> {
         ReportVerdict::Delivered
     }
 
-    /// Whether several batches have been in flight for so long that the broker may forget the producer. The caller must then replace it.
+    /// Whether a partition may have several batches in flight although its last delivered record is *stale*: older than half of the expiry, or
+    /// than an hour. That happens in a long outage. The broker may soon forget the producer, so the caller must replace the producers.
     pub fn has_stale_batches(&self, now_ms: i64) -> bool {
         if sabotage::active(Fault::PipelineOldRecords) {
             return false;
@@ -249,15 +257,17 @@ impl<E> PartitionPipelines<E> {
 }
 
 impl<E> PartitionPipeline<E> {
-    /// Whether the broker will know the producer when a further batch arrives, whichever of the batches in flight it writes.
+    /// Whether the broker is sure to know the producer when a further batch arrives. The broker goes by the last record that it has written,
+    /// which is either the last delivered one or any of those in flight, so none of them may be old.
     fn broker_remembers_producer(&self, expiry: ProducerExpiry, now_ms: i64) -> bool {
         let Some(acknowledged_ms) = self.last_delivered_timestamp_ms else { return false };
         self.old_in_flight == 0 && !is_old(acknowledged_ms, expiry, now_ms)
     }
 
-    /// Whether the first real `offset` after an inferred delivery suggests that the broker has accepted a gap in the sequence numbers. An
-    /// inferred delivery alone does not: a batch that timed out waiting for a replica is still written, and `offset` then equals
-    /// `expected_offset`.
+    /// Whether `offset` is the first real offset after an inferred delivery, and differs from what it would be had the inferred records been
+    /// written. For example, after offset 0 and two inferred records, an offset of 1 instead of 3 shows that the two were lost.
+    ///
+    /// An inferred delivery alone is no sign of a loss, because a batch that timed out waiting for a replica is still written.
     fn suggests_lost_batch(&self, offset: i64) -> bool {
         self.was_last_report_inferred && !is_inferred(offset) && offset != self.expected_offset
     }
@@ -270,7 +280,8 @@ impl<E> PartitionPipeline<E> {
     }
 
     fn push_in_flight(&mut self, record: RecordSummary, expiry: ProducerExpiry, now_ms: i64) {
-        // With `LogAppendTime`, the broker replaces a timestamp in the future with its own.
+        // Cap a future timestamp at the present. With `LogAppendTime`, the broker uses its own clock instead, and would forget the producer
+        // sooner than the record's timestamp suggests.
         let timestamp_ms = record.timestamp_ms.min(now_ms);
         let is_old = is_old(timestamp_ms, expiry, now_ms);
         if is_old {

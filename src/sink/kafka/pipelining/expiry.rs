@@ -11,8 +11,8 @@ const MINUTE_MS: i64 = 60_000;
 /// The shortest expiry that allows pipelining. A shorter one leaves too little margin for clock skew, and for the check
 /// for stale batches, which runs only once a minute.
 const MIN_TRUSTED_EXPIRY_MS: i64 = 20 * MINUTE_MS;
-/// The cap on the expiry from which the limits are derived. A longer expiry may be only an assumed default, or an
-/// operator may lower it while the relay runs.
+/// A longer expiry is treated as this long when the age limits are derived. A long value cannot be relied on: it may be Kafka's default, which
+/// the sink has merely assumed, or an operator may lower the setting while the relay runs.
 const MAX_TRUSTED_EXPIRY_MS: i64 = 120 * MINUTE_MS;
 
 /// What the sink knows about when the cluster forgets a producer.
@@ -23,14 +23,14 @@ pub enum ProducerExpiry {
     Unknown,
     /// A producer is forgotten once the timestamp of its last record is this old.
     AfterMs(i64),
-    /// A producer can be forgotten at any time.
+    /// A producer can be forgotten at any time. This is assumed on Redpanda, and on any cluster that appears to have lost a batch.
     Unpredictable,
 }
 
 impl ProducerExpiry {
     pub const KAFKA_DEFAULT: Self = Self::AfterMs(24 * 60 * MINUTE_MS);
 
-    /// Returns the stricter of two expiries. An `Unknown` one is ignored.
+    /// Returns the shorter of two expiries, where `Unpredictable` counts as the shortest. An `Unknown` one is ignored.
     pub fn merge(self, other: Self) -> Self {
         match (self, other) {
             (Self::Unknown, known) | (known, Self::Unknown) => known,

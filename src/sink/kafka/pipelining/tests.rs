@@ -6,6 +6,9 @@
 //!
 //! A report proves nothing if its verdict is `NoOffset` (librdkafka has only inferred the delivery) or `BehindUndelivered`
 //! (the event may have overtaken an earlier one). With an `Unpredictable` expiry, a producer can be forgotten at any time.
+//!
+//! `UNKNOWN_OFFSET` (-1) is what a broker answers if it gives no offset. If it does so for a partition's very first event, it is taken to
+//! omit all offsets, and its reports count as `DeliveredAtUnknownOffset`. From any other broker, -1 yields `NoOffset`.
 
 use super::ReportVerdict::{BehindUndelivered, Delivered, DeliveredAtUnknownOffset, NoOffset};
 use super::*;
@@ -15,9 +18,11 @@ const NOW: i64 = 1_800_000_000_000;
 /// A timestamp from three days ago.
 const OLD: i64 = NOW - 3 * 24 * 3_600_000;
 const MINUTE_MS: i64 = 60_000;
-// With Kafka's default expiry, which is capped at two hours, records become old and batches stale beyond these ages.
+// Kafka's default expiry is a day, but the sink relies on at most two hours of it. Records become old after a quarter of those two hours,
+// and batches stale after half.
 const OLD_AFTER_MS: i64 = 30 * MINUTE_MS;
 const STALE_AFTER_MS: i64 = 60 * MINUTE_MS;
+/// The lane of the partition under test. Its number is arbitrary.
 const LANE: Lane = Lane(7);
 const RECORD_BYTES: usize = 100;
 const THREE_RECORDS: BatchLimit = BatchLimit { records: 3, bytes: usize::MAX };
@@ -39,7 +44,8 @@ impl PartitionFixture {
         fixture
     }
 
-    /// Creates a partition with Kafka's default expiry, and delivers event 0 with this timestamp.
+    /// Creates a partition with Kafka's default expiry, and delivers event 0 with this timestamp. A partition's first event is always sent at
+    /// once, and later ones are held until it is delivered.
     fn after_first_event(timestamp_ms: i64) -> Self {
         let mut fixture = Self::new(ProducerExpiry::KAFKA_DEFAULT);
         assert_eq!(fixture.submit(&[timestamp_ms]), [0]);
@@ -64,7 +70,8 @@ impl PartitionFixture {
         sent
     }
 
-    /// Releases the held events that may be sent now, and returns their IDs.
+    /// Releases the held events that may be sent now, and returns their IDs. `limit` is the capacity of one batch, and applies only while
+    /// the partition must send one batch at a time.
     fn release(&mut self, limit: BatchLimit) -> Vec<u64> {
         let is_releasable = self.pipelines.releasable(NOW).next().is_some();
         let mut sent = Vec::new();
@@ -108,12 +115,14 @@ fn old_records_go_one_batch_at_a_time() {
 #[test]
 fn an_old_record_interrupts_pipelining_until_a_recent_one_is_delivered() {
     let mut partition = PartitionFixture::after_first_event(NOW);
+    // The old event 2 is still sent, because only recent records precede it. The events behind it are held.
     assert_eq!(partition.submit(&[NOW, OLD, NOW, NOW, NOW]), [1, 2]);
     partition.deliver(&[1, 2]);
     assert_eq!(partition.release(BatchLimit::ONE_RECORD), [3]);
     partition.deliver(&[3]);
 
     assert!(partition.submit(&[NOW]).is_empty(), "it would overtake held events");
+    // The recent event 3 is delivered, so several batches are allowed again, and the limit no longer applies.
     assert_eq!(partition.release(BatchLimit::ONE_RECORD), [4, 5, 6]);
     assert_eq!(partition.submit(&[NOW]), [7]);
 }
@@ -167,11 +176,13 @@ fn a_shorter_expiry_lowers_both_age_limits() {
     let mut partition = PartitionFixture::after_first_event(NOW);
     // Records now become old after 10 minutes, and batches become stale after 20.
     partition.pipelines.learn_expiry(ProducerExpiry::AfterMs(40 * MINUTE_MS), NOW);
+    // Event 1 is just within the limit. Event 2 is old, so event 3 is held behind it.
     assert_eq!(partition.submit(&[NOW - 10 * MINUTE_MS, NOW - 11 * MINUTE_MS, NOW]), [1, 2]);
     assert!(!partition.pipelines.has_stale_batches(NOW + 20 * MINUTE_MS));
     assert!(partition.pipelines.has_stale_batches(NOW + 21 * MINUTE_MS));
 }
 
+/// The strictest known expiry is kept, so a short or unpredictable one is never replaced by a longer one.
 #[test]
 fn learning_a_long_expiry_enables_pipelining_only_if_the_expiry_was_unknown() {
     for (expiry, released_afterwards) in [
@@ -184,6 +195,7 @@ fn learning_a_long_expiry_enables_pipelining_only_if_the_expiry_was_unknown() {
         assert_eq!(partition.submit(&[NOW; 6]), [0]);
         partition.deliver(&[0]);
         assert_eq!(partition.release(THREE_RECORDS), [1, 2, 3]);
+        // A single batch in flight never becomes stale, because no other can overtake it.
         assert!(!partition.pipelines.has_stale_batches(NOW + 2 * STALE_AFTER_MS));
 
         partition.pipelines.learn_expiry(ProducerExpiry::KAFKA_DEFAULT, NOW);
@@ -193,7 +205,8 @@ fn learning_a_long_expiry_enables_pipelining_only_if_the_expiry_was_unknown() {
 
 #[test]
 fn an_inferred_delivery_makes_the_expiry_unpredictable_unless_the_offsets_add_up() {
-    // If the inferred events 1 and 2 were really written, event 3 has offset 3.
+    // If the inferred events 1 and 2 were really written, event 3 has offset 3. Any other offset suggests that they were lost, because the
+    // broker forgot the producer early.
     for (next_offset, expiry) in [
         (1, ProducerExpiry::Unpredictable),
         (3, ProducerExpiry::KAFKA_DEFAULT),

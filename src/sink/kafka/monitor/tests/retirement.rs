@@ -1,9 +1,11 @@
 //! Tests when the monitor *retires* a topic, which means that it stops monitoring it, and what happens at the next event.
 //!
-//! A healthy topic is retired after 60 s without an event, and a blocked one after 600 s. A *lookup* requests the topic's
-//! metadata, which the fixture does every 20 s while the topic is healthy. `fixture.leaders` has one broker ID per
-//! partition, and is empty if the topic is missing. `send` offers an event to a partition, and returns whether it was
-//! accepted. `take_reports` returns these labels:
+//! A healthy topic is retired after 60 s without an event. One that is *blocked*, which means reported to the relay as unwritable, is retired
+//! after 600 s. A *lookup* requests the topic's metadata, which the fixture does every 20 s while the topic is healthy. A topic is *open*
+//! while it accepts events. `with_partitions` starts before the first lookup, and `with_open_partitions` after it.
+//!
+//! `fixture.leaders` has one broker ID per partition, and is empty if the topic is missing. `send` offers an event to a partition, and
+//! returns whether it was accepted. `take_reports` returns these labels:
 //!
 //! | Label | Meaning |
 //! |---|---|
@@ -11,10 +13,11 @@
 //! | `relane` | A lane is *announced* with `Report::Relane`, which makes the relay reassign the lane's events |
 //! | `announced` | The topic accepts events, and all its lanes are announced |
 //! | `changed` | The partition count has changed |
-//! | `room` | The relay may offer events again |
+//! | `room` | The relay must offer again any event that the sink has declined. Every retirement reports this |
 //!
-//! `fixture.replacements` has the reason for each replacement of the producers, where `Planned` means that nothing has
-//! failed. A topic's `pending_count` is a changed partition count that waits for the relay's next session.
+//! `fixture.replacements` has the reason for each replacement of the producers with new ones, where `Planned` means that nothing has
+//! failed. A topic's `partition_counters` has one entry per partition in use. Its `pending_count` is a changed partition count that waits
+//! for the relay's next session, because it would move keys that may have events in flight.
 
 use std::time::Duration;
 
@@ -56,18 +59,19 @@ fn a_topic_that_grew_while_retired_opens_only_with_its_new_partition_count() {
     let state = fixture.topic.lock();
     assert_eq!(state.partition_counters.len(), 4);
     assert_eq!(state.pending_count, None, "the relay needs no new session");
-    // This time triggers the alert that keys have moved to other partitions.
+    // A recent `count_changed_at` raises the alert that keys have moved to other partitions.
     assert!(state.count_changed_at.is_some(), "the alert fires");
 }
 
 #[test]
 fn producers_that_cannot_use_a_new_partition_count_are_replaced_before_the_topic_opens() {
-    // New producers are needed if the topic has lost a partition. They are also needed if it has grown and there are several
-    // producers, because lookups refresh only the first one's metadata.
+    // A topic with fewer partitions was recreated, so the producers' sequence numbers no longer match it. A topic that has grown needs new
+    // producers only if there are several, because lookups refresh only the first one's metadata.
     for (count, has_several_producers) in [(1, false), (4, true)] {
         let mut fixture = fixture_with_retired_topic();
         fixture.client.has_several_producers = has_several_producers;
         fixture.leaders = vec![1; count];
+        // The event ends the retirement. The first lookup then causes the replacement, and the second opens the topic.
         fixture.send(0);
         fixture.run_seconds(1);
         assert!(!fixture.send(0));
@@ -81,7 +85,8 @@ fn producers_that_cannot_use_a_new_partition_count_are_replaced_before_the_topic
 #[test]
 fn a_lower_partition_count_is_announced_to_the_lanes_of_the_removed_partitions() {
     let mut fixture = fixture_with_retired_topic();
-    // The relay has learned the old count from the first report in the sink's mailbox.
+    // The reports to the relay are numbered. The sink assigns events to partitions only once the relay has read the report that announced
+    // the partition count. Pretend that report 1 has announced the old count.
     let report_number = 1;
     fixture.topic.lock().announcement_number = Some(report_number);
 
@@ -90,8 +95,9 @@ fn a_lower_partition_count_is_announced_to_the_lanes_of_the_removed_partitions()
     fixture.run_seconds(1);
 
     fixture.topic.update(|topic| {
-        // That report says nothing about the new count.
+        // A relay that has read only up to report 1 does not know the new count, so no count is usable yet.
         assert_eq!(topic.state.announced_count(report_number), None);
+        // Events may still wait in the lane of the removed partition 1. Such lanes are announced after those of the existing partitions.
         let removed = partition::lane(topic.index, 1);
         let last_announcement = topic.lane_announcements().pop();
         assert!(matches!(last_announcement, Some(Report::Relane(lane)) if lane == removed));
@@ -102,6 +108,7 @@ fn a_lower_partition_count_is_announced_to_the_lanes_of_the_removed_partitions()
 fn an_active_topic_keeps_its_partition_count_until_the_next_session() {
     let mut fixture = MonitorFixture::with_open_partitions(2);
     fixture.leaders = vec![1; 4];
+    // Wait for the next routine lookup, but not until the topic is retired.
     fixture.run_seconds(25);
     let state = fixture.topic.lock();
     assert_eq!((state.partition_counters.len(), state.pending_count), (2, Some(4)));
@@ -114,17 +121,20 @@ fn an_event_for_an_unknown_partition_of_a_retired_topic_waits_for_a_lookup() {
         let may_send = topic.state.request_lane(7);
         assert!(!may_send);
 
+        // The topic remembers the refused lane, and announces it after those of the known partitions, so that the event is offered again.
         let awaited = partition::lane(topic.index, 7);
         let last_announcement = topic.lane_announcements().pop();
         assert!(matches!(last_announcement, Some(Report::Relane(lane)) if lane == awaited));
     });
 }
 
+/// The old producers' sequence numbers would not match the topic if it were created again.
 #[test]
 fn a_topic_that_was_deleted_while_retired_gets_new_producers() {
     let mut fixture = fixture_with_retired_topic();
     fixture.leaders.clear();
     fixture.send(0);
+    // Wait well beyond the 5 s for which a missing topic is tolerated before it is reported.
     fixture.run_seconds(15);
     assert_eq!(fixture.replacements, [Replacement::Planned]);
     assert_eq!(fixture.take_reports(), ["UNKNOWN_TOPIC_OR_PART"]);
@@ -134,6 +144,7 @@ fn a_topic_that_was_deleted_while_retired_gets_new_producers() {
 fn a_deleted_idle_topic_is_retired_without_a_block() {
     let mut fixture = MonitorFixture::with_open_partitions(1);
     fixture.leaders.clear();
+    // The next routine lookup finds the topic missing. Its lanes are announced, so that the relay offers any event that waits in them.
     fixture.run_seconds(25);
     assert_eq!(fixture.take_reports(), ["relane", "room"]);
 }
@@ -141,6 +152,7 @@ fn a_deleted_idle_topic_is_retired_without_a_block() {
 #[test]
 fn a_deleted_topic_that_a_route_names_without_placeholders_stays_blocked() {
     let mut fixture = MonitorFixture::with_open_partitions(1);
+    // `Literal` marks a topic that a route names without placeholders. It is never retired, not even after 600 s.
     fixture.topic.lock().usage = TopicUsage::Literal;
     fixture.leaders.clear();
     fixture.run_seconds(700);
@@ -162,13 +174,14 @@ fn a_missing_topic_is_blocked_only_while_its_events_are_retried() {
     assert!(fixture.is_retired && fixture.blocked.is_empty());
 }
 
+/// librdkafka keeps state for every topic that a producer has used, and only closing the producer frees it.
 #[test]
 fn the_producers_are_replaced_once_most_of_their_topics_are_retired() {
     let mut monitor = fixture_with_retired_topic().monitor;
-    // One retired topic is too few, even if no topic is active.
+    // The argument is the number of active topics. Even with none, one retired topic is too few, because the minimum is 100.
     assert!(!monitor.needs_new_producers(0));
 
-    // The topics with the indexes 0 to 199 are retired.
+    // Pretend that 200 topics were retired since the current producers were created.
     monitor.retired_in_producers.extend(0..200_u32);
     let many_active_topics = 800;
     let few_active_topics = 10;
@@ -176,6 +189,7 @@ fn the_producers_are_replaced_once_most_of_their_topics_are_retired() {
     assert!(monitor.needs_new_producers(few_active_topics));
 }
 
+/// A retired topic may adopt a new partition count. A key's repeated events could then follow its newer ones in its new partition.
 #[test]
 fn a_topic_is_not_retired_while_a_restart_could_repeat_its_events() {
     let mut fixture = MonitorFixture::with_open_partitions(2);
