@@ -9,6 +9,16 @@
 //!    ▲                                               │
 //!    └──── Mailbox: Report::Outcome, Report::Reset ◀─┘
 //! ```
+//!
+//! The submodules are:
+//!
+//! - `kafka`, `rabbitmq`, `http`, `nats` and `stdout`, which each implement a sink;
+//! - `null`, a sink for benchmarks and tests, which discards every event;
+//! - `request`, the common part of the HTTP and NATS sinks, which send one request per event;
+//! - `mailbox`, the queue that carries a sink's reports to the relay;
+//! - `start`, which starts the configured sinks, either for delivery or only to test them;
+//! - `fault`, which compares startup failures, so that a reload can tell a new failure from an existing one;
+//! - `pasted`, a test helper that runs the commands of a fix in a shell, as an operator who pastes them would.
 
 #[cfg(test)]
 mod pasted;
@@ -33,6 +43,7 @@ use futures_util::future::BoxFuture;
 
 use crate::primitives::failure::Failure;
 use crate::routing::RoutedEvent;
+// `MAX_IN_FLIGHT` is the most requests that an idempotent Kafka producer has in flight on one connection.
 pub use kafka::{ClusterIdentity, MAX_IN_FLIGHT};
 pub use mailbox::Mailbox;
 
@@ -56,7 +67,8 @@ pub struct Lane(pub u64);
 pub enum LaneLimit {
     /// There is no limit, because the sink writes all events in the order in which it gets them.
     Unlimited,
-    /// The limit follows the [`Pace`], which the sink sets with [`Report::Reset`].
+    /// A lane starts with one event in flight. The [`Pace`], which the sink sets with [`Report::Reset`], says whether the
+    /// lane may have more after its first acknowledgement.
     SlowStart,
     /// The limit is this number, at least 1. Each ordering key has a lane, which the relay discards when it is empty.
     Fixed(usize),
@@ -78,7 +90,8 @@ pub enum Outcome {
     /// The broker has stored the event at this partition and offset.
     Appended(RecordOffset),
     /// The broker has declined the event for now, for example with a nack or as unroutable. The relay retries only this
-    /// event, after a backoff, so only a sink with [`LaneLimit::Fixed`] may report this.
+    /// event, after a backoff, and does not repeat the later events of its lane. Only a sink that has a lane per ordering key
+    /// ([`LaneLimit::Fixed`]) may report this.
     Returned(Failure),
     /// The broker does not have the event, and an immediate retry would not help. The failure's class says whether the
     /// event itself is at fault.
@@ -98,9 +111,9 @@ pub enum Pace {
 #[derive(Clone, Debug)]
 pub enum Report {
     Outcome(DeliveryId, Outcome),
-    /// The sink's client no longer has any delivery. The relay must enqueue again, in order and at this pace, every
-    /// delivery that was neither acknowledged nor rejected. If there is none, only the pace changes. Each lane begins
-    /// its slow start again, whatever was acknowledged before.
+    /// The sink has given up all its deliveries in flight, for example because it has replaced its Kafka producers. The relay
+    /// must enqueue again, in order and at this pace, every delivery that was neither acknowledged nor rejected. If there is
+    /// none, only the pace changes. With [`LaneLimit::SlowStart`], each lane starts again with one event in flight.
     ///
     /// The broker may have those deliveries, unless [`Report::Withdrawn`] named them.
     Reset(Pace),
@@ -120,7 +133,8 @@ pub enum Report {
     Unblocked {
         destination: Option<String>,
     },
-    /// A partition of `destination` hangs. Its circuit breaker is open until its next acknowledgement.
+    /// A Kafka partition of `destination` has stopped acknowledging its events. The relay opens the circuit breaker of the
+    /// partition's lane, and so holds further events back, until the partition's next acknowledgement.
     Stalled {
         lane: Lane,
         destination: String,
@@ -158,8 +172,9 @@ pub trait SinkClient: Debug + Send + Sync {
         false
     }
 
-    /// Tells the sink that a restart would repeat only the events that were read within the last `age`. The Kafka sink does
-    /// not count that period as a topic's idle time, because the topic may still get redeliveries.
+    /// Tells the sink that the oldest unconfirmed event was read at most `age` ago. The Kafka sink stops monitoring a topic
+    /// that has been idle for long. It does not count the last `age` as idle time, because the events of that period would
+    /// be sent to their topics again if the session ended now.
     fn set_unconfirmed_age(&mut self, _age: Duration) {}
 
     /// Returns the topics whose partition count has changed recently, so that keys have moved.
@@ -194,14 +209,14 @@ pub trait SinkClient: Debug + Send + Sync {
         false
     }
 
-    /// Returns the number of connections to each broker, which adaptive batching tries to keep busy. It changes only
-    /// with a [`Report::Reset`].
+    /// Returns the size of the Kafka sink's producer pool. Each producer has its own connection to each broker, and adaptive
+    /// batching tries to keep them all busy. The size changes only with a [`Report::Reset`].
     fn connections(&self) -> usize {
         1
     }
 
-    /// Sets the tables' recovery counts at the start of each session. A sink whose receivers deduplicate includes them
-    /// in its deduplication IDs, so that recovered events are not discarded.
+    /// Tells the sink, at the start of each session, how often `pgoutbox recover` has had each table's rows sent again. A sink
+    /// whose receivers deduplicate includes the count in its deduplication IDs, so that they do not discard those events.
     fn set_recoveries(&mut self, _: &Recoveries) {}
 
     /// Describes the quota that the broker is enforcing, if any.
@@ -209,8 +224,8 @@ pub trait SinkClient: Debug + Send + Sync {
         None
     }
 
-    /// Withdraws the deliveries of [stalled](Report::Stalled) lanes once they have timed out. The relay calls this while
-    /// its window is full.
+    /// Takes the deliveries of [stalled](Report::Stalled) lanes back from the broker's client once they have timed out, so
+    /// that they can be parked. The relay calls this while they crowd its full window, or the WAL budget is exceeded.
     fn withdraw_stalled(&mut self) {}
 
     /// Accepts one event for the lane that [`SinkClient::lane`] gave it. Returns `false` if there is no room now, in

@@ -4,12 +4,14 @@
 //! [`StoreJob::Park`] and [`StoreJob::Remove`] until their outcome is certain. Once another process has opened the stream,
 //! every write is answered with [`StoreAnswer::Fenced`].
 //!
-//! The parked events of one ordering key and sink form a *queue*. Before a session, the store assigns its events to
-//! queues with a [`Rerouter`](super::parked::Rerouter).
+//! The parked events of one ordering key and sink form a *queue*. The routes may have changed since an event was parked,
+//! so before each session the store assigns its events to queues again, with a [`Rerouter`](super::parked::Rerouter).
 //!
-//! A write's *barrier* is a position of the source. Once the stream has reached it, the write survives any failover that
-//! the stream survives. The barrier is `None` if that is already so. With a backlog, the stream reaches it
-//! only much later, so a store that has barriers also sends [`StoreAnswer::Durable`] as soon as it knows.
+//! A failover could lose a recent write to the store, so the relay must not confirm the events of a write until it is
+//! *durable*: it survives any failover that the stream survives. A write's *barrier* is a position of the source, and the
+//! write is durable once the stream has reached that position. The barrier is `None` if the write is durable already.
+//! A stream with a backlog reaches the barrier long after the write has become durable. To avoid that wait, a store that
+//! has barriers also sends [`StoreAnswer::Durable`] as soon as it knows.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -32,15 +34,18 @@ const QUEUE_CAPACITY: usize = 64;
 pub enum StoreJob {
     /// Stores events. An event that is already stored keeps its row, which is updated with the newer failure.
     Park(Vec<ParkedEvent>),
-    /// Reads up to this many events from each queue that starts at one of the places.
+    /// Reads the oldest events of some queues. Each place is that of a queue's first event, and the number is the most
+    /// events to read per queue.
     Load(Vec<Place>, usize),
-    /// Takes the events in the first list out of their queues, and deletes those that were delivered. The second list has
-    /// those among them that were permanently rejected, each with the history of its failures. These stay stored: they
-    /// become dead letters, or are parked without a key if they have yet to reach a dead-letter destination.
+    /// Takes the events in the first list out of their queues, and deletes those that were delivered.
+    ///
+    /// The second list has those among them that were permanently rejected, each with its `Refusal`, which is the history of
+    /// its failed deliveries. These events stay stored as dead letters. If one has yet to be sent to a dead-letter
+    /// destination, it stays parked instead, but without its ordering key, so that the key's later events do not wait for it.
     Remove(Vec<Place>, Vec<(Place, Refusal)>),
     /// Records another rejection of a stored event. Best effort.
     RecordRejection(Place, Refusal),
-    /// Applies an operator's request.
+    /// Applies an operator's request, for example to retry or skip some parked events.
     ApplyRequest(ParkedRequest),
     /// Stores receipts. The core submits this only if [`StoreContent::takes_receipts`] is set.
     Record(Arc<[ReceiptBatch]>),
@@ -68,7 +73,8 @@ pub enum StoreAnswer {
 
 #[derive(Clone, Debug, Default)]
 pub struct ParkOutcome {
-    /// Events that the store could not take. They remain unsettled.
+    /// The events that could not be stored, for example because a value is too large to store and its outbox row is
+    /// gone. They remain unsettled.
     pub missing: Vec<Place>,
     pub barrier: Option<Position>,
 }
@@ -79,7 +85,8 @@ pub struct StoreContent {
     pub queues: Vec<ParkedQueueSummary>,
     /// The number and size of the parked and dead events.
     pub totals: ParkedTotals,
-    /// Place and ID of the stored events that the source may redeliver.
+    /// The place and ID of each stored event that the source may deliver again. The core recognizes those events by this
+    /// list, so that it does not send or store them twice.
     pub kept: HashSet<(Place, String)>,
     /// The barrier after which all of this content is durable.
     pub barrier: Option<Position>,
@@ -90,26 +97,29 @@ pub struct StoreContent {
 
 /// What a backend tells the core once per session.
 ///
-/// After a backfill, the stream can *overlap* with it, and deliver the same events. The core omits those, unless it has
-/// sent an earlier event of their key from the stream. Such a key is *repeated*, so that it ends on its newest event.
+/// After a backfill, the stream can *overlap* with it: the stream delivers events that the backfill has already sent.
+/// The core normally omits these duplicates. But suppose that the backfill has sent a key's second event, and the stream
+/// then delivers its first and second. Omitting the second would leave consumers with the first as the key's latest
+/// event. Such a key is therefore *repeated*: its duplicates are sent too.
 #[derive(Clone, Debug, Default)]
 pub struct SessionStart {
     /// Whether the previous session's overlap continues, so that the core must remember which keys are repeated.
     pub continues_overlap: bool,
-    /// The hashes of the keys that are repeated because their last parked event came from the stream, and so may be
-    /// older than a backfilled one.
+    /// The hashes of the keys that are repeated from the start, because their last parked event came from the stream. That
+    /// event has yet to be delivered, and may be older than events of its key that the backfill has sent.
     pub repeated_keys: HashSet<u64>,
-    /// The tables, by schema and name, whose parked events are not retried in this session, because unread rows may
-    /// precede them.
+    /// The tables, by schema and name, whose parked events are not retried in this session. Such a table may have unread
+    /// rows that are older than its parked events, and a retry would overtake those rows.
     pub deferred_tables: HashSet<(String, String)>,
-    /// For each table, how often `pgoutbox recover` has requested its processed rows again.
+    /// For each table, how often `pgoutbox recover` has had its processed rows sent again. Sinks include the count in their
+    /// deduplication IDs, so that receivers do not discard those events as duplicates.
     pub recoveries: Recoveries,
 }
 
 impl StoreContent {
     /// Returns the number of dead letters, which count in the totals but belong to no queue.
     pub fn dead_events(&self) -> u64 {
-        // The totals are read later than the queues, and an operator may delete rows in between.
+        // The queues can add up to more than the totals, which are read later: an operator may delete rows in between.
         self.totals.events.saturating_sub(self.queues.iter().map(|it| it.events).sum())
     }
 }
@@ -123,6 +133,7 @@ pub struct Store {
 }
 
 impl Store {
+    /// Runs `worker` as a task, and gives it the channels on which it receives jobs and sends their answers.
     pub fn spawn<F>(
         worker: impl FnOnce(mpsc::Receiver<StoreJob>, mpsc::Sender<StoreAnswer>) -> F,
     ) -> Self

@@ -4,8 +4,12 @@
 //! Before the first session, a failure that needs an operator ends the process. Afterwards it halts the relay, which
 //! keeps retrying and resumes automatically once the cause is fixed.
 //!
-//! The *pipeline* is the state that outlives a session, such as the sinks, the router and the window. A *setback* is a
-//! failure that keeps the relay halted across reconnects, until a stream gets past the position where it occurred.
+//! The *pipeline* is the state that outlives a session, such as the sinks (in its field `dispatch`), the router and the
+//! window. A *setback* is a failure that is likely to recur at the same position of the stream. Reconnecting does not prove
+//! that it is fixed, so the relay keeps reporting that it is halted until a stream gets past that position.
+//!
+//! - `startup` checks the backend, starts the sinks and builds the pipeline.
+//! - `schemas` refreshes the routes' schemas from their schema registries in the background.
 
 mod startup;
 mod schemas;
@@ -60,12 +64,14 @@ pub struct Options {
     pub skip: Vec<String>,
 }
 
+/// A relay with one configuration. `B` is the backend for its kind of database.
 #[derive(Debug)]
 pub struct Relay<B> {
     pub config: Config,
     pub backend: B,
     pub metrics: Arc<Metrics>,
-    /// The heartbeat that shows that the relay is not stuck. Its `beat_while` keeps it going during a long wait.
+    /// The heartbeat that shows that the relay is not stuck. `liveness.beat_while(future)` awaits the future and keeps the
+    /// heartbeat going meanwhile, so that a long but expected wait does not look like a hang.
     pub liveness: Liveness,
     /// See [`Options::journal`].
     pub journal: Journal,
@@ -83,12 +89,15 @@ pub struct Relay<B> {
     started_sinks: Vec<(Sink, Mailbox, SinkMetrics)>,
     /// Why the last attempt to start a sink failed.
     sink_failure: Option<Failure>,
-    /// Whether the previous relay had exceeded its WAL budget. If so, this one does not wait for the budget again before
-    /// it starts without its broker to park events.
+    /// Whether the relay that this one replaces had exceeded its WAL budget. A relay whose only broker is unreachable normally
+    /// delays its start until that budget is exceeded, and then starts without the broker in order to park events. If this is
+    /// set, it does not wait for the budget a second time.
     resumes_pressure: bool,
-    /// Whether this relay has run a session, or replaces another relay after a reload.
+    /// Whether this relay has run a session, or replaces another relay after a reload. From then on, a failure that needs
+    /// an operator halts the relay instead of ending the process.
     has_streamed: bool,
-    /// Whether this instance has shown that it can deliver, which it must do before it reports `standby`.
+    /// Whether this instance has passed a test of its brokers. It reports the state `standby` only afterwards, because it
+    /// might otherwise be unable to deliver when it takes over.
     readiness: Readiness,
     /// The sending end of `requests`.
     request_sender: RequestSender,
@@ -100,6 +109,7 @@ impl<B: Backend> Relay<B> {
     /// Creates a relay without connecting to the database or a broker.
     pub fn new(config: Config, backend: B, options: Options) -> Result<Self, Failure> {
         let names = config.sinks.iter().map(|(name, _)| name.as_str());
+        // The metrics are labeled with the relay's name and, if it is one of a set, with its shard.
         let metrics =
             Metrics::with_shard(&config.name, config.source.sharding().own_shard.label(), names)
                 .map_err(|error| {
@@ -107,6 +117,8 @@ impl<B: Backend> Relay<B> {
                 })?;
         let (request_sender, requests) = RequestSender::new();
         Ok(Self {
+            // The status shows the name under which the read position is stored: PostgreSQL's replication slot (the cursor
+            // name), or the consumer group of a Cassandra relay.
             publisher: Publisher::new(
                 backend.cursor_name(),
                 config.source.group().map(str::to_owned),
@@ -156,6 +168,7 @@ impl<B: Backend> Relay<B> {
             match started {
                 Ok(pipeline) => break pipeline,
                 Err(failure) => {
+                    // Only a setback keeps the relay halted, and there can be none before the first session.
                     let stays_halted = false;
                     let backoff = self.handle_failure(failure, stays_halted)?;
                     self.back_off(backoff, &mut attempts, &mut stop).await;
@@ -191,13 +204,15 @@ impl<B: Backend> Relay<B> {
             let backoff = match opened {
                 Ok(Opened::Stream(stream)) => {
                     let end = self.run_session(pipeline, *stream, &mut stop).await;
+                    // Until the next session, no new event is read or sent.
                     self.publisher.update(|status| status.can_deliver = false);
                     match end {
                         SessionOutcome::Stopped => return Ok(()),
                         SessionOutcome::Exit(failure) => return Err(failure),
                         SessionOutcome::Reopen => {
-                            // Keys may move to other lanes now, as after a change of a topic's partition count. The next
-                            // stream starts at the stored position, so each new lane gets all its events in order.
+                            // The session has closed cleanly, and the next one starts at once. If a topic's partition count has
+                            // changed, this is the safe moment to move its keys to their new lanes: the next stream starts at
+                            // the stored position, so each new lane gets all its events in order.
                             pipeline.dispatch.apply_new_lanes();
                             continue;
                         }
@@ -208,7 +223,8 @@ impl<B: Backend> Relay<B> {
                             self.metrics.reconnects.with_label_values(&["source"]).inc();
                             self.publisher.update(|status| status.reconnects += 1);
 
-                            // The backend explains the failure. An earlier setback stays unless it finds a new one.
+                            // The backend closes the source, whose events are settled up to `settled`. It returns its best
+                            // explanation of the failure, and possibly a new setback, which replaces the earlier one.
                             let closed = self.backend.close_failed_source(
                                 &self.config,
                                 source,
@@ -237,12 +253,14 @@ impl<B: Backend> Relay<B> {
 
     /// Opens the backend, and keeps the status up to date while that waits, for example for another instance's slot.
     async fn open(&mut self, pipeline: &Pipeline) -> Result<Opened<B::Source>, Failure> {
+        // An instance that has already run a session need not test its brokers before it reports `standby`.
         if self.has_streamed {
             self.readiness = Readiness::proven();
         }
 
         let Self { config, backend, metrics, journal, publisher, readiness, .. } = self;
-        // While it waits, the backend reports its state on this channel. `readiness` decides what is published of that.
+        // While it waits, the backend reports its state on this channel. `publish_states` passes each state on, except that
+        // it shows a standby as starting or blocked until its brokers have passed their test.
         let (waiting, states) = watch::channel(State::default());
         let window = pipeline.window();
         let has_setback = pipeline.setback.is_some();
@@ -286,7 +304,8 @@ impl<B: Backend> Relay<B> {
     }
 
     /// Logs and publishes a failure. Returns the backoff before the next attempt, or the failure if the relay must exit.
-    /// With `stays_halted`, a transient failure does not replace the published state.
+    /// A transient failure normally sets the published state to `Starting`. `stays_halted` prevents that, so that a brief
+    /// outage does not hide a setback that still needs an operator.
     fn handle_failure(
         &self,
         failure: Failure,
@@ -323,6 +342,7 @@ async fn refresh_idle_status(publisher: &Publisher, pipeline: &Pipeline) -> Infa
     loop {
         publisher.update(|status| {
             status.sinks = pipeline.dispatch.statuses();
+            // This removes what only a running session keeps current, such as whether the window is full.
             status.clear_session();
         });
         sleep(IDLE_STATUS_INTERVAL).await;

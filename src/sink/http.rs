@@ -2,6 +2,11 @@
 //! schedules the requests.
 //!
 //! The configured URL may contain a secret, so error messages show only its origin, the endpoint's `address`.
+//!
+//! - `connect` tests that the receiver can be reached, and builds the HTTP client.
+//! - `message` builds and signs the request for an event.
+//! - `pool` replaces the client's connections from time to time.
+//! - `status` turns a response's status code into the result of the delivery.
 
 mod connect;
 mod message;
@@ -29,6 +34,7 @@ const MAX_RESPONSE_BODY_BYTES: usize = 64 << 10;
 /// How long to wait for a response body before the connection is closed instead.
 const BODY_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Starts the shared driver with a connector for this webhook, and returns the running sink.
 pub(super) async fn start(
     config: &HttpSinkConfig,
     context: SinkContext<'_>,
@@ -36,6 +42,7 @@ pub(super) async fn start(
     RequestSink::start(connect::HttpConnector(config.clone()), context).await
 }
 
+/// The shared driver's handle for sending requests to the receiver. It stands for a whole pool of TCP connections.
 struct HttpConnection {
     /// The HTTP client's connections, which are replaced from time to time so that requests can reach other servers.
     pool: RenewedPool,
@@ -45,7 +52,7 @@ struct HttpConnection {
 impl Connection for HttpConnection {
     async fn send(&self, event: &RoutedEvent, deduplication_id: &str) -> Reply {
         let reply = self.post(event, deduplication_id).await;
-        // Unless the event itself is at fault, new connections may reach a healthy server.
+        // Unless the event itself is at fault, the pool replaces its connections early, as new ones may reach a healthy server.
         if matches!(&reply, Reply::Failed(failure) if !failure.is_caused_by_event()) {
             self.pool.on_failure();
         }
@@ -54,9 +61,11 @@ impl Connection for HttpConnection {
 }
 
 impl HttpConnection {
-    /// Posts one event, and retries once if the connection breaks. The reply is *unconfirmed* if the receiver may have
-    /// got the event without answering. Its failure then has an unknown scope: the event or the receiver may be at fault.
-    /// `deduplication_id` lets the receiver recognize a duplicate of the event.
+    /// Posts one event, and retries once if the connection breaks. `deduplication_id` lets the receiver recognize a duplicate.
+    ///
+    /// `Reply::Unreachable` makes the driver connect again. `Reply::unconfirmed` is a failure after which the receiver may have
+    /// the event, although it did not answer. Either the event or the receiver may have caused that, which
+    /// `FailureScope::Unknown` tells the relay.
     async fn post(&self, event: &RoutedEvent, deduplication_id: &str) -> Reply {
         let HttpSinkConfig { endpoint, timeout: limit, .. } = &self.config;
         let address = &endpoint.address;
@@ -92,6 +101,7 @@ impl HttpConnection {
                 }
             };
 
+            // Even if the retry could not connect, the first attempt may have reached the receiver.
             if is_retry {
                 let message =
                     format!("no valid response from `{address}`: {}", root_cause_message(&error));

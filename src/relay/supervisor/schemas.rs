@@ -12,15 +12,20 @@ use crate::net::registry::{self, RefreshReport};
 use crate::relay::report::state::StaleSchemas;
 
 impl<B> Relay<B> {
-    /// Starts the refresh task if any route follows a registry's new versions. Dropping the result ends the task.
+    /// Starts the refresh task, unless no route can be affected by a change in a registry, for example because all name
+    /// fixed schema versions. Dropping the result ends the task.
     pub(super) fn spawn_schema_refresh(&self) -> JoinSet<()> {
         let routes = self.config.routes.clone();
         let metrics = Arc::clone(&self.metrics);
         let publisher = self.publisher.clone();
         let mut last_reported: Option<StaleSchemas> = None;
         let publish = move |RefreshReport { failures, fallbacks }| {
-            // A fallback is an event that was encoded with an older schema version than the latest at startup.
+            // `fallbacks` counts the events, since the previous report, that were encoded with an older version of their
+            // schema than the one that was the latest when the relay started.
             metrics.schema_fallbacks.inc_by(fallbacks);
+
+            // `failures` lists the registry subjects that could not be refreshed. The status shows their number, and the
+            // details of the first.
             let stale = failures.first().map(|(subject, failure)| StaleSchemas {
                 subjects: failures.len() as u64,
                 subject: subject.clone(),

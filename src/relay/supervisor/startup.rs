@@ -29,6 +29,8 @@ impl<B: Backend> Relay<B> {
     /// existing problem must not block an unrelated change.
     pub async fn check_reload(&mut self, running: &Config) -> Result<(), Failure> {
         self.backend.preflight(&self.config).await?;
+
+        // A probe starts and stops each sink without sending anything. Each sink that fails yields a fault.
         let faults = start::probe_for_faults(&self.config).await?;
         if !faults.is_empty() {
             let known_faults = start::probe_for_faults(running).await?;
@@ -41,8 +43,9 @@ impl<B: Backend> Relay<B> {
         self.load_schemas().await
     }
 
-    /// Starts the sinks while the previous relay still runs, if there are several, so that a healthy sink does not wait
-    /// for an unreachable one. A sink without a broker keeps connecting in the background.
+    /// On a reload with several sinks, starts them while the previous relay still delivers. Starting an unreachable sink takes
+    /// time, during which the healthy sinks would otherwise get no events. A sink that cannot reach its broker keeps
+    /// connecting in the background.
     pub async fn connect_early(&mut self) -> Result<(), Failure> {
         if self.config.sinks.len() > 1 {
             self.start_sinks(StartMode::ConnectInBackground).await?;
@@ -50,11 +53,14 @@ impl<B: Backend> Relay<B> {
         Ok(())
     }
 
-    /// Keeps reporting an outage of the previous relay until this one has a status of its own.
+    /// Takes over the last status of the relay that this one replaces, if that status shows a sink's outage. The outage would
+    /// otherwise seem to be over until this relay has detected it again.
     pub fn inherit_outage(&mut self, mut previous: RelayStatus) {
-        // *Pressure* means that the WAL budget is exceeded, so that waiting events are parked.
+        // *Pressure* means that the WAL budget is exceeded, so that waiting events are parked. `start_pipeline` then starts
+        // even without a broker, so that parking continues.
         self.resumes_pressure = previous.wal_budget.is_some_and(|it| it.state.is_under_pressure());
         previous.sinks.retain(|sink| self.config.sinks.iter().any(|(name, _)| *name == sink.name));
+        // The new relay has not delivered any events yet.
         for sink in &mut previous.sinks {
             sink.delivered = 0;
         }
@@ -68,12 +74,13 @@ impl<B: Backend> Relay<B> {
         }
     }
 
-    /// Loads the schemas unless that is already done, so that a registry outage after a reload's check does not stop
-    /// delivery.
+    /// Loads the routes' schemas from their registries, unless `check_reload` has already done so. A second load could fail
+    /// after the previous relay has stopped, so a registry outage at that moment would interrupt delivery.
     async fn load_schemas(&mut self) -> Result<(), Failure> {
         if self.schemas.get().is_none() {
             let loaded = Box::pin(registry::resolve_route_schemas(
                 &mut self.config.routes,
+                // Unlike a command, a relay need not load everything now, because it can load more subjects while it runs.
                 registry::LoadPurpose::Relay,
             ))
             .await?;
@@ -100,8 +107,10 @@ impl<B: Backend> Relay<B> {
         }
         self.load_schemas().await?;
 
-        // If its only sink cannot start, a relay leaves the stream to another instance, which may be healthy. Once the WAL
-        // budget is exceeded, or was before the reload, it starts without the broker so that it can park events.
+        // If its only sink cannot start, a relay keeps retrying without opening the stream, so that another instance, which
+        // may reach the broker, can take it. Meanwhile WAL accumulates. Once the WAL budget is exceeded, or if it was before
+        // the reload (`resumes_pressure`), the relay starts without the broker so that it can park events. Only then does
+        // `startup_failure` hold the sink's failure from the previous attempt.
         let startup_failure = match self.sink_failure.take() {
             Some(failure)
                 if self.resumes_pressure || self.backend.is_over_budget(&self.config).await? =>
@@ -116,13 +125,15 @@ impl<B: Backend> Relay<B> {
             if needs_broker { StartMode::RequireBroker } else { StartMode::ConnectInBackground };
         self.start_sinks(mode).await?;
 
-        let seed = rand::random();
-        let mut dispatch = Dispatch::new(self.config.max_rate, self.journal.clone(), seed);
+        let retry_jitter_seed = rand::random();
+        let mut dispatch =
+            Dispatch::new(self.config.max_rate, self.journal.clone(), retry_jitter_seed);
         for ((name, config), (sink, mailbox, metrics)) in
             self.config.sinks.iter().zip(self.started_sinks.drain(..))
         {
             dispatch.add_sink(name.clone(), sink, mailbox, metrics, Instant::now());
-            // These settings apply to the sink that was just added.
+            // The following calls configure the sink that was just added: its OpenTelemetry spans, if they are enabled, and
+            // adaptive batching, if the settings of both the source and the sink allow events to be delayed for that.
             if let Some(queue) = &self.spans {
                 dispatch.record_spans(
                     queue.clone(),
@@ -143,6 +154,7 @@ impl<B: Backend> Relay<B> {
             // These are the IDs of the events to skip if they are undeliverable (`run --skip`).
             self.skip.clone(),
         );
+        // The core keeps this as the reason why the only sink is unavailable, until the sink reports its own state.
         pipeline.startup_failure = if has_single_sink { startup_failure } else { None };
         Ok(pipeline)
     }
@@ -164,6 +176,7 @@ impl<B: Backend> Relay<B> {
         Ok(())
     }
 
+    /// Shows in the status that all destinations of `sink` are blocked, because it could not start.
     fn publish_failed_sink(&self, sink: &str, failure: &Failure) {
         let whole_sink = None;
         let blocked = vec![BlockedDestination::new(whole_sink, failure)];

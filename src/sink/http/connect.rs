@@ -27,6 +27,7 @@ pub(super) struct HttpConnector(pub HttpSinkConfig);
 impl Connector for HttpConnector {
     type Connection = HttpConnection;
 
+    /// Returns the most requests that may be in flight at once.
     fn concurrency(&self) -> usize {
         self.0.concurrency
     }
@@ -39,6 +40,7 @@ impl Connector for HttpConnector {
             tls => tls?,
         };
 
+        // This is the `host:port` of the proxy that the environment selects, for example with `HTTPS_PROXY`.
         let configured_proxy = address.parse().ok().and_then(|url| proxy_for(&url));
         let proxy = match configured_proxy {
             Some(_) if is_localhost(address) => None,
@@ -68,6 +70,7 @@ impl Connector for HttpConnector {
 impl HttpConnector {
     /// Connects to `peer`, the receiver or its proxy, and tests the TLS handshake or the proxy's tunnel if there is one.
     async fn probe(&self, peer: &str) -> Result<(), Failure> {
+        // An unparsable address yields a URI without a host, which the next statement rejects.
         let url = peer.parse().unwrap_or_default();
         let (is_tls, host, port) =
             http_address(&url).ok_or_else(|| cannot_connect(peer, "invalid address"))?;
@@ -78,6 +81,7 @@ impl HttpConnector {
             return test_tunnel(&self.0.endpoint.address, peer, socket).await;
         }
 
+        // "the receiver" is what error messages call the server.
         let mut stream = tls::connect(&self.0.endpoint.tls, "the receiver", host, socket).await?;
         if let Ok(Err(error)) = timeout(ALERT_TIMEOUT, stream.read_u8()).await
             && let Some(failure) =

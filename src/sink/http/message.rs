@@ -14,6 +14,7 @@ use crate::routing::{ContentKind, RoutedEvent};
 use crate::sink::request::invalid_header;
 
 /// Builds the `POST` for an event. Its destination is a path, which is appended to the sink's URL.
+/// `deduplication_id` lets the receiver recognize a duplicate of the event.
 pub(super) fn request(
     client: &Client,
     config: &HttpSinkConfig,
@@ -58,14 +59,14 @@ fn headers(config: &HttpSinkConfig, event: &RoutedEvent) -> Result<HeaderMap, Fa
     for (name, value) in event.headers.iter() {
         // HTTP cannot represent a NULL value.
         let Some(value) = value else { continue };
-        // This is `None` for a name that an event's header may not have.
+        // This is `None` if the name is invalid in HTTP, or is reserved for the protocol or for the sink's own headers.
         let header_name = HttpSinkConfig::event_header(name);
         let header_value = HeaderValue::from_maybe_shared(value.clone());
         let (Some(header_name), Ok(header_value)) = (header_name, header_value) else {
             return Err(invalid_header(name));
         };
-        // Names that differ only in case collide here. The first wins, so that the route's own headers take precedence
-        // over those that its `headers_from` setting reads from the row.
+        // Names that differ only in case collide here, and the first wins. An event lists the headers that its route
+        // configures before those that come from a column of its row (`headers_from`), so a row cannot override the route.
         headers.entry(header_name).or_insert(header_value);
     }
 

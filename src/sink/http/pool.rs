@@ -15,6 +15,7 @@ const MAX_AGE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 type ClientFactory = Box<dyn Fn() -> reqwest::Result<Client> + Send + Sync>;
 
+/// An HTTP client that is replaced, together with its pooled connections, when it gets too old.
 pub(super) struct RenewedPool {
     build: ClientFactory,
     /// The client in use, and when it was built.
@@ -30,6 +31,7 @@ impl RenewedPool {
         self.renew_if_older_than(MAX_AGE)
     }
 
+    /// Replaces the client early after a failed request, because new connections may reach a healthy server.
     pub(super) fn on_failure(&self) {
         self.renew_if_older_than(MAX_AGE_AFTER_FAILURE);
     }
@@ -64,8 +66,9 @@ mod tests {
             Client::builder().tls_backend_preconfigured(config_without_roots().unwrap()).build()
         };
         let pool = RenewedPool::new(Box::new(build)).unwrap();
-        // Each step advances the clock, and makes a request. The first counts the initial client. A failure then replaces
-        // it at an age of 10 s but not of 9 s, and without a failure its successor lasts for 300 s.
+        // Each step advances the clock, takes the client, possibly reports a failure, and counts the clients built since the
+        // previous step. The first step counts the client that `new` has built. A failure replaces that client at an age of
+        // 10 s but not of 9 s. Without a failure, the next client lasts for 300 s.
         for (seconds, fails, expected_builds) in
             [(0, false, 1), (9, true, 0), (1, true, 1), (299, false, 0), (1, false, 1)]
         {
