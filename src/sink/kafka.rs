@@ -12,16 +12,51 @@
 //! up until its next event. The partition count in use changes only between sessions, or after the topic was retired.
 //!
 //! The relay sends the events of a lane in order. After a failure, no later event of that lane is written, because a
-//! producer that has failed is never used again (see [`replacement`]). [`failures`] finds the cause from all failed
-//! deliveries together. [`pipelining`] holds events back where a broker that has forgotten the producer could reorder them.
+//! producer that has failed is never used again. The sink replaces its producers and sends `Report::Reset`, which makes the
+//! relay enqueue its unacknowledged events again. `Report::Room` tells the relay to continue after the sink has declined an
+//! event, and `Report::Relane` makes it ask again for the lanes of waiting events. The latter is how the sink *announces* that
+//! it has learned a topic's partition count.
 //!
 //! Reports in the mailbox are numbered, and `reports_taken()` is how many the relay has read. The sink uses this to wait
-//! until the relay knows of a rejection, or of a partition count that was *announced* with `Report::Relane`.
-//! `Report::Room` tells the relay to continue after the sink has declined an event.
+//! until the relay knows of a rejection or an announcement, because later events could otherwise overtake earlier ones.
 //!
-//! [`pool`] assigns partitions to producers, and decides when to resize or replace them, with the verdicts of [`health`]. The
-//! [`driver`] thread carries that out, and runs [`monitor`], which decides which topics accept events. Lookups can be slow, so
-//! [`inspector`] runs them on another thread.
+//! This file is the side of the sink that the relay calls. The *driver* is the sink's background thread.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `admin` | Requests for the metadata and settings of topics and brokers |
+//! | `block` | Which destinations were reported as blocked, and what unblocks each |
+//! | `client_limits` | librdkafka's limits on the size of a message and of a batch |
+//! | `cluster` | The inspection of brokers and topics for `pgoutbox check` |
+//! | `create` | The creation of missing topics |
+//! | `driver` | The thread that polls the producers, and carries out the decisions of `pool` |
+//! | `error` | Messages and fixes for Kafka's error codes |
+//! | `expiry_reader` | Reading `producer.id.expiration.ms`, after which a broker forgets a producer's sequence numbers |
+//! | `failures` | Finding the event or topic that made deliveries fail |
+//! | `health` | Whether the cluster is reachable, and whether a partition hangs or is only slow |
+//! | `held` | The record of an event that `pipelining` holds back |
+//! | `identity` | The cluster's ID, as receipts store it |
+//! | `inspector` | Running lookups on another thread, because they can be slow |
+//! | `log` | Reading records back from topics, for `pgoutbox verify` and `pgoutbox trace` |
+//! | `login`, `token` | Renewing rotating credentials, and obtaining OAUTHBEARER tokens |
+//! | `monitor`, `monitor_shell` | Deciding which topics accept events, and running that state machine in the driver |
+//! | `partition` | Mapping keys to partitions, and partitions to lanes |
+//! | `pipelining` | Holding events back where a broker that has forgotten the producer could reorder its batches |
+//! | `pool` | Assigning partitions to producers, and deciding when to resize or replace the producers |
+//! | `producer`, `producers` | One librdkafka producer with its callbacks, and the set of all current producers |
+//! | `properties`, `validate` | Building librdkafka's configuration, and checking it without a broker |
+//! | `replacement` | Closing the producers that are replaced, and reporting their failed events |
+//! | `safe_settings` | The size limit and `min.insync.replicas` of a new topic, where the brokers' defaults are too low |
+//! | `settings` | The map of a topic's or broker's configuration entries |
+//! | `shared` | The state that all of the sink's threads use |
+//! | `size`, `size_settings` | Predicting whether an event is too large, and the topic settings that decide it |
+//! | `start` | Connecting the first producer, and spawning the driver |
+//! | `submission` | Giving events to the producers when `pipelining` allows it |
+//! | `throttle` | How long brokers delay requests to enforce a quota |
+//! | `time` | Predicting whether a topic will reject an event's timestamp |
+//! | `topic` | The table of the sink's topics, and the state of each |
+//! | `tracker` | When one topic's next lookup is due, and which of its partitions have overdue acknowledgements |
+//! | `usage` | Whether one topic is in use, idle or retired |
 
 mod admin;
 mod block;
@@ -110,7 +145,8 @@ pub struct KafkaSink {
     /// A snapshot of the shared topic table. It is refreshed when an event names a new topic.
     topics: Arc<Topics>,
     driver: Thread,
-    /// The mailbox sequence number of the last local rejection. No event is accepted until the relay has taken that report.
+    /// The number of the last report that rejected an event *locally*, without sending it to a broker. No event is accepted
+    /// until the relay has taken that report.
     rejection_report: u64,
     /// Completes when the driver's thread ends, with an error if it panicked.
     driver_exit: oneshot::Receiver<()>,
@@ -125,6 +161,7 @@ impl KafkaSink {
         event: &RoutedEvent,
         size: usize,
     ) -> Option<Failure> {
+        // The error context builds failures whose messages and fixes name this sink's brokers.
         let error_context = &self.shared.error_context;
         let mut state = topic.lock();
         let partitions = state.partition_counters.len();
@@ -133,7 +170,8 @@ impl KafkaSink {
         }
 
         let now = Instant::now();
-        // The limit is known only after the topic has rejected a timestamp.
+        // This is the topic's limit on how far a timestamp may be from the current time. The sink reads it only after the
+        // topic has rejected a timestamp.
         if let (Some(limit), Some(time)) = (&state.timestamp_limit, timestamp_millis(event))
             && limit.would_reject(time, Timestamp::now().as_micros().div_euclid(1000), now)
         {
@@ -161,7 +199,8 @@ impl KafkaSink {
 
     /// Rejects an event without sending it. No other event is accepted until the relay has taken the report.
     fn reject(&mut self, id: DeliveryId, failure: Failure) {
-        // The suspects are the events of rejected batches whose own outcome is still unknown.
+        // After a broker has rejected a whole batch, its events are *suspects*: they are retried one at a time to find the
+        // cause. If this event is a suspect, it now has its outcome, so that search must no longer wait for it.
         self.shared.suspects.lock().remove(&id);
         let reports = [Report::Outcome(id, Outcome::Rejected(failure)), Report::Room];
         let rejection_report = &mut self.rejection_report;
@@ -183,8 +222,8 @@ impl KafkaSink {
         }
     }
 
-    /// Returns whether the event must wait, because its topic was retired after the event got its lane. In that case,
-    /// this also sends `Report::Relane`, which makes the relay requeue the event.
+    /// Returns whether the event must wait, because its topic was retired after the event got its lane. The partition count
+    /// may have changed unnoticed since then, so this also sends `Report::Relane`, and the event gets its lane again.
     fn defer_if_retired(&self, topic: &Arc<Topic>, lane: Lane) -> bool {
         let mut state = topic.lock();
         self.record_use(topic, &mut state);
@@ -201,7 +240,8 @@ impl KafkaSink {
 
     /// Returns the event's topic. A new topic is added to the table, and the driver is woken to look it up.
     fn topic(&mut self, event: &RoutedEvent) -> Arc<Topic> {
-        // The configuration ensures that a route to a Kafka sink has a topic.
+        // The configuration ensures that a route to a Kafka sink has a topic. RabbitMQ's `Exchange` is only here to make the
+        // pattern exhaustive.
         let (Destination::Topic(name) | Destination::Exchange { exchange: name, .. }) =
             &event.destination;
         if let Some(topic) = self.topics.find(name) {
@@ -220,8 +260,9 @@ impl SinkClient for KafkaSink {
         LaneLimit::SlowStart
     }
 
-    /// Returns the event's lane, and whether that lane is open. The lane is its partition, or the topic's waiting lane while the
-    /// partition count is unknown. An event without a key is partitioned by its ID.
+    /// Returns the event's lane, and whether that lane accepts events now. The lane is the event's partition, and an event
+    /// without a key is partitioned by its ID. Until a topic's partition count is announced, all its events get its *waiting
+    /// lane*, a placeholder from which nothing is sent.
     fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
         let topic = self.topic(event);
         let mut state = topic.lock();
@@ -232,11 +273,13 @@ impl SinkClient for KafkaSink {
         // The partition depends only on the event, so that a retry goes to the same one.
         let by_key = || partition::of_key(event.key.as_ref().unwrap_or(&event.id), partitions);
         let partition = event.partition.unwrap_or_else(by_key);
+        // If the partition is closed, a `Report::Relane` will tell the relay when it opens.
         let is_open = state.request_lane(partition);
         (partition::lane(topic.index, partition), is_open)
     }
 
-    /// Records the age of the oldest unconfirmed event, so that a topic that may get redeliveries is not retired.
+    /// Records the age of the relay's oldest unconfirmed event. That period does not count as a topic's idle time, because
+    /// its events would be sent again if the session ended now.
     fn set_unconfirmed_age(&mut self, age: Duration) {
         *self.shared.unconfirmed_age.lock() = age;
     }
@@ -246,6 +289,7 @@ impl SinkClient for KafkaSink {
         self.topics.list.iter().any(|topic| topic.lock().pending_count.is_some())
     }
 
+    /// Returns the topics whose partition count has changed recently, for the relay's status.
     fn changed_topics(&self) -> Vec<String> {
         let is_recent = |changed: Instant| changed.elapsed() < PARTITION_CHANGE_REPORT_TIME;
         let topics = self.topics.list.iter();
@@ -253,6 +297,7 @@ impl SinkClient for KafkaSink {
         changed.map(|topic| topic.name.to_string()).collect()
     }
 
+    /// Returns the topics that were recently recreated or truncated, and so have lost records, for the relay's status.
     fn recreated_topics(&self) -> Vec<String> {
         let is_recent = |at: Instant| at.elapsed() < RECREATION_REPORT_TIME;
         let topics = self.shared.topics();
@@ -261,10 +306,12 @@ impl SinkClient for KafkaSink {
         recreated.map(|topic| topic.name.to_string()).collect()
     }
 
+    /// Returns the cluster's identity for receipts, or `None` until the brokers have reported it.
     fn cluster(&self) -> Option<&ClusterIdentity> {
         self.shared.cluster.get()
     }
 
+    /// Starts to use each topic's new partition count, which moves keys to other lanes. The relay calls this between sessions.
     fn adopt_new_lanes(&mut self) {
         for topic in &self.topics.list {
             topic.lock().adopt_pending_count();
@@ -276,7 +323,8 @@ impl SinkClient for KafkaSink {
     ///
     /// Returns `false` if the event is declined for now, so that the relay must offer it again.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
-        // Later events of its key must not overtake one that the relay does not know to be rejected.
+        // The relay does not know yet of the last local rejection. This event may have the same key as the rejected one, and
+        // would then overtake it.
         if self.shared.mailbox.reports_taken() < self.rejection_report {
             return false;
         }
@@ -293,12 +341,16 @@ impl SinkClient for KafkaSink {
         }
 
         let mut active = self.active.lock();
+        // There are no producers while they are being replaced.
         let ActivePool { pool, producers: Some(producers) } = &mut *active else { return false };
         // If the partition has closed or a delivery has failed, a `Report::Reset` will make the relay offer the event again.
         let Some(leader) = topic.lock().leader_if_open(partition) else { return false };
         if producers.deliveries.has_failed() {
             return false;
         }
+
+        // The pool chooses the partition's producer. It declines while it is paused, for example by a full queue, and until
+        // the relay has taken the report that ends the pause.
         let reports_taken = self.shared.mailbox.reports_taken();
         let Some(producer_index) = pool.admit(lane, leader, reports_taken) else { return false };
 
@@ -306,6 +358,7 @@ impl SinkClient for KafkaSink {
         match producers.submit(&record) {
             Ok(()) => {
                 topic.lock().on_sent(partition as usize, size);
+                // The driver needs waking if nothing was in flight before. The pool reads the clock only in that case.
                 let must_wake_driver = pool.on_sent(lane, Instant::now);
                 if must_wake_driver {
                     self.driver.unpark();
@@ -322,6 +375,8 @@ impl SinkClient for KafkaSink {
                 self.reject(id, error::too_large_for_client(size));
                 true
             }
+            // Any other error counts as a failed delivery, so the driver replaces the producers. librdkafka has not queued
+            // the event, so no broker can have written it.
             Err(code) => {
                 producers.deliveries.fail(FailedDelivery {
                     id,
@@ -344,7 +399,8 @@ impl SinkClient for KafkaSink {
         }
     }
 
-    /// Looks up closed topics immediately, and lets the broker decide on the next event that a cached limit would reject.
+    /// Retries at once, because an operator has fixed something. Closed topics are looked up immediately. A topic's limits may
+    /// have been raised, so the next event that `local_rejection` would reject for exceeding one goes to the broker instead.
     fn cancel_backoff(&mut self) {
         let now = Instant::now();
         for topic in &self.topics.list {
@@ -353,10 +409,13 @@ impl SinkClient for KafkaSink {
         self.driver.unpark();
     }
 
+    /// Returns the number of producers in the pool, each of which has its own connection to each broker.
     fn connections(&self) -> usize {
         self.active.lock().pool.size()
     }
 
+    /// Describes the quota that the brokers are enforcing, if any. Azure Event Hubs has other quotas than Kafka, and so gets
+    /// another description.
     fn throttling(&self) -> Option<String> {
         let is_throttled = self.shared.is_throttled.load(Ordering::Relaxed);
         let is_event_hubs = properties::is_event_hubs(&self.shared.error_context.brokers);
@@ -364,12 +423,14 @@ impl SinkClient for KafkaSink {
         times.describe(is_throttled, is_event_hubs, Instant::now()).map(str::to_owned)
     }
 
-    /// Purges the events of a hanging broker sooner than usual. The relay calls this while its window is full.
+    /// Shortens the timeout after which the events for a hanging broker are purged from librdkafka, so that the relay can park
+    /// them. The relay calls this when it cannot afford to wait, for example because they fill its window.
     fn withdraw_stalled(&mut self) {
         self.active.lock().pool.submit(Command::WithdrawStalled);
     }
 
-    /// Purges the producers. Nothing is accepted until a broker answers.
+    /// Purges all events from the producers, so that the relay can park or skip them during an outage. Nothing is accepted
+    /// until a broker answers again.
     fn withdraw_all(&mut self) {
         let must_wake_driver = self.active.lock().pool.submit(Command::Withdraw);
         if must_wake_driver {

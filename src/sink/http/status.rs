@@ -1,4 +1,5 @@
-//! Classifies a webhook's HTTP response by its status. The body is never shown, because it may quote the URL or a header.
+//! Classifies a webhook's HTTP response by its status. Error messages never include the response's body, because it may
+//! echo the request's URL or headers, which can contain secrets.
 //!
 //! A failure is `Poison` if the event can never be accepted, `Transient` if a retry may succeed, and `Fixable` if an
 //! operator must act.
@@ -11,6 +12,7 @@ use crate::net::http_client::retry_after;
 use crate::primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
 use crate::sink::request::Reply;
 
+/// The longest delay that a `Retry-After` header can impose.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 
 /// Converts a response into the result of the delivery. `address` names the receiver in error messages.
@@ -41,7 +43,8 @@ pub(super) fn classify_response<B>(address: &str, response: &Response<B>) -> Rep
         ),
     };
 
-    // A receiver may return any status for only some ordering keys, so no status proves that the whole destination fails.
+    // The scope tells the relay what is at fault. Even a 404 or 500 may affect only some ordering keys, so no status proves
+    // that the whole destination fails. `Unknown` leaves open whether the event or the destination is the cause.
     let scope =
         if class == FailureClass::Poison { FailureScope::Event } else { FailureScope::Unknown };
     let mut failure = Failure::new(class, format!("`{address}` responded with {status}"))
@@ -49,7 +52,7 @@ pub(super) fn classify_response<B>(address: &str, response: &Response<B>) -> Rep
         .fix(fix)
         .with_scope(scope);
     if status.is_server_error() {
-        // The receiver may have processed the event before it failed.
+        // The delivery is *in doubt*: the receiver may have processed the event before it failed.
         failure = failure.in_doubt();
     }
 

@@ -80,7 +80,7 @@ impl Lookup {
 }
 
 /// Looks up `topic` on the client's connections. Like a first write, this makes brokers with `auto.create.topics.enable`
-/// create a missing topic, unless the client's [properties](super::properties::client) forbid that.
+/// create a missing topic, unless the client has set `allow.auto.create.topics` to `false`.
 ///
 /// # Errors
 ///
@@ -99,8 +99,10 @@ pub(super) fn look_up_topic(
 /// call them.
 pub(super) struct Admin {
     pub(super) client: AdminClient<QuietContext>,
+    /// The runtime with which the blocking methods wait for the client's async requests.
     pub(super) runtime: Handle,
-    /// The names of the cluster's topics, cached for checking whether a missing topic's name collides with one.
+    /// The names of the cluster's topics, cached for explaining why a topic cannot be created: Kafka rejects a name that
+    /// differs from an existing one only in `.` and `_`.
     pub(super) topic_names: OnceLock<Vec<String>>,
     /// One broker's settings, cached for choosing the settings of the topics that this client creates.
     pub(super) broker_defaults: OnceLock<TopicSettings>,

@@ -1,8 +1,9 @@
 //! Tracks which destinations the Kafka sink's monitor has reported as blocked, and what unblocks each.
 //!
-//! Here, a *destination* is a topic or the whole sink. It is *blocked* from a `Report::Blocked`, which gives the relay the
-//! reason why it cannot be written to, until a `Report::Unblocked`. Blocking it twice yields two reports, which is harmless
-//! because the later one replaces the earlier. A partition is *stalled* if an acknowledgement is overdue.
+//! Here, a *destination* is a topic or the whole sink, for which the methods take `None`. A `Report::Blocked` tells the relay
+//! why a destination cannot be written to, and the destination stays *blocked* until a `Report::Unblocked`. Blocking it twice
+//! yields two reports, which is harmless because the later one replaces the earlier. A partition is *stalled* if an
+//! acknowledgement is overdue.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +15,11 @@ use crate::sink::Report;
 pub(super) enum Until {
     /// The block ends when [`Blocks::clear`] is called.
     Cleared,
-    /// The block ends when the destination's total of acknowledged events exceeds this number.
+    /// The block ends with the destination's next acknowledgement. The number is its total of acknowledged events when the
+    /// block began.
     Acked(u64),
-    /// The block ends when no partition is stalled, and either the total of acknowledged events exceeds this number or nothing is
-    /// in flight.
+    /// The block ends when no partition is stalled, and the destination has either acknowledged another event or has nothing
+    /// in flight. The number has the same meaning as in `Acked`.
     Progressing(u64),
 }
 
@@ -47,6 +49,7 @@ impl Until {
     }
 }
 
+/// The destinations that are currently blocked, each with the condition that unblocks it.
 #[derive(Default)]
 pub(super) struct Blocks {
     /// The key is a topic's name, or `None` for the whole sink.
@@ -65,7 +68,7 @@ impl Blocks {
         Report::Blocked { destination, failure }
     }
 
-    /// Unblocks a destination, unless its block waits for acknowledgements.
+    /// Unblocks a destination if its condition is [`Until::Cleared`], and returns the report for the relay, if any.
     pub(super) fn clear(&mut self, topic: Option<&str>) -> Vec<Report> {
         self.clear_if(|blocked, until| blocked == topic && until == Until::Cleared)
     }

@@ -1,5 +1,6 @@
 //! Derives two limits from a producer's properties: the largest message that librdkafka accepts, and how much it is
-//! certain to put into a single batch. The sink needs the latter to keep a partition to one batch in flight.
+//! certain to put into a single batch. Where several batches in flight could be reordered, the sink gives librdkafka only
+//! that much of a partition's events at a time, so that they form one batch.
 
 use rdkafka::config::ClientConfig;
 

@@ -28,6 +28,7 @@ use super::{error, properties};
 use crate::config::{CreateTopics, KafkaConfig};
 use crate::primitives::failure::Failure;
 
+// `pgoutbox check` uses these to word its fixes, and to parse a numeric entry of a topic's settings.
 pub use super::error::ErrorContext;
 pub use super::settings::number;
 
@@ -62,7 +63,8 @@ pub struct Cluster {
     pub auto_creates_topics: bool,
     /// The sink's `create_topics` setting, with which the relay itself would create the missing topics.
     pub create_topics: Option<CreateTopics>,
-    /// The service does not implement `DescribeConfigs`, so no permission makes the topics' settings readable.
+    /// Whether the cluster is a Kafka-compatible service without `DescribeConfigs`. The topics' settings are then unreadable,
+    /// and granting a permission would not help.
     pub lacks_describe_configs: bool,
 }
 
@@ -85,6 +87,7 @@ pub struct FoundTopic {
 pub async fn probe_brokers(config: &KafkaConfig, client_id: &str) -> Result<Vec<Broker>, Failure> {
     let forbid_auto_creation = true;
     let properties = properties::client(config, client_id, forbid_auto_creation);
+    // This is the SASL OAUTHBEARER token to log in with, or `None` if the sink uses no tokens.
     let token = token::get(config).await?;
 
     let mut attempts = JoinSet::new();
@@ -140,7 +143,8 @@ fn no_response(error_context: &ErrorContext, error: &KafkaError) -> Failure {
     let code = error::code(error);
     let message = format!("brokers `{}` are not responding: {code}", error_context.brokers);
     let failure = Failure::transient(message).code(error::name(code));
-    // The admin client does not report why a login failed, so the fix can only name the likely cause.
+    // With AWS IAM, Amazon MSK fails the logins that exceed its connection rate limit. The admin client does not report
+    // why a login failed, so the fix can only suggest that cause.
     if error_context.uses_iam {
         return failure.fix("try again: Amazon MSK may be limiting the rate of new connections");
     }
@@ -182,6 +186,7 @@ fn describe_topics(
                     name,
                     replication_factor: fewest_replicas.unwrap_or_default(),
                     in_sync: in_sync.min_by_key(|(_, count)| *count).unwrap_or_default(),
+                    // `read_settings` fills these in below, with one request for all topics.
                     settings: TopicSettings::new(),
                 });
             }

@@ -1,8 +1,8 @@
 //! Creates the topics that the Kafka sink finds to be missing, at its start or in a later *lookup* of their metadata.
 //!
-//! With the setting `create_topics`, the sink sends `CreateTopics` requests, and keeps the brokers from auto-creating a
-//! topic meanwhile. If another relay creates the topic first, that counts as a success. Without the setting, the sink
-//! triggers the brokers' auto-creation.
+//! With the setting `create_topics`, the sink sends `CreateTopics` requests. Its lookups then do not trigger the brokers'
+//! auto-creation, which would ignore the configured options. If another relay creates the topic first, that counts as a
+//! success. Without the setting, the sink relies on auto-creation, and triggers it with a lookup.
 //!
 //! `Shared` is the state that the sink's threads share, and `Admin` is its Kafka admin client. `ErrorContext` has the
 //! brokers and the identity that messages and suggested commands must name.
@@ -22,8 +22,9 @@ use crate::primitives::failure::Failure;
 const BROKER_DEFAULT: i32 = -1;
 
 impl Shared {
-    /// Has `topic` created if the lookup result `found` says that it is missing. Returns the updated result, which is
-    /// `Pending` after a creation, until a later lookup finds the topic.
+    /// Has `topic` created if the lookup result `found` says that it is missing, which is a `Refused` with one of Kafka's codes
+    /// for an unknown topic. Returns the updated result. After a creation that is `Pending`, which means that the topic is being
+    /// created and must be looked up again.
     pub(super) fn create_missing(&self, admin: &Admin, topic: &str, found: Lookup) -> Lookup {
         match (&self.create_topics, found) {
             (Some(options), Lookup::Refused(code)) if error::is_missing(code) => {
@@ -33,7 +34,8 @@ impl Shared {
                         if let Some(known) = self.topics().find(topic)
                             && is_new
                         {
-                            // If the sink had used this topic before, this records that it has lost its records.
+                            // If the sink had used a topic of this name before, that topic was deleted with its records.
+                            // `on_created` notes the loss.
                             known.lock().on_created();
                         }
                         Lookup::Pending
@@ -50,13 +52,14 @@ impl Shared {
 }
 
 impl Admin {
-    /// Looks up a topic that was missing with `code`. Unlike a producer's lookup, this makes brokers with
-    /// `auto.create.topics.enable` create it.
+    /// Looks up a topic again that the brokers have reported as missing with `code`. The sink's producers disable auto-creation
+    /// in their lookups, but this client allows it, so brokers with `auto.create.topics.enable` now create the topic.
     fn request_auto_creation(&self, topic: &str, code: Code) -> Lookup {
         let code = match look_up_topic(self.client.inner(), topic) {
             // The topic stays pending until a lookup through the producer finds it too.
             Ok(Lookup::Exists(_) | Lookup::Pending) => return Lookup::Pending,
             Ok(Lookup::Refused(newer_code)) => newer_code,
+            // A plain lookup never has this result.
             Ok(Lookup::CreationFailed(_)) => code,
             Err(cause) => {
                 let message = format!("cannot ask the brokers to create topic `{topic}`");
@@ -110,12 +113,14 @@ impl Admin {
         let broker = self.broker_defaults.get_or_init(|| {
             self.metadata().map(|metadata| self.broker_settings(&metadata)).unwrap_or_default()
         });
-        // The relay adds settings of its own where the broker's defaults are unsafe.
+        // Where the broker's defaults are too low, the relay adds a `max.message.bytes` that fits the largest event, and a
+        // `min.insync.replicas` of 2.
         let added = safe_settings::additions(options, broker, shared.max_event_size);
 
         let all_settings = [settings.clone(), pairs(&added)].concat();
         let mut answer = self.send_create_request(topic, options, &all_settings, validate_only);
-        // Managed services cap or forbid some settings. That must not prevent the topic that the configuration asks for.
+        // Managed services cap or forbid some settings. The relay's additions must not make the creation fail, so a rejected
+        // request is repeated without them.
         let is_rejected = matches!(
             answer,
             Err(Code::InvalidConfig | Code::InvalidRequest | Code::PolicyViolation)
@@ -150,6 +155,7 @@ impl Admin {
                 Err(error_context.invalid_setting(topic, rejected))
             }
             Err(code) => {
+                // The fix may suggest this number as the replication factor. If it is unknown, 1 works on every cluster.
                 let count_brokers =
                     || self.metadata().map_or(1, |metadata| metadata.brokers().len());
                 Err(error_context.creation_failed(topic, code, count_brokers))
