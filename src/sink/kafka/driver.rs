@@ -8,8 +8,11 @@
 //! The pool, a topic or a lane is *closed* while it accepts no events. A *lookup* requests a topic's metadata. The events
 //! of a rejected batch are *suspects*, and *isolation* sends them one at a time to find the one that caused the rejection.
 //!
-//! The monitor's *health* tracks whether the sink accepts events, at which pace, and whether it needs a replacement.
-//! Reports reach the relay through the *mailbox*, which numbers them, so that the pool can reopen once a given one is taken.
+//! `monitor.health()` is the part of the monitor that tracks whether the sink accepts events, at which pace, and whether the
+//! producers must be replaced. A replacement is `Planned` if no delivery has failed.
+//!
+//! Reports reach the relay through the *mailbox*, which numbers them. `pool.open(report_number)` makes the pool accept events
+//! again, but only from the moment when the relay has read that report.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
@@ -32,7 +35,9 @@ use crate::sink::Report;
 /// How long a resize waits for the old producers to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often to look for batches that have been in flight for so long that the broker may forget their producer.
+/// How often to look for *stale* batches, which have been in flight for so long that the broker may forget their producer's
+/// ID. The broker would then stop checking sequence numbers and could write the batches out of order, so the producers must
+/// be replaced first.
 const STALE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The pool and its producers, under one lock. The relay holds it while it sends, so that no event reaches a producer after the
@@ -55,6 +60,7 @@ pub(super) struct Driver {
     active: Arc<Mutex<ActivePool>>,
     /// Runs the monitor, which decides whether the cluster, a topic or a partition accepts events.
     monitor: MonitorShell,
+    /// The new producers, while a resize is in progress.
     next: Option<NextProducers>,
     /// The reports about the events of closed producers. They are sent with the next `Report::Reset`.
     reports: Vec<Report>,
@@ -83,8 +89,11 @@ impl Driver {
             let action = self.active.lock().pool.step(observed, Instant::now());
             match action {
                 Action::Wait(interval) => thread::park_timeout(interval.min(next_lookup)),
-                // The relay takes its events back to park them: all of them, or those that stall its full window.
+                // During an outage, the relay wants all its events back to park them. This requests a replacement, which
+                // purges them.
                 Action::Run(Command::Withdraw) => self.monitor.health().on_withdrawal(),
+                // The relay wants the events for a hanging broker back, typically because they fill its window. This
+                // shortens the timeout after which such a broker causes a replacement.
                 Action::Run(Command::WithdrawStalled) => self.monitor.on_window_full(),
                 Action::Run(Command::Stop(deadline)) => return self.stop(deadline),
                 Action::Replace(why) => self.replace(why),
@@ -107,15 +116,18 @@ impl Driver {
     /// Polls the producers and the monitor, and returns the time until the next topic lookup.
     fn poll(&mut self) -> Duration {
         let Some(producers) = self.producers() else { return Duration::MAX };
+        // Lookups use only the first producer, so the monitor must know if there are others, about which they prove nothing.
         self.monitor.has_several_producers = self.active.lock().pool.has_several_producers();
         let next_lookup = self.monitor.poll_lookups(&producers);
         let acknowledged = producers.poll();
         self.active.lock().pool.on_polled(&acknowledged, Instant::now());
+        // The monitor samples the brokers' throttling and each partition's progress.
         self.monitor.observe(&producers);
         self.check_for_stale_batches(&producers);
 
-        // The relay holds this lock from its check that a topic is open until the event counts as in flight. The lock
-        // therefore keeps a topic from being retired as idle in between.
+        // The monitor *retires* a topic that has been idle for long: it stops looking the topic up. That must not happen between
+        // the relay's check that a topic is open and the moment when its event counts as in flight. The relay holds this
+        // lock throughout that time.
         let active = self.active.lock();
         self.monitor.retire_idle_topics();
         drop(active);
@@ -137,9 +149,10 @@ impl Driver {
     fn observe(&mut self) -> Observation {
         let producers = self.producers();
         let has_failed = producers.as_ref().is_some_and(|it| it.deliveries.has_failed());
+        // This is true if the cluster has turned out to be Redpanda, which needs other producer properties.
         let is_outdated = producers.is_some_and(|it| it.has_outdated_properties());
         let accepts_events = self.monitor.health().accepts_events();
-        // Returning from isolation to the normal pace takes new producers.
+        // The pace is fixed when producers are created, so the end of isolation needs a replacement to restore the normal pace.
         let planned = (accepts_events && self.isolation_is_over()).then_some(Replacement::Planned);
         let topics = self.monitor.active_topic_count();
         let replacement = if has_failed {
@@ -150,9 +163,12 @@ impl Driver {
         Observation {
             replacement,
             accepts_events,
+            // This is healthy, throttled or degraded. The pool grows only while the cluster is healthy.
             cluster: self.monitor.cluster_state(),
             pace: self.monitor.health().pace(),
             active_topics: topics,
+            // A *renewal* exchanges working producers without duplicating events, by a resize to the same size. The monitor
+            // asks for one if most topics are retired, because librdkafka never frees a topic that a producer has used.
             needs_renewal: is_outdated || self.monitor.needs_new_producers(),
             has_connected: self.has_connected(),
         }
@@ -170,7 +186,8 @@ impl Driver {
         Some(true)
     }
 
-    /// Whether the search for the event that got its batch rejected has ended.
+    /// Tells the monitor how the search among the suspects is going, and returns whether it is over: every suspect has an
+    /// outcome or was parked, or the search makes no progress. Returns `false` if no search has begun.
     fn isolation_is_over(&mut self) -> bool {
         let topics = self.shared.topics();
         let suspects = self.shared.suspects.lock();
@@ -178,13 +195,15 @@ impl Driver {
         self.monitor.health().on_suspects(suspects.len(), is_in_flight, Instant::now())
     }
 
-    /// Purges and closes the current producers. The pool has new ones created after a backoff.
+    /// Purges and closes the current producers, and abandons any resize. After a backoff, the pool will ask for new producers
+    /// with `Action::Create`.
     fn replace(&mut self, why: Replacement) {
         close_in_background(self.next.take());
         let Some(producers) = self.active.lock().producers.take() else { return };
         if self.isolation_is_over() {
             self.shared.suspects.lock().clear();
         }
+        // Closing also finds the events or topics that caused the failures, and returns the reports about them.
         let (reports, backoff) =
             Replacer { shared: &self.shared, monitor: &mut self.monitor }.close(producers, why);
         self.reports = reports;
@@ -194,6 +213,7 @@ impl Driver {
     /// Completes a replacement by creating `size` producers. If that fails, the sink is reported as blocked until its
     /// next acknowledgement.
     fn create_producers(&mut self, size: usize) {
+        // If there are suspects, this begins isolation, and so determines the pace of the new producers.
         self.monitor.health().on_replaced(self.shared.suspects.lock().len(), Instant::now());
         match Producers::new(&self.shared, size, self.monitor.health().pace()) {
             Ok(producers) => self.activate(producers),
@@ -211,7 +231,8 @@ impl Driver {
     fn begin_resize(&mut self, size: usize) {
         let (sender, result) = sync_channel(1);
         self.next = Some(NextProducers::Connecting(result));
-        // The batch size must stay the same, because the size limits of topics that open meanwhile are checked against it.
+        // The new producers keep the current `batch.size`. A topic that opens while they connect has its size limit checked
+        // against that value only, so it might reject larger batches.
         let Some(batch_size) = self.producers().map(|it| it.batch_size) else { return };
         let shared = Arc::clone(&self.shared);
         let driver = thread::current();
@@ -227,6 +248,7 @@ impl Driver {
     /// Switches to the connected producers. `pause` is how long the pool has already accepted no events, for the log.
     fn finish_resize(&mut self, pause: Duration) {
         let Some(NextProducers::Connected(producers)) = self.next.take() else {
+            // There is nothing to switch to, so fall back to a replacement.
             self.monitor.health().request_replacement(Replacement::Planned);
             return;
         };
@@ -243,12 +265,13 @@ impl Driver {
         info!(sink = %self.shared.name, from, to, pause_ms = u64::try_from(pause.as_millis()).ok(), "resized the producer pool");
     }
 
-    /// Starts to use new producers. Events are accepted only once the relay has taken the reset, because it would send them out
-    /// of order until then.
+    /// Starts to use new producers. Events are accepted only once the relay has read the `Report::Reset`. Until then, it takes
+    /// its earlier events to be still in flight, so the later ones that it sends would overtake them.
     fn activate(&mut self, producers: Producers) {
         self.monitor.on_producers_created();
         self.reports.push(Report::Reset(self.monitor.health().pace()));
-        // The relay must learn of closed lanes after the reset, which first returns the events in flight to their lanes.
+        // These reports make the relay reconsider the events that wait in closed lanes. They must follow the reset, which
+        // first returns the events in flight to their lanes.
         self.reports.extend(
             self.shared.topics().list.iter().flat_map(|topic| topic.closed_lane_announcements()),
         );
@@ -276,6 +299,7 @@ impl Driver {
         thread::park_timeout(interval);
     }
 
+    /// Closes the producers, whose events in flight may be acknowledged until `deadline`, and marks the sink as disconnected.
     fn stop(self, deadline: Instant) {
         let producers = self.active.lock().producers.take();
         if let Some(producers) = &producers {

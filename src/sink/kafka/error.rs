@@ -143,8 +143,8 @@ impl ErrorContext {
         shell::command([tool, "--bootstrap-server", &self.brokers].iter().chain(arguments))
     }
 
-    /// Reports an event of `size` bytes that exceeds its topic's `limit`. Like the fix of `pgoutbox check`, this one
-    /// raises the limit for every event up to `max_event_size`, so that the next larger event needs no further change.
+    /// Reports an event of `size` bytes that exceeds its topic's `limit`. `max_event_size` is the largest event that the source
+    /// allows. The fix raises the topic's limit enough for that size too, so that a still larger event needs no second change.
     pub(super) fn too_large(
         &self,
         topic: &str,
@@ -152,7 +152,8 @@ impl ErrorContext {
         limit: &SizeLimit,
         max_event_size: usize,
     ) -> Failure {
-        // These are the names of the exceeded topic settings, and the lowest of their values if it is known.
+        // Both `max.message.bytes` and `segment.bytes` limit a batch. These are the names of the exceeded settings, and the
+        // lowest of their values if it is known.
         let (settings, bytes) = limit.settings_to_raise(size);
         let bytes = bytes.map_or_else(String::new, |bytes| format!(" of {bytes} bytes"));
         let message = format!(
@@ -170,11 +171,13 @@ impl ErrorContext {
         self.rejection(FailureClass::Poison, "rejected the event", topic, failed)
     }
 
-    /// Reports a topic that rejects one event after another, whatever their size. `failed` is the latest of them.
+    /// Reports a topic that has rejected one event after another as invalid, so that the topic is taken to be at fault rather
+    /// than the events. `failed` is the latest of them.
     pub(super) fn topic_rejects_all(&self, topic: &str, failed: &FailedDelivery) -> Failure {
         self.rejection(FailureClass::Fixable, "rejects all events", topic, failed)
     }
 
+    /// Builds the failure "topic `name` `verb_phrase`: reason" for a record that the broker has found invalid.
     fn rejection(
         &self,
         class: FailureClass,
@@ -186,6 +189,7 @@ impl ErrorContext {
             Failure::new(class, format!("topic `{topic}` {verb_phrase}: {why}"))
                 .code(name(failed.code))
         };
+        // `lacks_key` holds if the event has no key, and the error code is one with which a compacted topic rejects that.
         if !failed.lacks_key() {
             return failure(failed.code.to_string());
         }
@@ -196,8 +200,8 @@ impl ErrorContext {
         ))
     }
 
-    /// Reports an event that must wait, because its topic has just rejected one that was no larger. The failure is
-    /// transient, because this event may compress better.
+    /// Reports an event that the sink does not send for now, because its topic has just rejected an event of at most this size
+    /// as too large. The limit applies after compression, and this event may compress better, so the failure is transient.
     pub(super) fn possibly_too_large(&self, topic: &str, size: usize) -> Failure {
         Failure::transient(format!(
             "an event of {size} bytes may exceed the size limit for topic `{topic}`, which just \
@@ -206,8 +210,9 @@ impl ErrorContext {
         .code("maybe_too_large")
     }
 
-    /// Reports an event above [`EVENT_HUBS_MAX_REQUEST_BYTES`], after the brokers did not answer a request of such a size. That does not
-    /// prove that the event is too large, so the failure is transient and the event is never dropped.
+    /// Reports an event above Azure Event Hubs' request limit, after the brokers did not answer a request of such a size. Event
+    /// Hubs closes the connection in that case instead of returning an error. A network fault looks the same, so the failure
+    /// is transient and the event is never dropped.
     pub(super) fn large_request_unanswered(&self, topic: &str, size: usize) -> Failure {
         Failure::transient(format!(
             "an event of {size} bytes may exceed the request size limit of brokers `{}`, which did \
@@ -278,6 +283,7 @@ impl ErrorContext {
                 return Failure::fixable(message).code(name(code));
             }
         };
+        // Kafka and librdkafka have several codes for a missing topic. Operators always see the same one.
         let code = if is_missing(code) { Code::UnknownTopicOrPartition } else { code };
         Failure::fixable(message).fix(fix).code(name(code))
     }
@@ -333,13 +339,15 @@ impl ErrorContext {
                 };
                 Failure::fixable("not authorized for idempotent writes").fix(allow)
             }
+            // The sink itself sets this code if librdkafka reports a success without an offset. librdkafka has then only
+            // inferred the write from that of a later batch, which proves nothing.
             Code::NoOffset => Failure::transient(format!(
                 "brokers `{brokers}` did not confirm a write with its offset, so it is repeated"
             )),
             Code::AllBrokersDown => {
                 Failure::transient(format!("all brokers of `{brokers}` are unreachable"))
             }
-            // A restarting broker causes the same messages, so the failure stays transient.
+            // A restarting broker causes the same error texts as a wrong protocol, so the failure stays transient.
             Code::BrokerTransportFailure if suggests_protocol_mismatch(reason) => {
                 transient().fix("if this persists, check the port and `security.protocol`")
             }
@@ -395,6 +403,7 @@ mod tests {
     use crate::sink::pasted::{AWKWARD_NAMES, run_fix_commands};
     use crate::sink::{DeliveryId, Lane};
 
+    /// An operator must be able to paste a fix into a shell, even if a name contains shell metacharacters, as `AWKWARD_NAMES` do.
     #[test]
     fn pasted_fixes_pass_each_name_as_one_argument() {
         for name in AWKWARD_NAMES {
@@ -431,8 +440,10 @@ mod tests {
             assert_fix_runs(denied, "acls", &format!("{add} IdempotentWrite --cluster"));
 
             let alter = "--alter --entity-type topics --entity-name @ --add-config";
-            // For an event of 8 bytes, the fix adds a margin of one eighth and 1,024 bytes.
-            let large = context.too_large(name, 8, &SizeLimit::default(), 8);
+            // The suggested limit is the event's size plus a margin of one eighth and 1,024 bytes: 8 + 1 + 1,024.
+            let size = 8;
+            let max_event_size = size;
+            let large = context.too_large(name, size, &SizeLimit::default(), max_event_size);
             assert_fix_runs(large, "configs", &format!("{alter} max.message.bytes=1033"));
 
             // A rejection suggests compaction as its cause only if the event has no key.
@@ -469,13 +480,14 @@ mod tests {
     fn the_connection_rate_limit_of_msk_is_transient() {
         let reason =
             "sasl_ssl://b:9098/1: SASL authentication error: [446c81dc]: Too many connects";
-        // A token for MSK can also come from a command.
+        // The rate limit must be recognized without `uses_iam` too, because a configured command can supply MSK's token.
         for uses_iam in [true, false] {
             let context = ErrorContext { uses_iam, has_token: true, ..ErrorContext::default() };
             for code in [Code::Authentication, Code::SaslAuthenticationFailed] {
                 let failure = context.client_failure(code, reason);
                 assert_eq!(failure.class(), FailureClass::Transient);
                 assert!(failure.to_string().contains("rate of new connections"), "{failure}");
+                // The fix must not send the operator to the IAM policy, as it does for a rejected identity.
                 assert!(!failure.known_fix().unwrap().contains("policy"));
 
                 let denied = context.client_failure(code, "[446c81dc]: Access denied");

@@ -78,6 +78,7 @@ impl ExpiryReader {
         }
     }
 
+    /// Whether the sink still exists, and currently reports to the relay that it is connected to the cluster.
     fn is_connected(&self) -> bool {
         self.sink.upgrade().is_some_and(|shared| shared.mailbox.is_connected())
     }
@@ -91,9 +92,10 @@ impl ExpiryReader {
         }
 
         let shared = self.sink.upgrade()?;
-        // This sets `shared.cluster` from the metadata that the client has just received.
+        // This stores the cluster's ID in `shared.cluster`, from the metadata just received. Redpanda is recognized by its ID.
         shared.identify_cluster(admin.client.inner());
         // Redpanda evicts producers beyond `max_concurrent_producer_ids`, and then accepts any sequence number (see its `rm_stm.cc`).
+        // It can therefore forget a producer at any time, whatever expiry is configured.
         if shared.cluster.get().is_some_and(properties::is_redpanda) {
             return Some(ExpiryReading {
                 shortest: ProducerExpiry::Unpredictable,
@@ -108,7 +110,7 @@ impl ExpiryReader {
 
     /// Passes the expiry to the sink. Returns the delay before the next reading.
     fn on_reading(&mut self, shared: &Shared, reading: &ExpiryReading) -> Duration {
-        // The sink keeps the strictest expiry that it has learned so far, and returns that.
+        // The sink keeps the shortest expiry that it has learned so far, and returns that. `Unpredictable` counts as the shortest.
         let known = shared.learn_producer_expiry(reading.shortest);
         if known == ProducerExpiry::Unknown && !self.has_logged_advice {
             self.has_logged_advice = true;
@@ -148,6 +150,7 @@ impl ExpiryReader {
 }
 
 impl ExpiryReading {
+    /// Combines the brokers' responses and the expiry that the user has stated, if any.
     fn new(responses: &[SettingsResponse], stated_expiry: Option<Duration>) -> Self {
         let mut shortest = match stated_expiry {
             Some(stated) => {

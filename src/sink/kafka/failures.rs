@@ -25,14 +25,14 @@ pub(super) struct FailedDelivery {
 }
 
 impl FailedDelivery {
-    /// Returns the topic's index in the sink's topic table.
+    /// Returns the index of the event's topic in the sink's list of topics. A lane encodes that index and the partition.
     pub(super) fn topic(&self) -> u32 {
         let (topic_index, _partition) = partition::topic_and_partition(self.lane);
         topic_index
     }
 
-    /// Whether the error suggests that a compacted topic rejected the event for its null key. Before version 2.4, Kafka
-    /// answers `CORRUPT_MESSAGE`, which is `InvalidMessage` here.
+    /// Whether the error suggests that a compacted topic rejected the event for its null key. Kafka answers `INVALID_RECORD`,
+    /// or before version 2.4 `CORRUPT_MESSAGE`, which the `rdkafka` crate calls `InvalidMessage`.
     pub(super) fn lacks_key(&self) -> bool {
         !self.has_key && matches!(self.code, Code::InvalidRecord | Code::InvalidMessage)
     }
@@ -46,13 +46,15 @@ pub(super) fn is_size_error(code: Code) -> bool {
 /// The events of rejected batches, each with its lane.
 pub(super) type Suspects = BTreeMap<DeliveryId, Lane>;
 
-/// Removes an acknowledged event from the suspects, together with the earlier suspects of its lane. A lane is sent in
-/// order, so those will get no outcome: the relay has taken them out to wait behind a rejected event of their key.
+/// Removes the acknowledged event `id` from the suspects, together with the earlier suspects of its lane.
+///
+/// A lane is sent in order, so an earlier suspect that still has no outcome was not sent again: the relay holds it behind a
+/// rejected event of the same key. The search for the culprit would wait for it in vain.
 pub(super) fn clear_suspects_up_to(suspects: &mut Suspects, id: DeliveryId, lane: Lane) {
     suspects.retain(|suspect, suspect_lane| *suspect > id || *suspect_lane != lane);
 }
 
-/// The causes of a producer's failures. Topics are identified by their index in the topic table.
+/// The causes of a producer's failures. Topics are identified by their index in the sink's list of topics.
 #[derive(Debug, Default)]
 pub(super) struct Diagnosis {
     /// The events that were rejected individually.
@@ -66,7 +68,8 @@ pub(super) struct Diagnosis {
     pub(super) closed_topics: BTreeMap<u32, Code>,
     /// A failure that neither an event nor a topic is to blame for.
     pub(super) unexplained: Option<Code>,
-    /// The error codes to count in the metrics. Those of culprits are left out, because the relay counts them.
+    /// The error codes for the sink to count in the metrics. Those of culprits are left out, because the relay counts an error
+    /// itself when the sink reports an event as rejected.
     pub(super) codes: Vec<Code>,
 }
 
@@ -121,6 +124,7 @@ impl Diagnosis {
         } else {
             self.suspects.extend(batch.iter().map(|failed| (failed.id, failed.lane)));
             self.codes.extend(batch.iter().map(|failed| failed.code));
+            // This is the size of one batch with all these events, which share a single batch header.
             size = size::batch_of_all(batch.iter().map(|failed| failed.size));
         }
         if let Some(failed) = batch.iter().find(|failed| is_size_error(failed.code)) {
@@ -129,8 +133,8 @@ impl Diagnosis {
         }
     }
 
-    /// Adds the new suspects, and removes the culprits. It also removes the suspects that cannot be tested, because
-    /// `is_closed` says that the topic with their index accepts no writes.
+    /// Adds the new suspects, and removes the culprits. `is_closed` takes a topic's index, and returns whether that topic
+    /// rejects all writes. The suspects of such a topic are removed too, because sending them would reveal nothing.
     ///
     /// The other suspects in a culprit's lane remain, because the batch may have held a second culprit.
     pub(super) fn update_suspects(&self, suspects: &mut Suspects, is_closed: impl Fn(u32) -> bool) {
@@ -215,7 +219,8 @@ mod tests {
         Diagnosis { culprits, ..Diagnosis::default() }.update_suspects(&mut suspects, |_| false);
         assert_eq!(remaining(&suspects), [2, 3, 4]);
 
-        // An acknowledgement clears the suspects of its lane, up to its own ID.
+        // Event 9 of the same lane is acknowledged. Event 2 was therefore not sent again, but waits behind the rejected
+        // event 1, and is no longer a suspect. Event 3 is then cleared by its own acknowledgement.
         clear_suspects_up_to(&mut suspects, DeliveryId(9), lane((0, 0)));
         assert_eq!(remaining(&suspects), [3, 4], "the second has left its lane with the first");
         clear_suspects_up_to(&mut suspects, DeliveryId(3), lane((0, 1)));
