@@ -1,7 +1,10 @@
 //! Decides whether the cluster is reachable, whether a partition hangs or is only slow, and when to replace the producer.
 //!
-//! A *lookup* requests a topic's metadata. A leader *serves* a partition when it acknowledges one of its events. The relay *withdraws* the
-//! events in flight when it takes them back to park them. A *suspect* is an event of a rejected batch, and may have caused the rejection.
+//! A *lookup* requests a topic's metadata. A leader *serves* a partition when it acknowledges one of its events, and is *silent* while it
+//! neither acknowledges nor throttles anything. The relay *withdraws* the events in flight when it takes them back to park them.
+//!
+//! A broker rejects a batch as a whole, so each of its events is a *suspect*: it may have caused the rejection. *Isolation* is the search
+//! for the cause, during which each partition has only one event in flight.
 //!
 //! This module is pure: the time is an argument. The [monitor](super::monitor) and the [driver](super::driver) supply the
 //! observations. It has two small state machines:
@@ -21,23 +24,25 @@ use crate::sink::Pace;
 
 /// A partition is stalled once its oldest delivery has been in flight for this long.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a leader may be silent, or serve only other partitions, before it times out or the partition counts as
-/// starved. A longer socket timeout takes precedence.
+/// How long a stalled partition may wait. If its leader was silent for all that time, the producers are replaced. If the leader has
+/// served other partitions, this one is judged [`StallVerdict::Starved`]. A longer `socket.timeout.ms` takes precedence.
 pub(super) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a search among suspects may continue without a change in their number.
 const ISOLATION_TIMEOUT: Duration = PROGRESS_TIMEOUT;
-/// How long a partition's wait for an acknowledgement is remembered after it has ended.
+/// How long an entry stays in [`BrokerActivity::served_waits`], from which a busy leader's normal delay is estimated.
 const SERVED_WAIT_MAX_AGE: Duration = PROGRESS_TIMEOUT;
-/// A partition is assumed to be queueing behind others of its leader for up to this multiple of the longest wait among
-/// the partitions that the leader has recently served.
+/// A busy leader serves its partitions in turn, so a long wait can be normal. A wait counts as normal up to this multiple of the longest
+/// one that the leader has recently ended with an acknowledgement. For example, if a partition was served after 20 s, others may wait 80 s.
 const MAX_QUEUE_WAIT_FACTOR: u32 = 4;
 /// Lookups may fail for this long before the cluster is reported as unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 const LOOKUP_BACKOFF: Duration = Duration::from_secs(1);
-/// How long brokers may answer another client but not the producer, before the producer is replaced. librdkafka waits up
-/// to 15 s between two attempts to connect, and stops permanently after a metadata response that lists no brokers.
+/// When the producer's lookups fail, the sink tests the brokers with a new client. If they keep answering such clients for this long,
+/// the producer is replaced, because librdkafka stops connecting for good after a metadata response that lists no brokers. A shorter
+/// time would not prove that, as a working librdkafka waits up to 15 s between two attempts to connect.
 const DISCONNECTED_TIMEOUT: Duration = Duration::from_secs(15);
-/// If no suspect's partition has had an event in flight for this long, the relay is assumed to have parked the remaining suspects.
+/// Isolation ends if no suspect's partition has had an event in flight for this long. The relay has then presumably parked the remaining
+/// suspects, so waiting for their outcomes is pointless.
 const SUSPECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why a producer is replaced. Slowness is no reason, because a replacement duplicates the events in flight.
@@ -49,9 +54,9 @@ pub(super) enum Replacement {
     TimedOut,
     /// The producer reaches no broker, although another client does.
     Disconnected,
-    /// Nothing has failed. For example, the batches are too large for a topic, or a topic no longer accepts writes.
+    /// No delivery has failed, but the sink needs new producers, for example with a smaller batch size that fits a topic's limit.
     Planned,
-    /// The relay withdraws its events. Purging them leaves gaps in the producer's sequence numbers.
+    /// The relay withdraws its events. Purging them leaves gaps in the producer's sequence numbers, so it cannot be used again.
     Withdrawn,
 }
 
@@ -87,7 +92,7 @@ enum Admission {
     Open,
     /// The relay has taken its events back. Nothing is accepted until a broker answers.
     Withdrawn,
-    /// A broker has answered since the withdrawal.
+    /// A broker has answered since the withdrawal. Events are accepted again once the monitor calls [`ProducerHealth::resume`].
     Resuming,
 }
 
@@ -103,7 +108,8 @@ struct Isolation {
 
 #[derive(Debug, Default)]
 struct BrokerActivity {
-    /// The recent waits for this broker's acknowledgements. The key is a wait in seconds, and the value is when such a wait last ended.
+    /// How long partitions have recently waited for this broker's acknowledgements. The key is the length of a wait in seconds, and the
+    /// value is when a wait of that length last ended, so that old entries can be removed.
     served_waits: BTreeMap<u64, Instant>,
     acknowledged_at: Option<Instant>,
     throttled_until: Option<Instant>,
@@ -122,7 +128,8 @@ pub(super) struct ProducerHealth {
     brokers: BTreeMap<i32, BrokerActivity>,
     /// The reason for the pending request to replace the producers, if there is one.
     replacement: Option<Replacement>,
-    /// How many failures that no event or topic explains have occurred without an acknowledgement in between.
+    /// How many *unexplained* failures have occurred without an acknowledgement in between. These are failed deliveries that neither an
+    /// invalid event nor a topic has caused.
     unexplained_failures: u32,
     /// The total of acknowledged events at the last unexplained failure.
     acked_at_failure: u64,
@@ -167,7 +174,8 @@ impl ProducerHealth {
         is_serving && age < self.pool_timeout().max(broker.max_queue_wait())
     }
 
-    /// How long a partition may be stalled before a pool of several producers is replaced. `sabotage::max_wait` shortens it only in tests.
+    /// Returns how long a partition may be stalled before [`Self::on_stall_in_pool`] requests a replacement. [`Self::is_queueing`] tolerates
+    /// at least the same wait. `sabotage::max_wait` lets tests shorten it, and is unlimited otherwise.
     fn pool_timeout(&self) -> Duration {
         PROGRESS_TIMEOUT.min(sabotage::max_wait()).max(self.socket_timeout)
     }
@@ -187,7 +195,7 @@ impl ProducerHealth {
     /// Judges a partition of `leader` that has been stalled for `age`, and requests a replacement if the leader has timed out.
     pub(super) fn on_stall(&mut self, leader: i32, age: Duration, now: Instant) -> StallVerdict {
         let broker = self.brokers.entry(leader).or_default();
-        // The leader has been silent since its last acknowledgement or throttling, but at most since the stall began.
+        // The silence counts from the leader's last acknowledgement or throttling, or from the start of the stall if that is later.
         let active_at =
             [broker.acknowledged_at, broker.throttled_until].into_iter().flatten().max();
         let silence = active_at.map_or(age, |at| age.min(now.saturating_duration_since(at)));
@@ -204,17 +212,19 @@ impl ProducerHealth {
         StallVerdict::Hanging
     }
 
-    /// Requests the replacement of a pool of several producers if a stall of `age` has timed out, and no broker is throttling. Unlike
-    /// [`Self::on_stall`], this needs neither a silent leader nor a successful lookup: a leader at its connection limit keeps serving some
-    /// producers, while it refuses the connections of the others and of the lookup.
+    /// Handles a partition that has been stalled for `age` while the pool has several producers. It requests a replacement if the stall has
+    /// timed out, and no broker is throttling.
+    ///
+    /// A leader at its connection limit keeps serving the connected producers, and refuses all other connections. [`Self::on_stall`] would
+    /// miss that: the leader is not silent, and the monitor calls that method only after a successful lookup, which may be refused too.
     pub(super) fn on_stall_in_pool(&mut self, age: Duration, now: Instant) {
         if age >= self.pool_timeout() && !self.is_throttled(now) {
             self.request_replacement(Replacement::TimedOut);
         }
     }
 
-    /// Times out a hanging leader after only the socket timeout, because its events fill the relay's window and hold up all
-    /// others.
+    /// Requests a replacement if a leader has hung for the socket timeout, without waiting for `PROGRESS_TIMEOUT`. The events for that
+    /// leader fill the relay's window and hold up all others, and the relay can park them only after a replacement has purged them.
     pub(super) fn on_window_full(&mut self, now: Instant) {
         let mut hanging = self.brokers.values().filter_map(|it| it.hanging_since);
         if self.is_available() && hanging.any(|since| now >= since + self.socket_timeout) {
@@ -230,7 +240,7 @@ impl ProducerHealth {
         }
     }
 
-    /// Forgets which leaders hang, until [`Self::on_stall`] judges them again.
+    /// Forgets which leaders hang, until [`Self::on_stall`] judges them again. After an outage or a replacement, the old verdicts may be wrong.
     pub(super) fn forget_hanging_leaders(&mut self) {
         for broker in self.brokers.values_mut() {
             broker.hanging_since = None;
@@ -248,7 +258,8 @@ impl ProducerHealth {
     }
 
     /// Whether recent acknowledgements or throttling show that the cluster is reachable, although a lookup timed out. The lookup may have
-    /// waited behind deliveries, or have reached the one broker that hangs. `used_producer` is whether it shared the producer's connection.
+    /// waited behind deliveries, or have reached the one broker that hangs. `timeout` is how long it waited. `used_producer` is whether it
+    /// shared the producer's connection, because only then can the producer's throttling have delayed it.
     pub(super) fn explains_lookup_timeout(
         &self,
         timeout: Duration,
@@ -351,8 +362,8 @@ impl ProducerHealth {
         self.replacement
     }
 
-    /// Counts a failure that no event or topic explains. Returns how many preceded it since the last acknowledgement, which determines the
-    /// backoff. `acknowledged` is the sink's total of acknowledged events.
+    /// Counts a failed delivery that neither an event nor a topic has caused. Returns how many such failures preceded it since the last
+    /// acknowledgement, which determines the backoff before new producers are created. `acknowledged` is the sink's total of acknowledged events.
     pub(super) fn on_unexplained_failure(&mut self, acknowledged: u64) -> u32 {
         let earlier =
             if acknowledged > self.acked_at_failure { 0 } else { self.unexplained_failures };
@@ -367,6 +378,7 @@ impl ProducerHealth {
         self.isolation =
             (suspects > 0).then_some(Isolation { suspects, narrowed_at: now, in_flight_at: now });
         self.forget_hanging_leaders();
+        // The new producers get the whole `DISCONNECTED_TIMEOUT` to connect.
         if let Reachability::Unreachable { others_answered_since, .. } = &mut self.reachability {
             *others_answered_since = None;
         }

@@ -1,5 +1,5 @@
-//! Identifies the Kafka cluster of a sink. Receipts store the identity, so that `verify` can tell a move to another cluster
-//! from a topic that has lost its records.
+//! Identifies the Kafka cluster of a sink. Receipts store the identity for `pgoutbox verify`, which looks for delivered events
+//! in their topics. If it finds none, the identity shows whether the sink has moved to another cluster, or records were lost.
 
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;

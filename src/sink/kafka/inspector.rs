@@ -40,9 +40,11 @@ pub(super) struct LookupResult {
     pub(super) found: Result<Lookup, Code>,
     /// Whether the lookup used the producer's connection, which it shares with deliveries.
     pub(super) used_producer: bool,
-    /// Whether a broker answered a new client after the lookup had failed. This is tested only on request.
+    /// Whether a broker answered a new client after the lookup had failed. It is `false` unless [`spawn_lookups`] was asked to
+    /// test that.
     pub(super) others_answered: bool,
-    /// The topic's settings. They are empty unless the topic is unknown, closed, stalled or throttled, or an event was too large.
+    /// The topic's configuration. Reading it takes an admin client and another request, so it stays empty in the routine lookup
+    /// of a healthy topic.
     pub(super) settings: TopicSettings,
 }
 
@@ -72,7 +74,7 @@ pub(super) fn spawn_lookups(
             let Some(producer) = producer.upgrade() else { break };
             let known = prefetched.remove(&*topic.name);
             let mut answer = LookupResult::fetch(&shared, topic, known, &producer, &admins);
-            // Remember the cluster's ID, which the client knows once it has received metadata.
+            // Receipts need the cluster's ID, which the client knows once it has received metadata.
             shared.identify_cluster(producer.client());
 
             let is_unanswered = answer.found.is_err();
@@ -109,12 +111,12 @@ fn prefetch_reactivated(
     HashMap::new()
 }
 
-/// The clients of one round of lookups. Each is created at its first use, and is `None` if that fails.
+/// The admin clients of one call to [`spawn_lookups`]. Each is created at its first use, and is `None` if that fails.
 #[derive(Default)]
 struct LookupAdmins {
     /// This client is for topics that may be created.
     creating: OnceCell<Option<Admin>>,
-    /// This client is for all other topics.
+    /// This client is for all other topics. Its lookups never make the brokers auto-create a missing topic.
     reading: OnceCell<Option<Admin>>,
 }
 
@@ -131,6 +133,8 @@ impl LookupResult {
         let (gate, was_stalled, needs_settings) = {
             let state = topic.lock();
             let was_stalled = state.tracker.stall.is_some();
+            // `min.insync.replicas` tells whether a stalled or suspended partition has enough replicas. If an event was ever
+            // too large for the topic, the settings also show whether its size limit has been raised since.
             let needs_settings = was_stalled
                 || !state.suspended_partitions.is_empty()
                 || state.size_limit.was_ever_exceeded();
@@ -139,8 +143,8 @@ impl LookupResult {
         // The producer is throttled while a broker enforces a quota on it.
         let is_producer_busy = was_stalled || shared.is_throttled.load(Ordering::Relaxed);
 
-        // A topic that was deleted while open must be closed before it is created again. Its producer still has events for
-        // it, and a new topic would accept them starting from any sequence number, which could reorder them.
+        // A topic that was deleted while its gate was open is created again only after the gate has closed. Until then, the
+        // producer still has events for it. A new topic would accept them from any sequence number, which could reorder them.
         let may_create = matches!(gate, Gate::Unknown | Gate::Closed);
         let admin = if may_create {
             admins.creating.get_or_init(|| shared.create_admin_client().ok()).as_ref()
@@ -185,8 +189,9 @@ pub(super) enum ProbeResult {
     },
 }
 
-/// Asks for the cluster's metadata on another thread, and unparks the calling one afterwards. The request names no topic, so
-/// it creates none. With `test_new_client`, a failed request is repeated with a new client.
+/// Tests whether the producer can reach any broker, by requesting the cluster's metadata on another thread. The calling thread
+/// is unparked afterwards. The request names no topic, so it creates none. With `test_new_client`, a failed request is repeated
+/// with a new client, whose success would show that only the producer is disconnected.
 pub(super) fn probe(
     shared: &Arc<Shared>,
     producer: &Arc<Producer>,

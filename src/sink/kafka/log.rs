@@ -2,6 +2,9 @@
 //!
 //! Reading creates no topic, joins no consumer group and commits no offset. Partitions are assigned directly, and each is
 //! read over a *span* of offsets that is fixed beforehand, so that records written meanwhile are ignored.
+//!
+//! This file reads only the parts of a record that identify its event. `sample` reads whole records, with their values: either
+//! the newest ones of each topic, or a single one by its offset.
 
 mod sample;
 
@@ -46,7 +49,7 @@ impl ConsumerContext for QuietContext {}
 #[derive(Clone, Debug)]
 pub struct TopicLogs {
     properties: ClientConfig,
-    /// Supplies the login tokens, if the sink uses them.
+    /// The background task that renews the SASL OAUTHBEARER token, if the sink logs in with tokens.
     login: Option<Arc<LoginRenewal>>,
     /// The bootstrap servers and the principal, for error messages and their fixes.
     error_context: ErrorContext,
@@ -62,8 +65,8 @@ pub struct PartitionSpan {
     pub start: i64,
     /// The offset after the last record to read.
     pub end: i64,
-    /// Whether records of the requested period may have been deleted: the span starts at the partition's oldest remaining
-    /// record, and that is not at offset 0.
+    /// Whether Kafka's retention may have deleted records that the caller of [`TopicLogs::spans`] asked for. That is so if the
+    /// span starts at the partition's oldest remaining record, and that record is not at offset 0.
     pub is_truncated: bool,
 }
 
@@ -166,6 +169,7 @@ impl TopicLogs {
         .await
     }
 
+    /// Does the blocking work of [`Self::spans`].
     fn fetch_spans(
         &self,
         client: &BaseConsumer<QuietContext>,
@@ -234,8 +238,8 @@ impl TopicLogs {
         Ok(())
     }
 
-    /// Passes the messages of `spans` to `on_message`, until that returns `false`. Finished partitions stay paused, so a
-    /// client can read each topic only once.
+    /// Passes the messages of `spans` to `on_message`, until that returns `false`. Each partition is paused at the end of its
+    /// span and never resumed, so do not use the same `client` for the same topic again.
     fn each_message(
         &self,
         client: &BaseConsumer<QuietContext>,
@@ -260,7 +264,7 @@ impl TopicLogs {
         let mut last_progress = Instant::now();
         let mut logins = self.login.as_deref().map(LoginRenewal::subscribe);
         while !unfinished.is_empty() {
-            // A long read can outlast a token.
+            // A long read can outlast its login token, so the client is given each renewed one.
             if let Some(logins) = &mut logins
                 && logins.has_changed().unwrap_or(false)
             {
@@ -298,6 +302,7 @@ impl TopicLogs {
         Ok(())
     }
 
+    /// Builds the failure for a topic that cannot be read because of the error `code`.
     fn unreadable(&self, topic: &str, code: Code) -> Failure {
         let failure = match code {
             Code::TopicAuthorizationFailed => {
@@ -365,6 +370,7 @@ async fn start_token_renewal(
     config: &KafkaConfig,
     client_id: &str,
 ) -> Result<Option<Arc<LoginRenewal>>, Failure> {
+    // Without this check, `LoginRenewal` could start to watch a password file, and the wait below would last until it changes.
     if config.tokens.is_none() {
         return Ok(None);
     }
@@ -377,6 +383,7 @@ async fn start_token_renewal(
     }
 }
 
+/// Creates a consumer, and gives it the current login token if there is one.
 fn consumer(
     properties: &ClientConfig,
     login: Option<&LoginRenewal>,

@@ -44,9 +44,11 @@ pub(super) struct LoginRenewal {
     task: AbortHandle,
 }
 
+/// The newest credentials, as the background task publishes them to the sink's clients.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LatestLogin {
-    /// This is `None` until the first token is obtained, or the password first changes.
+    /// This is `None` until the first token is obtained, or the password first changes. Clients get the initial password from
+    /// their properties.
     login: Option<Login>,
     /// Why the last attempt to obtain a token failed, if it did.
     failure: Option<Failure>,
@@ -105,6 +107,7 @@ impl LatestLogin {
     }
 }
 
+/// Obtains a SASL OAUTHBEARER token from the configured source, publishes it on `newest`, and repeats that before it expires.
 async fn renew_tokens(config: KafkaConfig, sink: String, newest: watch::Sender<LatestLogin>) {
     let mut failed_attempts = 0;
     loop {
@@ -144,8 +147,9 @@ async fn watch_password_file(
     let mut last = property("sasl.password").cloned();
     loop {
         sleep(PASSWORD_CHECK_INTERVAL).await;
-        // A file that cannot be read is probably being replaced, so the current password stays in use.
+        // The lookup uses this name only in its error messages, which are ignored here.
         let config_section = "sasl";
+        // A file that cannot be read is probably being replaced, so the current password stays in use.
         let Ok(password) = password::look_up_async(&source, config_section).await else { continue };
         if last.as_ref() != Some(&password) {
             tracing::info!(%sink, "the Kafka password changed; new connections will use it");

@@ -1,14 +1,19 @@
 //! Tests how `ProducerHealth` judges stalled partitions and failed *lookups* (metadata requests), and when it requests
 //! new producers.
 //!
-//! `on_stall` takes a partition's leader, how long the partition has waited for an acknowledgement, and the time. A
-//! leader is `Hanging` after 10 s of silence, and times out after 60 s. If the leader is active, the partition is `Slow`,
-//! or `Starved` after 60 s.
+//! `on_stall` takes a partition's leader, how long the partition has waited for an acknowledgement, and the time. A leader
+//! that neither acknowledges nor throttles anything is `Hanging` after 10 s. After 60 s it times out, and `replacement()`
+//! then returns a reason to replace the producers. If the leader acknowledges only other partitions, the waiting one is
+//! `Slow`, or `Starved` after 60 s. While the leader throttles, the partition stays `Slow`.
+//!
+//! `on_window_full` reports that the relay's window is full, which shortens a hanging leader's timeout to the socket
+//! timeout. Tests also call it to show that not even this replaces the producers of a leader that does not hang.
 
 use super::*;
 
 const LEADER: i32 = 1;
 const OTHER_LEADER: i32 = 2;
+/// The client's `socket.timeout.ms`. It lies between the limits of 10 s and 60 s, so that the tests can tell all three apart.
 const SOCKET_TIMEOUT_SECONDS: u64 = 18;
 
 fn seconds(count: u64) -> Duration {
@@ -30,7 +35,8 @@ fn throttling_excuses_only_the_stalls_of_the_throttling_leader() {
     health.on_window_full(at(90));
     assert_eq!(health.replacement(), None);
 
-    // Throttling explains a lookup's timeout only if the lookup shared the producer's connection.
+    // A lookup that times out is no sign of an outage if throttling has delayed it. That is possible only if the lookup
+    // shared the producer's connection.
     let lookup_timeout = seconds(5);
     for used_producer in [true, false] {
         let is_explained = health.explains_lookup_timeout(lookup_timeout, used_producer, at(90));
@@ -46,6 +52,7 @@ fn throttling_excuses_only_the_stalls_of_the_throttling_leader() {
 fn the_producer_is_not_replaced_while_the_leader_acknowledges_other_partitions() {
     let (mut health, at) = start();
     for (time, verdict) in [(30, StallVerdict::Slow), (300, StallVerdict::Starved)] {
+        // The partition has waited since the start, but its leader acknowledged another partition two seconds ago.
         health.on_acknowledged(LEADER, at(time - 2));
         assert_eq!(health.on_stall(LEADER, seconds(time), at(time)), verdict);
         health.on_window_full(at(time));
@@ -57,7 +64,7 @@ fn the_producer_is_not_replaced_while_the_leader_acknowledges_other_partitions()
 fn a_silent_leader_times_out_sooner_if_the_window_is_full() {
     for (is_full, timeout) in [(true, SOCKET_TIMEOUT_SECONDS), (false, 60)] {
         let (mut health, at) = start();
-        // The stall is reported every second, until a replacement is requested.
+        // The stall is reported every second, from when the leader counts as hanging until a replacement is requested.
         let replaced_at = (10..).find(|time| {
             health.on_stall(LEADER, seconds(*time), at(*time));
             if is_full {
@@ -67,13 +74,15 @@ fn a_silent_leader_times_out_sooner_if_the_window_is_full() {
         });
         assert_eq!(replaced_at, Some(timeout));
 
-        // The old stall does not count against the new producers.
-        health.on_replaced(/* suspects */ 0, at(60));
+        // The old stall does not count against the new producers. No batch was rejected, so they have no events to retry singly.
+        let events_of_rejected_batches = 0;
+        health.on_replaced(events_of_rejected_batches, at(60));
         health.on_window_full(at(99));
         assert_eq!(health.replacement(), None);
     }
 }
 
+/// After a failed lookup, the sink tests the brokers with a new client. If they answer that one, the producer is at fault.
 #[test]
 fn failed_lookups_replace_the_producer_only_if_brokers_answer_another_client() {
     let (mut health, at) = start();
@@ -93,6 +102,7 @@ fn failed_lookups_replace_the_producer_only_if_brokers_answer_another_client() {
     assert!(was_unreachable && health.is_available());
 }
 
+/// During an outage, the relay *withdraws* the events in flight: it takes them back from the sink to park them.
 #[test]
 fn after_the_relay_withdraws_its_events_none_is_accepted_until_a_broker_answers() {
     let (mut health, _) = start();
@@ -103,9 +113,10 @@ fn after_the_relay_withdraws_its_events_none_is_accepted_until_a_broker_answers(
     assert!(health.resume() && health.accepts_events());
 }
 
+/// The events of a rejected batch are *suspects*, and *isolation* sends them one by one to find the cause. `on_suspects` takes
+/// how many remain and whether any of their partitions has an event in flight, and returns whether isolation is over.
 #[test]
 fn isolation_ends_without_suspects_or_progress() {
-    // The suspects are the events of a rejected batch. Isolation sends them one by one to find the cause.
     let initial_suspects = 5;
     for (suspects, is_in_flight, time, is_over) in [
         // Every suspect has an outcome.
@@ -118,12 +129,15 @@ fn isolation_ends_without_suspects_or_progress() {
         (4, true, 60, false),
     ] {
         let (mut health, at) = start();
+        // New producers begin with isolation if there are suspects.
         health.on_replaced(initial_suspects, at(0));
         assert_eq!(health.pace(), Pace::OneByOne);
         assert_eq!(health.on_suspects(suspects, is_in_flight, at(time)), is_over);
     }
 }
 
+/// A failure is *unexplained* if neither an event nor a topic has caused it. `on_unexplained_failure` returns how many such
+/// failures directly preceded this one, which determines the backoff before new producers are created.
 #[test]
 fn an_acknowledgement_resets_the_backoff() {
     let (mut health, _) = start();

@@ -1,6 +1,9 @@
-//! Reads complete Kafka records, with their values and all headers: a sample of each topic's newest records, with which
-//! `pgoutbox verify` checks a migration, or a single record for `pgoutbox trace`. A *span* is the range of offsets to read
-//! from one partition.
+//! Reads complete Kafka records, with their values and all headers. `pgoutbox trace` reads a single record.
+//! `pgoutbox verify --migration` reads a sample of each topic's newest records, to compare what Debezium has written with
+//! what the relay would send.
+//!
+//! This extends `TopicLogs`, the reader for one cluster's topics, which holds the `properties` and `login` tokens for creating
+//! consumers. A *span* is the range of offsets to read from one partition.
 
 use std::sync::Arc;
 
@@ -17,7 +20,7 @@ use crate::sink::kafka::admin::QuietContext;
 use crate::sink::kafka::cluster::run_blocking;
 use crate::sink::kafka::error;
 
-/// A batch ends with the record that takes it past this size.
+/// Records are passed to the caller in batches. A batch ends with the record that takes it to this size or beyond.
 const BATCH_BYTES: usize = 4 << 20;
 
 /// Which records to read. Times are milliseconds since 1970.
@@ -27,7 +30,7 @@ pub struct SampleRange {
     pub since: Option<i64>,
     /// The exclusive end of the time range, if it has one.
     pub until: Option<i64>,
-    /// How many offsets to read from the end of each partition's time range.
+    /// The most records to read per partition. The newest ones within the time range are chosen.
     pub count: u32,
 }
 
@@ -48,7 +51,8 @@ impl TopicLogs {
     pub fn sample(&self, topics: Vec<String>, range: SampleRange) -> mpsc::Receiver<Batch> {
         let (sender, batches) = mpsc::channel(1);
         let mut this = self.clone();
-        // A topic's last fetch finds no more records, and waits this long at the broker, which delays the next topic.
+        // A topic's last fetch finds no more records, so the broker holds it for this long. The next topic waits behind that
+        // fetch, so the time is kept short.
         this.properties.set("fetch.wait.max.ms", "10");
 
         spawn_blocking(move || {
@@ -85,6 +89,7 @@ impl TopicLogs {
         location: RecordOffset,
     ) -> Result<Option<WholeRecord>, Failure> {
         let offset = location.offset.cast_signed();
+        // Without a start time, the spans cover all records that the topic still has.
         let spans = self.spans(topic, /* since */ None).await?;
         let mut spans = spans.into_iter();
         let Some(span) = spans.find(|span| {
@@ -124,7 +129,7 @@ impl TopicLogs {
         let mut bytes = 0;
         // The closure returns whether to keep reading.
         self.each_message(client, topic, &spans, |message| {
-            // Timestamps need not ascend with offsets.
+            // Timestamps need not ascend with offsets, so a span can include records outside the time range. They are skipped.
             if message.timestamp().to_millis().is_some_and(|time| !range.contains(time)) {
                 return true;
             }
