@@ -7,6 +7,8 @@
 //! 3. A CloudEvent in structured mode, which is a JSON object with the attributes and the data.
 //! 4. The JSON that the route's `value` setting describes.
 //! 5. The unchanged payload.
+//!
+//! A *converter* encodes the value as Kafka Connect's class of that name would, such as `JsonConverter`.
 
 use bytes::Bytes;
 
@@ -24,19 +26,23 @@ use crate::schema::RecordPart;
 /// A route's message settings, with their columns resolved for one shape.
 #[derive(Debug)]
 pub(super) struct MessageBuilder {
+    /// Where the payload is read from, which is usually the payload column.
     pub(super) payload: ValueSource,
     /// Whether the payload itself is JSON, text or binary.
     payload_kind: ContentKind,
     /// Whether the `value` setting or a converter makes the value JSON. This overrides `payload_kind`.
     is_json: bool,
-    /// Whether the value is sent as Avro or raw bytes. This overrides `is_json` and `payload_kind`.
+    /// Whether the value is sent as Avro or raw bytes. This overrides `is_json` and `payload_kind`. For Avro, the route sets
+    /// this field after [`Self::bind`], and encodes the value that this builder returns.
     pub(super) is_binary: bool,
     /// The route's `value` setting, which builds JSON to send in place of the payload.
     value: Option<JsonTemplate>,
-    /// The Kafka Connect converter for the value, if any. It has its own copy of the `value` setting or payload template.
+    /// The Kafka Connect converter for the value, if any. It reads its input directly from the row, so the fields `value` and
+    /// `payload` play no part in its output.
     value_encoder: Option<Encoder>,
     /// Whether a blank payload gives a null value.
     makes_tombstones: bool,
+    /// Whether the message's timestamp comes from the commit, a column or the broker.
     time: TimestampSource,
     /// The column with the partition number, if the route names one.
     partition: Option<ValueSource>,
@@ -47,6 +53,7 @@ pub(super) struct MessageBuilder {
 pub(super) struct BuiltMessage {
     /// The message value, or `None` for null.
     pub(super) value: Option<Bytes>,
+    /// Whether the value is JSON, text or binary.
     pub(super) content: ContentKind,
     /// With `None`, the broker assigns the timestamp.
     pub(super) timestamp_micros: Option<i64>,
@@ -55,21 +62,27 @@ pub(super) struct BuiltMessage {
 }
 
 impl MessageBuilder {
-    /// Resolves the columns that `config` refers to in `shape`. `header_count` is the number of the route's own headers, after
-    /// which the CloudEvents headers are numbered.
+    /// Resolves the columns that `config` refers to in `shape`.
+    ///
+    /// A message identifies each header by an index into its route's list of header names. That list starts with the
+    /// `header_count` configured headers, so the indexes of the CloudEvents headers start at `header_count`.
     pub(super) fn bind(config: &MessageConfig, shape: &Shape, header_count: u8) -> Self {
-        // The payload and the partition are each configured as a template with a single placeholder.
+        // The payload and the partition are each configured as a template that is one placeholder, such as `${payload}`.
+        // The template's first part is therefore its only part.
         let default_template = || TemplateText::placeholder(Role::Payload.name());
         let template = config.payload.clone().unwrap_or_else(default_template);
         let payload =
             template.parts.first().map(|part| ValueSource::from_template_part(part, shape));
         let payload = payload.unwrap_or(ValueSource::Null(Role::Payload));
+        // A converter encodes the JSON of the `value` setting or, without that setting, the payload alone.
         let value = config.value.clone().unwrap_or(JsonConfig::Value(template));
         let content = match &payload {
+            // The filter in `${payload|json}` declares that the text is JSON, whatever the column's type.
             ValueSource::Filtered(_, filters) if filters.last() == Some(&Filter::Json) => {
                 ContentKind::Json
             }
             ValueSource::Column { type_oid: types::JSON | types::JSONB, .. } => ContentKind::Json,
+            // `BYTES` is the type of a Cassandra blob.
             ValueSource::Column { type_oid: types::BYTEA | types::BYTES, .. } => {
                 ContentKind::Binary
             }
@@ -79,9 +92,11 @@ impl MessageBuilder {
         let partition = config.partition.as_ref().and_then(|column| column.parts.first());
         let partition = partition.map(|part| ValueSource::from_template_part(part, shape));
         let cloudevents = config.cloudevents.as_ref();
+        // `raw_bytes` says whether a binary key or value is sent as it is, although the route has a converter.
         let bytes_bypass_converter = config.converters.raw_bytes.contains(&RecordPart::Value);
         Self {
-            // A payload is sent unchanged, so it is opaque: apart from decoding a `bytea`, no conversion by type applies.
+            // `into_opaque` turns off the formatting that other columns get, such as trimming a `char(n)`, because a payload
+            // must be sent unchanged. A `bytea` is still decoded from hexadecimal.
             payload: payload.into_opaque(),
             payload_kind: content,
             is_json: config.value.is_some()
@@ -124,8 +139,8 @@ impl MessageBuilder {
         let content = if is_structured { ContentKind::Json } else { data_kind };
 
         let partition = self.partition(row)?;
-        // The source discards values of an oversized row, so no message value can be built. The router reports such an event
-        // as undeliverable, and the later events of its key must not overtake it.
+        // The source discards values of a row that exceeds `max_event_size`, so no message value can be built. The `None`
+        // is never sent, because the router checks the size too, and reports the event as undeliverable.
         let is_oversized = row.size_error().is_some();
         let value =
             if is_oversized { None } else { self.build_value(row, cloudevent_time_micros)? };
@@ -155,6 +170,7 @@ impl MessageBuilder {
                 value.write(row, &mut json)?;
                 json
             }
+            // The payload is sent as it is, and shares the row's buffer where possible.
             (_, None) => return row.shared_bytes(&self.payload),
         };
         Ok(Some(json.into()))
@@ -172,8 +188,8 @@ impl MessageBuilder {
         }
     }
 
-    /// Returns whether the payload is NULL, or text that Java's `String.trim` would leave empty. A binary payload is blank only
-    /// if it is NULL.
+    /// Returns whether the payload is NULL, or text that has no character above U+0020, the space. That is how Java's
+    /// `String.trim` defines whitespace. A binary payload is blank only if it is NULL.
     fn has_blank_payload(&self, row: &Row<'_>) -> Result<bool, RoutingError> {
         Ok(match row.text(&self.payload)? {
             None => true,

@@ -21,6 +21,7 @@ const SEED: u64 = 0x7067_6f75_7462_6f78;
 #[derive(Debug)]
 pub struct KeyExtractor {
     hasher: FixedState,
+    /// The hash of the table's qualified name. It is part of every key's hash, so that tables do not share keys.
     table_hash: u64,
     parts: Vec<PartSource>,
 }
@@ -39,6 +40,7 @@ impl KeyExtractor {
     /// case, the type is optional, but a row without an aggregate ID has no ordering key.
     pub fn new(shape: &Shape, order_by: &[String]) -> Self {
         let role_source = |role: Role| match ValueSource::resolve(role.name(), shape) {
+            // The table has no column for the role, or the configuration sets the role to `null`.
             ValueSource::Missing(_) | ValueSource::Null(_) => None,
             source => Some(source),
         };
@@ -76,11 +78,12 @@ impl KeyExtractor {
 
     /// Returns the hash of the event's ordering key, or `None` if it has none or a part cannot be read.
     pub fn event_key_hash(&self, event: &OutboxEvent) -> Option<u64> {
-        // A key never depends on the transaction.
+        // A `Row` requires a transaction, but a key never depends on it, so an empty one serves.
         self.key_hash(&Row::new(event, &Transaction::default())).unwrap_or_default()
     }
 
-    /// Describes the key in terms of columns, for code that has to compute it in SQL. Constant parts are left out.
+    /// Describes the key in terms of columns, for code that has to compute it in SQL. A part that is the same in every row,
+    /// such as an aggregate type that the configuration fixes, is left out.
     pub fn columns(&self) -> KeyColumns {
         let mut parts = Vec::new();
         let mut sufficient_parts = Some(Vec::new());
@@ -93,7 +96,8 @@ impl KeyExtractor {
                 Some(ValueSource::JsonMember(index, path)) => {
                     KeyPart { column: *index, path: path.clone() }
                 }
-                // Any other source counts as a constant. If it is sufficient, every row has a key.
+                // Any other source is treated as a constant that is never NULL. If a value in this part suffices for a key,
+                // every row has one, which `sufficient_parts` expresses as `None`.
                 Some(_) => {
                     if *is_sufficient {
                         sufficient_parts = None;
@@ -145,7 +149,8 @@ pub struct KeyPart {
 }
 
 impl KeyColumns {
-    /// Reconstructs the column at `index` for a synthetic row whose key parts are `values`, one for each of `self.parts`.
+    /// Returns a text for the column at `index` from which the key parts `values` would be extracted. `values` has one entry
+    /// for each of `self.parts`. A resend uses this to build a stand-in row when its query has selected only those parts.
     ///
     /// If the key uses JSON members of the column, the result is an object with only those members. Returns `None`, for NULL,
     /// if the key does not use the column.
@@ -173,7 +178,7 @@ impl KeyColumns {
 
 /// Computes the same hash as [`KeyExtractor::key_hash`], from a table's name and the values of the key's parts.
 ///
-/// An empty `parts` gives a hash that no event has, and that stands for the whole table.
+/// An empty `parts` gives a hash that no event has. Callers use it to refer to all keys of the table at once.
 pub fn ordering_hash(schema: &str, table: &str, parts: &[Option<Bytes>]) -> u64 {
     let state = FixedState::with_seed(SEED);
     let mut hasher = state.build_hasher();

@@ -23,7 +23,8 @@ pub enum ResendTarget {
 }
 
 impl ResendTarget {
-    /// Whether one of `routes` can send events or dead letters to this topic or exchange.
+    /// Whether one of `routes` can send events or dead letters to this topic or exchange. A route's destination is a template,
+    /// so a route to `orders.${region}` overlaps with the topic `orders.eu`.
     pub fn overlaps(&self, routes: &[RouteConfig]) -> bool {
         let can_send_here = |target: &TargetConfig| match (self, target) {
             (Self::Topic(name), TargetConfig::Topic { topic, .. }) => topic.can_produce(name),
@@ -66,7 +67,7 @@ impl RoutedEvent {
         Some(Self {
             destination: target.redirect(&self.destination)?,
             headers,
-            // The other topic may have fewer partitions.
+            // The partition that the route has chosen may not exist in the new topic, so the sink chooses one by the key.
             partition: None,
             ..self
         })

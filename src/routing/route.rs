@@ -3,7 +3,11 @@
 //! A route is *bound* once per shape, which resolves its column names to indexes. A row may have been written before a
 //! column was added, so a header whose column the shape lacks is omitted.
 //!
-//! Two of the header sources are columns of *pairs*, which are names and binary values as in a Cassandra map.
+//! Besides the configured headers, a message can get headers from two columns of its row: the one that the setting
+//! `headers_from` names, and one that the Cassandra source appends. The second always holds *pairs*, and the first can.
+//! Pairs are a list of names with binary values, encoded as a Cassandra map.
+//!
+//! An [`Encoder`] renders a template for a row, through a Kafka Connect converter if the route has configured one.
 
 use std::sync::Arc;
 
@@ -28,6 +32,7 @@ use crate::schema::RecordPart;
 /// A configured route that is bound to one shape.
 #[derive(Debug)]
 pub(super) struct Route {
+    /// The route's position in the configuration.
     pub(super) index: RouteIndex,
     /// The conditions of `match`, each with the value that it tests and the values that it accepts. All must hold.
     pub(super) conditions: Vec<(ValueSource, MatchConfig)>,
@@ -38,34 +43,40 @@ pub(super) struct Route {
     /// event refers to them by index.
     header_names: Arc<[Box<str>]>,
     headers: Vec<Header>,
-    /// Encodes the event ID as it appears in the ID header, by which `verify` recognizes the event's record.
+    /// Encodes the event ID exactly as the message's ID header has it. The command `verify` needs those bytes to find the
+    /// event's record in the broker.
     pub(super) id_header_encoder: Encoder,
     /// The column with additional headers, as a JSON object or as pairs.
     headers_from: Option<ValueSource>,
     /// The indexes of the default headers, such as `id`. A pair of the same name in `headers_from` replaces them.
     default_header_indexes: Vec<u8>,
-    /// The index of the column of pairs that the source adds to every message, if the shape has one.
+    /// The index of the column in which the Cassandra source passes headers of its own. Other sources have no such column.
     source_headers: Option<usize>,
+    /// Builds the message's value, timestamp and partition.
     pub(super) message: MessageBuilder,
-    /// The bytes with the schema ID that precede each value. It is empty unless the route has the setting `schema`.
+    /// The bytes with a schema registry ID that precede each value. They come from the setting `schema`, which only labels a
+    /// value with that ID, and does not encode it. Without that setting, they are empty.
     schema_id_prefix: Bytes,
+    /// The schemas of the settings `json_schema` and `avro`, which validate the payload and encode the key and value.
     pub(super) schemas: RouteSchemas,
+    /// Turns the column that the setting `trace_context` names into headers for distributed tracing.
     trace_context: Option<TraceContext>,
 }
 
+/// One of the route's configured or default headers.
 #[derive(Debug)]
 struct Header {
     /// The index of the header's name in `Route::header_names`.
     index: u8,
     value: Encoder,
-    /// The header's template, if it ends with the filter `traceparent`. The header is omitted if that gives no text, because
-    /// tracing libraries treat an empty header as a broken context.
+    /// The header's template, if it has the form `${column|traceparent}`, which extracts a W3C trace context from the column.
+    /// The header is omitted if that gives no text, because tracing libraries treat an empty header as a broken context.
     traceparent: Option<Template>,
 }
 
 impl Route {
-    /// Binds `config` to `shape`. The caller must have checked the conditions on `@table`. They are left out here, so that
-    /// tables with the same columns can share the result.
+    /// Binds `config` to `shape`. The caller must have checked the conditions on the table's name (`@table`). They are left
+    /// out here, so that tables with the same columns can share the result.
     pub(super) fn bind(index: RouteIndex, config: &RouteConfig, shape: &Shape) -> Self {
         let conditions = config.matches.iter().filter(|condition| !condition.tests_table_name());
         let conditions = conditions.map(|condition| {
@@ -88,10 +99,11 @@ impl Route {
             }
             let traceparent =
                 (template.last_filter() == Some(Filter::Traceparent)).then_some(template);
+            // `converters.headers` selects the converter, and `converters` has the options that all converters share.
             let value = Encoder::bind(text, converters.headers, converters, shape);
             Some(Header { index, value, traceparent })
         });
-        // A setting that names a column is a template with a single placeholder.
+        // A setting that names a column is stored as the template `${column}`, so its first part is its only part.
         let headers_from = config.headers_from.as_ref().and_then(|column| column.parts.first());
         let headers_from = headers_from.map(|part| ValueSource::from_template_part(part, shape));
 
@@ -102,8 +114,9 @@ impl Route {
 
         let header_count = u8::try_from(config.headers.len()).unwrap_or(u8::MAX);
         let mut message_config = config.message.clone();
-        // `expand_payload` can remove the JSON members that are null or empty arrays. With Avro, that is left to the Avro
-        // encoder, which keeps the members that its schema has a field for.
+        // The setting `expand_payload` parses a JSON payload into a structure, and can remove the members that are null or
+        // empty arrays. An Avro schema may have fields for those members, so they are kept here. The Avro encoder then drops
+        // only those that its schema lacks.
         if let Some(expansion) = &mut message_config.converters.expand_payload
             && config.avro(RecordPart::Value).is_some()
         {
@@ -141,7 +154,7 @@ impl Route {
             default_header_indexes: (0..=u8::MAX)
                 .zip(&config.headers)
                 .filter_map(|(index, (_, text))| {
-                    // Only a default header has no location in the configuration file.
+                    // A default header is not written in the configuration file, so it has no line and column there.
                     let is_default = text.location == Location::default();
                     is_default.then_some(index)
                 })
@@ -196,10 +209,11 @@ impl Route {
         {
             let payload = row.message_bytes(&self.message.payload)?;
             let payload = payload.as_deref().unwrap_or(b"null");
-            // `try_versions` tries the versions of a topic's schema until one accepts the payload. A JSON Schema is the same for
-            // all topics, so none is named.
+            // `subjects` has the loaded versions of the schema, and `try_versions` tries them until one accepts the payload.
+            // Its first argument is a topic. That is empty here, because a route's JSON Schema is the same for all topics.
             let validation = subjects.try_versions("", |version| match version.json() {
                 Some(schema) => schema.validate(payload),
+                // This version is not a JSON Schema, so there is nothing to validate against.
                 None => Ok(()),
             });
             validation.map_err(|rejection| {

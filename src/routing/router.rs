@@ -2,6 +2,13 @@
 //!
 //! The core routes every event with it. Checks and commands also ask it which columns the routes need. For each shape, the
 //! router *binds* and caches a *plan*: the routes and the ordering key, with their column names resolved to indexes.
+//!
+//! - `plans` is the cache of those plans.
+//! - `locate` determines an event's destination, key and partition without building its message value.
+//! - `schema_updates` tells the core when schema registries have been asked for new versions, so that it can retry events.
+//!
+//! An event can also be a *logical message*, written with `pg_logical_emit_message`. Its prefix then takes the place of the
+//! table's name, and the members of its JSON content take the place of columns.
 
 mod plans;
 mod locate;
@@ -72,7 +79,8 @@ pub struct Undeliverable {
     /// Whether this is a logical message whose content cannot be read. Its ordering key is unknown, so it could be that of
     /// any other message with the same prefix.
     pub is_unreadable_message: bool,
-    /// Is set if a newer schema version could make the event deliverable. The core uses it to request a schema refresh.
+    /// This is set if the loaded schema versions reject the event, but the registry may have a newer one that accepts it. The
+    /// core uses it to have the versions fetched again before it treats the rejection as final.
     pub provisional: Option<ProvisionalVerdict>,
 }
 
@@ -103,8 +111,8 @@ impl Router {
             on_unmatched: config.on_unmatched,
             unmatched_policy: match config.on_unmatched {
                 OnUnmatched::Halt => RejectionPolicy::Halt,
-                // With `drop`, this policy applies only to events that could not be read. A route might match them, so they are
-                // parked.
+                // With `drop`, an event that matches no route is discarded before any policy applies. That leaves the events
+                // whose conditions could not be evaluated. A route might match them, so they are parked.
                 OnUnmatched::Park | OnUnmatched::Drop => RejectionPolicy::Park,
             },
             plans: PlanCache::default(),
@@ -128,7 +136,8 @@ impl Router {
             }
             (Ok(RowOutcome::Dropped(route)), _) => return Routed::Dropped(event.clone(), route),
             (Ok(RowOutcome::Unmatched), _) => return Routed::Unmatched(event.clone()),
-            // An oversized row is never delivered. `size_error` names its largest value, and so explains the cause best.
+            // A row over `max_event_size` is never delivered. `route_row` reports at most the first discarded value that it
+            // reads, whereas `size_error` names the largest one, which explains the cause better.
             (Ok(RowOutcome::Deliver(_)) | Err(RoutingError::TooLarge { .. }), Some(size_error)) => {
                 size_error
             }
@@ -140,7 +149,8 @@ impl Router {
     /// Returns the policy for the rejected events of `route`, or with `None`, for events that have no route.
     pub fn rejection_policy(&self, route: Option<RouteIndex>) -> &RejectionPolicy {
         match route {
-            // A dead letter that is rejected in turn has no further destination, and is kept in the store.
+            // All dead letters have the pseudo-route `DEAD_LETTER`. If one is rejected in turn, it has no further destination,
+            // and `DeadLetter(None)` keeps it in the table of parked events.
             Some(RouteIndex::DEAD_LETTER) => &RejectionPolicy::DeadLetter(None),
             // `route.0` is the route's position in the configuration, and `refused` is its setting for rejected events.
             Some(route) => {
@@ -180,6 +190,7 @@ impl Router {
     ) -> Routed {
         let routed = self.route(event, transaction);
         let Some(cause) = dead_letter_cause else { return routed };
+        // This sabotage sends the dead letter to the event's original destination.
         if sabotage::active(Fault::RerouteLetter) {
             return routed;
         }
@@ -204,11 +215,13 @@ impl Router {
         Routed::Undeliverable(Undeliverable {
             id,
             reason: Failure::new(FailureClass::Poison, message),
+            // As for an unmatched event, the cause is that no route says where to send it.
             code: UNMATCHED_CODE,
             event,
             route: Some(RouteIndex::DEAD_LETTER),
             sink,
             destination,
+            // A dead letter has been set aside, so the later events of its key do not wait for it.
             ordering_key: None,
             is_unreadable_message: false,
             provisional: None,
@@ -217,7 +230,8 @@ impl Router {
 
     /// Returns the values that form the event's ordering key, with `None` for a NULL. Returns `None` if the event has no key.
     ///
-    /// An unreadable logical message gives an empty list, which stands for every key of its prefix.
+    /// A logical message with unreadable content could belong to any key of its prefix. It gives an empty list, which stands
+    /// for all of those keys.
     pub fn key_parts(
         &mut self,
         event: &OutboxEvent,
@@ -262,7 +276,9 @@ impl Router {
     pub fn check_columns(&self, shape: &Shape) -> Result<(), ConfigError> {
         let roles = self.table_config(shape).into_iter().flat_map(|table| table.columns.values());
         let role_columns = roles.filter_map(|column| match column {
+            // The line and column of this setting are not recorded, which the default location expresses.
             ColumnConfig::Name(name) => Some((name.as_str(), Location::default())),
+            // A role that is set to a constant or to `null` needs no column.
             ColumnConfig::Value(_) | ColumnConfig::Null => None,
         });
         let missing_for_roles = role_columns.filter(|(name, _)| shape.column_index(name).is_none());
@@ -299,6 +315,7 @@ impl Router {
             let TimestampConfig::Column { column, unit } = &route.message.timestamp else {
                 continue;
             };
+            // The setting is stored as the template `${column}`, so its first part is its only part.
             let source =
                 column.parts.first().map(|part| ValueSource::from_template_part(part, shape));
             let Some(ValueSource::Column { index, type_oid }) = source else { continue };
@@ -340,14 +357,14 @@ fn route_row(
     on_unmatched: OnUnmatched,
     name_cache: &mut NameCache,
 ) -> Result<RowOutcome<impl FnOnce(OutboxEvent) -> RoutedEvent + use<>>, RoutingError> {
-    // The source reports a malformed row in the defect column. Such a row fails first. Otherwise it could be dropped merely
-    // because a value that a condition needs is unreadable.
+    // The Cassandra source appends a *defect column*, in which it explains why a row is malformed. Check it before matching,
+    // or such a row could be dropped merely because a value that a condition needs is unreadable.
     if let Some(defect_column) = plan.defect_column {
         row.check_defect(defect_column)?;
     }
 
-    // An event that is dropped needs no ID or payload. For any other event, their absence takes precedence over an error in
-    // matching, so that error is returned only further down.
+    // A dropped event needs no ID or payload, so it returns at once. A failure to find a route is kept in `matched_route`
+    // until the ID and the payload have been checked, because a missing one is reported in preference to that failure.
     let matched_route = match plan.routes.first_match(row) {
         // A route without a target has `drop: true`.
         Ok(Some(Route { target: None, index, .. })) => return Ok(RowOutcome::Dropped(*index)),
@@ -372,6 +389,8 @@ fn route_row(
     let mut headers = route.headers(row)?;
     let BuiltMessage { mut value, content, timestamp_micros, partition } =
         route.message.build(row, &transaction, &mut headers)?;
+    // The first call validates against a JSON Schema and encodes in Avro. The second serves the setting `schema`, which only
+    // puts a registry ID in front of the value. Each does nothing unless the route has such a setting.
     route.apply_schemas(row, &destination, [&mut key, &mut value], &mut headers)?;
     let (value, content) = route.prepend_schema_id(value, content);
     let ordering_key = plan.ordering.key_hash(row)?;
